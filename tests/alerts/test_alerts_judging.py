@@ -36,7 +36,7 @@ class Watched(Cluster):
             runs = {nodeid for nodeid, life in self.lives.items() if life.alive}
             for nodeid, judge in self.judges.items():
                 if nodeid in runs:
-                    self.tell(nodeid, self.look(nodeid))
+                    self.tell(nodeid, self.evaluate(nodeid))
                 if nodeid in runs and nodeid not in self.tellers and judge.may_send_alerts(self.now):
                     self.tellers.add(nodeid)
                     self.group_changed()
@@ -51,8 +51,8 @@ class Watched(Cluster):
     def tell(self, nodeid, alerts):
         self.told += [(nodeid, alert.state, alert.found[0].sentence) for alert in alerts]
 
-    def look(self, nodeid):
-        return self.judges[nodeid].look(*self.facts(nodeid), self.lives[nodeid].node.now)
+    def evaluate(self, nodeid):
+        return self.judges[nodeid].evaluate(*self.facts(nodeid), self.lives[nodeid].node.now)
 
     def facts(self, nodeid):
         events = decode_events({"events": [history_map(event) for event in self.events(nodeid)]})
@@ -156,7 +156,7 @@ def test_flapping_alerts_back_off(cluster):
     for second in range(1600):
         # Alternate every 40 s.
         shown = () if second // 40 % 2 else warnings
-        alerts += cluster.judges[1].look(replace(status, warnings=shown), nodes, events, cluster.now + second)
+        alerts += cluster.judges[1].evaluate(replace(status, warnings=shown), nodes, events, cluster.now + second)
     assert [(alert.state, alert.found[0].cause) for alert in alerts] == [
         *(("firing", "link_down"), ("resolved", "link_down"), ("firing", "link_down")),
     ]
@@ -233,7 +233,7 @@ def test_each_loss_of_quorum_fires_and_is_resolved(between_s, one_stays_down):
     if one_stays_down:
         cluster.start(3)
     cluster.watch(10.0)
-    alerts += cluster.judges[1].look(*cluster.facts(1), cluster.now + 1000.0)
+    alerts += cluster.judges[1].evaluate(*cluster.facts(1), cluster.now + 1000.0)
     fired, resolved = ([alert.ident for alert in alerts if alert.state == state] for state in ("firing", "resolved"))
     assert sorted(set(fired)) == sorted(fired) == sorted(resolved)
 
@@ -246,7 +246,7 @@ def test_a_problem_fires_again_while_another_keeps_their_alert_open(cluster):
         policy.set_monitors([1], cluster.now)
         for second in range(80):
             shown = warnings[:1] if 10 <= second < 10 + gone_s else warnings
-            alerts += policy.look(replace(status, warnings=shown), nodes, events, cluster.now + second)
+            alerts += policy.evaluate(replace(status, warnings=shown), nodes, events, cluster.now + second)
             policy.restore(json.loads(json.dumps(policy.state())))
         assert [alert.state for alert in alerts] == ["firing"] * (1 + (gone_s >= HOLD_DOWN_S))
 
@@ -260,7 +260,7 @@ def replay(cluster, phases, state=None):
         policy.restore(state or policy.state())
         policy.set_monitors([1], now)
         for at in (now, now + duration_s):
-            found[-1] += [(alert.state, alert.ident) for alert in policy.look(status, nodes, events, at)]
+            found[-1] += [(alert.state, alert.ident) for alert in policy.evaluate(status, nodes, events, at)]
         state = json.loads(json.dumps(policy.state()))
         now += duration_s
     return found
@@ -303,7 +303,9 @@ def alerts_of(facts, phases, monitors=(2,), **status):
     for duration_s, outcomes in phases:
         results = [each.result(with_outcome(outcomes.get(each.id, Outcome.PASSED), each.id)) for each in CHECKS]
         results = [replace(each, cause=each.check) for each in results]
-        looks = [policy.look(replace(facts[0], **status), facts[1], (), at, results) for at in (now, now + duration_s)]
+        looks = [
+            policy.evaluate(replace(facts[0], **status), facts[1], (), at, results) for at in (now, now + duration_s)
+        ]
         found.append([(alert.state, alert.check) for alerts in looks for alert in alerts])
         policy.restore(json.loads(json.dumps(policy.state())))
         now += duration_s

@@ -84,6 +84,6 @@ def test_each_service_has_its_own_alert():
         ("running", "stopped", 90, ["resolved"]),
     ]:
         results = evaluate(measured(service(web), service(db, "db")))
-        alerts = [each for at in range(seconds) for each in policy.look(STATUS, NODES, (), now + at, results)]
+        alerts = [each for at in range(seconds) for each in policy.evaluate(STATUS, NODES, (), now + at, results)]
         assert [each.state for each in alerts] == expected, (web, db)
         now += seconds

@@ -26,7 +26,7 @@ def test_pressure_during_a_stall_is_measured(tmp_path, monkeypatch):
     # This kernel does not report memory pressure.
     assert pressure.during(2.5) == {"cpu": 80.0, "io": 20.0}
     waited(103, 7.5)
-    pressure.look()
+    pressure.sample()
     waited(109, 7.5)
     assert pressure.during(3.0) == {"cpu": 100.0, "io": 0.0}
 
@@ -37,8 +37,8 @@ def test_scheduling_delay_is_measured(tmp_path, monkeypatch):
     file.write_text("1234 5000000 10\n")
     pressure = Pressure()
     file.write_text("1234 9000000 12\n")
-    assert pressure.look() == 0.002
-    assert pressure.look() == 0.0
+    assert pressure.sample() == 0.002
+    assert pressure.sample() == 0.0
     pressure.close()
 
 

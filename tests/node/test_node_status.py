@@ -258,7 +258,7 @@ def test_a_removed_node_known_to_votequorum_is_not_listed(formed: Lone, monkeypa
 def test_cpu_starvation_raises_a_warning(formed: Lone) -> None:
     def warned(wait_s: float, looks: int) -> bool:
         for _ in range(looks):
-            formed.node.processor.looked_at(wait_s)
+            formed.node.cpu_monitor.add_sample(wait_s)
         return [warning.kind for warning in decode_status(formed.node.status()).warnings] == ["processor"]
 
     assert not warned(0.0015, 50)

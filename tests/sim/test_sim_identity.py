@@ -203,7 +203,7 @@ def test_a_member_with_an_older_disk_enters_only_a_later_ring():
     world.hosts[1].ring_seq = ring.seq - 4
     world._site.omissions.forget_ring_number(world.hosts[1])
     world._site.power_on(1)
-    shown_by, successor = member.node.sealing.seal.shown_by, world.lives[1].node.standing.daemon
+    shown_by, successor = member.node.encrypted_envelope.seal.shown_by, world.lives[1].node.standing.daemon
     assert world.run_until(world.now + 20, lambda: shown_by(1) is not None and shown_by(1).run.daemon == successor)
     assert member.node.context.membership.ring != ring
 

@@ -63,8 +63,8 @@ def test_an_attack_changes_nothing_but_counters(kind: str, words: set[str]) -> N
     world = played(schedule)
     counted = Counter[str]()
     for life in world.lives.values():
-        assert life.node.sealing is not None
-        counted.update(life.node.sealing.statistics())
+        assert life.node.encrypted_envelope is not None
+        counted.update(life.node.encrypted_envelope.statistics())
     assert sum(counted[word] for word in words) > 400, counted
     # The same run without the attacker must have the same rings and messages.
     calm = attacked(kind)

@@ -259,7 +259,14 @@ PLANTED = [
         test_a_replaced_identity_is_unknown_to_the_witness,
     ),
     (
-        Mutation("WIT-10: no rollback", Confirmation, "look", " and not self._witness_hides_split(members)", "", ()),
+        Mutation(
+            "WIT-10: no rollback",
+            Confirmation,
+            "keep_or_roll_back",
+            " and not self._witness_hides_split(members)",
+            "",
+            (),
+        ),
         partial(test_a_change_that_separates_the_nodes_is_rolled_back, 1, 0.9),
     ),
     (

@@ -143,7 +143,7 @@ class AlertMonitor:
         events = tuple(sorted(self._events, key=lambda event: event.time))
         state = replace(state, time=time.time(), status=status, nodes=nodes, events=events)
         self._snapshot = status, names_of(nodes)
-        self._enqueue(policy.look(status, nodes, events, state.time, evaluate(state)))
+        self._enqueue(policy.evaluate(status, nodes, events, state.time, evaluate(state)))
         self._save()
 
     def _evaluate_without_daemon(self) -> None:
@@ -152,7 +152,7 @@ class AlertMonitor:
         status, names = self._snapshot
         self._snapshot = replace(status, quorate=False), names
         results = without_daemon(found("daemon.gone", node=status.nodeid))
-        self._enqueue(self._policy.look(status, (), (), time.time(), results))
+        self._enqueue(self._policy.evaluate(status, (), (), time.time(), results))
         self._save()
 
     def _enqueue(self, alerts: Iterable[Alert]) -> None:

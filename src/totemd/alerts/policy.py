@@ -178,7 +178,7 @@ class AlertPolicy:
 
     # Observation
 
-    def look(
+    def evaluate(
         self,
         status: Status,
         nodes: Sequence[Node],

@@ -125,7 +125,7 @@ class Driver:
             if now - woken > stalls.bound_s:
                 stalls.add(now - woken, "the process was busy with incoming data or was not scheduled")
             if now >= stalls.sample_at:
-                stalls.look(now)
+                stalls.sample(now)
             if trio_ready or self.trio_wanted or now >= yield_at:
                 self._yielded_at = now
                 return
@@ -219,9 +219,9 @@ class Driver:
         qb, clients, clock = self._qb, self._clients, self._clock
         end = clock() + CLIENTS_TURN_S
         if qb.busy:
-            qb.go_on()
+            qb.serve_next_client()
         if clients.busy:
-            clients.go_on()
+            clients.serve_next_client()
         if len(ready) > 1:
             last = self._served_last
             ready.sort(key=lambda entry: (entry[0] <= last, entry[0]))
@@ -235,4 +235,4 @@ class Driver:
             if clock() >= end:
                 return
         while qb.busy and clock() < end:
-            qb.go_on()
+            qb.serve_next_client()

@@ -283,13 +283,13 @@ class Daemon:
         # session.
         from totemd.daemon.net.encryption import new_session
 
-        assert self._node.sealing is not None
+        assert self._node.encrypted_envelope is not None
         self._node.log(
             "notice",
             "SEAL",
             "starting a new session with fresh encryption keys, as requested; other nodes accept it within a second",
         )
-        self._node.sealing.renew(new_session())
+        self._node.encrypted_envelope.renew(new_session())
 
     def _make_node(self) -> None:
         """Create the protocol state machine (`Node`), the servers for local clients and the event loop."""
@@ -315,9 +315,9 @@ class Daemon:
         if self._node.knet is not None:
             assert not isinstance(self._transport, Transport)
             self._transport.use_links(self._node.knet, clock)
-        if self._node.sealing is not None:
+        if self._node.encrypted_envelope is not None:
             assert isinstance(self._transport, Transport)
-            self._transport.use_envelope(self._node.sealing, clock, self._node.sealing.networks)
+            self._transport.use_envelope(self._node.encrypted_envelope, clock, self._node.encrypted_envelope.networks)
             self._node.api.renew_session = self._renew_session
         if self._managed is not None:
             self._managed.attach(self._node, self._logger, self._apply_configuration, self._pump)
@@ -372,7 +372,7 @@ class Daemon:
         self._node.stood_still(length_s, what.rstrip(","), self._pressure.during(length_s), trio.current_time())
 
     def _sample_pressure(self) -> None:
-        self._node.processor.looked_at(self._pressure.look())
+        self._node.cpu_monitor.add_sample(self._pressure.sample())
 
     def _set_stall_bound(self) -> None:
         # After this long, the other nodes assume that the token was lost and retransmit it.
@@ -644,8 +644,8 @@ class Daemon:
         """Answer the members' questions about this host. A hung disk blocks one thread, and shows as silence."""
         while True:
             await self._inspection_due.wait()
-            self._inspection_due, sealing = trio.Event(), self._node.sealing
-            running = Running(self._configuration, self._last_read, () if sealing is None else sealing.keys.secrets())
+            self._inspection_due, envelope = trio.Event(), self._node.encrypted_envelope
+            running = Running(self._configuration, self._last_read, () if envelope is None else envelope.keys.secrets())
             try:
                 facts = await trio.to_thread.run_sync(self._inspection.facts, running, abandon_on_cancel=True)
             except Exception as error:

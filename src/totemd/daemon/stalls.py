@@ -46,7 +46,7 @@ class Stalls:
         self._log(f"an event loop stall delayed ring traffic for {length_s * 1000:.0f} ms: {what}{more}")
         self.on_stall(length_s, what)
 
-    def look(self, now: float) -> None:
+    def sample(self, now: float) -> None:
         """Trigger the periodic sampling of CPU, memory and disk wait times, and schedule the next sample.
 
         The samples help to explain event loop stalls.

@@ -53,7 +53,7 @@ class Pressure:
             if descriptor is not None:
                 os.close(descriptor)
 
-    def look(self) -> float:
+    def sample(self) -> float:
         """Return the daemon's average scheduling delay since the last call, in seconds.
 
         Also take a new baseline of the CPU, memory and disk wait times. Call this regularly, so that old waits are not

@@ -30,7 +30,7 @@ class ManagedNode(Protocol):
     def context(self) -> NodeContext: ...
 
     @property
-    def sealing(self) -> "EncryptedEnvelope | None": ...
+    def encrypted_envelope(self) -> "EncryptedEnvelope | None": ...
 
     @property
     def changes(self) -> "ReplicatedConfiguration | None": ...
@@ -43,34 +43,34 @@ class CatchingUp:
     """
 
     def __init__(self, node: ManagedNode, identity: Identity | None, random_bytes: Callable[[int], bytes]) -> None:
-        sealing, changes = node.sealing, node.changes
-        assert sealing is not None
+        envelope, changes = node.encrypted_envelope, node.changes
+        assert envelope is not None
         assert changes is not None
         self._context = node.context
-        self._sealing = sealing
+        self._envelope = envelope
         self._changes = changes
         self.machine = CatchUp(
             self,
-            cluster_id=sealing.admission.cluster_id,
+            cluster_id=envelope.admission.cluster_id,
             nodeid=node.context.nodeid,
             identity=identity,
             random_bytes=random_bytes,
         )
-        self._refused = sealing.seal.on_refused
-        self._judged = sealing.seal.on_judged
-        sealing.seal.on_control = self._control_received
-        sealing.seal.on_refused = self._was_refused
-        sealing.seal.on_judged = self._on_handshake_verdict
+        self._refused = envelope.seal.on_refused
+        self._judged = envelope.seal.on_judged
+        envelope.seal.on_control = self._control_received
+        envelope.seal.on_refused = self._was_refused
+        envelope.seal.on_judged = self._on_handshake_verdict
 
     # Callbacks from the encryption layer
 
     def _control_received(self, nodeid: NodeId, body: bytes, credentials: Credentials) -> None:
-        if self._sealing.networks.hear(nodeid, body):
+        if self._envelope.networks.hear(nodeid, body):
             return
         try:
             self.machine.hear(nodeid, body, self._context.now)
         except BadPacket as problem:
-            self._sealing.dropped[problem.reason] += 1
+            self._envelope.dropped[problem.reason] += 1
         self._schedule()
 
     def _was_refused(self, nodeid: NodeId, verdict: Verdict) -> None:
@@ -101,14 +101,14 @@ class CatchingUp:
         return self._context.configuration.config_version
 
     def send(self, nodeid: NodeId, body: bytes) -> None:
-        self._sealing.send_control(nodeid, body)
+        self._envelope.send_control(nodeid, body)
 
     def public_key(self, nodeid: NodeId) -> bytes | None:
         entry = self._context.configuration.node(nodeid)
         return None if entry is None else entry.public_key
 
     def handover(self) -> Handover | None:
-        return Handover(self._changes.record_for(0), self._sealing.keys.file_for_joiner())
+        return Handover(self._changes.record_for(0), self._envelope.keys.file_for_joiner())
 
     def take(self, nodeid: NodeId, handed: Handover) -> int:
         def done(outcome: Outcome) -> None:

@@ -156,7 +156,7 @@ class Node:
         - `own_uid` is the daemon's user, who may connect as a client.
         - `emit` receives the node's IO requests. It must not call back into the node.
         - `seal` creates the encryption layer for udp and udpu. If it is given, the caller must decrypt received
-          datagrams with `Node.sealing.open`, and encrypt outgoing ring packets with `Node.sealing.wrap`.
+          datagrams with `open` of `Node.encrypted_envelope`, and encrypt outgoing ring packets with its `wrap`.
         - `knet` creates the knet transport. If it is given, the caller must pass all datagrams through `Node.knet`.
         - `stored_changes` is for clusters that replicate corosync.conf. It maps the names of the replication state
           files to their contents. The file named "committed" is required, and must match `configuration`. Corrupt files
@@ -176,7 +176,7 @@ class Node:
         self._membership_listeners: list[Listener] = []
         self.sessions: dict[Session, None] = {}
         self._expected_wakeup = inf
-        self.processor = CpuMonitor()
+        self.cpu_monitor = CpuMonitor()
         """Tracks how long the daemon waits for a CPU, to warn of an overloaded host."""
         self.reporter: Reporter | None = None
         """Records this node's events in the cluster history."""
@@ -216,13 +216,13 @@ class Node:
         self.gate: Gate = Gate(self.nodeid, context.configuration)
         self.envelope: Envelope = Plain()
         self.unlisted_peers = UnlistedPeers(context, lambda nodeid: nodeid in self.envelope.refusals)
-        self.sealing: EncryptedEnvelope | None = None
+        self.encrypted_envelope: EncryptedEnvelope | None = None
         """The encryption layer between the sockets and the ring; None unless the ring uses totemd's own encryption."""
         if seal is not None:
             # Imported lazily, because an unencrypted ring does not need it.
             from totemd.node.links import encryption
 
-            self.envelope = self.sealing = encryption.EncryptedEnvelope(
+            self.envelope = self.encrypted_envelope = encryption.EncryptedEnvelope(
                 context, self.unlisted_peers, self._link_changed, seal
             )
         self.knet: KnetLinks | None = None
@@ -242,17 +242,17 @@ class Node:
         self.ring.core.membership.announce(FEATURE_AT_ONCE | FEATURE_GAPS)
         self.groups: Groups = Groups(self.ring, self, self.ring.payload_size)
         upcalls.connect(self.groups)
-        self.kept_out = MtuExclusion(context, self.ring, self.gate, self.envelope)
+        self.mtu_exclusion = MtuExclusion(context, self.ring, self.gate, self.envelope)
         self.beats = LinkQuality(context, self.ring, self.envelope)
         self.paths = PathProber(context, self.ring.core, self.envelope, self.unlisted_peers.sightings, self.incarnation)
-        self.whispers = UnorderedUnicasts(context, self.ring, self.paths.unicast.carries)
+        self.unordered_unicasts = UnorderedUnicasts(context, self.ring, self.paths.unicast.carries)
         self.beats.on_interval = self.paths.beat_is_due
         self.gate.accepts_broadcast = self.paths.fallback.accepts
-        if self.sealing is not None:
-            self.paths.fallback.on_copying = self.sealing.networks.ping_by_unicast
+        if self.encrypted_envelope is not None:
+            self.paths.fallback.on_copying = self.encrypted_envelope.networks.ping_by_unicast
         self.gate.on_echo = self.paths.heard
         self.gate.on_beat = self.beats.heard
-        self.gate.on_whisper = self.whispers.heard
+        self.gate.on_whisper = self.unordered_unicasts.heard
         self.gate.on_unlisted_join = lambda join: self.ring.note_release(join, context.now)
 
     def service_host(self, subsystem: str) -> ServiceHost:
@@ -261,7 +261,7 @@ class Node:
         `subsystem` is the name under which the service logs.
         """
         return ServiceHost(
-            self.context, self.ring, self.groups, self._registry, self.whispers, self.files, self, subsystem
+            self.context, self.ring, self.groups, self._registry, self.unordered_unicasts, self.files, self, subsystem
         )
 
     def _make_corosync_services(self, *, managed: bool) -> None:
@@ -273,7 +273,7 @@ class Node:
         self.envelope.attach(self.ring, self.groups, self.cfg)
         self.cpg: Cpg = Cpg(self.service_host("CPG"))
         self.cpg.observe(SBD_GROUP, self.ring.set_watchdog_nodes)
-        self.whispers.deliver_to(self.cpg)
+        self.unordered_unicasts.deliver_to(self.cpg)
         self.quorum = Quorum(self.service_host("QUORUM"), has_provider=configuration.quorum.provider is not None)
         self.votequorum: VoteQuorum | None = None
         services: list[Service] = [self.cmap, self.cfg, self.cpg, self.quorum]
@@ -313,7 +313,14 @@ class Node:
         from totemd.services import link_trials
 
         self.standing = standing.Standing(
-            self.context, self.files, self.ring, self.gate, self.sealing, self.voting, self.incarnation, machine
+            self.context,
+            self.files,
+            self.ring,
+            self.gate,
+            self.encrypted_envelope,
+            self.voting,
+            self.incarnation,
+            machine,
         )
         self.changes = Replication(
             self.context,
@@ -373,7 +380,7 @@ class Node:
             self.ring,
             self.votequorum,
             self.changes,
-            lambda: collect(self.context, status.warnings(self), self.envelope, self.kept_out),
+            lambda: collect(self.context, status.warnings(self), self.envelope, self.mtu_exclusion),
             boot,
         )
         self._registry.add_internal(ServiceId.HISTORY, self.reporter.history)
@@ -563,7 +570,7 @@ class Node:
                     self.paths.peer(packet.system_from).sent_join(packet.flags)
             self.ring.receive(packet, now)
             if self.context.stopping:
-                self._shutdown.look()
+                self._shutdown.leave_if_ring_changes()
         if exhausted:
             self.context.stale_joins = False
 
@@ -621,7 +628,7 @@ class Node:
         self.ring.handle_timer(now)
         self.timers.run(now)
         if self.context.stopping:
-            self._shutdown.look()
+            self._shutdown.leave_if_ring_changes()
         self.envelope.handle_timer(now)
 
     def set_time(self, now: float) -> None:
@@ -761,7 +768,7 @@ class Node:
         changes.
         """
         self.context.now = now
-        self.kept_out.interface_carries(name, mtu_bytes)
+        self.mtu_exclusion.interface_carries(name, mtu_bytes)
 
     def stood_still(self, seconds: float, what: str, pressure: Mapping[str, float], now: float) -> None:
         """Record in the cluster history that the daemon was stalled for `seconds`.
@@ -854,7 +861,7 @@ class Node:
 
     def ring_parameters(self, totem: TotemParameters) -> TotemParameters:
         """Return the configured ring parameters, adjusted for the encryption overhead in each datagram."""
-        return self.envelope.ring_parameters(self.kept_out.parameters(totem))
+        return self.envelope.ring_parameters(self.mtu_exclusion.parameters(totem))
 
     @property
     def sync_in_progress(self) -> bool:
@@ -962,7 +969,7 @@ class Node:
             self.context.membership = change
             self.gate.ring_formed()
             self.envelope.ring_formed()
-            self.kept_out.ring_formed()
+            self.mtu_exclusion.ring_formed()
             self.beats.ring_formed(change)
             self.membership_at = self.context.now
             if self.standing is not None:

@@ -104,7 +104,7 @@ class NodeShutdown:
             leave_at(context.now + LEAVE_TIMEOUT_S)
         return votes or processes
 
-    def look(self) -> None:
+    def leave_if_ring_changes(self) -> None:
         """Leave the ring at once if a membership change has begun while this node is shutting down.
 
         A shutdown normally waits until the local clients' cpg leave messages are delivered. Skipping that wait lets

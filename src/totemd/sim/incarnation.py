@@ -162,7 +162,7 @@ class Incarnation(Daemon):
             # Elsewhere echoes would change no decision, and only cost time.
             self.node.paths.enable()
         host.ring_seq = stored_seq
-        if stored and self.node.sealing is not None:
+        if stored and self.node.encrypted_envelope is not None:
             identity = host.identity if sim.schedule.has_witness else None
             CatchingUp(self.node, identity, Random(f"{sim.schedule.seed} catching up {number}").randbytes)
         self.process.connect()
@@ -355,7 +355,7 @@ class Incarnation(Daemon):
 
     @property
     def _envelope(self) -> OneLink:
-        return self.node.sealing or _PLAIN
+        return self.node.encrypted_envelope or _PLAIN
 
     def _open(self, data: bytes, source: str, into: list[Datagram]) -> None:
         """Decrypt a received datagram if necessary, and append the Totem packet in it, if any, to `into`."""

@@ -838,9 +838,9 @@ class SimulatedStore:
             self._granted[number] = granted
         return number
 
-    def go_on(self) -> None:
+    def force_writable(self) -> None:
         """Declare the absent replicas lost. Raise FileError if that would not help."""
-        self.replica.go_on(self._sim.now)
+        self.replica.force_writable(self._sim.now)
         self._set_timer()
 
     def raise_tokens(self) -> None:

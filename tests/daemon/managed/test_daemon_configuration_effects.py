@@ -60,7 +60,7 @@ class Files:
     def objections(self, configuration: Configuration) -> tuple[str, ...]:
         return ("not here",)
 
-    def look(self) -> FileState:
+    def check_file(self) -> FileState:
         return self.state
 
 

@@ -150,7 +150,7 @@ def test_a_crash_anywhere_leaves_one_version_in_all_files(
         assert disk.config.read_text() == again.committed.text
         is_new = again.committed.version == change.version
         assert disk.sending().sending == (NEW_KEYS if rotates and is_new else OLD_KEYS).sending
-        assert not again.look().edited
+        assert not again.check_file().edited
         assert set(records) <= {"committed", "state", "history"}
         assert not list(path.rglob("*.edited"))
         if not crashed:
@@ -215,9 +215,9 @@ def test_an_unreplaceable_file_does_not_prevent_startup(disk: Disk, monkeypatch:
     with monkeypatch.context() as patch:
         patch.setattr(ConfigurationFiles, "_replace", refuse)
         files, _ = disk.open()
-        assert "earlier version: cannot write" in files.look().problem
+        assert "earlier version: cannot write" in files.check_file().problem
     files, _ = disk.open()
-    assert (files.look().problem, disk.config.read_text()) == ("", change.text)
+    assert (files.check_file().problem, disk.config.read_text()) == ("", change.text)
 
 
 def test_a_manual_edit_is_detected_kept_and_ignored(disk: Disk) -> None:
@@ -225,35 +225,35 @@ def test_a_manual_edit_is_detected_kept_and_ignored(disk: Disk) -> None:
     assert files.committed is not None
     edited = TEXT.replace("transport: udpu", "transport: udpu\n    token: 1234")
     disk.config.write_text(edited)
-    assert files.look().edited
-    assert "differs from version 1" in files.look().problem
+    assert files.check_file().edited
+    assert "differs from version 1" in files.check_file().problem
     again, _ = disk.open()
     assert disk.config.read_text() == edited, "a start leaves it, too"
-    assert again.look().edited
+    assert again.check_file().edited
     change = next_change(files.committed)
     again.store("committed", change.encode())
     kept = again.write(change.text, None)
     assert kept == str(disk.config) + ".edited"
     assert Path(kept).read_text() == edited
     assert disk.config.read_text() == change.text
-    assert not again.look().edited
+    assert not again.check_file().edited
 
 
 def test_comments_and_whitespace_are_not_an_edit(disk: Disk) -> None:
     files, _ = disk.open()
     disk.config.write_text("# mine\n" + TEXT.replace("    ", "\t"))
-    assert not files.look().edited
+    assert not files.check_file().edited
 
 
 def test_a_manually_changed_config_version_is_corrected(disk: Disk) -> None:
     """The cluster assigns versions. Reloads and commands would mistake the edited number for the active one."""
     files, _ = disk.open()
     disk.config.write_text("# mine\n" + with_version(TEXT, 6))
-    state = files.look()
+    state = files.check_file()
     assert not state.edited
     assert "had an edited config_version, which has been reset to the cluster's value 1" in state.problem
     assert disk.config.read_text() == "# mine\n" + TEXT
-    assert not files.look().problem
+    assert not files.check_file().problem
 
 
 def test_an_edit_that_becomes_the_next_version_is_not_backed_up(disk: Disk) -> None:
@@ -264,13 +264,13 @@ def test_an_edit_that_becomes_the_next_version_is_not_backed_up(disk: Disk) -> N
     text = with_version(edited, 2)
     files.store("committed", Change(make(16), "edit", 1, 2, text).encode())
     assert files.write(text, None) is None
-    assert not files.look().edited
+    assert not files.check_file().edited
 
 
 def test_a_file_that_is_gone_is_written_again(disk: Disk) -> None:
     files, _ = disk.open()
     disk.config.unlink()
-    assert "has been rewritten" in files.look().problem
+    assert "has been rewritten" in files.check_file().problem
     assert disk.config.read_text() == TEXT
     disk.config.unlink()
     disk.open()
@@ -280,7 +280,7 @@ def test_a_file_that_is_gone_is_written_again(disk: Disk) -> None:
 def test_a_broken_file_is_an_edit(disk: Disk) -> None:
     files, _ = disk.open()
     disk.config.write_bytes(b"totem {\n\xff")
-    assert files.look().edited
+    assert files.check_file().edited
 
 
 def test_file_mode_and_symlink_are_preserved(disk: Disk, tmp_path: Path) -> None:
@@ -365,7 +365,7 @@ def test_checking_the_file_waits_for_a_concurrent_write(disk: Disk, monkeypatch:
         written = threads.submit(files.write, committed.text + "# more\n", None)
         assert writing.wait(10)
         files.file.unlink()
-        looked = threads.submit(files.look)
+        looked = threads.submit(files.check_file)
         assert not wait([looked], timeout=0.2).done
         go_on.set()
         written.result(10)

@@ -89,7 +89,7 @@ def test_a_disk_from_before_the_first_write_counts_as_damaged(count):
             is_safe = 2 * absent < count and 2 * (absent + emptied) <= count
             assert group.writable == (set(present) if is_safe else set())
             if not is_safe:
-                group[1].replica.go_on(group.now)
+                group[1].replica.force_writable(group.now)
                 group.settle(3)
             assert group.writable == set(present)
             assert all(has(group, nodeid, "acknowledged") for nodeid in present)
@@ -100,7 +100,7 @@ def test_an_operator_can_let_empty_stores_start_anew():
     group.end(3)
     group.settle(3)
     assert reasons(group) == {"no_store"}
-    group[2].replica.go_on(group.now, 1 << 45)
+    group[2].replica.force_writable(group.now, 1 << 45)
     group.settle(3)
     group.check_alike(1, 2)
     assert group[1].replica.state.version > 1 << 45
@@ -142,7 +142,7 @@ def test_a_replica_remembers_that_it_is_damaged():
 
 def test_an_operator_can_accept_the_loss():
     group = rolled_back()
-    group[1].replica.go_on(group.now)
+    group[1].replica.force_writable(group.now)
     group.settle(3)
     group.check_alike(1, 3)
     assert has(group, 1, "seen by 3")
@@ -153,7 +153,7 @@ def test_an_operator_can_accept_the_loss():
 def test_data_loss_cannot_be_accepted_with_an_older_store_present(monkeypatch):
     group = rolled_back()
     monkeypatch.setattr(replica_module, "FEATURES", 0)
-    group[1].replica.go_on(group.now)
+    group[1].replica.force_writable(group.now)
     group.settle(3)
     assert reasons(group) == {"upgrade"}
 

@@ -89,7 +89,7 @@ class Decades:
             group.holder = survivor
             group.floor = takeover_floor(group.floor, round((group.wall_s + group.now) * 1e9))
         else:
-            group[survivor].replica.go_on(group.now)
+            group[survivor].replica.force_writable(group.now)
         group.settle(1)
         self.lock()
         group.start(*others, new_disks=self.random.random() < 0.5)
@@ -105,7 +105,7 @@ class Decades:
         group.settle(3)
         replica = group[self.random.choice(group.listed)].replica
         if replica.reason in OVERRIDABLE:
-            replica.go_on(group.now)
+            replica.force_writable(group.now)
         else:
             replica.continue_above(0, 0, group.now)
 
@@ -211,7 +211,7 @@ def test_a_lock_gets_its_whole_lease_after_a_recovery():
         assert done(group, 1, Renew("l", token)).token == token
     group.end(1, 2)
     group.settle()
-    group[3].replica.go_on(group.now)
+    group[3].replica.force_writable(group.now)
     group.settle(20)
     assert group[3].replica.state.locks.get("l").token == token
     group.settle(1)
@@ -235,7 +235,7 @@ def test_the_text_says_whether_starting_a_node_can_help(absent):
         group[2].put("/refused")
     assert group[2].replica.reason == "damaged"
     assert ("Start the missing nodes" if absent else "all replicas are present") in str(caught.value)
-    group[2].replica.go_on(group.now)
+    group[2].replica.force_writable(group.now)
     group.settle(1)
     group.check_alike(*group.members)
 

@@ -308,12 +308,12 @@ def test_files_survive_the_loss_of_half_of_the_replicas():
     group.settle(1)
     assert group[2].answers[number].code == ""
     with pytest.raises(FileError, match="a majority of the replicas is present"):
-        group[1].replica.go_on(group.now)
+        group[1].replica.force_writable(group.now)
     group.end(2)
     group.start(2, new_disks=True)
     group.settle(2)
     assert {one.replica.reason for one in group.members.values()} == {"no_majority"}
-    group[1].replica.go_on(group.now)
+    group[1].replica.force_writable(group.now)
     group.settle(2)
     group.check_alike(1, 2)
     assert content(group, 2, "a") == b"1"
@@ -331,7 +331,7 @@ def test_a_replica_declared_lost_never_overrides_the_others(group):
     group.part({1, 2, 3})
     group.start(2, 3, new_disks=True)
     group.settle(1)
-    group[1].replica.go_on(group.now)
+    group[1].replica.force_writable(group.now)
     group.settle(2)
     group[1].put("a", b"1")
     group.settle(1)
@@ -349,7 +349,7 @@ def test_declaring_replicas_lost_has_no_later_effect():
     group.end(2, 3, 4)
     group.start(2, 3, 4, new_disks=True)
     group.settle(1)
-    group[1].replica.go_on(group.now)
+    group[1].replica.force_writable(group.now)
     group.part({1}, {2, 3, 4})
     group.settle(1)
     group.part({1, 2, 3, 4})

@@ -163,7 +163,7 @@ def test_writes_that_were_on_one_disk_are_not_lost_silently(one, other, other_re
     if other_returns:
         pair.start(other)
     pair.check_blocked(one, reason)
-    pair[one].replica.go_on(pair.now)
+    pair[one].replica.force_writable(pair.now)
     assert pair.write(one, "/accepted") > version
     if not other_returns:
         pair.start(other)

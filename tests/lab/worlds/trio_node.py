@@ -20,7 +20,7 @@ class Front(Protocol):
     @property
     def busy(self) -> bool: ...
     def ready(self, descriptor: int, events: int, /) -> None: ...
-    def go_on(self) -> None: ...
+    def serve_next_client(self) -> None: ...
     def flush(self) -> None: ...
 
 
@@ -68,7 +68,7 @@ class TrioNode:
         while True:
             self._moved = trio.Event()
             if self.front.busy:
-                self.front.go_on()
+                self.front.serve_next_client()
             with trio.CancelScope(deadline=max(self.node.next_deadline(), 0.0)):
                 await self._moved.wait()
             if self.node.next_deadline() <= trio.current_time():

@@ -186,12 +186,12 @@ def test_whispers_avoid_a_broken_path():
     """[CUT-38]"""
     ring = Ring(3).form()
     ring.network.stop_unicast("3>2")
-    whispers = ring.lives[3].node.whispers
-    assert whispers.say(2, b"group", 1, b"")
+    unicasts = ring.lives[3].node.unordered_unicasts
+    assert unicasts.say(2, b"group", 1, b"")
     ring.lives[3].call(lambda: None)  # The daemon learns of the new timer.
     ring.run(1)
-    assert not whispers.say(2, b"group", 1, b"")
-    assert whispers.say(1, b"group", 1, b"")
+    assert not unicasts.say(2, b"group", 1, b"")
+    assert unicasts.say(1, b"group", 1, b"")
     ring.network.restore_unicast()
     ring.run(2)
-    assert whispers.say(2, b"group", 1, b"")
+    assert unicasts.say(2, b"group", 1, b"")

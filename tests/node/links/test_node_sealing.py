@@ -51,8 +51,8 @@ class Sealed:
             seal=self.make_seal,
         )
         self.address = configuration.local.address
-        assert self.node.sealing is not None
-        self.sealing = self.node.sealing
+        assert self.node.encrypted_envelope is not None
+        self.encrypted_envelope = self.node.encrypted_envelope
 
     def make_seal(
         self,
@@ -77,20 +77,20 @@ class Sealed:
 
     def emit(self, effect: NodeEffect) -> None:
         if isinstance(effect, Broadcast):
-            self.sent.append((None, self.sealing.wrap(effect.data, None)))
+            self.sent.append((None, self.encrypted_envelope.wrap(effect.data, None)))
         elif isinstance(effect, Unicast):
-            self.sent.append((effect.nodeid, self.sealing.wrap(effect.data, effect.nodeid)))
+            self.sent.append((effect.nodeid, self.encrypted_envelope.wrap(effect.data, effect.nodeid)))
         elif isinstance(effect, SendNow):
             self.sent.append((effect.address, effect.data))
         elif isinstance(effect, LastWill):
-            self.wills.append(self.sealing.wrap_will(effect.data) if effect.data else b"")
+            self.wills.append(self.encrypted_envelope.wrap_will(effect.data) if effect.data else b"")
         elif isinstance(effect, Log):
             self.logged.append(f"{effect.level} {effect.text}")
         else:
             assert not isinstance(effect, PersistRingSeq) or effect.seq
 
     def read(self, data: bytes, source: str) -> None:
-        opened = self.sealing.open(data, source, self.now)
+        opened = self.encrypted_envelope.open(data, source, self.now)
         if opened is not None:
             self.node.receive_datagrams([opened], self.now)
 
@@ -227,9 +227,9 @@ def test_a_node_removed_from_the_nodelist_is_ignored() -> None:
     for node, address in zip(three[:2], ADDRESSES, strict=False):
         node.node.configuration_read(small_configuration(*ADDRESSES[:2], local=address, totem=QUICK), node.now)
         # Node 3 stays in the ring until no node lists it.
-        assert node.sealing.seal.admitted(3)
+        assert node.encrypted_envelope.seal.admitted(3)
     wire.run(0.1 + REMOVAL_DELAY_S)
-    assert not any(node.sealing.seal.admitted(3) for node in three[:2])
+    assert not any(node.encrypted_envelope.seal.admitted(3) for node in three[:2])
     wire.run(4.0)
     assert [members_of(node) for node in three] == [(1, 2), (1, 2), (3,)]
     assert three[2].told("refuses this node (unlisted)")
@@ -258,7 +258,7 @@ def test_an_encrypted_last_will_avoids_the_timeouts() -> None:
     victim, others = three[2], three[:2]
     former = victim.wills[-1]
     for node in three:
-        node.sealing.seal.set_keys(KeyRing(OTHER_KEY, (KEY,)))
+        node.encrypted_envelope.seal.set_keys(KeyRing(OTHER_KEY, (KEY,)))
     wire.run(0.5)
     assert [members_of(node) for node in three] == [(1, 2, 3)] * 3
     assert victim.wills[-1][:25] != former[:25]
@@ -297,22 +297,22 @@ def test_a_duplicate_from_another_address_is_accepted_if_first() -> None:
     three = nodes(2)
     wire = started(*three)
     wire.run(2.0)
-    data = three[0].sealing.wrap(b"anything", None)
-    assert three[1].sealing.open(data, "10.9.9.9", three[1].now) == (b"anything", 1)
-    assert three[1].sealing.open(data, ADDRESSES[0], three[1].now) is None
-    assert three[1].sealing.statistics()["replayed"] == 1
+    data = three[0].encrypted_envelope.wrap(b"anything", None)
+    assert three[1].encrypted_envelope.open(data, "10.9.9.9", three[1].now) == (b"anything", 1)
+    assert three[1].encrypted_envelope.open(data, ADDRESSES[0], three[1].now) is None
+    assert three[1].encrypted_envelope.statistics()["replayed"] == 1
 
 
 def test_addresses_of_unlisted_senders_are_cached_with_a_limit() -> None:
     node = nodes(1)[0]
     for number in range(200):
-        node.sealing.seal.outbox.append((1000 + number, b"answer"))
-        node.sealing.open(b"", f"10.1.0.{number}", node.now)
+        node.encrypted_envelope.seal.outbox.append((1000 + number, b"answer"))
+        node.encrypted_envelope.open(b"", f"10.1.0.{number}", node.now)
     assert [target for target, _ in node.sent] == [f"10.1.0.{number}" for number in range(200)]
     node.sent.clear()
     for number in (0, 199):
-        node.sealing.seal.outbox.append((1000 + number, b"later"))
-    node.sealing.start(node.now)
+        node.encrypted_envelope.seal.outbox.append((1000 + number, b"later"))
+    node.encrypted_envelope.start(node.now)
     assert ("10.1.0.199", b"later") in node.sent
     assert ("10.1.0.0", b"later") not in node.sent
 
@@ -320,8 +320,8 @@ def test_addresses_of_unlisted_senders_are_cached_with_a_limit() -> None:
 def test_unencrypted_datagrams_go_to_the_registered_callback() -> None:
     node = nodes(1)[0]
     seen: list[tuple[bytes, str]] = []
-    node.sealing.on_unencrypted = lambda data, source: seen.append((data, source))
-    assert node.sealing.open(b"probe me", "10.9.9.9", node.now) is None
+    node.encrypted_envelope.on_unencrypted = lambda data, source: seen.append((data, source))
+    assert node.encrypted_envelope.open(b"probe me", "10.9.9.9", node.now) is None
     assert seen == [(b"probe me", "10.9.9.9")]
 
 
@@ -369,10 +369,10 @@ def kinds_of_datagrams() -> tuple[list[Sealed], dict[str, bytes]]:
     wire.run(2.0)
     first = two[0]
     first.sent.clear()
-    first.sealing.seal.start(first.now)
-    first.sealing.send_control(2, b"catch up")
+    first.encrypted_envelope.seal.start(first.now)
+    first.encrypted_envelope.send_control(2, b"catch up")
     hello, body = (data for _, data in first.sent[:2])
-    seal = first.sealing.wrap
+    seal = first.encrypted_envelope.wrap
     found = {"hello": hello, "body": body, "token": seal(b"t" * 70, 2), "message": seal(b"m" * 200, None)}
     first.sent.clear()
     return two, found
@@ -380,7 +380,7 @@ def kinds_of_datagrams() -> tuple[list[Sealed], dict[str, bytes]]:
 
 def changes_nothing(node: Sealed, data: bytes, source: str) -> None:
     before = snapshot(node)
-    assert node.sealing.open(data, source, node.now) is None
+    assert node.encrypted_envelope.open(data, source, node.now) is None
     assert snapshot(node) == before
     assert node.sent == []
 
@@ -391,17 +391,17 @@ def test_flipped_bits_and_truncation_are_rejected(kind: str) -> None:
     data = datagrams[kind]
     second.sent.clear()
     # The first drop starts the timer for reporting drops.
-    second.sealing.open(b"", first.address, second.now)
-    dropped = sum(second.sealing.statistics().values())
+    second.encrypted_envelope.open(b"", first.address, second.now)
+    dropped = sum(second.encrypted_envelope.statistics().values())
     for bit in range(8 * len(data)):
         flipped = data[: bit // 8] + bytes((data[bit // 8] ^ 1 << bit % 8,)) + data[bit // 8 + 1 :]
         changes_nothing(second, flipped, first.address)
     for size in range(len(data)):
         changes_nothing(second, data[:size], first.address)
     changes_nothing(second, data + b"\0", first.address)
-    assert sum(second.sealing.statistics().values()) == dropped + 9 * len(data) + 1
+    assert sum(second.encrypted_envelope.statistics().values()) == dropped + 9 * len(data) + 1
     # The corrupted copies have not invalidated the original.
-    opened = second.sealing.open(data, first.address, second.now)
+    opened = second.encrypted_envelope.open(data, first.address, second.now)
     assert (opened is not None) == (kind in ("token", "message"))
 
 
@@ -409,14 +409,14 @@ def test_flipped_bits_and_truncation_are_rejected(kind: str) -> None:
 def test_replays_and_reflections_are_rejected(kind: str) -> None:
     (first, second), datagrams = kinds_of_datagrams()
     data = datagrams[kind]
-    second.sealing.open(data, first.address, second.now)
+    second.encrypted_envelope.open(data, first.address, second.now)
     second.sent.clear()
-    first.sealing.open(b"", second.address, first.now)
+    first.encrypted_envelope.open(b"", second.address, first.now)
     for source in (first.address, second.address, "10.0.0.3", "192.0.2.1"):
         changes_nothing(second, data, source)
         changes_nothing(first, data, source)
-    assert second.sealing.statistics()["replayed"] == 4
-    assert first.sealing.statistics()["own packet"] == 4
+    assert second.encrypted_envelope.statistics()["replayed"] == 4
+    assert first.encrypted_envelope.statistics()["own packet"] == 4
 
 
 @pytest.mark.parametrize("kind", ["body", "token", "message"])
@@ -427,16 +427,16 @@ def test_another_cluster_with_the_same_key_is_not_heard(kind: str) -> None:
     for node in (same, other):
         node.node.start(node.now)
         node.sent.clear()
-        node.sealing.open(b"", first.address, node.now)
+        node.encrypted_envelope.open(b"", first.address, node.now)
     changes_nothing(other, datagrams[kind], first.address)
-    assert other.sealing.statistics()["forged or damaged"] == 1
-    same.sealing.open(datagrams[kind], first.address, same.now)
+    assert other.encrypted_envelope.statistics()["forged or damaged"] == 1
+    same.encrypted_envelope.open(datagrams[kind], first.address, same.now)
     assert len(same.sent) == 1, "a node of the same cluster asks who that is"
 
 
 def test_a_rejection_is_forgotten_once_its_sender_is_a_member() -> None:
     first, second, _ = nodes()
     for nodeid in (2, 3):
-        first.sealing.seal.on_refused(nodeid, refused(Reason.STALE, "is outdated", "wait"))
+        first.encrypted_envelope.seal.on_refused(nodeid, refused(Reason.STALE, "is outdated", "wait"))
     started(first, second).run(2.0)
-    assert list(first.sealing.refusals) == [3]
+    assert list(first.encrypted_envelope.refusals) == [3]

@@ -169,7 +169,7 @@ class Clients:
         else:
             connection.reading.cancel()
 
-    def go_on(self) -> None:
+    def serve_next_client(self) -> None:
         """Handle a few buffered requests of one client. Clients with buffered requests take turns."""
         connection = next(iter(self._unfinished))
         del self._unfinished[connection]

@@ -89,7 +89,7 @@ class QbDispatcher:
         self._paused.clear()
         self.listen_at = inf
 
-    def go_on(self) -> None:
+    def serve_next_client(self) -> None:
         """Handle a few pending requests of one libqb client. Successive calls serve the clients round-robin."""
         connection = next(iter(self._unfinished))
         del self._unfinished[connection]

@@ -109,8 +109,8 @@ class ClusterFront:
         assert cluster_id is not None, "managed"
         self._cluster_id = cluster_id
         self._responder = Responder(node.nodeid, cluster_id, self._secrets)
-        if node.sealing is not None:
-            node.sealing.on_unencrypted = self._handle_join_probe
+        if node.encrypted_envelope is not None:
+            node.encrypted_envelope.on_unencrypted = self._handle_join_probe
         assert node.trials is not None, "managed"
         self._trier = LinkTester(node, node.trials, cluster_id, self._secrets, pump)
         self._replicas = KnownReplicas(node, state_dir, cluster_id)
@@ -142,7 +142,7 @@ class ClusterFront:
         Administration requests from clients run as tasks in `nursery`.
         """
         self._nursery = nursery
-        if self._node.sealing is not None:
+        if self._node.encrypted_envelope is not None:
             self._trier.serve(nursery)
             nursery.start_soon(self._editor.commit_provisional, lambda: self._changed)
         nursery.start_soon(self._invitations.run)
@@ -267,9 +267,9 @@ class ClusterFront:
 
         Raises OperatorError if a member's totemd is too old to support several links.
         """
-        assert self._node.sealing is not None, "else there is no plan"
+        assert self._node.encrypted_envelope is not None, "else there is no plan"
         members = self._listed_members()
-        early = [self._name_of(nodeid) for nodeid in self._node.sealing.members_without(KNOWS_LINKS)]
+        early = [self._name_of(nodeid) for nodeid in self._node.encrypted_envelope.members_without(KNOWS_LINKS)]
         if early:
             raise OperatorError(
                 f"{', '.join(early)}: an earlier version of totemd runs there, which knows one network only; install "
@@ -352,9 +352,9 @@ class ClusterFront:
 
         Raise OperatorError if the node cannot be replaced now.
         """
-        sealing, cases = self._node.sealing, self._node.ring.core.detector.quarantine.cases
+        envelope, cases = self._node.encrypted_envelope, self._node.ring.core.detector.quarantine.cases
         quarantined = [nodeid for nodeid, case in cases.items() if case.is_present(trio.current_time())]
-        outdated = [] if sealing is None else sealing.members_without(REPLACES_NODES)
+        outdated = [] if envelope is None else envelope.members_without(REPLACES_NODES)
         host = plan_replacement(self.configuration, node, {*self._members(), *quarantined}, outdated)
         if self.quorate:
             self._departures.check_replaceable(node.nodeid)
@@ -389,7 +389,7 @@ class ClusterFront:
         configuration = self.configuration
         settings = configuration.transport
         probe_id = self._random_bytes(PROBE_ID_SIZE)
-        members = set(self._members()) if self._node.sealing is not None else set()
+        members = set(self._members()) if self._node.encrypted_envelope is not None else set()
         listed = [
             (node.nodeid, node.name, dict(node.links)[number]) for node in configuration.nodes if node.nodeid in members
         ]
@@ -429,8 +429,8 @@ class ClusterFront:
 
         The host presents the value as proof that it received the reply. Older totemd releases send no such value.
         """
-        assert self._node.sealing is not None, "else nobody is probed"
-        shown = self._node.sealing.seal.shown_by(nodeid)
+        assert self._node.encrypted_envelope is not None, "else nobody is probed"
+        shown = self._node.encrypted_envelope.seal.shown_by(nodeid)
         return nodeid == self._node.nodeid or (shown is not None and bool(shown.features & PROVES_ANSWERS))
 
     def _new_sponsor(self, tickets: Tickets, fingerprint: bytes) -> Sponsor:

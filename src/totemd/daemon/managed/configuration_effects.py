@@ -197,7 +197,7 @@ class ConfigurationWriter:
         while True:
             async with self._disk_lock:
                 with suppress(MachineError, OSError):
-                    self._compare(await trio.to_thread.run_sync(self._files.look, abandon_on_cancel=True))
+                    self._compare(await trio.to_thread.run_sync(self._files.check_file, abandon_on_cancel=True))
             await trio.sleep(FILE_CHECK_S)
 
     def _compare(self, found: FileState) -> None:

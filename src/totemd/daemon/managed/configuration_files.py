@@ -243,7 +243,7 @@ class ConfigurationFiles:
         """The result of the latest comparison of corosync.conf with the committed configuration."""
         return self._state
 
-    def look(self) -> FileState:
+    def check_file(self) -> FileState:
         """Check whether corosync.conf matches the committed configuration, rereading it only if it has changed.
         Recreate the file if it is missing.
         """

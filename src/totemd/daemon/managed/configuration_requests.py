@@ -192,7 +192,7 @@ class ConfigurationFront:
         self._answer(propose, done)
 
     def rotate_key(self, who: str, done: Done) -> None:
-        if self._node.sealing is None:
+        if self._node.encrypted_envelope is None:
             raise ServiceError(
                 Code.NOT_SUPPORTED, "this ring is unencrypted (crypto_cipher: none), so there is no key to rotate"
             )

@@ -143,8 +143,8 @@ class NodeEditor:
 
     def _check_releases(self) -> None:
         """Raise OperatorError if any member's totemd is too old to support `totemctl cluster node set`."""
-        sealing = self._node.sealing
-        older = [] if sealing is None else sealing.members_without(MOVES_NODES)
+        envelope = self._node.encrypted_envelope
+        older = [] if envelope is None else envelope.members_without(MOVES_NODES)
         if older:
             raise OperatorError(
                 f"nothing was changed because an older release of totemd runs on {', '.join(map(self._name_of, older))}"

@@ -109,13 +109,13 @@ class Proposer:
         return outcomes[0]
 
     async def _with_new_key(self, change: Change, without: NodeId, successor_key: bytes | None) -> Change:
-        sealing, configuration = self._node.sealing, self._node.configuration
-        if sealing is None or configuration.cluster_id is None:
+        envelope, configuration = self._node.encrypted_envelope, self._node.configuration
+        if envelope is None or configuration.cluster_id is None:
             return change
         if self._identity is None:
             raise OperatorError("this node has no identity (key pair), so it cannot distribute a new cluster key")
         # Leave out former keys: every listed node has the current key, but not all have had the earlier ones.
-        keys = sealing.seal.keys.for_newcomer().sending_with(new_key(os.urandom))
+        keys = envelope.seal.keys.for_newcomer().sending_with(new_key(os.urandom))
         recipients = {
             node.nodeid: node.public_key
             for node in configuration.nodes

@@ -154,7 +154,7 @@ class Managed:
         self._cluster = ClusterFront(node, node.changes, self._state_dir, proposer, pump, os.urandom)
         node.api.replicated = self._front
         node.api.cluster = self._cluster
-        if node.sealing is not None:
+        if node.encrypted_envelope is not None:
             CatchingUp(node, self.identity, os.urandom)
         for effect in self._early:
             writer.perform(effect)
@@ -251,7 +251,7 @@ class Managed:
 
         Raise OperatorError if the local file has been edited by hand.
         """
-        found = self._files.look()
+        found = self._files.check_file()
         if found.edited:
             raise OperatorError(
                 f"cannot reload a configuration file that was changed locally ({found.path} {found.problem}); "

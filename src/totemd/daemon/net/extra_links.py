@@ -74,7 +74,7 @@ class ExtraLinks:
         self._ready.unregister(receiver.fileno())
         del self._receivers[receiver.fileno()]
 
-    def look(self, configuration: Configuration) -> None:
+    def reopen_changed(self, configuration: Configuration) -> None:
         """Reopen the sockets of redundant links whose local address went down or moved to another interface."""
         # Such a change drops the sockets' multicast group memberships.
         for number, sockets in list(self._sockets.items()):

@@ -187,7 +187,7 @@ class Transport:
         """
         self._outlet.link_changed()
         if self._extra_links is not None:
-            self._extra_links.look(self._configuration)
+            self._extra_links.reopen_changed(self._configuration)
 
     @property
     def has_moved(self) -> bool:

@@ -175,7 +175,7 @@ class PendingOperations:
             if pending.is_own:
                 self.end(number, Outcome(0))
 
-    def look(self, now: float) -> int:
+    def check_timeouts(self, now: float) -> int:
         """Fail the operations that have timed out. Also check whether other replicas are slow to acknowledge writes.
 
         Return the version number of the newest write that has waited SLOW_S seconds for them, or 0 if there is none.

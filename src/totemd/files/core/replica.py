@@ -509,7 +509,7 @@ class Replica:
         self._send_operations()
         return number
 
-    def go_on(self, now: float, version: int = 0) -> None:
+    def force_writable(self, now: float, version: int = 0) -> None:
         """Resume writes with only the connected replicas, even without a majority, on the operator's request.
 
         Writes that only the absent replicas had are lost. This is allowed only while missing or damaged replicas block
@@ -618,7 +618,7 @@ class Replica:
         for expired in self.leases.take_expired(now):
             self._submit_internal(expired)
         if self._pending.deadline <= now:
-            late = self._pending.look(now)
+            late = self._pending.check_timeouts(now)
             for member, peer in self._peers.items():
                 if self.awaits(member) and peer.applied < late and member != self._me:
                     self._send(Slow(self._round, member))

@@ -493,12 +493,12 @@ class Interface(LockRequests, HistoryRequests, ReadRequests, WebRequests):
             await self._commit(RemoveReplica(copy), given["timeout_s"])
         return {}
 
-    async def go_on(self, given: Arguments, ident: int) -> Answer:
+    async def force_writable(self, given: Arguments, ident: int) -> Answer:
         """Allow writes again without a majority of replicas, because the operator has declared the offline ones
         lost.
         """
         if self._store.replica is not None:
-            self._store.replica.go_on(trio.current_time(), given["version"])
+            self._store.replica.force_writable(trio.current_time(), given["version"])
         return await self.barrier(given, ident)
 
     async def continue_above(self, given: Arguments, ident: int) -> Answer:
@@ -622,7 +622,7 @@ REQUESTS: Final = {
         Request(
             "files_go_on",
             (optional("version", integer(0, REQUESTED_MAX), 0), TIMEOUT),
-            Interface.go_on,
+            Interface.force_writable,
             waits=True,
             for_root=True,
         ),

@@ -31,7 +31,7 @@ class CpuMonitor:
         self._starved_samples = 0
         """Number of consecutive samples in which the average scheduling delay was too high."""
 
-    def looked_at(self, wait_s: float) -> None:
+    def add_sample(self, wait_s: float) -> None:
         """Add a sample to the moving average of the daemon's scheduling delay.
 
         `wait_s` is the mean time per wake-up that the daemon has waited for a CPU since the previous sample.

@@ -350,7 +350,7 @@ class Reporter:
             self._note("disk", EventKind.DISK_WORKS, f"the disk of node {me} is writable again", (me,), {})
         elif how == "room" and problem is None and self._disk:
             # Retry the write now, because no other write may happen for days.
-            self.history.store_own()
+            self.history.store_own_events()
 
     # Warnings
 

@@ -68,7 +68,7 @@ class WarningSources(Protocol):
     @property
     def paths(self) -> PathProber: ...
     @property
-    def processor(self) -> _CpuMonitor: ...
+    def cpu_monitor(self) -> _CpuMonitor: ...
     @property
     def standing(self) -> _Monitor | None: ...
     @property
@@ -103,7 +103,7 @@ class StatusSources(WarningSources, Protocol):
     @property
     def versions(self) -> Versions: ...
     @property
-    def kept_out(self) -> _SelfExclusion: ...
+    def mtu_exclusion(self) -> _SelfExclusion: ...
     @property
     def api(self) -> Services: ...
 
@@ -140,7 +140,7 @@ def status(node: StatusSources) -> dict[str, object]:
             }
             for warning in warnings(node)
         ],
-        "kept_out": node.kept_out.status(),
+        "kept_out": node.mtu_exclusion.status(),
         "failure_timeout": detector_report.failure_timeout(node.ring.core),
         "lease": detector_report.lease(node.ring.core, node.now, _lease_blocks_quorum(node)),
         "quarantined": detector_report.quarantined(node.ring.core, node.now),
@@ -228,7 +228,7 @@ def warnings(node: WarningSources) -> Iterator[RingWarning]:
         yield from node.links.warnings()
     yield from node.paths.warnings(node.beats.cuts())
     yield from node.beats.warnings()
-    yield from node.processor.warnings(node.nodeid)
+    yield from node.cpu_monitor.warnings(node.nodeid)
 
 
 def _link_warnings(node: WarningSources) -> Iterator[RingWarning]:
@@ -340,7 +340,7 @@ def summary(node: StatusSources) -> str:
         return f"no quorum: {who}; {lease}"
     refused = refusals(node, membership.members)
     why = "".join(f"; node {each['nodeid']} refuses this node ({each['reason']})" for each in refused)
-    kept_out = node.kept_out.status()
+    kept_out = node.mtu_exclusion.status()
     why += "" if kept_out is None else f"; this node is excluded from the ring: {kept_out['text']}"
     if excluded_by := detector_report.excluded_by(node.ring.core, node.now):
         why += f"; quarantined by node {', '.join(map(str, excluded_by))}"

@@ -49,7 +49,7 @@ class Standing:
         files: Files,
         ring: Ring,
         gate: Gate,
-        sealing: EncryptedEnvelope | None,
+        envelope: EncryptedEnvelope | None,
         voting: NodeVoting,
         incarnation: str,
         machine: str,
@@ -57,13 +57,13 @@ class Standing:
         self._context = context
         self._ring = ring
         self._gate = gate
-        self._sealing = sealing
+        self._envelope = envelope
         self._voting = voting
         host = blake2b(machine.encode(), digest_size=HOST_SIZE).digest() if machine else bytes(HOST_SIZE)
         self.daemon = host + blake2b(incarnation.encode(), digest_size=DAEMON_SIZE - HOST_SIZE).digest()
         """The id of this run of the daemon."""
         configuration = context.configuration
-        admission = Admission(configuration, cluster_id_of(configuration)) if sealing is None else sealing.admission
+        admission = Admission(configuration, cluster_id_of(configuration)) if envelope is None else envelope.admission
         self._admission = admission
         self._removal = Removal(context, files, admission)
         self._removed_peers = RemovedPeers(context)
@@ -79,13 +79,13 @@ class Standing:
         """A notice of removal that arrived while this daemon was still asking."""
         self._stored_ring_seq = ring.core.membership.stored.durable
         self._member_daemons: dict[NodeId, bytes] = {}
-        if sealing is not None:
+        if envelope is not None:
             admission.run = self._run
-            self._next_refused, self._next_judged = sealing.seal.on_refused, sealing.seal.on_judged
-            sealing.seal.on_refused, sealing.seal.on_judged = self._refused, self._judged
-            sealing.seal.twins.on_proven = lambda shown: self._met_twin(shown, "and has answered this one")
-            sealing.seal.delay_admission(self._may_enter)
-            sealing.on_twin_heard = lambda source: self._clones.heard(source, self._now)
+            self._next_refused, self._next_judged = envelope.seal.on_refused, envelope.seal.on_judged
+            envelope.seal.on_refused, envelope.seal.on_judged = self._refused, self._judged
+            envelope.seal.twins.on_proven = lambda shown: self._met_twin(shown, "and has answered this one")
+            envelope.seal.delay_admission(self._may_enter)
+            envelope.on_twin_heard = lambda source: self._clones.heard(source, self._now)
 
     # Inputs
 
@@ -95,7 +95,7 @@ class Standing:
         until = context.now + self._timeout_s
         if configuration.quorum.witness is not None and configuration.local.quorum_votes:
             self._awaits_witness_until = until
-        if self._sealing is not None:
+        if self._envelope is not None:
             self._asks_until = until
             # A host name is left alone: this node cannot resolve it.
             with suppress(ValueError):
@@ -119,13 +119,13 @@ class Standing:
 
     def holder_is_elsewhere(self, holder: tuple[NodeId, bytes] | None) -> None:
         """Admit no other daemon of the node whose daemon `holder` has the witness's vote outside this node's ring."""
-        if self._sealing is not None and holder != self._admission.holder:
+        if self._envelope is not None and holder != self._admission.holder:
             self._admission.holder = holder
-            self._sealing.seal.recheck()
+            self._envelope.seal.recheck()
 
     def ring_formed(self) -> None:
-        if self._sealing is not None:
-            shown = filter(None, map(self._sealing.seal.shown_by, self._context.members))
+        if self._envelope is not None:
+            shown = filter(None, map(self._envelope.seal.shown_by, self._context.members))
             self._member_daemons = {each.nodeid: each.run.daemon for each in shown if each.run is not None}
         self.review()
 
@@ -174,9 +174,9 @@ class Standing:
     def _review_held(self) -> None:
         """Drop the held notice if its origin has turned up with this node's configuration, or take it in the end."""
         held = self._held
-        if held is None or self._sealing is None:
+        if held is None or self._envelope is None:
             return
-        if self._sealing.seal.admitted(held.origin.nodeid):
+        if self._envelope.seal.admitted(held.origin.nodeid):
             self._held = None
         elif self._context.now >= self._asks_until:
             self._held = None
@@ -206,7 +206,7 @@ class Standing:
     @property
     def _now(self) -> float:
         # A handshake message does not advance the node's clock.
-        return max(self._context.now, -inf if self._sealing is None else self._sealing.opened_at)
+        return max(self._context.now, -inf if self._envelope is None else self._envelope.opened_at)
 
     @property
     def _timeout_s(self) -> float:
@@ -223,8 +223,8 @@ class Standing:
     def _has_answers(self) -> bool:
         """Return whether every listed node is a member, or one member has finished asking for itself."""
         context = self._context
-        assert self._sealing is not None
-        for shown in filter(None, map(self._sealing.seal.shown_by, context.members)):
+        assert self._envelope is not None
+        for shown in filter(None, map(self._envelope.seal.shown_by, context.members)):
             if shown.run is None or shown.run.quorate_ms or shown.run.uptime_ms >= self._timeout_s * 1000:
                 return True
         # The original of a copy would be at the former address.
@@ -270,14 +270,14 @@ class Standing:
                 self._plan_hello()
         self._pass_on(self._removal.notice if self._removal.is_removed else None)
         self._stand_aside(self.has_given_up or awaits_witness or is_doubted or self._held is not None)
-        if self._sealing is not None:
-            self._sealing.is_deaf = bool(self._clones.evidence)
+        if self._envelope is not None:
+            self._envelope.is_deaf = bool(self._clones.evidence)
 
     def _pass_on(self, notice: Notice | None) -> None:
         """Reject the other nodes that `notice` names, so that they learn of their removal too."""
-        if self._sealing is not None and notice != self._admission.notice:
+        if self._envelope is not None and notice != self._admission.notice:
             self._admission.notice = notice
-            self._sealing.seal.recheck()
+            self._envelope.seal.recheck()
 
     def _stand_aside(self, aside: bool) -> None:
         """Keep to a ring of this node alone, so that no other node counts its vote; or return to the others."""
@@ -307,8 +307,8 @@ class Standing:
         return [*former, *(node.address for node in others if not context.in_ring(node.nodeid))]
 
     def _say_hello(self) -> None:
-        if self._sealing is not None and (self._asks_until > -inf or self.has_given_up):
-            self._sealing.start(self._context.now)
+        if self._envelope is not None and (self._asks_until > -inf or self.has_given_up):
+            self._envelope.start(self._context.now)
             for address in self._addresses_to_greet():
-                self._sealing.greet(address)
+                self._envelope.greet(address)
             self._plan_hello()

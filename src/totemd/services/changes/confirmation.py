@@ -99,7 +99,9 @@ class Confirmation:
         self.ring_formed()
         self._inquorate_since = None
 
-    def look(self, ring: RingId | None, members: tuple[NodeId, ...], *, idle: bool) -> list[ChangesMessage]:
+    def keep_or_roll_back(
+        self, ring: RingId | None, members: tuple[NodeId, ...], *, idle: bool
+    ) -> list[ChangesMessage]:
         """Decide whether to keep or roll back a newly activated corosync.conf, and return the messages to multicast.
 
         - CONFIRM keeps the file, once a quorate ring has used the file for about one token timeout.

@@ -113,7 +113,7 @@ class DryRuns:
             del self._dry_runs[message.ident]
             self._finish(answers, done)
 
-    def look(self) -> None:
+    def expire(self) -> None:
         """End the configuration checks that have timed out, and report which members did not answer."""
         for ident, (deadline, answers, done) in list(self._dry_runs.items()):
             if deadline <= self._host.now:

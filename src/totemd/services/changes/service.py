@@ -490,11 +490,13 @@ class ReplicatedConfiguration:
         self._proceeding = True
         try:
             self._flush()
-            self._checks.look()
+            self._checks.expire()
             if self._ring is not None and not self._host.sync_in_progress:
                 self._attempts.decide()
                 self._next_proposal()
-            for message in self._confirmation.look(self._ring, self._members, idle=self._attempts.current is None):
+            for message in self._confirmation.keep_or_roll_back(
+                self._ring, self._members, idle=self._attempts.current is None
+            ):
                 self._send(message)
             self._flush()
         finally:

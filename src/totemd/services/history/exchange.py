@@ -131,13 +131,13 @@ class Exchange:
         """Start exchanging missing history events with the members, now that the ring has synchronized."""
         self._awaiting_states = True
         self._host.set_timer(_STATE_TIMER, STATE_TIMEOUT_S, self._state_timed_out)
-        self.go_on()
+        self.send_next()
 
     def _state_timed_out(self) -> None:
         self._awaiting_states = False
-        self.go_on()
+        self.send_next()
 
-    def go_on(self) -> bool:
+    def send_next(self) -> bool:
         """Multicast the next history replication message, if one is due. Return False if the send queue is full."""
         if self._host.sync_in_progress or self._sending:
             return True
@@ -177,7 +177,7 @@ class Exchange:
                 self._receive_state(*fields[2:4])
             elif function == Function.EVENTS and len(fields) > 4:
                 self._receive_events(*fields[2:5])
-        self.go_on()
+        self.send_next()
 
     def _replicates(self, member: NodeId) -> bool:
         return member in self._positions or self._takes_part(member)

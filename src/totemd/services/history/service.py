@@ -100,7 +100,7 @@ class History:
         if len(self._unreplicated) > UNSHARED_MAX:
             del self._unreplicated[0]
             self._settled += 1
-        self.store_own()
+        self.store_own_events()
         self._notify(event)
 
     def last_own(self, kind: str | None = None) -> HistoryEvent | None:
@@ -162,7 +162,7 @@ class History:
         self.exchange.receive(function, sender, message)
 
     def retry_pending(self) -> bool:
-        return self.exchange.go_on()
+        return self.exchange.send_next()
 
     # Interface for the exchange
 
@@ -219,7 +219,7 @@ class History:
 
     # Persistence
 
-    def store_own(self) -> None:
+    def store_own_events(self) -> None:
         """Write this node's events to disk. After a failure, call this again when the disk may have recovered."""
         noted = self._noted
 
@@ -227,7 +227,7 @@ class History:
             # Replicate the events even if the write failed: the other copies matter all the more then.
             self._stored = max(self._stored, noted)
             self.on_stored(error)
-            self.exchange.go_on()
+            self.exchange.send_next()
 
         self._host.persist(own_file(self._host.nodeid), pack(self._entries(self.own)), stored)
 

@@ -143,15 +143,15 @@ class Outsiders:
 
     def _can_inform(self, member: Incarnation, daemon: Outsider) -> bool:
         """Return whether a member could tell the daemon of its removal: they know each other, and share a key."""
-        known, sealing = daemon.node.configuration.node(member.nodeid), member.node.sealing
-        assert sealing is not None
-        assert daemon.node.sealing is not None
+        known, envelope = daemon.node.configuration.node(member.nodeid), member.node.encrypted_envelope
+        assert envelope is not None
+        assert daemon.node.encrypted_envelope is not None
         return (
             self._is_healthy(member.nodeid)
             and known is not None
             and (known.uuid, known.address) == (member.host.identity.uuid.hex(), member.host.addresses[-1])
             and any(removed.nodeid == daemon.nodeid for removed in member.node.configuration.removed)
-            and sealing.seal.keys.find(daemon.node.sealing.seal.keys.sending.ident) is not None
+            and envelope.seal.keys.find(daemon.node.encrypted_envelope.seal.keys.sending.ident) is not None
         )
 
     def _is_healthy(self, nodeid: NodeId) -> bool:

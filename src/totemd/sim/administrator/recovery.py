@@ -92,7 +92,7 @@ class Recovery:
                 case Action.FORCE_QUORUM | Action.END_FORCED_QUORUM:
                     force_quorum(life, step.number, FORCED_S if step.action is Action.FORCE_QUORUM else 1)
                 case Action.ACCEPT_LOSS | Action.START_EMPTY:
-                    store.go_on()
+                    store.force_writable()
                 case Action.REMOVE_NODE:
                     yield from self._commands.unlist(step.number, {life.nodeid})
                 case Action.REMOVE_WITNESS:

@@ -139,10 +139,10 @@ class Terminal:
     def _prepare(self, life: Incarnation, kind: Kind, locks_out: NodeId, successor: bytes, change: Change) -> Change:
         """Give the change its kind and, to lock a node out, a new cluster key for all others."""
         change = replace(change, kind=kind, proposer=life.nodeid)
-        sealing, configuration = life.node.sealing, life.node.configuration
-        if not locks_out or sealing is None or configuration.cluster_id is None:
+        envelope, configuration = life.node.encrypted_envelope, life.node.configuration
+        if not locks_out or envelope is None or configuration.cluster_id is None:
             return change
-        keys = sealing.seal.keys.for_newcomer().sending_with(new_key(self.random.randbytes))
+        keys = envelope.seal.keys.for_newcomer().sending_with(new_key(self.random.randbytes))
         recipients = {node.nodeid: node.public_key or b"" for node in configuration.nodes} | {locks_out: successor}
         recipients = {nodeid: key for nodeid, key in recipients.items() if key}
         context = box_context(configuration.cluster_id, change)

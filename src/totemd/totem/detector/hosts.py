@@ -69,7 +69,7 @@ class Hosts:
         self.survey_deadline = self._next_survey_at
         return ()
 
-    def to_ask(self, silent: Collection[NodeId], now: float) -> tuple[NodeId, ...]:
+    def due_for_probe(self, silent: Collection[NodeId], now: float) -> tuple[NodeId, ...]:
         """Return the unresponsive nodes whose hosts should be pinged now."""
         due = []
         for nodeid in silent:

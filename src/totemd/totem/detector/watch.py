@@ -124,7 +124,7 @@ def _send(core: Core, peers: list[NodeId], probed: list[NodeId], *, asks: bool, 
     about = dict.fromkeys([*peers, *detector.gone, *detector.quarantine.cases, *heard])
     heartbeats.send(core, flags, about, probed)
     if late and now >= detector.progress_at + timing.late_s + timing.interval_s / 2:
-        hosts = detector.hosts.to_ask(unheard, now)
+        hosts = detector.hosts.due_for_probe(unheard, now)
         if hosts:
             core.emit(ProbeHosts(hosts, encode_probe(Probe(core.me, 0, 0))))
 
