@@ -18,14 +18,13 @@ import sys
 import tempfile
 import time
 from concurrent.futures import ProcessPoolExecutor
-from contextlib import closing
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).parents[1] / "tests" / "lab"))
 
+from totemd_lab.namespaces import NamespaceCluster
 from totemd_lab.places import LabError
-from totemd_lab.ring import Lab
 from totemd_lab.stack import pacemaker, sbd
 from totemd_lab.stack.fencing import Failover, Fault, measure_failover, ring_settings
 
@@ -67,7 +66,10 @@ def run_case(case: Case, delay_s: float) -> Failover | LabError:
     kinds = "CCC" if case.daemon == "corosync" else "TTT"
     settings = ring_settings(TOKENS_MS[case.token], SILENCES_MS[case.daemon])
     try:
-        with tempfile.TemporaryDirectory(prefix="fencing-") as name, closing(Lab(Path(name), kinds, settings)) as lab:
+        with (
+            tempfile.TemporaryDirectory(prefix="fencing-") as name,
+            NamespaceCluster(Path(name), kinds, settings) as lab,
+        ):
             return measure_failover(lab, FAULTS[case.fault])
     except LabError as error:
         return error

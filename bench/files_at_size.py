@@ -24,8 +24,8 @@ from totemd.client import Delivered, Files, TotemdClientError, files, open_files
 from totemd.client.blocking import connect  # noqa: E402
 from totemd_bench.plan import Engine, Options  # noqa: E402
 from totemd_bench.stage import Programs, Ring, Stage, installed, settings_for  # noqa: E402
-from totemd_lab.nodes import TotemdNode  # noqa: E402
-from totemd_lab.ring import wait_until  # noqa: E402
+from totemd_lab.namespaces import TotemdNode  # noqa: E402
+from totemd_lab.waiting import wait_until  # noqa: E402
 
 MIB = 1024 * 1024
 PAGE_BYTES = 4096

@@ -22,7 +22,7 @@ from totemd.cli.files.times import format_time  # noqa: E402
 from totemd.client import Files, open_files  # noqa: E402
 from totemd_bench.plan import Engine, Options  # noqa: E402
 from totemd_bench.stage import Programs, Ring, Stage, installed, settings_for  # noqa: E402
-from totemd_lab.nodes import TotemdNode  # noqa: E402
+from totemd_lab.namespaces import TotemdNode  # noqa: E402
 
 STEPS = 500
 DIRECTORIES = 10

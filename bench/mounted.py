@@ -30,8 +30,8 @@ from files_at_size import STEPS, Store, mounted  # noqa: E402
 from totemd.client import open_files  # noqa: E402
 from totemd_bench.plan import Engine, Options  # noqa: E402
 from totemd_bench.stage import Programs, Ring, Stage, installed, settings_for  # noqa: E402
-from totemd_lab.nodes import TotemdNode  # noqa: E402
-from totemd_lab.ring import wait_until  # noqa: E402
+from totemd_lab.namespaces import TotemdNode  # noqa: E402
+from totemd_lab.waiting import wait_until  # noqa: E402
 
 PARTS = ("nginx", "directory", "latency")
 PORT = 8080

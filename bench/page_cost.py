@@ -30,9 +30,8 @@ from load_python import cpu_ns  # noqa: E402
 from totemd.client import blocking  # noqa: E402
 from totemd.client.records import Delivered  # noqa: E402
 from totemd_lab.configuration import RingSettings  # noqa: E402
+from totemd_lab.namespaces import NamespaceCluster, TotemdNode  # noqa: E402
 from totemd_lab.network.reservations import reserve_port  # noqa: E402
-from totemd_lab.nodes import TotemdNode  # noqa: E402
-from totemd_lab.ring import Lab  # noqa: E402
 
 SETTLE_S = 1.0
 """Delay between the first viewer's first request and the measurement."""
@@ -140,7 +139,7 @@ def one_round(
 def ring(directory: Path, kinds: str) -> Iterator[list[TotemdNode]]:
     """Run a ring on this process's loopback addresses."""
     settings = RingSettings("udpu", port=reserve_port(), mcast_address=None)
-    with closing(Lab(directory, kinds, settings, bridged=False)) as lab:
+    with NamespaceCluster(directory, kinds, settings, bridged=False) as lab:
         lab.start()
         lab.wait_formed()
         yield [node for node in lab.nodes if isinstance(node, TotemdNode)]

@@ -30,9 +30,9 @@ from typing import Final
 sys.path.insert(0, str(Path(__file__).parents[1] / "tests" / "lab"))
 
 from totemd.client.errors import TotemdClientError
+from totemd_lab import faults
 from totemd_lab.clients import connect
-from totemd_lab.network import link_faults
-from totemd_lab.nodes import Node
+from totemd_lab.namespaces import NamespaceNode
 from totemd_sick import sickness
 from totemd_sick.cluster import RINGS, Cluster, Setup, running_cluster
 
@@ -64,12 +64,12 @@ def disturb(cluster: Cluster, kind: str, source: random.Random) -> None:
     node = cluster.nodes[source.choice(RESTARTED) if kind in ("restart", "kill") else source.randint(1, NODES)]
     if kind in ("restart", "kill"):
         if kind == "restart":
-            node.terminate()
+            node.stop()
         node.kill()
         time.sleep(source.uniform(0.0, 2.0))
         node.start()
     elif kind == "cut":
-        with link_faults.silenced(cluster.lab, [node]):
+        with faults.silenced(cluster.lab, [node]):
             time.sleep(source.uniform(0.2, 4.0))
     elif kind == "sick":
         with sickness.draw(source.choice(sickness.KINDS), source.random(), source).applied(cluster.lab, node.nodeid):
@@ -78,7 +78,7 @@ def disturb(cluster: Cluster, kind: str, source: random.Random) -> None:
         visit(node)
 
 
-def visit(node: Node) -> None:
+def visit(node: NamespaceNode) -> None:
     """Connect short-lived clients. Half of them disconnect without leaving their group."""
     # The daemon may be starting, or between two rings.
     with suppress(TotemdClientError):

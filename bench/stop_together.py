@@ -20,7 +20,7 @@ sys.path[:0] = [str(HERE), str(HERE.parent / "tests" / "lab")]
 from totemd_bench.plan import Engine, Options  # noqa: E402
 from totemd_bench.stage import Programs, Ring, RingError, Stage, installed, settings_for  # noqa: E402
 from totemd_bench.watch import Watchers  # noqa: E402
-from totemd_lab.nodes import CorosyncNode  # noqa: E402
+from totemd_lab.namespaces import CorosyncNode  # noqa: E402
 
 SLOW_S = 0.5
 FORM_S = 120.0

@@ -15,7 +15,7 @@ from pathlib import Path
 sys.path.insert(0, str(Path(__file__).parents[1] / "tests" / "lab"))
 
 from totemd_lab.booted import MachineRoom
-from totemd_lab.network.link_faults import impaired_port
+from totemd_lab.faults import impaired_port
 from totemd_lab.network.relay import Impairment
 from totemd_lab.witnessed.cases import CASES, boot_stale_node, run_case, violations
 from totemd_lab.witnessed.hosts import NODES, WITNESS, Site
@@ -73,7 +73,7 @@ def main() -> int:
             stack.callback(site.save_journals, arguments.journals)
         if arguments.round_trip:
             host, delay = site.hosts[WITNESS], Impairment(delay_s=arguments.round_trip / 2000)
-            stack.enter_context(impaired_port(site.switch, host.port, delay, host.out / "relay.log"))
+            stack.enter_context(impaired_port(site.switch, host.port, delay))
         site.follow_manual("Add a witness")
         site.start_load()
         failed = False

@@ -87,7 +87,7 @@ def cold_start(ring: Ring, bound_s: float) -> Figures:
 
 def leave(ring: Ring, options: Options) -> Figures:
     """Stop the last node with SIGTERM and time the membership change."""
-    return _without_last(ring, options, lambda: ring.nodes[-1].terminate(20.0))
+    return _without_last(ring, options, lambda: ring.nodes[-1].stop(20.0))
 
 
 def kill(ring: Ring, options: Options) -> Figures:

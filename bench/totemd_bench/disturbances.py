@@ -15,8 +15,8 @@ from totemd_bench.figures import Figures
 from totemd_bench.plan import Options, token_s
 from totemd_bench.stage import Ring
 from totemd_bench.watch import View, Watchers
+from totemd_lab.namespaces import NamespaceNode
 from totemd_lab.network.faults import heal, lose, silence
-from totemd_lab.nodes import Node
 
 FORMED_S: Final = 20.0
 
@@ -38,7 +38,7 @@ class Done:
         return f"{self.drawn.kind} at n{self.nodeid} for {self.took_s:.3f} s (meant: {self.drawn.lasts_s:.3f} s)"
 
 
-def disturb(node: Node, disturbance: Disturbance) -> Done:
+def disturb(node: NamespaceNode, disturbance: Disturbance) -> Done:
     """Apply a disturbance to the node, then undo it."""
     begin: list[Callable[[], object]] = []
     end: list[Callable[[], object]] = []

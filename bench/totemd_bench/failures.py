@@ -15,8 +15,8 @@ from totemd_bench.figures import Figures
 from totemd_bench.plan import Cell, Options
 from totemd_bench.stage import STAGGER_S, Ring, RingError
 from totemd_bench.watch import View, Watchers
+from totemd_lab.namespaces import CorosyncNode, NamespaceNode
 from totemd_lab.network.faults import drop_everything_from, heal
-from totemd_lab.nodes import CorosyncNode, Node
 from totemd_lab.places import Process
 
 PULSE_S: Final = 0.05
@@ -45,7 +45,9 @@ Delivery: TypeAlias = tuple[int, int]
 class Pulses:
     """A heartbeat client on each node; those on `senders` multicast every `interval_s`."""
 
-    def __init__(self, ring: Ring, nodes: Iterable[Node], senders: Sequence[Node], interval_s: float) -> None:
+    def __init__(
+        self, ring: Ring, nodes: Iterable[NamespaceNode], senders: Sequence[NamespaceNode], interval_s: float
+    ) -> None:
         tag = time.monotonic_ns()
         self._outputs: dict[int, Path] = {}
         self._processes: list[Process] = []
@@ -119,13 +121,13 @@ def rings_for_nothing(views: Mapping[int, Sequence[View]]) -> int:
     )
 
 
-def victims_of(cell: Cell, nodes: Sequence[Node], number: int) -> list[Node]:
+def victims_of(cell: Cell, nodes: Sequence[NamespaceNode], number: int) -> list[NamespaceNode]:
     """Choose the nodes for failure `number` (from 0): in turn the last node, the representative, its successor."""
     first = (-1, 0, 1)[number % 3]
     return [nodes[first], nodes[first - 1]] if cell.name == "fail-two" else [nodes[first]]
 
 
-def kill_all_of(node: Node) -> None:
+def kill_all_of(node: NamespaceNode) -> None:
     """Kill the daemon and its children as if simultaneously."""
     with suppress(ProcessLookupError):
         # Pause the daemon first, so that it cannot react to a child's exit.
@@ -138,7 +140,7 @@ def kill_all_of(node: Node) -> None:
         os.kill(node.pid, signal.SIGKILL)
 
 
-def fail(ring: Ring, cell: Cell, victims: Sequence[Node]) -> None:
+def fail(ring: Ring, cell: Cell, victims: Sequence[NamespaceNode]) -> None:
     """Inject the cell's kind of failure into `victims`."""
     if cell.name == "fail-off":
         for node in victims:
@@ -187,7 +189,7 @@ def failure(ring: Ring, options: Options, cell: Cell, number: int) -> Figures:
     }
 
 
-def _start_again(ring: Ring, nodes: Iterable[Node]) -> None:
+def _start_again(ring: Ring, nodes: Iterable[NamespaceNode]) -> None:
     for node in nodes:
         node.close()
         ring.stage.plug(node, up=True)
@@ -211,7 +213,7 @@ def cut(ring: Ring, options: Options, cell: Cell) -> Figures:
         time.sleep(SETTLE_S + WORKS_S)
         begin = time.monotonic_ns()
         for node, unheard in deaf.items():
-            drop_everything_from(node, [unheard.member.address])
+            drop_everything_from(node, [unheard.address])
         time.sleep(options.cut_s)
         end = time.monotonic_ns()
         for node in deaf:

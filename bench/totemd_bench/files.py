@@ -13,7 +13,7 @@ from totemd_bench.figures import Figures, percentile
 from totemd_bench.plan import Cell
 from totemd_bench.stage import SOURCES, Ring, RingError, Stage
 from totemd_lab.configuration import Member
-from totemd_lab.nodes import TotemdNode
+from totemd_lab.namespaces import TotemdNode
 from totemd_lab.places import LabError, Place, Process, run
 
 PROGRAM: Final = SOURCES / "write_files.py"

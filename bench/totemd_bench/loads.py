@@ -8,7 +8,7 @@ from pathlib import Path
 from totemd_bench.figures import Figures, cost_figures, latency_figures, load_figures, parse_client, worst_node_figures
 from totemd_bench.plan import IDEAL, LIBCPG, Network, Step
 from totemd_bench.stage import SOURCES, Ring, RingError
-from totemd_lab.nodes import Node, TotemdNode
+from totemd_lab.namespaces import NamespaceNode, TotemdNode
 from totemd_lab.places import Process
 
 POLL_S = 0.05
@@ -72,22 +72,22 @@ class LoadRun:
                     raise RingError(self._why(waiting))
                 del waiting[node]
             if time.monotonic() > deadline:
-                raise RingError(f"the clients of {', '.join(node.member.name for node in waiting)} do not end")
+                raise RingError(f"the clients of {', '.join(node.name for node in waiting)} do not end")
 
-    def _why(self, waiting: dict[Node, Process]) -> str:
+    def _why(self, waiting: dict[NamespaceNode, Process]) -> str:
         """Collect the output and daemon logs of all failed clients, since one failure causes others."""
         time.sleep(SETTLE_S)
         reasons = []
         for node, process in waiting.items():
             if not process.running() and process.wait(1.0) != 0:
                 said = process.output.read_text().removeprefix("joined").strip()[-200:]
-                reasons.append(f"the client of {node.member.name} failed: {said or 'it said nothing'}")
+                reasons.append(f"the client of {node.name} failed: {said or 'it said nothing'}")
             lines = [line for line in node.log_text().splitlines() if REASON.search(line)]
-            reasons += [f"{node.member.name} logged: {line[-200:]}" for line in lines[-1:]]
+            reasons += [f"{node.name} logged: {line[-200:]}" for line in lines[-1:]]
         ended = self._ring.ended()
         return "; ".join([*reasons, ended] if ended else reasons)
 
-    def _argv(self, index: int, node: Node) -> list[str]:
+    def _argv(self, index: int, node: NamespaceNode) -> list[str]:
         cell, count = self._cell, len(self._nodes)
         program = [str(self._ring.programs.libcpg)]
         if self._client != LIBCPG:
@@ -109,7 +109,7 @@ class LoadRun:
             str(self._file(node, "records")),
         ]
 
-    def _file(self, node: Node, name: str) -> Path:
+    def _file(self, node: NamespaceNode, name: str) -> Path:
         return node.directory / f"{self._tag}.{name}"
 
     def _figures(self, outputs: list[str]) -> Figures:

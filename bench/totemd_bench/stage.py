@@ -15,9 +15,9 @@ from totemd_bench.plan import IDEAL, MANAGED, Engine, Network, Options
 from totemd_bench.switch import PRIORITY, Switch, mac_address, set_static_arp
 from totemd_lab.configuration import Member, RingSettings, corosync_conf
 from totemd_lab.loads import compile_client
-from totemd_lab.managed import write_managed
+from totemd_lab.namespaces import CorosyncNode, NamespaceNode, TotemdNode
+from totemd_lab.namespaces.managed import write_managed
 from totemd_lab.network.faults import drop_multicasts, heal
-from totemd_lab.nodes import CorosyncNode, Node, TotemdNode
 from totemd_lab.places import PRIVATE_MOUNTS, Bridge, Namespace
 from totemd_lab.released import NoHistoryError, install_released
 
@@ -105,7 +105,7 @@ class Stage:
         assert self._switch is not None or network == IDEAL
         return {} if self._switch is None else self._switch.set_network(network)
 
-    def plug(self, node: Node, *, up: bool) -> None:
+    def plug(self, node: NamespaceNode, *, up: bool) -> None:
         """Connect or disconnect a node's bridge port. The node keeps its address."""
         self._bridge.set_port(node.nodeid, up)
 
@@ -143,7 +143,7 @@ class Ring:
         self.engine = engine
         self.directory = directory
         self.programs = programs
-        self.nodes: list[Node] = []
+        self.nodes: list[NamespaceNode] = []
         self.formed_s = 0.0
         """Time from the start of the first daemon to full membership."""
         for member, place in zip(stage.members, stage.places, strict=False):
@@ -188,14 +188,14 @@ class Ring:
             self.start_node(node)
         return first_ns
 
-    def start_node(self, node: Node) -> None:
+    def start_node(self, node: NamespaceNode) -> None:
         """Start one daemon."""
         node.start()
         pid_file(node).write_text(f"{node.pid}\n")
 
     def ended(self) -> str | None:
         """Describe the daemons that have exited, or return None if all are running."""
-        names = [f"{node.member.name} {last_line(node)}" for node in self.nodes if not node.running()]
+        names = [f"{node.name} {last_line(node)}" for node in self.nodes if not node.running()]
         return f"ended: {'; '.join(names)}" if names else None
 
     def yield_to_switch(self) -> None:
@@ -225,12 +225,12 @@ class Ring:
         self.stage.sweep()
 
 
-def pid_file(node: Node) -> Path:
+def pid_file(node: NamespaceNode) -> Path:
     """Where watching clients find the daemon's process id."""
     return node.directory / "pid"
 
 
-def last_line(node: Node) -> str:
+def last_line(node: NamespaceNode) -> str:
     """Return the last line of a node's log, for error messages."""
     lines = [line for line in node.log_text(whole=True).splitlines() if line.strip()]
     return lines[-1][-160:] if lines else "(no log)"

@@ -6,7 +6,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from totemd_bench.stage import Ring, RingError, last_line, pid_file
-from totemd_lab.nodes import Node
+from totemd_lab.namespaces import NamespaceNode
 from totemd_lab.places import Namespace, Process
 
 POLL_S = 0.02
@@ -50,14 +50,14 @@ def since(views: Sequence[View], members: Iterable[int]) -> View | None:
 class Watchers:
     """A client on each node that records membership and quorum changes."""
 
-    def __init__(self, ring: Ring, nodes: Iterable[Node]) -> None:
+    def __init__(self, ring: Ring, nodes: Iterable[NamespaceNode]) -> None:
         self._ring = ring
         self._outputs: dict[int, Path] = {}
         self._processes: list[Process] = []
         for node in nodes:
             self.add(node)
 
-    def add(self, node: Node) -> None:
+    def add(self, node: NamespaceNode) -> None:
         """Watch one more node; it may still have to be started."""
         output = node.directory / f"view-{time.monotonic_ns()}"
         self._outputs[node.nodeid] = output

@@ -13,10 +13,10 @@ from pathlib import Path
 
 from totemd_incidents.plan import Incident
 from totemd_incidents.stage import HOST_FAULTS, Stage, require
-from totemd_lab.managed import KEYFILE
-from totemd_lab.network.link_faults import address_stolen, impaired, silenced
+from totemd_lab.faults import address_stolen, impaired, silenced
+from totemd_lab.namespaces import TotemdNode
+from totemd_lab.namespaces.managed import KEYFILE
 from totemd_lab.network.relay import Impairment
-from totemd_lab.nodes import TotemdNode
 from totemd_lab.places import PYTHON, LabError, Namespace, Place, run
 
 
@@ -40,7 +40,7 @@ def _cable(stage: Stage, incident: Incident, node: TotemdNode) -> bool:
 
 
 def _packet_filter(stage: Stage, incident: Incident, node: TotemdNode) -> bool:
-    hold, address, port = stage.cleanup.enter_context, node.member.address, stage.lab.settings.port
+    hold, address, port = stage.cleanup.enter_context, node.address, stage.lab.settings.port
 
     def in_switch(rules: str) -> None:
         hold(_filtered(stage.lab.bridge.place, f"bridge lab_{incident.kind}", forward=rules))
@@ -64,7 +64,7 @@ def _packet_filter(stage: Stage, incident: Incident, node: TotemdNode) -> bool:
             in_switch(f"ip daddr {stage.qnetd_address} counter drop; ip saddr {stage.qnetd_address} counter drop")
         case "nat":
             outside = stage.lab.settings.network.format(150 + node.nodeid)
-            node.terminate()
+            node.stop()
             # The node answers ARP for the translated address, as the NAT router would.
             run(node.place, ["ip", "address", "add", f"{outside}/32", "dev", "lo"])
             outbound = f"ip saddr {address} counter ip saddr set {outside}"
@@ -94,7 +94,7 @@ def _daemon(stage: Stage, incident: Incident, node: TotemdNode) -> bool:
         case "clone":
             _clone(stage, node, lab.settings.network.format(100 + node.nodeid))
         case "twin":
-            _clone(stage, node, node.member.address)
+            _clone(stage, node, node.address)
         case "no_secauth":
             restart_with(node, r" *secauth: on\n *keyfile: .*\n", "")
         case "wrong_key":
@@ -214,7 +214,7 @@ def _clone(stage: Stage, node: TotemdNode, address: str) -> None:
     clone = TotemdNode(replace(node.member, address=address), place, stage.directory / f"clone{node.nodeid}")
     stage.cleanup.callback(clone.close)
     shutil.copytree(node.state, clone.state, dirs_exist_ok=True)
-    clone.conf.write_text(node.conf.read_text().replace(f"{node.member.address}\n", f"{address}\n"))
+    clone.conf.write_text(node.conf.read_text().replace(f"{node.address}\n", f"{address}\n"))
     if stage.plan.ring == "managed":
         shutil.copy(f"/proc/{node.pid}/root{KEYFILE}", f"/proc/{place.pid}/root{KEYFILE}")
     _start(clone)
@@ -224,7 +224,7 @@ def restart_with(node: TotemdNode, pattern: str, replacement: str) -> None:
     """Restart the daemon with an edited configuration file."""
     text, count = re.subn(pattern, replacement, node.conf.read_text())
     assert count == 1, pattern
-    node.terminate()
+    node.stop()
     node.conf.write_text(text)
     _start(node)
 
@@ -243,7 +243,7 @@ def _stop(stage: Stage, node: TotemdNode, service: str) -> None:
 def _shut_down(stage: Stage, node: TotemdNode) -> None:
     _stop(stage, node, "store")
     _stop(stage, node, "qdevice")
-    node.terminate()
+    node.stop()
 
 
 def _host_faults(node: TotemdNode) -> tuple[int, ...]:

@@ -6,17 +6,16 @@ import struct
 import tempfile
 import time
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any, Final
 
 from totemd_incidents.plan import DEVICE_KINDS, Run
 from totemd_lab.configuration import RingSettings
-from totemd_lab.managed import write_managed
-from totemd_lab.nodes import TotemdNode
+from totemd_lab.namespaces import NamespaceCluster, TotemdNode
+from totemd_lab.namespaces.managed import write_managed
 from totemd_lab.places import PYTHON, LabError, Machine, Place, Process, run
-from totemd_lab.ring import Lab
 from totemd_lab.stack.device import RUN_DIRECTORIES, add_device
 from totemd_lab.waiting import wait_until
 
@@ -51,7 +50,7 @@ class Stage:
         if plan.ring in ("udpu", "knet"):
             totem |= {"secauth": "on", "keyfile": str(self.write_key("key"))}
         settings = RingSettings("udp" if plan.ring == "managed" else plan.ring, totem=totem)
-        self.lab = cleanup.enter_context(closing(Lab(directory, "T" * plan.size, settings)))
+        self.lab = cleanup.enter_context(NamespaceCluster(directory, "T" * plan.size, settings))
         self.nodes = {node.nodeid: node for node in self.lab.nodes if isinstance(node, TotemdNode)}
         self.services: dict[int, dict[str, Process]] = {nodeid: {} for nodeid in self.nodes}
         """Each node's processes other than the daemon, by name."""

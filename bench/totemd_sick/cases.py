@@ -9,7 +9,8 @@ from pathlib import Path
 from typing import Final
 
 from totemd_lab.clients import connect
-from totemd_lab.network import faults, link_faults
+from totemd_lab.faults import silenced
+from totemd_lab.network import faults
 from totemd_lab.places import SLOWNESS, LabError
 from totemd_sick.cluster import Cluster, Setup, running_cluster
 from totemd_sick.sickness import Sickness
@@ -133,7 +134,7 @@ class Outage(Case):
 
     def _play(self, cluster: Cluster, limits: Limits, result: Result) -> None:
         lab, began = cluster.lab, time.monotonic()
-        with link_faults.silenced(lab, lab.nodes if self.whole_switch else [lab.node(self.victim)]):
+        with silenced(lab, lab.nodes if self.whole_switch else [lab.node(self.victim)]):
             time.sleep(self.seconds)
         traces = _heal(cluster, self.seconds + limits.return_margin_s, result).values()
         result.require_zero("quorum_losses", sum(trace.quorum_losses(began) for trace in traces))

@@ -10,10 +10,8 @@ from pathlib import Path
 from typing import Final
 
 from totemd_lab.configuration import RingSettings
-from totemd_lab.managed import start_managed
-from totemd_lab.nodes import TotemdNode
+from totemd_lab.namespaces import NamespaceCluster, TotemdNode
 from totemd_lab.places import LabError, Machine, Process
-from totemd_lab.ring import Lab
 from totemd_lab.waiting import wait_until
 from totemd_sick.traces import Trace, all_delivered_since, parse_trace
 
@@ -52,7 +50,7 @@ class Setup:
 class Cluster:
     """The running nodes and what their clients have recorded."""
 
-    def __init__(self, lab: Lab) -> None:
+    def __init__(self, lab: NamespaceCluster) -> None:
         self.lab = lab
         self.nodes = {node.nodeid: node for node in lab.nodes if isinstance(node, TotemdNode)}
 
@@ -101,9 +99,9 @@ def _recording(node: TotemdNode) -> Path:
 def running_cluster(directory: Path, setup: Setup) -> Iterator[Cluster]:
     """Start the daemons and their clients, and wait until messages flow. Raises LabError if they do not."""
     with ExitStack() as stack:
-        lab = stack.enter_context(closing(Lab(directory, "T" * setup.nodes, setup.settings(directory))))
+        lab = stack.enter_context(NamespaceCluster(directory, "T" * setup.nodes, setup.settings(directory)))
         if setup.ring == "managed":
-            start_managed(lab)
+            lab.enrol()
         else:
             lab.start()
         lab.wait_formed()

@@ -5,9 +5,9 @@ from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from typing import Final
 
-from totemd_lab.network import link_faults
+from totemd_lab import faults
+from totemd_lab.namespaces import NamespaceCluster
 from totemd_lab.network.relay import Impairment
-from totemd_lab.ring import Lab
 
 KINDS: Final = ("loss", "delay", "flapping", "mtu", "stolen")
 
@@ -20,11 +20,11 @@ class Sickness:
     impairment: Impairment | None
     """None: the node's address is stolen."""
 
-    def applied(self, lab: Lab, nodeid: int) -> AbstractContextManager[None]:
+    def applied(self, lab: NamespaceCluster, nodeid: int) -> AbstractContextManager[None]:
         """Apply the fault until the context ends."""
         if self.impairment is None:
-            return link_faults.address_stolen(lab, lab.node(nodeid))
-        return link_faults.impaired(lab, lab.node(nodeid), self.impairment)
+            return faults.address_stolen(lab, lab.node(nodeid))
+        return faults.impaired(lab, lab.node(nodeid), self.impairment)
 
 
 STOLEN: Final = Sickness("stolen address", None)

@@ -17,7 +17,7 @@ from totemd_bench.plan import LIBCPG, MANAGED, Engine, Network, Options, cell_na
 from totemd_bench.stage import Programs, Ring, RingError, Stage
 from totemd_bench.suite import FORM_ATTEMPTS, Key, Results, Suite
 from totemd_lab.configuration import RingSettings
-from totemd_lab.nodes import TotemdNode
+from totemd_lab.namespaces import TotemdNode
 
 pytestmark = pytest.mark.realtime
 
@@ -186,7 +186,6 @@ def test_the_managed_subject_can_rotate_its_key(tmp_path: Path) -> None:
             changes.form(ring, 60.0)
             node = ring.nodes[-1]
             assert isinstance(node, TotemdNode)
-            status, output = node.control("cluster", "rotate-key")
-            assert status == 0, output
+            node.ctl("cluster", "rotate-key")
         finally:
             ring.stop()

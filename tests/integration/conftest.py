@@ -3,7 +3,7 @@
 import os
 import tempfile
 from collections.abc import Iterator
-from contextlib import ExitStack, closing
+from contextlib import ExitStack
 from dataclasses import replace
 from pathlib import Path
 
@@ -11,9 +11,9 @@ import pytest
 
 from totemd_lab.configuration import RingSettings
 from totemd_lab.loads import SOURCE, compile_client
+from totemd_lab.namespaces import LabMaker, NamespaceCluster
 from totemd_lab.network.reservations import reserve_port
 from totemd_lab.players import LIBRARIES, compile_players
-from totemd_lab.ring import Lab, LabMaker
 
 
 @pytest.fixture(scope="session")
@@ -40,9 +40,11 @@ def make_lab(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LabMaker]:
     """Builds rings in namespaces: make_lab("CTC", RingSettings(...)). All are removed at the test's end."""
     with ExitStack() as labs:
 
-        def make(kinds: str, settings: RingSettings | None = None) -> Lab:
+        def make(kinds: str, settings: RingSettings | None = None, *, managed: bool = False) -> NamespaceCluster:
             # Not tmp_path: a socket's path must stay below 108 bytes.
-            return labs.enter_context(closing(Lab(tmp_path_factory.mktemp("lab"), kinds, settings)))
+            return labs.enter_context(
+                NamespaceCluster(tmp_path_factory.mktemp("lab"), kinds, settings, managed=managed)
+            )
 
         yield make
 
@@ -52,8 +54,10 @@ def make_loopback_lab(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LabM
     """Builds rings of totemd nodes on 127.0.0.0/8, which need no privilege, on a free port."""
     with ExitStack() as labs:
 
-        def make(kinds: str, settings: RingSettings | None = None) -> Lab:
+        def make(kinds: str, settings: RingSettings | None = None, *, managed: bool = False) -> NamespaceCluster:
             chosen = replace(settings or RingSettings(transport="udpu"), port=reserve_port())
-            return labs.enter_context(closing(Lab(tmp_path_factory.mktemp("lab"), kinds, chosen, bridged=False)))
+            return labs.enter_context(
+                NamespaceCluster(tmp_path_factory.mktemp("lab"), kinds, chosen, managed=managed, bridged=False)
+            )
 
         yield make

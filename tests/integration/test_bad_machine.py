@@ -3,21 +3,20 @@
 import pytest
 
 from totemd_lab.configuration import RingSettings
-from totemd_lab.nodes import Node
+from totemd_lab.namespaces import LabMaker, NamespaceNode
 from totemd_lab.places import run
-from totemd_lab.ring import LabMaker
 
 pytestmark = pytest.mark.root
 
 SMALL = "size=64k"
 
 
-def mount(node: Node, options: str) -> None:
+def mount(node: NamespaceNode, options: str) -> None:
     """Put the node's state directory on a file system of its own."""
     run(node.place, ["mount", "-t", "tmpfs", "-o", options, "lab", str(node.state)])
 
 
-def fill(node: Node) -> None:
+def fill(node: NamespaceNode) -> None:
     """Fill the file system that holds the node's state directory."""
     run(node.place, ["dd", "if=/dev/zero", f"of={node.state}/ballast", "bs=4k"], check=False)
 

@@ -15,9 +15,8 @@ import pytest
 
 from totemd_lab import native
 from totemd_lab.configuration import RingSettings
-from totemd_lab.nodes import Node, TotemdNode
+from totemd_lab.namespaces import LabMaker, NamespaceCluster, NamespaceNode, TotemdNode
 from totemd_lab.places import Process
-from totemd_lab.ring import Lab, LabMaker
 from totemd_lab.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.realtime]
@@ -36,7 +35,7 @@ NOTE = "date +%s.%N"
 class Guest:
     """A process gated by the wait command of totemd-quorum.service."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: NamespaceNode) -> None:
         assert isinstance(node, TotemdNode)
         self.node = node
         self._began = node.directory / "guest"
@@ -63,20 +62,20 @@ def waiting_command() -> list[str]:
     return str(command).split()
 
 
-def quorate(node: Node) -> bool:
+def quorate(node: NamespaceNode) -> bool:
     assert isinstance(node, TotemdNode)
     status = native.status(node.socket) if node.running() else None
     return status is not None and bool(status["quorate"])
 
 
-def random_order(lab: Lab) -> list[Node]:
+def random_order(lab: NamespaceCluster) -> list[NamespaceNode]:
     given = os.environ.get("TOTEMD_COLD_START_ORDER")
     if given:
         return [lab.node(int(number)) for number in given.split(",")]
     return random.sample(lab.nodes, len(lab.nodes))
 
 
-def play(lab: Lab, *, late: Node | None = None) -> None:
+def play(lab: NamespaceCluster, *, late: NamespaceNode | None = None) -> None:
     """Run a cold start. All guests wait from the beginning, except that of `late`, which starts with its node."""
     order = random_order(lab)
     gaps = [random.uniform(0, GAP_S) for _ in order]

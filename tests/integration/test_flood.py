@@ -8,9 +8,8 @@ import pytest
 from totemd_lab import native
 from totemd_lab.configuration import RingSettings
 from totemd_lab.loads import SOURCE, Load, LoadPlan, check_one_order, mixed_sizes
-from totemd_lab.nodes import Node, TotemdNode
+from totemd_lab.namespaces import LabMaker, NamespaceCluster, NamespaceNode, TotemdNode
 from totemd_lab.places import Place, Process
-from totemd_lab.ring import Lab, LabMaker
 
 pytestmark = [pytest.mark.root, pytest.mark.slow, pytest.mark.first]
 
@@ -29,9 +28,11 @@ GROWTH_MAX_BYTES = 8 * 1024 * 1024
 """A leak of 64 bytes per dropped datagram would exceed this. 2 to 3 MiB is normal for any flood duration."""
 
 
-def flood(lab: Lab, place: Place, address: str, kind: str, count: int, rate_per_s: int = RATE_PER_S) -> Process:
+def flood(
+    lab: NamespaceCluster, place: Place, address: str, kind: str, count: int, rate_per_s: int = RATE_PER_S
+) -> Process:
     """Start a flood from `address` to all other nodes."""
-    targets = [node.member.address for node in lab.nodes if node.member.address != address]
+    targets = [node.address for node in lab.nodes if node.address != address]
     assert lab.settings.mcast_address is not None
     where = [lab.settings.mcast_address, str(lab.settings.port), address]
     argv = [
@@ -48,7 +49,7 @@ def flood(lab: Lab, place: Place, address: str, kind: str, count: int, rate_per_
     return Process(place, argv, lab.directory / f"flood-{kind}", {"PYTHONPATH": str(SOURCE.parent)})
 
 
-def dropped(node: Node) -> int:
+def dropped(node: NamespaceNode) -> int:
     """How many datagrams a node has counted as dropped."""
     assert isinstance(node, TotemdNode)
     stats = native.ask(node.socket, "stats", timeout_s=10)
@@ -64,7 +65,7 @@ def test_flood(make_lab: LabMaker, libcpg_program: Path) -> None:
     member = lab.node(3)
     floods = [
         flood(lab, *lab.add_stranger(), "hostile", FROM_STRANGER),
-        flood(lab, member.place, member.member.address, "malformed", FROM_MEMBER),
+        flood(lab, member.place, member.address, "malformed", FROM_MEMBER),
     ]
     loads = []
     for node in lab.nodes:

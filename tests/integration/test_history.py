@@ -8,8 +8,7 @@ import pytest
 from test_sealed_loopback import settings, write_key
 
 from totemd.cli import ctl
-from totemd_lab.nodes import Node, TotemdNode
-from totemd_lab.ring import LabMaker
+from totemd_lab.namespaces import LabMaker, NamespaceNode, TotemdNode
 from totemd_lab.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.forked]
@@ -22,7 +21,7 @@ def test_a_node_that_crashes_and_comes_back_with_another_key(
     lab = make_loopback_lab("TTT", common)
     first, _, third = lab.nodes
 
-    def why(node: Node = first) -> tuple[str, str]:
+    def why(node: NamespaceNode = first) -> tuple[str, str]:
         """The cause and the sentence."""
         assert isinstance(node, TotemdNode)
         assert ctl.main(["--socket", str(node.socket), "why", "--json"]) == 0
@@ -38,7 +37,7 @@ def test_a_node_that_crashes_and_comes_back_with_another_key(
     lab.start([third])
     assert wait_until(lambda: why()[0] == "key", 15), why()
     assert wait_until(lambda: "node 3 uses a different key than node" in why(third)[1], 10), why(third)
-    third.terminate()
+    third.stop()
     lab.configure(third, lab.settings)
     lab.start([third])
     lab.wait_formed()

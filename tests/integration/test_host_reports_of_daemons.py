@@ -58,7 +58,7 @@ def test_files_that_would_fail_the_next_start(make_loopback_lab, tmp_path, expec
         expect(lab, "restart", "failed", words)
         (tmp_path / "saved").rename(file)
     conf.write_bytes(edited)
-    assert lab.nodes[1].control("reload")[0] == 0
+    lab.nodes[1].ctl("reload")
     expect(lab, "restart", "passed")
 
 

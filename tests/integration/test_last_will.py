@@ -9,8 +9,7 @@ import pytest
 
 from totemd_lab.clients import connect
 from totemd_lab.configuration import RingSettings
-from totemd_lab.nodes import TotemdNode
-from totemd_lab.ring import Lab, LabMaker
+from totemd_lab.namespaces import LabMaker, NamespaceCluster, TotemdNode
 from totemd_lab.upstream import again_when_a_real_node_aborts
 from totemd_lab.waiting import wait_until
 
@@ -22,7 +21,7 @@ SLOW_MS = 60_000
 SOON_S = 10.0
 
 
-def check_crash(lab: Lab, victim: int, ask: Callable[[], int] = lambda: 0, answer: int = 0) -> None:
+def check_crash(lab: NamespaceCluster, victim: int, ask: Callable[[], int] = lambda: 0, answer: int = 0) -> None:
     """Kill and restart the node, checking that a ring forms quickly each time.
 
     While the node is down, `ask` must return `answer`.
@@ -68,9 +67,9 @@ def test_a_clean_stop_is_not_a_crash_and_leaves_no_process(make_lab: LabMaker) -
     first, second, third = lab.nodes
     assert isinstance(second, TotemdNode)
     keepers = [child_of(node.pid) for node in lab.nodes]
-    assert third.terminate() == 0
+    assert third.stop() == 0
     lab.wait_formed(timeout_s=SOON_S)
-    assert second.control("shutdown")[0] == 0
+    second.ctl("shutdown")
     assert second.wait_end(SOON_S) == 0
     lab.wait_formed(timeout_s=SOON_S)
     first.kill()
@@ -94,7 +93,7 @@ def test_a_crash_does_not_lower_expected_votes(make_lab: LabMaker) -> None:
             return client.status().votes.expected
 
     check_crash(lab, 3, expected, 3)
-    assert lab.node(3).terminate() == 0
+    assert lab.node(3).stop() == 0
     lab.wait_formed(timeout_s=SOON_S)
     assert expected() == 2
 

@@ -4,8 +4,7 @@ import pytest
 
 from totemd_lab.clients import connect, deliveries, wait_members
 from totemd_lab.configuration import RingSettings
-from totemd_lab.nodes import TotemdNode
-from totemd_lab.ring import LabMaker
+from totemd_lab.namespaces import LabMaker, TotemdNode
 from totemd_lab.waiting import wait_until
 
 pytestmark = pytest.mark.realtime
@@ -24,7 +23,7 @@ def test_ring_lifecycle(make_loopback_lab: LabMaker, transport: str) -> None:
     first, second, third = lab.nodes
     lab.start()
     assert lab.wait_formed().quorate
-    assert third.terminate() == 0
+    assert third.stop() == 0
     assert lab.wait_formed().quorate
     second.kill()
     assert not lab.wait_formed().quorate
@@ -40,7 +39,7 @@ def test_stopping_daemon_notifies_its_clients(make_loopback_lab: LabMaker) -> No
     lab.start()
     lab.wait_formed()
     with connect(lab.node(1)) as client:
-        assert lab.node(1).terminate() == 0
+        assert lab.node(1).stop() == 0
         ended = client.wait_closed(5)
     assert ended is not None
     assert ended.reason

@@ -5,8 +5,7 @@ import time
 import pytest
 
 from totemd_lab.configuration import RingSettings
-from totemd_lab.nodes import Node
-from totemd_lab.ring import Lab, LabMaker
+from totemd_lab.namespaces import LabMaker, NamespaceCluster, NamespaceNode
 from totemd_lab.waiting import wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.slow, pytest.mark.first, pytest.mark.forked]
@@ -51,7 +50,7 @@ def test_thirty_two_nodes(make_lab: LabMaker) -> None:
     say("16 restarted, 32 quorate", started)
 
 
-def kill(nodes: list[Node]) -> float:
+def kill(nodes: list[NamespaceNode]) -> float:
     """Kill the nodes simultaneously, and return the time."""
     started = time.monotonic()
     for node in nodes:
@@ -59,7 +58,7 @@ def kill(nodes: list[Node]) -> float:
     return started
 
 
-def wait_not_quorate(lab: Lab) -> None:
+def wait_not_quorate(lab: NamespaceCluster) -> None:
     """Wait until no node calls itself quorate."""
 
     def nobody() -> bool:

@@ -20,9 +20,9 @@ WATCH_S = 8.0
 
 
 def status(node):
-    code, text = node.control("status", "--json")
-    assert code in (0, 2), text
-    return json.loads(text)
+    done = node.ctl("status", "--json", check=None)
+    assert done.returncode in (0, 2), done
+    return json.loads(done.stdout)
 
 
 def ring_of(node):
@@ -70,7 +70,7 @@ def test_a_member_that_one_file_lacks_stays(make_loopback_lab):
     assert (warning["kind"], warning["nodes"]) == ("nodelist", [3])
     assert "not in the nodelist of node 1" in warning["text"]
     # The node is also in the next ring, even when a member restarts with a file that omits it.
-    assert first.terminate() == 0
+    assert first.stop() == 0
     lab.start([first])
     assert lab.wait_formed().quorate
     assert ring_of(first) != ring
@@ -95,7 +95,7 @@ def test_a_node_with_another_transport_is_named_and_left_alone(make_loopback_lab
     first, second, third = lab.nodes
     lab.start()
     assert lab.wait_formed().quorate
-    assert third.terminate() == 0
+    assert third.stop() == 0
     lab.wait_formed([first, second])
     lab.configure(third, replace(lab.settings, transport="udpu"))
     lab.start([third])

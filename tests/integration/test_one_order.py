@@ -6,8 +6,8 @@ import pytest
 
 from totemd_lab.configuration import RingSettings
 from totemd_lab.loads import Load, LoadPlan, check_one_order, mixed_sizes
+from totemd_lab.namespaces import LabMaker
 from totemd_lab.network.faults import drop_multicasts, dropped_packets
-from totemd_lab.ring import LabMaker
 from totemd_lab.upstream import again_when_a_real_node_aborts
 
 pytestmark = [pytest.mark.root, pytest.mark.corosync, pytest.mark.slow, pytest.mark.gate, pytest.mark.long]

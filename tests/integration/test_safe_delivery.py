@@ -5,8 +5,8 @@ import pytest
 from totemd.client import blocking
 from totemd_lab.clients import connect, deliveries, wait_members
 from totemd_lab.configuration import RingSettings
+from totemd_lab.namespaces import LabMaker
 from totemd_lab.network.faults import drop_messages, heal
-from totemd_lab.ring import LabMaker
 from totemd_lab.upstream import again_when_a_real_node_aborts
 
 pytestmark = [pytest.mark.root, pytest.mark.corosync, pytest.mark.gate, pytest.mark.forked]

@@ -10,8 +10,7 @@ import pytest
 from totemd_lab import native
 from totemd_lab.clients import connect, deliveries, wait_members
 from totemd_lab.configuration import RingSettings
-from totemd_lab.nodes import Node, TotemdNode
-from totemd_lab.ring import LabMaker
+from totemd_lab.namespaces import LabMaker, NamespaceNode, TotemdNode
 from totemd_lab.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.forked]
@@ -31,7 +30,7 @@ def write_key(path: Path) -> None:
     path.chmod(0o600)
 
 
-def sealing(node: Node) -> dict[str, int]:
+def sealing(node: NamespaceNode) -> dict[str, int]:
     """Return the node's encryption counters."""
     assert isinstance(node, TotemdNode)
     stats = native.ask(node.socket, "stats", timeout_s=10)
@@ -55,7 +54,7 @@ def test_encrypted_ring_lifecycle(
         wait_members(here, 2)
         there.multicast(b"x" * 100_000)
         assert [len(message.data) for message in deliveries(here, 1, 5.0)] == [100_000]
-    assert third.terminate() == 0
+    assert third.stop() == 0
     assert lab.wait_formed().quorate
     second.kill()
     assert not lab.wait_formed().quorate

@@ -13,10 +13,9 @@ from totemd_lab import native
 from totemd_lab.clients import connect, deliveries, wait_members
 from totemd_lab.configuration import RingSettings
 from totemd_lab.loads import SOURCE
+from totemd_lab.namespaces import LabMaker, NamespaceCluster, NamespaceNode, TotemdNode
 from totemd_lab.network.wire import frames, payloads
-from totemd_lab.nodes import Node, TotemdNode
 from totemd_lab.places import Process
-from totemd_lab.ring import Lab, LabMaker
 from totemd_lab.waiting import wait_until
 
 pytestmark = [pytest.mark.root]
@@ -42,12 +41,12 @@ def settings(key: Path, transport: str) -> RingSettings:
     )
 
 
-def tool(lab: Lab, node: Node, name: str, *words: object) -> Process:
+def tool(lab: NamespaceCluster, node: NamespaceNode, name: str, *words: object) -> Process:
     argv = [sys.executable, "-m", "totemd_lab.network.wire", *map(str, words)]
     return Process(node.place, argv, lab.directory / name, {"PYTHONPATH": str(SOURCE.parent)})
 
 
-def tapped(lab: Lab, seconds: float) -> tuple[Path, Process]:
+def tapped(lab: NamespaceCluster, seconds: float) -> tuple[Path, Process]:
     """Start capturing node 1's traffic."""
     file = lab.directory / f"tap-{time.monotonic_ns()}"
     output = f"{file.name}.output"
@@ -56,7 +55,7 @@ def tapped(lab: Lab, seconds: float) -> tuple[Path, Process]:
     return file, process
 
 
-def sealing(node: Node) -> dict[str, int]:
+def sealing(node: NamespaceNode) -> dict[str, int]:
     assert isinstance(node, TotemdNode)
     stats = native.ask(node.socket, "stats", timeout_s=10)
     assert stats is not None
@@ -64,7 +63,7 @@ def sealing(node: Node) -> dict[str, int]:
     return counters
 
 
-def talk(lab: Lab, count: int) -> None:
+def talk(lab: NamespaceCluster, count: int) -> None:
     """Send messages from node 3 to node 2, and assert that all arrive in order."""
     with (
         connect(lab.node(2)) as one,
@@ -101,14 +100,14 @@ def test_an_encrypted_ring_leaks_no_plaintext(make_lab: LabMaker, tmp_path: Path
     assert lab.wait_formed() == before
 
 
-def flood(lab: Lab, file: Path) -> None:
+def flood(lab: NamespaceCluster, file: Path) -> None:
     """Send forged packets from an outside host and a member's host. Nodes must count them and be unaffected."""
     sizes = {node.nodeid: node.rss_bytes() for node in lab.nodes}
     used = {node.nodeid: node.cpu_s() for node in lab.nodes}
     counted = {node.nodeid: sealing(node) for node in lab.nodes}
     place, address = lab.add_stranger()
     group = [lab.settings.mcast_address] if lab.settings.transport == "udp" else []
-    targets = [*group, *(node.member.address for node in lab.nodes)]
+    targets = [*group, *(node.address for node in lab.nodes)]
     argv = [
         sys.executable,
         "-m",

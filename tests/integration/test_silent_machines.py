@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from totemd_lab.configuration import RingSettings
-from totemd_lab.ring import LabMaker
+from totemd_lab.namespaces import LabMaker
 
 pytestmark = [pytest.mark.root, pytest.mark.gate, pytest.mark.long, pytest.mark.forked]
 

@@ -5,7 +5,7 @@ import re
 import pytest
 
 from totemd_lab.clients import connect
-from totemd_lab.ring import LabMaker
+from totemd_lab.namespaces import LabMaker
 
 pytestmark = [pytest.mark.slow, pytest.mark.realtime]
 

@@ -8,10 +8,9 @@ from pathlib import Path
 
 from totemd_lab.clients import connect, one_order
 from totemd_lab.configuration import RingSettings
+from totemd_lab.namespaces import NamespaceCluster, NamespaceNode, TotemdNode
 from totemd_lab.network.reservations import reserve_port
-from totemd_lab.nodes import Node, TotemdNode
 from totemd_lab.released import Installed
-from totemd_lab.ring import Lab
 from totemd_lab.waiting import wait_until
 
 SETTINGS = {
@@ -31,21 +30,21 @@ def ring_settings(name: str, directory: Path) -> RingSettings:
     return replace(settings, totem={**settings.totem, "keyfile": str(key)})
 
 
-def run_by(node: Node, installed: Installed) -> None:
+def run_by(node: NamespaceNode, installed: Installed) -> None:
     """Use this version from the node's next start on."""
     assert isinstance(node, TotemdNode)
     node.python = installed.python
 
 
-def wait_quorate(lab: Lab, nodes: Sequence[Node]) -> None:
+def wait_quorate(lab: NamespaceCluster, nodes: Sequence[NamespaceNode]) -> None:
     """Wait until exactly these nodes form a ring and have quorum, which may come later than the ring."""
     assert wait_until(lambda: lab.wait_formed(nodes).quorate, 20), lab.describe()
 
 
-def ordered(lab: Lab) -> None:
+def ordered(lab: NamespaceCluster) -> None:
     with ExitStack() as clients:
         one_order([clients.enter_context(connect(node)) for node in lab.nodes])
 
 
-def check_logs(lab: Lab) -> None:
+def check_logs(lab: NamespaceCluster) -> None:
     assert "Traceback" not in "".join(node.log_text(whole=True) for node in lab.nodes)

@@ -4,15 +4,14 @@ Only outcomes are checked, not how long they take: a mixed ring may fall back to
 """
 
 from collections.abc import Iterator
-from contextlib import closing
 
 import pytest
 from by_hand import check_logs, ordered, ring_settings, run_by, wait_quorate
 from traffic import traffic
 
+from totemd_lab.namespaces import NamespaceCluster
 from totemd_lab.network import faults
 from totemd_lab.released import PRESENT, Installed
-from totemd_lab.ring import Lab
 from totemd_lab.waiting import wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.long, pytest.mark.forked]
@@ -21,12 +20,12 @@ pytestmark = [pytest.mark.root, pytest.mark.long, pytest.mark.forked]
 @pytest.fixture(params=["open-released", "sealed-present"])
 def lab(
     request: pytest.FixtureRequest, release_with_files: Installed, tmp_path_factory: pytest.TempPathFactory
-) -> Iterator[Lab]:
+) -> Iterator[NamespaceCluster]:
     """Node 1 is released and node 2 present. The parameter gives the settings and the failing node 3's version."""
     settings, version = request.param.split("-")
     versions = release_with_files, PRESENT, release_with_files if version == "released" else PRESENT
     directory = tmp_path_factory.mktemp("f")
-    with closing(Lab(directory, "TTT", ring_settings(settings, directory))) as lab:
+    with NamespaceCluster(directory, "TTT", ring_settings(settings, directory)) as lab:
         for node, installed in zip(lab.nodes, versions, strict=True):
             run_by(node, installed)
         lab.start()
@@ -34,7 +33,7 @@ def lab(
         yield lab
 
 
-def test_the_majority_survives_a_power_failure_and_a_partition(lab: Lab) -> None:
+def test_the_majority_survives_a_power_failure_and_a_partition(lab: NamespaceCluster) -> None:
     *majority, victim = lab.nodes
     with traffic([node.socket for node in majority]) as running:
         # Neither a last will nor an ICMP error gets out.

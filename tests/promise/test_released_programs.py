@@ -18,9 +18,9 @@ from by_hand import run_by, wait_quorate
 
 from kept_answers import MEASURED, Kept, blurred, changed_json, missing_lines
 from totemd_lab.configuration import RingSettings
+from totemd_lab.namespaces import NamespaceCluster
 from totemd_lab.network.reservations import reserve_port
 from totemd_lab.released import FIRST_RELEASE, PRESENT, RELEASES, Ended, Installed
-from totemd_lab.ring import Lab
 
 FREE = (
     "version",
@@ -113,7 +113,7 @@ class Ring:
     """A hand-configured ring on `port`, with three nodes of one totemd version."""
 
     def __init__(self, directory: Path, installed: Installed, port: int) -> None:
-        self.lab = Lab(directory, "TTT", RingSettings("udpu", port=port, token_ms=2000), bridged=False)
+        self.lab = NamespaceCluster(directory, "TTT", RingSettings("udpu", port=port, token_ms=2000), bridged=False)
         for node in self.lab.nodes:
             run_by(node, installed)
         self.socket = str(self.lab.node(1).socket)

@@ -2,7 +2,7 @@
 
 import re
 from collections.abc import Iterator
-from contextlib import ExitStack, closing
+from contextlib import ExitStack
 from dataclasses import replace
 
 import pytest
@@ -11,9 +11,8 @@ from replicas import Replica, check_equal, wait_writable
 from traffic import traffic
 
 from totemd_lab.clients import connect
-from totemd_lab.nodes import Node, TotemdNode
+from totemd_lab.namespaces import NamespaceCluster, NamespaceNode, TotemdNode
 from totemd_lab.released import FIRST_RELEASE, PRESENT, RELEASES, Installed
-from totemd_lab.ring import Lab
 from totemd_lab.waiting import wait_until
 
 pytestmark = [
@@ -32,10 +31,10 @@ pytestmark = [
 
 
 @pytest.fixture
-def lab(settings: str, released: Installed, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Lab]:
+def lab(settings: str, released: Installed, tmp_path_factory: pytest.TempPathFactory) -> Iterator[NamespaceCluster]:
     """Three released nodes, one ring, configured by hand."""
     directory = tmp_path_factory.mktemp("u")
-    with closing(Lab(directory, "TTT", ring_settings(settings, directory), bridged=False)) as lab:
+    with NamespaceCluster(directory, "TTT", ring_settings(settings, directory), bridged=False) as lab:
         for node in lab.nodes:
             run_by(node, released)
         lab.start()
@@ -44,7 +43,9 @@ def lab(settings: str, released: Installed, tmp_path_factory: pytest.TempPathFac
 
 
 @pytest.fixture
-def replicas(lab: Lab, released: Installed, first_release: Installed) -> Iterator[dict[Node, Replica]]:
+def replicas(
+    lab: NamespaceCluster, released: Installed, first_release: Installed
+) -> Iterator[dict[NamespaceNode, Replica]]:
     """A file store on each node, if the release has one."""
     found = {node: Replica(node.socket, node.directory) for node in lab.nodes if released != first_release}
     with ExitStack() as started:
@@ -55,14 +56,16 @@ def replicas(lab: Lab, released: Installed, first_release: Installed) -> Iterato
         yield found
 
 
-def restart(lab: Lab, replicas: dict[Node, Replica], node: Node, installed: Installed) -> None:
+def restart(
+    lab: NamespaceCluster, replicas: dict[NamespaceNode, Replica], node: NamespaceNode, installed: Installed
+) -> None:
     """Restart a node with another version, on its own files, while the others carry traffic."""
     others = [other for other in lab.nodes if other is not node]
     stores = [replicas[other].socket for other in others if replicas]
     with traffic([other.socket for other in others], stores) as running:
         if replicas:
             replicas[node].stop()
-        assert node.terminate() == 0
+        assert node.stop() == 0
         wait_quorate(lab, others)
         running.wait_progress()
         run_by(node, installed)
@@ -76,14 +79,13 @@ def restart(lab: Lab, replicas: dict[Node, Replica], node: Node, installed: Inst
     ordered(lab)
 
 
-def tell(node: Node, words: str) -> None:
+def tell(node: NamespaceNode, words: str) -> None:
     """Run a command with the totemctl of the node's own version."""
     assert isinstance(node, TotemdNode)
-    status, text = node.control(*words.split())
-    assert status == 0, text
+    node.ctl(*words.split())
 
 
-def change_votes(lab: Lab) -> None:
+def change_votes(lab: NamespaceCluster) -> None:
     """Check that runtime vote changes reach all nodes, whichever version receives the command."""
     for asked, words, known in (
         (lab.node(1), "votes n2 2", (4, 4)),
@@ -95,7 +97,7 @@ def change_votes(lab: Lab) -> None:
         assert wait_until(lambda known=known: {votes_of(node) for node in lab.nodes} == {known}, 10), in_vain  # type: ignore[misc]
 
 
-def edit_and_reload(lab: Lab, token_ms: int) -> None:
+def edit_and_reload(lab: NamespaceCluster, token_ms: int) -> None:
     """Edit the token timeout in all configuration files, and check that a reload applies it on every node."""
     for node in lab.nodes:
         lab.configure(node, replace(lab.settings, token_ms=token_ms))
@@ -103,20 +105,20 @@ def edit_and_reload(lab: Lab, token_ms: int) -> None:
     assert wait_until(lambda: {token_of(node) for node in lab.nodes} == {token_ms}, 10), lab.describe()
 
 
-def votes_of(node: Node) -> tuple[int, int]:
+def votes_of(node: NamespaceNode) -> tuple[int, int]:
     """Return the node's expected and total votes."""
     with connect(node) as client:
         votes = client.status().votes
     return votes.expected, votes.total
 
 
-def token_of(node: Node) -> object:
+def token_of(node: NamespaceNode) -> object:
     """Return the node's effective token timeout."""
     with connect(node) as client:
         return client.cmap_get("runtime.config.totem.token").value
 
 
-def check_last_will(lab: Lab, crashing: Node, witness: Node) -> None:
+def check_last_will(lab: NamespaceCluster, crashing: NamespaceNode, witness: NamespaceNode) -> None:
     """A released node understands a present node's last will. The first release logs it as a leave."""
     mark = len(witness.log_text())
     crashing.kill()
@@ -128,7 +130,7 @@ def check_last_will(lab: Lab, crashing: Node, witness: Node) -> None:
 
 
 def test_a_ring_is_upgraded_and_downgraded_node_by_node(
-    lab: Lab, replicas: dict[Node, Replica], released: Installed
+    lab: NamespaceCluster, replicas: dict[NamespaceNode, Replica], released: Installed
 ) -> None:
     ordered(lab)
     first, second, third = lab.nodes

@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from statistics import median
 
 from totemd_chaos.ring import ChaosRing, DaemonRun, Sample
-from totemd_lab.nodes import Node
+from totemd_lab.namespaces import NamespaceNode
 
 MEBIBYTE = 1024 * 1024
 
@@ -132,7 +132,7 @@ def log_faults(ring: ChaosRing) -> Iterator[Complaint]:
             yield Complaint("recorder", f"the recorder of node {node.nodeid}: {text[-1500:]}")
 
 
-def _tracebacks(node: Node) -> Iterator[Complaint]:
+def _tracebacks(node: NamespaceNode) -> Iterator[Complaint]:
     text = node.log_text(whole=True)
     for word in ("Traceback", "AssertionError", "Exception ignored", "ResourceWarning"):
         if (place := text.find(word)) >= 0:

@@ -3,7 +3,7 @@
 from collections.abc import Iterable
 
 from totemd_chaos.schedule import Action, Fault
-from totemd_lab.nodes import Node
+from totemd_lab.namespaces import NamespaceNode
 from totemd_lab.places import run
 
 TABLE = """\
@@ -41,9 +41,9 @@ def rules_of(node: int, address: dict[int, str], faults: Iterable[Action]) -> li
 class Network:
     """Keeps each namespace's rules in sync with the active faults."""
 
-    def __init__(self, nodes: Iterable[Node]) -> None:
+    def __init__(self, nodes: Iterable[NamespaceNode]) -> None:
         self._nodes = list(nodes)
-        self._address = {node.nodeid: node.member.address for node in self._nodes}
+        self._address = {node.nodeid: node.address for node in self._nodes}
         self._installed: dict[int, list[str]] = {node.nodeid: [] for node in self._nodes}
 
     def apply(self, faults: Iterable[Action]) -> None:

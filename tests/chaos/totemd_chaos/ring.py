@@ -18,11 +18,11 @@ from totemd_chaos.network import Network
 from totemd_chaos.schedule import CUTS, STORM_PERIOD_S, Action, Fault
 from totemd_chaos.stores import Store, stores_of
 from totemd_lab import native
+from totemd_lab.cluster import View
 from totemd_lab.configuration import RingSettings
 from totemd_lab.loads import compile_client
-from totemd_lab.nodes import Node, TotemdNode, View
+from totemd_lab.namespaces import STAGGER_S, NamespaceCluster, NamespaceNode, TotemdNode
 from totemd_lab.places import LabError, Process, run
-from totemd_lab.ring import STAGGER_S, Lab
 
 TICK_S = 0.02
 LIVES_PER_NODE = 100_000
@@ -69,7 +69,7 @@ class ChaosRing:
     def __init__(self, directory: Path, kinds: str, settings: RingSettings, *, rate_per_s: float, seed: str) -> None:
         self.kinds = kinds
         self.directory = directory
-        self.lab = Lab(directory, kinds, settings)
+        self.lab = NamespaceCluster(directory, kinds, settings)
         self.runs: list[DaemonRun] = []
         self.committed: dict[Fault, int] = {}
         self.stores: dict[int, Store] = stores_of(self.lab.nodes)
@@ -123,14 +123,14 @@ class ChaosRing:
                 if (sample := self._sample(self.lab.node(nodeid), now)) is not None:
                     daemon.samples.append(sample)
 
-    def _start(self, node: Node) -> None:
+    def _start(self, node: NamespaceNode) -> None:
         node.start()
         self._last_start = time.monotonic()
         daemon = DaemonRun(node.nodeid, node.kind, node.pid, self._last_start)
         self.runs.append(daemon)
         self._current[node.nodeid] = daemon
 
-    def _note_end(self, node: Node, now: float) -> None:
+    def _note_end(self, node: NamespaceNode, now: float) -> None:
         daemon = self._current.get(node.nodeid)
         if daemon is not None and not node.running():
             daemon.ended = now
@@ -140,7 +140,7 @@ class ChaosRing:
             # Restart a daemon that exited unasked like any other; its exit is checked later.
             self._start_at.setdefault(node.nodeid, now + 0.5)
 
-    def _sample(self, node: Node, now: float) -> Sample | None:
+    def _sample(self, node: NamespaceNode, now: float) -> Sample | None:
         if not node.running():
             return None
         with suppress(OSError):
@@ -289,7 +289,7 @@ class ChaosRing:
                 with suppress(TotemdClientError), blocking.connect(other.socket, timeout_s=0.5) as client:
                     client.readmit(nodeid)
 
-    def _stop_and_go(self, node: Node) -> None:
+    def _stop_and_go(self, node: NamespaceNode) -> None:
         """Suspend or resume the node's daemon and store according to the active faults."""
         faults = {action.fault for action in self._in_force if node.nodeid in action.nodes}
         self._signal(node, signal.SIGSTOP if faults & {Fault.PAUSE, Fault.FROZEN} else signal.SIGCONT)
@@ -304,7 +304,7 @@ class ChaosRing:
             if action.fault is Fault.STORM and daemon and time.monotonic() - daemon.started >= STORM_PERIOD_S:
                 self._kill(self.lab.node(action.nodes[0]), 0.0)
 
-    def _kill(self, node: Node, away_s: float) -> None:
+    def _kill(self, node: NamespaceNode, away_s: float) -> None:
         daemon = self._current.get(node.nodeid)
         if daemon is None:
             return
@@ -313,7 +313,7 @@ class ChaosRing:
         self._start_at[node.nodeid] = time.monotonic() + away_s
         self._note_end(node, time.monotonic())
 
-    def _leave(self, node: Node, away_s: float) -> None:
+    def _leave(self, node: NamespaceNode, away_s: float) -> None:
         daemon = self._current.get(node.nodeid)
         if daemon is None:
             return
@@ -322,7 +322,7 @@ class ChaosRing:
         self._signal(node, signal.SIGTERM)
         self._start_at[node.nodeid] = time.monotonic() + away_s
 
-    def _signal(self, node: Node, number: signal.Signals) -> None:
+    def _signal(self, node: NamespaceNode, number: signal.Signals) -> None:
         if node.running():
             os.kill(node.pid, number)
 
@@ -347,7 +347,7 @@ class ChaosRing:
         self.lab.close()
 
 
-def _view(node: Node) -> View | None:
+def _view(node: NamespaceNode) -> View | None:
     if isinstance(node, TotemdNode) and (native.status(node.socket) or {}).get("ring_state") != "operational":
         # A node in gather still reports its previous ring, and may end up alone.
         return None
@@ -363,7 +363,7 @@ def compile_client_with_math(directory: Path) -> Path:
     return compile_client(SOURCE, directory, "-lm")
 
 
-def join_blindly(node: Node) -> object:
+def join_blindly(node: NamespaceNode) -> object:
     """Join the group with a client that never reads. Dropping the returned object disconnects it."""
     if not isinstance(node, TotemdNode):
         return None

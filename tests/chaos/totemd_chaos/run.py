@@ -22,7 +22,7 @@ from totemd_chaos.ring import ChaosRing
 from totemd_chaos.schedule import CUTS, Terrain, draw_schedule
 from totemd_chaos.stores import differences
 from totemd_lab.configuration import RingSettings
-from totemd_lab.nodes import TotemdNode
+from totemd_lab.namespaces import TotemdNode
 from totemd_lab.places import LabError
 from totemd_lab.released import Installed
 from totemd_lab.waiting import wait_until
@@ -274,7 +274,7 @@ class Run:
         for node in ring.lab.of_kind("T"):
             if node.running():
                 try:
-                    status = node.terminate(10.0)
+                    status = node.stop(10.0)
                 except LabError as error:
                     result.violations.append(f"exit status: {error}")
                     continue

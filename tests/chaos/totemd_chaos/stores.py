@@ -8,7 +8,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from totemd.client import TotemdClientError, open_files
-from totemd_lab.nodes import Node, TotemdNode
+from totemd_lab.namespaces import NamespaceNode, TotemdNode
 from totemd_lab.places import Namespace, Process, run
 
 DISK_BYTES = 128 * 1024 * 1024
@@ -105,7 +105,7 @@ class Store:
             self._process.close()
 
 
-def stores_of(nodes: Iterable[Node]) -> dict[int, Store]:
+def stores_of(nodes: Iterable[NamespaceNode]) -> dict[int, Store]:
     """Create the stores, by node id. corosync nodes get none."""
     all_nodes = list(nodes)
     ours = [node for node in all_nodes if isinstance(node, TotemdNode)]

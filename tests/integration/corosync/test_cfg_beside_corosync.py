@@ -9,8 +9,8 @@ from dataclasses import replace
 import pytest
 
 from totemd_lab.configuration import RingSettings
+from totemd_lab.namespaces import LabMaker, NamespaceCluster
 from totemd_lab.places import run
-from totemd_lab.ring import Lab, LabMaker
 from totemd_lab.upstream import again_when_a_real_node_aborts
 from totemd_lab.waiting import wait_until
 
@@ -24,12 +24,12 @@ NETWORKS = {
 }
 
 
-def tool(lab: Lab, nodeid: int, command: str) -> str:
+def tool(lab: NamespaceCluster, nodeid: int, command: str) -> str:
     result = run(lab.node(nodeid).place, command.split(), check=False)
     return f"{nodeid}$ {command}: {result.returncode}\n{result.stdout}{result.stderr}"
 
 
-def cfgtool(lab: Lab) -> str:
+def cfgtool(lab: NamespaceCluster) -> str:
     """Run every cfgtool operation, ending with the shutdown of both nodes. Return the transcript."""
     lab.start()
     lab.wait_formed()
@@ -42,7 +42,9 @@ def cfgtool(lab: Lab) -> str:
     return "\n".join(printed)
 
 
-def compare(make_lab: LabMaker, settings: RingSettings, script: Callable[[Lab], str], nodes: int = 2) -> str:
+def compare(
+    make_lab: LabMaker, settings: RingSettings, script: Callable[[NamespaceCluster], str], nodes: int = 2
+) -> str:
     """Run the script on corosync and on totemd, assert that the output is equal, and return it."""
     real, ours = (script(make_lab(kind * nodes, settings)) for kind in "CT")
     assert ours == real
@@ -56,7 +58,7 @@ def test_cfgtool(make_lab: LabMaker, network: str) -> None:
     assert "enabled connected mtu: " in printed
 
 
-def without_provider(lab: Lab) -> str:
+def without_provider(lab: NamespaceCluster) -> str:
     (node,) = lab.nodes
     node.conf.write_text(node.conf.read_text().replace("    provider: corosync_votequorum\n", ""))
     lab.start()

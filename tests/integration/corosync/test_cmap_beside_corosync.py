@@ -9,9 +9,8 @@ from pathlib import Path
 import pytest
 
 from probes import cmap_probe
-from totemd_lab.nodes import Node
+from totemd_lab.namespaces import LabMaker, NamespaceCluster, NamespaceNode
 from totemd_lab.places import Process, run
-from totemd_lab.ring import Lab, LabMaker
 from totemd_lab.waiting import wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.corosync, pytest.mark.forked]
@@ -36,19 +35,19 @@ COUNTED = re.compile(r"^(runtime\.services\.\w+\.\d\.[rt]x \(u64\)) = \d+$|^(sta
 CONNECTION = re.compile(r"service(\d)\.\d+\.0x[0-9a-f]+\.")
 
 
-def started(make_lab: LabMaker, kinds: str) -> Lab:
+def started(make_lab: LabMaker, kinds: str) -> NamespaceCluster:
     lab = make_lab(kinds)
     lab.start()
     lab.wait_formed()
     return lab
 
 
-def tool(node: Node, *argv: str) -> str:
+def tool(node: NamespaceNode, *argv: str) -> str:
     result = run(node.place, ["corosync-cmapctl", *argv], check=False)
     return f"{result.returncode}\n{result.stdout}{result.stderr}"
 
 
-def probe(node: Node) -> str:
+def probe(node: NamespaceNode) -> str:
     result = run(node.place, [sys.executable, str(Path(cmap_probe.__file__))], check=False, timeout_s=60)
     assert result.returncode == 0, f"{result.stdout}\n{result.stderr}\n{node.log_text()}"
     return result.stdout
@@ -65,7 +64,7 @@ def test_every_call_has_the_same_result(make_lab: LabMaker) -> None:
 def test_a_started_cluster_has_the_same_keys(make_lab: LabMaker) -> None:
     real, ours = started(make_lab, "CC"), started(make_lab, "TT")
 
-    def keys(lab: Lab, *argv: str) -> list[str]:
+    def keys(lab: NamespaceCluster, *argv: str) -> list[str]:
         text = CONNECTION.sub(r"service\1.P.", tool(lab.nodes[0], *argv))
         text = COUNTED.sub(lambda found: found[1] or found[2], text)
         return [line for line in text.splitlines() if not NOT_OURS.match(line)]
@@ -94,7 +93,7 @@ def test_cmapctl_prints_the_same(make_lab: LabMaker, tmp_path: Path) -> None:
     file = tmp_path / "settings"
     file.write_text("t.one u8 1\nt.two str two words\n# a comment\nt.one u8 2\n")
 
-    def transcript(node: Node) -> list[str]:
+    def transcript(node: NamespaceNode) -> list[str]:
         said = []
         for step in "|".join(STEPS).format(file=file).split("|"):
             said.append(f"$ {step}\n{tool(node, *step.split())}")

@@ -4,8 +4,8 @@ from contextlib import closing
 
 import pytest
 
+from totemd_lab.namespaces import LabMaker
 from totemd_lab.places import Namespace, run
-from totemd_lab.ring import LabMaker
 from totemd_lab.stack.fencing import STONITH_WATCHDOG_TIMEOUT_S, Fault, measure_failover, ring_settings
 from totemd_lab.stack.pacemaker import INSTALLED
 from totemd_lab.stack.sbd import NO_REBOOT

@@ -5,8 +5,7 @@ import re
 import pytest
 
 from totemd_lab.configuration import RingSettings
-from totemd_lab.nodes import CorosyncNode, TotemdNode
-from totemd_lab.ring import LabMaker
+from totemd_lab.namespaces import CorosyncNode, LabMaker, TotemdNode
 from totemd_lab.waiting import wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.corosync, pytest.mark.forked]
@@ -27,10 +26,9 @@ def test_corosync_expects_what_is_forced_and_then_what_is_configured(make_lab: L
     assert lab.wait_formed().quorate
     third.kill()
     assert lab.wait_formed([ours, theirs]).members == (1, 2)
-    status, text = ours.control("cluster", "expected", "2", "--yes", "--for", "3")
-    assert status == 0, text
+    ours.ctl("cluster", "expected", "2", "--yes", "--for", "3")
     assert wait_until(lambda: expected_votes(theirs) == 2, 5)
-    assert "expected votes forced to" in ours.control("cluster", "status")[1]
+    assert "expected votes forced to" in ours.ctl("cluster", "status", check=None).stdout
     assert wait_until(lambda: expected_votes(theirs) == 3, 10)
-    assert "expected votes forced to" not in ours.control("cluster", "status")[1]
+    assert "expected votes forced to" not in ours.ctl("cluster", "status", check=None).stdout
     assert lab.wait_formed([ours, theirs]).quorate

@@ -12,9 +12,8 @@ from pathlib import Path
 import pytest
 
 from totemd_lab.configuration import RingSettings
-from totemd_lab.nodes import Node
+from totemd_lab.namespaces import LabMaker, NamespaceNode
 from totemd_lab.places import Process, run
-from totemd_lab.ring import LabMaker
 from totemd_lab.waiting import wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.corosync, pytest.mark.forked]
@@ -35,7 +34,7 @@ mount --bind /run/lab/node "$1"
 """Overlays /etc and /tmp in the node's mount namespace. The node's own directory stays shared."""
 
 
-def lone_node(make_lab: LabMaker, rest: str = "") -> Node:
+def lone_node(make_lab: LabMaker, rest: str = "") -> NamespaceNode:
     lab = make_lab("T", RingSettings(token_ms=800, token_coefficient_ms=0))
     node = lab.node(1)
     node.conf.write_text(node.conf.read_text() + rest)
@@ -45,7 +44,9 @@ def lone_node(make_lab: LabMaker, rest: str = "") -> Node:
 
 
 @contextmanager
-def programs(node: Node, directory: Path, count: int, *arguments: object) -> Iterator[list[tuple[Process, Path]]]:
+def programs(
+    node: NamespaceNode, directory: Path, count: int, *arguments: object
+) -> Iterator[list[tuple[Process, Path]]]:
     """Run `count` clients on the node, and capture the output of each."""
     argv = [sys.executable, str(Path(__file__).parents[2] / "lab" / "probes" / "cpg_habits.py"), *map(str, arguments)]
     outputs = [directory / f"{number}" for number in range(count)]
@@ -79,7 +80,7 @@ def test_sender_is_told_that_the_daemon_is_gone(
     with programs(node, tmp_path, 1, "send") as ((process, output),):
         assert wait_until(lambda: "sending" in output.read_text(), PATIENCE_S)
         if number == signal.SIGTERM:
-            node.terminate()
+            node.stop()
         else:
             # The killed daemon cannot notify its clients; the restarted one does.
             node.kill()
@@ -96,5 +97,5 @@ def test_sockets_in_the_file_system(make_lab: LabMaker) -> None:
     lab.start()
     lab.wait_formed()
     assert "totem.cluster_name" in run(node.place, ["corosync-cmapctl"]).stdout
-    node.terminate()
+    node.stop()
     assert run(node.place, ["find", "/run", "-xdev", "-type", "s"]).stdout == ""

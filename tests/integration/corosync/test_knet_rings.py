@@ -9,9 +9,9 @@ import pytest
 
 from totemd_lab.configuration import RingSettings
 from totemd_lab.loads import Load, LoadPlan, check_one_order, mixed_sizes
+from totemd_lab.namespaces import LabMaker, NamespaceCluster, TotemdNode
 from totemd_lab.network import faults
-from totemd_lab.nodes import TotemdNode
-from totemd_lab.ring import Lab, LabMaker
+from totemd_lab.places import run
 from totemd_lab.upstream import again_when_a_real_node_aborts
 from totemd_lab.waiting import wait_until
 
@@ -37,7 +37,9 @@ def new_key(file: Path) -> Path:
     return file
 
 
-def one_order(lab: Lab, libcpg_program: Path, per_node: int = 50, big: int = 0, during=lambda: None) -> None:
+def one_order(
+    lab: NamespaceCluster, libcpg_program: Path, per_node: int = 50, big: int = 0, during=lambda: None
+) -> None:
     """Send from all nodes while `during` runs, and assert that they record the same sequence."""
     nodes = lab.running()
     expected = len(nodes) * (per_node + big)
@@ -62,7 +64,7 @@ def test_a_ring_forms_orders_and_loses_members(
     lab.wait_formed()
     one_order(lab, libcpg_program)
     for node in (lab.of_kind("T")[0], lab.of_kind("C")[0]):
-        assert node.terminate() == 0
+        assert node.stop() == 0
         lab.wait_formed()
         lab.start([node])
         lab.wait_formed()
@@ -92,10 +94,10 @@ def test_keys_and_links_change_while_the_ring_works(make_lab: LabMaker, tmp_path
         for node in lab.nodes:
             lab.configure(node, wanted)
         # totemd and corosync take turns requesting the reload.
-        asked = (
-            lab.of_kind("T")[0].control("reload") if step % 2 else lab.of_kind("C")[0].tool("corosync-cfgtool", "-R")
-        )
-        assert asked[0] == 0, asked
+        if step % 2:
+            lab.totemds[0].ctl("reload")
+        else:
+            run(lab.of_kind("C")[0].place, ["corosync-cfgtool", "-R"], timeout_s=5.0)
         loaded = wait_until(lambda count=step + 1: all(reloads(node) >= count for node in lab.of_kind("T")), 10)
         assert loaded, lab.describe()
         # Longer than the link's ping timeout.

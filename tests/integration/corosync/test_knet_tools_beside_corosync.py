@@ -15,7 +15,7 @@ import pytest
 from totemd_lab.beside import SUBJECT, Beside, Mask, difference, masked, wait_ready
 from totemd_lab.configuration import RingSettings
 from totemd_lab.masks import LIST_MASKS
-from totemd_lab.ring import Lab, LabMaker
+from totemd_lab.namespaces import LabMaker, NamespaceCluster
 from totemd_lab.tools import Do, Run, Script, runs, transcript, watching
 
 pytestmark = [pytest.mark.root, pytest.mark.corosync, pytest.mark.forked]
@@ -69,12 +69,12 @@ CUT: Script = [
 ]
 
 
-def leave(lab: Lab) -> None:
-    lab.node(3).terminate()
+def leave(lab: NamespaceCluster) -> None:
+    lab.node(3).stop()
     lab.wait_formed()
 
 
-def come(lab: Lab) -> None:
+def come(lab: NamespaceCluster) -> None:
     lab.start([lab.node(3)])
     wait_ready(lab)
 
@@ -120,7 +120,7 @@ def test_same_output(beside: Beside, script: Script) -> None:
 
 @pytest.mark.skipif(shutil.which("corosync-notifyd") is None, reason="needs Debian's corosync-notifyd")
 def test_same_notifications(beside: Beside, tmp_path: Path) -> None:
-    def script(lab: Lab) -> str:
+    def script(lab: NamespaceCluster) -> str:
         transcript(lab, ALL_UP)
         watch = watching(lab.node(1), "corosync-notifyd -f -o -n", tmp_path)
         watch.wait_for("quorate")

@@ -13,9 +13,9 @@ from pathlib import Path
 import pytest
 
 from totemd_lab.beside import Beside, Mask, wait_ready
+from totemd_lab.namespaces import NamespaceCluster
 from totemd_lab.network.faults import heal, partition
 from totemd_lab.players import LIBRARIES, MASKS, Player, Stage
-from totemd_lab.ring import Lab
 
 pytestmark = [pytest.mark.root, pytest.mark.corosync, pytest.mark.gate, pytest.mark.forked]
 
@@ -60,7 +60,7 @@ def beside(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Beside]:
 def test_same_transcript(
     beside: Beside, programs: Path, tmp_path_factory: pytest.TempPathFactory, play: Scenario
 ) -> None:
-    def script(lab: Lab) -> str:
+    def script(lab: NamespaceCluster) -> str:
         with closing(Stage(lab, programs, tmp_path_factory.mktemp("stage"))) as stage:
             play(stage)
             return stage.transcript()
@@ -80,14 +80,14 @@ def all_see(players: list[Player], pattern: str) -> None:
         player.event(pattern)
 
 
-def crash(lab: Lab, *nodeids: int) -> None:
+def crash(lab: NamespaceCluster, *nodeids: int) -> None:
     """Kill daemons and wait until the others form a ring without them."""
     for nodeid in nodeids:
         lab.node(nodeid).kill()
     lab.wait_formed()
 
 
-def back(lab: Lab, *nodeids: int) -> None:
+def back(lab: NamespaceCluster, *nodeids: int) -> None:
     """Restart daemons and wait until the cluster is ready."""
     lab.start([lab.node(nodeid) for nodeid in nodeids])
     wait_ready(lab)
@@ -287,7 +287,7 @@ def quorum_events(stage: Stage) -> None:
         calls(player, "open 0", "track 0 3", "open 1 1 0", "track 1 3", "open 2 1 0", "track 2 4")
         player.event("quorum0")
         player.event("quorum1 1")
-    lab.node(3).terminate()
+    lab.node(3).stop()
     lab.wait_formed()
     for player in players:
         player.event("quorum1 2")
@@ -346,7 +346,7 @@ def votequorum_events(stage: Stage) -> None:
     stage.settle(2, "info 0 0", "total 3 ")
     calls(a, "info 0 3", "expected 0 3")
     all_see(players, "expected 0 .* 3$")
-    lab.node(3).terminate()
+    lab.node(3).stop()
     lab.wait_formed()
     all_see(players, "quorum 0")
     calls(a, "info 0 3", "info 0 0", "votes 0 3 1")

@@ -7,16 +7,15 @@ from pathlib import Path
 import pytest
 
 from probes import cpg_probe
-from totemd_lab.nodes import Node
+from totemd_lab.namespaces import LabMaker, NamespaceNode
 from totemd_lab.places import Process, run
-from totemd_lab.ring import LabMaker
 
 pytestmark = [pytest.mark.root, pytest.mark.corosync, pytest.mark.forked]
 
 PATIENCE_S = 120.0
 
 
-def probe(node: Node, scenario: str) -> list[str]:
+def probe(node: NamespaceNode, scenario: str) -> list[str]:
     """Run the probe on the node and return its output. Runs are comparable only if their process ids ascend."""
     argv = [sys.executable, str(Path(cpg_probe.__file__)), scenario]
     for _ in range(2):
@@ -28,7 +27,7 @@ def probe(node: Node, scenario: str) -> list[str]:
 
 
 @pytest.fixture
-def node(make_lab: LabMaker) -> Iterator[Node]:
+def node(make_lab: LabMaker) -> Iterator[NamespaceNode]:
     """A totemd node. Its clients' memory must be released after the test."""
     lab = make_lab("T")
     lab.start()
@@ -41,7 +40,7 @@ def node(make_lab: LabMaker) -> Iterator[Node]:
 
 
 @pytest.mark.parametrize("scenario", ["groups", "names", "large", "zero_copy", "flood", "quorum"])
-def test_both_daemons_give_the_same(node: Node, make_lab: LabMaker, scenario: str) -> None:
+def test_both_daemons_give_the_same(node: NamespaceNode, make_lab: LabMaker, scenario: str) -> None:
     lab = make_lab("C")
     lab.start()
     lab.wait_formed()
@@ -69,7 +68,7 @@ def test_members_on_corosync_and_totemd_see_one_history(make_lab: LabMaker, tmp_
     assert all(history == histories[0] for history in histories)
 
 
-def test_a_connection_may_join_again(node: Node) -> None:
+def test_a_connection_may_join_again(node: NamespaceNode) -> None:
     """With corosync the second join returns EXIST, or libcpg retries forever."""
     lines = probe(node, "rejoin")
     assert lines.count("one: join b'a' 1") == 2
@@ -81,7 +80,7 @@ def test_a_connection_may_join_again(node: Node) -> None:
     ]
 
 
-def test_buffers_beyond_the_bound_are_refused_when_they_are_used(node: Node) -> None:
+def test_buffers_beyond_the_bound_are_refused_when_they_are_used(node: NamespaceNode) -> None:
     lines = probe(node, "zero_copy_many")
     assert f"one: multicasts {[1] * 16 + [12] * 24}" in lines
     assert sum(line.startswith("one: delivered") for line in lines) == 17

@@ -10,8 +10,8 @@ import pytest
 from totemd_lab.beside import wait_ready
 from totemd_lab.configuration import RingSettings
 from totemd_lab.loads import Load, LoadPlan, check_one_order, mixed_sizes
+from totemd_lab.namespaces import LabMaker, NamespaceCluster
 from totemd_lab.network.faults import drop_multicasts
-from totemd_lab.ring import Lab, LabMaker
 from totemd_lab.upstream import again_when_a_real_node_aborts
 from totemd_lab.waiting import wait_until
 
@@ -73,7 +73,7 @@ def test_all_record_the_same_changes(make_lab: LabMaker, libcpg_program: Path) -
         lab.start([lab.node(number)])
         wait_ready(lab)
         back = member(number, "d")
-        assert lab.node(number).terminate() == 0
+        assert lab.node(number).stop() == 0
         _see(recording, back, f"-{number}:{back.pid}")
         lab.wait_formed()
         lab.start([lab.node(number)])
@@ -87,7 +87,7 @@ def _see(recording: list[Load], load: Load, words: str) -> None:
     assert found, f"{words} on {load.node!r} was not seen by all: {[each.lines()[-3:] for each in recording]}"
 
 
-def _describe(lab: Lab, recording: list[Load]) -> str:
+def _describe(lab: NamespaceCluster, recording: list[Load]) -> str:
     one, other = (load.lines() for load in recording)
     place = next((index for index, (a, b) in enumerate(zip(one, other, strict=False)) if a != b), len(one))
     return f"at {place}: {one[place : place + 3]} and {other[place : place + 3]}\n{lab.describe()}"

@@ -8,8 +8,7 @@ import pytest
 
 from totemd_lab.configuration import RingSettings
 from totemd_lab.loads import Load, LoadPlan, check_one_order, mixed_sizes
-from totemd_lab.nodes import CorosyncNode, Node, TotemdNode
-from totemd_lab.ring import Lab, LabMaker
+from totemd_lab.namespaces import CorosyncNode, LabMaker, NamespaceCluster, NamespaceNode, TotemdNode
 from totemd_lab.upstream import again_when_a_real_node_aborts
 from totemd_lab.waiting import wait_until
 
@@ -25,7 +24,7 @@ WAITED_IN_VAIN = re.compile(r"the token was lost|no agreement within the consens
 SYNCHRONIZED = "Completed service synchronization, ready to provide service"
 
 
-def check_corosync_is_content(lab: Lab) -> None:
+def check_corosync_is_content(lab: NamespaceCluster) -> None:
     """Check that the corosync nodes have synchronized and logged no complaints."""
     for node in lab.of_kind("C"):
         if node.running():
@@ -34,7 +33,7 @@ def check_corosync_is_content(lab: Lab) -> None:
         assert not complaints, complaints
 
 
-def check_lists(lab: Lab) -> None:
+def check_lists(lab: NamespaceCluster) -> None:
     """Check that each running node's own command-line tool lists all running nodes."""
     ids = [node.nodeid for node in lab.running()]
     for node in lab.running():
@@ -43,7 +42,7 @@ def check_lists(lab: Lab) -> None:
             found = [int(line.split()[0]) for line in text.splitlines() if re.match(r" +\d", line)]
         else:
             assert isinstance(node, TotemdNode)
-            status, text = node.control("status")
+            status, text = 0, node.ctl("status").stdout
             table = text.partition("Membership information")[2]
             found = [int(word, 0) for word in re.findall(r"^ *(0x[0-9a-f]+|\d+) ", table, re.MULTILINE)]
         assert (status, found) == (0, ids), text
@@ -98,7 +97,7 @@ def test_members_leave_crash_and_return(make_lab: LabMaker, libcpg_program: Path
     lab.start()
     before = lab.wait_formed()
     for node in lab.nodes:
-        assert node.terminate() == 0, lab.describe()
+        assert node.stop() == 0, lab.describe()
         lab.wait_formed()
         # No token timeout is needed. A node that first learns of the leave from a peer may not log it.
         logs = [other.log_text() for other in lab.of_kind("T") if other.running()]
@@ -140,7 +139,7 @@ def test_either_daemon_continues_from_the_ring_number_of_the_other(make_lab: Lab
     # Keep the node's state directory while switching to corosync and back to totemd.
     for kind in (CorosyncNode, TotemdNode):
         old = lab.nodes[0]
-        old.terminate()
+        old.stop()
         stored = int.from_bytes((old.state / "ringid_1").read_bytes(), sys.byteorder)
         assert stored >= numbers[-1]
         lab.nodes[0] = kind(old.member, old.place, old.directory)
@@ -149,14 +148,14 @@ def test_either_daemon_continues_from_the_ring_number_of_the_other(make_lab: Lab
         assert numbers[-1] > stored
 
 
-def ring_number(lab: Lab) -> int:
+def ring_number(lab: NamespaceCluster) -> int:
     """Return the sequence number of the ring that all nodes are in."""
     return int(lab.wait_formed().ring.partition(".")[2], 16)
 
 
-def one_order_now(lab: Lab, libcpg_program: Path, per_node: int = 100) -> None:
+def one_order_now(lab: NamespaceCluster, libcpg_program: Path, per_node: int = 100) -> None:
     """Send from all running nodes at once, and check that all record the same order."""
-    nodes: list[Node] = lab.running()
+    nodes: list[NamespaceNode] = lab.running()
     plans = [LoadPlan(len(nodes), mixed_sizes(node.nodeid, per_node), per_node * len(nodes)) for node in nodes]
     loads = [Load(node, plan, libcpg_program) for node, plan in zip(nodes, plans, strict=True)]
     for load in loads:

@@ -6,9 +6,8 @@ from collections.abc import Callable, Collection
 import pytest
 
 from totemd_lab.configuration import RingSettings, corosync_conf
-from totemd_lab.nodes import Node, TotemdNode
+from totemd_lab.namespaces import LabMaker, NamespaceCluster, NamespaceNode, TotemdNode
 from totemd_lab.places import run
-from totemd_lab.ring import Lab, LabMaker
 from totemd_lab.upstream import again_when_a_real_node_aborts
 from totemd_lab.waiting import wait_until
 
@@ -19,14 +18,14 @@ def settings(**quorum: str) -> RingSettings:
     return RingSettings("udp", token_ms=800, token_coefficient_ms=0, quorum=quorum)
 
 
-def verdict(node: Node) -> str:
+def verdict(node: NamespaceNode) -> str:
     """Return the expected votes and the flags, as corosync-quorumtool shows them."""
     text = run(node.place, ["corosync-quorumtool", "-s"], check=False).stdout
     found = re.search(r"^Expected votes: +(\d+)\n.*^Flags: +([^\n]*?) *$", text, re.MULTILINE | re.DOTALL)
     return f"{found[1]} {found[2]}".strip() if found else text
 
 
-def wait_verdicts(lab: Lab, expected: str, matches: Callable[[str, str], bool] = str.__eq__) -> None:
+def wait_verdicts(lab: NamespaceCluster, expected: str, matches: Callable[[str, str], bool] = str.__eq__) -> None:
     """Wait until the `verdict` of every running node matches `expected`."""
     seen: list[str] = []
 
@@ -37,7 +36,14 @@ def wait_verdicts(lab: Lab, expected: str, matches: Callable[[str, str], bool] =
     assert wait_until(agreed, 10), f"{seen}, not {expected}:\n{lab.describe()}"
 
 
-def list_nodes(lab: Lab, nodeids: Collection[int], ring: RingSettings, edit: Callable[[str], str] = str) -> None:
+def reload_with_totemctl(node: NamespaceNode, check: int = 0) -> str:
+    done = node.ctl("reload", check=check)
+    return done.stdout + done.stderr
+
+
+def list_nodes(
+    lab: NamespaceCluster, nodeids: Collection[int], ring: RingSettings, edit: Callable[[str], str] = str
+) -> None:
     """Rewrite every node's configuration file to list only `nodeids`."""
     members = [member for member in lab.members if member.nodeid in nodeids]
     for node in lab.nodes:
@@ -45,7 +51,7 @@ def list_nodes(lab: Lab, nodeids: Collection[int], ring: RingSettings, edit: Cal
         node.conf.write_text(edit(text))
 
 
-def reload(lab: Lab, by: int) -> None:
+def reload(lab: NamespaceCluster, by: int) -> None:
     """Request a cluster-wide configuration reload on node `by`."""
     assert run(lab.node(by).place, ["corosync-cfgtool", "-R"], check=False).returncode == 0, lab.describe()
 
@@ -63,7 +69,7 @@ def test_two_node_with_three_nodes_makes_all_wait(make_lab: LabMaker) -> None:
     wait_verdicts(lab, "3 WaitForAll", without_two_node)
     lab.start(lab.nodes[2:])
     assert lab.wait_formed().quorate
-    lab.node(3).terminate()
+    lab.node(3).stop()
     assert lab.wait_formed(first).quorate
     wait_verdicts(lab, "3 Quorate WaitForAll", without_two_node)
 
@@ -75,7 +81,7 @@ def test_the_tie_breaker_node_is_removed(make_lab: LabMaker) -> None:
     lab.start()
     lab.wait_formed()
     wait_verdicts(lab, "4 Quorate WaitForAll AutoTieBreaker")
-    lab.node(1).terminate()
+    lab.node(1).stop()
     lab.wait_formed()
     list_nodes(lab, (2, 3, 4), ring)
     reload(lab, by=2)
@@ -97,7 +103,7 @@ def test_a_quorum_device_loses_a_vote(make_lab: LabMaker) -> None:
     wait_verdicts(lab, "4")
     list_nodes(lab, (1, 2), ring, device(1))
     for node in lab.nodes:
-        node.terminate()
+        node.stop()
         lab.start([node])
         lab.wait_formed()
     # Each node has learned the old vote count from the other.
@@ -139,17 +145,12 @@ def test_a_running_node_is_not_evicted_by_an_id_change(make_lab: LabMaker) -> No
     lab.start()
     before = lab.wait_formed()
     list_nodes(lab, (1, 2), ring, lambda text: text.replace("nodeid: 1\n", "nodeid: 9\n"))
-    status, text = two.control("reload")
-    assert status != 0
-    assert "node n1 (10.78.0.1) is 1 and would become 9" in text
-    status, text = one.control("reload")
-    assert status != 0
-    assert "this node is 1 and would become 9" in text
+    assert "node n1 (10.78.0.1) is 1 and would become 9" in reload_with_totemctl(two, check=1)
+    assert "this node is 1 and would become 9" in reload_with_totemctl(one, check=1)
     assert lab.wait_formed() == before
-    one.terminate()
+    one.stop()
     lab.wait_formed()
-    status, text = two.control("reload")
-    assert status == 0, text
+    reload_with_totemctl(two)
     one.nodeid = 9
     lab.start([one])
     assert lab.wait_formed([two, one]).quorate
@@ -169,12 +170,11 @@ def test_reload_defers_cluster_wide_keys_and_applies_the_rest(make_lab: LabMaker
         ring,
         lambda text: text.replace("transport: udp", "transport: udpu").replace("token: 8", "token: 9"),
     )
-    status, text = ours.control("reload")
-    assert status == 0, text
+    text = reload_with_totemctl(ours)
     assert "all nodes must change them at once: totem.transport" in text
-    assert "totem.transport" in ours.control("cluster", "status")[1]
+    assert "totem.transport" in ours.ctl("cluster", "status", check=None).stdout
 
-    def token(node: Node) -> str:
+    def token(node: NamespaceNode) -> str:
         return run(node.place, ["corosync-cmapctl", "-g", "runtime.config.totem.token"], check=False).stdout
 
     assert wait_until(lambda: all(token(node).endswith("= 900\n") for node in lab.nodes), 5), lab.describe()
@@ -189,8 +189,7 @@ def test_a_reload_names_nodes_that_rejected_their_file(make_lab: LabMaker) -> No
     lab.start()
     before = lab.wait_formed()
     two.conf.write_text(two.conf.read_text().replace("token: ", "token: about "))
-    status, text = one.control("reload")
-    assert status == 1, text
+    text = reload_with_totemctl(one, check=1)
     assert "n2 (2) rejected its configuration file and keeps its previous settings: " in text
     assert 'totem.token: expected an integer in range (0..4294967295), but "about ' in text
     assert "No reload result from n3 (3)." in text

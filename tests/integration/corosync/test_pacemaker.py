@@ -6,7 +6,7 @@ import pytest
 
 from totemd_lab.beside import tool, wait_ready
 from totemd_lab.configuration import RingSettings
-from totemd_lab.ring import LabMaker
+from totemd_lab.namespaces import LabMaker
 from totemd_lab.stack.pacemaker import INSTALLED, Pacemaker
 from totemd_lab.upstream import again_when_a_real_node_aborts
 from totemd_lab.waiting import wait_until
@@ -45,4 +45,4 @@ def test_pacemaker_forms_its_cluster(make_lab: LabMaker, kinds: str) -> None:
         lost = wait_until(lambda: one.online() == ["n1"] and not one.has_quorum(), 30, 0.5)
         assert lost, one.command("crm_mon", "-1")
         assert one.stop() == 0
-    assert lab.node(1).terminate() == 0
+    assert lab.node(1).stop() == 0

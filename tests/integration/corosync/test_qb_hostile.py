@@ -8,9 +8,8 @@ from pathlib import Path
 import pytest
 
 from totemd_lab.configuration import RingSettings
-from totemd_lab.nodes import Node
+from totemd_lab.namespaces import LabMaker, NamespaceCluster, NamespaceNode
 from totemd_lab.places import run
-from totemd_lab.ring import Lab, LabMaker
 from totemd_lab.waiting import wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.corosync, pytest.mark.forked]
@@ -19,29 +18,29 @@ PROGRAM = Path(__file__).parents[2] / "lab" / "probes" / "qb_raw.py"
 PATIENCE_S = 15.0
 
 
-def client(node: Node, *arguments: object, check: bool = True) -> str:
+def client(node: NamespaceNode, *arguments: object, check: bool = True) -> str:
     """Run a client on the node to completion and return its output."""
     argv = [sys.executable, str(PROGRAM), *map(str, arguments)]
     return run(node.place, argv, timeout_s=120.0, check=check).stdout
 
 
-def descriptors(node: Node) -> int:
+def descriptors(node: NamespaceNode) -> int:
     return len(list(Path(f"/proc/{node.pid}/fd").iterdir()))
 
 
-def shared_memory(node: Node) -> list[str]:
+def shared_memory(node: NamespaceNode) -> list[str]:
     """List the node's /dev/shm."""
     return run(node.place, ["ls", "-A", "/dev/shm"]).stdout.split()
 
 
-def lone_node(make_lab: LabMaker) -> Lab:
+def lone_node(make_lab: LabMaker) -> NamespaceCluster:
     lab = make_lab("T", RingSettings(token_ms=800, token_coefficient_ms=0))
     lab.start()
     lab.wait_formed()
     return lab
 
 
-def nothing_left(node: Node, descriptors_before: int) -> bool:
+def nothing_left(node: NamespaceNode, descriptors_before: int) -> bool:
     return wait_until(lambda: shared_memory(node) == [] and descriptors(node) <= descriptors_before, PATIENCE_S)
 
 

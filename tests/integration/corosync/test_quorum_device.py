@@ -11,9 +11,8 @@ import pytest
 
 from totemd_lab import native
 from totemd_lab.configuration import RingSettings
-from totemd_lab.nodes import Node, TotemdNode
+from totemd_lab.namespaces import LabMaker, NamespaceCluster, NamespaceNode, TotemdNode
 from totemd_lab.places import run
-from totemd_lab.ring import Lab, LabMaker
 from totemd_lab.stack.device import Qdevice, Qnetd, add_device, wait_votes
 from totemd_lab.upstream import again_when_a_real_node_aborts
 from totemd_lab.waiting import wait_until
@@ -83,12 +82,12 @@ say(v.call("qdevice_register", c_char_p(b"Q")), v.poll(b"Q", 1, v.ring))
 """
 
 
-def play(lab: Lab, nodeid: int, script: str) -> str:
+def play(lab: NamespaceCluster, nodeid: int, script: str) -> str:
     """Run a script of library calls on a node, and return its output."""
     return run(lab.node(nodeid).place, [sys.executable, str(PROBE)], text_in=script, timeout_s=60).stdout
 
 
-def tool(lab: Lab, nodeid: int, *argv: str) -> str:
+def tool(lab: NamespaceCluster, nodeid: int, *argv: str) -> str:
     """Return a tool's exit status and output, without the date and the ring number."""
     result = run(lab.node(nodeid).place, argv, check=False)
     # The ring number depends on the order in which the nodes merged.
@@ -96,14 +95,14 @@ def tool(lab: Lab, nodeid: int, *argv: str) -> str:
     return f"{argv} {result.returncode}\n" + re.sub(varying, "", result.stdout + result.stderr)
 
 
-def synchronizing(node: Node) -> bool:
+def synchronizing(node: NamespaceNode) -> bool:
     """Return whether the node's services are synchronizing."""
     assert isinstance(node, TotemdNode)
     status = native.status(node.socket)
     return status is not None and bool(status["syncing"])
 
 
-def configured(lab: Lab, section: str) -> Lab:
+def configured(lab: NamespaceCluster, section: str) -> NamespaceCluster:
     """Add a device section to each node's configuration. The test acts as the device."""
     for node in lab.nodes:
         text = node.conf.read_text()
@@ -111,7 +110,7 @@ def configured(lab: Lab, section: str) -> Lab:
     return lab
 
 
-def calls(lab: Lab) -> str:
+def calls(lab: NamespaceCluster) -> str:
     """Make every quorum device call, and return the results with corosync-quorumtool's output."""
     lab.start()
     lab.wait_formed()
@@ -173,7 +172,7 @@ def devices() -> Iterator[ExitStack]:
         yield stack
 
 
-def with_devices(lab: Lab, stack: ExitStack, directory: Path) -> list[Qdevice]:
+def with_devices(lab: NamespaceCluster, stack: ExitStack, directory: Path) -> list[Qdevice]:
     """Start qnetd, the ring and its quorum devices, and wait until all devices vote."""
     qnetd = Qnetd(lab, directory)
     stack.callback(qnetd.kill)
@@ -208,7 +207,7 @@ def test_corosync_qdevice_breaks_a_tie(make_lab: LabMaker, devices: ExitStack, t
         for device in running:
             device.kill()
         wait_votes(lab, lab.nodes, r"Quorate: +Yes.*Total votes:      2.*NA,NV.*NA,NV", 40)
-        lab.node(2).terminate()
+        lab.node(2).stop()
         wait_votes(lab, [lab.node(1)], r"Quorate: +No.*Total votes:      1", 40)
         running[0].start()
         wait_votes(lab, [lab.node(1)], r"Quorate: +Yes.*Total votes:      2.*A,V,NMW", 40)

@@ -15,8 +15,8 @@ import pytest
 
 from totemd_lab.beside import SETTINGS, SUBJECT, Beside, Mask, difference, masked, tool, wait_ready
 from totemd_lab.masks import LIST_MASKS, MASKS
+from totemd_lab.namespaces import LabMaker, NamespaceCluster
 from totemd_lab.players import Stage
-from totemd_lab.ring import Lab, LabMaker
 from totemd_lab.tools import Do, Run, Script, edit, leave_and_return, reload, restore, runs, transcript, watching
 from totemd_lab.waiting import wait_until
 
@@ -126,8 +126,8 @@ VOTES: Script = [
 def down(nodeid: int) -> Do:
     """Return a step that stops a node."""
 
-    def leave(lab: Lab) -> None:
-        lab.node(nodeid).terminate()
+    def leave(lab: NamespaceCluster) -> None:
+        lab.node(nodeid).stop()
         lab.wait_formed()
 
     return Do(leave)
@@ -136,7 +136,7 @@ def down(nodeid: int) -> Do:
 def up(nodeid: int) -> Do:
     """Return a step that restarts a stopped node."""
 
-    def come(lab: Lab) -> None:
+    def come(lab: NamespaceCluster) -> None:
         lab.start([lab.node(nodeid)])
         wait_ready(lab)
 
@@ -194,7 +194,7 @@ KILL_AND_SHUTDOWN: Script = [
 ]
 
 
-def _ended(lab: Lab, nodeid: int) -> None:
+def _ended(lab: NamespaceCluster, nodeid: int) -> None:
     lab.node(nodeid).wait_end(10)
     lab.wait_formed()
 
@@ -462,7 +462,7 @@ def test_same_changes_are_tracked(beside: Beside, files: Path, option: str) -> N
         "-D w.",
     ]
 
-    def script(lab: Lab) -> str:
+    def script(lab: NamespaceCluster) -> str:
         watch = watching(lab.node(1), f"corosync-cmapctl {option}", files)
         watch.wait_for("finish$")
         text = transcript(lab, runs(*[f"corosync-cmapctl {change}" for change in changes]))
@@ -474,7 +474,7 @@ def test_same_changes_are_tracked(beside: Beside, files: Path, option: str) -> N
 
 
 def test_same_changes_of_members_are_tracked(beside: Beside, files: Path) -> None:
-    def script(lab: Lab) -> str:
+    def script(lab: NamespaceCluster) -> str:
         watch = watching(lab.node(1), "corosync-cmapctl -T runtime.members.", files)
         watch.wait_for("finish$")
         leave_and_return(lab, 3, lambda: watch.wait_for("3.status.*left"), lambda: watch.wait_for("3.status.*joined"))
@@ -486,7 +486,7 @@ def test_same_changes_of_members_are_tracked(beside: Beside, files: Path) -> Non
 
 
 def test_same_monitor(beside: Beside, files: Path) -> None:
-    def script(lab: Lab) -> str:
+    def script(lab: NamespaceCluster) -> str:
         watch = watching(lab.node(1), "corosync-quorumtool -m", files)
         watch.wait_for("3 +1 n3")
         leave_and_return(lab, 3, lambda: watch.wait_for("2 +1 n2\n"), lambda: watch.wait_for("3 +1 n3"))
@@ -506,7 +506,7 @@ def test_same_groups(beside: Beside, programs: Path, files: Path, options: str) 
         "E": (1, "plain"),
     }
 
-    def script(lab: Lab) -> str:
+    def script(lab: NamespaceCluster) -> str:
         with closing(Stage(lab, programs, files)) as stage:
             for name, (node, group) in groups.items():
                 player = stage.player(name, "cpg", node)
@@ -552,7 +552,7 @@ def test_same_quorum_of_two(make_lab: LabMaker, quorum: dict[str, str]) -> None:
 
 
 def _start(nodeid: int) -> Do:
-    def come(lab: Lab) -> None:
+    def come(lab: NamespaceCluster) -> None:
         lab.start([lab.node(nodeid)])
         lab.wait_formed()
 
@@ -566,16 +566,16 @@ NOTIFYD_MASKS = [
 
 @pytest.mark.skipif(shutil.which("corosync-notifyd") is None, reason="needs Debian's corosync-notifyd")
 def test_same_notifications(beside: Beside, files: Path) -> None:
-    def script(lab: Lab) -> str:
+    def script(lab: NamespaceCluster) -> str:
         watch = watching(lab.node(1), "corosync-notifyd -f -o -n", files)
         watch.wait_for("quorate")
         tool(lab.node(1), ["corosync-cfgtool", "-s"])
         for _ in range(2):
             watch.wait_for("cfgtoo is now disconnected")
         leave_and_return(lab, 3, lambda: watch.wait_for("left"), lambda: watch.wait_for("ip:.*joined"))
-        lab.node(3).terminate()
+        lab.node(3).stop()
         lab.wait_formed()
-        lab.node(2).terminate()
+        lab.node(2).stop()
         watch.wait_for("lost quorum")
         lab.start([lab.node(2)])
         watch.wait_for("is now quorate")

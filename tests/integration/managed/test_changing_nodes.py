@@ -14,10 +14,9 @@ from totemd.client.records import QuorumStatus
 from totemd_lab import native
 from totemd_lab.configuration import RingSettings
 from totemd_lab.console import Step, steps
-from totemd_lab.managed import write_managed
-from totemd_lab.nodes import TotemdNode
+from totemd_lab.namespaces import LabMaker, NamespaceCluster, TotemdNode
+from totemd_lab.namespaces.managed import write_managed
 from totemd_lab.places import run
-from totemd_lab.ring import Lab, LabMaker
 from totemd_lab.waiting import wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.forked]
@@ -27,7 +26,7 @@ HOSTS = ("hake", "ling", "tope")
 READ_ONLY = re.compile(r"totemctl cluster (status|config history|link$)|journalctl")
 
 
-def start(make_lab: LabMaker, count: int, transport: str, network: str) -> Lab:
+def start(make_lab: LabMaker, count: int, transport: str, network: str) -> NamespaceCluster:
     """Start a managed cluster with one link, on eth0. The hosts also have eth1, on another switch."""
     totem = {"silence": "5000", "ip_version": "ipv6" if ":" in network else "ipv4"}
     settings = RingSettings(
@@ -44,12 +43,12 @@ def start(make_lab: LabMaker, count: int, transport: str, network: str) -> Lab:
     return lab
 
 
-def formed(lab: Lab) -> None:
+def formed(lab: NamespaceCluster) -> None:
     assert wait_until(lambda: lab.wait_formed().quorate, 20), lab.describe()
 
 
 @contextmanager
-def undisturbed(lab: Lab) -> Iterator[None]:
+def undisturbed(lab: NamespaceCluster) -> Iterator[None]:
     """Check that no node sees a membership change or loses quorum, however briefly."""
     ring = lab.wait_formed()
     with ExitStack() as opened:
@@ -71,17 +70,18 @@ def shell(node: TotemdNode, command: str) -> tuple[int, str]:
         return 0, node.log_text()
     if program == "systemctl":
         if words[0] in ("stop", "restart"):
-            node.terminate()
+            node.stop()
         if words[0] in ("start", "restart"):
             node.start()
         return 0, ""
     if program == "totemctl":
         state = ["--state-dir", str(node.state)] if "--without-quorum" in words else []
-        return node.control(*words, *state, timeout_s=30)
+        done = node.ctl(*words, *state, check=None, timeout_s=30)
+        return done.returncode, done.stdout + done.stderr
     return 0, run(node.place, [program, *words]).stdout
 
 
-def follow(lab: Lab, step: Step) -> None:
+def follow(lab: NamespaceCluster, step: Step) -> None:
     results = []
 
     def as_printed() -> bool:
@@ -143,7 +143,7 @@ def test_a_stopped_node_finds_a_cluster_that_has_moved(make_lab: LabMaker) -> No
     """The node knows neither its own address nor any other, and there is no multicast."""
     lab = start(make_lab, 3, "udpu", "fd78::{}")
     hake, ling, tope = lab.nodes
-    tope.terminate()
+    tope.stop()
     formed(lab)
     assert "2 of 4 votes and lose quorum" in set_node(hake, "tope --name pike --votes 2", status=1)["error"]
     ip(ling, "add", "fd77::2", "eth1")

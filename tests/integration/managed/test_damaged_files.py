@@ -15,7 +15,7 @@ import pytest
 
 from store_process import stores
 from totemd.client import TotemdClientError, open_files
-from totemd_lab import fork_server, ring
+from totemd_lab import fork_server, waiting
 from totemd_lab.disasters.advice import steps_in
 from totemd_lab.machines import COMMAND_TIMEOUT_S, Machines, cluster_of, settled, wait_until
 
@@ -135,7 +135,9 @@ class Cluster:
     def assert_healthy(self, otherwise=lambda: None):
         settled(self.hosts)
         for name in reversed(NAMES):
-            assert ring.wait_until(lambda name=name: self.is_healthy(name) or otherwise(), 20), self.ctl(name, "health")
+            assert waiting.wait_until(lambda name=name: self.is_healthy(name) or otherwise(), 20), self.ctl(
+                name, "health"
+            )
         with open_files(self.store.socket) as files:
             assert sum(entry.kind == "file" for entry in files.list("/", consistent=True)) == self.written
             files.put(f"/{self.written}", b"kept")

@@ -8,10 +8,9 @@ from typing import TypeAlias
 import pytest
 
 from totemd_lab.configuration import RingSettings
+from totemd_lab.namespaces import LabMaker, NamespaceCluster, TotemdNode
 from totemd_lab.network.faults import drop_multicasts
-from totemd_lab.nodes import TotemdNode
 from totemd_lab.places import run
-from totemd_lab.ring import Lab, LabMaker
 
 pytestmark = [pytest.mark.root, pytest.mark.forked]
 
@@ -19,7 +18,7 @@ LISTEN_S = 4.0
 Findings: TypeAlias = dict[str, list[dict[str, str]]]
 
 
-def examine(lab: Lab, *nodeids: int) -> dict[int, Findings]:
+def examine(lab: NamespaceCluster, *nodeids: int) -> dict[int, Findings]:
     """Run the doctor concurrently on these nodes (default: all); return the findings by node and check."""
     started = {}
     for node in map(lab.node, nodeids) if nodeids else lab.nodes:

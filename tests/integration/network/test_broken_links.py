@@ -7,9 +7,8 @@ import pytest
 from totemd.node.reporting.link_report import DEAF, UNHEARD
 from totemd_lab.clients import connect
 from totemd_lab.configuration import RingSettings
+from totemd_lab.namespaces import LabMaker, NamespaceNode
 from totemd_lab.network.faults import drop_everything_from, heal
-from totemd_lab.nodes import Node
-from totemd_lab.ring import LabMaker
 
 pytestmark = [pytest.mark.root, pytest.mark.forked]
 
@@ -19,7 +18,7 @@ STAYS_S = 4.0
 """Long enough for an unstable ring to form and break several times."""
 
 
-def warnings(node: Node) -> set[tuple[str, tuple[int, ...]]]:
+def warnings(node: NamespaceNode) -> set[tuple[str, tuple[int, ...]]]:
     with connect(node) as client:
         return {(warning.kind, tuple(warning.nodes)) for warning in client.status().warnings}
 
@@ -40,7 +39,7 @@ def test_one_node_stays_out_while_a_link_is_cut(
     everybody = lab.wait_formed().members
     others = [node for node in lab.nodes if node.nodeid != 3]
     for nodeid, unheard in deaf.items():
-        drop_everything_from(lab.node(nodeid), [lab.node(unheard).member.address])
+        drop_everything_from(lab.node(nodeid), [lab.node(unheard).address])
     ring = lab.wait_formed(others)
     assert ring.quorate, lab.describe()
     time.sleep(STAYS_S)

@@ -6,9 +6,8 @@ import time
 import pytest
 
 from totemd_lab.configuration import RingSettings
-from totemd_lab.nodes import Node
+from totemd_lab.namespaces import LabMaker, NamespaceCluster, NamespaceNode
 from totemd_lab.places import run
-from totemd_lab.ring import Lab, LabMaker
 from totemd_lab.waiting import wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.forked]
@@ -22,22 +21,22 @@ LOSSES = {
 }
 
 
-def ip(node: Node, words: list[str]) -> None:
-    run(node.place, ["ip", *(word.format(address=node.member.address) for word in words)])
+def ip(node: NamespaceNode, words: list[str]) -> None:
+    run(node.place, ["ip", *(word.format(address=node.address) for word in words)])
 
 
-def bound_to_loopback(node: Node) -> bool:
+def bound_to_loopback(node: NamespaceNode) -> bool:
     """Return whether a UDP socket in the node's namespace is bound to 127.0.0.1 (see /proc/net/udp)."""
     table = run(node.place, ["cat", "/proc/net/udp"]).stdout
     return any(line.split()[1].startswith(LOOPBACK + ":") for line in table.splitlines()[1:])
 
 
-def alone(node: Node) -> bool:
+def alone(node: NamespaceNode) -> bool:
     view = node.view()
     return view is not None and view.members == (node.nodeid,) and not view.quorate
 
 
-def formed(lab: Lab) -> None:
+def formed(lab: NamespaceCluster) -> None:
     assert lab.wait_formed().members == (1, 2, 3)
 
 
@@ -48,8 +47,8 @@ def test_node_without_its_address_is_alone_until_it_is_back(make_lab: LabMaker, 
     formed(lab)
     # The representative: the others have to find each other without it.
     node = lab.node(1)
-    returned = f"] the address {node.member.address} is up again"
-    gone = f"{node.member.address} is gone"
+    returned = f"] the address {node.address} is up again"
+    gone = f"{node.address} is gone"
     for losses, (away, back) in enumerate(LOSSES.values(), 1):
         ip(node, away)
         assert wait_until(lambda: alone(node), WAIT_S), lab.describe()
@@ -61,7 +60,7 @@ def test_node_without_its_address_is_alone_until_it_is_back(make_lab: LabMaker, 
         assert wait_until(lambda: node.log_text().count(returned) == losses, WAIT_S), lab.describe()  # noqa: B023
         formed(lab)
     assert not bound_to_loopback(node)
-    assert node.terminate() == 0
+    assert node.stop() == 0
 
 
 @pytest.mark.parametrize(
@@ -99,9 +98,9 @@ def test_an_address_that_moves_to_a_bridge_keeps_its_node(make_lab: LabMaker) ->
     node = lab.node(1)
     ip(node, ["link", "add", "br0", "type", "bridge", "mcast_snooping", "0"])
     steps = "link set br0 up; link set eth0 master br0; address flush dev eth0; address add {}/24 dev br0"
-    run(node.place, ["sh", "-c", "; ".join(f"ip {step}" for step in steps.format(node.member.address).split("; "))])
+    run(node.place, ["sh", "-c", "; ".join(f"ip {step}" for step in steps.format(node.address).split("; "))])
     time.sleep(1.5)
     # An idle ring needs no multicast, but a joining node does.
-    assert lab.node(3).terminate() == 0
+    assert lab.node(3).stop() == 0
     lab.node(3).start()
     formed(lab)

@@ -7,15 +7,15 @@ import pytest
 
 from totemd_lab import native
 from totemd_lab.configuration import RingSettings
+from totemd_lab.namespaces import LabMaker, NamespaceCluster
 from totemd_lab.places import run
-from totemd_lab.ring import Lab, LabMaker
 from totemd_lab.upstream import again_when_a_real_node_aborts
 from totemd_lab.waiting import wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.forked]
 
 
-def link_local_lab(make_lab: LabMaker, kinds: str, transport: str, *, zones: bool, links: int = 1) -> Lab:
+def link_local_lab(make_lab: LabMaker, kinds: str, transport: str, *, zones: bool, links: int = 1) -> NamespaceCluster:
     """Node N has fe80::N on each of its interfaces."""
     further = ("fe80::{}",) * (links - 1)
     totem = {"ip_version": "ipv6"}

@@ -11,7 +11,7 @@ import pytest
 from totemd.client import TotemdClientError, open_files
 from totemd_lab import native
 from totemd_lab.configuration import RingSettings
-from totemd_lab.managed import start_managed, write_managed
+from totemd_lab.namespaces.managed import write_managed
 from totemd_lab.network.faults import drop_multicasts, heal
 from totemd_lab.waiting import wait_until
 
@@ -117,7 +117,7 @@ def test_nodes_join_a_cluster_without_multicast(make_lab):
     lab = make_lab("TTT", SETTINGS)
     for node in lab.nodes:
         drop_multicasts(node, 100)
-    start_managed(lab)
+    lab.enrol()
     assert lab.wait_formed().quorate
     assert wait_until(lambda: all(warns(node, "multicast") for node in lab.nodes), WAIT_S), lab.describe()
 

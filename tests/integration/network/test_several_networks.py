@@ -11,15 +11,15 @@ import pytest
 
 from totemd_lab.configuration import RingSettings
 from totemd_lab.loads import Load, LoadPlan, check_one_order, mixed_sizes
+from totemd_lab.namespaces import LabMaker, NamespaceCluster
 from totemd_lab.network.faults import lose_multicasts_on
 from totemd_lab.places import run
-from totemd_lab.ring import Lab, LabMaker
 from totemd_lab.waiting import wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.forked]
 
 
-def managed_lab(make_lab: LabMaker, directory: Path, transport: str) -> Lab:
+def managed_lab(make_lab: LabMaker, directory: Path, transport: str) -> NamespaceCluster:
     """Create three nodes of one managed cluster, with identical configuration files."""
     key = directory / "authkey"
     key.write_bytes(os.urandom(256))
@@ -31,7 +31,7 @@ def managed_lab(make_lab: LabMaker, directory: Path, transport: str) -> Lab:
     return lab
 
 
-def links(lab: Lab, up: bool) -> int:
+def links(lab: NamespaceCluster, up: bool) -> int:
     """Count the links that are up (or down), summed over all nodes' status."""
     from totemd_lab import native
 
@@ -75,7 +75,7 @@ def test_a_network_without_multicast_does_not_count(make_lab: LabMaker, tmp_path
 def test_a_node_is_alone_only_without_any_network(make_lab: LabMaker, tmp_path: Path) -> None:
     lab = managed_lab(make_lab, tmp_path, "udp")
     # Include a node that starts before its first address is configured.
-    address = ["dev", "eth0", lab.node(3).member.address + "/24"]
+    address = ["dev", "eth0", lab.node(3).address + "/24"]
     run(lab.node(3).place, ["ip", "address", "del", *address])
     lab.start()
     ring = lab.wait_formed()
@@ -90,7 +90,7 @@ def test_a_node_is_alone_only_without_any_network(make_lab: LabMaker, tmp_path: 
     assert lab.wait_formed().members == (1, 2, 3)
 
 
-def link_command(lab: Lab, *words: str) -> tuple[int, str]:
+def link_command(lab: NamespaceCluster, *words: str) -> tuple[int, str]:
     """Run `totemctl cluster link` on node 1, and return its exit status and output."""
     command = [sys.executable, "-m", "totemd.cli.ctl", "--socket", str(lab.node(1).socket), "cluster", "link", *words]
     done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)

@@ -4,9 +4,8 @@ import pytest
 
 from totemd.client.blocking import connect
 from totemd_lab.configuration import RingSettings
-from totemd_lab.nodes import Node, TotemdNode
+from totemd_lab.namespaces import LabMaker, NamespaceCluster, NamespaceNode, TotemdNode
 from totemd_lab.places import run
-from totemd_lab.ring import Lab, LabMaker
 from totemd_lab.waiting import wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.forked]
@@ -15,7 +14,7 @@ WAIT_S = 60.0
 LARGE = b"x" * 6000
 
 
-def large_ring(make_lab: LabMaker, kinds: str) -> Lab:
+def large_ring(make_lab: LabMaker, kinds: str) -> NamespaceCluster:
     """Create a lab with jumbo frames on all nodes except the last."""
     lab = make_lab(kinds, RingSettings(totem={"netmtu": "9000"}))
     for node in lab.nodes:
@@ -26,7 +25,7 @@ def large_ring(make_lab: LabMaker, kinds: str) -> Lab:
     return lab
 
 
-def send_and_hear(node: Node) -> None:
+def send_and_hear(node: NamespaceNode) -> None:
     """Multicast a message larger than the small MTU, and wait for its delivery."""
     assert isinstance(node, TotemdNode)
     with connect(node.socket, timeout_s=WAIT_S) as client, client.join("large", timeout_s=WAIT_S) as group:
@@ -43,11 +42,10 @@ def test_a_node_with_a_small_mtu_stays_out(make_lab: LabMaker, kinds: str) -> No
     assert isinstance(small, TotemdNode)
     assert wait_until(lambda: all(node.view() for node in lab.nodes), WAIT_S), lab.describe()
     send_and_hear(lab.nodes[1])
-    assert wait_until(lambda: "This node is excluded from the ring" in small.control("status")[1], WAIT_S), (
-        lab.describe()
-    )
-    status, text = small.control("status")
-    assert status == 2
+    assert wait_until(
+        lambda: "This node is excluded from the ring" in small.ctl("status", check=None).stdout, WAIT_S
+    ), lab.describe()
+    text = small.ctl("status", check=2).stdout
     assert "eth0 has an MTU of 1500 bytes, but the ring sends packets of up to 8983 bytes" in text
     assert "ip link set eth0 mtu 8983" in text
     assert "eth0 has an MTU of 1500 bytes" in small.log_text()

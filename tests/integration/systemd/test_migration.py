@@ -14,9 +14,8 @@ from test_service_replaces_corosync import OPTIONS, RESOURCE, boot, is_totemd, p
 
 from totemd_lab.booted import BootedMachine, MachineRoom
 from totemd_lab.configuration import RingSettings
-from totemd_lab.nodes import CorosyncNode, Node, TotemdNode
+from totemd_lab.namespaces import CorosyncNode, LabMaker, NamespaceCluster, NamespaceNode, TotemdNode
 from totemd_lab.players import Player
-from totemd_lab.ring import Lab, LabMaker
 from totemd_lab.stack.pacemaker import INSTALLED
 from totemd_lab.upstream import again_when_a_real_node_aborts
 from totemd_lab.waiting import wait_until
@@ -30,7 +29,7 @@ STEP_S = 60.0
 class Talk:
     """A libcpg client on each of the given nodes. Messages are identified by their lengths."""
 
-    def __init__(self, nodes: Sequence[Node], programs: Path, files: Iterator[Path]) -> None:
+    def __init__(self, nodes: Sequence[NamespaceNode], programs: Path, files: Iterator[Path]) -> None:
         self.players = [Player(node, [str(programs / "cpg")], next(files)) for node in nodes]
         self.said: set[int] = set()
         for player in self.players:
@@ -59,7 +58,9 @@ def heard(player: Player) -> list[int]:
     return [int(length) for length in re.findall(r"^! message 0 talk \S+ (\d+) ", player.text(), re.MULTILINE)]
 
 
-def replace(lab: Lab, old: Node, kind: type[CorosyncNode | TotemdNode], talk: Talk, numbers: Iterator[int]) -> None:
+def replace(
+    lab: NamespaceCluster, old: NamespaceNode, kind: type[CorosyncNode | TotemdNode], talk: Talk, numbers: Iterator[int]
+) -> None:
     """Replace a daemon with the other kind, using the same files, while the other nodes send messages."""
     others = [node for node in lab.nodes if node is not old]
 

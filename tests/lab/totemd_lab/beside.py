@@ -14,9 +14,8 @@ from pathlib import Path
 from typing import Protocol
 
 from totemd_lab.configuration import RingSettings
-from totemd_lab.nodes import Node
+from totemd_lab.namespaces import NamespaceCluster, NamespaceNode
 from totemd_lab.places import SLOWNESS, LabError, Place, run
-from totemd_lab.ring import Lab
 from totemd_lab.upstream import ATTEMPTS, aborted, lies_aborted
 from totemd_lab.waiting import wait_until, waiting_is_vain_if
 
@@ -60,9 +59,9 @@ class Cluster:
         self._generation = 0
         self.lab = self._new_lab()
 
-    def _new_lab(self) -> Lab:
+    def _new_lab(self) -> NamespaceCluster:
         self._generation += 1
-        lab = Lab(self._directory / f"{self.kind}{self._generation}", self.kind * NODES, self._settings)
+        lab = NamespaceCluster(self._directory / f"{self.kind}{self._generation}", self.kind * NODES, self._settings)
         try:
             lab.start()
             wait_ready(lab)
@@ -71,7 +70,7 @@ class Cluster:
             raise
         return lab
 
-    def play(self, script: Callable[[Lab], str]) -> str:
+    def play(self, script: Callable[[NamespaceCluster], str]) -> str:
         """Run a script. Retry on a new cluster if corosync aborts because of its own bug."""
         for _ in range(ATTEMPTS - 1):
             try:
@@ -110,7 +109,7 @@ class Beside:
             self.real.close()
             raise
 
-    def compare(self, script: Callable[[Lab], str], masks: Sequence[Mask] = ()) -> None:
+    def compare(self, script: Callable[[NamespaceCluster], str], masks: Sequence[Mask] = ()) -> None:
         """Run the script on both clusters. Raises AssertionError with a diff if the outputs differ."""
         expected = masked(self.real.play(script), masks)
         got = masked(self.subject.play(script), masks)
@@ -123,11 +122,11 @@ class Beside:
         self.subject.close()
 
 
-def wait_ready(lab: Lab) -> None:
+def wait_ready(lab: NamespaceCluster) -> None:
     """Wait until the running nodes form one ring and each serves its IPC sockets."""
     lab.wait_formed()
 
-    def served(node: Node) -> bool:
+    def served(node: NamespaceNode) -> bool:
         return tool(node, ["corosync-quorumtool", "-s"]).status == 0
 
     if not wait_until(lambda: all(map(served, lab.running())), PATIENCE_S):
@@ -148,7 +147,7 @@ class Output:
         return "".join(part if part.endswith("\n") else part + "\n" for part in parts)
 
 
-def tool(node: Node, argv: Sequence[str], text_in: str = "", timeout_s: float = 20.0) -> Output:
+def tool(node: NamespaceNode, argv: Sequence[str], text_in: str = "", timeout_s: float = 20.0) -> Output:
     """Run a command to completion in the node's namespaces."""
     result = run(node.place, argv, text_in=text_in, check=False, timeout_s=timeout_s)
     return Output(result.returncode, result.stdout, result.stderr)

@@ -6,10 +6,10 @@ from contextlib import ExitStack
 
 from totemd.client import blocking
 from totemd.client.records import Delivered, MembersChanged
-from totemd_lab.nodes import Node, TotemdNode
+from totemd_lab.namespaces import NamespaceNode, TotemdNode
 
 
-def connect(node: Node) -> blocking.BlockingClient:
+def connect(node: NamespaceNode) -> blocking.BlockingClient:
     """Connect a blocking client to the node."""
     assert isinstance(node, TotemdNode)
     return blocking.connect(node.socket)

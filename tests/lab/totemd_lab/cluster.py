@@ -7,7 +7,7 @@ from dataclasses import dataclass
 from subprocess import CompletedProcess
 from typing import Any, Generic, Self, TypeVar
 
-from totemd_lab.places import LabError, Place
+from totemd_lab.places import Bridge, LabError, Place, run
 from totemd_lab.waiting import wait_until
 
 NAMES = ("hake", "ling", "tope", "pike", "rudd")
@@ -174,3 +174,22 @@ class Cluster(ABC, Generic[N]):
             f"{node.log_tail(log_lines)}\n    {node.view() if node.running() else 'does not run'}"
             for node in self.nodes
         )
+
+
+class WiredCluster(Cluster[N]):
+    """A cluster whose nodes have network stacks of their own, and a cable to one switch for each network."""
+
+    bridges: list[Bridge]
+
+    @abstractmethod
+    def port(self, node: N) -> str:
+        """Return the name of the node's port, which is the same on all switches."""
+
+    @property
+    def bridge(self) -> Bridge:
+        """The switch of the first network."""
+        return self.bridges[0]
+
+    def plug(self, node: N, *, up: bool, link: int = 0) -> None:
+        """Connect or disconnect one of the node's cables. The node keeps its address."""
+        run(self.bridges[link].place, ["ip", "link", "set", self.port(node), "up" if up else "down"])

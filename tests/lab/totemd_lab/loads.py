@@ -13,7 +13,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from totemd_lab.nodes import Node, TotemdNode
+from totemd_lab.namespaces import NamespaceNode, TotemdNode
 from totemd_lab.places import SLOWNESS, LabError, Process
 from totemd_lab.waiting import wait_until
 
@@ -48,7 +48,7 @@ class Load:
     """One running member."""
 
     def __init__(
-        self, node: Node, plan: LoadPlan, libcpg_program: Path, tag: str = "", *, libcpg_only: bool = False
+        self, node: NamespaceNode, plan: LoadPlan, libcpg_program: Path, tag: str = "", *, libcpg_only: bool = False
     ) -> None:
         self.node = node
         stem = f"{plan.group}{tag}"

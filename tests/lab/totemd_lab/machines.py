@@ -8,7 +8,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
-from totemd_lab import fork_server, native, ring
+from totemd_lab import fork_server, native, waiting
 from totemd_lab.network.reservations import reserve_port
 from totemd_lab.places import PYTHON, SLOWNESS
 
@@ -224,4 +224,4 @@ def cluster_of(machines: Machines, *names: str) -> list[Machine]:
 
 def wait_until(condition: Callable[[], object], timeout_s: float, what: str) -> None:
     """AssertionError if `condition` does not come true in time."""
-    assert ring.wait_until(lambda: bool(condition()), timeout_s), f"not within {timeout_s * SLOWNESS:.0f} s: {what}"
+    assert waiting.wait_until(lambda: bool(condition()), timeout_s), f"not within {timeout_s * SLOWNESS:.0f} s: {what}"

@@ -9,8 +9,8 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from totemd_lab.beside import PATIENCE_S, Mask, Watch
+from totemd_lab.namespaces import NamespaceCluster
 from totemd_lab.places import LabError
-from totemd_lab.ring import Lab
 from totemd_lab.waiting import wait_until
 
 SOURCES = Path(__file__).parent.parent.parent / "integration" / "clients"
@@ -49,7 +49,7 @@ class Player(Watch):
 class Stage:
     """The players of one scenario on one cluster."""
 
-    def __init__(self, lab: Lab, programs: Path, directory: Path) -> None:
+    def __init__(self, lab: NamespaceCluster, programs: Path, directory: Path) -> None:
         self.lab = lab
         self._programs = programs
         self._directory = directory

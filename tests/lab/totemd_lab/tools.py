@@ -7,9 +7,8 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from totemd_lab.beside import PATIENCE_S, Output, Watch, tool
-from totemd_lab.nodes import Node
+from totemd_lab.namespaces import NamespaceCluster, NamespaceNode
 from totemd_lab.places import LabError
-from totemd_lab.ring import Lab
 from totemd_lab.waiting import wait_until
 
 
@@ -27,7 +26,7 @@ class Run:
 class Do:
     """A script step that acts on the cluster without adding to the transcript."""
 
-    action: Callable[[Lab], None]
+    action: Callable[[NamespaceCluster], None]
 
 
 Step = Run | Do
@@ -39,7 +38,7 @@ def runs(*commands: str, node: int = 1) -> Script:
     return [Run(command, node) for command in commands]
 
 
-def transcript(lab: Lab, script: Script) -> str:
+def transcript(lab: NamespaceCluster, script: Script) -> str:
     """Play the script. Returns the commands, what they printed and their statuses."""
     parts: list[str] = []
     for step in script:
@@ -50,7 +49,7 @@ def transcript(lab: Lab, script: Script) -> str:
     return "\n".join(parts)
 
 
-def _run(lab: Lab, step: Run) -> Output:
+def _run(lab: NamespaceCluster, step: Run) -> Output:
     node = lab.node(step.node)
     output = tool(node, shlex.split(step.command))
 
@@ -69,7 +68,7 @@ def _run(lab: Lab, step: Run) -> Output:
 def edit(pattern: str, replacement: str) -> Do:
     """Change every node's corosync.conf."""
 
-    def change(lab: Lab) -> None:
+    def change(lab: NamespaceCluster) -> None:
         for node in lab.nodes:
             text = node.conf.read_text()
             changed = re.sub(pattern, replacement, text, count=1, flags=re.MULTILINE)
@@ -82,7 +81,7 @@ def edit(pattern: str, replacement: str) -> Do:
 def restore() -> Do:
     """Restore every node's original corosync.conf."""
 
-    def write(lab: Lab) -> None:
+    def write(lab: NamespaceCluster) -> None:
         for node in lab.nodes:
             lab.configure(node, lab.settings)
 
@@ -96,13 +95,13 @@ def reload(nodeid: int = 1) -> Script:
     """Reload the configuration on all nodes and wait for each, so that the reload cannot pick up a later edit."""
     before: dict[int, int] = {}
 
-    def reloads(node: Node) -> int:
+    def reloads(node: NamespaceNode) -> int:
         return len(RELOADED.findall(node.log_text()))
 
-    def count(lab: Lab) -> None:
+    def count(lab: NamespaceCluster) -> None:
         before.update({node.nodeid: reloads(node) for node in lab.nodes})
 
-    def wait(lab: Lab) -> None:
+    def wait(lab: NamespaceCluster) -> None:
         if not wait_until(lambda: all(reloads(node) > before[node.nodeid] for node in lab.nodes), PATIENCE_S):
             raise LabError(f"not everywhere reloaded:\n{lab.describe()}")
         for node in lab.nodes:
@@ -112,9 +111,11 @@ def reload(nodeid: int = 1) -> Script:
     return [Do(count), Run("corosync-cfgtool -R", nodeid), Do(wait)]
 
 
-def leave_and_return(lab: Lab, nodeid: int, left: Callable[[], object], back: Callable[[], object]) -> None:
+def leave_and_return(
+    lab: NamespaceCluster, nodeid: int, left: Callable[[], object], back: Callable[[], object]
+) -> None:
     """Stop a node and restart it. The callbacks `left` and `back` wait until each change has been observed."""
-    lab.node(nodeid).terminate()
+    lab.node(nodeid).stop()
     lab.wait_formed()
     left()
     lab.start([lab.node(nodeid)])
@@ -122,6 +123,6 @@ def leave_and_return(lab: Lab, nodeid: int, left: Callable[[], object], back: Ca
     back()
 
 
-def watching(node: Node, command: str, directory: Path) -> Watch:
+def watching(node: NamespaceNode, command: str, directory: Path) -> Watch:
     """Start a tool that prints events continuously."""
     return Watch(node, shlex.split(command), directory / "watch")

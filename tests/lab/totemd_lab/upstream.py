@@ -12,19 +12,19 @@ from collections.abc import Callable
 import pytest
 
 from totemd_lab.configuration import RingSettings
-from totemd_lab.ring import Lab, LabMaker
+from totemd_lab.namespaces import LabMaker, NamespaceCluster
 from totemd_lab.waiting import waiting_is_vain_if
 
 ABORT = "QUEUE_RTR_ITEMS_SIZE_MAX' failed"
 ATTEMPTS = 3
 
 
-def aborted(lab: Lab) -> bool:
+def aborted(lab: NamespaceCluster) -> bool:
     """Return whether a corosync node of this ring has ever hit the assertion."""
     return any(ABORT in node.log_text(whole=True) for node in lab.of_kind("C"))
 
 
-def lies_aborted(lab: Lab) -> bool:
+def lies_aborted(lab: NamespaceCluster) -> bool:
     """Return whether a corosync node has hit the assertion and has not been restarted."""
     return any(not node.running() and ABORT in node.log_text() for node in lab.of_kind("C"))
 
@@ -35,9 +35,11 @@ def again_when_a_real_node_aborts(test: Callable[..., None]) -> Callable[..., No
     @functools.wraps(test)
     def play(make_lab: LabMaker, **others: object) -> None:
         for attempt in range(1, ATTEMPTS + 1):
-            labs: list[Lab] = []
+            labs: list[NamespaceCluster] = []
 
-            def make(kinds: str, settings: RingSettings | None = None, labs: list[Lab] = labs) -> Lab:
+            def make(
+                kinds: str, settings: RingSettings | None = None, labs: list[NamespaceCluster] = labs
+            ) -> NamespaceCluster:
                 labs.append(make_lab(kinds, settings))
                 return labs[-1]
 

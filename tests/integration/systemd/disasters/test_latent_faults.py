@@ -6,7 +6,7 @@ import re
 import pytest
 
 from totemd_lab.disasters.site import FLOATING_ADDRESS, address_of
-from totemd_lab.network.link_faults import impaired_port
+from totemd_lab.faults import impaired_port
 from totemd_lab.network.relay import Impairment
 from totemd_lab.places import run
 from totemd_lab.waiting import wait_until
@@ -185,7 +185,7 @@ def test_faults_between_clients_and_a_service(make_site):
 
 def test_a_slow_link(make_site, tmp_path):
     site = make_site(3, failure_timeout_s=15)
-    with impaired_port(site.switch, site.hosts["n2"].port, Impairment(delay_s=0.4), tmp_path / "relay"):
+    with impaired_port(site.switch, site.hosts["n2"].port, Impairment(delay_s=0.4)):
         wait_named(site, "n2", "latency", "the network of .*2")
     wait_healthy(site)
 

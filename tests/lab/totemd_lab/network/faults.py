@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable
 
-from totemd_lab.nodes import Node
+from totemd_lab.namespaces import NamespaceNode
 from totemd_lab.places import run
 
 TABLE = """\
@@ -17,40 +17,40 @@ table inet lab {{
 """
 
 
-def drop_multicasts(node: Node, percent: int) -> None:
+def drop_multicasts(node: NamespaceNode, percent: int) -> None:
     """Drop a random percentage of the node's inbound UDP multicasts."""
     _install(node, f"ip daddr 224.0.0.0/4 meta l4proto udp {_chance(percent)}counter drop")
 
 
-def drop_messages(node: Node) -> None:
+def drop_messages(node: NamespaceNode) -> None:
     """Drop all inbound messages of an unencrypted ring, including unicast retransmissions. Tokens still pass."""
     _install(node, "meta l4proto udp @th,88,8 1 counter drop")
 
 
-def lose_multicasts_on(node: Node, interface: str) -> None:
+def lose_multicasts_on(node: NamespaceNode, interface: str) -> None:
     """Drop all inbound UDP multicasts on this interface."""
     _install(node, f'iifname "{interface}" ip daddr 224.0.0.0/4 meta l4proto udp counter drop')
 
 
-def lose(node: Node, percent: int) -> None:
+def lose(node: NamespaceNode, percent: int) -> None:
     """Drop a random percentage of the node's inbound UDP datagrams."""
     _install(node, f"meta l4proto udp {_chance(percent)}counter drop")
 
 
-def drop_everything_from(node: Node, addresses: Iterable[str]) -> None:
+def drop_everything_from(node: NamespaceNode, addresses: Iterable[str]) -> None:
     """Cut the node off from these peers (one direction)."""
     _install(node, f"ip saddr {{ {', '.join(addresses)} }} counter drop")
 
 
-def partition(one: Iterable[Node], other: Iterable[Node]) -> None:
+def partition(one: Iterable[NamespaceNode], other: Iterable[NamespaceNode]) -> None:
     """Cut the network in two: nothing passes between the sides."""
     one, other = list(one), list(other)
     for side, far in ((one, other), (other, one)):
         for node in side:
-            drop_everything_from(node, [peer.member.address for peer in far])
+            drop_everything_from(node, [peer.address for peer in far])
 
 
-def silence(node: Node) -> None:
+def silence(node: NamespaceNode) -> None:
     """Drop all of the node's traffic but keep the carrier up, as in a bond failover or a paused guest.
 
     Without carrier, the kernel would flush its neighbour cache and retry resolution only once a second.
@@ -58,19 +58,19 @@ def silence(node: Node) -> None:
     _install(node, "drop\n    }\n    chain output {\n        type filter hook output priority 0\n        drop")
 
 
-def reject(node: Node, port: int) -> None:
+def reject(node: NamespaceNode, port: int) -> None:
     """Install a firewall that rejects the ring's port inbound (ICMP port unreachable) and drops it outbound."""
     output = f"chain output {{\n        type filter hook output priority 0\n        udp dport {port} drop"
     _install(node, f"udp dport {port} counter reject\n    }}\n    {output}")
 
 
-def dropped_packets(node: Node) -> int:
+def dropped_packets(node: NamespaceNode) -> int:
     """How many packets the node's rule has dropped so far."""
     words = run(node.place, ["nft", "list", "table", "inet", "lab"]).stdout.split()
     return int(words[words.index("packets") + 1])
 
 
-def heal(node: Node) -> None:
+def heal(node: NamespaceNode) -> None:
     """Remove the node's rule, if it has one."""
     run(node.place, ["nft", "-f", "-"], text_in="table inet lab\ndelete table inet lab\n")
 
@@ -79,5 +79,5 @@ def _chance(percent: int) -> str:
     return f"numgen random mod 100 < {percent} " if percent < 100 else ""
 
 
-def _install(node: Node, rule: str) -> None:
+def _install(node: NamespaceNode, rule: str) -> None:
     run(node.place, ["nft", "-f", "-"], text_in=TABLE.format(rule=rule))

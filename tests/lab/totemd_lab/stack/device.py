@@ -6,9 +6,8 @@ from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
 
-from totemd_lab.nodes import Node
+from totemd_lab.namespaces import NamespaceCluster, NamespaceNode
 from totemd_lab.places import LabError, Namespace, Process, run
-from totemd_lab.ring import Lab
 from totemd_lab.waiting import wait_until
 
 CLUSTER = "lab"
@@ -42,7 +41,7 @@ class Qnetd:
     The constructor creates and imports certificates for all nodes, which is slow. It starts nothing else.
     """
 
-    def __init__(self, lab: Lab, directory: Path) -> None:
+    def __init__(self, lab: NamespaceCluster, directory: Path) -> None:
         self.place, self.address = lab.add_stranger()
         self._directory = directory
         directory.mkdir(parents=True, exist_ok=True)
@@ -51,7 +50,7 @@ class Qnetd:
         run(self.place, ["corosync-qnetd-certutil", "-i", "-G"], timeout_s=60)
         self._certify(lab.nodes)
 
-    def _certify(self, nodes: list[Node]) -> None:
+    def _certify(self, nodes: list[NamespaceNode]) -> None:
         authority, request, signed = (self._directory / name for name in ("ca.crt", "node.crq", "cluster.crt"))
         bundle = self._directory / "node.p12"
         certutil = "corosync-qdevice-net-certutil"
@@ -87,7 +86,7 @@ class Qnetd:
 class Qdevice:
     """The corosync-qdevice process of one node."""
 
-    def __init__(self, node: Node) -> None:
+    def __init__(self, node: NamespaceNode) -> None:
         self.node = node
         self._process: Process | None = None
         self.log = node.directory / "qdevice.log"
@@ -118,14 +117,16 @@ def device_section(host: str, **more: str) -> str:
     return f"    device {{\n{''.join(lines)}    }}\n"
 
 
-def add_device(lab: Lab, host: str, **more: str) -> None:
+def add_device(lab: NamespaceCluster, host: str, **more: str) -> None:
     """Put a quorum device into every node's configuration."""
     for node in lab.nodes:
         text = node.conf.read_text()
         node.conf.write_text(re.sub(r"^quorum \{\n", f"quorum {{\n{device_section(host, **more)}", text, flags=re.M))
 
 
-def wait_votes(lab: Lab, nodes: Iterable[Node], condition: str, timeout_s: float = 30.0) -> dict[int, str]:
+def wait_votes(
+    lab: NamespaceCluster, nodes: Iterable[NamespaceNode], condition: str, timeout_s: float = 30.0
+) -> dict[int, str]:
     """Wait until corosync-quorumtool's output matches on all `nodes`; return the output by node id."""
     chosen = list(nodes)
     printed: dict[int, str] = {}

@@ -10,10 +10,9 @@ from dataclasses import dataclass
 
 from totemd_lab.beside import wait_ready
 from totemd_lab.configuration import RingSettings
+from totemd_lab.namespaces import NamespaceCluster, NamespaceNode
 from totemd_lab.network import faults
-from totemd_lab.nodes import Node
 from totemd_lab.places import LabError, run
-from totemd_lab.ring import Lab
 from totemd_lab.stack import sbd
 from totemd_lab.stack.pacemaker import Pacemaker
 from totemd_lab.waiting import wait_until
@@ -87,7 +86,7 @@ def ring_settings(token_ms: int | None, silence_ms: int | None) -> RingSettings:
     return RingSettings(transport="knet", token_ms=token_ms, totem=totem)
 
 
-def measure_failover(lab: Lab, fault: Fault) -> Failover:
+def measure_failover(lab: NamespaceCluster, fault: Fault) -> Failover:
     """Start the lab's nodes with sbd and pacemaker, place the resource, inject the fault and watch the failover.
 
     Raises LabError if the cluster does not form, a healthy node is reset, or the resource does not move.
@@ -124,7 +123,7 @@ def measure_failover(lab: Lab, fault: Fault) -> Failover:
 class _Host:
     """sbd, pacemaker, the resource agent and the watchdog of one node."""
 
-    def __init__(self, node: Node, stop_s: int) -> None:
+    def __init__(self, node: NamespaceNode, stop_s: int) -> None:
         self.node = node
         self.reset_at: float | None = None
         self._events = node.directory / "resource.log"
@@ -133,7 +132,7 @@ class _Host:
         agent = AGENT.format(events=shlex.quote(str(self._events)), stop_s=stop_s)
         run(node.place, ["sh", "-ec", INSTALL_AGENT], text_in=agent)
         run(node.place, ["mount", "-t", "overlay", "lab", "-o", f"lowerdir={sbd.UNPACKED}:/usr/sbin", "/usr/sbin"])
-        prepare = f'hostname {node.member.name}; mount -o remount,bind,ro /proc; exec "$@"'
+        prepare = f'hostname {node.name}; mount -o remount,bind,ro /proc; exec "$@"'
         # The shell stays as the namespace's first process: the node lives on if pacemakerd exits.
         services = f'{shlex.join(sbd.watch_command(self.watchdog.path))}; "$@" & sleep infinity'
         self.pacemaker = Pacemaker(
@@ -164,13 +163,13 @@ class _Host:
 
 def _place_resource(hosts: list[_Host], *, on_dc: bool) -> _Host:
     """Wait for the cluster, start the resource on the DC or on another node, and return that node."""
-    names = [host.node.member.name for host in hosts]
+    names = [host.node.name for host in hosts]
     pacemaker = hosts[0].pacemaker
     if not wait_until(lambda: pacemaker.online() == names, 40, 1.0):
         raise LabError(f"pacemaker did not form a cluster\n{_describe(hosts)}")
     dc = pacemaker.dc()
-    chosen = next(host for host in hosts if (host.node.member.name == dc) == on_dc)
-    resource = RESOURCE.format(node=chosen.node.member.name)
+    chosen = next(host for host in hosts if (host.node.name == dc) == on_dc)
+    resource = RESOURCE.format(node=chosen.node.name)
     output = pacemaker.command("cibadmin", "--modify", "--scope=configuration", f"--xml-text={resource}")
     if not wait_until(lambda: "started" in chosen.events(), 20):
         raise LabError(f"the resource did not start: {output}\n{_describe(hosts)}")

@@ -8,7 +8,7 @@ import signal
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from totemd_lab.nodes import Node
+from totemd_lab.namespaces import NamespaceNode
 from totemd_lab.places import Namespace, Process, run
 
 INSTALLED = all(shutil.which(program) for program in ("pacemakerd", "crm_mon", "attrd_updater"))
@@ -39,7 +39,7 @@ class Pacemaker:
 
     def __init__(
         self,
-        node: Node,
+        node: NamespaceNode,
         *,
         options: Mapping[str, str] | None = None,
         environment: Mapping[str, str] | None = None,
@@ -86,7 +86,7 @@ class Pacemaker:
                 os.kill(pid, signal.SIGKILL)
 
 
-def _parts(node: Node) -> list[int]:
+def _parts(node: NamespaceNode) -> list[int]:
     """Return the pids of pacemaker's daemons in the node's mount namespace."""
     assert isinstance(node.place, Namespace)
     home = os.readlink(f"/proc/{node.place.pid}/ns/mnt")

@@ -2,11 +2,14 @@
 
 import os
 import re
-import signal
-from abc import ABC, abstractmethod
-from dataclasses import dataclass
+from abc import abstractmethod
+from collections.abc import Sequence
 from pathlib import Path
+from signal import SIGCONT, SIGSTOP, SIGTERM, Signals
+from subprocess import CompletedProcess
 
+from totemd_lab import native
+from totemd_lab.cluster import Node, View
 from totemd_lab.configuration import Member
 from totemd_lab.places import PYTHON, LabError, Place, Process, run
 
@@ -18,22 +21,12 @@ sys.exit(totemd.cli.daemon.main(sys.argv[1:]))
 """
 
 
-@dataclass(frozen=True)
-class View:
-    """A node's view of its cluster."""
-
-    ring: str
-    """ "<representative>.<sequence number>", both hexadecimal."""
-    members: tuple[int, ...]
-    quorate: bool
-
-
-class Node(ABC):
+class NamespaceNode(Node):
     """One member of the ring. Its directory keeps its configuration, state, log and whatever its clients write."""
 
     def __init__(self, member: Member, place: Place, directory: Path) -> None:
         self.member = member
-        self.nodeid = member.nodeid
+        self.nodeid, self.name, self.address = member.nodeid, member.name, member.address
         self.place = place
         self.directory = directory
         self.log = directory / "log"
@@ -52,12 +45,7 @@ class Node(ABC):
     @abstractmethod
     def _argv(self) -> list[str]: ...
 
-    @abstractmethod
-    def view(self) -> View | None:
-        """Return the current view, or None while the daemon is starting, synchronizing or down."""
-
     def start(self) -> None:
-        """Start the daemon, appending to its log."""
         if self.running():
             raise LabError(f"node {self.nodeid} runs already")
         self._log_mark = self.log.stat().st_size
@@ -67,12 +55,10 @@ class Node(ABC):
         return Process(self.place, self._argv(), self.log)
 
     def running(self) -> bool:
-        """Whether the daemon runs."""
         return self._process is not None and self._process.running()
 
     @property
     def started(self) -> bool:
-        """Whether the daemon has logged anything since its last start."""
         return self.log.stat().st_size > self._log_mark
 
     @property
@@ -81,14 +67,23 @@ class Node(ABC):
         assert self._process is not None
         return self._process.pid
 
-    def terminate(self, timeout_s: float = 10.0) -> int:
-        """SIGTERM: a clean leave. Returns its exit status."""
-        assert self._process is not None
-        self._process.signal(signal.SIGTERM)
-        return self._process.wait(timeout_s)
+    def signal(self, number: Signals) -> None:
+        """Send a signal to the daemon, unless it has ended."""
+        if self._process is not None:
+            self._process.signal(number)
+
+    def stop(self, timeout_s: float = 10.0) -> int:
+        """Shut the daemon down cleanly, and return its exit status."""
+        self.signal(SIGTERM)
+        return self.wait_end(timeout_s)
+
+    def pause(self) -> None:
+        self.signal(SIGSTOP)
+
+    def resume(self) -> None:
+        self.signal(SIGCONT)
 
     def kill(self) -> None:
-        """SIGKILL: a crash."""
         if self._process is not None:
             self._process.close()
 
@@ -98,7 +93,6 @@ class Node(ABC):
         return self._process.wait(timeout_s)
 
     def log_text(self, whole: bool = False) -> str:
-        """Return the log since the last start, or all of it with `whole`."""
         with self.log.open("rb") as file:
             file.seek(0 if whole else self._log_mark)
             return file.read().decode(errors="replace")
@@ -122,13 +116,16 @@ class Node(ABC):
         return f"<{self.kind}{self.nodeid}>"
 
 
-class CorosyncNode(Node):
+class CorosyncNode(NamespaceNode):
     """Debian's corosync. Only one can run per namespace, because its sockets and pid file have fixed names."""
 
     kind = "C"
 
     def _argv(self) -> list[str]:
         return ["corosync", "-f", "-c", str(self.conf)]
+
+    def _totemctl(self, words: Sequence[str], text_in: str, timeout_s: float) -> CompletedProcess[str]:
+        raise LabError(f"{self.name} runs corosync, which totemctl cannot query")
 
     def tool(self, *argv: str, timeout_s: float = 5.0) -> tuple[int, str]:
         """Run a corosync tool in the node's namespace. Return its exit status and output."""
@@ -147,12 +144,15 @@ class CorosyncNode(Node):
         return View(ring[1], tuple(sorted(map(int, members))), "Quorate:          Yes" in text)
 
 
-class TotemdNode(Node):
+class TotemdNode(NamespaceNode):
     """A totemd daemon."""
 
     kind = "T"
     python = PYTHON
     """The interpreter whose environment provides the node's totemd and totemctl."""
+
+    store: Process | None = None
+    """The file store that was started last."""
 
     _standby: Process | None = None
 
@@ -165,12 +165,12 @@ class TotemdNode(Node):
         standby, self._standby = self._standby, None
         if standby is None:
             return super()._launch()
-        standby.signal(signal.SIGCONT)
+        standby.signal(SIGCONT)
         return standby
 
     def close(self) -> None:
-        if self._standby is not None:
-            self._standby.close()
+        for process in filter(None, (self._standby, self.store)):
+            process.close()
         super().close()
 
     @property
@@ -182,6 +182,23 @@ class TotemdNode(Node):
         """The native socket. It is a file, so it is reachable from every namespace."""
         return self.run_dir / "totemd.sock"
 
+    @property
+    def store_state(self) -> Path:
+        return self.directory / "files"
+
+    @property
+    def store_socket(self) -> Path:
+        return self.directory / "files-run" / "files.sock"
+
+    def start_store(self, *options: str, env: dict[str, str] | None = None) -> Process:
+        """Start the node's file store, after killing an earlier one. It outlives the daemon, but not `close`."""
+        if self.store is not None:
+            self.store.close()
+        argv = [self.python, "-m", "totemd.cli.files_daemon", "serve", "--socket", str(self.socket), *options]
+        argv += ["--state-dir", str(self.store_state), "--run-dir", str(self.store_socket.parent)]
+        self.store = Process(self.place, argv, self.directory / "store.log", env)
+        return self.store
+
     def _argv(self) -> list[str]:
         return [self.python, "-m", "totemd.cli.daemon", *self._options()]
 
@@ -190,20 +207,9 @@ class TotemdNode(Node):
         identity = ["--node", str(self.nodeid)]
         return ["-f", "-c", str(self.conf), *identity, *directories]
 
-    def control(self, *argv: str, timeout_s: float = 10.0) -> tuple[int, str]:
-        """Run totemctl against the node. Returns its exit status and what it printed."""
-        command = [self.python, "-m", "totemd.cli.ctl", "--socket", str(self.socket), *argv]
-        result = run(self.place, command, check=False, timeout_s=timeout_s)
-        return result.returncode, result.stdout + result.stderr
+    def _totemctl(self, words: Sequence[str], text_in: str, timeout_s: float) -> CompletedProcess[str]:
+        argv = [self.python, "-m", "totemd.cli.ctl", "--socket", str(self.socket), *words]
+        return run(self.place, argv, text_in=text_in, check=False, timeout_s=timeout_s)
 
     def view(self) -> View | None:
-        if not self.running():
-            return None
-        from totemd_lab import native
-
-        status = native.status(self.socket)
-        if status is None or status["ring"] is None or status["syncing"]:
-            return None
-        members = tuple(sorted(member["nodeid"] for member in status["members"]))
-        ring = status["ring"]
-        return View(f"{ring['rep']:x}.{ring['seq']:x}", members, status["quorate"])
+        return View.of(native.status(self.socket)) if self.running() else None

@@ -1,4 +1,4 @@
-"""Turns the nodes of a namespace lab into a managed cluster, with `totemctl cluster create` and `join`."""
+"""Two ways to make a managed cluster of nodes in namespaces: by its commands, or by writing its files."""
 
 import os
 from collections.abc import Sequence
@@ -10,31 +10,30 @@ from totemd.managed.identity import new_identity
 from totemd.seal.keys import KeyRing, new_key
 from totemd_lab import native
 from totemd_lab.configuration import RingSettings
-from totemd_lab.nodes import Node, TotemdNode
+from totemd_lab.namespaces.nodes import NamespaceNode, TotemdNode
 from totemd_lab.places import SLOWNESS, LabError, Namespace
-from totemd_lab.ring import Lab
 from totemd_lab.waiting import wait_until
 
 KEYFILE = "/run/authkey"
 """The same path in the shared configuration, but a file of its own on each node: every namespace has a private /run."""
 
 
-def start_managed(lab: Lab) -> None:
-    """Create the cluster on node 1 and join the others. Of the lab's settings, `token_ms` and `totem` are used."""
-    first, *others = [node for node in lab.nodes if isinstance(node, TotemdNode)]
-    token = [] if lab.settings.token_ms is None else ["--token-ms", str(lab.settings.token_ms)]
+def enrol(nodes: Sequence[TotemdNode], settings: RingSettings) -> None:
+    """Create the cluster on the first node, and join the others. Of the settings, `token_ms` and `totem` are used."""
+    first, *others = nodes
+    token = [] if settings.token_ms is None else ["--token-ms", str(settings.token_ms)]
     _enrol(first, "create", "lab", *token)
-    first.conf.write_text(_with_settings(first.conf.read_text(), lab.settings.totem, {"sched_rr": "no"}))
-    _start(lab, first)
+    first.conf.write_text(_with_settings(first.conf.read_text(), settings.totem, {"sched_rr": "no"}))
+    _start(first)
     for node in others:
         invitation = native.ask(first.socket, "cluster_invite", 10.0 * SLOWNESS)
         if invitation is None:
-            raise LabError(f"node 1 gives no ticket:\n{lab.describe()}")
+            raise LabError(f"node 1 gives no ticket:\n{first.log_tail()}")
         _enrol(node, "join", invitation["ticket"], "--no-start")
-        _start(lab, node)
+        _start(node)
 
 
-def write_managed(nodes: Sequence[Node], settings: RingSettings) -> None:
+def write_managed(nodes: Sequence[NamespaceNode], settings: RingSettings) -> None:
     """Write the configuration, key and identities of a complete managed cluster. Nothing is started.
 
     This uses the functions behind `create` and `join`, but saves the seconds that each join takes. The configuration
@@ -74,14 +73,12 @@ def _with_settings(text: str, totem: dict[str, str], system: dict[str, str]) -> 
 
 def _enrol(node: TotemdNode, *words: str) -> None:
     node.conf.unlink()
-    identity = ["--node-name", node.member.name, "--node-id", str(node.nodeid), "--address", node.member.address]
+    identity = ["--node-name", node.name, "--node-id", str(node.nodeid), "--address", node.address]
     files = ["--config", str(node.conf), "--state-dir", str(node.state), "--keyfile", KEYFILE]
-    status, output = node.control("cluster", *words, *identity, *files, timeout_s=40.0)
-    if status != 0:
-        raise LabError(f"cluster {words[0]} failed on {node!r}: {output}")
+    node.ctl("cluster", *words, *identity, *files, timeout_s=40.0)
 
 
-def _start(lab: Lab, node: TotemdNode) -> None:
+def _start(node: TotemdNode) -> None:
     """Start the daemon and wait until its vote counts."""
 
     def counts() -> bool:
@@ -90,4 +87,4 @@ def _start(lab: Lab, node: TotemdNode) -> None:
 
     node.start()
     if not wait_until(counts, 30.0):
-        raise LabError(f"{node!r} did not become a voting member:\n{lab.describe()}")
+        raise LabError(f"{node!r} did not become a voting member:\n{node.log_tail()}")
