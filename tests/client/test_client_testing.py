@@ -23,10 +23,10 @@ def processes_in(directory):
     return [one for one in psutil.process_iter(["cmdline"]) if str(directory) in " ".join(one.info["cmdline"] or ())]
 
 
-def ring_sizes(cluster):
+def ring_sizes(cluster, nodes=None):
     cluster.wait()
     sizes = []
-    for node in cluster.nodes:
+    for node in nodes or cluster.nodes:
         with blocking.connect(node.socket) as client:
             sizes.append(len(client.status().members))
     return sizes
@@ -63,6 +63,57 @@ def test_partitions_heal_and_files_survive_a_crash():
     assert not processes_in(cluster.directory)
     with pytest.raises(ClusterError, match="not running"):
         cluster.heal()
+
+
+@pytest.mark.slow
+def test_a_managed_cluster_replicates_its_configuration():
+    with Cluster(managed=True) as cluster:
+        first, _, third = cluster.nodes
+        third.stop()
+        assert ring_sizes(cluster, [first]) == [2]
+        with blocking.connect(first.socket) as client:
+            assert client.config_propose(client.config_show().text.replace("silence: 1000", "silence: 2000")).accepted
+        third.start()
+        assert ring_sizes(cluster) == [3, 3, 3]
+        with blocking.connect(third.socket) as client:
+            assert "silence: 2000" in client.config_show().text
+        with pytest.raises(ClusterError, match="cannot be partitioned"):
+            cluster.partition([first])
+
+
+def is_writable(cluster, node):
+    cluster.wait()
+    with open_files(node.files_socket) as files:
+        return files.status()["writable"]
+
+
+@pytest.mark.slow
+def test_a_witness_lets_the_current_node_write_alone():
+    with pytest.raises(ValueError, match="has 2 nodes"):
+        Cluster(3, witness=True)
+    with Cluster(2, witness=True) as cluster:
+        first, second = cluster.nodes
+        for fail, recover in (first.pause, first.resume), (first.store.kill, first.store.start):
+            fail()
+            assert is_writable(cluster, second)
+            recover()
+            assert is_writable(cluster, first)
+        second.kill()
+        assert is_writable(cluster, first)
+        cluster.witness.kill()
+        assert is_writable(cluster, first)
+        cluster.witness.start()
+        first.kill()
+        second.start()
+        assert not is_writable(cluster, second)
+        first.start()
+        assert is_writable(cluster, second)
+        cluster.witness.kill()
+        second.kill()
+        assert not is_writable(cluster, first)
+        cluster.witness.start()
+        assert is_writable(cluster, first)
+    assert not processes_in(cluster.directory)
 
 
 def test_a_failed_start_shows_the_log_and_leaves_nothing():

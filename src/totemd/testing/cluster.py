@@ -11,8 +11,10 @@ from pathlib import Path
 from typing import Any, Final, Self
 
 from totemd.client import TotemdClientError, blocking, open_files
+from totemd.client.records import WitnessStatus
 from totemd.errors import TotemdError
-from totemd.testing.processes import Process, configuration_text, daemon_arguments
+from totemd.testing.managed import provision
+from totemd.testing.processes import Process, configuration_text, daemon_arguments, store_arguments, witness_arguments
 
 NODES_MAX: Final = 16
 """The maximum size of a test cluster, chosen to fit the usual limit of 1024 open files per process.
@@ -21,6 +23,7 @@ The process that relays the cluster's packets needs two sockets for each (sender
 """
 WAIT_S: Final = 60.0
 POLL_S: Final = 0.05
+WITNESS_TICKET_S: Final = 600
 TMPDIR_BYTES_MAX: Final = 55
 """If $TMPDIR is longer than this, /tmp is used instead, because Unix socket paths are limited to 107 bytes."""
 
@@ -49,10 +52,11 @@ class ClusterNode:
         self.files_socket.parent.mkdir(parents=True)
         (directory / "corosync.conf").write_text(configuration)
         arguments = daemon_arguments(self.name, directory / "corosync.conf", directory)
+        if (directory / "authkey").exists():
+            arguments += ["--keyfile", directory / "authkey"]
         self.daemon = Process(f"totemd on {self.name}", arguments, directory / "totemd.log", group)
         """The process `totemd`."""
-        arguments = ["totemd.cli.files_daemon", "serve", "--socket", self.socket]
-        arguments += ["--state-dir", directory / "state-files", "--run-dir", self.files_socket.parent]
+        arguments = store_arguments(self.socket, directory)
         self.store = Process(f"totemd-files on {self.name}", arguments, directory / "files.log", group)
         """The process `totemd-files`."""
 
@@ -96,19 +100,36 @@ class Cluster:
     `failure_timeout_s` is how long a node may be silent before the others exclude it. Use a longer timeout on an
     overloaded host. `configuration` has extra sections for each node's corosync.conf.
 
+    With `managed`, the cluster is encrypted and replicates its configuration, like one from `totemctl cluster create`.
+    It cannot be partitioned. With `witness`, it is managed and has a witness; `size` must then be 2.
+
     All processes and files are removed at the end of the block, and also if the calling process is killed.
     """
 
     directory: Path
     """The temporary directory, which has each node's configuration, state and logs. Only its owner has access."""
 
-    def __init__(self, size: int = 3, *, failure_timeout_s: float = 1.0, configuration: str = "") -> None:
+    def __init__(
+        self,
+        size: int = 3,
+        *,
+        failure_timeout_s: float = 1.0,
+        configuration: str = "",
+        managed: bool = False,
+        witness: bool = False,
+    ) -> None:
         if not 1 <= size <= NODES_MAX:
             raise ValueError(f"invalid cluster size {size}: expected 1 to {NODES_MAX}")
+        if witness and size != 2:
+            raise ValueError(f"invalid cluster size {size}: a cluster with a witness has 2 nodes")
         self.nodes: tuple[ClusterNode, ...] = ()
         """The nodes, in the order of their ids."""
+        self.witness: Process | None = None
+        """The process `totemctl witness serve`, if the cluster was started with `witness`."""
         self._size = size
-        self._totem = {"cluster_name": "testing", "transport": "udpu", "silence": round(failure_timeout_s * 1000)}
+        self._is_managed = managed or witness
+        self._wants_witness = witness
+        self._totem = {"silence": round(failure_timeout_s * 1000)}
         self._configuration = configuration
         self._sides: list[int] = []
         """The number of the partition that each node is in."""
@@ -120,7 +141,6 @@ class Cluster:
             raise ClusterError("this cluster has already been started: create a new Cluster")
         try:
             self._start()
-            self.wait()
         except BaseException:
             self._cleanup.close()
             raise
@@ -133,20 +153,49 @@ class Cluster:
         parent = None if len(tempfile.gettempdirb()) <= TMPDIR_BYTES_MAX else "/tmp"
         self.directory = Path(self._cleanup.enter_context(tempfile.TemporaryDirectory(prefix="totemd-", dir=parent)))
         command = [sys.executable, "-I", Path(__file__).with_name("relay.py"), self._size, self.directory]
+        command += ["direct"] if self._is_managed else []
         pipe = subprocess.PIPE
         self._relay = self._cleanup.enter_context(
             subprocess.Popen([*map(str, command)], bufsize=0, stdin=pipe, stdout=pipe, stderr=pipe, process_group=0)
         )
         self._cleanup.callback(self._relay.kill)
         endpoints = {f"node{nodeid}": endpoint for nodeid, endpoint in enumerate(self._ask_relay(""), 1)}
-        addresses = {name: address for name, (address, _) in endpoints.items()}
         self._sides = [0] * self._size
-        for nodeid, (name, (_, port)) in enumerate(endpoints.items(), 1):
-            text = configuration_text(addresses, self._totem, {"mcastport": port}) + self._configuration
-            node = ClusterNode(nodeid, self.directory / name, text, self._relay.pid)
+        for nodeid, (name, text) in enumerate(zip(endpoints, self._configure(endpoints), strict=True), 1):
+            node = ClusterNode(nodeid, self.directory / name, text + self._configuration, self._relay.pid)
             self.nodes += (node,)
             self._cleanup.callback(node.kill)
             node.start()
+        self.wait()
+        if self._wants_witness:
+            address, port = endpoints["node1"]
+            self._add_witness(f"{address.rpartition('.')[0]}.254", port, self._relay.pid)
+            self.wait()
+
+    def _configure(self, endpoints: dict[str, tuple[str, int]]) -> list[str]:
+        """Return each node's corosync.conf. For a managed cluster, also write its keys."""
+        addresses = {name: address for name, (address, _) in endpoints.items()}
+        ports = [port for _, port in endpoints.values()]
+        if self._is_managed:
+            directories = {self.directory / name: address for name, address in addresses.items()}
+            return [provision("testing", directories, ports[0], self._totem)] * self._size
+        totem = {"cluster_name": "testing", "transport": "udpu", **self._totem}
+        return [configuration_text(addresses, totem, {"mcastport": port}) for port in ports]
+
+    def _add_witness(self, address: str, port: int, group: int) -> None:
+        state = self.directory / "witness"
+        arguments = witness_arguments(state, "serve", "--listen", address, "--port", str(port))
+        self.witness = Process("the witness", arguments, self.directory / "witness.log", group)
+        self._cleanup.callback(self.witness.kill)
+        self.witness.start()
+        with blocking.connect(self.nodes[0].socket, name="testing") as client:
+            ticket = client.cluster_invite_witness(WITNESS_TICKET_S)["ticket"]
+        command = [sys.executable, "-P", "-m", *map(str, witness_arguments(state, "join"))]
+        deadline = time.monotonic() + WAIT_S
+        # The join fails until the witness listens, and can be repeated with the same ticket.
+        while (join := subprocess.run(command, input=ticket, capture_output=True, text=True, check=False)).returncode:
+            if not self.witness.running or time.monotonic() >= deadline:
+                raise ClusterError(f"the witness could not join: {join.stderr.strip()}\n{self.log_tails()}")
 
     def _ask_relay(self, line: str) -> Any:
         relay = self._relay
@@ -161,8 +210,11 @@ class Cluster:
     def partition(self, *groups: Iterable[ClusterNode]) -> None:
         """Split the network, so that nodes reach only their own group. The nodes not listed form one more group.
 
-        This replaces any earlier partition. Clients stay connected to their nodes.
+        This replaces any earlier partition. Clients stay connected to their nodes. Raises ClusterError if the cluster
+        is managed.
         """
+        if groups and self._is_managed:
+            raise ClusterError("a managed test cluster cannot be partitioned: to silence a node, use node.pause()")
         sides = dict.fromkeys(self.nodes, 0)
         for side, group in enumerate(groups, 1):
             for node in group:
@@ -180,6 +232,9 @@ class Cluster:
 
         The running nodes of each partition must have formed a ring. A majority partition must have quorum and writable
         files, and the others must not. Nodes that were quarantined for network faults are readmitted.
+
+        A running witness must be ready for the next failure. If only one node or store runs, that node must have the
+        witness's vote, unless its data may be out of date.
 
         Raises ClusterError after `timeout_s`, or if a process has exited by itself. This blocks, so async tests should
         call it in a thread: `await asyncio.to_thread(cluster.wait)`.
@@ -214,17 +269,36 @@ class Cluster:
         members = sorted(member.nodeid for member in status.members)
         if status.syncing or members != [peer.nodeid for peer in peers]:
             return f"{node.name} is still forming a ring (members: {members})"
-        if status.quorate != (2 * len(peers) > self._size):
+        if problem := self._unsettled_witness(node, status.witness):
+            return problem
+        has_vote = status.witness is not None and status.witness.state == "holding"
+        if status.quorate != (has_vote or 2 * len(peers) > self._size):
             return f"{node.name} {'still has' if status.quorate else 'has no'} quorum"
         if node.store.wanted:
             with open_files(node.files_socket, name="testing") as files:
                 state = files.status()
-            if not state["writable"] and 2 * sum(peer.store.wanted for peer in peers) > self._size:
+            if not state["writable"] and (has_vote or 2 * sum(peer.store.wanted for peer in peers) > self._size):
                 return f"the files on {node.name} are read-only: {state['text']}"
+            if status.witness and state["witness"] != "ready" and all(one.wanted for one in self._processes()):
+                return f"the witness does not cover the files on {node.name} yet"
         return ""
 
+    def _unsettled_witness(self, node: ClusterNode, seen: WitnessStatus | None) -> str:
+        """Return what is still wrong with a node's view of the witness, or ""."""
+        if self.witness is None or seen is None:
+            return ""
+        (other,) = (one for one in self.nodes if one is not node)
+        if not self.witness.wanted:
+            is_settled = not seen.reachable
+        elif not other.daemon.wanted or (node.store.wanted and not other.store.wanted):
+            is_settled = seen.state in ("holding", "stale")
+        else:
+            is_settled = seen.state == "ready" or not node.store.wanted
+        return "" if is_settled else f"{node.name} sees the witness as {seen.state}: {seen.message}"
+
     def _processes(self) -> list[Process]:
-        return [process for node in self.nodes for process in (node.daemon, node.store)]
+        processes = [process for node in self.nodes for process in (node.daemon, node.store)]
+        return [*processes, self.witness] if self.witness else processes
 
     def log_tails(self) -> str:
         """Return the last lines of every process's log."""

@@ -6,16 +6,34 @@ import sys
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 from textwrap import indent
-from typing import Final
+from typing import IO, Final, Protocol
 
 STOP_TIMEOUT_S: Final = 5.0
 """How long a process may take to exit before it is killed."""
 
 LOG_TAIL_LINES: Final = 25
 
+UNPRIVILEGED: Final = "system {\n    sched_rr: no\n    qb_ipc: no\n}\n"
+"""The section of corosync.conf that lets a daemon run without root privileges."""
+
+
+class Running(Protocol):
+    """The part of `subprocess.Popen` that a `Process` uses."""
+
+    pid: int
+
+    def poll(self) -> int | None:
+        """Return the exit status, or None while the process runs."""
+
+    def wait(self, timeout: float | None = None) -> int:
+        """Wait for the exit status. Raises TimeoutExpired."""
+
+    def send_signal(self, sig: int) -> None:
+        """Send a signal, unless the process has exited."""
+
 
 class Process:
-    """A totemd or totemd-files subprocess that can be stopped and restarted. Output is appended to the file `log`."""
+    """A daemon, file store or witness that can be stopped and restarted. Output is appended to the file `log`."""
 
     def __init__(self, name: str, arguments: Sequence[str | Path], log: Path, group: int = 0) -> None:
         """Prepare to run `python -m` with `arguments` in the Unix process group `group`, by default a new one."""
@@ -23,18 +41,20 @@ class Process:
         self.log = log
         self.wanted = False
         """Whether the process should be working: it was started, and has not been stopped, killed or paused."""
-        self._command = [sys.executable, "-P", "-m", *map(str, arguments)]
+        self._arguments = [*map(str, arguments)]
         self._group = group
-        self._process: subprocess.Popen[bytes] | None = None
+        self._process: Running | None = None
 
     def start(self) -> None:
         """Start the process unless it is running. Ctrl-C on the terminal does not reach it."""
         if not self.running:
             with self.log.open("ab") as log:
-                self._process = subprocess.Popen(
-                    self._command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, process_group=self._group
-                )
+                self._process = self._launch(log)
             self.wanted = True
+
+    def _launch(self, log: IO[bytes]) -> Running:
+        command = [sys.executable, "-P", "-m", *self._arguments]
+        return subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log, process_group=self._group)
 
     @property
     def pid(self) -> int:
@@ -102,6 +122,17 @@ def daemon_arguments(name: str, config: Path, directory: Path) -> list[str | Pat
     return ["totemd.cli.daemon", "--node", name, *paths]
 
 
+def store_arguments(daemon: Path, directory: Path) -> list[str | Path]:
+    """Return the `python -m` arguments that start a file store, with state and socket below `directory`."""
+    paths: list[str | Path] = ["--state-dir", directory / "state-files", "--run-dir", directory / "run-files"]
+    return ["totemd.cli.files_daemon", "serve", "--socket", daemon, *paths]
+
+
+def witness_arguments(state: Path, *words: str) -> list[str | Path]:
+    """Return the `python -m` arguments of `totemctl witness WORDS`, for the witness with the directory `state`."""
+    return ["totemd.cli.ctl", "witness", *words, "--state-dir", state]
+
+
 def configuration_text(
     addresses: Mapping[str, str], totem: Mapping[str, object], interface: Mapping[str, object]
 ) -> str:
@@ -118,7 +149,7 @@ def configuration_text(
         + _section("nodelist", {}, *nodes)
         + _section("quorum", {"provider": "corosync_votequorum"})
         + _section("logging", {"to_stderr": "yes", "to_syslog": "no"})
-        + _section("system", {"sched_rr": "no", "qb_ipc": "no"})
+        + UNPRIVILEGED
     )
 
 

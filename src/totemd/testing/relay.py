@@ -1,10 +1,13 @@
 """The network of a test cluster: a process that forwards the nodes' datagrams, and can partition them without root.
 
-    python -I relay.py NODES DIRECTORY
+    python -I relay.py NODES DIRECTORY [direct]
 
 A daemon assumes that its peers use the same port as it does, but here each node has a different port. So when node A
 sends to node B, the datagram goes to (B's address, A's port), where the relay listens. The relay forwards it to B from
 (A's address, B's port), which is where B expects A to be.
+
+The nodes of a managed cluster share one configuration, and thus one port. With `direct`, the relay chooses such
+endpoints, and forwards nothing.
 
 The relay prints each node's [address, port] as a line of JSON. Each line of input lists the partition number of every
 node, and is echoed once it is in effect. At the end of its input, as when the test was killed, the relay kills its Unix
@@ -37,9 +40,9 @@ ATTEMPTS: Final = 20
 Endpoint: TypeAlias = tuple[str, int]
 
 
-def _choose_endpoints(count: int) -> list[Endpoint]:
+def _choose_endpoints(count: int, port_step: int) -> list[Endpoint]:
     network, port = f"127.{random.randrange(2, 20)}.{random.randrange(256)}", random.choice(PORTS)
-    return [(f"{network}.{index + 1}", port + PORT_STEP * index) for index in range(count)]
+    return [(f"{network}.{index + 1}", port + port_step * index) for index in range(count)]
 
 
 def _bind(nodes: list[Endpoint]) -> dict[Endpoint, socket.socket]:
@@ -50,7 +53,7 @@ def _bind(nodes: list[Endpoint]) -> dict[Endpoint, socket.socket]:
     """
     sockets = {}
     with ExitStack() as opened:
-        for (address, _), (_, port), offset in product(nodes, nodes, (0, PROBE_PORT_OFFSET)):
+        for (address, _), port, offset in product(nodes, {port for _, port in nodes}, (0, PROBE_PORT_OFFSET)):
             bound = sockets[address, port + offset] = opened.enter_context(socket.socket(type=socket.SOCK_DGRAM))
             bound.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 0 if offset else BUFFER_BYTES)
             bound.bind((address, port + offset))
@@ -60,9 +63,9 @@ def _bind(nodes: list[Endpoint]) -> dict[Endpoint, socket.socket]:
     return sockets
 
 
-def _open(count: int) -> tuple[list[Endpoint], dict[Endpoint, socket.socket]]:
+def _open(count: int, port_step: int) -> tuple[list[Endpoint], dict[Endpoint, socket.socket]]:
     for _ in range(ATTEMPTS):
-        nodes = _choose_endpoints(count)
+        nodes = _choose_endpoints(count, port_step)
         try:
             return nodes, _bind(nodes)
         except OSError as error:
@@ -75,7 +78,7 @@ def _forward(nodes: list[Endpoint], sockets: dict[Endpoint, socket.socket]) -> N
     selector = selectors.DefaultSelector()
     selector.register(sys.stdin, selectors.EVENT_READ)
     for sender, receiver in product(nodes, nodes):
-        if sender != receiver:
+        if sender[1] != receiver[1]:
             selector.register(sockets[receiver[0], sender[1]], selectors.EVENT_READ, (sender, receiver))
     print(json.dumps(nodes), flush=True)
     while True:
@@ -93,12 +96,12 @@ def _forward(nodes: list[Endpoint], sockets: dict[Endpoint, socket.socket]) -> N
                 return
 
 
-def main(count: str, directory: str) -> None:
+def main(count: str, directory: str, mode: str = "") -> None:
     """Relay the test cluster's datagrams until standard input closes, then kill its nodes and delete its files."""
     # The kernel sends SIGHUP to the process group if the test dies while a node is paused.
     signal.signal(signal.SIGHUP, signal.SIG_IGN)
     with suppress(BrokenPipeError):
-        _forward(*_open(int(count)))
+        _forward(*_open(int(count), 0 if mode == "direct" else PORT_STEP))
     group = os.getpid()
     # The group's leader cannot leave the group, so a child does the cleanup.
     if os.fork():
