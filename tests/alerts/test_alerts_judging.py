@@ -12,12 +12,12 @@ from totemd.diagnosis.health.registry import CHECKS
 from totemd.files.store.disk import WRITE_REPORTED_S
 from totemd.ipc.native.events import history_map
 from totemd.sim.verbs import HOST_ACTIONS, NETWORK_ACTIONS
-from worlds.noting import Cluster, with_outcome
+from worlds.noting import HistoryWorld, with_outcome
 
 pytestmark = [pytest.mark.slow, pytest.mark.realtime]
 
 
-class Watched(Cluster):
+class Watched(HistoryWorld):
     """A cluster in which each node evaluates its alerts every second while its daemon runs."""
 
     def __init__(self, *watching):

@@ -21,7 +21,7 @@ from totemd.node.reporting import metrics
 from totemd.node.reporting.status import summary
 from totemd.sim.verbs import NETWORK_ACTIONS
 from worlds.node_world import World, lose
-from worlds.noting import Cluster
+from worlds.noting import HistoryWorld
 from worlds.small_configuration import small_configuration
 
 pytestmark = pytest.mark.realtime
@@ -65,7 +65,7 @@ def top_text(cluster, nodeid):
 
 def with_lossy_node():
     """Return a cluster in which node 3 waits in quarantine, and knows it."""
-    cluster = Cluster(totem=SILENCE)
+    cluster = HistoryWorld(totem=SILENCE)
     usual = cluster.network.arrivals
     lose(cluster, 3, 0.7)
 
@@ -85,7 +85,7 @@ def with_lossy_node():
 
 @pytest.fixture(scope="module")
 def healthy():
-    return Cluster(totem=SILENCE)
+    return HistoryWorld(totem=SILENCE)
 
 
 @pytest.fixture(scope="module")
@@ -96,7 +96,7 @@ def lossy():
 @pytest.fixture(scope="module")
 def restarted():
     """Node 2 has restarted while node 3 is down, and still withholds its vote."""
-    cluster = Cluster(totem=SILENCE)
+    cluster = HistoryWorld(totem=SILENCE)
     cluster.crash(3)
     cluster.crash(2)
     cluster.run(8.0)
@@ -154,13 +154,13 @@ def test_the_member_that_prevents_a_lease_is_named(run, daemon):
 
 
 def test_a_ring_with_silence_0_has_no_lease():
-    status, _ = Cluster(totem=(("silence", "0"),)).seen(1)
+    status, _ = HistoryWorld(totem=(("silence", "0"),)).seen(1)
     assert (status.lease, status.failure_timeout.without_lease) == (None, (1, 2, 3))
     assert "because totem.silence is 0." in [*timeout_lines(status.failure_timeout)][-1]
 
 
 def test_a_node_without_a_ring_does_not_blame_a_member():
-    timeout = Cluster(started=(1,), totem=SILENCE).seen(1)[0].failure_timeout
+    timeout = HistoryWorld(started=(1,), totem=SILENCE).seen(1)[0].failure_timeout
     assert (timeout.ring_seconds, timeout.without_lease) == (1.0, ())
 
 
@@ -196,7 +196,7 @@ def test_causes_top_summary_and_gauge_of_a_quarantine(lossy, healthy):
 
 
 def test_a_broken_link_excludes_only_the_minority():
-    cluster = Cluster(totem=SILENCE)
+    cluster = HistoryWorld(totem=SILENCE)
     NETWORK_ACTIONS["oneway"](cluster.network, "3>1")
     cluster.run(20.0)
     assert [cluster.seen(nodeid)[0].excluded_by for nodeid in (1, 2)] == [(), ()]

@@ -11,12 +11,12 @@ from totemd.node.paths.sightings import Anomaly
 from totemd.wire.echo import Echo
 from totemd.wire.packets import HoldCancel, PacketType, encode_echo, encode_hold_cancel
 from worlds.node_world import World, lose
-from worlds.noting import Cluster
+from worlds.noting import HistoryWorld
 
 pytestmark = pytest.mark.slow
 
 
-class Probing(Cluster):
+class Probing(HistoryWorld):
     """A cluster whose nodes probe, except those in `old`. Packets for which `drops` is true are lost."""
 
     def __init__(self, count=3, old=()):
@@ -210,7 +210,7 @@ def test_an_earlier_incident_dated_tomorrow_is_no_evidence(without_node_3):
 
 
 def test_a_cut_soon_after_a_crash_is_not_blamed_on_the_crash():
-    cluster = Cluster()
+    cluster = HistoryWorld()
     cluster.crash(3)
     cluster.run(5.0)
     cluster.start(3)

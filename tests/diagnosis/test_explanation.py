@@ -8,12 +8,12 @@ from totemd.client.records import ClusterWarning, HistoryEvent, QuorumLease, Ref
 from totemd.diagnosis.explanation import current_problems, explain
 from totemd.sim.verbs import HOST_ACTIONS, NETWORK_ACTIONS
 from worlds.node_world import lose
-from worlds.noting import Cluster
+from worlds.noting import HistoryWorld
 
 
 @pytest.fixture
 def cluster():
-    return Cluster()
+    return HistoryWorld()
 
 
 def first(cluster, nodeid=1):
@@ -240,7 +240,7 @@ def test_a_node_that_not_all_files_list(cluster):
 
 
 def test_a_cold_start_without_quorum():
-    cluster = Cluster(started=(1,))
+    cluster = HistoryWorld(started=(1,))
     cluster.run(5.0)
     (found,) = cluster.explained(1)
     assert found.sentence == (

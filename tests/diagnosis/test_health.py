@@ -34,7 +34,7 @@ from totemd.files.store.unwritten import Unwritten
 from totemd.presentation.render import jsonable
 from totemd.sim.verbs import NETWORK_ACTIONS
 from totemd.web import source
-from worlds.noting import Cluster, with_outcome
+from worlds.noting import HistoryWorld, with_outcome
 
 PASSED = passed("works")
 STORE = StoreStatus(True, "", "", False, 1, 1, (ReplicaStatus(1, True),), "", 0.001, 1)
@@ -43,7 +43,7 @@ VITALS = Vitals(1, 0, False, "none", 0)
 
 @pytest.fixture(scope="module")
 def healthy():
-    return Measured(0.0, *Cluster().seen(1), (), PASSED, PASSED, STORE, PASSED)
+    return Measured(0.0, *HistoryWorld().seen(1), (), PASSED, PASSED, STORE, PASSED)
 
 
 def test_the_manual_has_every_anchor():
@@ -52,7 +52,7 @@ def test_the_manual_has_every_anchor():
 
 
 def test_a_fault_comes_before_a_clean_departure(healthy):
-    cluster = Cluster()
+    cluster = HistoryWorld()
     cluster.leave(3)
     cluster.run(5.0)
     status, nodes = cluster.seen(1)
@@ -294,7 +294,7 @@ def test_a_remote_quorum_device_is_named(healthy):
 @pytest.mark.parametrize("started", [(1,), (1, 2, 3)])
 @pytest.mark.parametrize("silence", ["0", "1000"])
 def test_the_token_of_an_idle_ring_is_never_overdue(started, silence):
-    cluster = Cluster(started=started, totem=(("token", "30000"), ("silence", silence)))
+    cluster = HistoryWorld(started=started, totem=(("token", "30000"), ("silence", silence)))
     for _ in range(30):
         cluster.run(0.5)
         assert all(cluster.seen(nodeid)[0].vitals.token_overdue_s < 0.1 for nodeid in started)
@@ -302,7 +302,7 @@ def test_the_token_of_an_idle_ring_is_never_overdue(started, silence):
 
 @pytest.mark.parametrize(("timeout_s", "outcome"), [(1.0, Outcome.FAILED), (0.5, Outcome.UNKNOWN)])
 def test_a_reader_notices_an_idle_ring_without_a_token(tmp_path, timeout_s, outcome):
-    cluster = Cluster(totem=(("token", "30000"), ("silence", "0")))
+    cluster = HistoryWorld(totem=(("token", "30000"), ("silence", "0")))
     NETWORK_ACTIONS["split"](cluster.network, "1,2|3")
     cluster.run(15.0)
     status = cluster.seen(1)[0]

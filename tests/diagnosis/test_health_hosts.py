@@ -11,7 +11,7 @@ from totemd.diagnosis.health.model import Measured, ReplicaStatus, StoreReport, 
 from totemd.diagnosis.health.registry import concerns, evaluate
 from totemd.files.core.survey import Mount
 from totemd.presentation.findings import explanations
-from worlds.noting import Cluster
+from worlds.noting import HistoryWorld
 
 GIB = 2**30
 HOST = HostFacts(2, 100.0, GIB, GIB // 2)
@@ -19,7 +19,7 @@ HOST = HostFacts(2, 100.0, GIB, GIB // 2)
 
 @pytest.fixture(scope="module")
 def problems():
-    status, nodes = Cluster().seen(1)
+    status, nodes = HistoryWorld().seen(1)
 
     def judge(trips_ms=(1, 1), silent_s=None, age_s=0.0, mounts=(), writes_s=0.0, clients=None, **facts):
         hearings = [None, *(Hearing(each, 0, 0, 0, 0) for each in trips_ms)]

@@ -12,11 +12,11 @@ from totemd.diagnosis.health.model import Measured, StoreStatus
 from totemd.diagnosis.health.registry import Verdict, concerns, diagnose, evaluate, is_ready, verdict
 from totemd.ha.core.model import Definition, Resources
 from totemd.ha.status import STATES, NodeFitness, Overview, ServiceStatus
-from worlds.noting import Cluster
+from worlds.noting import HistoryWorld
 
 PASSED = passed("works")
 STORE = StoreStatus(True, "", "", False, 1, 1, (), "", 0.001, 1)
-STATUS, NODES = Cluster().seen(1)
+STATUS, NODES = HistoryWorld().seen(1)
 DEFINITION = Definition(Resources(("nginx.service",)))
 
 

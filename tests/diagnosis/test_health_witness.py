@@ -12,14 +12,14 @@ from totemd.diagnosis.health.metrics import metrics_text
 from totemd.diagnosis.health.model import Measured, ReplicaStatus, StoreReport, StoreStatus, SurveyResults
 from totemd.diagnosis.health.registry import diagnose, evaluate
 from totemd.web.dashboard import quorum_margin
-from worlds.noting import Cluster
+from worlds.noting import HistoryWorld
 
 PASSED = passed("works")
 REPLICAS = (ReplicaStatus(1, True), ReplicaStatus(2, True))
 STORE = StoreStatus(True, "", "", False, 1, 1, REPLICAS, "", 0.001, 1, witness="ready")
 READY = WitnessStatus("", "192.0.2.9", 5407, "ready", "", True, "", None, True, 0.2)
 UNREACHABLE = replace(READY, state="unreachable", reachable=False, error="timed out", round_trip_s=None)
-STATUS, NODES = Cluster().seen(1)
+STATUS, NODES = HistoryWorld().seen(1)
 
 
 def measured(witness, members=2):

@@ -16,7 +16,7 @@ from totemd.ha.status import NodeFitness, Overview, ServiceStatus
 from totemd.presentation.findings import explanation_lines, health_report
 from totemd.presentation.health_summary import verdict_facts
 from totemd.web.dashboard import problem_cards
-from worlds.noting import Cluster
+from worlds.noting import HistoryWorld
 
 PASSED = passed("works")
 
@@ -40,7 +40,7 @@ def cards_of(state):
 
 
 def without(*absent):
-    cluster = Cluster()
+    cluster = HistoryWorld()
     for nodeid in absent:
         cluster.crash(nodeid)
     cluster.run(8.0)

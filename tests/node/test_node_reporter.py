@@ -7,12 +7,12 @@ import pytest
 from totemd.sim.verbs import LIFE_ACTIONS, NETWORK_ACTIONS
 from totemd.wire.packets import FEATURE_HISTORY
 from worlds.node_world import World
-from worlds.noting import Cluster
+from worlds.noting import HistoryWorld
 
 
 @pytest.fixture
 def cluster():
-    return Cluster()
+    return HistoryWorld()
 
 
 def test_cluster_startup_is_one_shared_event(cluster):

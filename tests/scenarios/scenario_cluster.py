@@ -86,7 +86,7 @@ class Member(ABC):
 
     core: Core
 
-    def __init__(self, cluster: Cluster, nodeid: NodeId) -> None:
+    def __init__(self, cluster: ScenarioWorld, nodeid: NodeId) -> None:
         self.cluster = cluster
         self.nodeid = nodeid
         self.alive = True
@@ -138,7 +138,7 @@ class Member(ABC):
 class RingMember(Member):
     """A bare ring without services, which counts as synchronized once it is installed."""
 
-    def __init__(self, cluster: Cluster, nodeid: NodeId) -> None:
+    def __init__(self, cluster: ScenarioWorld, nodeid: NodeId) -> None:
         super().__init__(cluster, nodeid)
         totem = configuration(nodeid, cluster.nodes, "", cluster.totem).totem
         stored = cluster.disk.get(nodeid, 0)
@@ -190,7 +190,7 @@ class RingMember(Member):
 class NodeMember(Member):
     """A whole node with a process in a group."""
 
-    def __init__(self, cluster: Cluster, nodeid: NodeId) -> None:
+    def __init__(self, cluster: ScenarioWorld, nodeid: NodeId) -> None:
         super().__init__(cluster, nodeid)
         self.node = Node(
             configuration(nodeid, cluster.nodes, cluster.quorum, cluster.totem),
@@ -250,7 +250,7 @@ class NodeMember(Member):
             self.say(f"{'quorate' if event.quorate else 'not quorate'} members={members}")
 
 
-class Cluster:
+class ScenarioWorld:
     """The nodes, their disks and the network between them."""
 
     def __init__(self, nodes: int, *, rings: bool, quorum: str, totem: str, say: Callable[[str], None]) -> None:

@@ -8,7 +8,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import TypeAlias
 
-from scenario_cluster import Cluster, Loss, Member
+from scenario_cluster import Loss, Member, ScenarioWorld
 from totemd.errors import ServiceError
 from totemd.ids import NO_RING, NodeId, RingId
 from totemd.sim.render import effect_line, state_line, timers_line
@@ -48,7 +48,7 @@ class Scenario:
 
     def __init__(self) -> None:
         self._lines: list[str] = []
-        self._cluster: Cluster | None = None
+        self._cluster: ScenarioWorld | None = None
         self._commands: dict[str, Callable[[list[str], Options], None]] = {
             "cluster": self._make,
             "start": self._start,
@@ -86,7 +86,7 @@ class Scenario:
         return lines
 
     @property
-    def cluster(self) -> Cluster:
+    def cluster(self) -> ScenarioWorld:
         if self._cluster is None:
             raise BadCommand("there is no cluster yet")
         return self._cluster
@@ -103,7 +103,7 @@ class Scenario:
         """cluster nodes=3 [rings] [quorum="two_node: 1"] [totem="window_size: 10"]: `rings` omits the upper layers."""
         quorum, totem = options.get("quorum", "").replace(";", "\n"), options.get("totem", "").replace(";", "\n")
         rings = "rings" in words
-        self._cluster = Cluster(int(options["nodes"]), rings=rings, quorum=quorum, totem=totem, say=self._say)
+        self._cluster = ScenarioWorld(int(options["nodes"]), rings=rings, quorum=quorum, totem=totem, say=self._say)
 
     def _start(self, words: list[str], options: Options) -> None:
         """start 1 2: start the nodes from their persisted state."""

@@ -27,7 +27,7 @@ def digest(name):
     return sha256(name.encode()).digest()
 
 
-class Cluster(Histories):
+class TokenTables(Histories):
     name = b"sea"
 
     def start(self, nodeid):
@@ -51,7 +51,7 @@ class Cluster(Histories):
 )
 def test_tables_converge_and_a_revoked_token_never_returns(steps):
     """[SRV-9]"""
-    cluster, expected = Cluster(NODES), set()
+    cluster, expected = TokenTables(NODES), set()
     cluster.form(NODES)
     for number, (step, nodeid) in enumerate([*steps, ("merge", 1)]):
         replies = [None]
@@ -88,7 +88,7 @@ def churn(cluster, nodeid, count):
 def test_revoked_tokens_stop_counting_and_do_not_return(before, after, restart, via_new_node, tick_s):
     """[SRV-9]"""
     with patch.multiple(api_tokens, API_TOKENS_MAX=4, REVOKED_KEPT=3):
-        cluster = Cluster((*NODES, 4))
+        cluster = TokenTables((*NODES, 4))
         cluster.now += 1000
         cluster.form(NODES, [4])
         for name in ("kept", "leaked"):
@@ -114,7 +114,7 @@ def test_revoked_tokens_stop_counting_and_do_not_return(before, after, restart, 
 
 
 def test_tokens_stay_in_their_cluster_and_sessions_on_their_node():
-    cluster = Cluster(NODES)
+    cluster = TokenTables(NODES)
     cluster.form(NODES)
     cluster.create(1, "login", session=True)
     cluster.create(1, "shared")
@@ -126,7 +126,7 @@ def test_tokens_stay_in_their_cluster_and_sessions_on_their_node():
 
 
 def test_a_revocation_spreads_although_the_disk_hangs():
-    cluster, replies = Cluster(NODES), []
+    cluster, replies = TokenTables(NODES), []
     cluster.form(NODES)
     cluster.create(1, "a")
     cluster.settle()
@@ -138,7 +138,7 @@ def test_a_revocation_spreads_although_the_disk_hangs():
 
 
 def test_a_full_disk_and_a_stalled_ring_are_reported():
-    cluster = Cluster(NODES)
+    cluster = TokenTables(NODES)
     unsaved = cluster.create(1, "a")
     cluster.disks[1].write("no space")
     unsent = cluster.create(1, "b")
@@ -156,7 +156,7 @@ def test_a_malformed_table_is_rejected(data):
 @pytest.fixture
 def world():
     world = World()
-    world.ring = Cluster((1,))
+    world.ring = TokenTables((1,))
     world.services.tokens, world.services.history = world.ring.nodes[1], Histories((1,)).nodes[1]
     for role in API_ROLES:
         world.ring.create(1, role, role, ttl_s=60)

@@ -29,7 +29,7 @@ SHORT = TotemParameters(
 class Member:
     """One node: its ring, and everything the ring delivered."""
 
-    cluster: Cluster
+    cluster: RingNetwork
     nodeid: NodeId
     stored_seq: int = 0
     log: list[object] = field(default_factory=list)
@@ -77,7 +77,7 @@ class Member:
         return [entry for entry in self.log if isinstance(entry, tuple)]
 
 
-class Cluster:
+class RingNetwork:
     """Nodes, a clock and a network with seeded random delay and loss."""
 
     def __init__(self, nodes: int, *, seed: int = 0, loss: float = 0.0, parameters: TotemParameters = SHORT) -> None:
@@ -175,6 +175,6 @@ class Cluster:
 
 
 @pytest.fixture(scope="session")
-def make_cluster() -> type[Cluster]:
+def make_cluster() -> type[RingNetwork]:
     """The class, for tests that choose size, seed and loss."""
-    return Cluster
+    return RingNetwork

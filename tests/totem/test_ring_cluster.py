@@ -14,7 +14,7 @@ from totemd.wire.packets import LEAVE_SENDER, Join, decode_packet
 
 pytestmark = pytest.mark.slow
 
-Cluster = Any
+RingNetwork = Any
 
 
 def regular(member: Any) -> list[RingMembership]:
@@ -61,7 +61,7 @@ def successors(member: Any) -> dict[tuple[int, int], tuple[int, int]]:
 
 
 @pytest.mark.parametrize("nodes", [1, 2, 3, 8, 16, 32])
-def test_all_started_at_once_form_one_ring(make_cluster: Cluster, nodes: int) -> None:
+def test_all_started_at_once_form_one_ring(make_cluster: RingNetwork, nodes: int) -> None:
     cluster = make_cluster(nodes, seed=nodes)
     cluster.start()
     assert cluster.run(10.0, cluster.formed)
@@ -69,13 +69,13 @@ def test_all_started_at_once_form_one_ring(make_cluster: Cluster, nodes: int) ->
 
 
 @pytest.mark.parametrize("seed", range(10))
-def test_a_lossy_start_still_forms_one_ring(make_cluster: Cluster, seed: int) -> None:
+def test_a_lossy_start_still_forms_one_ring(make_cluster: RingNetwork, seed: int) -> None:
     cluster = make_cluster(8, seed=seed, loss=0.1)
     cluster.start()
     assert cluster.run(60.0, cluster.formed)
 
 
-def test_messages_have_one_order_on_all_nodes(make_cluster: Cluster) -> None:
+def test_messages_have_one_order_on_all_nodes(make_cluster: RingNetwork) -> None:
     cluster = make_cluster(4, seed=1)
     cluster.start()
     assert cluster.run(5.0, cluster.formed)
@@ -91,7 +91,7 @@ def test_messages_have_one_order_on_all_nodes(make_cluster: Cluster) -> None:
 
 
 @pytest.mark.parametrize("seed", range(6))
-def test_loss_costs_neither_order_nor_messages(make_cluster: Cluster, seed: int) -> None:
+def test_loss_costs_neither_order_nor_messages(make_cluster: RingNetwork, seed: int) -> None:
     cluster = make_cluster(5, seed=seed)
     cluster.start()
     assert cluster.run(5.0, cluster.formed)
@@ -110,7 +110,7 @@ def test_loss_costs_neither_order_nor_messages(make_cluster: Cluster, seed: int)
 
 
 @pytest.mark.parametrize("victim", [1, 2, 4])
-def test_a_crash_is_noticed_and_the_rest_goes_on(make_cluster: Cluster, victim: int) -> None:
+def test_a_crash_is_noticed_and_the_rest_goes_on(make_cluster: RingNetwork, victim: int) -> None:
     cluster = make_cluster(4, seed=victim)
     cluster.start()
     assert cluster.run(5.0, cluster.formed)
@@ -127,7 +127,7 @@ def test_a_crash_is_noticed_and_the_rest_goes_on(make_cluster: Cluster, victim: 
     assert regular(cluster.members[victim])[-1].members == (1, 2, 3, 4)
 
 
-def test_a_leave_needs_no_timeout(make_cluster: Cluster) -> None:
+def test_a_leave_needs_no_timeout(make_cluster: RingNetwork) -> None:
     cluster = make_cluster(3)
     cluster.start()
     assert cluster.run(5.0, cluster.formed)
@@ -143,7 +143,7 @@ def test_a_leave_needs_no_timeout(make_cluster: Cluster) -> None:
 
 
 @pytest.mark.parametrize("seed", range(20))
-def test_partitions_crashes_and_loss_keep_virtual_synchrony(make_cluster: Cluster, seed: int) -> None:
+def test_partitions_crashes_and_loss_keep_virtual_synchrony(make_cluster: RingNetwork, seed: int) -> None:
     cluster = make_cluster(5, seed=seed, loss=0.02)
     cluster.start()
     cluster.run(3.0)
@@ -178,7 +178,7 @@ def test_partitions_crashes_and_loss_keep_virtual_synchrony(make_cluster: Cluste
     check_order(cluster)
 
 
-def test_a_safe_message_waits_until_everybody_has_it(make_cluster: Cluster) -> None:
+def test_a_safe_message_waits_until_everybody_has_it(make_cluster: RingNetwork) -> None:
     cluster = make_cluster(3, seed=3)
     cluster.start()
     assert cluster.run(5.0, cluster.formed)
@@ -198,7 +198,7 @@ def test_a_safe_message_waits_until_everybody_has_it(make_cluster: Cluster) -> N
         assert [payload for _, payload in member.messages] == [b"agreed", b"safe", b"behind the safe one"]
 
 
-def test_a_safe_message_of_a_broken_ring_comes_after_the_transitional_configuration(make_cluster: Cluster) -> None:
+def test_a_safe_message_of_a_broken_ring_comes_after_the_transitional_configuration(make_cluster: RingNetwork) -> None:
     cluster = make_cluster(3, seed=4)
     cluster.start()
     assert cluster.run(5.0, cluster.formed)
@@ -217,7 +217,7 @@ def test_a_safe_message_of_a_broken_ring_comes_after_the_transitional_configurat
         assert before.members == (1, 2)
 
 
-def test_a_node_that_cannot_receive_forms_a_singleton_ring(make_cluster: Cluster) -> None:
+def test_a_node_that_cannot_receive_forms_a_singleton_ring(make_cluster: RingNetwork) -> None:
     cluster = make_cluster(3, seed=5, parameters=TotemParameters(fail_recv_const_rotations=20))
     cluster.start()
     assert cluster.run(5.0, cluster.formed)
@@ -229,7 +229,7 @@ def test_a_node_that_cannot_receive_forms_a_singleton_ring(make_cluster: Cluster
     assert cluster.run(30.0, cluster.formed)
 
 
-def test_an_idle_ring_parks_its_token_and_wakes_at_once(make_cluster: Cluster) -> None:
+def test_an_idle_ring_parks_its_token_and_wakes_at_once(make_cluster: RingNetwork) -> None:
     cluster = make_cluster(3, seed=6)
     cluster.start()
     assert cluster.run(5.0, cluster.formed)
@@ -244,7 +244,7 @@ def test_an_idle_ring_parks_its_token_and_wakes_at_once(make_cluster: Cluster) -
 
 
 @pytest.mark.parametrize("nodes", [1, 3])
-def test_a_ring_on_which_only_the_representative_sends_is_not_idle(make_cluster: Cluster, nodes: int) -> None:
+def test_a_ring_on_which_only_the_representative_sends_is_not_idle(make_cluster: RingNetwork, nodes: int) -> None:
     cluster = make_cluster(nodes, seed=6)
     cluster.start()
     assert cluster.run(5.0, cluster.formed)
@@ -258,7 +258,7 @@ def test_a_ring_on_which_only_the_representative_sends_is_not_idle(make_cluster:
     assert cluster.now - started < 1.0
 
 
-def test_ring_numbers_grow_over_restarts(make_cluster: Cluster) -> None:
+def test_ring_numbers_grow_over_restarts(make_cluster: RingNetwork) -> None:
     cluster = make_cluster(2, seed=7)
     cluster.start()
     assert cluster.run(5.0, cluster.formed)
@@ -273,7 +273,7 @@ def test_ring_numbers_grow_over_restarts(make_cluster: Cluster) -> None:
         seen += again
 
 
-def test_a_leave_is_marked_by_sender_zero_and_lists_only_the_leaver(make_cluster: Cluster) -> None:
+def test_a_leave_is_marked_by_sender_zero_and_lists_only_the_leaver(make_cluster: RingNetwork) -> None:
     cluster = make_cluster(2)
     sent: list[bytes] = []
     cluster.start()

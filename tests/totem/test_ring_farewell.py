@@ -12,12 +12,12 @@ from totemd.totem.core import State
 from totemd.totem.membership.farewell import ANSWER_S, TIMES
 from totemd.wire.packets import LEAVE_SENDER, Join, decode_packet, encode_join
 
-Cluster = Any
+RingNetwork = Any
 AT_ONCE_S = 0.1
 """A tenth of the token timeout."""
 
 
-def formed(make_cluster: Any, nodes: int, seed: int = 0) -> Cluster:
+def formed(make_cluster: Any, nodes: int, seed: int = 0) -> RingNetwork:
     """A ring that has been idle for a while."""
     cluster = make_cluster(nodes, seed=seed)
     cluster.start()
@@ -26,7 +26,7 @@ def formed(make_cluster: Any, nodes: int, seed: int = 0) -> Cluster:
     return cluster
 
 
-def leave(cluster: Cluster, nodeid: int) -> list[float]:
+def leave(cluster: RingNetwork, nodeid: int) -> list[float]:
     """Ask a node to leave. Return a list that receives the time at which its daemon may exit."""
     member = cluster.members[nodeid]
     ended: list[float] = []

@@ -12,14 +12,14 @@ from totemd.totem.api import MembershipKind, RingMembership
 from totemd.totem.core import State
 from totemd.wire.packets import FEATURE_LAST_WILL, Join, decode_packet, encode_join
 
-Cluster = Any
+RingNetwork = Any
 AT_ONCE_S = 0.1
 """A tenth of the token timeout."""
 
 PROPERTY = settings(max_examples=25, deadline=None, suppress_health_check=[HealthCheck.function_scoped_fixture])
 
 
-def formed(make_cluster: Any, nodes: int, seed: int = 0) -> Cluster:
+def formed(make_cluster: Any, nodes: int, seed: int = 0) -> RingNetwork:
     """A ring that has been idle for a while."""
     cluster = make_cluster(nodes, seed=seed)
     cluster.start()
@@ -28,14 +28,14 @@ def formed(make_cluster: Any, nodes: int, seed: int = 0) -> Cluster:
     return cluster
 
 
-def say(cluster: Cluster, nodeid: int, will: bytes) -> None:
+def say(cluster: RingNetwork, nodeid: int, will: bytes) -> None:
     """Send the will to all other nodes."""
     for other in cluster.members:
         if other != nodeid:
             cluster._send(nodeid, other, will)
 
 
-def crash(cluster: Cluster, nodeid: int) -> bytes:
+def crash(cluster: RingNetwork, nodeid: int) -> bytes:
     """Crash the node and send its will once, as the crash notifier does. Return the will."""
     will = cluster.members[nodeid].ring.core.membership.will
     assert will is not None
@@ -47,7 +47,7 @@ def crash(cluster: Cluster, nodeid: int) -> bytes:
     return bytes(will.data)
 
 
-def regular(cluster: Cluster, nodeid: int) -> list[RingMembership]:
+def regular(cluster: RingNetwork, nodeid: int) -> list[RingMembership]:
     """Return the rings that the node's current incarnation has installed."""
     log = cluster.members[nodeid].log
     return [entry for entry in log if isinstance(entry, RingMembership) and entry.kind is MembershipKind.REGULAR]

@@ -81,7 +81,7 @@ class NativeClient(Client):
         return [((event["group"], event["nodeid"], event["pid"]), event["data"]) for event in events]
 
 
-class Cluster:
+class DeliveryWorld:
     """Simulated nodes with a native client each. Node 2 also has two libcpg clients in each group."""
 
     def __init__(self, stack, totem=()):
@@ -116,7 +116,7 @@ class Cluster:
 @contextmanager
 def running(totem=()):
     with ExitStack() as stack:
-        yield Cluster(stack, totem)
+        yield DeliveryWorld(stack, totem)
 
 
 EDGES = [edge + offset for edge in (1, 255, SMALL, JOINED_BYTES_MAX, 65535) for offset in (-1, 0, 1)]

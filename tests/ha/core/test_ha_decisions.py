@@ -108,7 +108,7 @@ class Node(Workload):
         self.notes.append((event, text))
 
 
-class Cluster:
+class RunnerWorld:
     def __init__(self, count=1, **settings):
         self.now, self.version, self.files, self.starts, self.overlap = 0.0, 0, {}, [], ""
         self.nodes, self._snapshot = {nodeid: Node(self, nodeid) for nodeid in (1, 2, 3)}, None
@@ -168,13 +168,13 @@ class Cluster:
 
 def running(count=1, **settings):
     """Return a cluster whose services run on node 1, and that node."""
-    cluster = Cluster(count, **{"revision": 1, "prefer": (1,)} | settings)
+    cluster = RunnerWorld(count, **{"revision": 1, "prefer": (1,)} | settings)
     assert cluster.run() == [1] * count
     return cluster, cluster.nodes[1]
 
 
 def test_a_failing_service_is_restarted_once_and_then_moved_until_the_failures_expire():
-    cluster = Cluster(prefer=(3, 1), allow=(2, 3), failback=True)
+    cluster = RunnerWorld(prefer=(3, 1), allow=(2, 3), failback=True)
     for _ in range(2):
         assert cluster.run() == [3]
         cluster.nodes[3].condition = Condition.FAILED
@@ -184,7 +184,7 @@ def test_a_failing_service_is_restarted_once_and_then_moved_until_the_failures_e
 
 @pytest.mark.parametrize("allow", [(2,), (1, 3), (1, 2, 3)])
 def test_a_service_that_has_failed_on_every_node_is_retried_soon(allow):
-    cluster = Cluster(allow=allow)
+    cluster = RunnerWorld(allow=allow)
     for nodeid in sorted(allow * 2):
         assert cluster.run() == [nodeid]
         cluster.nodes[nodeid].condition = Condition.FAILED
@@ -194,7 +194,7 @@ def test_a_service_that_has_failed_on_every_node_is_retried_soon(allow):
 
 @pytest.mark.parametrize("failback", [False, True])
 def test_a_service_returns_to_its_preferred_node_only_with_failback(failback):
-    cluster = Cluster(prefer=(2,), failback=failback)
+    cluster = RunnerWorld(prefer=(2,), failback=failback)
     cluster.put(POLICY, encode(Policy(drained=(2,))))
     assert cluster.run() == [1]
     cluster.put(POLICY, encode(Policy()))
@@ -203,7 +203,7 @@ def test_a_service_returns_to_its_preferred_node_only_with_failback(failback):
 
 
 def test_a_new_runner_adopts_a_frozen_service_and_sets_a_deadline_before_it_ends_maintenance():
-    cluster = Cluster()
+    cluster = RunnerWorld()
     cluster.run()
     cluster.put(POLICY, encode(Policy(maintenance=True)))
     cluster.run()
@@ -218,7 +218,7 @@ def test_a_new_runner_adopts_a_frozen_service_and_sets_a_deadline_before_it_ends
 
 @pytest.mark.parametrize("restarts", [1, 2, 3])
 def test_a_stop_goes_on_when_the_runner_restarts_during_maintenance(restarts):
-    cluster = Cluster()
+    cluster = RunnerWorld()
     cluster.run()
     owner, token = cluster.nodes[1], cluster.nodes[1].token
     owner.is_slow = True
@@ -238,7 +238,7 @@ def test_a_stop_goes_on_when_the_runner_restarts_during_maintenance(restarts):
 
 @pytest.mark.parametrize("overlap", ["", "an operator has overridden the expected votes"])
 def test_a_new_runner_stops_what_its_predecessor_left_and_starts_it_with_a_new_token(overlap):
-    cluster = Cluster()
+    cluster = RunnerWorld()
     cluster.run()
     owner, token = cluster.nodes[1], cluster.nodes[1].token
     owner.condition, cluster.overlap = Condition.UNKNOWN, overlap
@@ -270,21 +270,21 @@ def test_only_a_healthy_service_that_leaves_as_planned_is_told_that_it_moves(cau
 
 
 def test_a_service_does_not_start_without_its_watchdog():
-    cluster = Cluster(terms=Terms(watchdog_s=5))
+    cluster = RunnerWorld(terms=Terms(watchdog_s=5))
     cluster.nodes[1].watchdog_error = "the device is busy"
     assert cluster.run() == [2]
 
 
 @pytest.mark.parametrize("path", [f"{DEFINITIONS}/web", POLICY, f"{OWNERS}/web~"])
 def test_a_faulty_edit_stops_nothing(path):
-    cluster = Cluster()
+    cluster = RunnerWorld()
     cluster.run()
     cluster.put(path, b"{")
     assert (cluster.run(), cluster.nodes[1].condition) == ([], Condition.RUNNING)
 
 
 def test_a_stopped_service_of_a_lost_owner_is_released_after_the_takeover_wait():
-    cluster = Cluster(allow=(1,))
+    cluster = RunnerWorld(allow=(1,))
     cluster.run()
     del cluster.nodes[1]
     cluster.put(f"{DEFINITIONS}/web", encode(Definition(Resources(("a.service",)), allow=(1,), started=False)))
@@ -294,7 +294,7 @@ def test_a_stopped_service_of_a_lost_owner_is_released_after_the_takeover_wait()
 
 
 def test_a_timeout_that_the_watchdog_rejects_fails_only_the_service_that_needs_it():
-    cluster = Cluster(terms=Terms(watchdog_s=60))
+    cluster = RunnerWorld(terms=Terms(watchdog_s=60))
     cluster.nodes = {1: (owner := cluster.nodes[1])}
     cluster.run()
     owner.feed_watchdog = lambda timeout_s: "too short" if timeout_s == 3 else ""
@@ -304,7 +304,7 @@ def test_a_timeout_that_the_watchdog_rejects_fails_only_the_service_that_needs_i
 
 
 def test_a_report_that_reads_back_as_invalid_is_not_rewritten_in_a_loop():
-    cluster = Cluster()
+    cluster = RunnerWorld()
     put = cluster.put
     cluster.put = lambda path, data, if_version: put(path, b"" if path.startswith(NODES) else data, if_version)
     cluster.run()
@@ -315,7 +315,7 @@ def test_a_report_that_reads_back_as_invalid_is_not_rewritten_in_a_loop():
 
 @pytest.mark.parametrize(("unseen_s", "starts"), [(0.05, [3]), (0.5, [3]), (3.0, [])])
 def test_a_move_waits_briefly_for_a_target_that_the_owner_has_not_seen_yet(unseen_s, starts):
-    cluster = Cluster()
+    cluster = RunnerWorld()
     assert cluster.run() == [1]
     target = cluster.nodes.pop(3)
     cluster.run()
@@ -361,7 +361,7 @@ def test_an_abandoned_service_returns_if_no_candidate_takes_it():
 
 @pytest.mark.parametrize("after_reboot", [False, True])
 def test_a_copy_on_a_standby_is_stopped_and_reported_for_a_while_except_after_add(after_reboot):
-    cluster = Cluster(revision=1)
+    cluster = RunnerWorld(revision=1)
     standby = cluster.nodes[2]
     standby.condition = Condition.STRAY
     assert (cluster.run(), standby.condition, cluster.placement.fitness[2].warnings) == ([1], Condition.STOPPED, ())
@@ -439,7 +439,7 @@ def test_a_dead_service_leaves_an_owner_without_a_store_and_the_others_stay(has_
 @pytest.mark.parametrize("hangs", [False, True])
 @pytest.mark.parametrize("steps", range(1, 6))
 def test_a_service_starts_once_wherever_in_the_claim_the_store_fails(steps, hangs):
-    cluster = Cluster()
+    cluster = RunnerWorld()
     first, starts = cluster.nodes[1], cluster.run(0.1, steps)
     first.has_store, first.store_hangs = False, hangs
     assert len(starts + cluster.run(IDLE_TENURE_S + 5, 100)) == 1
@@ -464,7 +464,7 @@ def test_a_signal_that_lingers_does_not_release_a_later_service_of_the_same_name
 
 
 def test_a_standby_without_a_store_holds_up_a_start_only_while_its_copy_lasts():
-    cluster = Cluster()
+    cluster = RunnerWorld()
     standby = cluster.nodes[2]
     standby.is_slow, standby.condition = True, Condition.STRAY
     assert cluster.run(100) == []
@@ -476,7 +476,7 @@ def test_a_standby_without_a_store_holds_up_a_start_only_while_its_copy_lasts():
 
 
 def to_adopt(terms):
-    cluster = Cluster(revision=1, adopt=2, terms=terms)
+    cluster = RunnerWorld(revision=1, adopt=2, terms=terms)
     cluster.put(f"{OWNERS}/web", encode(reservation(2, terms)))
     for node in cluster.nodes.values():
         node.condition = Condition.STRAY
@@ -509,7 +509,7 @@ def test_an_adopter_that_cannot_claim_stops_its_units():
 @pytest.mark.parametrize("changed", [False, True])
 @pytest.mark.parametrize(("lacks", "wait_s"), [("has_runner", NO_RUNNER_WAIT_S), ("has_store", SILENT_RUNNER_WAIT_S)])
 def test_a_silent_member_delays_new_resources_for_a_while_but_no_failover(lacks, wait_s, changed):
-    cluster = running()[0] if changed else Cluster()
+    cluster = running()[0] if changed else RunnerWorld()
     setattr(cluster.nodes[3], lacks, False)
     cluster.change(resources=Resources(("b.service",)), revision=2, request=1)
     assert (cluster.run(wait_s - 1, 100), cluster.run(3)) == ([], [1])

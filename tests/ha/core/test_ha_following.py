@@ -3,7 +3,7 @@
 from random import Random
 
 import pytest
-from test_ha_decisions import Cluster
+from test_ha_decisions import RunnerWorld
 
 from totemd.ha.core.documents import InvalidDocument, decode, encode
 from totemd.ha.core.following import DAMPING_S, RECOVERIES_MAX
@@ -17,7 +17,7 @@ ADDRESSES = Resources(addresses=("192.0.2.10/24", "2001:db8::10/64"))
 
 
 def following(*passing, **settings):
-    cluster = Cluster()
+    cluster = RunnerWorld()
     cluster.change(resources=ADDRESSES, follow=URL, revision=1, **settings)
     passes_on(cluster, *passing)
     return cluster

@@ -4,7 +4,7 @@ import random
 from collections import Counter
 
 import pytest
-from test_ha_decisions import Cluster, Node
+from test_ha_decisions import Node, RunnerWorld
 
 from totemd.ha.core.documents import encode
 from totemd.ha.core.model import DEFINITIONS, NODES, POLICY, Definition, Policy, Resources
@@ -21,7 +21,7 @@ class SlowNode(Node):
         self.writes.append((self.cluster.now + self.cluster.random.uniform(0, 0.2), done, (path, data, if_version)))
 
 
-class Crowd(Cluster):
+class Crowd(RunnerWorld):
     def __init__(self, seed, nodes):
         super().__init__()
         self.random, self.files = random.Random(seed), {}

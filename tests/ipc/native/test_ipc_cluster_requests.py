@@ -19,7 +19,7 @@ REQUESTS: list[tuple[str, dict[str, object]]] = [
 ]
 
 
-class Cluster:
+class RecordingBackend:
     """A fake cluster backend that records requests."""
 
     def __init__(self) -> None:
@@ -54,8 +54,8 @@ def world() -> World:
 
 
 @pytest.fixture
-def cluster(world: World) -> Cluster:
-    cluster = Cluster()
+def cluster(world: World) -> RecordingBackend:
+    cluster = RecordingBackend()
     world.services.cluster = cluster
     return cluster
 
@@ -70,7 +70,7 @@ def test_an_unmanaged_cluster_replies_not_supported(world: World, do: str, given
 @pytest.mark.parametrize(("do", "given"), REQUESTS)
 @pytest.mark.parametrize(("uid", "may"), [(0, True), (DAEMON_UID, True), (ALLOWED_UID, False)])
 def test_only_administrators_may_make_cluster_requests(
-    world: World, cluster: Cluster, do: str, given: dict[str, object], uid: int, may: bool
+    world: World, cluster: RecordingBackend, do: str, given: dict[str, object], uid: int, may: bool
 ) -> None:
     """Socket access alone must not allow membership changes: a ticket is as sensitive as the key."""
     client = Client(world, Credentials(1, uid, uid))
@@ -83,7 +83,7 @@ def test_only_administrators_may_make_cluster_requests(
     assert may or answers[0]["error"]["code"] == "access"
 
 
-def test_requests_are_forwarded_with_their_arguments(world: World, cluster: Cluster) -> None:
+def test_requests_are_forwarded_with_their_arguments(world: World, cluster: RecordingBackend) -> None:
     client = world.client()
     client.ask("cluster_invite", ttl_s=60, node_name="ling", votes=2)
     client.ask("cluster_invite")
@@ -104,7 +104,7 @@ def test_requests_are_forwarded_with_their_arguments(world: World, cluster: Clus
     ]
 
 
-def test_replies_are_sent_when_ready(world: World, cluster: Cluster) -> None:
+def test_replies_are_sent_when_ready(world: World, cluster: RecordingBackend) -> None:
     client = world.client()
     first, second = client.ask("cluster_invite"), client.ask("cluster_leave")
     assert client.take() == []
@@ -116,7 +116,7 @@ def test_replies_are_sent_when_ready(world: World, cluster: Cluster) -> None:
     ]
 
 
-def test_a_reply_to_a_disconnected_client_is_dropped(world: World, cluster: Cluster) -> None:
+def test_a_reply_to_a_disconnected_client_is_dropped(world: World, cluster: RecordingBackend) -> None:
     client = world.client()
     client.ask("cluster_leave")
     client.session.closed()
@@ -124,7 +124,7 @@ def test_a_reply_to_a_disconnected_client_is_dropped(world: World, cluster: Clus
     assert client.take() == []
 
 
-def test_the_worker_is_notified_when_its_client_disconnects(world: World, cluster: Cluster) -> None:
+def test_the_worker_is_notified_when_its_client_disconnects(world: World, cluster: RecordingBackend) -> None:
     client, ended = world.client(), []
     client.ask("cluster_remove", node="3")
     client.ask("cluster_leave")
@@ -158,6 +158,8 @@ def test_the_worker_is_notified_when_its_client_disconnects(world: World, cluste
         ("cluster_leave", {"now": True}),
     ],
 )
-def test_malformed_requests_are_rejected(world: World, cluster: Cluster, do: str, given: dict[str, object]) -> None:
+def test_malformed_requests_are_rejected(
+    world: World, cluster: RecordingBackend, do: str, given: dict[str, object]
+) -> None:
     assert world.client().reply(do, **given)["error"]["code"] == "bad_request"
     assert cluster.asked == []

@@ -49,7 +49,7 @@ def difference(expected: str, got: str) -> str:
     return "\n".join(lines)
 
 
-class Cluster:
+class Side:
     """One of the two clusters: a formed ring that serves corosync's IPC sockets."""
 
     def __init__(self, directory: Path, kind: str, settings: RingSettings) -> None:
@@ -102,9 +102,9 @@ class Beside:
     """The two clusters, and the comparison."""
 
     def __init__(self, directory: Path, settings: RingSettings = SETTINGS) -> None:
-        self.real = Cluster(directory / "real", "C", settings)
+        self.real = Side(directory / "real", "C", settings)
         try:
-            self.subject = Cluster(directory / "subject", SUBJECT, settings)
+            self.subject = Side(directory / "subject", SUBJECT, settings)
         except BaseException:
             self.real.close()
             raise

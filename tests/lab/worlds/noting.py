@@ -10,7 +10,7 @@ from totemd.services.history.event import EventKind
 from worlds.node_world import World
 
 
-class Cluster(World):
+class HistoryWorld(World):
     """Three nodes with a history, in one ring."""
 
     def __init__(self, started=(1, 2, 3), totem=(), **given):

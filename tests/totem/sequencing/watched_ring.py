@@ -37,7 +37,7 @@ class WatchedRing:
         return self.cluster.members[nodeid].ring.core
 
     def run(self, seconds, until=lambda: False):
-        """Like `Cluster.run`, but check the invariants after every input."""
+        """Like `RingNetwork.run`, but check the invariants after every input."""
 
         def checked():
             for member in self.cluster.members.values():
