@@ -14,6 +14,7 @@ theme:
   navigation_depth: 3
 extra_css: [site.css]
 
+# The hooks also build the navigation, from docs/index.md.
 hooks: [docs/site_hooks.py]
 
 plugins:
@@ -49,59 +50,3 @@ validation:
   absolute_links: warn
   unrecognized_links: warn
   anchors: warn
-
-nav:
-  - index.md
-  - Getting started:
-      - tutorial-admin.md
-      - tutorial-services.md
-      - tutorial-python.md
-      - test-clusters.md
-  - Concepts:
-      - concepts.md
-      - guarantees.md
-      - files.md
-      - locks.md
-      - elections.md
-      - concurrency.md
-      - architecture.md
-      - performance.md
-      - glossary.md
-  - Operations:
-      - installation.md
-      - clusters.md
-      - services.md
-      - service-units.md
-      - floating-addresses.md
-      - haproxy.md
-      - containers.md
-      - virtual-machines.md
-      - firewall.md
-      - witness.md
-      - postgresql.md
-      - change-node.md
-      - unattended.md
-      - replace-node.md
-      - corosync.md
-      - migration.md
-      - pvecm.md
-      - mount.md
-      - disasters.md
-      - file-backup.md
-      - monitoring.md
-      - health.md
-      - web.md
-      - http-api.md
-      - api-tokens.md
-      - upgrade.md
-      - troubleshooting.md
-      - SECURITY.md
-  - Reference:
-      - commands.md
-      - operations.md
-      - configuration.md
-      - python-api.md
-      - metrics.md
-      - limits.md
-      - CHANGELOG.md
-      # docs/site_hooks.py appends the examples and the protocol specification.

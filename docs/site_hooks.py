@@ -1,4 +1,4 @@
-"""MkDocs hooks that add the repository's other documents to the site.
+"""MkDocs hooks that build the navigation from index.md, and add the repository's other documents to the site.
 
 The pages link to files outside docs/ by their paths in the repository, so that the links work on a forge and in a
 checkout. These hooks copy such files into the site and rewrite the links to match.
@@ -31,9 +31,14 @@ def site_path(source: Path) -> str:
 
 
 def on_config(config: MkDocsConfig) -> None:
-    """Append the added pages to the last part of the navigation."""
-    (reference,) = config.nav[-1].values()
-    reference += ["examples.md", "CONTRIBUTING.md", {"Protocol specification": list(map(site_path, SPECIFICATION))}]
+    """Build the navigation: one part for each section of index.md, with the pages that it links to."""
+    config.nav = ["index.md"]
+    for section in (DOCS / "index.md").read_text().split("\n## ")[1:]:
+        pages = [(DOCS / link["path"]).resolve() for link in LINK.finditer(section)]
+        entries: list[object] = [site_path(page) for page in pages if page not in SPECIFICATION]
+        if SPECIFICATION[0] in pages:
+            entries += ["examples.md", {"Protocol specification": list(map(site_path, SPECIFICATION))}]
+        config.nav.append({section.partition("\n")[0]: entries})
 
 
 def on_files(files: Files, config: MkDocsConfig) -> None:

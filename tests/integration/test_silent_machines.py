@@ -87,7 +87,7 @@ def test_a_stalled_daemon_is_waited_for(make_lab: LabMaker) -> None:
 
 
 def test_the_documented_pause_hook_keeps_a_frozen_vm_in_the_ring(make_lab: LabMaker, tmp_path: Path) -> None:
-    manual = (Path(__file__).parents[2] / "docs" / "upgrade.md").read_text()
+    manual = (Path(__file__).parents[2] / "docs" / "snapshots.md").read_text()
     (hook,) = [text for text in re.findall(r"```sh\n(.*?)```", manual, re.DOTALL) if "thaw" in text]
     lab = make_lab("TTT", RingSettings(token_ms=SLOW_MS, token_coefficient_ms=0, totem={"silence": "1000"}))
     lab.start()

@@ -2,7 +2,7 @@
 
 Renewing a lock normally takes a multicast, which is impossible while the ring is stalled. The multicast is unnecessary
 as long as no other node can have declared the process dead and expired its locks. This module tracks whether that still
-holds (docs/locks.md, "Why two holders never overlap").
+holds (protocol/20-files.md, "Why two holders of a lock never overlap").
 """
 
 from collections.abc import Callable, Collection, Mapping

@@ -1,7 +1,7 @@
 """Renews the cluster locks that local clients hold, without contacting the other nodes.
 
-This keeps the locks from expiring while the ring is stalled. docs/locks.md gives the rules and explains why this is
-safe.
+This keeps the locks from expiring while the ring is stalled. protocol/20-files.md gives the rules and explains why
+this is safe.
 """
 
 from collections.abc import Collection

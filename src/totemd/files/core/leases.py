@@ -1,4 +1,4 @@
-"""Decides when a cluster lock expires. The rules and the safety argument are in docs/locks.md.
+"""Decides when a cluster lock expires. The rules and the safety argument are in protocol/20-files.md.
 
 Normally only the lock holder's node runs an expiry timer for the lock. If totemd-files on that node disappears, every
 other node starts an expiry timer of its own. A membership change does not reset these timers; only a renewal or a new

@@ -1,6 +1,6 @@
 """Polls the local daemon to confirm that this totemd-files process is still part of a quorate cluster.
 
-With that confirmation, the process may renew its clients' locks without asking the other nodes; see docs/locks.md. The
+With that confirmation, the process may renew its clients' locks without asking the other nodes [FIL-12]. The
 polls have their own connection to the daemon, because the main connection blocks while the ring is stalled.
 """
 
