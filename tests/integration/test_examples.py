@@ -11,7 +11,6 @@ import pytest
 
 from store_process import stores
 from totemd_lab.configuration import RingSettings
-from totemd_lab.network.faults import heal, partition
 from totemd_lab.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.forked]
@@ -63,7 +62,7 @@ def test_replicas_converge_after_a_partition(make_lab, tmp_path):
         wait(counters, "value: 0")
         third.add(5)
         wait(counters, "value: 5")
-        partition(lab.nodes[:2], lab.nodes[2:])
+        lab.partition(lab.nodes[:2], lab.nodes[2:])
         lab.wait_formed(lab.nodes[:2])
         lab.wait_formed(lab.nodes[2:])
         third.add(100)
@@ -71,8 +70,7 @@ def test_replicas_converge_after_a_partition(make_lab, tmp_path):
         first.add(2)
         second.add(-1)
         wait([first, second], "value: 6")
-        for node in lab.nodes:
-            heal(node)
+        lab.heal()
         wait(counters, "value: 6")
 
 

@@ -4,10 +4,10 @@ from pathlib import Path
 
 import pytest
 
+from totemd_lab import faults
 from totemd_lab.configuration import RingSettings
 from totemd_lab.loads import Load, LoadPlan, check_one_order, mixed_sizes
 from totemd_lab.namespaces import LabMaker
-from totemd_lab.network.faults import drop_multicasts, dropped_packets
 from totemd_lab.upstream import again_when_a_real_node_aborts
 
 pytestmark = [pytest.mark.root, pytest.mark.corosync, pytest.mark.slow, pytest.mark.gate, pytest.mark.long]
@@ -22,8 +22,7 @@ def test_mixed_ring_keeps_one_order_under_loss(make_lab: LabMaker, libcpg_progra
     lab = make_lab("CTCT")
     lab.start()
     ring = lab.wait_formed().ring
-    for node in lab.nodes:
-        drop_multicasts(node, LOSS_PERCENT)
+    loss = lab.hold(faults.multicast_lost(*lab.nodes, percent=LOSS_PERCENT))
     expected = len(lab.nodes) * (MESSAGES + BIG_MESSAGES)
     loads = []
     for node in lab.nodes:
@@ -32,7 +31,7 @@ def test_mixed_ring_keeps_one_order_under_loss(make_lab: LabMaker, libcpg_progra
     for load in loads:
         load.finish()
     check_one_order(loads)
-    assert all(dropped_packets(node) for node in lab.nodes)
+    assert all(loss.matched())
     assert lab.wait_formed().ring == ring, "loss of this size must not break the ring"
 
 
@@ -42,8 +41,7 @@ def test_safe_and_agreed_share_one_order(make_lab: LabMaker, libcpg_program: Pat
     lab = make_lab("TCT", RingSettings())
     lab.start()
     lab.wait_formed()
-    for node in lab.nodes:
-        drop_multicasts(node, LOSS_PERCENT)
+    lab.hold(faults.multicast_lost(*lab.nodes, percent=LOSS_PERCENT))
     loads = []
     for node in lab.nodes:
         plan = LoadPlan(3, mixed_sizes(node.nodeid, 150), 450, guarantee="safe")

@@ -3,10 +3,10 @@
 import pytest
 
 from totemd.client import blocking
+from totemd_lab import faults
 from totemd_lab.clients import connect, deliveries, wait_members
 from totemd_lab.configuration import RingSettings
 from totemd_lab.namespaces import LabMaker
-from totemd_lab.network.faults import drop_messages, heal
 from totemd_lab.upstream import again_when_a_real_node_aborts
 
 pytestmark = [pytest.mark.root, pytest.mark.corosync, pytest.mark.gate, pytest.mark.forked]
@@ -33,12 +33,11 @@ def test_safe_waits_for_the_slowest_member(make_lab: LabMaker, kinds: str) -> No
             wait_members(group, 2)
         here.multicast(b"everyone hears this", safe=True)
         assert texts(here, 1, 5.0) == texts(there, 1, 5.0) == [b"everyone hears this"]
-        drop_messages(deaf)
-        here.multicast(b"agreed")
-        here.multicast(b"safe", safe=True)
-        for group in (here, there):
-            assert texts(group, 2, 1.0) == [b"agreed"], "a message was delivered that one member cannot have"
-        heal(deaf)
+        with faults.messages_lost(deaf):
+            here.multicast(b"agreed")
+            here.multicast(b"safe", safe=True)
+            for group in (here, there):
+                assert texts(group, 2, 1.0) == [b"agreed"], "a message was delivered that one member cannot have"
         for group in (here, there):
             assert texts(group, 1, 5.0) == [b"safe"]
     assert lab.wait_formed().quorate

@@ -5,7 +5,6 @@ A daemon that is merely stalled is not.
 
 import os
 import re
-import signal
 import subprocess
 import sys
 import time
@@ -13,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from totemd_lab import faults
 from totemd_lab.configuration import RingSettings
 from totemd_lab.namespaces import LabMaker
 
@@ -64,10 +64,9 @@ def test_an_isolated_node_loses_quorum_and_rejoins(make_lab: LabMaker) -> None:
     lab.start()
     lab.wait_formed()
     time.sleep(LEARNT_S)
-    lab.plug(lab.node(1), up=False)
-    lab.wait_formed([lab.node(2), lab.node(3)], SOON_S)
-    assert "quorum lost: too few members confirmed" in lab.node(1).log_text()
-    lab.plug(lab.node(1), up=True)
+    with faults.unplugged(lab, lab.node(1)):
+        lab.wait_formed([lab.node(2), lab.node(3)], SOON_S)
+        assert "quorum lost: too few members confirmed" in lab.node(1).log_text()
     lab.wait_formed(timeout_s=SOON_S)
 
 
@@ -76,9 +75,8 @@ def test_a_stalled_daemon_is_waited_for(make_lab: LabMaker) -> None:
     lab.start()
     lab.wait_formed()
     time.sleep(LEARNT_S)
-    os.kill(lab.node(2).pid, signal.SIGSTOP)
-    time.sleep(5)
-    os.kill(lab.node(2).pid, signal.SIGCONT)
+    with faults.paused(lab.node(2)):
+        time.sleep(5)
     time.sleep(1)
     lab.wait_formed(timeout_s=SOON_S)
     for node in lab.nodes:
@@ -100,11 +98,8 @@ def test_the_documented_pause_hook_keeps_a_frozen_vm_in_the_ring(make_lab: LabMa
         assert not done.stderr
 
     call("freeze")
-    lab.plug(guest, up=False)
-    os.kill(guest.pid, signal.SIGSTOP)
-    time.sleep(4)
-    lab.plug(guest, up=True)
-    os.kill(guest.pid, signal.SIGCONT)
+    with faults.paused(guest), faults.unplugged(lab, guest):
+        time.sleep(4)
     call("thaw")
     assert lab.wait_formed(timeout_s=SOON_S).members == view.members
     assert not any("no longer answers" in node.log_text() for node in lab.nodes)

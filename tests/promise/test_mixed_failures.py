@@ -9,8 +9,8 @@ import pytest
 from by_hand import check_logs, ordered, ring_settings, run_by, wait_quorate
 from traffic import traffic
 
+from totemd_lab import faults
 from totemd_lab.namespaces import NamespaceCluster
-from totemd_lab.network import faults
 from totemd_lab.released import PRESENT, Installed
 from totemd_lab.waiting import wait_until
 
@@ -37,22 +37,19 @@ def test_the_majority_survives_a_power_failure_and_a_partition(lab: NamespaceClu
     *majority, victim = lab.nodes
     with traffic([node.socket for node in majority]) as running:
         # Neither a last will nor an ICMP error gets out.
-        faults.silence(victim)
-        victim.kill()
-        wait_quorate(lab, majority)
-        running.wait_progress()
-        faults.heal(victim)
+        with faults.firewalled(victim):
+            victim.kill()
+            wait_quorate(lab, majority)
+            running.wait_progress()
         lab.start([victim])
         wait_quorate(lab, lab.nodes)
     ordered(lab)
 
     with traffic([node.socket for node in majority]) as running:
-        faults.partition(majority, [victim])
-        wait_quorate(lab, majority)
-        assert wait_until(lambda: not lab.wait_formed([victim]).quorate, 20), lab.describe()
-        running.wait_progress()
-        for node in lab.nodes:
-            faults.heal(node)
+        with faults.cut_off(lab, victim):
+            wait_quorate(lab, majority)
+            assert wait_until(lambda: not lab.wait_formed([victim]).quorate, 20), lab.describe()
+            running.wait_progress()
         wait_quorate(lab, lab.nodes)
     ordered(lab)
     check_logs(lab)

@@ -7,10 +7,10 @@ from pathlib import Path
 
 import pytest
 
+from totemd_lab import faults
 from totemd_lab.configuration import RingSettings
 from totemd_lab.loads import Load, LoadPlan, check_one_order, mixed_sizes
 from totemd_lab.namespaces import LabMaker, NamespaceCluster, TotemdNode
-from totemd_lab.network import faults
 from totemd_lab.places import run
 from totemd_lab.upstream import again_when_a_real_node_aborts
 from totemd_lab.waiting import wait_until
@@ -129,15 +129,13 @@ def test_messages_keep_their_order_while_a_link_is_cut_and_packets_are_lost(
     time.sleep(10 if "C" in kinds else 1)
 
     def cut() -> None:
-        lab.plug(lab.node(2), up=False, link=0)
-        time.sleep(3)
-        lab.plug(lab.node(2), up=True, link=0)
+        with faults.unplugged(lab, lab.node(2)):
+            time.sleep(3)
 
     if "C" in kinds:
         one_order(lab, libcpg_program, per_node=660, during=cut)
         assert lab.wait_formed() == before, lab.describe()
-    for node in lab.nodes:
-        faults.lose(node, 1)
+    lab.hold(faults.lossy(*lab.nodes, percent=1))
     one_order(lab, libcpg_program, per_node=660, big=7, during=cut)
     if "C" in kinds:
         # A busy libknet may stall for a token timeout when a link recovers under packet loss.

@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from totemd_lab import faults
 from totemd_lab.beside import SUBJECT, Beside, Mask, difference, masked, wait_ready
 from totemd_lab.configuration import RingSettings
 from totemd_lab.masks import LIST_MASKS
@@ -124,9 +125,8 @@ def test_same_notifications(beside: Beside, tmp_path: Path) -> None:
         transcript(lab, ALL_UP)
         watch = watching(lab.node(1), "corosync-notifyd -f -o -n", tmp_path)
         watch.wait_for("quorate")
-        lab.plug(lab.node(2), up=False, link=1)
-        told = [watch.wait_for(r"link \d to node \d is now disconnected")]
-        lab.plug(lab.node(2), up=True, link=1)
+        with faults.unplugged(lab, lab.node(2), link=1):
+            told = [watch.wait_for(r"link \d to node \d is now disconnected")]
         told.append(watch.wait_for(r"link \d to node \d is now operational"))
         watch.kill()
         return "\n".join(told)

@@ -14,7 +14,6 @@ import pytest
 
 from totemd_lab.beside import Beside, Mask, wait_ready
 from totemd_lab.namespaces import NamespaceCluster
-from totemd_lab.network.faults import heal, partition
 from totemd_lab.players import LIBRARIES, MASKS, Player, Stage
 
 pytestmark = [pytest.mark.root, pytest.mark.corosync, pytest.mark.gate, pytest.mark.forked]
@@ -189,7 +188,7 @@ def cpg_partition(stage: Stage) -> None:
     for count, player in enumerate(players, 1):
         calls(player, "open 0 1 0 0", "join 0 g")
         all_see(players[:count], "members 0 g.*joined.[123]")
-    partition(lab.nodes[:2], lab.nodes[2:])
+    lab.partition(lab.nodes[:2], lab.nodes[2:])
     all_see([a, b], "left.3:.*:3")
     all_see([a, b, c], "ring 0")
     lab.wait_formed(lab.nodes[:2])
@@ -200,8 +199,7 @@ def cpg_partition(stage: Stage) -> None:
     c.event("message")
     calls(c, "members 0 g", "open 1", "join 1 while_apart")
     c.event("members 1")
-    for node in lab.nodes:
-        heal(node)
+    lab.heal()
     all_see([a, b, c], "ring 0")
     lab.wait_formed()
     calls(b, "members 0 g", "iterate 0 3", "send 0 9 9")

@@ -7,11 +7,11 @@ from pathlib import Path
 
 import pytest
 
+from totemd_lab import faults
 from totemd_lab.beside import wait_ready
 from totemd_lab.configuration import RingSettings
 from totemd_lab.loads import Load, LoadPlan, check_one_order, mixed_sizes
 from totemd_lab.namespaces import LabMaker, NamespaceCluster
-from totemd_lab.network.faults import drop_multicasts
 from totemd_lab.upstream import again_when_a_real_node_aborts
 from totemd_lab.waiting import wait_until
 
@@ -31,8 +31,7 @@ def test_all_record_one_history(make_lab: LabMaker, libcpg_program: Path) -> Non
     lab = make_lab(KINDS, SETTINGS)
     lab.start()
     wait_ready(lab)
-    for node in lab.nodes:
-        drop_multicasts(node, LOSS_PERCENT)
+    lab.hold(faults.multicast_lost(*lab.nodes, percent=LOSS_PERCENT))
     expected = len(lab.nodes) * (MESSAGES + BIG_MESSAGES)
     loads = []
     for node in lab.nodes:

@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from totemd_lab import native
+from totemd_lab import faults, native
 from totemd_lab.configuration import RingSettings
 from totemd_lab.namespaces import LabMaker, NamespaceCluster, NamespaceNode, TotemdNode
 from totemd_lab.places import run
@@ -197,10 +197,9 @@ def test_corosync_qdevice_breaks_a_tie(make_lab: LabMaker, devices: ExitStack, t
         devices.close()
         lab = make_lab(kinds, SETTINGS)
         running = with_devices(lab, devices, Path(tmp_path, lab.directory.name))
-        lab.plug(lab.node(2), up=False)
-        wait_votes(lab, [lab.node(1)], r"Nodes: +1\n.*Quorate: +Yes.*Total votes:      2.*A,V,NMW n1", 40)
-        wait_votes(lab, [lab.node(2)], r"Nodes: +1\n.*Quorate: +No.*Total votes:      1.*NV", 40)
-        lab.plug(lab.node(2), up=True)
+        with faults.unplugged(lab, lab.node(2)):
+            wait_votes(lab, [lab.node(1)], r"Nodes: +1\n.*Quorate: +Yes.*Total votes:      2.*A,V,NMW n1", 40)
+            wait_votes(lab, [lab.node(2)], r"Nodes: +1\n.*Quorate: +No.*Total votes:      1.*NV", 40)
         lab.wait_formed(timeout_s=40)
         wait_votes(lab, lab.nodes, r"Total votes:      3.*A,V,NMW.*A,V,NMW", 40)
         assert all(device.running() for device in running)

@@ -15,7 +15,6 @@ from totemd_lab import native
 from totemd_lab.configuration import RingSettings
 from totemd_lab.console import Step, steps
 from totemd_lab.namespaces import LabMaker, NamespaceCluster, TotemdNode
-from totemd_lab.namespaces.managed import write_managed
 from totemd_lab.places import run
 from totemd_lab.waiting import wait_until
 
@@ -32,8 +31,7 @@ def start(make_lab: LabMaker, count: int, transport: str, network: str) -> Names
     settings = RingSettings(
         network=network, token_ms=600, token_coefficient_ms=0, totem=totem, further_networks=("10.78.9.{}",)
     )
-    lab = make_lab("T" * count, settings)
-    write_managed(lab.nodes, settings)
+    lab = make_lab("T" * count, settings, managed=True)
     text = re.sub(r".*ring1_addr.*\n", "", lab.node(1).conf.read_text())
     text = re.sub(r"name: n(\d)", lambda found: f"name: {HOSTS[int(found[1]) - 1]}", text)
     for node in lab.nodes:
@@ -44,7 +42,7 @@ def start(make_lab: LabMaker, count: int, transport: str, network: str) -> Names
 
 
 def formed(lab: NamespaceCluster) -> None:
-    assert wait_until(lambda: lab.wait_formed().quorate, 20), lab.describe()
+    lab.wait_formed(quorate=True)
 
 
 @contextmanager

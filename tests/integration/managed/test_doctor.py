@@ -7,9 +7,9 @@ from typing import TypeAlias
 
 import pytest
 
+from totemd_lab import faults
 from totemd_lab.configuration import RingSettings
 from totemd_lab.namespaces import LabMaker, NamespaceCluster, TotemdNode
-from totemd_lab.network.faults import drop_multicasts
 from totemd_lab.places import run
 
 pytestmark = [pytest.mark.root, pytest.mark.forked]
@@ -94,7 +94,7 @@ def test_each_link_of_knet(make_lab: LabMaker) -> None:
 
 def test_a_switch_that_drops_multicast_is_detected(make_lab: LabMaker) -> None:
     lab = make_lab("TT", RingSettings("udp"))
-    drop_multicasts(lab.node(2), 100)
+    lab.hold(faults.multicast_lost(lab.node(2)))
     found = examine(lab)
     for nodeid, way in ((1, "to"), (2, "from")):
         (finding,) = (finding for finding in found[nodeid]["multicast"])
@@ -105,7 +105,7 @@ def test_a_switch_that_drops_multicast_is_detected(make_lab: LabMaker) -> None:
 
 def test_small_path_mtu_and_a_down_interface_are_detected(make_lab: LabMaker) -> None:
     lab = make_lab("TTT", RingSettings("udp"))
-    run(lab.node(2).place, ["ip", "link", "set", "eth0", "mtu", "1400"])
+    lab.hold(faults.mtu_changed(lab.node(2), 1400))
     run(lab.node(3).place, ["ip", "link", "set", "eth0", "down"])
     found = examine(lab)
     assert any("full-size packets to" in finding["text"] for finding in found[1]["mtu"]), found[1]
@@ -121,7 +121,7 @@ def test_small_path_mtu_and_a_down_interface_are_detected(make_lab: LabMaker) ->
 def test_a_single_doctor_detects_a_small_path_mtu(make_lab: LabMaker, version: str) -> None:
     ipv6 = RingSettings("udpu", totem={"ip_version": "ipv6"}, network="fd00:78::{}", prefix_length=64)
     lab = make_lab("TTT", ipv6 if version == "ipv6" else RingSettings("udp"))
-    run(lab.node(2).place, ["ip", "link", "set", "eth0", "mtu", "1400"])
+    lab.hold(faults.mtu_changed(lab.node(2), 1400))
     found = {finding["text"]: finding["verdict"] for finding in examine(lab, 1)[1]["mtu"]}
     assert found["full-size packets are lost on the way to or from n2 (2), but small ones pass"] == "PROBLEM"
     assert found["full-size packets pass to n3 (3) and back"] == "ok"

@@ -1,14 +1,15 @@
 """Partial partitions: one node is excluded and reports why, the others keep working, and it rejoins."""
 
 import time
+from contextlib import ExitStack
 
 import pytest
 
 from totemd.node.reporting.link_report import DEAF, UNHEARD
+from totemd_lab import faults
 from totemd_lab.clients import connect
 from totemd_lab.configuration import RingSettings
 from totemd_lab.namespaces import LabMaker, NamespaceNode
-from totemd_lab.network.faults import drop_everything_from, heal
 
 pytestmark = [pytest.mark.root, pytest.mark.forked]
 
@@ -38,20 +39,19 @@ def test_one_node_stays_out_while_a_link_is_cut(
     lab.start()
     everybody = lab.wait_formed().members
     others = [node for node in lab.nodes if node.nodeid != 3]
-    for nodeid, unheard in deaf.items():
-        drop_everything_from(lab.node(nodeid), [lab.node(unheard).address])
-    ring = lab.wait_formed(others)
-    assert ring.quorate, lab.describe()
-    time.sleep(STAYS_S)
-    assert [node.view() for node in others] == [ring] * len(others), lab.describe()
-    # If a link is cut both ways, each end knows only that its own incoming direction has failed.
-    expected = [{one for one in said if one != unknown.get(node.nodeid)} for node in lab.nodes]
-    assert [warnings(node) for node in lab.nodes] == expected
-    left_out = lab.node(3).view()
-    assert left_out is not None
-    assert (left_out.members, left_out.quorate) == ((3,), False)
-    assert "node 3 does not hear node" in lab.node(3).log_text()
-    for nodeid in deaf:
-        heal(lab.node(nodeid))
+    with ExitStack() as cuts:
+        for nodeid, unheard in deaf.items():
+            cuts.enter_context(faults.deaf_to(lab.node(nodeid), lab.node(unheard).address))
+        ring = lab.wait_formed(others)
+        assert ring.quorate, lab.describe()
+        time.sleep(STAYS_S)
+        assert [node.view() for node in others] == [ring] * len(others), lab.describe()
+        # If a link is cut both ways, each end knows only that its own incoming direction has failed.
+        expected = [{one for one in said if one != unknown.get(node.nodeid)} for node in lab.nodes]
+        assert [warnings(node) for node in lab.nodes] == expected
+        left_out = lab.node(3).view()
+        assert left_out is not None
+        assert (left_out.members, left_out.quorate) == ((3,), False)
+        assert "node 3 does not hear node" in lab.node(3).log_text()
     assert lab.wait_formed(timeout_s=WAIT_S).members == everybody
     assert [warnings(node) for node in lab.nodes] == [set()] * nodes

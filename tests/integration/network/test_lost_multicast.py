@@ -1,7 +1,7 @@
 """Real daemons and stores go on by unicast when the network stops forwarding multicast."""
 
 import os
-import subprocess
+import signal
 import threading
 import time
 from contextlib import ExitStack, suppress
@@ -9,10 +9,8 @@ from contextlib import ExitStack, suppress
 import pytest
 
 from totemd.client import TotemdClientError, open_files
-from totemd_lab import native
+from totemd_lab import faults, native
 from totemd_lab.configuration import RingSettings
-from totemd_lab.namespaces.managed import write_managed
-from totemd_lab.network.faults import drop_multicasts, heal
 from totemd_lab.waiting import wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.slow, pytest.mark.forked]
@@ -23,23 +21,14 @@ WAIT_S = 90.0
 SETTINGS = RingSettings("udp", token_ms=None, totem={"silence": f"{FAILURE_TIMEOUT_S * 1000:.0f}"})
 
 
-def start_store(stack, node):
-    home = node.directory / "files"
-    options = [f"--socket={node.socket}", f"--state-dir={home}", f"--run-dir={home}"]
-    store = subprocess.Popen([node.python, "-m", "totemd.cli.files_daemon", "serve", *options])
-    stack.callback(store.wait, WAIT_S)
-    stack.callback(store.terminate)
+def start_store(node):
+    node.start_store()
     # Many interpreters that start at once would starve the daemons.
-    assert wait_until((home / "files.sock").exists, WAIT_S)
-    return store
-
-
-def open_store(node):
-    return open_files(node.directory / "files" / "files.sock")
+    assert wait_until(node.store_socket.exists, WAIT_S)
 
 
 def writes(node):
-    with suppress(TotemdClientError), open_store(node) as files:
+    with suppress(TotemdClientError), open_files(node.store_socket) as files:
         files.put(f"/ready-{node.nodeid}", b"")
         return True
     return False
@@ -60,7 +49,7 @@ class Writer(threading.Thread):
 
     def run(self):
         while not self._done.is_set():
-            with suppress(TotemdClientError), open_store(self.node) as files:
+            with suppress(TotemdClientError), open_files(self.node.store_socket) as files:
                 while not self._done.is_set():
                     files.put(f"/load-{self.node.nodeid}", b"x" * 3000)
                     self.longest_s = max(self.longest_s, time.monotonic() - self._asked_at)
@@ -77,32 +66,29 @@ class Writer(threading.Thread):
 @pytest.mark.parametrize("count", [3, 16])
 def test_a_node_restarts_after_multicast_has_stopped(make_lab, count):
     """Quorum stays, and no write waits longer than three failure timeouts [CUT-32]."""
-    lab = make_lab("T" * count, SETTINGS)
-    write_managed(lab.nodes, SETTINGS)
+    lab = make_lab("T" * count, SETTINGS, managed=True)
     lab.start()
     lab.wait_formed(timeout_s=WAIT_S)
     victim, *others = lab.nodes
     with ExitStack() as stack:
-        stores = [start_store(stack, node) for node in lab.nodes]
+        for node in lab.nodes:
+            start_store(node)
         assert wait_until(lambda: all(map(writes, lab.nodes)), WAIT_S), lab.describe()
         logged = {node.nodeid: len(node.log.read_text()) for node in others}
         writers = [Writer(others[0]), Writer(others[-1])]
         for writer in writers:
             stack.callback(writer.finish)
-        for node in lab.nodes:
-            drop_multicasts(node, 100)
-        for end in (victim.terminate, victim.kill):
-            stores[0].terminate()
-            end()
-            lab.wait_formed(others, WAIT_S)
-            victim.start()
-            lab.wait_formed(timeout_s=WAIT_S)
-            stores[0] = start_store(stack, victim)
-            assert wait_until(lambda: writes(victim), WAIT_S), lab.describe()
-        assert wait_until(lambda: all(warns(node, "multicast") for node in lab.nodes), WAIT_S), lab.describe()
-        ring = lab.wait_formed()
-        for node in lab.nodes:
-            heal(node)
+        with faults.multicast_lost(*lab.nodes):
+            for end in (victim.stop, victim.kill):
+                victim.store.signal(signal.SIGTERM)
+                end()
+                lab.wait_formed(others, WAIT_S)
+                victim.start()
+                lab.wait_formed(timeout_s=WAIT_S)
+                start_store(victim)
+                assert wait_until(lambda: writes(victim), WAIT_S), lab.describe()
+            assert wait_until(lambda: all(warns(node, "multicast") for node in lab.nodes), WAIT_S), lab.describe()
+            ring = lab.wait_formed()
         assert wait_until(lambda: not any(warns(node, "multicast") for node in lab.nodes), WAIT_S, 1), lab.describe()
         assert lab.wait_formed() == ring
         longest_s = max(writer.finish() for writer in writers)
@@ -115,8 +101,7 @@ def test_a_node_restarts_after_multicast_has_stopped(make_lab, count):
 def test_nodes_join_a_cluster_without_multicast(make_lab):
     """[JOIN-20]"""
     lab = make_lab("TTT", SETTINGS)
-    for node in lab.nodes:
-        drop_multicasts(node, 100)
+    lab.hold(faults.multicast_lost(*lab.nodes))
     lab.enrol()
     assert lab.wait_formed().quorate
     assert wait_until(lambda: all(warns(node, "multicast") for node in lab.nodes), WAIT_S), lab.describe()
@@ -125,10 +110,8 @@ def test_nodes_join_a_cluster_without_multicast(make_lab):
 def test_two_networks_without_multicast_still_back_each_other_up(make_lab):
     """[CUT-36]"""
     settings = RingSettings("udp", token_ms=None, further_networks=("10.78.1.{}",))
-    lab = make_lab("TTT", settings)
-    write_managed(lab.nodes, settings)
-    for node in lab.nodes:
-        drop_multicasts(node, 100)
+    lab = make_lab("TTT", settings, managed=True)
+    lab.hold(faults.multicast_lost(*lab.nodes))
     lab.start()
     lab.wait_formed(timeout_s=WAIT_S)
 

@@ -2,17 +2,15 @@
 
 import os
 import re
-import subprocess
-import sys
 import time
 from pathlib import Path
 
 import pytest
 
+from totemd_lab import faults, native
 from totemd_lab.configuration import RingSettings
 from totemd_lab.loads import Load, LoadPlan, check_one_order, mixed_sizes
 from totemd_lab.namespaces import LabMaker, NamespaceCluster
-from totemd_lab.network.faults import lose_multicasts_on
 from totemd_lab.places import run
 from totemd_lab.waiting import wait_until
 
@@ -33,8 +31,6 @@ def managed_lab(make_lab: LabMaker, directory: Path, transport: str) -> Namespac
 
 def links(lab: NamespaceCluster, up: bool) -> int:
     """Count the links that are up (or down), summed over all nodes' status."""
-    from totemd_lab import native
-
     statuses = [native.status(node.socket) for node in lab.nodes]
     return sum(link["up"] is up for status in statuses for member in status["members"] for link in member["links"])
 
@@ -50,9 +46,8 @@ def test_a_failed_network_affects_neither_ring_nor_order(
     plans = [LoadPlan(3, mixed_sizes(node.nodeid, 1000), 3000) for node in lab.nodes]
     loads = [Load(node, plan, libcpg_program) for node, plan in zip(lab.nodes, plans, strict=True)]
     for node, link in ((2, 0), (3, 1)):
-        lab.plug(lab.node(node), up=False, link=link)
-        assert wait_until(lambda: links(lab, up=False) == 4, 10), lab.describe()
-        lab.plug(lab.node(node), up=True, link=link)
+        with faults.unplugged(lab, lab.node(node), link):
+            assert wait_until(lambda: links(lab, up=False) == 4, 10), lab.describe()
         assert wait_until(lambda: links(lab, up=False) == 0, 10), lab.describe()
     for load in loads:
         load.finish()
@@ -66,8 +61,7 @@ def test_a_network_without_multicast_does_not_count(make_lab: LabMaker, tmp_path
     lab.start()
     ring = lab.wait_formed()
     assert wait_until(lambda: links(lab, up=True) == 18, 10), lab.describe()
-    for node in lab.nodes:
-        lose_multicasts_on(node, "eth1")
+    lab.hold(faults.multicast_lost(*lab.nodes, interface="eth1"))
     assert wait_until(lambda: links(lab, up=False) == 6, 10), lab.describe()
     assert lab.wait_formed() == ring
 
@@ -84,16 +78,14 @@ def test_a_node_is_alone_only_without_any_network(make_lab: LabMaker, tmp_path: 
     lab.plug(lab.node(3), up=False, link=0)
     time.sleep(3)
     assert lab.wait_formed() == ring
-    lab.plug(lab.node(3), up=False, link=1)
-    assert lab.wait_formed(lab.nodes[:2]).quorate
-    lab.plug(lab.node(3), up=True, link=1)
+    with faults.unplugged(lab, lab.node(3), link=1):
+        assert lab.wait_formed(lab.nodes[:2]).quorate
     assert lab.wait_formed().members == (1, 2, 3)
 
 
 def link_command(lab: NamespaceCluster, *words: str) -> tuple[int, str]:
     """Run `totemctl cluster link` on node 1, and return its exit status and output."""
-    command = [sys.executable, "-m", "totemd.cli.ctl", "--socket", str(lab.node(1).socket), "cluster", "link", *words]
-    done = subprocess.run(command, capture_output=True, text=True, timeout=60, check=False)
+    done = lab.node(1).ctl("cluster", "link", *words, check=None)
     return done.returncode, done.stdout + done.stderr
 
 
@@ -104,14 +96,13 @@ def test_a_network_is_added_only_if_it_works(make_lab: LabMaker, tmp_path: Path)
     assert wait_until(lambda: links(lab, up=True) == 18, 10), lab.describe()
     status, said = link_command(lab, "remove", "1")
     assert status == 0, said
-    lab.plug(lab.node(3), up=False, link=1)
-    words = [f"{node.nodeid}=10.78.1.{node.nodeid}" for node in lab.nodes]
-    status, said = link_command(lab, "add", *words)
-    assert status == 1, said
-    assert "nothing was changed" in said
-    assert said.count("(10.78.1.3) cannot reach each other") == 2
-    assert "Link 1" not in link_command(lab)[1]
-    lab.plug(lab.node(3), up=True, link=1)
+    with faults.unplugged(lab, lab.node(3), link=1):
+        words = [f"{node.nodeid}=10.78.1.{node.nodeid}" for node in lab.nodes]
+        status, said = link_command(lab, "add", *words)
+        assert status == 1, said
+        assert "nothing was changed" in said
+        assert said.count("(10.78.1.3) cannot reach each other") == 2
+        assert "Link 1" not in link_command(lab)[1]
     status, said = link_command(lab, "add", *words)
     assert status == 0, said
     assert wait_until(lambda: links(lab, up=True) == 18, 10), lab.describe()

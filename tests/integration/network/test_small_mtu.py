@@ -3,6 +3,7 @@
 import pytest
 
 from totemd.client.blocking import connect
+from totemd_lab import faults
 from totemd_lab.configuration import RingSettings
 from totemd_lab.namespaces import LabMaker, NamespaceCluster, NamespaceNode, TotemdNode
 from totemd_lab.places import run
@@ -15,13 +16,12 @@ LARGE = b"x" * 6000
 
 
 def large_ring(make_lab: LabMaker, kinds: str) -> NamespaceCluster:
-    """Create a lab with jumbo frames on all nodes except the last."""
+    """Create a lab with jumbo frames."""
     lab = make_lab(kinds, RingSettings(totem={"netmtu": "9000"}))
     for node in lab.nodes:
-        lab.set_mtu(node, 9000)
+        run(lab.bridge.place, ["ip", "link", "set", lab.port(node), "mtu", "9000"])
         # Datagrams that are sent together would cross virtual links unsegmented, whatever their MTU.
-        run(node.place, ["ip", "link", "set", "eth0", "gso_max_segs", "1"])
-    lab.set_mtu(lab.nodes[-1], 1500)
+        run(node.place, ["ip", "link", "set", "eth0", "mtu", "9000", "gso_max_segs", "1"])
     return lab
 
 
@@ -37,22 +37,21 @@ def send_and_hear(node: NamespaceNode) -> None:
 @pytest.mark.parametrize("kinds", ["TTT", "CTT"])
 def test_a_node_with_a_small_mtu_stays_out(make_lab: LabMaker, kinds: str) -> None:
     lab = large_ring(make_lab, kinds)
-    lab.start()
     small = lab.nodes[-1]
-    assert isinstance(small, TotemdNode)
-    assert wait_until(lambda: all(node.view() for node in lab.nodes), WAIT_S), lab.describe()
-    send_and_hear(lab.nodes[1])
-    assert wait_until(
-        lambda: "This node is excluded from the ring" in small.ctl("status", check=None).stdout, WAIT_S
-    ), lab.describe()
-    text = small.ctl("status", check=2).stdout
-    assert "eth0 has an MTU of 1500 bytes, but the ring sends packets of up to 8983 bytes" in text
-    assert "ip link set eth0 mtu 8983" in text
-    assert "eth0 has an MTU of 1500 bytes" in small.log_text()
-    assert lab.wait_formed(lab.nodes[:-1], WAIT_S).quorate
-    send_and_hear(lab.nodes[1])
+    with faults.mtu_changed(small, 1500):
+        lab.start()
+        assert wait_until(lambda: all(node.view() for node in lab.nodes), WAIT_S), lab.describe()
+        send_and_hear(lab.nodes[1])
+        assert wait_until(
+            lambda: "This node is excluded from the ring" in small.ctl("status", check=None).stdout, WAIT_S
+        ), lab.describe()
+        text = small.ctl("status", check=2).stdout
+        assert "eth0 has an MTU of 1500 bytes, but the ring sends packets of up to 8983 bytes" in text
+        assert "ip link set eth0 mtu 8983" in text
+        assert "eth0 has an MTU of 1500 bytes" in small.log_text()
+        assert lab.wait_formed(lab.nodes[:-1], WAIT_S).quorate
+        send_and_hear(lab.nodes[1])
     # The node joins without a restart.
-    lab.set_mtu(small, 9000)
     lab.wait_formed(timeout_s=WAIT_S)
     send_and_hear(small)
 

@@ -116,10 +116,6 @@ class Bridge:
         """Plug or unplug the cable of the `number`th attached place (from 1)."""
         self._ip(f"link set p{number} {'up' if up else 'down'}")
 
-    def set_mtu(self, number: int, mtu_bytes: int) -> None:
-        """Set the MTU of the `number`th place's switch port. The place's own interface is unchanged."""
-        self._ip(f"link set p{number} mtu {mtu_bytes}")
-
     @property
     def place(self) -> Namespace:
         """The switch's namespace. The bridge is `br0`, and the port of the nth attached place is `p<n>`."""

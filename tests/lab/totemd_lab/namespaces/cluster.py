@@ -13,7 +13,7 @@ from totemd_lab.configuration import Member, RingSettings, corosync_conf
 from totemd_lab.namespaces.managed import enrol, write_managed
 from totemd_lab.namespaces.nodes import CorosyncNode, NamespaceNode, TotemdNode
 from totemd_lab.network.reservations import reserve_network
-from totemd_lab.places import Bridge, LabError, Machine, Namespace, Place, run
+from totemd_lab.places import Bridge, LabError, Machine, Namespace, Place
 
 T = TypeVar("T")
 
@@ -102,11 +102,6 @@ class NamespaceCluster(WiredCluster[NamespaceNode]):
     def of_kind(self, kind: str) -> list[NamespaceNode]:
         """All nodes of one kind, ascending."""
         return [node for node in self.nodes if node.kind == kind]
-
-    def set_mtu(self, node: NamespaceNode, mtu_bytes: int) -> None:
-        """Set the MTU of the node's interface. The switch does not limit the frame size."""
-        self.bridge.set_mtu(node.nodeid, 9000)
-        run(node.place, ["ip", "link", "set", "eth0", "mtu", str(mtu_bytes)])
 
     def start(self, nodes: Iterable[NamespaceNode] | None = None) -> float:
         """Start nodes (default: all) simultaneously, or staggered if the ring includes corosync.

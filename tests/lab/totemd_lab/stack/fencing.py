@@ -8,10 +8,10 @@ import time
 from contextlib import ExitStack, closing
 from dataclasses import dataclass
 
+from totemd_lab import faults
 from totemd_lab.beside import wait_ready
 from totemd_lab.configuration import RingSettings
 from totemd_lab.namespaces import NamespaceCluster, NamespaceNode
-from totemd_lab.network import faults
 from totemd_lab.places import LabError, run
 from totemd_lab.stack import sbd
 from totemd_lab.stack.pacemaker import Pacemaker
@@ -95,13 +95,13 @@ def measure_failover(lab: NamespaceCluster, fault: Fault) -> Failover:
     lab.start()
     wait_ready(lab)
     with ExitStack() as stack:
-        hosts = [stack.enter_context(closing(_Host(node, fault.stop_s))) for node in lab.nodes]
+        hosts = [stack.enter_context(closing(_Host(lab, node, fault.stop_s))) for node in lab.nodes]
         victim = _place_resource(hosts, on_dc=fault.on_dc)
         survivors = [host for host in hosts if host is not victim]
         if fault.crash:
             victim.node.kill()
         else:
-            faults.silence(victim.node)
+            lab.hold(faults.firewalled(victim.node))
         fault_at = time.time()
 
         def finished() -> bool:
@@ -123,8 +123,8 @@ def measure_failover(lab: NamespaceCluster, fault: Fault) -> Failover:
 class _Host:
     """sbd, pacemaker, the resource agent and the watchdog of one node."""
 
-    def __init__(self, node: NamespaceNode, stop_s: int) -> None:
-        self.node = node
+    def __init__(self, lab: NamespaceCluster, node: NamespaceNode, stop_s: int) -> None:
+        self._lab, self.node = lab, node
         self.reset_at: float | None = None
         self._events = node.directory / "resource.log"
         self._events.touch()
@@ -153,7 +153,7 @@ class _Host:
             self.reset_at = time.time()
             self.close()
             # A host that is reset sends no last will.
-            faults.silence(self.node)
+            self._lab.hold(faults.firewalled(self.node))
             self.node.kill()
 
     def close(self) -> None:
