@@ -1,4 +1,4 @@
-# Development commands. The virtual environment is created on first use and updated when pyproject.toml changes.
+# Development commands. The virtual environment is created on first use and updated when the requirements change.
 
 PYTHON ?= python3
 VENV := .venv
@@ -11,8 +11,14 @@ MIXED ?=
 SEED ?=
 CHAOS_ARGS ?=
 BENCH_ARGS ?=
+LOCK_ARGS ?=
 
-.PHONY: help demo test test-gate test-system test-all test-bytecode before-tests quick lint compiled bench fuzz chaos man pages docs install deb image image-test clean FORCE
+INSTALL := -m pip install --disable-pip-version-check --constraint constraints.txt
+
+# $(call logged,FILE,COMMAND): write the command's output to the file, and show it only if the command fails.
+logged = mkdir -p $(dir $1) && { $2; } >$1 2>&1 || { cat $1 >&2; exit 1; }
+
+.PHONY: help demo test test-gate test-system test-all test-bytecode before-tests quick lint lock compiled bench fuzz chaos man pages docs install deb image image-test clean FORCE
 
 help:
 	@echo "make demo    run three local daemons: ordered messages, a crash, quorum lost and regained (no root)"
@@ -22,6 +28,7 @@ help:
 	@echo "make test-all     run basic and system tests together, for example PYTEST_ARGS=tests/witness (root)"
 	@echo "make quick   run lint and the fast tests that start no daemon (about a minute)"
 	@echo "make lint    run ruff, mypy and import-linter"
+	@echo "make lock    update constraints.txt, the versions of tools and libraries for development (needs uv)"
 	@echo "make fuzz    fuzz all parsers of external input, guided by coverage; SECONDS=60 is the total for all targets"
 	@echo "make chaos   inject faults into five real daemons (root) for SECONDS=60; MIXED=1 includes corosync, SEED= repeats a run"
 	@echo "make bench   benchmark compiled totemd against corosync with delay and loss (root, 17 minutes); BENCH_ARGS=--help lists options"
@@ -36,42 +43,51 @@ help:
 	@echo "make docs    build the manual as a site, into build/site; fails on any broken link"
 	@echo "make clean   remove generated files"
 
-$(VENV)/installed: pyproject.toml
-	test -x $(BIN)/python || $(PYTHON) -m venv $(VENV)
-	$(BIN)/python -m pip install --quiet --disable-pip-version-check --editable ".[dev]"
-	touch $@
+# The demo needs none of the tools. pip writes no bytecode for them, because most of their modules are never imported.
+$(VENV)/runnable: WANTED := .
+$(VENV)/installed: WANTED := ".[dev]" --no-compile
+$(VENV)/runnable $(VENV)/installed: pyproject.toml constraints.txt
+	@echo "Installing into $(VENV) (log: $@.log)"
+	@$(call logged,$@.log,{ test -x $(BIN)/pip || $(PYTHON) -m venv $(VENV); } && $(BIN)/python $(INSTALL) --editable $(WANTED))
+	@touch $(VENV)/runnable $@
 
 # Installs only an extra's requirements: ".[docs]" would also rebuild totemd, which takes longer.
 $(VENV)/%-installed: $(VENV)/installed
-	$(BIN)/python -c 'import sys, tomllib; print(*tomllib.load(sys.stdin.buffer)["project"]["optional-dependencies"]["$*"], sep="\n")' \
+	@$(BIN)/python -c 'import sys, tomllib; print(*tomllib.load(sys.stdin.buffer)["project"]["optional-dependencies"]["$*"], sep="\n")' \
 		<pyproject.toml >$(VENV)/$*-requirements.txt
-	$(BIN)/python -m pip install --quiet --disable-pip-version-check --requirement $(VENV)/$*-requirements.txt
-	touch $@
+	@$(call logged,$@.log,$(BIN)/python $(INSTALL) --no-compile --requirement $(VENV)/$*-requirements.txt)
+	@touch $@
 
-demo: $(VENV)/installed
-	$(BIN)/python -m totemd.cli.ctl demo
+# One file for all supported versions of Python. Versions that still fit are kept, unless LOCK_ARGS=--upgrade.
+lock:
+	uv pip compile pyproject.toml --quiet --universal --python-version 3.11 $(addprefix --extra=,dev docs fuzz bench) \
+		--no-annotate --custom-compile-command "make lock" --output-file constraints.txt $(LOCK_ARGS)
+
+demo: $(VENV)/runnable
+	@$(BIN)/python -m totemd.cli.ctl demo
 
 lint: $(VENV)/installed
-	$(BIN)/ruff check .
-	$(BIN)/ruff format --check .
-	$(BIN)/mypy
-	$(BIN)/lint-imports
+	@$(BIN)/ruff check --quiet .
+	@$(BIN)/ruff format --quiet --check .
+	@$(BIN)/mypy --no-error-summary
+	@$(call logged,$(VENV)/lint-imports.log,$(BIN)/lint-imports)
+	@echo "ruff, mypy and import-linter found no problems"
 
 quick: lint
-	$(BIN)/pytest -n 2 --quick -q $(PYTEST_ARGS)
+	@$(BIN)/pytest -n 2 --quick -q $(PYTEST_ARGS)
 
 # Writes the tests' bytecode once. Otherwise all workers would compile the same files.
 test-bytecode: $(VENV)/installed
-	$(BIN)/pytest --collect-only -qq >/dev/null || true
+	@PYTHONDONTWRITEBYTECODE= $(BIN)/pytest --collect-only -qq >/dev/null || true
 
 # Each of these two steps uses one CPU.
 before-tests: $(VENV)/installed
-	$(MAKE) --jobs=2 --no-print-directory lint test-bytecode
+	@$(MAKE) --jobs=2 --no-print-directory lint test-bytecode
 
 test: before-tests
-	$(BIN)/pytest -n $(or $(WORKERS),4) --suite basic $(PYTEST_ARGS)
+	@$(BIN)/pytest -n $(or $(WORKERS),4) --suite basic $(PYTEST_ARGS)
 
-# These tests start daemons from the compiled build; everything else is tested from source.
+# These tests run daemons and simulations on the compiled build; everything else is tested from source.
 test-gate: SELECTION := --suite system -m gate
 test-system: SELECTION := --suite system
 test-all: SELECTION :=
@@ -92,14 +108,15 @@ SHIPPED := pyproject.toml hatch_build.py LICENSE src protocol/totemd_protocol ex
 # Names and checksums, replaced only when they differ: modification times do not show that a file was deleted.
 .venv-compiled/sources: FORCE
 	@mkdir -p $(@D)
-	@find $(SHIPPED) -name __pycache__ -prune -o -type f -exec sha256sum {} + | LC_ALL=C sort >$@.new
+	@find $(SHIPPED) constraints.txt -name __pycache__ -prune -o -type f -exec sha256sum {} + | LC_ALL=C sort >$@.new
 	@if cmp -s $@.new $@; then rm $@.new; else mv $@.new $@; fi
 
 # The compiled build has its own environment, so that stale extension modules cannot shadow the source.
 .venv-compiled/installed: .venv-compiled/sources
-	test -x .venv-compiled/bin/python || $(PYTHON) -m venv .venv-compiled
-	.venv-compiled/bin/python -m pip install --quiet --disable-pip-version-check ".[web]"
-	touch $@
+	@echo "Compiling into $(@D) (log: $@.log)"
+	@test -x $(@D)/bin/python || $(PYTHON) -m venv $(@D)
+	@$(call logged,$@.log,$(@D)/bin/python $(INSTALL) ".[web]")
+	@touch $@
 
 compiled: .venv-compiled/installed
 	.venv-compiled/bin/totemctl --version | tee /dev/stderr | grep -q "(compiled)"

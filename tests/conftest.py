@@ -10,10 +10,11 @@ from typing import Any
 import pytest
 from hypothesis import settings
 
+import compiled_build
 import inherited
 import lanes
 import markers
-from file_times import FileTimes
+from reporting import FailuresAtOnce, FileTimes
 from totemd_lab import fork_server
 from totemd_lab.network.reservations import release_ports
 from totemd_lab.requirements import require
@@ -46,17 +47,25 @@ def _ports() -> Iterator[None]:
     release_ports()
 
 
+@pytest.fixture(scope="module", autouse=True)
+def _compiled_build() -> Iterator[None]:
+    yield
+    compiled_build.stop()
+
+
 def pytest_addoption(parser: pytest.Parser) -> None:
-    """Add the option for `pytest tests/scenarios --rewrite`. Review the diff before you commit it."""
     parser.addoption("--rewrite", action="store_true", help="write what happens into tests/scenarios/*.txt")
     parser.addoption("--suite", choices=markers.SUITES, help="run only this suite (tests/lab/markers.py)")
     parser.addoption("--quick", action="store_true", help="a part: no daemons, nothing slow, few examples")
     parser.addoption("--file-times", type=int, metavar="N", help="list the N test files that use the most CPU time")
+    parser.addoption("--failures-at-once", action="store_true", help="also print each failure when it happens")
 
 
 def pytest_configure(config: pytest.Config) -> None:
     if count := config.getoption("--file-times"):
         config.pluginmanager.register(FileTimes(count))
+    if config.getoption("--failures-at-once") and not hasattr(config, "workerinput"):
+        config.pluginmanager.register(FailuresAtOnce(config))
     if config.getoption("--quick"):
         settings.load_profile("quick")
 
@@ -103,3 +112,11 @@ def pytest_runtest_protocol(item: pytest.Item) -> None:
 @pytest.hookimpl(tryfirst=True)
 def pytest_runtest_setup(item: pytest.Item) -> None:
     require(item)
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_pyfunc_call(pyfuncitem: pytest.Function) -> bool | None:
+    if not compiled_build.takes(pyfuncitem):
+        return None
+    compiled_build.run(pyfuncitem)
+    return True

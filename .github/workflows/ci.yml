@@ -1,4 +1,4 @@
-# All checks are in .ci/run, so that they run the same way on any forge and on a developer's machine.
+# All checks are in .ci/run and the Makefile, so that they run the same way on any forge and on a developer's machine.
 name: CI
 
 on:
@@ -18,9 +18,29 @@ concurrency:
   cancel-in-progress: true
 
 jobs:
+  # What a contributor runs, as an ordinary user, on each supported version of Python.
+  basic:
+    runs-on: ubuntu-latest
+    timeout-minutes: 15
+    strategy:
+      fail-fast: false
+      matrix:
+        python: ["3.11", "3.12", "3.13", "3.14"]
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0
+          persist-credentials: false
+      - uses: actions/setup-python@v5
+        with:
+          python-version: ${{ matrix.python }}
+      - run: make demo
+      - run: make test PYTEST_ARGS=--failures-at-once
+
   test:
     runs-on: ubuntu-latest
-    timeout-minutes: 90
+    # The short tier needs 20 minutes. The full tier needs hours, and gets the longest time that GitHub allows.
+    timeout-minutes: ${{ (github.event_name == 'schedule' || github.event_name == 'workflow_dispatch') && 360 || 40 }}
     container:
       # The tests compare totemd with Debian 12's corosync. They need privileges for namespaces and FUSE mounts,
       # and an init process that reaps the daemons they kill.

@@ -18,6 +18,7 @@ FILES = (
     "packaging/systemd/totemd.service",
     "examples/example.py",
     "pyproject.toml",
+    "constraints.txt",
 )
 
 

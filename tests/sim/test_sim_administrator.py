@@ -13,7 +13,7 @@ from totemd.sim.schedules.faults import preset
 from totemd.sim.schedules.generate import generate
 from totemd.sim.schedules.schedule import ADMIN_VERBS, decode_schedule, encode_schedule
 
-pytestmark = [pytest.mark.gate, pytest.mark.slow, pytest.mark.long]
+pytestmark = [pytest.mark.gate, pytest.mark.slow, pytest.mark.long, pytest.mark.simulation]
 
 TOTEM = f"cluster_id {1:032x}", "secauth on", "token 1000", "token_coefficient 0", "seqno_unchanged_const 2"
 HEAD = "seed 1\n" + "".join(f"totem {setting}\n" for setting in TOTEM)

@@ -9,7 +9,7 @@ from totemd.sim.schedules.schedule import decode_schedule
 from totemd.sim.world import World
 from totemd.totem.sequencing.timers import PATIENCE_S
 
-pytestmark = [pytest.mark.gate, pytest.mark.slow, pytest.mark.long]
+pytestmark = [pytest.mark.gate, pytest.mark.slow, pytest.mark.long, pytest.mark.simulation]
 
 
 @pytest.fixture

@@ -11,7 +11,7 @@ from totemd.sim.schedules.faults import PRESETS
 from totemd.sim.schedules.generate import generate
 from totemd.sim.schedules.schedule import Action, Schedule
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
+pytestmark = [pytest.mark.slow, pytest.mark.long, pytest.mark.simulation]
 
 
 def with_force(seed: int, preset: str, *, yes: bool) -> Schedule:

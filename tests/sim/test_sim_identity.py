@@ -15,7 +15,7 @@ from totemd.sim.administrator.world import AdministeredWorld
 from totemd.sim.history import End, QuorumChanged
 from totemd.sim.schedules.schedule import decode_schedule
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
+pytestmark = [pytest.mark.slow, pytest.mark.long, pytest.mark.simulation]
 
 TIMEOUT_S = 1.0
 TOTEM = f"cluster_id {1:032x}", "secauth on", "silence 1000", "seqno_unchanged_const 2"
@@ -240,7 +240,7 @@ PLANTED = [
 ]
 
 
-@pytest.mark.slow
+@pytest.mark.plain
 @pytest.mark.parametrize(("fault", "scenario"), PLANTED, ids=[fault.name for fault, _ in PLANTED])
 def test_a_planted_fault_fails_its_scenario(fault, scenario):
     with planted(fault), pytest.raises(AssertionError):

@@ -24,7 +24,7 @@ from totemd.sim.trace import Trace
 from totemd.sim.world import World
 from totemd.totem.api import MembershipKind
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
+pytestmark = [pytest.mark.slow, pytest.mark.long, pytest.mark.simulation]
 
 
 def schedule(*actions: str, nodes: int = 3, links: int = 2, calm_s: float = 25.0, totem: str = "") -> Schedule:

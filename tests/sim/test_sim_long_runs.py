@@ -5,7 +5,7 @@ import pytest
 from totemd.sim.run import run_seed
 from totemd.sim.schedules.faults import preset
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
+pytestmark = [pytest.mark.slow, pytest.mark.long, pytest.mark.simulation]
 
 SEEDS = {
     "sick": (0, 1, 4, 5),

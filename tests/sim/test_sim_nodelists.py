@@ -14,7 +14,7 @@ from totemd.sim.schedules.faults import PRESETS
 from totemd.sim.schedules.schedule import decode_schedule
 from totemd.sim.world import World
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
+pytestmark = [pytest.mark.slow, pytest.mark.long, pytest.mark.simulation]
 
 HEAD = "seed 1\ntotem token 300\ntotem token_coefficient 0\n"
 

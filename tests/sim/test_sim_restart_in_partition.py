@@ -8,7 +8,7 @@ from totemd.sim.run import run_seed
 from totemd.sim.schedules.faults import Faults
 from totemd.sim.schedules.schedule import decode_schedule
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
+pytestmark = [pytest.mark.slow, pytest.mark.long, pytest.mark.simulation]
 
 
 def violations(seed, nodes, actions):

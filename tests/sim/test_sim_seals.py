@@ -16,7 +16,7 @@ from totemd.sim.schedules.schedule import Schedule, decode_schedule, encode_sche
 from totemd.sim.trace import Trace
 from totemd.sim.world import World
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
+pytestmark = [pytest.mark.slow, pytest.mark.long, pytest.mark.simulation]
 
 SEEDS = range(16)
 

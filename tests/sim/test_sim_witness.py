@@ -21,7 +21,7 @@ from totemd.sim.verbs import crash
 from totemd.sim.witness.configuration import identity_of, key_line, with_witness
 from totemd.sim.world import World
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
+pytestmark = [pytest.mark.slow, pytest.mark.long, pytest.mark.simulation]
 
 
 def cluster(*actions, votes="1 1", witness=1, seed=0, until=4.0):
@@ -290,6 +290,7 @@ PLANTED = [
 ]
 
 
+@pytest.mark.plain
 @pytest.mark.parametrize(("fault", "scenario"), PLANTED, ids=[fault.name for fault, _ in PLANTED])
 def test_a_planted_fault_fails_its_scenario(fault, scenario):
     with planted(fault), pytest.raises(AssertionError):

@@ -21,7 +21,7 @@ from totemd.sim.schedules.shrink import shrink, without_node
 from totemd.sim.world import World
 from totemd.totem.ring import Ring
 
-pytestmark = [pytest.mark.slow, pytest.mark.long]
+pytestmark = [pytest.mark.slow, pytest.mark.long, pytest.mark.simulation]
 
 REGRESSIONS = sorted((Path(__file__).parent / "regressions").glob("*.txt"))
 ALL = PRESETS["all"]

@@ -1,7 +1,4 @@
-"""The plugin behind `pytest --file-times N`: wall and CPU seconds of the N test files that use the most CPU.
-
-A child process counts once it has been waited for. Orphans and the fork server's children are not counted.
-"""
+"""The plugins behind pytest's options `--file-times` and `--failures-at-once`."""
 
 import os
 from collections import defaultdict
@@ -14,8 +11,25 @@ def cpu_s() -> float:
     return sum(os.times()[:4])
 
 
+class FailuresAtOnce:
+    """Prints each failure when it happens: a long run may be ended before its summary."""
+
+    def __init__(self, config: pytest.Config) -> None:
+        self.config = config
+
+    @pytest.hookimpl(trylast=True)
+    def pytest_runtest_logreport(self, report: pytest.TestReport) -> None:
+        if report.failed:
+            terminal = self.config.get_terminal_writer()
+            terminal.line(f"\nFAILED {report.nodeid} ({report.when})\n{report.longreprtext}")
+            terminal.flush()
+
+
 class FileTimes:
-    """Attaches the CPU time to each report, which also carries it from a worker to the main process."""
+    """Lists the test files that use the most CPU time. Each report carries that time from its worker.
+
+    A child process counts once it has been waited for. Orphans and the fork server's children are not counted.
+    """
 
     def __init__(self, count: int) -> None:
         self.count = count
