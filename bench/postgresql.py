@@ -15,11 +15,14 @@ from statistics import median
 
 sys.path.insert(0, str(Path(__file__).parents[1] / "tests" / "lab"))
 
-from totemd_lab.named_hosts import NAMES
+from totemd_lab import faults
+from totemd_lab.booted import NAMES
 from totemd_lab.postgresql.hosts import PORT, Site, build_packages
+from totemd_lab.witnessed.cases import Fault
 from totemd_lab.witnessed.hosts import NODES, other
 
 PORTS = {"totemd": PORT, "etcd": PORT + 1}
+FAULTS: list[Fault] = [faults.powered_off, faults.cut_off]
 LOOP_WAIT_S = 2
 ADDRESSES = {name: f"192.0.2.{number}" for number, name in enumerate(NAMES, 1)}
 
@@ -65,13 +68,13 @@ def gather_primaries(site: Site) -> str:
 def measure(site: Site, rounds: int) -> None:
     print("| fault | host had etcd's leader | totemd, s | etcd, s |\n|---|---|---|---|")
     times: dict[str, list[float]] = {name: [] for name in PORTS}
-    for fault in [site.powered_off, site.cut_off] * rounds:
+    for fault in FAULTS * rounds:
         primary = gather_primaries(site)
         metrics = site.shell(primary, f"curl -s --noproxy '*' http://{ADDRESSES[primary]}:2379/metrics")
         # The fault comes at any point of Patroni's cycle.
         time.sleep(random.uniform(1, 2) * LOOP_WAIT_S)
         began = time.monotonic()
-        with fault(primary):
+        with fault(site, site.node(primary)):
             for name, port in PORTS.items():
                 times[name].append(site.wait_for_write(other(primary), began, port))
         had_leader = "yes" if "\netcd_server_is_leader 1" in metrics else "no"

@@ -28,12 +28,12 @@ sys.path.insert(0, str(Path(__file__).parents[1] / "tests" / "lab"))
 
 from totemd_lab.builds import snapshot
 from totemd_lab.failover import scale
-from totemd_lab.failover.clusters import Cluster, Keepalived, Pacemaker, Totemd
+from totemd_lab.failover.clusters import Keepalived, Pacemaker, Product, Totemd
 from totemd_lab.failover.events import EVENTS, run_event
 from totemd_lab.failover.graphs import crowd
-from totemd_lab.failover.judge import Violation
-from totemd_lab.failover.observer import Outcome
 from totemd_lab.failover.rounds import judged
+from totemd_lab.judges.outages import Outcome
+from totemd_lab.judges.services import Violation
 from totemd_lab.places import LabError
 
 FASTEST = "--grace 0.5 --stop-timeout 0.5"
@@ -47,7 +47,7 @@ IDLE_CPU_PERCENT, IDLE_MIB = 2, 60
 class Column:
     """A kind of cluster, and the events that apply to it."""
 
-    boot: Callable[[ExitStack], Cluster]
+    boot: Callable[[ExitStack], Product]
     target_s: float | None
     """The longest outage allowed when the owner fails. None for other products, which have no targets."""
     rows: Sequence[str] = tuple(EVENTS)
@@ -95,7 +95,7 @@ def measure(name: str, column: Column, rows: Sequence[str], journals: Path | Non
             print(f"{name}: nginx stops and starts in {restart_s:.2f} s", file=sys.stderr)
             cluster.install()
             cluster.observer.start_requests()
-            for node in cluster.nodes:
+            for node in cluster.members:
                 cluster.wait_for_standby(node)
             for number, row in enumerate(rows, 1):
                 seen = run_event(cluster, EVENTS[row])

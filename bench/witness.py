@@ -9,16 +9,16 @@ needs 40 MiB.
 import argparse
 import sys
 from collections.abc import Iterator, Sequence
-from contextlib import ExitStack, closing
+from contextlib import ExitStack
 from pathlib import Path
 
 sys.path.insert(0, str(Path(__file__).parents[1] / "tests" / "lab"))
 
-from totemd_lab.booted import MachineRoom
-from totemd_lab.faults import impaired_port
+from totemd_lab import faults
+from totemd_lab.console import steps
 from totemd_lab.network.relay import Impairment
 from totemd_lab.witnessed.cases import CASES, boot_stale_node, run_case, violations
-from totemd_lab.witnessed.hosts import NODES, WITNESS, Site
+from totemd_lab.witnessed.hosts import NODES, PAGE, WITNESS, Site
 
 MEMORY_MIB_MAX = 40
 STALE = "stale"
@@ -31,7 +31,7 @@ def measure(site: Site, names: Sequence[str]) -> Iterator[str]:
     for name in names:
         if name == STALE:
             boot_stale_node(site, "ling")
-            site.hosts["hake"].power_on()
+            site.node("hake").start()
             site.settle()
             print("| a stale node boots alone | refused | | |", flush=True)
             continue
@@ -68,13 +68,13 @@ def main() -> int:
     arguments = parser.parse_args()
     names = [name for name in arguments.case or [*CASES, STALE] if not (arguments.round_trip and WITNESS in name)]
     with ExitStack() as stack:
-        site = Site(stack.enter_context(closing(MachineRoom())), arguments.failure_timeout)
+        site = Site(stack, arguments.failure_timeout)
         if arguments.journals:
             stack.callback(site.save_journals, arguments.journals)
         if arguments.round_trip:
-            host, delay = site.hosts[WITNESS], Impairment(delay_s=arguments.round_trip / 2000)
-            stack.enter_context(impaired_port(site.switch, host.port, delay))
-        site.follow_manual("Add a witness")
+            delay = Impairment(delay_s=arguments.round_trip / 2000)
+            stack.enter_context(faults.impaired(site, site.node(WITNESS), delay))
+        site.type(steps(PAGE, "Add a witness"))
         site.start_load()
         failed = False
         for failure in measure(site, names):

@@ -2,7 +2,8 @@
 
 import pytest
 
-from totemd_lab.postgresql.judge import violations
+from totemd_lab.judges.holders import simultaneous
+from totemd_lab.judges.writes import lost_writes
 
 pytestmark = pytest.mark.realtime
 
@@ -13,10 +14,10 @@ def reports(*periods):
 
 @pytest.mark.parametrize("start", range(25))
 def test_primaries_may_follow_each_other_but_not_overlap(start):
-    roles = {"hake": reports((9.5, 15.5)), "ling": reports((start - 0.5, start + 2.5))}
-    assert bool(list(violations(roles, [], []))) == (8 < start < 15)
+    hake, ling = reports((9.5, 15.5)), reports((start - 0.5, start + 2.5))
+    assert bool([*simultaneous(hake, ling), *simultaneous(ling, hake)]) == (8 < start < 15)
 
 
 def test_only_acknowledged_transactions_must_be_stored():
-    assert not list(violations({}, ["a"], ["a", "b"]))
-    assert "1 acknowledged" in next(violations({}, ["a", "c"], ["a", "b"]))
+    assert not list(lost_writes("hake", ["a"], ["a", "b"]))
+    assert "1 acknowledged" in next(lost_writes("hake", ["a", "c"], ["a", "b"]))

@@ -2,8 +2,9 @@
 
 import pytest
 
-from totemd_lab.failover.observer import Outcome, Sample, summarize
 from totemd_lab.failover.scale import margin_s
+from totemd_lab.judges.holders import Sample
+from totemd_lab.judges.outages import Outcome, summarize
 
 pytestmark = pytest.mark.realtime
 

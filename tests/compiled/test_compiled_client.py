@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from totemd_lab.booted import INSTALLED
+from totemd_lab.booted.image import INSTALLED
 from totemd_lab.requirements import require_compiled
 
 pytestmark = [pytest.mark.slow, pytest.mark.realtime]

@@ -11,7 +11,7 @@ from totemd.client.files import FileEntry
 from totemd.ha.runner import cgroups, escapes
 from totemd.ha.runner.units import mount_point
 from totemd.ha.trust import root_only
-from totemd_lab.booted import _unified_hierarchy
+from totemd_lab.booted.node import _unified_hierarchy
 from totemd_lab.requirements import require
 from totemd_lab.waiting import wait_until
 

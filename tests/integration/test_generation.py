@@ -3,12 +3,9 @@
 The hypervisor reports the restore through its vmclock page, which a file simulates here.
 """
 
-from contextlib import closing
-
 import pytest
 
-from totemd_lab.booted import BootedMachine
-from totemd_lab.places import Bridge
+from totemd_lab.booted import BootedCluster
 from totemd_lab.waiting import wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.systemd]
@@ -25,14 +22,13 @@ PUT_BACK = r"printf '\1' | dd of=/dev/vmclock0 bs=1 seek=104 conv=notrunc"
 
 
 def test_the_service_detects_a_vm_snapshot_restore() -> None:
-    with closing(Bridge()) as bridge:
-        machine = BootedMachine("pike", bridge, "10.78.0.1/24", "", {}, ["totemd.service"])
-        with closing(machine):
-            assert machine.run("sh", "-ec", PAGE)[0] == 0
-            assert machine.run("totemctl", "cluster", "create", "sea", "--transport", "udpu")[0] == 0
-            machine.systemctl("restart", "totemd.service")
-            assert wait_until(lambda: machine.run("totemctl", "status")[0] == 0, PATIENCE_S), machine.journal()
-            assert "starting a new session" not in machine.journal()
-            assert machine.run("sh", "-ec", PUT_BACK)[0] == 0
-            assert wait_until(lambda: "starting a new session" in machine.journal(), PATIENCE_S), machine.journal()
-            assert machine.run("totemctl", "status")[0] == 0
+    with BootedCluster() as cluster:
+        machine = cluster.boot(1, enabled=["totemd.service"], name="pike")
+        assert machine.run("sh", "-ec", PAGE)[0] == 0
+        assert machine.run("totemctl", "cluster", "create", "sea", "--transport", "udpu")[0] == 0
+        machine.systemctl("restart", "totemd.service")
+        assert wait_until(lambda: machine.run("totemctl", "status")[0] == 0, PATIENCE_S), machine.journal()
+        assert "starting a new session" not in machine.journal()
+        assert machine.run("sh", "-ec", PUT_BACK)[0] == 0
+        assert wait_until(lambda: "starting a new session" in machine.journal(), PATIENCE_S), machine.journal()
+        assert machine.run("totemctl", "status")[0] == 0

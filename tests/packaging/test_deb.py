@@ -5,13 +5,12 @@ import re
 import subprocess
 import tomllib
 from collections.abc import Iterator
-from contextlib import closing
 from pathlib import Path
 
 import pytest
 
 from totemd import __version__
-from totemd_lab.booted import BootedMachine, MachineRoom
+from totemd_lab.booted import BootedCluster, BootedNode
 from totemd_lab.requirements import refuse, require
 from totemd_lab.waiting import wait_until
 
@@ -110,44 +109,37 @@ def packages(tmp_path_factory: pytest.TempPathFactory) -> dict[str, Path]:
 
 
 @pytest.fixture
-def room() -> Iterator[MachineRoom]:
-    with closing(MachineRoom()) as room:
+def room() -> Iterator[BootedCluster]:
+    with BootedCluster() as room:
         yield room
 
 
-def boot(room: MachineRoom, number: int, count: int, units: dict[str, str] | None = None) -> BootedMachine:
+def boot(room: BootedCluster, number: int, count: int, units: dict[str, str] | None = None) -> BootedNode:
     """Boot a Debian host without totemd, on which packages can install and start systemd units."""
-    machine = room.power_on(number, count, units or {}, ())
+    machine = room.boot(number, count, units or {}, ())
     removed = "/lab/bin/totem* /usr/local/sbin/totem* /usr/local/lib/systemd /etc/tmpfiles.d"
-    told(machine, "sh", "-c", f"rm -rf {removed}; ! command -v totemd totemctl")
+    machine.must("sh", "-c", f"rm -rf {removed}; ! command -v totemd totemctl")
     heed_packages(machine)
     return machine
 
 
-def heed_packages(machine: BootedMachine) -> None:
-    told(machine, "mount", "--bind", "/lab/units", "/usr/lib/systemd/system")
+def heed_packages(machine: BootedNode) -> None:
+    machine.must("mount", "--bind", "/lab/units", "/usr/lib/systemd/system")
     # policy-rc.d prevents packages from starting and stopping services.
-    told(machine, "rm", "-f", "/usr/sbin/policy-rc.d")
+    machine.must("rm", "-f", "/usr/sbin/policy-rc.d")
 
 
-def told(machine: BootedMachine, *argv: str) -> str:
-    """Run a command, assert that it succeeds, and return its output."""
-    status, text = machine.run(*argv, timeout_s=60)
-    assert status == 0, f"{argv}: {status}: {text}\n{machine.journal()}"
-    return text
-
-
-def put(machine: BootedMachine, package: Path) -> str:
+def put(machine: BootedNode, package: Path) -> str:
     """Copy the package to the host and return its path there."""
     (machine.out / package.name).write_bytes(package.read_bytes())
     return f"/lab/out/{package.name}"
 
 
-def members(machine: BootedMachine) -> list[str]:
+def members(machine: BootedNode) -> list[str]:
     return machine.run("totemctl", "nodes")[1].split()
 
 
-def wait_for_all(machine: BootedMachine) -> None:
+def wait_for_all(machine: BootedNode) -> None:
     """Wait until the host reports all nodes as members."""
     assert wait_until(lambda: set(NAMES) <= set(members(machine)), PATIENCE_S), machine.journal()
 
@@ -185,43 +177,43 @@ def test_package_contents(packages: dict[str, Path], tmp_path: Path) -> None:
     assert re.search(r"BSD 3-Clause License.*\n  cryptography \S+: Apache.*\n  trio \S+: MIT", text, re.DOTALL)
 
 
-def look_at_the_page(machine: BootedMachine) -> None:
+def look_at_the_page(machine: BootedNode) -> None:
     """Check that the web UI can query the daemon while it runs sandboxed under its own user."""
-    told(machine, "systemctl", "start", "totemd-web.service")
-    token = told(machine, "totemctl", "web", "token").strip()
+    machine.must("systemctl", "start", "totemd-web.service")
+    token = machine.must("totemctl", "web", "token").strip()
     asked = (
         "import sys, urllib.request as r; print(r.urlopen(r.Request(sys.argv[1], headers=dict([sys.argv[2:]]))).read())"
     )
     url = "http://127.0.0.1:5480/metrics"
-    text = told(machine, "/usr/lib/totemd/bin/python3", "-c", asked, url, "Authorization", f"Bearer {token}")
+    text = machine.must("/usr/lib/totemd/bin/python3", "-c", asked, url, "Authorization", f"Bearer {token}")
     assert "totemd_up 1.0" in text
-    told(machine, "sh", "-c", "! setpriv --reuid nobody --clear-groups totemctl web login")
-    token = told(machine, "totemctl", "token", "create", "deploy", "--role=admin").split()[0]
+    machine.must("sh", "-c", "! setpriv --reuid nobody --clear-groups totemctl web login")
+    token = machine.must("totemctl", "token", "create", "deploy", "--role=admin").split()[0]
 
     def api(method: str, path: str, *more: str) -> str:
         curl = ["curl", "--fail-with-body", "-sS", "--noproxy", "*", "--retry", "6", "--oauth2-bearer", token]
-        return told(machine, *curl, "-X", method, *more, f"http://127.0.0.1:5480{path}")
+        return machine.must(*curl, "-X", method, *more, f"http://127.0.0.1:5480{path}")
 
     api("GET", "/healthz")
     api("PUT", "/api/v1/files/by-api", "--data", "written by the API")
-    assert told(machine, "totemctl", "files", "get", "/by-api") == "written by the API"
+    assert machine.must("totemctl", "files", "get", "/by-api") == "written by the API"
     api("DELETE", "/api/v1/files/by-api")
     assert "totemd1-" in api("POST", "/api/v1/tickets", "--data", '{"ttl_s": 1}')
     api("GET", "/api/v1/report", "--output", "/dev/null")
     assert '"openapi"' in api("GET", "/api/v1/openapi.json")
 
 
-def test_three_nodes_from_installation_to_purge(packages: dict[str, Path], room: MachineRoom) -> None:
+def test_three_nodes_from_installation_to_purge(packages: dict[str, Path], room: BootedCluster) -> None:
     machines = [boot(room, number, 0) for number in (1, 2, 3)]
     for machine in machines:
-        assert "totemctl cluster create" in told(machine, *INSTALL, put(machine, packages["totemd"]))
+        assert "totemctl cluster create" in machine.must(*INSTALL, put(machine, packages["totemd"]))
         assert machine.property("totemd.service", "ActiveState") == "inactive"
     first, second, third = machines
-    told(first, "totemctl", "cluster", "create", "sea", "--node-name", NAMES[0], "--token-ms", "700")
-    told(first, "systemctl", "enable", "--now", "totemd.service")
+    first.must("totemctl", "cluster", "create", "sea", "--node-name", NAMES[0], "--token-ms", "700")
+    first.must("systemctl", "enable", "--now", "totemd.service")
     for machine, name in ((second, NAMES[1]), (third, NAMES[2])):
-        ticket = told(first, "totemctl", "cluster", "invite").split()[0]
-        told(machine, "totemctl", "cluster", "join", ticket, "--node-name", name)
+        ticket = first.must("totemctl", "cluster", "invite").split()[0]
+        machine.must("totemctl", "cluster", "join", ticket, "--node-name", name)
     for machine in machines:
         wait_for_all(machine)
         # The file store starts without being enabled explicitly.
@@ -229,59 +221,58 @@ def test_three_nodes_from_installation_to_purge(packages: dict[str, Path], room:
     look_at_the_page(first)
     for machine in machines:
         before = [machine.property(unit, "MainPID") for unit in SERVICES]
-        assert "totemd was restarted" in told(machine, *INSTALL, put(machine, packages["newer"]))
+        assert "totemd was restarted" in machine.must(*INSTALL, put(machine, packages["newer"]))
         after = [machine.property(unit, "MainPID") for unit in SERVICES]
         assert not {"0", *before}.intersection(after)
         for each in machines:
             # A rolling upgrade keeps quorum.
             wait_for_all(each)
 
-    told(third, "sh", "-c", "ls /usr/lib/totemd/lib/*/site-packages/totemd/sim/__pycache__/*.pyc")
-    told(third, "sh", "-c", "ls -d /etc/totemd/shared && ! touch /etc/totemd/shared/lost")
-    told(third, "dpkg", "--remove", "totemd")
+    third.must("sh", "-c", "ls /usr/lib/totemd/lib/*/site-packages/totemd/sim/__pycache__/*.pyc")
+    third.must("sh", "-c", "ls -d /etc/totemd/shared && ! touch /etc/totemd/shared/lost")
+    third.must("dpkg", "--remove", "totemd")
     assert {third.property(unit, "ActiveState") for unit in SERVICES} == {"inactive"}
-    told(third, "sh", "-c", "! command -v totemctl && ls /var/lib/totemd/identity")
-    assert "systemctl start totemd" in told(third, *INSTALL, put(third, packages["totemd"]))
-    told(third, "systemctl", "start", "totemd.service")
+    third.must("sh", "-c", "! command -v totemctl && ls /var/lib/totemd/identity")
+    assert "systemctl start totemd" in third.must(*INSTALL, put(third, packages["totemd"]))
+    third.must("systemctl", "start", "totemd.service")
     wait_for_all(first)
-    told(third, "dpkg", "--purge", "totemd")
+    third.must("dpkg", "--purge", "totemd")
     places = ("/etc", "/usr/sbin", "/usr/bin", "/usr/lib/systemd", "/usr/share/man", "/var/lib", "/var/log")
-    told(third, "test", "!", "-e", "/usr/lib/totemd")
+    third.must("test", "!", "-e", "/usr/lib/totemd")
     # The test host shares this host's files, including the images from `make image`.
     images = ("(", "-path", "/var/lib/containers", "-o", "-path", "/var/lib/docker", ")", "-prune", "-o")
-    assert told(third, "find", *places, *images, "-name", "totem[dc]*", "-print") == ""
+    assert third.must("find", *places, *images, "-name", "totem[dc]*", "-print") == ""
     # The file is kept because it may belong to corosync.
-    assert "nodelist" in told(third, "cat", "/etc/corosync/corosync.conf")
-    told(first, "totemctl", "status")
+    assert "nodelist" in third.must("cat", "/etc/corosync/corosync.conf")
+    first.must("totemctl", "status")
 
 
-def test_an_ordinary_user_programs_with_the_installed_client(packages: dict[str, Path], room: MachineRoom) -> None:
+def test_an_ordinary_user_programs_with_the_installed_client(packages: dict[str, Path], room: BootedCluster) -> None:
     machine = boot(room, 1, 0)
 
     def python(*arguments: str) -> str:
-        return told(machine, *AS_NOBODY, "/usr/bin/python3", "-c", *arguments)
+        return machine.must(*AS_NOBODY, "/usr/bin/python3", "-c", *arguments)
 
     def python_files() -> str:
-        return told(machine, "sh", "-c", "find /usr/lib/python3* /usr/local/lib -name '*totemd*'")
+        return machine.must("sh", "-c", "find /usr/lib/python3* /usr/local/lib -name '*totemd*'")
 
-    told(machine, "dpkg", "--purge", "--force-depends", "python3-msgpack", "python3-anyio")
+    machine.must("dpkg", "--purge", "--force-depends", "python3-msgpack", "python3-anyio")
     modules = python(MODULES, "")
-    told(machine, "apt-get", "install", "--yes", put(machine, packages["totemd"]))
+    machine.must("apt-get", "install", "--yes", put(machine, packages["totemd"]))
     assert python(MODULES, "") == modules
     changed = set(python(MODULES, "import totemd.client.blocking").splitlines()) - set(modules.splitlines())
     assert [line.split()[0] for line in changed] == ["msgpack"]
 
-    told(machine, "totemctl", "cluster", "create", "sea", "--node-name", NAMES[0])
+    machine.must("totemctl", "cluster", "create", "sea", "--node-name", NAMES[0])
     allow = 'mkdir -p "$0" && printf "uidgid {\nuid: nobody\n}\n" >"$0/nobody"'
-    told(machine, "sh", "-c", allow, "/etc/corosync/uidgid.d")
-    told(machine, "systemctl", "restart", "totemd.service")
-    told(machine, "totemctl", "files", "wait", "--no-mount", "--timeout", "30")
-    told(machine, "totemctl", "files", "mkdir", "--mode", "777", "/nobody")
+    machine.must("sh", "-c", allow, "/etc/corosync/uidgid.d")
+    machine.must("systemctl", "restart", "totemd.service")
+    machine.must("totemctl", "files", "wait", "--no-mount", "--timeout", "30")
+    machine.must("totemctl", "files", "mkdir", "--mode", "777", "/nobody")
     assert python(BLOCKING_PROGRAM).startswith("/usr/lib/totemd/")
 
     # Debian's own libraries are older than ours, and take precedence.
-    ran(ROOT / "tests/lab/fetch-debs", "python")
-    told(machine, "sh", "-c", "dpkg --install /lab/source/build/debs/python/*.deb")
+    machine.install("python")
     assert python(BLOCKING_PROGRAM).startswith("/usr/lib/python3/dist-packages/")
 
     # The host has no network, so a directory stands in for pip's index. It has nothing that needs a compiler.
@@ -290,60 +281,60 @@ def test_an_ordinary_user_programs_with_the_installed_client(packages: dict[str,
     ran(machine.out / "pip/bin/pip", "download", "--only-binary=:all:", "--dest", machine.out / "index", *wanted)
     (command,) = re.findall("^python3 -m venv .*", (ROOT / "docs/installation.md").read_text(), re.MULTILINE)
     settings = ("HOME=/tmp", "PATH=/usr/bin", "CC=false", "PIP_NO_INDEX=1", "PIP_FIND_LINKS=/lab/out/index")
-    told(machine, *AS_NOBODY, *settings, "PIP_COMPILE=false", "sh", "-c", command)
-    told(machine, *AS_NOBODY, "/tmp/app/bin/python", "-c", WHOLE_PROGRAM)
+    machine.must(*AS_NOBODY, *settings, "PIP_COMPILE=false", "sh", "-c", command)
+    machine.must(*AS_NOBODY, "/tmp/app/bin/python", "-c", WHOLE_PROGRAM)
 
     # Root could leave bytecode behind.
-    told(machine, "/usr/bin/python3", "-Oc", "import totemd.client.blocking")
-    told(machine, "dpkg", "--remove", "totemd")
+    machine.must("/usr/bin/python3", "-Oc", "import totemd.client.blocking")
+    machine.must("dpkg", "--remove", "totemd")
     assert python_files() == ""
-    told(machine, "sh", "-c", "! test -e /usr/lib/totemd && ! test -e /usr/share/totemd")
+    machine.must("sh", "-c", "! test -e /usr/lib/totemd && ! test -e /usr/share/totemd")
 
 
-def test_package_replaces_corosync(packages: dict[str, Path], room: MachineRoom) -> None:
+def test_package_replaces_corosync(packages: dict[str, Path], room: BootedCluster) -> None:
     machine = boot(room, 1, 1)
     both = [put(machine, packages[name]) for name in ("totemd", "totemd-corosync")]
-    told(machine, *INSTALL, both[0])
-    told(machine, "systemctl", "start", "totemd.service")
+    machine.must(*INSTALL, both[0])
+    machine.must("systemctl", "start", "totemd.service")
     status, text = machine.run(*INSTALL, both[1], timeout_s=60)
     assert status != 0
     assert "Stop this node" in text
-    told(machine, "systemctl", "stop", "totemd.service")
-    told(machine, *INSTALL, both[1])
-    told(machine, "systemctl", "start", "corosync.service")
-    told(machine, "totemctl", "status")
+    machine.must("systemctl", "stop", "totemd.service")
+    machine.must(*INSTALL, both[1])
+    machine.must("systemctl", "start", "corosync.service")
+    machine.must("totemctl", "status")
     pid = machine.property("corosync.service", "MainPID")
-    assert "systemctl restart corosync" in told(machine, *INSTALL, put(machine, packages["newer"]))
+    assert "systemctl restart corosync" in machine.must(*INSTALL, put(machine, packages["newer"]))
     assert machine.property("corosync.service", "MainPID") == pid, "pacemaker would have stopped with it"
-    told(machine, "dpkg", "--remove", "totemd-corosync")
-    told(machine, "sh", "-c", "! ls /etc/systemd/system/corosync.service")
+    machine.must("dpkg", "--remove", "totemd-corosync")
+    machine.must("sh", "-c", "! ls /etc/systemd/system/corosync.service")
     # Removing the package also undoes a manual replace-corosync.
-    told(machine, "totemctl", "replace-corosync")
-    told(machine, "systemctl", "start", "corosync.service")
-    told(machine, "dpkg", "--remove", "totemd")
-    told(machine, "sh", "-c", "! ls /etc/systemd/system/corosync.service /etc/systemd/system/totemd.service")
+    machine.must("totemctl", "replace-corosync")
+    machine.must("systemctl", "start", "corosync.service")
+    machine.must("dpkg", "--remove", "totemd")
+    machine.must("sh", "-c", "! ls /etc/systemd/system/corosync.service /etc/systemd/system/totemd.service")
     assert machine.run("pgrep", "--full", "sbin/totemd")[1] == ""
 
 
-def test_package_and_make_install_can_replace_each_other(packages: dict[str, Path], room: MachineRoom) -> None:
-    machine = room.power_on(1, 1, {}, ["totemd.service"])
+def test_package_and_make_install_can_replace_each_other(packages: dict[str, Path], room: BootedCluster) -> None:
+    machine = room.boot(1, 1, {}, ["totemd.service"])
     machine.wait_active("totemd.service")
     heed_packages(machine)
     (machine.out / "python").write_text(PYTHON_WITHOUT_PIP)
     (machine.out / "python").chmod(0o755)
-    text = told(machine, "env", "PYTHON=/lab/out/python", "/lab/source/packaging/install")
+    text = machine.must("env", "PYTHON=/lab/out/python", "/lab/source/packaging/install")
     assert "still runs the previous version. Next, on one node at a time:\n  systemctl restart totemd\n" in text
     package = put(machine, packages["totemd"])
     status, text = machine.run(*INSTALL, package, timeout_s=60)
     assert status != 0
     (command,) = re.findall("^  (rm -r .*)$", text, re.MULTILINE)
-    told(machine, "sh", "-c", f"{command} /lab/bin")
-    assert told(machine, "find", "/usr/local", "-name", "totemd*", "!", "-type", "d") == ""
+    machine.must("sh", "-c", f"{command} /lab/bin")
+    assert machine.must("find", "/usr/local", "-name", "totemd*", "!", "-type", "d") == ""
     # Install with apt-get, as users do.
-    assert "totemd was restarted" in told(machine, "apt-get", "install", "--yes", package)
+    assert "totemd was restarted" in machine.must("apt-get", "install", "--yes", package)
     pid = machine.property("totemd.service", "MainPID")
-    assert told(machine, "cat", f"/proc/{pid}/cmdline").startswith("/usr/lib/totemd/bin/python3\0")
-    told(machine, "test", "-e", "/etc/systemd/system/multi-user.target.wants/totemd.service")
+    assert machine.must("cat", f"/proc/{pid}/cmdline").startswith("/usr/lib/totemd/bin/python3\0")
+    machine.must("test", "-e", "/etc/systemd/system/multi-user.target.wants/totemd.service")
     status, text = machine.run("/lab/source/packaging/install")
     assert status == 1
     assert "the totemd package is installed" in text

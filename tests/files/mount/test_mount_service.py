@@ -1,11 +1,10 @@
 """The shared files on booted hosts: the mount's unit, its guard, and the manual's services that read from the mount."""
 
 import re
-from contextlib import closing
 
 import pytest
 
-from totemd_lab.booted import ROOT, MachineRoom
+from totemd_lab.booted import ROOT, BootedCluster
 from totemd_lab.requirements import require
 from totemd_lab.waiting import wait_until
 
@@ -49,14 +48,8 @@ def units():
 @pytest.fixture
 def room(request):
     require(request.node)
-    with closing(MachineRoom()) as room:
+    with BootedCluster() as room:
         yield room
-
-
-def told(machine, *argv):
-    status, text = machine.run(*argv, timeout_s=60)
-    assert status == 0, f"{argv}: {status}: {text}\n{machine.journal()}"
-    return text
 
 
 def eventually(machine, condition):
@@ -79,19 +72,19 @@ def refuses_writes(machine):
 
 
 def test_services_find_current_files_and_the_host_boots_without_them(room):
-    first, _, host = machines = [room.power_on(number, 3, units(), ["totemd.service"]) for number in (1, 2, 3)]
+    first, _, host = machines = [room.boot(number, 3, units(), ["totemd.service"]) for number in (1, 2, 3)]
     host.add_fuse()
-    told(host, "sh", "-c", f"mkdir -p {SHARED} && echo mine >{SHARED}/hidden")
+    host.must("sh", "-c", f"mkdir -p {SHARED} && echo mine >{SHARED}/hidden")
     for machine in machines:
-        told(machine, "systemctl", "enable", STORE)
-        told(machine, "systemctl", "start", "--no-block", STORE)
-    told(host, "totemctl", "files", "wait", "--timeout", "60")
+        machine.must("systemctl", "enable", STORE)
+        machine.must("systemctl", "start", "--no-block", STORE)
+    host.must("totemctl", "files", "wait", "--timeout", "60")
     host.wait_active(TARGET)
     assert first.property(TARGET, "ActiveState") == "inactive", "it has no /dev/fuse"
-    told(host, "sh", "-c", f"mkdir {SHARED}/app && echo one >{CONF}")
-    assert told(host, "sh", "-c", f"cat {SHARED}.local-*/hidden") == "mine\n"
-    assert f"{SHARED}.local-" in told(host, "totemctl", "files", "status")
-    told(host, "systemctl", "enable", "--now", "app", "app-reload", "strict", "lenient", "early")
+    host.must("sh", "-c", f"mkdir {SHARED}/app && echo one >{CONF}")
+    assert host.must("sh", "-c", f"cat {SHARED}.local-*/hidden") == "mine\n"
+    assert f"{SHARED}.local-" in host.must("totemctl", "files", "status")
+    host.must("systemctl", "enable", "--now", "app", "app-reload", "strict", "lenient", "early")
 
     def write(text):
         put = f"echo {text} | totemctl files put /app/app.conf"
@@ -102,17 +95,17 @@ def test_services_find_current_files_and_the_host_boots_without_them(room):
     check_the_mount_has_no_privileges(host)
     check_restarts(host)
 
-    host.power_off()
+    host.kill()
     write("three")
     forget_reads(host)
-    host.power_on()
+    host.start()
     eventually(host, lambda: read_by(host, "app") and read_by(host, "strict"))
     assert read_by(host, "app") == read_by(host, "strict") == ["three"]
 
-    host.power_off()
+    host.kill()
     write("four")
     forget_reads(host)
-    host.power_on(with_address=False)
+    host.start(with_address=False)
     host.wait_active("multi-user.target", 40)
     assert host.property("totemd.service", "StatusText") == "waiting for the address 10.78.0.3"
     assert read_by(host, "early") == read_by(host, "lenient") == ["three"]
@@ -120,7 +113,7 @@ def test_services_find_current_files_and_the_host_boots_without_them(room):
     started = [int(host.property(unit, "ActiveEnterTimestampMonotonic")) for unit in (MOUNT, "totemd.service")]
     assert started == sorted(started), "the local replica does not wait for the daemon"
     assert refuses_writes(host)
-    told(host, "ip", "address", "add", "10.78.0.3/24", "dev", "eth0")
+    host.must("ip", "address", "add", "10.78.0.3/24", "dev", "eth0")
     eventually(host, lambda: read_by(host, "app") and read_by(host, "strict"))
     assert read_by(host, "app") == read_by(host, "strict") == ["four"]
 
@@ -129,9 +122,9 @@ def test_services_find_current_files_and_the_host_boots_without_them(room):
 
 def check_the_mount_has_no_privileges(host):
     main = host.property(MOUNT, "MainPID")
-    server = told(host, "cat", f"/proc/{main}/task/{main}/children").strip()
-    assert told(host, "ps", "-o", "user=", "-p", server).strip() == "totemd"
-    rights = told(host, "cat", f"/proc/{server}/status")
+    server = host.must("cat", f"/proc/{main}/task/{main}/children").strip()
+    assert host.must("ps", "-o", "user=", "-p", server).strip() == "totemd"
+    rights = host.must("cat", f"/proc/{server}/status")
     assert re.findall(r"^Cap(Inh|Prm|Eff|Amb):\s*0*$", rights, re.MULTILINE) == ["Inh", "Prm", "Eff", "Amb"]
 
 
@@ -142,26 +135,26 @@ def check_restarts(host):
     before = running()
     for command in (["restart"], ["kill", "--signal=KILL"]):
         store = host.property(STORE, "MainPID")
-        told(host, "systemctl", *command, STORE)
+        host.must("systemctl", *command, STORE)
         eventually(host, lambda store=store: host.property(STORE, "MainPID") not in ("0", store))
-        told(host, "totemctl", "files", "wait", "--timeout", "60")
+        host.must("totemctl", "files", "wait", "--timeout", "60")
         assert running() == before, f"{command}: {host.journal()}"
 
-    told(host, "systemctl", "kill", "--signal=KILL", MOUNT)
+    host.must("systemctl", "kill", "--signal=KILL", MOUNT)
     eventually(host, lambda: not {"", *before}.intersection(running()))
     host.wait_active("app.service")
 
-    told(host, "systemctl", "stop", STORE)
+    host.must("systemctl", "stop", STORE)
     eventually(host, lambda: host.property(MOUNT, "ActiveState") == "inactive")
     assert host.property(MOUNT, "Result") == "success"
     assert [host.property(unit, "ActiveState") for unit in (TARGET, "app", "lenient")] == [*["inactive"] * 2, "active"]
-    assert told(host, "ls", "-A", SHARED) == ""
+    assert host.must("ls", "-A", SHARED) == ""
     assert refuses_writes(host)
 
 
 def check_a_downgrade(host):
     """`make install` of a version without totemd-files leaves its units and a dangling link."""
-    told(host, "rm", "/lab/bin/totemd-files")
+    host.must("rm", "/lab/bin/totemd-files")
     host.systemctl("restart", STORE)
     eventually(host, lambda: host.property(STORE, "ActiveState") == "failed")
     assert (host.property(STORE, "ExecMainStatus"), host.property(STORE, "NRestarts")) == ("203", "0")

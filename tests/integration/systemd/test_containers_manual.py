@@ -1,37 +1,26 @@
 """docs/containers.md, typed as printed on three booted hosts with Debian's systemd-nspawn and podman; then faults."""
 
-import os
 import re
-import signal
-import threading
-from contextlib import ExitStack, suppress
-from pathlib import Path
+from contextlib import ExitStack
+from dataclasses import replace
 
 import pytest
 
-from totemd_lab.booted import ROOT, WORK_TREE
-from totemd_lab.failover.debian import DebianCluster, others
-from totemd_lab.named_hosts import NAMES
+from totemd_lab import faults
+from totemd_lab.booted import NAMES, ROOT, WORK_TREE, others
+from totemd_lab.console import steps
+from totemd_lab.failover.debian import DebianCluster
+from totemd_lab.judges.holders import Programs
 from totemd_lab.requirements import require
 
 pytestmark = [pytest.mark.root, pytest.mark.systemd]
 
-STEP = re.compile(r"^(?P<host>\w+)# (?P<command>.*)\n(?P<output>(?:(?!\w+# |```).*\n)*)", re.MULTILINE)
 URLS = {"web": "http://192.0.2.10:8080/", "app": "http://192.0.2.11:8081/"}
 UNITS = {"web": "ha-nspawn@web.service", "app": "ha-podman@app.service"}
-PORTS = {b"8080": "web", b"80": "app"}
+SERVERS = {"web": r"^\S+ \S+ /bin/httpd -f -p 8080 ", "app": r"^\S+ \S+ /bin/httpd -f -p 80 "}
 ROOT_FS = "--directory=/var/lib/machines/web"
 
-# An upgrade of what the host has, such as systemd, would bring back the real host's units.
-INSTALL = """\
-set -e
-for deb in {directory}/*.deb; do
-    dpkg-query -W -f '${{Status}}' "$(dpkg-deb -f "$deb" Package)" 2>/dev/null | grep -q 'ok installed' || echo "$deb"
-done | xargs -r dpkg --install --force-depends --no-triggers
-rm -r {directory}
-mkdir -p /usr/share/totemd/examples
-cp -r /lab/source/examples/containers /usr/share/totemd/examples
-"""
+EXAMPLES = "mkdir -p /usr/share/totemd/examples && cp -r /lab/source/examples/containers /usr/share/totemd/examples"
 # The hosts' disks are overlays, their cgroups may have no controllers, and crun needs CAP_SYS_RESOURCE.
 PODMAN = {
     "storage.conf": '[storage]\ndriver="vfs"\nrunroot="/run/containers/storage"\n'
@@ -40,61 +29,26 @@ PODMAN = {
 }
 
 
-class Judge:
-    """Counts the containers' web servers from outside the hosts, in whichever of a host's cgroups they are."""
-
-    def __init__(self, stack, hosts):
-        self._cgroups = {name: host.cgroup for name, host in hosts.items()}
-        self._done = threading.Event()
-        self.overlaps, self.samples = set(), 0
-        self._thread = threading.Thread(target=self._watch)
-        self._thread.start()
-        stack.callback(self._thread.join)
-        stack.callback(self._done.set)
-
-    def copies(self):
-        """Return the service, host and pid namespace of each copy."""
-        found = set()
-        for host, cgroup in self._cgroups.items():
-            for directory, _, _ in os.walk(cgroup):
-                with suppress(OSError):
-                    for pid in Path(directory, "cgroup.procs").read_text().split():
-                        with suppress(OSError):
-                            words = Path(f"/proc/{pid}/cmdline").read_bytes().split(b"\0")
-                            if words[:3] == [b"/bin/httpd", b"-f", b"-p"] and words[3] in PORTS:
-                                found.add((PORTS[words[3]], host, os.readlink(f"/proc/{pid}/ns/pid")))
-        return found
-
-    def hosts(self, service):
-        return sorted(host for name, host, _ in self.copies() if name == service)
-
-    def _watch(self):
-        def doubled(copies):
-            return {name for name in URLS if sum(copy[0] == name for copy in copies) > 1}
-
-        while not self._done.wait(0.02):
-            # A pass is not atomic, but what two passes find has existed between them.
-            if doubled(first := self.copies()):
-                self.overlaps |= doubled(first & self.copies())
-            self.samples += 1
-
-    def check(self):
-        assert self._thread.is_alive()
-        assert not self.overlaps
-
-
 class Containers(DebianCluster):
     def __init__(self, stack):
         super().__init__(stack, WORK_TREE, ["networkd"] * 3)
         for number, node in enumerate(NAMES, 1):
             subnet = f"[Network]\nAddress=192.0.2.{number}/24\n"
-            self.write(node, "/etc/systemd/network/eth0.network.d/subnet.conf", subnet)
+            self.node(node).write("/etc/systemd/network/eth0.network.d/subnet.conf", subnet)
             self.shell(node, f"ip address add 192.0.2.{number}/24 dev eth0")
-            self.shell(node, INSTALL.format(directory=self.provide(node, "containers")))
+            # An upgrade of what the host has, such as systemd, would bring back the real host's units.
+            self.node(node).install("containers", upgrade=False)
+            self.shell(node, EXAMPLES)
             for name, text in PODMAN.items():
-                self.write(node, f"/etc/containers/{name}", text)
+                self.node(node).write(f"/etc/containers/{name}", text)
         self.shell("hake", "totemctl files wait")
-        self.judge = Judge(stack, self.hosts)
+        self.judge, self.first_judged = Programs(stack, SERVERS), 0
+
+    def hosts_of(self, service):
+        return [host for host, _ in self.judge.now(service)]
+
+    def doubled(self):
+        return self.judge.doubled(self.first_judged)
 
     def ctl(self, command, *, node="hake", check=True):
         return self.shell(node, f"totemctl {command}", check=check)
@@ -104,27 +58,21 @@ class Containers(DebianCluster):
 
     def gather(self, node):
         for service in URLS:
-            before = set(self.judge.hosts(service)) - {node}
+            before = set(self.hosts_of(service)) - {node}
             self.ctl(f"service move {service} {node}")
-            assert all(self.hosts[old].property(UNITS[service], "Result") == "success" for old in before)
-            assert self.judge.hosts(service) == [node]
+            assert all(self.node(old).property(UNITS[service], "Result") == "success" for old in before)
+            assert self.hosts_of(service) == [node]
 
     def wait_until_served(self, *, client, not_by=""):
         """Wait until each container has one copy, and `client` gets that copy's page."""
 
         def is_served(service):
             page = self.shell(client, f"curl -s -m 1 {URLS[service]}", check=False)
-            hosts = self.judge.hosts(service)
+            hosts = self.hosts_of(service)
             return len(hosts) == 1 and hosts != [not_by] and page == f"hello from {hosts[0]}\n"
 
         self.wait("the containers answer", lambda: all(map(is_served, URLS)), 90)
-        self.judge.check()
-
-    def wait_for_standby(self, node):
-        self.hosts[node].wait_active("totemd")
-        self.wait_for_member(node)
-        self.ctl("files wait --timeout 50", node=node)
-        self.hosts[node].wait_active("totemd-services")
+        assert not self.doubled()
 
     def leftovers(self, node):
         links = "ls /run/netns 2>/dev/null; ip -o link show type veth | grep -v eth0@"
@@ -138,13 +86,10 @@ def typed(request):
     with ExitStack() as stack:
         cluster = Containers(stack)
         pages = []
-        for step in STEP.finditer((ROOT / "docs/containers.md").read_text()):
-            # The hosts have no mirror, so apt's part is done by INSTALL.
-            command = step["command"].replace("apt install", "dpkg --status")
-            for node in NAMES if step["host"] == "all" else [step["host"]]:
-                output = cluster.shell(node, command)
-                assert step["output"] in output, command
-                pages += re.findall(r"hello from (\w+)", output)
+        for step in steps(ROOT / "docs/containers.md"):
+            # The hosts have no mirror, and already have the packages.
+            outputs = cluster.type([replace(step, command=step.command.replace("apt install", "dpkg --status"))])
+            pages += re.findall(r"hello from (\w+)", "".join(outputs))
         assert pages == ["hake", "ling", "hake", "tope"]
         yield cluster
 
@@ -152,11 +97,11 @@ def typed(request):
 @pytest.fixture
 def cluster(typed):
     yield typed
-    typed.judge.check()
+    assert not typed.doubled()
 
 
 def test_the_page_leaves_one_copy_of_each_container_and_no_warning(cluster):
-    assert (cluster.judge.hosts("web"), cluster.judge.hosts("app")) == (["ling"], ["tope"])
+    assert (cluster.hosts_of("web"), cluster.hosts_of("app")) == (["ling"], ["tope"])
     assert cluster.leftovers("hake") == ""
     for service in URLS:
         assert "arning" not in cluster.ctl(f"service status {service}")
@@ -165,18 +110,18 @@ def test_the_page_leaves_one_copy_of_each_container_and_no_warning(cluster):
 def test_a_standby_does_not_start_a_container_by_hand(cluster):
     cluster.gather("ling")
     cluster.shell("hake", f"systemctl start {' '.join(UNITS.values())}")
-    assert {cluster.hosts["hake"].property(unit, "ActiveState") for unit in UNITS.values()} == {"inactive"}
+    assert {cluster.node("hake").property(unit, "ActiveState") for unit in UNITS.values()} == {"inactive"}
     cluster.define("idle.nspawn", ROOT_FS, "/bin/sleep 100")
-    assert cluster.hosts["hake"].systemctl("start", "ha-nspawn@idle")[0]
-    cluster.wait("the log says why", lambda: "only the cluster starts this guest" in cluster.hosts["hake"].journal())
+    assert cluster.node("hake").systemctl("start", "ha-nspawn@idle")[0]
+    cluster.wait("the log says why", lambda: "only the cluster starts this guest" in cluster.node("hake").journal())
 
 
 def test_containers_outlast_a_restart_of_the_shared_files(cluster):
     cluster.gather("ling")
-    before = cluster.judge.copies()
+    before = [*map(cluster.judge.now, URLS)]
     cluster.shell("ling", "systemctl restart totemd-files-mount totemd-files && totemctl files wait")
     cluster.wait_until_served(client="hake")
-    assert cluster.judge.copies() == before
+    assert [*map(cluster.judge.now, URLS)] == before
 
 
 def test_drain(cluster):
@@ -190,24 +135,20 @@ def test_drain(cluster):
 @pytest.mark.parametrize("fault", ["cut_off", "powered_off"])
 def test_the_owner_fails_and_later_runs_the_containers_again(cluster, fault):
     cluster.gather("ling")
-    with getattr(cluster, fault)("ling"):
+    with getattr(faults, fault)(cluster, cluster.node("ling")):
         cluster.wait_until_served(client="hake", not_by="ling")
         if fault == "cut_off":
             cluster.wait("nothing is left", lambda: cluster.leftovers("ling") == "")
-    cluster.wait_for_standby("ling")
+    cluster.wait_for_runner("ling")
     cluster.gather("ling")
     cluster.wait_until_served(client="hake")
 
 
 def test_containers_are_killed_while_systemd_hangs(cluster):
     cluster.gather("tope")
-    os.kill(cluster.hosts["tope"].pid, signal.SIGSTOP)
-    try:
-        with cluster.cut_off("tope"):
-            cluster.wait_until_served(client="hake", not_by="tope")
-    finally:
-        os.kill(cluster.hosts["tope"].pid, signal.SIGCONT)
-    cluster.wait_for_standby("tope")
+    with faults.init_frozen(cluster.node("tope")), faults.cut_off(cluster, cluster.node("tope")):
+        cluster.wait_until_served(client="hake", not_by="tope")
+    cluster.wait_for_runner("tope")
     cluster.wait("nothing is left", lambda: cluster.leftovers("tope") == "")
     cluster.gather("tope")
     cluster.wait_until_served(client="hake")
@@ -215,13 +156,13 @@ def test_containers_are_killed_while_systemd_hangs(cluster):
 
 def test_a_restart_behind_the_units_back_leaves_no_container_outside_it(cluster):
     cluster.gather("hake")
-    before = cluster.hosts["hake"].property(UNITS["app"], "InvocationID")
+    before = cluster.node("hake").property(UNITS["app"], "InvocationID")
     scope = "systemd-run --wait --quiet --property=KillMode=none"
     cluster.shell("hake", f"{scope} podman restart ha-app", check=False)
-    cluster.wait("the unit restarts", lambda: cluster.hosts["hake"].property(UNITS["app"], "InvocationID") != before)
+    cluster.wait("the unit restarts", lambda: cluster.node("hake").property(UNITS["app"], "InvocationID") != before)
     cluster.wait_until_served(client="ling")
     cluster.ctl("service stop app")
-    assert cluster.judge.hosts("app") == []
+    assert cluster.hosts_of("app") == []
     cluster.ctl("service start app")
 
 
@@ -251,24 +192,24 @@ BOOTED = ["--directory=/", "--volatile=yes", "--boot", "--private-network", "--b
 )
 def test_a_move_shuts_the_container_down_cleanly(cluster, name, kind, lines):
     for node in NAMES:
-        cluster.write(node, "/srv/out/log", "")
+        cluster.node(node).write("/srv/out/log", "")
         cluster.shell(
             node, "mkdir -p /srv/guest && cp -a /var/lib/machines/web/. /srv/guest && mkdir -p /srv/guest/out"
         )
         for unit, text in GUEST_UNITS.items():
-            cluster.write(node, f"/srv/units/{unit}", text)
+            cluster.node(node).write(f"/srv/units/{unit}", text)
     cluster.define(f"{name}.{kind}", *("--directory=/srv/guest" if line == ROOT_FS else line for line in lines))
     cluster.ctl(f"service add {name} --unit ha-{kind}@{name}.service --prefer hake")
-    cluster.wait("it is up", lambda: cluster.path("hake", "/srv/out/log").read_text() == "up\n")
+    cluster.wait("it is up", lambda: cluster.node("hake").path("/srv/out/log").read_text() == "up\n")
     cluster.ctl(f"service move {name} ling")
-    assert cluster.path("hake", "/srv/out/log").read_text() == "up\ndown\n"
-    cluster.wait("it is up again", lambda: cluster.path("ling", "/srv/out/log").read_text() == "up\n")
+    assert cluster.node("hake").path("/srv/out/log").read_text() == "up\ndown\n"
+    cluster.wait("it is up again", lambda: cluster.node("ling").path("/srv/out/log").read_text() == "up\n")
     cluster.ctl(f"service remove {name}")
 
 
 def test_a_killed_container_with_an_open_connection_loses_its_link(cluster):
     """The unsent data keeps the dead container's network namespace alive."""
-    name, host = "a_long-name-for-a-link", cluster.hosts["hake"]
+    name, host = "a_long-name-for-a-link", cluster.node("hake")
     cluster.shell("hake", "ip link add br9 type bridge && ip address add 198.51.100.1/24 dev br9 && ip link set br9 up")
     cluster.shell("hake", "cp -a /var/lib/machines/web /srv/bridged")
     cluster.shell("hake", "systemd-run --unit=sink busybox nc -ll -p 9 -e sleep 1000")
@@ -325,11 +266,10 @@ def test_the_loss_of_a_running_containers_definition_is_a_warning(cluster):
 
 
 def test_the_judge_sees_a_second_copy(typed):
-    typed.judge.check()
-    (owner,) = typed.judge.hosts("web")
+    assert not typed.doubled()
+    (owner,) = typed.hosts_of("web")
     typed.shell(others(owner)[0], "systemd-run --unit=second chroot /var/lib/machines/web /bin/httpd -f -p 8080")
-    typed.wait("the judge objects", lambda: typed.judge.overlaps == {"web"})
+    typed.wait("the judge objects", lambda: typed.doubled() == {"web"})
     typed.shell(others(owner)[0], "systemctl stop second")
-    samples = typed.judge.samples
-    typed.wait("the judge has finished its pass", lambda: typed.judge.samples > samples)
-    typed.judge.overlaps.clear()
+    typed.wait("the judge has seen the end", lambda: not typed.judge.doubled(-1))
+    typed.first_judged = len(typed.judge.samples()) - 1

@@ -3,13 +3,12 @@
 import re
 import shutil
 import subprocess
-from contextlib import closing
 from pathlib import Path
 
 import pytest
-from test_service_replaces_corosync import boot, is_totemd, running, told
+from test_service_replaces_corosync import boot, is_totemd, running
 
-from totemd_lab.booted import BootedMachine, MachineRoom
+from totemd_lab.booted import BootedCluster, BootedNode
 from totemd_lab.stack.pacemaker import INSTALLED
 from totemd_lab.waiting import wait_until
 
@@ -54,14 +53,12 @@ sed -i 's/runtime.totem.pg.mrp.srp.members/runtime.members/' utils.py
 """Workarounds that crmsh 4.4.1 needs on Debian 12, with corosync as well."""
 
 
-def crm(machine: BootedMachine, *words: str) -> str:
+def crm(machine: BootedNode, *words: str) -> str:
     """Run `crm cluster`, assert that it succeeds, and return its output."""
-    status, text = machine.run("crm", "cluster", *words, timeout_s=300)
-    assert status == 0, f"{words}: {status}: {text}\n{machine.journal()}"
-    return text
+    return machine.must("crm", "cluster", *words, timeout_s=300)
 
 
-def wait_seen(machine: BootedMachine, *lines: str) -> None:
+def wait_seen(machine: BootedNode, *lines: str) -> None:
     """Wait until crm_mon shows all of `lines`."""
 
     def shown() -> str:
@@ -72,15 +69,15 @@ def wait_seen(machine: BootedMachine, *lines: str) -> None:
 
 def test_a_cluster_from_init_to_remove(tmp_path: Path) -> None:
     subprocess.run(["ssh-keygen", "-q", "-t", "rsa", "-N", "", "-f", tmp_path / "id_rsa"], check=True)
-    with closing(MachineRoom()) as room:
+    with BootedCluster() as room:
         machines = [boot(room, number, 0) for number in (1, 2)]
         for machine in machines:
             for name in ("id_rsa", "id_rsa.pub"):
                 shutil.copy(tmp_path / name, machine.out)
-            told(machine, "sh", "-c", PREPARE)
-            told(machine, "sh", "-c", MEND)
-            told(machine, "systemctl", "start", "ssh.service")
-            told(machine, "totemctl", "replace-corosync")
+            machine.must("sh", "-c", PREPARE)
+            machine.must("sh", "-c", MEND)
+            machine.must("systemctl", "start", "ssh.service")
+            machine.must("totemctl", "replace-corosync")
         one, two = machines
 
         crm(one, "init", "--yes", "--interface=eth0")
@@ -88,7 +85,7 @@ def test_a_cluster_from_init_to_remove(tmp_path: Path) -> None:
         assert all(is_totemd(machine, "corosync.service") for machine in machines)
         wait_seen(one, "Online: [ n1 n2 ]")
         assert re.search(r"transport knet\n(.*\n)+.* 2:\tconnected\n", crm(one, "status"))
-        assert re.search("Flags: +2Node Quorate WaitForAll", told(two, "corosync-quorumtool", "-s"))
+        assert re.search("Flags: +2Node Quorate WaitForAll", two.must("corosync-quorumtool", "-s"))
 
         crm(two, "stop")
         assert running(two, "corosync.service") == ("", "0")
@@ -103,5 +100,5 @@ def test_a_cluster_from_init_to_remove(tmp_path: Path) -> None:
 
         crm(one, "remove", "--yes", "--cluster-node=n2")
         assert running(two, "corosync.service") == ("", "0")
-        assert re.search("Expected votes: +1\n(.*\n)+Flags: +Quorate *\n", told(one, "corosync-quorumtool", "-s"))
-        assert "10.78.0.2" not in told(one, "cat", "/etc/corosync/corosync.conf")
+        assert re.search("Expected votes: +1\n(.*\n)+Flags: +Quorate *\n", one.must("corosync-quorumtool", "-s"))
+        assert "10.78.0.2" not in one.must("cat", "/etc/corosync/corosync.conf")

@@ -2,11 +2,10 @@
 
 import re
 from collections.abc import Iterator
-from contextlib import closing
 
 import pytest
 
-from totemd_lab.booted import ROOT, BootedMachine, MachineRoom
+from totemd_lab.booted import ROOT, BootedCluster, BootedNode
 from totemd_lab.waiting import wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.systemd]
@@ -23,25 +22,18 @@ with blocking.connect(files.DEFAULT_SOCKET) as store:
 
 
 @pytest.fixture
-def room() -> Iterator[MachineRoom]:
-    with closing(MachineRoom()) as room:
+def room() -> Iterator[BootedCluster]:
+    with BootedCluster() as room:
         yield room
 
 
-def told(machine: BootedMachine, *argv: str) -> str:
-    """Run a command that must succeed, and return its output."""
-    status, text = machine.run(*argv, timeout_s=60)
-    assert status == 0, f"{argv}: {status}: {text}\n{machine.journal()}"
-    return text
-
-
-def ask(machine: BootedMachine, request: str, *prefix: str) -> tuple[int, str]:
+def ask(machine: BootedNode, request: str, *prefix: str) -> tuple[int, str]:
     """Send a request to the store with the Python client."""
     paths = ("PYTHONPATH=/lab/source/src:/lab/packages", "LD_LIBRARY_PATH=/lab/python/lib", "PYTHONDONTWRITEBYTECODE=1")
     return machine.run("env", *paths, *prefix, "/lab/python/bin/python3", "-c", ASK, request)
 
 
-def answers(machine: BootedMachine, request: str, part: str = "") -> None:
+def answers(machine: BootedNode, request: str, part: str = "") -> None:
     """Retry the request until the replicas have synchronized and it succeeds with `part` in its output."""
 
     def answered() -> bool:
@@ -51,53 +43,53 @@ def answers(machine: BootedMachine, request: str, part: str = "") -> None:
     assert wait_until(answered, PATIENCE_S), machine.journal()
 
 
-def pid(machine: BootedMachine, unit: str) -> str:
+def pid(machine: BootedNode, unit: str) -> str:
     return machine.property(unit, "MainPID")
 
 
-def test_files_services_start_with_the_cluster_but_run_separately(room: MachineRoom) -> None:
-    machine = room.power_on(1, 0, {"totemd.service.d/lab.conf": "[Service]\nRestartSec=100ms\n"}, [])
+def test_files_services_start_with_the_cluster_but_run_separately(room: BootedCluster) -> None:
+    machine = room.boot(1, 0, {"totemd.service.d/lab.conf": "[Service]\nRestartSec=100ms\n"}, [])
     create = ("totemctl", "cluster", "create", "sea", "--transport", "udpu")
-    assert "totemd-files" not in told(machine, *create), "nothing is left to do"
+    assert "totemd-files" not in machine.must(*create), "nothing is left to do"
     assert machine.property(STORE, "ActiveState") == "inactive"
-    told(machine, "systemctl", "enable", "--now", DAEMON)
+    machine.must("systemctl", "enable", "--now", DAEMON)
     machine.wait_active(STORE)
     answers(machine, "put('/a', b'one')")
 
     process = machine.run("cat", f"/proc/{pid(machine, STORE)}/status")[1]
     assert re.findall(r"^Cap(Inh|Prm|Eff|Bnd|Amb):\s*0*$", process, re.MULTILINE) == ["Inh", "Prm", "Eff", "Bnd", "Amb"]
     places = ("/var/lib/totemd-files", "/var/lib/totemd-files/files.sqlite", "/run/totemd-files/files.sock")
-    assert told(machine, "stat", "--format=%U %a", *places).splitlines() == ["totemd 700", "totemd 600", "totemd 666"]
+    assert machine.must("stat", "--format=%U %a", *places).splitlines() == ["totemd 700", "totemd 600", "totemd 666"]
     # Any user may send requests, which run with that user's permissions.
     assert "data=b'one'" in ask(machine, "get('/a')", *USER)[1]
     assert "access" in ask(machine, "put('/a', b'two')", *USER)[1]
 
     before = pid(machine, DAEMON), pid(machine, STORE)
-    told(machine, "kill", "-KILL", before[1])
+    machine.must("kill", "-KILL", before[1])
     answers(machine, "get('/a')", "data=b'one'")
     assert pid(machine, DAEMON) == before[0]
     before = pid(machine, DAEMON), pid(machine, STORE)
-    told(machine, "kill", "-KILL", before[0])
+    machine.must("kill", "-KILL", before[0])
     assert "data=b'one'" in ask(machine, "get('/a')")[1]
     answers(machine, "status()", "'writable': True")
     assert pid(machine, STORE) == before[1]
     assert pid(machine, DAEMON) != before[0]
 
     rename = "totemctl cluster config show | sed 's/name: n1$/name: pike/' >/tmp/new"
-    told(machine, "sh", "-c", f"{rename} && totemctl cluster config apply /tmp/new")
+    machine.must("sh", "-c", f"{rename} && totemctl cluster config apply /tmp/new")
     answers(machine, "status()", "'name': 'pike'")
 
-    told(machine, "systemctl", "disable", "--now", STORE)
-    told(machine, "systemctl", "stop", DAEMON)
-    told(machine, "totemctl", "cluster", "separate", "--i-know")
-    told(machine, *create)
-    told(machine, "systemctl", "start", DAEMON)
+    machine.must("systemctl", "disable", "--now", STORE)
+    machine.must("systemctl", "stop", DAEMON)
+    machine.must("totemctl", "cluster", "separate", "--i-know")
+    machine.must(*create)
+    machine.must("systemctl", "start", DAEMON)
     assert machine.property(STORE, "ActiveState") == "inactive", "somebody has switched it off"
-    told(machine, "systemctl", "enable", "--now", STORE)
+    machine.must("systemctl", "enable", "--now", STORE)
     # The new cluster has files of its own, and those of the earlier one are kept.
     answers(machine, "barrier()")
-    assert told(machine, "totemctl", "files", "ls").split() == ["private/"]
-    told(machine, "sh", "-c", "ls /var/lib/totemd-files/separated-*/files.sqlite")
+    assert machine.must("totemctl", "files", "ls").split() == ["private/"]
+    machine.must("sh", "-c", "ls /var/lib/totemd-files/separated-*/files.sqlite")
 
     answers(machine, "put('/b', b'kept')")
     restore_as_documented(machine)
@@ -105,31 +97,31 @@ def test_files_services_start_with_the_cluster_but_run_separately(room: MachineR
     answers(machine, "put('/b', b'writable')")
 
 
-def restore_as_documented(machine: BootedMachine) -> None:
+def restore_as_documented(machine: BootedNode) -> None:
     """Back the node up, make the host a freshly installed one, and follow the manual."""
     places = ("etc/corosync", "var/lib/totemd", "var/lib/totemd-files")
-    told(machine, "systemctl", "disable", "--now", STORE, DAEMON)
-    told(machine, "tar", "--create", "--file=/tmp/node.tar", "--directory=/", *places)
-    told(machine, "rm", "-r", *(f"/{place}" for place in places))
-    told(machine, "tar", "--extract", "--same-owner", "--file=/tmp/node.tar", "--directory=/")
+    machine.must("systemctl", "disable", "--now", STORE, DAEMON)
+    machine.must("tar", "--create", "--file=/tmp/node.tar", "--directory=/", *places)
+    machine.must("rm", "-r", *(f"/{place}" for place in places))
+    machine.must("tar", "--extract", "--same-owner", "--file=/tmp/node.tar", "--directory=/")
     page = (ROOT / "docs/disasters.md").read_text()
     command = re.search(r"A disk backup of a node.*?`(systemctl .*?)`", page, re.DOTALL)
     assert command is not None
-    told(machine, *command[1].split())
+    machine.must(*command[1].split())
 
 
-def test_files_services_start_when_totemd_replaces_corosync(room: MachineRoom) -> None:
+def test_files_services_start_when_totemd_replaces_corosync(room: BootedCluster) -> None:
     """The daemon runs as root but trusts the store's service user. A hung store is restarted without the daemon."""
-    machine = room.power_on(1, 0, {"totemd-files.service.d/lab.conf": "[Service]\nWatchdogSec=5s\n"}, [])
-    told(machine, "totemctl", "replace-corosync")
-    told(machine, "totemctl", "cluster", "create", "sea", "--transport", "udpu")
-    told(machine, "systemctl", "enable", "--now", "corosync.service")
+    machine = room.boot(1, 0, {"totemd-files.service.d/lab.conf": "[Service]\nWatchdogSec=5s\n"}, [])
+    machine.must("totemctl", "replace-corosync")
+    machine.must("totemctl", "cluster", "create", "sea", "--transport", "udpu")
+    machine.must("systemctl", "enable", "--now", "corosync.service")
     answers(machine, "put('/a', b'one')")
-    users = told(machine, "ps", "-o", "user=", "-p", f"{pid(machine, 'corosync.service')},{pid(machine, STORE)}")
+    users = machine.must("ps", "-o", "user=", "-p", f"{pid(machine, 'corosync.service')},{pid(machine, STORE)}")
     assert sorted(users.split()) == ["root", "totemd"]
 
     before = pid(machine, "corosync.service"), pid(machine, STORE)
-    told(machine, "kill", "-STOP", before[1])
+    machine.must("kill", "-STOP", before[1])
     assert wait_until(lambda: pid(machine, STORE) not in ("0", before[1]), PATIENCE_S), machine.journal()
     answers(machine, "get('/a')", "data=b'one'")
     assert pid(machine, "corosync.service") == before[0]

@@ -5,20 +5,23 @@ import re
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import ExitStack, closing
+from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
-from totemd_lab.booted import ROOT, MachineRoom
-from totemd_lab.named_hosts import NAMES, NamedHosts
+from totemd_lab import faults
+from totemd_lab.booted import NAMES, NETWORK, ROOT, BootedCluster
+from totemd_lab.console import blocks
 from totemd_lab.places import Namespace, run
 from totemd_lab.waiting import wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.systemd]
 
-STEP = re.compile(r"^(\w+)# (.*<<'EOF'\n(?s:.*?)\nEOF|.*)\n((?:(?!\w+# |```).*\n)*)", re.MULTILINE)
+PAGE = ROOT / "docs/firewall.md"
 RULESET = "/totemd-firewall/ruleset.nft"
+HOSTS = (*NAMES, "dab")
 WEB, SSH, OTHER = 80, 2222, 8080
 ALL = {WEB, SSH, OTHER}
 
@@ -48,35 +51,26 @@ print(json.dumps([[port for port in ports if is_open(sockets[address, port])] fo
 """
 
 
-class Site(NamedHosts):
+class Site(BootedCluster):
     """Three nodes, a fourth host that may join, and a client."""
 
-    def __init__(self, room, client, nodes=NAMES):
-        super().__init__(room, UNITS, (*NAMES, "dab"))
-        self.client = client
-        room.bridge.attach(client, f"{room.SETTINGS.network.format(99)}/24")
-        for name in self.hosts:
+    def __init__(self, stack, nodes=NAMES):
+        super().__init__(HOSTS, UNITS)
+        stack.enter_context(self)
+        self.client = stack.enter_context(closing(Namespace(mounts=())))
+        self.bridge.attach(self.client, f"{NETWORK.format(99)}/24")
+        for name in HOSTS:
             self.shell(name, f"mkdir -p /run/sshd; echo 'Port {SSH}' >/etc/ssh/sshd_config; ssh-keygen -A")
         self.create_cluster(nodes, failure_timeout_s=3)
         self.shell("hake", "totemctl files wait --no-mount")
 
     def has_open(self, ports, names=NAMES):
-        addresses = [MachineRoom.SETTINGS.network.format(list(self.hosts).index(name) + 1) for name in names]
+        addresses = [self.node(name).address for name in names]
         found = run(self.client, [sys.executable, "-Sc", SCAN], text_in=json.dumps([addresses, list(ALL)])).stdout
         return all(set(each) == ports for each in json.loads(found))
 
     def wait_open(self, ports, names=NAMES):
         self.wait(f"only {ports} are open on {names}", lambda: self.has_open(ports, names))
-
-    def type(self, steps):
-        for host, command, expected in steps:
-            if "--version" in command:
-                old = json.loads(self.shell(host, f"totemctl files old --json {RULESET}"))["versions"]
-                command = re.sub(r"\d+", str(old[0]["version"]), command)
-            assert expected in self.shell(host, command), command
-
-    def status(self, name="hake"):
-        return json.loads(self.shell(name, "totemctl status --json 2>/dev/null", check=False))
 
     def wait_reported(self, name, text):
         self.wait(text, lambda: re.search(f"{name} .*({text})", self.shell("ling", "totemctl firewall status")))
@@ -85,30 +79,25 @@ class Site(NamedHosts):
 
     def has_no_trace(self, name):
         traces = "nft list tables; ls -d /var/lib/totemd-firewall /etc/systemd/system/*/totemd-firewall* 2>/dev/null"
-        timer = self.hosts[name].property("totemd-firewall.timer", "ActiveState")
+        timer = self.node(name).property("totemd-firewall.timer", "ActiveState")
         return "totemd" not in self.shell(name, traces, check=False) and timer == "inactive"
-
-
-def manual():
-    blocks = re.findall(r"```console\n(.*?)```", (ROOT / "docs/firewall.md").read_text(), re.DOTALL)
-    return [STEP.findall(block) for block in blocks]
 
 
 @pytest.fixture
 def site():
-    with closing(MachineRoom()) as room, closing(Namespace(mounts=())) as client:
-        yield Site(room, client)
+    with ExitStack() as stack:
+        yield Site(stack)
 
 
 def test_the_manual_with_a_ruleset_that_drops_everything(site):
-    turn_on, drop_all, undo = manual()
+    turn_on, drop_all, undo = blocks(PAGE)
     site.type(turn_on[:-1])
     assert site.has_open(ALL)
     assert all(map(site.has_no_trace, NAMES))
     site.type(turn_on[-1:])
     assert site.has_open({WEB, SSH})
 
-    ring = site.status()["ring"]
+    ring = site.node("hake").status()["ring"]
     site.type(drop_all[:-1])
     began = time.monotonic()
     with ThreadPoolExecutor() as threads:
@@ -121,14 +110,14 @@ def test_the_manual_with_a_ruleset_that_drops_everything(site):
     while time.monotonic() < began + 15:
         for name in NAMES:
             site.shell(name, f"ip neighbour flush all; totemctl files put /{name} /etc/hostname")
-    assert (site.status()["ring"], site.status()["quorate"]) == (ring, True)
+    assert (site.node("hake").status()["ring"], site.node("hake").status()["quorate"]) == (ring, True)
     assert "firewall" not in site.shell("hake", "totemctl why", check=False)
     # The timer finds nothing to do, so it starts no Python.
     assert time.time() - int(site.shell("tope", "stat -c %Y /run/totemd-firewall/begun")) > 6
 
     site.shell("dab", "totemctl cluster join", site.shell("tope", "totemctl cluster invite"))
     site.wait_open({SSH}, ["dab"])
-    address = MachineRoom.SETTINGS.network.format(4)
+    address = NETWORK.format(4)
     site.wait("the nodelist is followed", lambda: address in site.shell("hake", "nft list table inet totemd"))
     site.shell("hake", "totemctl cluster config set totem.join_port 5600")
     site.wait("the port is followed", lambda: "dport 5600" in site.shell("ling", "nft list table inet totemd"))
@@ -144,32 +133,34 @@ def test_the_manual_with_a_ruleset_that_drops_everything(site):
         site.wait("repair", lambda b=before: b == site.shell("tope", "nft -s list table inet totemd", check=False), 10)
 
     for name in NAMES:
-        site.power_off(name)
-    site.hosts["hake"].power_on()
-    site.hosts["hake"].wait_active("totemd.service")
+        faults.power_off(site, site.node(name))
+    site.node("hake").start()
+    site.node("hake").wait_active("totemd.service")
     assert site.shell("hake", "cat /run/tables") == "table inet filter\ntable inet totemd\n"
     site.shell("hake", "systemctl start totemd-firewall.service")
-    assert not site.status()["quorate"]
+    assert not site.node("hake").status()["quorate"]
     assert site.has_open({SSH}, ["hake"])
     assert "totemctl firewall unload" in site.shell("hake", "totemctl firewall disable", check=False)
     site.shell("hake", "totemctl firewall unload")
     assert site.has_open(ALL, ["hake"])
     for name in NAMES[1:]:
-        site.hosts[name].power_on()
+        site.node(name).start()
     site.wait_reported("hake", "removed with totemctl firewall unload")
     site.shell("hake", "totemctl firewall apply")
     assert site.has_open({SSH})
 
-    site.type(undo[:-1])
+    listing, restore, disable = undo
+    version = site.node(restore.host).json("files", "old", RULESET)["versions"][0]["version"]
+    site.type([listing, replace(restore, command=re.sub(r"\d+", str(version), restore.command))])
     site.wait_open({WEB, SSH})
-    site.type(undo[-1:])
+    site.type([disable])
     assert site.has_open(ALL)
-    site.wait("nothing is left", lambda: all(map(site.has_no_trace, site.hosts)))
+    site.wait("nothing is left", lambda: all(map(site.has_no_trace, HOSTS)))
     assert site.shell("hake", "nft list tables") == "table inet filter\n"
 
 
 def test_faults_change_nothing_and_are_reported(site):
-    site.type(manual()[0])
+    site.type(blocks(PAGE)[0])
     empty = "table inet totemd {}\n"
     refusal = site.shell("hake", "totemctl firewall set -; echo status $?", f"flush ruleset\n{empty}")
     assert refusal.startswith("status 1\ntotemctl: nothing was changed")
@@ -204,14 +195,14 @@ def test_faults_change_nothing_and_are_reported(site):
 
 
 def test_a_witness_joins_and_votes_through_a_ruleset_that_drops_everything():
-    with closing(MachineRoom()) as room, closing(Namespace(mounts=())) as client:
-        site = Site(room, client, NAMES[:2])
-        site.type(manual()[1][:1])
+    with ExitStack() as stack:
+        site = Site(stack, NAMES[:2])
+        site.type(blocks(PAGE)[1][:1])
         site.shell("hake", "totemctl firewall set nothing.nft && totemctl firewall enable")
         assert site.has_open({SSH}, NAMES[:2])
-        site.shell("tope", "totemctl witness join", site.shell("hake", "totemctl cluster invite --witness"))
+        site.add_witness("tope", via="hake")
         site.wait_for_witness("ling")
-        site.power_off("hake")
-        site.wait("ling writes alone", lambda: not site.hosts["ling"].run("totemctl", "files", "mkdir", "/alone")[0])
+        faults.power_off(site, site.node("hake"))
+        site.wait("ling writes alone", lambda: not site.node("ling").run("totemctl", "files", "mkdir", "/alone")[0])
         site.shell("ling", "totemctl firewall disable")
         assert site.has_open(ALL, ["ling"])

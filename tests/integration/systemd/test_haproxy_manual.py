@@ -1,7 +1,6 @@
 """The commands of docs/haproxy.md, run as printed on three booted hosts with Debian's haproxy, and then its faults."""
 
 import json
-import re
 import shutil
 import statistics
 import time
@@ -9,21 +8,17 @@ from contextlib import ExitStack, closing
 
 import pytest
 
-from totemd_lab.booted import ROOT, WORK_TREE
-from totemd_lab.failover.debian import DebianCluster, others
-from totemd_lab.failover.observer import Observer
-from totemd_lab.failover.probes import IPV4
-from totemd_lab.named_hosts import NAMES
+from totemd_lab import faults
+from totemd_lab.booted import NAMES, ROOT, WORK_TREE, others
+from totemd_lab.console import Step, steps
+from totemd_lab.failover.debian import DebianCluster
+from totemd_lab.judges.outages import Observer
+from totemd_lab.judges.probes import IPV4
 from totemd_lab.places import Namespace, Process, run
 from totemd_lab.requirements import refuse
 
 pytestmark = [pytest.mark.root, pytest.mark.systemd, pytest.mark.timeout(900)]
 
-STEP = re.compile(
-    r"^(?P<host>\w+)# (?P<command>.*<<'EOF'\n(?s:.*?)\nEOF|.*)\n(?P<output>(?:(?!\w+# |```).*\n)*)", re.MULTILINE
-)
-# The hosts reach no mirror, and inherit what the real host has installed.
-INSTALL = "dpkg --purge haproxy; cd {}; dpkg --install haproxy_* $(ls | grep -E '^lib(lua|opentracing)')"
 WEB_SERVERS = """\
 daemon off; master_process off; pid {0}/pid; events {{}}
 http {{ access_log off; server {{ listen 8080; return 200 "hello\\n"; }} }}
@@ -38,7 +33,9 @@ class Proxies(DebianCluster):
     def __init__(self, stack, directory):
         super().__init__(stack, WORK_TREE, ["networkd"] * len(NAMES))
         for number, name in enumerate(NAMES, 1):
-            self.write(name, "/etc/systemd/network/eth0.network.d/a.conf", f"[Network]\nAddress=192.0.2.{number}/24\n")
+            self.node(name).write(
+                "/etc/systemd/network/eth0.network.d/a.conf", f"[Network]\nAddress=192.0.2.{number}/24\n"
+            )
             self.shell(name, "systemctl restart systemd-networkd && totemctl files wait")
         servers = stack.enter_context(closing(Namespace(mounts=())))
         self.bridge.attach(servers, "192.0.2.21/24")
@@ -46,24 +43,7 @@ class Proxies(DebianCluster):
         (directory / "nginx.conf").write_text(WEB_SERVERS.format(directory))
         nginx = ["nginx", "-e", "stderr", "-c", str(directory / "nginx.conf")]
         stack.enter_context(closing(Process(servers, nginx, directory / "output")))
-        self.observer = Observer(stack, self.bridge, [host.cgroup for host in self.hosts.values()], [IPV4])
-
-    def type(self, steps):
-        for step in steps:
-            for name in NAMES if step["host"] == "all" else [step["host"]]:
-                is_install = step["command"].startswith("apt ")
-                output = self.shell(
-                    name, INSTALL.format(self.provide(name, "servers")) if is_install else step["command"]
-                )
-                assert all(line in output for line in step["output"].splitlines()), (step["command"], output)
-
-    def holder(self, other_than=""):
-        """Wait until one host holds the address and answers."""
-        self.wait("one host holds the address", lambda: len(self.observer.owners() - {other_than}) == 1)
-        now = time.monotonic()
-        self.wait("the address answers", lambda: self.observer.answered(now))
-        (name,) = self.observer.owners() - {other_than}
-        return name
+        self.observer = Observer(stack, self, [IPV4])
 
     def status(self, on="tope"):
         return json.loads(self.shell(on, "totemctl service status proxy --json", check=False))["services"][0]
@@ -74,9 +54,9 @@ class Proxies(DebianCluster):
     def outage_s(self, fault, repair, *, moves=True):
         """Run `fault` on the holder, and return how long the client then gets no answer."""
         self.wait_until_all_pass()
-        name, began = self.holder(), time.monotonic()
+        name, began = self.observer.wait_for_owner(), time.monotonic()
         self.shell(name, fault)
-        self.holder(other_than=name if moves else "")
+        self.observer.wait_for_owner(other_than=name if moves else "")
         outage_s = self.observer.outcome(began).outage_s
         self.shell(name, repair)
         return round(outage_s, 2)
@@ -85,14 +65,19 @@ class Proxies(DebianCluster):
 def test_the_address_follows_haproxy_and_never_has_two_holders(tmp_path):
     if not (shutil.which("nginx") and shutil.which("curl")):
         refuse("needs the packages nginx and curl")
-    page = (ROOT / "docs/haproxy.md").read_text()
-    assert f"<<'EOF'\n{(ROOT / 'examples/haproxy/haproxy.cfg').read_text()}EOF\n" in page
-    *steps, removal = STEP.finditer(page)
+    page = ROOT / "docs/haproxy.md"
+    assert f"<<'EOF'\n{(ROOT / 'examples/haproxy/haproxy.cfg').read_text()}EOF\n" in page.read_text()
+    install, *setup, removal = steps(page)
+    assert install.command.startswith("apt install haproxy")
     with ExitStack() as stack:
         cluster = Proxies(stack, tmp_path)
-        cluster.type(steps)
+        for host in cluster.nodes:
+            # The hosts reach no mirror, and inherit what the real host has installed.
+            host.must("dpkg", "--purge", "haproxy")
+            host.install("servers", only="haproxy_|liblua|libopentracing")
+        cluster.type(setup, Step.abridges)
         cluster.observer.start_requests()
-        assert cluster.holder() == "ling"
+        assert cluster.observer.wait_for_owner() == "ling"
 
         kill = "systemctl kill --signal KILL haproxy"
         outages = {"crash": cluster.outage_s(kill, "true", moves=False)}
@@ -116,7 +101,7 @@ def test_the_address_follows_haproxy_and_never_has_two_holders(tmp_path):
             assert words in cluster.shell("tope", f"! totemctl service {command}")
         cluster.shell("ling", "touch /run/chosen")
         cluster.shell("tope", "totemctl service set proxy --check-command 'test -e /run/chosen'")
-        assert cluster.holder() == "ling"
+        assert cluster.observer.wait_for_owner() == "ling"
         cluster.shell("tope", "totemctl service set proxy --clear check-command")
 
         for name in NAMES:
@@ -124,22 +109,22 @@ def test_the_address_follows_haproxy_and_never_has_two_holders(tmp_path):
         cluster.wait("nobody holds the address", lambda: "no node holds" in cluster.status()["reason"])
         cluster.wait("the address is gone", lambda: not cluster.observer.owners())
         cluster.shell("tope", "systemctl start haproxy")
-        assert cluster.holder() == "tope"
+        assert cluster.observer.wait_for_owner() == "tope"
         for name in others("tope"):
             cluster.shell(name, "systemctl start haproxy")
 
         cluster.wait_until_all_pass()
-        with cluster.cut_off("tope"):
-            name = cluster.holder(other_than="tope")
+        with faults.cut_off(cluster, cluster.node("tope")):
+            name = cluster.observer.wait_for_owner(other_than="tope")
         cluster.wait_for_member("tope")
         cluster.wait_until_all_pass()
-        with cluster.powered_off(name):
-            cluster.holder(other_than=name)
-        cluster.hosts[name].wait_active("totemd")
+        with faults.powered_off(cluster, cluster.node(name)):
+            cluster.observer.wait_for_owner(other_than=name)
+        cluster.node(name).wait_active("totemd")
         cluster.wait_for_member(name)
         cluster.shell(name, "totemctl files wait --timeout 50")
         cluster.wait_until_all_pass()
 
-        cluster.type([removal])
+        cluster.type([removal], Step.abridges)
         cluster.wait("the address is gone", lambda: not cluster.observer.owners())
         assert not cluster.observer.outcome(since=0).overlap

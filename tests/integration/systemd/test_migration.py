@@ -6,13 +6,12 @@ import os
 import re
 import signal
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import closing
 from pathlib import Path
 
 import pytest
-from test_service_replaces_corosync import OPTIONS, RESOURCE, boot, is_totemd, place_of_resource, told
+from test_service_replaces_corosync import OPTIONS, RESOURCE, boot, is_totemd, place_of_resource
 
-from totemd_lab.booted import BootedMachine, MachineRoom
+from totemd_lab.booted import BootedCluster, BootedNode
 from totemd_lab.configuration import RingSettings
 from totemd_lab.namespaces import CorosyncNode, LabMaker, NamespaceCluster, NamespaceNode, TotemdNode
 from totemd_lab.players import Player
@@ -102,10 +101,8 @@ def test_node_by_node_and_back(make_lab: LabMaker, programs: Path, tmp_path: Pat
         assert {node.kind for node in lab.nodes} == {kind.kind}
 
 
-class KnetRoom(MachineRoom):
-    """Hosts with a knet configuration like the one that pcs writes."""
-
-    SETTINGS = RingSettings("knet", token_ms=1000, totem={"crypto_cipher": "aes256", "crypto_hash": "sha256"})
+KNET = RingSettings("knet", token_ms=1000, totem={"crypto_cipher": "aes256", "crypto_hash": "sha256"})
+"""A configuration like the one that pcs writes."""
 
 
 def booted(test: Callable[..., None]) -> Callable[..., None]:
@@ -115,45 +112,45 @@ def booted(test: Callable[..., None]) -> Callable[..., None]:
 
 
 @pytest.fixture
-def machines() -> Iterator[list[BootedMachine]]:
+def machines() -> Iterator[list[BootedNode]]:
     """Three hosts with an authkey and no cluster daemon running."""
-    with closing(KnetRoom()) as room:
+    with BootedCluster(settings=KNET) as room:
         made = [boot(room, number, 3) for number in (1, 2, 3)]
         for machine in made:
-            told(machine, "sh", "-c", "yes 0123456789abcdef | head -c 256 >/etc/corosync/authkey")
-            told(machine, "mkdir", "-p", "/var/lib/totemd")
+            machine.must("sh", "-c", "yes 0123456789abcdef | head -c 256 >/etc/corosync/authkey")
+            machine.must("mkdir", "-p", "/var/lib/totemd")
         yield made
 
 
-def adopt(machines: list[BootedMachine]) -> None:
+def adopt(machines: list[BootedNode]) -> None:
     """Convert the hosts' ring into a managed cluster."""
     outputs = [machine.out / "adopt" for machine in machines]
     command = "nohup totemctl --json cluster adopt {} >/lab/out/adopt 2>&1 &"
-    told(machines[0], "sh", "-c", command.format("--yes"))
+    machines[0].must("sh", "-c", command.format("--yes"))
     assert wait_until(lambda: outputs[0].read_text().endswith("}\n"), 30), outputs[0].read_text()
     code = json.loads(outputs[0].read_text())["code"]
     for machine in machines[1:]:
-        told(machine, "sh", "-c", command.format(code))
+        machine.must("sh", "-c", command.format(code))
 
     def is_done() -> bool:
         return all(output.exists() and '"members": 3' in output.read_text() for output in outputs)
 
     assert wait_until(is_done, 90), [output.read_text() for output in outputs]
-    assert all("Encryption:     aes256" in told(machine, "totemctl", "cluster", "status") for machine in machines)
+    assert all("Encryption:     aes256" in machine.must("totemctl", "cluster", "status") for machine in machines)
 
 
-def go_back(machines: list[BootedMachine]) -> None:
+def go_back(machines: list[BootedNode]) -> None:
     """Undo the adoption and wait for the original ring."""
     for machine in machines:
-        told(machine, "totemctl", "cluster", "adopt", "--undo", "--yes")
+        machine.must("totemctl", "cluster", "adopt", "--undo", "--yes")
     assert wait_until(lambda: all(map(is_whole, machines)), 60, 0.5), machines[0].journal()
 
 
-def is_whole(machine: BootedMachine) -> bool:
+def is_whole(machine: BootedNode) -> bool:
     return "3 of 3 nodes" in machine.run("totemctl", "cluster", "status")[1]
 
 
-def all_online(machines: list[BootedMachine]) -> None:
+def all_online(machines: list[BootedNode]) -> None:
     """Wait until pacemaker on each host shows all nodes online."""
 
     def seen() -> bool:
@@ -163,54 +160,54 @@ def all_online(machines: list[BootedMachine]) -> None:
 
 
 @booted
-def test_a_resource_keeps_running_throughout_the_migration(machines: list[BootedMachine]) -> None:
+def test_a_resource_keeps_running_throughout_the_migration(machines: list[BootedNode]) -> None:
     """Follow docs/migration.md with pacemaker: to totemd, to a managed cluster, and back."""
     for machine in machines:
-        told(machine, "systemctl", "enable", "corosync.service", "pacemaker.service")
-        told(machine, "systemctl", "start", "corosync.service", "pacemaker.service")
+        machine.must("systemctl", "enable", "corosync.service", "pacemaker.service")
+        machine.must("systemctl", "start", "corosync.service", "pacemaker.service")
     all_online(machines)
     one = machines[0]
     for name, value in OPTIONS.items():
-        told(one, "crm_attribute", f"--name={name}", f"--update={value}")
-    told(one, "cibadmin", "--create", "--scope=resources", f"--xml-text={RESOURCE}")
+        one.must("crm_attribute", f"--name={name}", f"--update={value}")
+    one.must("cibadmin", "--create", "--scope=resources", f"--xml-text={RESOURCE}")
     assert wait_until(lambda: place_of_resource(one) is not None, 60, 0.5), one.run("crm_mon", "-1")[1]
     there = machines[int(str(place_of_resource(one))[1:]) - 1]
     # The resource agent writes this file when the resource starts.
     state = ["find", "/run", "-name", "Dummy-*", "-printf", "%C@ %p"]
-    begun = told(there, *state)
+    begun = there.must(*state)
     assert "Dummy" in begun
     assert "pacemaker would stop" in there.run("totemctl", "replace-corosync", "--now")[1]
     assert not is_totemd(there, "corosync.service")
-    told(one, "crm_attribute", "--name=maintenance-mode", "--update=true")
+    one.must("crm_attribute", "--name=maintenance-mode", "--update=true")
     replace_all(machines)
     adopt(machines)
     all_online(machines)
     go_back(machines)
     all_online(machines)
     replace_all(machines, "--undo")
-    told(one, "crm_attribute", "--name=maintenance-mode", "--update=false")
+    one.must("crm_attribute", "--name=maintenance-mode", "--update=false")
     assert place_of_resource(one) == f"n{machines.index(there) + 1}"
-    assert told(there, *state) == begun, "it was started anew"
+    assert there.must(*state) == begun, "it was started anew"
 
 
-def replace_all(machines: list[BootedMachine], *undo: str) -> None:
+def replace_all(machines: list[BootedNode], *undo: str) -> None:
     """Replace the daemons one host at a time."""
     for machine in machines:
         status, text = machine.run("totemctl", "replace-corosync", "--now", *undo, timeout_s=240)
         assert status == 0, text + machine.journal()
         assert f"runs the {'corosync' if undo else 'totemd'} daemon, and rejoined the cluster after" in text
         assert is_totemd(machine, "corosync.service") == (not undo)
-        assert told(machine, "systemctl", "is-enabled", "corosync.service") == "enabled\n"
+        assert machine.must("systemctl", "is-enabled", "corosync.service") == "enabled\n"
 
 
 @booted
-def test_adoption_of_a_daemon_without_root(machines: list[BootedMachine]) -> None:
+def test_adoption_of_a_daemon_without_root(machines: list[BootedNode]) -> None:
     for machine in machines:
-        told(machine, "systemctl", "enable", "--now", "totemd.service")
+        machine.must("systemctl", "enable", "--now", "totemd.service")
     assert wait_until(lambda: all(map(is_whole, machines)), 60, 0.5), machines[0].journal()
     look = ["sha256sum", "/etc/corosync/corosync.conf", "/etc/corosync/authkey"]
-    files = [told(machine, *look) for machine in machines]
+    files = [machine.must(*look) for machine in machines]
     adopt(machines)
-    told(machines[1], "totemctl", "cluster", "rotate-key")
+    machines[1].must("totemctl", "cluster", "rotate-key")
     go_back(machines)
-    assert files == [told(machine, *look) for machine in machines]
+    assert files == [machine.must(*look) for machine in machines]

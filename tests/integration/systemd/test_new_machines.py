@@ -9,13 +9,12 @@ import shutil
 import subprocess
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
 from pathlib import Path
 
 import pytest
 from test_service_replaces_corosync import place_of_resource, running
 
-from totemd_lab.booted import ROOT, BootedMachine, MachineRoom
+from totemd_lab.booted import ROOT, BootedCluster, BootedNode
 from totemd_lab.requirements import refuse
 from totemd_lab.waiting import wait_until
 
@@ -102,9 +101,9 @@ def brought(tmp_path_factory: pytest.TempPathFactory) -> Path:
 
 
 @pytest.fixture
-def machines(brought: Path) -> Iterator[list[BootedMachine]]:
-    with closing(MachineRoom()) as room:
-        made = [room.power_on(number, 0, {}, ()) for number in (1, 2, 3)]
+def machines(brought: Path) -> Iterator[list[BootedNode]]:
+    with BootedCluster() as room:
+        made = [room.boot(number) for number in (1, 2, 3)]
         for machine in made:
             shutil.copytree(brought, machine.out, dirs_exist_ok=True)
         on_each(made, lambda machine: told(machine, FORGET))
@@ -112,20 +111,18 @@ def machines(brought: Path) -> Iterator[list[BootedMachine]]:
         yield made
 
 
-def on_each(machines: list[BootedMachine], work: Callable[[BootedMachine], object]) -> None:
+def on_each(machines: list[BootedNode], work: Callable[[BootedNode], object]) -> None:
     with ThreadPoolExecutor(len(machines)) as threads:
         list(threads.map(work, machines))
 
 
-def told(machine: BootedMachine, script: str) -> str:
+def told(machine: BootedNode, script: str) -> str:
     """Run a script as root, assert that it succeeds, and return its output."""
     settings = "export PATH=/usr/local/sbin:/usr/sbin:/usr/bin:/sbin:/bin HOME=/root DEBIAN_FRONTEND=noninteractive"
-    status, text = machine.run("sh", "-exc", f"{settings}\n{script}", timeout_s=300)
-    assert status == 0, f"{text}\n{machine.journal()}"
-    return text
+    return machine.must("sh", "-exc", f"{settings}\n{script}", timeout_s=300)
 
 
-def wait_online(machine: BootedMachine, *names: str) -> None:
+def wait_online(machine: BootedNode, *names: str) -> None:
     """Wait until pacemaker reports exactly these nodes as online."""
 
     def seen() -> str:
@@ -134,13 +131,13 @@ def wait_online(machine: BootedMachine, *names: str) -> None:
     assert wait_until(lambda: f"Online: [ {' '.join(names)} ]" in seen(), 120, 0.5), seen() + machine.journal()
 
 
-def daemons(machines: list[BootedMachine]) -> set[str]:
+def daemons(machines: list[BootedNode]) -> set[str]:
     """Return the names of the daemons that run as corosync.service on these hosts ("" for none)."""
     commands = [running(machine, "corosync.service")[0] for machine in machines]
     return {"".join(re.findall(r"sbin/(totemd|corosync) ", command)) for command in commands}
 
 
-def test_a_cluster_of_pcs_and_back_to_corosync(machines: list[BootedMachine]) -> None:
+def test_a_cluster_of_pcs_and_back_to_corosync(machines: list[BootedNode]) -> None:
     one, _, three = machines
     authorize = f"pcs host auth {' '.join(NAMES)} -u hacluster -p secret"
     told(one, authorize)

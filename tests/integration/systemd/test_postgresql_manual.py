@@ -5,7 +5,9 @@ from contextlib import ExitStack
 
 import pytest
 
-from totemd_lab.postgresql.hosts import Site, build_packages, page_steps
+from totemd_lab import faults
+from totemd_lab.console import steps
+from totemd_lab.postgresql.hosts import PAGE, Site, build_packages
 from totemd_lab.witnessed.hosts import NODES, WITNESS, other
 
 pytestmark = [pytest.mark.root, pytest.mark.systemd, pytest.mark.timeout(2400)]
@@ -37,14 +39,14 @@ def check_rights(site):
 
 def switch_over(site):
     primary = settle(site)
-    site.type(*page_steps("Switch over"))
+    site.follow(*steps(PAGE, "Switch over"))
     site.wait_for_write(other(primary), time.monotonic())
     assert settle(site) == other(primary)
 
 
 def lose_primary(site, fault):
     primary, began = settle(site), time.monotonic()
-    with fault(primary):
+    with fault(site, site.node(primary)):
         failover_s = site.wait_for_write(other(primary), began)
         address_s = site.wait_for_write(WITNESS, began + failover_s) + failover_s
     print(f"{fault.__name__} {primary}: promoted after {failover_s:.1f} s, at the address after {address_s:.1f} s")
@@ -53,7 +55,7 @@ def lose_primary(site, fault):
 
 def lose_other_host(site, fault, role):
     primary, began = settle(site), time.monotonic()
-    with fault(WITNESS if role == "witness" else other(primary)):
+    with fault(site, site.node(WITNESS if role == "witness" else other(primary))):
         time.sleep(OUTAGE_S)
         site.wait_for_write(primary if role == "witness" else WITNESS, time.monotonic())
     assert settle(site) == primary
@@ -87,12 +89,12 @@ def stop_totemd(site, nodes):
 
 
 def pause_and_failsafe(site):
-    pause, resume = page_steps("Maintenance of PostgreSQL")
-    assert "Success" in site.type(pause)
+    pause, resume = steps(PAGE, "Maintenance of PostgreSQL")
+    assert "Success" in site.follow(pause)
     stop_totemd(site, [settle(site)])
-    assert "Success" in site.type(resume)
+    assert "Success" in site.follow(resume)
 
-    site.type(*page_steps("Maintenance of totemd"))
+    site.follow(*steps(PAGE, "Maintenance of totemd"))
     site.wait(
         "failsafe mode is on",
         lambda: "ling" in site.shell("hake", "totemctl files get /patroni/main/failsafe", check=False),
@@ -109,11 +111,11 @@ def test_no_fault_loses_a_transaction_or_makes_two_primaries(tmp_path):
         site.add_address()
         check_rights(site)
         switch_over(site)
-        for fault in (site.powered_off, site.cut_off):
+        for fault in (faults.powered_off, faults.cut_off):
             # The standby takes over last, so each host has its turn.
             lose_other_host(site, fault, "standby")
             lose_other_host(site, fault, "witness")
             lose_primary(site, fault)
         restart_daemons(site)
         pause_and_failsafe(site)
-        print(sum(len(site.observed(name, "write")) for name in site.hosts), "acknowledged transactions")
+        print(sum(len(site.observed(name, "write")) for name in (*NODES, WITNESS)), "acknowledged transactions")

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import pytest
 
-from totemd_lab.booted import BootedMachine, MachineRoom
+from totemd_lab.booted import BootedCluster, BootedNode
 from totemd_lab.players import Player
 from totemd_lab.waiting import wait_until
 
@@ -37,26 +37,26 @@ QUICK = """\
 RestartSec=100ms
 """
 
-PowerOn = Callable[..., BootedMachine]
+PowerOn = Callable[..., BootedNode]
 
 
 @pytest.fixture
 def power_on() -> Iterator[PowerOn]:
     """Boot host `number` of `count` (0: unconfigured), optionally with extra units and settings."""
-    with closing(MachineRoom()) as room:
+    with BootedCluster() as room:
 
-        def power_on(number: int, count: int, *, units: dict[str, str] | None = None, more: str = "") -> BootedMachine:
+        def power_on(number: int, count: int, *, units: dict[str, str] | None = None, more: str = "") -> BootedNode:
             units = {"guest.service": GUEST, "totemd.service.d/lab.conf": QUICK, **(units or {})}
-            return room.power_on(number, count, units, ["totemd.service", "guest.service"], more)
+            return room.boot(number, count, units, ["totemd.service", "guest.service"], more)
 
         yield power_on
 
 
-def daemon_pid(machine: BootedMachine) -> str:
+def daemon_pid(machine: BootedNode) -> str:
     return machine.property("totemd.service", "MainPID")
 
 
-def guest_starts(machine: BootedMachine) -> list[str]:
+def guest_starts(machine: BootedNode) -> list[str]:
     file = machine.out / "guest"
     return file.read_text().split() if file.exists() else []
 
@@ -118,7 +118,7 @@ def test_the_daemon_is_unprivileged_and_serves_permitted_users(power_on: PowerOn
 class _Talker:
     """A libcpg client that sends messages to itself."""
 
-    def __init__(self, machine: BootedMachine, programs: Path, prefix: Sequence[str]) -> None:
+    def __init__(self, machine: BootedNode, programs: Path, prefix: Sequence[str]) -> None:
         directory = machine.out / f"programs{len(prefix)}"
         directory.mkdir()
         (directory / "cpg").write_bytes((programs / "cpg").read_bytes())
@@ -256,15 +256,8 @@ def test_a_unit_after_the_target_starts_only_with_quorum(power_on: PowerOn) -> N
         assert machine.property("totemd-quorum.target", "ActiveState") == "active"
 
 
-def in_file(machine: BootedMachine, word: str, path: str) -> bool:
-    return word in told(machine, "cat", path)
-
-
-def told(machine: BootedMachine, *argv: str) -> str:
-    """Run a command that must succeed, and return its output."""
-    status, text = machine.run(*argv, timeout_s=60)
-    assert status == 0, f"{argv}: {status}: {text}\n{machine.journal()}"
-    return text
+def in_file(machine: BootedNode, word: str, path: str) -> bool:
+    return word in machine.must("cat", path)
 
 
 def test_a_cluster_is_made_joined_and_changed_by_the_service_itself(power_on: PowerOn) -> None:
@@ -274,53 +267,51 @@ def test_a_cluster_is_made_joined_and_changed_by_the_service_itself(power_on: Po
     first.wait_active("multi-user.target")
     assert first.property("totemd.service", "ConditionResult") == "no"
     assert first.systemctl("--failed", "--quiet")[1] == ""
-    told(first, "totemctl", "cluster", "create", "sea", "--node-name", "hake", "--token-ms", "700")
-    told(first, "systemctl", "restart", "totemd.service")
+    first.must("totemctl", "cluster", "create", "sea", "--node-name", "hake", "--token-ms", "700")
+    first.must("systemctl", "restart", "totemd.service")
     first.wait_active("guest.service")
-    ticket = told(first, "totemctl", "cluster", "invite").split()[0]
-    told(second, "totemctl", "cluster", "join", ticket, "--node-name", "ling")
+    ticket = first.must("totemctl", "cluster", "invite").split()[0]
+    second.must("totemctl", "cluster", "join", ticket, "--node-name", "ling")
     second.wait_active("guest.service")
     # The daemons have replaced the files that root created, and now own them.
-    told(first, "totemctl", "cluster", "rotate-key")
-    told(first, "systemctl", "reload", "totemd.service")
-    before = told(first, "cat", "/etc/corosync/corosync.conf")
-    told(first, "sh", "-c", "sed 's/token: 700$/token: 1500/' /etc/corosync/corosync.conf >/tmp/new")
-    told(first, "totemctl", "cluster", "config", "apply", "/tmp/new")
+    first.must("totemctl", "cluster", "rotate-key")
+    first.must("systemctl", "reload", "totemd.service")
+    before = first.must("cat", "/etc/corosync/corosync.conf")
+    first.must("sh", "-c", "sed 's/token: 700$/token: 1500/' /etc/corosync/corosync.conf >/tmp/new")
+    first.must("totemctl", "cluster", "config", "apply", "/tmp/new")
     for machine in machines:
         assert wait_until(partial(in_file, machine, "1500", "/etc/corosync/corosync.conf"), PATIENCE_S)
-        owners = told(machine, "stat", "--format=%U %a", "/etc/corosync/authkey", "/var/lib/totemd/identity")
+        owners = machine.must("stat", "--format=%U %a", "/etc/corosync/authkey", "/var/lib/totemd/identity")
         assert owners.splitlines() == ["totemd 600", "totemd 600"]
-        assert told(machine, "stat", "--format=%a", "/etc/corosync/corosync.conf") == "644\n"
+        assert machine.must("stat", "--format=%a", "/etc/corosync/corosync.conf") == "644\n"
     assert (
-        before
-        != told(second, "cat", "/etc/corosync/corosync.conf")
-        == told(first, "cat", "/etc/corosync/corosync.conf")
+        before != second.must("cat", "/etc/corosync/corosync.conf") == first.must("cat", "/etc/corosync/corosync.conf")
     )
-    assert told(first, "sha256sum", "/etc/corosync/authkey") == told(second, "sha256sum", "/etc/corosync/authkey")
+    assert first.must("sha256sum", "/etc/corosync/authkey") == second.must("sha256sum", "/etc/corosync/authkey")
     # After a service restart, the daemon uses the current state.
-    told(second, "systemctl", "restart", "totemd.service")
+    second.must("systemctl", "restart", "totemd.service")
     assert wait_until(lambda: second.run("totemctl", "status")[0] == 0, PATIENCE_S), second.journal()
     # A node that has left stays out, and its service stays stopped.
-    told(second, "totemctl", "cluster", "leave")
+    second.must("totemctl", "cluster", "leave")
     assert wait_until(lambda: second.property("totemd.service", "ActiveState") == "inactive", PATIENCE_S)
     assert wait_until(lambda: first.run("totemctl", "status")[0] == 0, PATIENCE_S), first.journal()
     assert wait_until(partial(in_file, first, "removed {", "/etc/corosync/corosync.conf"), PATIENCE_S)
     # When started again, it serves no clients and reports why.
-    told(second, "systemctl", "start", "totemd.service")
+    second.must("systemctl", "start", "totemd.service")
     why = "node 1 refuses this node (removed)"
     assert wait_until(lambda: why in second.property("totemd.service", "StatusText"), PATIENCE_S), second.journal()
 
 
 def test_a_node_killed_or_removed_by_another_stays_down(power_on: PowerOn) -> None:
     first, second = (power_on(number, 0) for number in (1, 2))
-    told(first, "totemctl", "cluster", "create", "sea", "--node-name", "hake", "--token-ms", "700")
-    told(first, "systemctl", "restart", "totemd.service")
+    first.must("totemctl", "cluster", "create", "sea", "--node-name", "hake", "--token-ms", "700")
+    first.must("systemctl", "restart", "totemd.service")
     first.wait_active("totemd.service")
-    ticket = told(first, "totemctl", "cluster", "invite").split()[0]
-    told(second, "totemctl", "cluster", "join", ticket, "--node-name", "ling")
+    ticket = first.must("totemctl", "cluster", "invite").split()[0]
+    second.must("totemctl", "cluster", "join", ticket, "--node-name", "ling")
     for command in (["kill", "ling"], ["cluster", "remove", "ling", "--force"]):
         assert wait_until(lambda: "2 of 2" in second.property("totemd.service", "StatusText"), PATIENCE_S)
-        told(first, "totemctl", *command)
+        first.must("totemctl", *command)
         assert wait_until(lambda: daemon_pid(second) == "0", PATIENCE_S), second.journal()
         # Ten times the unit's restart delay.
         time.sleep(1.0)
@@ -329,5 +320,5 @@ def test_a_node_killed_or_removed_by_another_stays_down(power_on: PowerOn) -> No
         assert (second.systemctl("start", "totemd.service")[0] == 0) == (command[0] == "kill"), second.journal()
     assert wait_until(lambda: first.run("totemctl", "status")[0] == 0, PATIENCE_S), first.journal()
     # One node of two has no quorum, which must show in the journal at warning priority.
-    serious = told(first, "journalctl", "--no-pager", "--unit=totemd.service", "--priority=warning")
+    serious = first.must("journalctl", "--no-pager", "--unit=totemd.service", "--priority=warning")
     assert "[QUORUM] this node is within the non-primary component" in serious

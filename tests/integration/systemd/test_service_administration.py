@@ -3,12 +3,11 @@
 import json
 import os
 import subprocess
-from contextlib import closing
 
 import pytest
 from test_service_runner import DROP_INS, RUNNER, eventually, sh
 
-from totemd_lab.booted import MachineRoom
+from totemd_lab.booted import NETWORK, BootedCluster
 from totemd_lab.requirements import require
 
 pytestmark = [pytest.mark.root, pytest.mark.systemd]
@@ -44,13 +43,13 @@ UNITS = {
 @pytest.fixture(scope="module")
 def cluster(request):
     require(request.node)
-    with closing(MachineRoom()) as room:
+    with BootedCluster() as room:
         enabled = ["totemd.service", "totemd-files.service", "ssh.service", "agent.service"]
-        hosts = [room.power_on(number, 3, UNITS, enabled) for number in (1, 2, 3)]
+        hosts = [room.boot(number, 3, UNITS, enabled) for number in (1, 2, 3)]
         for host in hosts:
             sh(host, "totemctl files wait --no-mount --timeout 80")
         # Keeps the runners from exiting between tests.
-        sh(hosts[0], f"totemctl service add idle --address {room.SETTINGS.network.format(99)}/24 --allow 3")
+        sh(hosts[0], f"totemctl service add idle --address {NETWORK.format(99)}/24 --allow 3")
         yield hosts
 
 

@@ -7,9 +7,9 @@ import pytest
 
 from totemd_lab.builds import snapshot
 from totemd_lab.failover.graphs import SHAPES
-from totemd_lab.failover.judge import Violation
 from totemd_lab.failover.rounds import draw, play
 from totemd_lab.failover.steps import STEPS
+from totemd_lab.judges.services import Violation
 from totemd_lab.released import THIRD_RELEASE, NoHistoryError
 from totemd_lab.requirements import refuse
 

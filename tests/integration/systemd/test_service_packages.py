@@ -6,12 +6,12 @@ from random import Random
 
 import pytest
 
+from totemd_lab.booted import NAMES
 from totemd_lab.builds import snapshot
 from totemd_lab.failover.debian import IPV4
 from totemd_lab.failover.graphs import Service
 from totemd_lab.failover.rounds import judged
 from totemd_lab.failover.steps import Step, apply
-from totemd_lab.named_hosts import NAMES
 
 pytestmark = [pytest.mark.root, pytest.mark.systemd, pytest.mark.timeout(1200), pytest.mark.long]
 
@@ -34,9 +34,8 @@ apt-get install -qqy --reinstall --fix-broken --no-install-recommends \\
 
 
 def install(cluster, node):
-    cluster.provide(node, "servers")
-    status, output = cluster.hosts[node].run("sh", "-ec", INSTALL, timeout_s=200)
-    assert status == 0, output
+    cluster.node(node).provide("servers")
+    cluster.node(node).must("sh", "-ec", INSTALL, timeout_s=200)
 
 
 def reinstall(judge, service, random):
@@ -45,7 +44,7 @@ def reinstall(judge, service, random):
     for node in (step.standby, step.owner):
         judge.command(node, f"cd /lab/out/servers; DEBIAN_FRONTEND=noninteractive dpkg -i {SERVERS[service.name][1]}")
     step.expect_same_owner()
-    pid = judge.cluster.hosts[step.owner].property(service.workers[0], "MainPID")
+    pid = judge.cluster.node(step.owner).property(service.workers[0], "MainPID")
     assert "(deleted)" not in judge.cluster.shell(step.owner, f"readlink /proc/{pid}/exe"), service.name
     judge.settle()
 

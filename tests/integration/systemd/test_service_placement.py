@@ -1,12 +1,11 @@
 """The section "Placement" of docs/services.md on three booted hosts. The kernels tell where the units run."""
 
 import re
-from contextlib import ExitStack, closing
 
 import pytest
 
-from totemd_lab.booted import ROOT, MachineRoom
-from totemd_lab.named_hosts import NAMES, NamedHosts
+from totemd_lab import faults
+from totemd_lab.booted import NAMES, ROOT, BootedCluster
 
 pytestmark = [pytest.mark.root, pytest.mark.systemd]
 
@@ -15,16 +14,14 @@ DAEMON = "[Service]\nExecStart=sleep infinity\n"
 
 @pytest.fixture
 def cluster():
-    with ExitStack() as stack:
-        room = stack.enter_context(closing(MachineRoom()))
-        hosts = NamedHosts(room, {"app@.service": DAEMON, "dns@.service": DAEMON})
+    with BootedCluster(NAMES, {"app@.service": DAEMON, "dns@.service": DAEMON}) as hosts:
         hosts.create_cluster(NAMES, failure_timeout_s=3)
         yield hosts
 
 
 def running(cluster, template):
     """Return the running instances of a template unit by host."""
-    groups = {name: host.cgroup.glob(f"system.slice/*/{template}@*.service") for name, host in cluster.hosts.items()}
+    groups = {host.name: host.cgroup.glob(f"system.slice/*/{template}@*.service") for host in cluster.nodes}
     return {name: {group.name for group in found} for name, found in groups.items()}
 
 
@@ -33,7 +30,7 @@ def test_thirty_services_are_ten_on_each_node_and_then_fifteen(cluster):
         cluster.shell(NAMES[number % 2], f"totemctl service add app{number} --unit app@{number}.service")
     before = running(cluster, "app")
     assert [len(before[name]) for name in NAMES] == [10, 10, 10]
-    with cluster.powered_off("ling"):
+    with faults.powered_off(cluster, cluster.node("ling")):
         survivors = ("hake", "tope")
         cluster.wait("all run", lambda: sum(len(running(cluster, "app")[name]) for name in survivors) >= 30)
         after = running(cluster, "app")

@@ -2,18 +2,17 @@
 
 import re
 import time
-from contextlib import closing
 
 import pytest
 
-from totemd_lab.booted import MachineRoom
+from totemd_lab.booted import NETWORK, BootedCluster
 from totemd_lab.requirements import require
 from totemd_lab.waiting import wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.systemd, pytest.mark.gate, pytest.mark.long]
 
 RUNNER = "totemd-services.service"
-IPV4, IPV6 = MachineRoom.SETTINGS.network.format(100), "fd00:7::100"
+IPV4, IPV6 = NETWORK.format(100), "fd00:7::100"
 DROP_INS = "ls /etc/systemd/system/*.d/zz-totemd-service.conf"
 UNITS = {
     "srv-data.mount": "[Mount]\nWhat=tmpfs\nType=tmpfs\n",
@@ -41,9 +40,7 @@ ExecStop=sh -ec 'while [ -e /run/slow ]; do sleep 0.1; done; test ! -e /run/stuc
 
 
 def sh(host, command):
-    status, text = host.run("sh", "-ec", command, timeout_s=90)
-    assert status == 0, f"{command}: {text}\n{host.journal()}"
-    return text
+    return host.must("sh", "-ec", command, timeout_s=90)
 
 
 def eventually(host, condition):
@@ -69,10 +66,10 @@ def add(host, options=""):
 @pytest.fixture(scope="module")
 def cluster(request):
     require(request.node)
-    with closing(MachineRoom()) as room:
+    with BootedCluster() as room:
         # The third host only votes: it lacks the units and an IPv6 subnet.
         enabled = ["totemd.service", "totemd-files.service"]
-        hosts = [room.power_on(number, 3, UNITS if number < 3 else {}, enabled) for number in (1, 2, 3)]
+        hosts = [room.boot(number, 3, UNITS if number < 3 else {}, enabled) for number in (1, 2, 3)]
         for number, host in enumerate(hosts[:2], 1):
             sh(host, f"ip address add fd00:7::{number}/64 dev eth0 nodad; totemctl files wait --no-mount --timeout 80")
             assert host.property(RUNNER, "ActiveState") == "inactive"
@@ -173,9 +170,9 @@ def test_a_host_shutdown_moves_the_service_and_a_removal_leaves_nothing_behind(h
     sh(first, "systemctl enable app.service; systemctl start --no-block --job-mode=replace-irreversibly off.service")
     eventually(first, lambda: (first.out / "off").exists() and all(parts(second)))
     assert "shutting down" in sh(second, "totemctl files get /totemd-services/owners/web")
-    first.power_off()
+    first.kill()
     sh(second, "totemctl service remove web")
-    first.power_on()
+    first.start()
     for host in hosts:
         eventually(host, lambda host=host: host.run("sh", "-c", DROP_INS)[0] != 0)
         eventually(host, lambda host=host: host.property(RUNNER, "ActiveState") == "inactive")

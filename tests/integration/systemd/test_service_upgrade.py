@@ -5,12 +5,12 @@ from random import Random
 
 import pytest
 
+from totemd_lab.booted import NAMES
 from totemd_lab.builds import snapshot
 from totemd_lab.failover.debian import IPV4, IPV6
 from totemd_lab.failover.graphs import draw_service
 from totemd_lab.failover.rounds import judged
 from totemd_lab.failover.steps import apply
-from totemd_lab.named_hosts import NAMES
 from totemd_lab.released import THIRD_RELEASE, NoHistoryError
 from totemd_lab.requirements import refuse
 

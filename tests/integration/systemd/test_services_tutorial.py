@@ -6,18 +6,13 @@ from contextlib import ExitStack
 
 import pytest
 
-from totemd_lab.booted import ROOT
+from totemd_lab import faults
+from totemd_lab.booted import NAMES, ROOT
+from totemd_lab.console import steps
 from totemd_lab.failover.clusters import WebCluster
-from totemd_lab.named_hosts import NAMES
 from totemd_lab.requirements import refuse
 
 pytestmark = [pytest.mark.root, pytest.mark.systemd]
-
-STEP = re.compile(
-    r"^(?P<host>\w+)# (?P<command>.*<<'EOF'\n(?s:.*?)\nEOF|.*)\n(?P<output>(?:(?!\w+# |```).*\n)*)"
-    r"|power off (?P<off>\w+)|power (?P<on>\w+) on",
-    re.MULTILINE,
-)
 
 
 def test_the_tutorial_moves_nginx_between_hosts_without_an_overlap():
@@ -26,26 +21,23 @@ def test_the_tutorial_moves_nginx_between_hosts_without_an_overlap():
     pages = []
     with ExitStack() as stack:
         cluster = WebCluster(stack)
-        for host in cluster.hosts.values():
+        for host in cluster.nodes:
             host.add_fuse()
         cluster.create_cluster(NAMES, failure_timeout_s=3)
         cluster.add_subnet()
         cluster.shell("hake", "totemctl files wait")
-        for step in STEP.finditer((ROOT / "docs/tutorial-services.md").read_text()):
-            if step["off"]:
-                assert cluster.wait_for_owner() == step["off"]
-                cluster.power_off(step["off"])
-            elif step["on"]:
-                cluster.hosts[step["on"]].power_on()
-            elif not step["command"].startswith("apt "):
-                for name in NAMES if step["host"] == "all" else [step["host"]]:
-                    output = cluster.shell(name, step["command"])
-                    assert step["output"] in output, step["command"]
-                    pages += re.findall(r"hello from (\w+)", output)
+        for step in steps(ROOT / "docs/tutorial-services.md"):
+            if off := re.search(r"power off (\w+)", step.prose):
+                assert cluster.observer.wait_for_owner() == off[1]
+                faults.power_off(cluster, cluster.node(off[1]))
+            if on := re.search(r"power (\w+) on", step.prose):
+                cluster.node(on[1]).start()
+            if not step.command.startswith("apt "):
+                pages += re.findall(r"hello from (\w+)", "".join(cluster.type([step])))
         assert pages == ["hake", "ling", "ling"]
         assert not cluster.observer.outcome(since=0).overlap
         for name in NAMES:
-            assert cluster.hosts[name].property("nginx", "ActiveState") == "inactive"
+            assert cluster.node(name).property("nginx", "ActiveState") == "inactive"
             assert "192.0.2.10" not in cluster.shell(name, "ip address")
         # The cluster no longer controls the unit.
         cluster.wait(

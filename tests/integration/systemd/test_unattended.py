@@ -7,48 +7,48 @@ import shlex
 import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
 from pathlib import Path
 
 import pytest
 import yaml
-from test_admin_tutorial import NAMES, shell
 
 from totemd.managed.join.ticket import PREFIX
-from totemd_lab.booted import ROOT, MachineRoom
+from totemd_lab.booted import NAMES, ROOT, BootedCluster
+from totemd_lab.console import steps
 from totemd_lab.waiting import wait_until
 
 pytestmark = [pytest.mark.root, pytest.mark.systemd, pytest.mark.timeout(900)]
 
-PAGE = (ROOT / "docs/unattended.md").read_text()
+PAGE = ROOT / "docs/unattended.md"
 EXAMPLES = "usr/share/totemd/examples"
 
 
-def steps(heading):
-    """Return the host, command and printed output of each step in a section of the page."""
-    section = PAGE.split(f"\n## {heading}\n")[1].split("\n## ")[0]
-    return re.findall(r"^(\w+)# (.*)\n((?:(?!\w+# |```).*\n)*)", section, re.MULTILINE)
+def shell(host, command):
+    return host.must("sh", "-c", command, timeout_s=90)
 
 
-def type_steps(hosts, typed):
+def type_steps(booted, typed):
     assert typed
-    for name, command, printed in typed:
-        output = shell(hosts[name], command)
-        assert not printed or output == printed
+    booted.type(typed, lambda step, output: not step.shown or output == "\n".join([*step.shown, ""]), timeout_s=90)
 
 
 @pytest.fixture
-def hosts():
+def booted():
+    with BootedCluster(NAMES) as booted:
+        yield booted
+
+
+@pytest.fixture
+def hosts(booted):
     """Three hosts without a cluster. Afterwards, check that no ticket was in a journal or in totemctl's arguments."""
-    with closing(MachineRoom()) as room:
-        hosts = {name: room.power_on(number, 0, {}, ()) for number, name in enumerate(NAMES, 1)}
-        for name, host in hosts.items():
-            shell(host, f"""hostname {name}; sed -i '1a echo "$*" >>/lab/out/arguments' /lab/bin/totemctl""")
-            shell(host, "install -m 666 /dev/null /lab/out/arguments")
-        yield hosts
-        arguments = "".join((host.out / "arguments").read_text() for host in hosts.values())
-        assert "join --if-needed" in arguments
-        assert PREFIX not in arguments + "".join(host.journal() for host in hosts.values())
+    hosts = {host.name: host for host in booted.nodes}
+    for host in booted.nodes:
+        shell(host, """sed -i '1a echo "$*" >>/lab/out/arguments' /lab/bin/totemctl""")
+        shell(host, "install -m 666 /dev/null /lab/out/arguments")
+    yield hosts
+    arguments = "".join((host.out / "arguments").read_text() for host in hosts.values())
+    assert "join --if-needed" in arguments
+    assert PREFIX not in arguments + "".join(host.journal() for host in hosts.values())
 
 
 def cluster(host, words):
@@ -71,14 +71,14 @@ def run_user_data(host, text):
     return shell(host, "\n".join(data["runcmd"]))
 
 
-def test_commands_and_user_data_can_be_repeated(hosts):
+def test_commands_and_user_data_can_be_repeated(booted, hosts):
     hake, ling, tope = hosts.values()
     shell(hake, "DESTDIR=/tmp/package /lab/source/packaging/install && cp -r /tmp/package/usr/share/totemd /usr/share")
-    type_steps(hosts, steps("Commands that can be repeated"))
+    type_steps(booted, steps(PAGE, "Commands that can be repeated"))
     first = shell(hake, f"cat /{EXAMPLES}/cloud-init/create.yml")
     assert "Nothing was changed" in run_user_data(hake, first)
-    *prepare, revoke = steps("cloud-init")
-    type_steps(hosts, prepare)
+    *prepare, revoke = steps(PAGE, "cloud-init")
+    type_steps(booted, prepare)
     user_data = shell(hake, "cat user-data")
     settings = {"totem.merge": 201, "totem.join": 51, "totem.max_messages": 18}
     with ThreadPoolExecutor() as pool:
@@ -88,7 +88,7 @@ def test_commands_and_user_data_can_be_repeated(hosts):
     assert cluster(hake, "status")["votes"]["total"] == 3
     text = cluster(hake, "config show")["text"]
     assert all(f" {key.removeprefix('totem.')}: {value}\n" in text for key, value in settings.items())
-    type_steps(hosts, [revoke])
+    type_steps(booted, [revoke])
     before = state(ling)
     assert "Nothing was changed" in run_user_data(ling, user_data)
     assert state(ling) == before
@@ -147,13 +147,14 @@ class ControlMachine:
         return set(re.findall(r"^(\w+) +: ok=\d+ +changed=[1-9]", output, re.MULTILINE))
 
 
-def test_the_second_run_of_the_role_changes_nothing(hosts, tmp_path):
+def test_the_second_run_of_the_role_changes_nothing(booted, hosts, tmp_path):
     control = ControlMachine(tmp_path, hosts)
-    assert f"```yaml\n{(control.example / 'inventory.yml').read_text()}```" in PAGE
-    (_, playbook, _), *checks = steps("Ansible")
+    assert f"```yaml\n{(control.example / 'inventory.yml').read_text()}```" in PAGE.read_text()
+    first, *checks = steps(PAGE, "Ansible")
+    playbook = first.command
     assert not control.play(f"{playbook} --limit hake", failure="the cluster may exist on")
     assert control.play(playbook) == set(NAMES)
-    type_steps(hosts, checks)
+    type_steps(booted, checks)
     hake, ling, _ = hosts.values()
     before = [*map(state, hosts.values()), cluster(hake, "invite --list")]
     assert not control.play(playbook)

@@ -4,26 +4,21 @@ The judge is outside the product: the kernel's list of processes, and what tests
 """
 
 import re
-import shutil
 import socket
 import subprocess
-import threading
-from contextlib import ExitStack, closing, suppress
+from contextlib import ExitStack
 from itertools import pairwise
-from pathlib import Path
 
 import pytest
 
-from totemd_lab.booted import ROOT, Image, MachineRoom
-from totemd_lab.named_hosts import NAMES, NamedHosts
-from totemd_lab.places import Machine, run
+from totemd_lab import faults
+from totemd_lab.booted import NAMES, ROOT, BootedCluster, Image, others
+from totemd_lab.console import Step, steps
+from totemd_lab.judges.holders import Programs
 
 pytestmark = [pytest.mark.root, pytest.mark.systemd]
 
-PAGE = (ROOT / "docs/virtual-machines.md").read_text()
-STEP = re.compile(
-    r"^(?P<host>\w+)# (?P<command>.*<<'EOF'\n(?s:.*?)\nEOF|.*)\n(?P<output>(?:(?!\w+# |```).*\n)*)", re.MULTILINE
-)
+PAGE = ROOT / "docs/virtual-machines.md"
 UNIT = "ha-qemu@vm1.service"
 DEFINITION = "/etc/totemd/shared/guests/vm1.qemu"
 PREPARE = """\
@@ -34,7 +29,7 @@ ip link add br0 up type bridge
 """
 
 
-class Site(NamedHosts):
+class Site(BootedCluster):
     """A cluster with a shared disk, on which the guest's disk is ready."""
 
     def __init__(self, stack, shared):
@@ -45,34 +40,16 @@ class Site(NamedHosts):
         with (shared / "vm1.raw").open("r+b") as disk:
             disk.truncate(1 << 20)
         (shared / "vm1.log").touch()
-        run(Machine(), [str(ROOT / "tests/lab/fetch-debs"), "qemu"], timeout_s=100)
-        shutil.copytree(ROOT / "build/debs/qemu", shared / "debs")
-        super().__init__(stack.enter_context(closing(MachineRoom(Image(prepare=PREPARE, shared=shared)))), {})
-        for host in self.hosts.values():
+        super().__init__(NAMES, image=Image(prepare=PREPARE, shared=shared))
+        stack.enter_context(self)
+        for host in self.nodes:
             host.add_fuse()
         self.create_cluster(NAMES, failure_timeout_s=3)
         self.shell("hake", "totemctl files wait")
-        self.overlaps, self.samples, done = [], 0, threading.Event()
-        observer = threading.Thread(target=self._observe, args=(done,))
-        observer.start()
-        stack.callback(observer.join)
-        stack.callback(done.set)
+        self.guests = Programs(stack, {"vm1": f"^{UNIT} qemu-system"})
 
     def copies(self):
-        """Return the host and pid of each QEMU."""
-        found = []
-        for name, host in self.hosts.items():
-            with suppress(OSError):
-                for file in host.cgroup.glob(f"system.slice/*/{UNIT}/cgroup.procs"):
-                    found += [(name, int(pid)) for pid in file.read_text().split() if is_qemu(pid)]
-        return found
-
-    def _observe(self, done):
-        while not done.wait(0.02):
-            # The hosts are read one after another, so the first copy must outlast the discovery of the second.
-            if len(found := self.copies()) > 1 and is_qemu(found[0][1]):
-                self.overlaps.append(found)
-            self.samples += bool(found)
+        return self.guests.now("vm1")
 
     def reports(self):
         text = (self.shared / "vm1.log").read_text(errors="replace")
@@ -84,9 +61,7 @@ class Site(NamedHosts):
 
         def runs():
             hosts = [name for name, _ in self.copies()]
-            return (
-                len(hosts) == 1 and hosts[0] in nodes and self.hosts[hosts[0]].property(UNIT, "SubState") == "running"
-            )
+            return len(hosts) == 1 and hosts[0] in nodes and self.node(hosts[0]).property(UNIT, "SubState") == "running"
 
         self.wait(f"the guest runs on one of {nodes}", runs, 60)
         before = len(self.reports())
@@ -104,14 +79,9 @@ class Site(NamedHosts):
     def states(self):
         return [*self.shared.glob("*.state"), *self.shared.glob("*.partial")]
 
-    def wait_for_standby(self, node):
-        self.wait(f"{node} is in the ring", lambda: self.readmit(node, others(node)[0]) == len(NAMES))
-        self.shell(node, "totemctl files wait")
-        self.hosts[node].wait_active("totemd-services")
-
     def judge(self):
-        assert self.samples
-        assert self.overlaps == []
+        assert any(any(sample.held.values()) for sample in self.guests.samples())
+        assert not self.guests.doubled()
         reports = self.reports()
         assert [report for report in reports if report[0] == "stale"] == []
         counts = [report[1:] for report in reports if report[0] == "count"]
@@ -119,32 +89,21 @@ class Site(NamedHosts):
             assert following == (boot, step + 1) or (following[0] > boot and following[1] == 0)
 
 
-def is_qemu(pid):
-    with suppress(OSError):
-        name, _, rest = Path(f"/proc/{pid}/stat").read_text().partition("(")[2].rpartition(")")
-        state, parent, *_ = rest.split()
-        # QEMU forks to run its bridge helper.
-        return name.startswith("qemu-system") and state != "Z" and not is_qemu(parent)
-    return False
-
-
-def others(node):
-    return [name for name in NAMES if name != node]
-
-
 @pytest.fixture(scope="module")
 def typed(tmp_path_factory):
     with ExitStack() as stack:
         site = Site(stack, tmp_path_factory.mktemp("shared"))
-        for step in STEP.finditer(PAGE):
-            command = step["command"].replace("apt install qemu-system-x86", "dpkg -i --no-triggers /lab/shared/debs/*")
-            if "service add" in command:
+        install, *setup = steps(PAGE)
+        assert install.command == "apt install qemu-system-x86"
+        for host in site.nodes:
+            host.install("qemu")
+        for step in setup:
+            if "service add" in step.command:
                 assert "only the cluster starts" in site.shell(
                     "tope", f"! systemctl start {UNIT} && journalctl -u {UNIT}"
                 )
-            for name in NAMES if step["host"] == "all" else [step["host"]]:
-                assert step["output"].strip() in site.shell(name, command), command
-            if "service add" in command:
+            site.type([step], Step.abridges)
+            if "service add" in step.command:
                 assert site.counts_on("hake") == ("hake", 1)
         assert site.counts_on("ling") == ("ling", 1)
         yield site
@@ -157,7 +116,7 @@ def site(typed):
 
 
 def test_the_example_is_the_definition_of_the_page():
-    assert (ROOT / "examples/qemu/vm1.qemu").read_text().partition("\n")[2] in PAGE
+    assert (ROOT / "examples/qemu/vm1.qemu").read_text().partition("\n")[2] in PAGE.read_text()
 
 
 def test_the_counter_goes_on_after_a_move_a_drain_and_a_shutdown_of_the_host(site):
@@ -169,9 +128,9 @@ def test_the_counter_goes_on_after_a_move_a_drain_and_a_shutdown_of_the_host(sit
     second, same = site.counts_on(*others(node))
     assert same == boot
     site.shell("hake", f"totemctl cluster undrain {node}")
-    with site.shut_down(second):
+    with faults.stopped(site.node(second)):
         assert site.counts_on(*others(second))[1] == boot
-    site.wait_for_standby(second)
+    site.wait_for_runner(second)
     assert site.states() == []
 
 
@@ -227,11 +186,11 @@ def test_a_restored_state_is_not_used_again_after_a_power_off(site):
     node, same = site.counts_on(*NAMES)
     assert same == boot
     site.shell(node, f"cp -a /srv/guests/copy /srv/guests/{state.name} && cp /srv/guests/run {DEFINITION[:-4]}run")
-    with site.powered_off(node):
+    with faults.powered_off(site, site.node(node)):
         survivor, following = site.counts_on(*others(node))
         assert (following, site.was_shut_down(boot), site.states()) == (boot + 1, False, [])
         assert "boots cold, because its saved state is not that of its latest run" in site.last_log(survivor)
-    site.wait_for_standby(node)
+    site.wait_for_runner(node)
 
 
 def test_a_state_that_qemu_rejects_leads_to_a_cold_boot(site):
@@ -246,27 +205,27 @@ def test_a_state_that_qemu_rejects_leads_to_a_cold_boot(site):
 
 def test_a_guest_that_is_cut_off_boots_cold_on_another_node(site):
     node, boot = site.counts_on(*NAMES)
-    with site.cut_off(node):
+    with faults.cut_off(site, site.node(node)):
         assert site.counts_on(*others(node))[1] == boot + 1
-    site.wait_for_standby(node)
+    site.wait_for_runner(node)
     assert site.states() == []
 
 
 def test_a_kill_at_the_deadline_in_the_middle_of_a_save_leads_to_a_cold_boot(site):
-    option = re.search(r"`(-monitor .*?)`", PAGE)[1]
+    option = re.search(r"`(-monitor .*?)`", PAGE.read_text())[1]
     site.shell("hake", f"echo '{option}' >>{DEFINITION} && totemctl service restart vm1")
     node, boot = site.counts_on(*NAMES)
     with socket.socket(socket.AF_UNIX) as monitor:
-        monitor.connect(f"/proc/{site.hosts[node].pid}/root/run/ha-qemu/vm1/monitor")
+        monitor.connect(f"/proc/{site.node(node).pid}/root/run/ha-qemu/vm1/monitor")
         # This holds the save up before its last part.
         monitor.sendall(b"migrate_set_capability pause-before-switchover on\n")
         site.shell(node, "totemctl service move vm1 --timeout 1", check=False)
         site.wait("the save has begun", site.states)
-    with site.cut_off(node):
+    with faults.cut_off(site, site.node(node)):
         survivor, following = site.counts_on(*others(node))
         assert (following, site.was_shut_down(boot), site.states()) == (boot + 1, False, [])
         assert ".partial, which is incomplete" in site.last_log(survivor)
-    site.wait_for_standby(node)
+    site.wait_for_runner(node)
 
 
 def test_a_mistyped_definition_gives_a_plain_error(site):

@@ -1,5 +1,6 @@
 """The commands of "Remote access" in docs/web.md, run as printed on three booted hosts."""
 
+import dataclasses
 import json
 import re
 import shutil
@@ -8,14 +9,14 @@ from contextlib import ExitStack
 import pytest
 
 from certificate_samples import certbot, issue
-from totemd_lab.booted import ROOT
+from totemd_lab import faults
+from totemd_lab.booted import NAMES, ROOT
+from totemd_lab.console import blocks
 from totemd_lab.failover.clusters import WebCluster
-from totemd_lab.named_hosts import NAMES
 from totemd_lab.requirements import refuse
 
 pytestmark = [pytest.mark.root, pytest.mark.systemd]
 
-STEP = re.compile(r"^hake# (.*<<'EOF'\n(?s:.*?)\nEOF|.*)\n((?:(?!hake# |```).*\n)*)", re.MULTILINE)
 FLOATING = "https://192.0.2.10:5480"
 KEY = "/private/totemd-web-authority.pem"
 
@@ -23,18 +24,14 @@ KEY = "/private/totemd-web-authority.pem"
 def test_one_command_opens_all_nodes_and_a_login_survives_a_failover(tmp_path):
     if not all(map(shutil.which, ("nginx", "curl", "openssl"))):
         refuse("needs the packages nginx, curl and openssl")
-    blocks = re.findall(r"```console\n(.*?)```", (ROOT / "docs/web.md").read_text(), re.DOTALL)
-    enable, add_address, disable, replace, own_certificate, renewal_hook = blocks
+    enable, add_address, disable, replace, own_certificate, renewal_hook = blocks(ROOT / "docs/web.md")
     with ExitStack() as stack:
         cluster = WebCluster(stack)
         shell, wait = cluster.shell, cluster.wait
 
         def type_in(block):
-            outputs = []
-            for command, expected in STEP.findall(block):
-                outputs.append(shell("hake", f"cd /root; {command}"))
-                assert expected in outputs[-1], command
-                assert "warning" not in outputs[-1], outputs[-1]
+            outputs = cluster.type(dataclasses.replace(step, command=f"cd /root; {step.command}") for step in block)
+            assert "warning" not in "".join(outputs), outputs
             return outputs
 
         def curl(url, options="", on="hake"):
@@ -42,9 +39,9 @@ def test_one_command_opens_all_nodes_and_a_login_survives_a_failover(tmp_path):
             return shell(on, command, check=False).strip()
 
         def is_running(name):
-            return cluster.hosts[name].property("totemd-web", "ActiveState") == "active"
+            return cluster.node(name).property("totemd-web", "ActiveState") == "active"
 
-        for host in cluster.hosts.values():
+        for host in cluster.nodes:
             host.add_fuse()
         cluster.create_cluster(NAMES[:2], failure_timeout_s=5)
         cluster.add_subnet()
@@ -68,13 +65,13 @@ def test_one_command_opens_all_nodes_and_a_login_survives_a_failover(tmp_path):
         post = f"-H 'Origin: {FLOATING}' -XPOST"
         login = f"cd /root; curl -sS --cacert totemd-ca.crt {post} -d @alice.token {FLOATING}/login"
         kept, ended = (f"--oauth2-bearer {json.loads(shell('hake', login))['session']}" for _ in range(2))
-        cluster.power_off("ling")
+        faults.power_off(cluster, cluster.node("ling"))
         wait("the session works on the next node", lambda: curl(f"{FLOATING}/view/", kept) == "200", 90)
         assert curl(f"{FLOATING}/api/v1/files/note", f"{kept} -XPUT -d hello").startswith("20")
         assert curl(f"{FLOATING}/logout", f"{post} {ended}") == "204"
         type_in(replace)
         shell("hake", "totemctl files get /totemd-web/authority.crt >/root/totemd-ca.crt")
-        cluster.hosts["ling"].power_on()
+        cluster.node("ling").start()
         wait("a returning node follows", lambda: curl("https://192.0.2.2:5480/view/", kept) == "200", 90)
         assert curl("https://192.0.2.2:5480/view/", ended) == "401"
         shell("hake", "totemctl token revoke alice")
@@ -86,7 +83,7 @@ def test_one_command_opens_all_nodes_and_a_login_survives_a_failover(tmp_path):
         shell("hake", "mkdir -p /etc/letsencrypt/renewal-hooks/deploy; cat >/root/root.crt", root.decode())
         for number, kind in enumerate(("rsa", "ec"), 1):
             key, leaf = issue(tmp_path, kind, "root", kind=kind, host="hake.example.org")
-            certbot(cluster.hosts["hake"].out / "letsencrypt", number, key, leaf)
+            certbot(cluster.node("hake").out / "letsencrypt", number, key, leaf)
             shell("hake", "cp -a /lab/out/letsencrypt/. /etc/letsencrypt")
             if number == 1:
                 type_in(own_certificate + renewal_hook)

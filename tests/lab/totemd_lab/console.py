@@ -1,7 +1,6 @@
 """Reads the commands and expected output from a page of the manual."""
 
 import re
-from collections.abc import Iterator
 from dataclasses import dataclass, field
 from pathlib import Path
 
@@ -15,6 +14,8 @@ class Step:
     command: str
     shown: list[str] = field(default_factory=list)
     status: int = 0
+    prose: str = ""
+    """For the first command of a block, the text since the previous block."""
 
     @property
     def pattern(self) -> re.Pattern[str]:
@@ -29,23 +30,45 @@ class Step:
         ]
         return re.compile("".join(lines))
 
+    def begins(self, output: str) -> bool:
+        """Return whether `output` begins with the documented lines."""
+        return bool(self.pattern.match(output))
 
-def steps(page: Path) -> Iterator[Step]:
-    """Yield the commands of the page's console blocks, whose prompts look like `hake# `."""
-    step: Step | None = None
-    inside = False
+    def is_within(self, output: str) -> bool:
+        """Return whether `output` contains the documented lines, one after the other."""
+        return bool(self.pattern.search(output))
+
+    def abridges(self, output: str) -> bool:
+        """Return whether each documented line is part of a line of `output`."""
+        return all(line in output for line in self.shown)
+
+
+def blocks(page: Path, heading: str = "") -> list[list[Step]]:
+    """Return the commands of each console block of the page, or of one `## ` section. Prompts look like `hake# `."""
+    found: list[list[Step]] = []
+    section, prose, fence, in_document = "", "", "", False
     for number, line in enumerate(page.read_text().splitlines(), 1):
         if line.startswith("```"):
-            inside = line == "```console"
-            if step is not None:
-                yield step
-            step = None
-        elif inside and (prompt := re.match(r"([a-z]+)# (.*)", line)):
-            if step is not None:
-                yield step
-            step = Step(number, prompt[1], prompt[2])
-        elif inside and step is not None:
-            if exit_status := re.fullmatch(r"\(exit status (\d+)\)", line):
-                step.status = int(exit_status[1])
-            else:
-                step.shown.append(line)
+            fence, block = "" if fence else line, list[Step]()
+            if fence == "```console" and heading in ("", section):
+                found.append(block)
+        elif not fence:
+            section = line[3:] if line.startswith("## ") else section
+            prose += f"{line}\n"
+        elif in_document:
+            block[-1].command += f"\n{line}"
+            in_document = line != "EOF"
+        elif fence == "```console" and (prompt := re.match(r"([a-z]+)# (.*)", line)):
+            block.append(Step(number, prompt[1], prompt[2], prose=prose))
+            prose, in_document = "", line.endswith("<<'EOF'")
+        elif block and (exit_status := re.fullmatch(r"\(exit status (\d+)\)", line)):
+            block[-1].status = int(exit_status[1])
+        elif block:
+            block[-1].shown.append(line)
+    assert any(found), f"{page.name} has no commands under {heading!r}"
+    return found
+
+
+def steps(page: Path, heading: str = "") -> list[Step]:
+    """Return the commands of `blocks` in one list."""
+    return [step for block in blocks(page, heading) for step in block]

@@ -6,6 +6,7 @@ stacks of their own: packet filters act inside a node, and the rest in the cable
 
 import itertools
 import json
+import os
 import re
 import sys
 import tempfile
@@ -15,6 +16,7 @@ from dataclasses import asdict
 from pathlib import Path
 from typing import Self
 
+from totemd_lab.booted import BootedNode
 from totemd_lab.cluster import Cluster, N, Node, WiredCluster
 from totemd_lab.network import relay
 from totemd_lab.places import LabError, Machine, Namespace, Place, Process, run
@@ -78,6 +80,35 @@ def powered_off(cluster: Cluster[N], node: N) -> Iterator[None]:
     power_off(cluster, node)
     yield
     node.start()
+
+
+@contextmanager
+def busy_cpus() -> Iterator[None]:
+    """Keep all CPUs busy, for at most five minutes."""
+    argv = ["bash", "-c", "while ((SECONDS < 300)); do :; done"]
+    with ExitStack() as stack:
+        for _ in os.sched_getaffinity(0):
+            stack.enter_context(closing(Process(Machine(), argv, Path(os.devnull))))
+        yield
+
+
+@contextmanager
+def units_stopped(node: BootedNode, *units: str) -> Iterator[None]:
+    """Stop systemd units on a booted host."""
+    node.must("systemctl", "stop", *units)
+    yield
+    node.must("systemctl", "start", *units)
+
+
+@contextmanager
+def init_frozen(node: BootedNode) -> Iterator[None]:
+    """Freeze only systemd on a booted host."""
+    freeze = node.cgroup / "init.scope/cgroup.freeze"
+    freeze.write_text("1")
+    try:
+        yield
+    finally:
+        freeze.write_text("0")
 
 
 class Filter:

@@ -4,6 +4,7 @@ import time
 
 import pytest
 
+from totemd_lab import faults
 from totemd_lab.disasters.site import address_of
 
 pytestmark = [pytest.mark.root, pytest.mark.systemd, pytest.mark.long]
@@ -30,7 +31,7 @@ def test_two_of_four_nodes_leave_in_quick_succession(make_site):
 def test_two_of_three_nodes_are_replaced_in_quick_succession(make_site):
     site = make_site(3)
     for old in "n3", "n2":
-        site.power_off(old)
+        faults.power_off(site, site.node(old))
         site.members.remove(old)
         site.wait(
             "the node is missed", lambda: "2 of 3 votes" in site.shell("n1", "totemctl cluster status", check=False)
@@ -47,9 +48,9 @@ def test_two_nodes_get_each_others_address(make_site, count):
     site = make_site(count)
     swapped = {"n1": address_of(2), "n2": address_of(1)}
     for name in swapped:
-        site.power_off(name)
+        faults.power_off(site, site.node(name))
     for name, address in swapped.items():
-        site.power_on(name, address)
+        site.node(name).start(address=address)
     site.roles["a node that has quorum"] = "n3"
     site.follow(site.advice("n2", saying="waits at startup", only=r"\d$" if count == 5 else "--without-quorum"))
     site.assert_healthy()
@@ -62,11 +63,11 @@ def test_one_of_two_rooms_goes_on_alone(make_site):
     site.shell("n1", "totemctl service move app n3")
     began = time.monotonic()
     for name in "n3", "n4":
-        site.power_off(name)
+        faults.power_off(site, site.node(name))
     site.wait("the service has failed over", lambda: set(site.owners()) & {"n1", "n2"})
     site.wait("the room writes", lambda: site.writes("n2", time.monotonic() - 1) and site.writes("n1", began))
     for name in "n3", "n4":
-        site.power_on(name)
+        site.node(name).start()
     site.assert_healthy()
 
 
@@ -75,9 +76,9 @@ def test_nodes_without_votes_are_switched_off(make_site):
     for name in "n3", "n4":
         assert "warning" not in site.shell("n1", f"totemctl cluster node set {name} --votes 0")
     for name in "n3", "n4":
-        site.power_off(name)
+        faults.power_off(site, site.node(name))
     since = time.monotonic()
     site.wait("the voting nodes write", lambda: site.writes("n1", since) and site.writes("n2", since))
     for name in "n3", "n4":
-        site.power_on(name)
+        site.node(name).start()
     site.assert_healthy()

@@ -8,6 +8,7 @@ from dataclasses import replace
 
 import pytest
 
+from totemd_lab import faults
 from totemd_lab.booted import ROOT
 from totemd_lab.console import steps
 
@@ -21,19 +22,15 @@ PYTHON = "PYTHONPATH=/lab/source/src:/lab/packages LD_LIBRARY_PATH=/lab/python/l
 
 def type_section(site, title, **more_hosts):
     """Type the commands under one heading of the page, and compare their output."""
-    lines = PAGE.read_text().splitlines()
-    start = lines.index(f"## {title}")
-    end = next(number for number in range(start + 1, len(lines)) if lines[number].startswith("## "))
-    commands, output = [step for step in steps(PAGE) if start < step.line <= end], ""
-    assert commands
+    output = ""
 
     def renamed(text):
         return re.sub("|".join(NODES), lambda name: NODES[name[0]], text)
 
-    for step in commands:
+    for step in steps(PAGE, title):
         host = {**NODES, **more_hosts}[step.host]
         if step.command == "poweroff":
-            site.power_off(host)
+            faults.power_off(site, site.node(host))
             site.wait("n1 misses the node", lambda host=host: host not in ring(site, "n1"))
             continue
         output = site.shell(host, renamed(step.command), output if " join" in step.command else "")
@@ -42,7 +39,7 @@ def type_section(site, title, **more_hosts):
 
 
 def ring(site, host):
-    status = json.loads(site.shell(host, "totemctl status --json 2>/dev/null", check=False))
+    status = site.node(host).status()
     return {member["name"]: member["nodeid"] for member in status.get("members", ())}
 
 
@@ -63,7 +60,7 @@ def roll_back_all(site):
     """Give the nodes disks that were copied seconds apart, the first node's last, and boot them."""
     began, disks = time.monotonic(), {}
     for name in reversed(site.members):
-        with site.paused(name):
+        with faults.paused(site.node(name)):
             disks[name] = site.copy_disk(name)
         time.sleep(4)
     for name in site.members:
@@ -72,7 +69,7 @@ def roll_back_all(site):
         site.roll_back(name, disk)
     site.give_up_writes(since=began - 5)
     for name in site.members:
-        site.power_on(name)
+        site.node(name).start()
 
 
 def test_the_survivor_of_three_recovers_as_the_page_says_and_then_everything_is_restored_twice(make_site):
@@ -84,11 +81,11 @@ def test_the_survivor_of_three_recovers_as_the_page_says_and_then_everything_is_
     type_section(site, "Take backups")
     assert site.shell("n2", "stat -c %a /root/sea.backup").strip() == "600"
     site.shell("n2", "cp /root/sea.backup /lab/out/")
-    backup = site.hosts["n2"].out / "sea.backup"
+    backup = site.node("n2").out / "sea.backup"
 
     def fresh_host():
         name = site.spare()
-        shutil.copy(backup, site.hosts[name].out)
+        shutil.copy(backup, site.node(name).out)
         site.shell(name, "cp /lab/out/sea.backup /root/")
         return name
 
@@ -104,11 +101,11 @@ def test_the_survivor_of_three_recovers_as_the_page_says_and_then_everything_is_
 
     # The old cluster has run on, through a recovery. The first restore is lost as well.
     for name in site.members:
-        site.power_off(name)
+        faults.power_off(site, site.node(name))
     site.shell(fresh, "totemctl cluster restore /root/sea.backup")
     assert ring(site, fresh) == {fresh: 4}
     site.wait("the service runs", lambda: site.owners() == [fresh] and site.writes(fresh))
-    site.power_off(fresh)
+    faults.power_off(site, site.node(fresh))
     site.give_up_writes(since=began)
 
     fresh, spare, last = fresh_host(), site.spare(), site.spare()
@@ -123,7 +120,7 @@ def test_the_survivor_of_three_recovers_as_the_page_says_and_then_everything_is_
 
 def test_recovery_is_refused_while_nodes_answer_and_can_be_killed_and_repeated(make_site):
     site = make_site(3)
-    with site.paused("n2"), site.paused("n3"):
+    with faults.paused(site.node("n2")), faults.paused(site.node("n3")):
         site.wait("n1 is alone", lambda: len(ring(site, "n1")) == 1)
         assert "still answer: n2, n3" in site.shell("n1", "totemctl cluster recover --yes", check=False)
         saved = site.shell("n1", "totemctl cluster backup /root/b && totemctl cluster restore /root/b --check")
@@ -131,8 +128,8 @@ def test_recovery_is_refused_while_nodes_answer_and_can_be_killed_and_repeated(m
         assert "name a new file" in site.shell("n1", "totemctl cluster backup /root/b", check=False)
     site.assert_healthy()
 
-    site.power_off("n1")
-    site.power_off("n2")
+    faults.power_off(site, site.node("n1"))
+    faults.power_off(site, site.node("n2"))
     site.wait("n3 is alone", lambda: len(ring(site, "n3")) == 1)
     site.give_up_writes(since=time.monotonic() - 10)
     advice = site.advice("n3", only="cluster recover")
@@ -158,8 +155,8 @@ def test_all_nodes_are_restored_from_disks_copied_seconds_apart(make_site):
 
 def test_two_of_three_nodes_were_already_replaced(make_site):
     site = make_site(3)
-    site.power_off("n2")
-    site.power_off("n3")
+    faults.power_off(site, site.node("n2"))
+    faults.power_off(site, site.node("n3"))
     site.wait("n1 is alone", lambda: len(ring(site, "n1")) == 1)
     site.members = ["n1"]
     for name in ("n2", "n3"):
@@ -178,8 +175,8 @@ def test_both_nodes_of_a_witness_cluster_are_rolled_back_and_then_one_is_lost_wi
     site.assert_healthy()
     site.wait_for_witness("n2")
 
-    site.power_off(site.witness)
-    site.power_off("n1")
+    faults.power_off(site, site.node(site.witness))
+    faults.power_off(site, site.node("n1"))
     site.wait("n2 is alone", lambda: len(ring(site, "n2")) == 1)
     assert "no longer has a witness" in recover_as_advised(site, "n2")
     site.assert_healthy(["n2"])
@@ -193,18 +190,18 @@ def test_the_holder_of_the_witnesss_vote_is_lost(make_site):
         return [name for name, text in states.items() if "this node is stale" in text]
 
     began = time.monotonic()
-    with site.link_cut("n1", "n2"):
+    with faults.link_cut(site, site.node("n1"), site.node("n2")):
         site.wait("one node is stale", stale_nodes)
         (stale,) = stale_nodes()
         (holder,) = set(site.members) - {stale}
         refusal = site.shell(stale, "totemctl cluster recover --yes --powered-off", check=False)
         assert "still in contact with the witness" in refusal
-    site.power_off(stale)
+    faults.power_off(site, site.node(stale))
     alone = time.monotonic()
     site.wait("the holder writes alone", lambda: site.writes(holder, alone + 3))
-    site.power_off(holder)
+    faults.power_off(site, site.node(holder))
     site.give_up_writes(since=began)
-    site.power_on(stale)
+    site.node(stale).start()
     site.members = [stale]
     site.wait("the survivor is stale", stale_nodes)
     assert "taking the witness's vote" in recover_as_advised(site, stale)

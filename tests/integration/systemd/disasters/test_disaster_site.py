@@ -2,13 +2,15 @@
 
 import pytest
 
+from totemd_lab import faults
+
 pytestmark = [pytest.mark.root, pytest.mark.systemd, pytest.mark.long]
 
 
 def test_a_copied_disk_boots_elsewhere_and_a_missing_write_is_noticed(make_site):
     site = make_site(3)
     site.assert_healthy()
-    site.power_off("n3")
+    faults.power_off(site, site.node("n3"))
     disk = site.copy_disk("n3")
     site.roll_back("n3", disk)
     site.assert_safe()

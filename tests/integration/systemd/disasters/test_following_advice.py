@@ -7,6 +7,8 @@ import time
 
 import pytest
 
+from totemd_lab import faults
+
 pytestmark = [pytest.mark.root, pytest.mark.systemd, pytest.mark.long]
 
 STATE = "/var/lib/totemd"
@@ -15,19 +17,19 @@ STATE = "/var/lib/totemd"
 def reboot_with(site, name, damage):
     """Damage a node's files while its daemons are stopped, and boot it again."""
     site.shell(name, f"systemctl stop totemd totemd-files && {damage}")
-    site.power_off(name)
-    site.power_on(name)
+    faults.power_off(site, site.node(name))
+    site.node(name).start()
 
 
 def test_a_node_repairs_its_ring_number_and_its_configuration(make_site):
     site = make_site(3)
     reboot_with(site, "n1", f"truncate -s0 {STATE}/ringid_1 {STATE}/changes/committed {STATE}/changes/history")
     site.assert_healthy()
-    assert "ringid_1 was damaged" in site.hosts["n1"].journal()
+    assert "ringid_1 was damaged" in site.node("n1").journal()
 
 
 @pytest.mark.parametrize(
-    "faults",
+    "damages",
     [
         {"n1": (f"truncate -s0 {STATE}/identity", "identity"), "n2": ("truncate -s0 /etc/corosync/authkey", "authkey")},
         {
@@ -38,9 +40,9 @@ def test_a_node_repairs_its_ring_number_and_its_configuration(make_site):
     ],
     ids=["rejoin", "repair"],
 )
-def test_damaged_files(make_site, faults):
+def test_damaged_files(make_site, damages):
     site = make_site(3)
-    for name, (damage, cause) in faults.items():
+    for name, (damage, cause) in damages.items():
         reboot_with(site, name, damage)
         assert site.advice(name, "totemctl health", saying=cause)
         steps = site.advice(name, saying=rf"\A.*{cause}")
@@ -60,8 +62,8 @@ def test_a_read_only_state_directory_is_found_from_another_node(make_site):
 @pytest.mark.parametrize("forced", [False, True])
 def test_two_of_three_nodes_are_lost(make_site, forced):
     site = make_site(3)
-    site.power_off("n2")
-    site.power_off("n3")
+    faults.power_off(site, site.node("n2"))
+    faults.power_off(site, site.node("n3"))
     steps = site.advice("n1", saying="are down|are unreachable", only="recover")
     if forced:
         site.shell("n1", "totemctl cluster expected 1 --yes")
@@ -72,8 +74,8 @@ def test_two_of_three_nodes_are_lost(make_site, forced):
 
 def test_two_of_three_nodes_were_replaced_under_forced_quorum(make_site):
     site = make_site(3)
-    site.power_off("n2")
-    site.power_off("n3")
+    faults.power_off(site, site.node("n2"))
+    faults.power_off(site, site.node("n3"))
     site.advice("n1", only="recover")
     site.shell("n1", "totemctl cluster expected 1 --yes")
     site.members = ["n1"]
@@ -97,7 +99,7 @@ def test_both_nodes_of_a_witness_cluster_are_rolled_back(make_site):
         site.roll_back(name, disk)
     site.give_up_writes(since)
     for name in disks:
-        site.power_on(name)
+        site.node(name).start()
     steps = site.advice("n1", saying="rolled back", only="recover")
     for command in ("health", "cluster status", "cluster witness status"):
         assert "up to date" not in site.shell("n1", f"totemctl {command}", check=False)

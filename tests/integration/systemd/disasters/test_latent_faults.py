@@ -5,8 +5,8 @@ import re
 
 import pytest
 
+from totemd_lab import faults
 from totemd_lab.disasters.site import FLOATING_ADDRESS, address_of
-from totemd_lab.faults import impaired_port
 from totemd_lab.network.relay import Impairment
 from totemd_lab.places import run
 from totemd_lab.waiting import wait_until
@@ -103,19 +103,19 @@ def wait_named(site, victim, check, words):
 
 def start_mounts(site):
     for name in site.members:
-        site.hosts[name].add_fuse()
+        site.node(name).add_fuse()
         site.shell(name, f"systemctl start {MOUNT} && systemctl stop writer")
 
 
 @pytest.mark.parametrize(
-    ("victim", "faults"),
+    ("victim", "cases"),
     [("n2", MOUNTS), ("n2", FILES), ("n2", STANDBY), ("n1", OWNER)],
     ids=["mounts", "files", "standby", "owner"],
 )
-def test_every_node_names_the_fault_and_the_advice_repairs_it(make_site, victim, faults):
+def test_every_node_names_the_fault_and_the_advice_repairs_it(make_site, victim, cases):
     site = make_site(3, failure_timeout_s=5)
     start_mounts(site)
-    for check, words, fault, *repair in faults:
+    for check, words, fault, *repair in cases:
         wait_healthy(site)
         print(f"{victim}# {fault}")
         site.shell(victim, fault)
@@ -169,12 +169,12 @@ def test_faults_between_clients_and_a_service(make_site):
     wait_healthy(site)
 
     site.shell("n2", f"ip route del {route}; systemd-run --unit other {server}")
-    run(site.switch, ["ip", "link", "set", site.hosts["n2"].port, "mtu", "1200"])
-    faults = ("web when it runs on .*2: there is no IPv4 default", "lost between .*2 and", "2: another .* port 8080")
-    wait_for(site, "n3", lambda output: all(re.search(words, output) for words in faults))
+    run(site.bridge.place, ["ip", "link", "set", site.node("n2").port, "mtu", "1200"])
+    findings = ("web when it runs on .*2: there is no IPv4 default", "lost between .*2 and", "2: another .* port 8080")
+    wait_for(site, "n3", lambda output: all(re.search(words, output) for words in findings))
     assert "python3" in site.shell("n2", "ss -ltnp sport = :8080")
     assert "app running on n1, web running on n1" in site.shell("n3", "totemctl health", check=False)
-    run(site.switch, ["ip", "link", "set", site.hosts["n2"].port, "mtu", "1500"])
+    run(site.bridge.place, ["ip", "link", "set", site.node("n2").port, "mtu", "1500"])
     assert "web is running on n2" not in site.shell("n1", "totemctl service move web n2 --timeout 8", check=False)
 
     site.shell("n2", f"ip route add {route}; systemctl stop other")
@@ -183,9 +183,9 @@ def test_faults_between_clients_and_a_service(make_site):
     site.assert_safe()
 
 
-def test_a_slow_link(make_site, tmp_path):
+def test_a_slow_link(make_site):
     site = make_site(3, failure_timeout_s=15)
-    with impaired_port(site.switch, site.hosts["n2"].port, Impairment(delay_s=0.4)):
+    with faults.impaired(site, site.node("n2"), Impairment(delay_s=0.4)):
         wait_named(site, "n2", "latency", "the network of .*2")
     wait_healthy(site)
 

@@ -3,11 +3,11 @@
 import json
 import re
 import time
-from itertools import pairwise
 
 import pytest
 
 from totemd_lab.disasters.site import address_of
+from totemd_lab.judges.writes import longest_gap_s
 from totemd_lab.places import run
 
 pytestmark = [pytest.mark.root, pytest.mark.systemd, pytest.mark.long]
@@ -17,8 +17,7 @@ BROKEN_PATH = r"nicast from (node 3|n3 \(3\)) to (node 2|n2 \(2\)) is lost"
 
 
 def longest_pause_s(site, name, since):
-    times = [since, *(at for at, _ in site.writes(name, since)), time.monotonic()]
-    return max(later - earlier for earlier, later in pairwise(times))
+    return longest_gap_s((at for at, _ in site.writes(name, since)), since, time.monotonic())
 
 
 def ring_of(site):
@@ -30,12 +29,12 @@ def test_snooping_without_a_querier(make_site):
     # The bridge believes in a querier that has gone, so that no host renews its membership.
     bridge = "ip link set br0 type bridge"
     times = "mcast_membership_interval 300 mcast_query_interval 100 mcast_query_response_interval 50"
-    run(site.switch, f"{bridge} mcast_snooping 1 {times} mcast_startup_query_interval 50".split())
+    run(site.bridge.place, f"{bridge} mcast_snooping 1 {times} mcast_startup_query_interval 50".split())
     since = time.monotonic()
-    run(site.switch, f"{bridge} mcast_querier 1".split())
+    run(site.bridge.place, f"{bridge} mcast_querier 1".split())
     for name in site.members:
-        run(site.switch, f"bridge link set dev {site.hosts[name].port} mcast_flood off".split())
-    run(site.switch, f"{bridge} mcast_querier 0".split())
+        run(site.bridge.place, f"bridge link set dev {site.node(name).port} mcast_flood off".split())
+    run(site.bridge.place, f"{bridge} mcast_querier 0".split())
 
     site.advice("n2", only="mcast_querier", saying="IGMP snooping")
     site.shell("n3", "systemctl restart totemd")
@@ -47,7 +46,7 @@ def test_snooping_without_a_querier(make_site):
         assert "IGMP snooping but no querier" in " ".join(site.shell("n2", f"totemctl {command}", check=False).split())
 
     (step,) = site.advice("n2", only="mcast_querier")
-    run(site.switch, step.command.replace("BRIDGE", "br0").split())
+    run(site.bridge.place, step.command.replace("BRIDGE", "br0").split())
     site.assert_healthy(timeout_s=90)
 
 

@@ -2,27 +2,18 @@
 
 import pytest
 
-from totemd_lab.named_hosts import read_reports
+from totemd_lab import faults
+from totemd_lab.judges import clients
+from totemd_lab.judges.writes import read_reports
 from totemd_lab.slew import FAST, SLOW, build_slew, slewed
 
 pytestmark = [pytest.mark.root, pytest.mark.systemd, pytest.mark.long]
 
 UNITS = ("totemd", "totemd-files", "totemd-services")
 
-WATCH_QUORUM = """
-import json, time
-from totemd.client.blocking import connect
-with connect() as client:
-    while True:
-        asked_at = time.monotonic()
-        ring = client.status()
-        print(json.dumps([asked_at, time.monotonic(), ring.quorate, len(ring.members)]), flush=True)
-        time.sleep(0.05)
-"""
-
 
 def slew(site, name, rate):
-    host = site.hosts[name]
+    host = site.node(name)
     build_slew(host.out)
     variables = " ".join(f"{key}={value}" for key, value in slewed("/usr/local/lib/slew.so", rate).items())
     site.shell(name, "install -m 755 /lab/out/slew.so /usr/local/lib/")
@@ -36,12 +27,10 @@ def slew(site, name, rate):
 
 
 def watch_quorum(site, name):
-    (site.hosts[name].out / "watch.py").write_text(WATCH_QUORUM)
-    variables = "-E PYTHONPATH=/lab/source/src:/lab/packages -E LD_LIBRARY_PATH=/lab/python/lib"
     output = "-p StandardOutput=append:/lab/out/quorum"
-    site.shell(name, f"systemd-run {variables} {output} /lab/python/bin/python3 -BP /lab/out/watch.py")
-    site.wait("quorum is watched", lambda: read_reports(site.hosts[name].out / "quorum", 0))
-    return lambda: read_reports(site.hosts[name].out / "quorum", 0)
+    site.shell(name, f"systemd-run -p '{clients.ENVIRONMENT}' {output} {clients.COMMAND} quorum")
+    site.wait("quorum is watched", lambda: read_reports(site.node(name).out / "quorum", 0))
+    return lambda: read_reports(site.node(name).out / "quorum", 0)
 
 
 def test_slewed_clocks_cause_no_overlap(make_site):
@@ -54,10 +43,10 @@ def test_slewed_clocks_cause_no_overlap(make_site):
     assert site.owners() == ["n1"]
     alone, majority = watch_quorum(site, "n1"), watch_quorum(site, "n2")
 
-    with site.cut_off("n1"):
+    with faults.cut_off(site, site.node("n1")):
         site.wait("the service has moved", lambda: site.owners() in (["n2"], ["n3"]), 60)
-        last_claim = max(asked_at for asked_at, _, quorate, _ in alone() if quorate)
-        next_claim = min(answered_at for _, answered_at, quorate, size in majority() if quorate and size == 2)
+        last_claim = max(asked_at for _, asked_at, quorate, _ in alone() if quorate)
+        next_claim = min(answered_at for answered_at, _, quorate, size in majority() if quorate and size == 2)
         assert last_claim < next_claim, f"both sides had quorum for {last_claim - next_claim:.2f} s"
         site.assert_safe()
     site.assert_healthy(timeout_s=90)

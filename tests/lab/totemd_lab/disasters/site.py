@@ -5,21 +5,21 @@ import re
 import tempfile
 import time
 from collections.abc import Iterable, Sequence
-from contextlib import ExitStack, closing
+from contextlib import ExitStack
 from itertools import count
 from pathlib import Path
 from typing import Any
 
-from totemd_lab.booted import WORK_TREE, Image, MachineRoom, cgroup_of
-from totemd_lab.disasters import writer
+from totemd_lab import faults
+from totemd_lab.booted import NETWORK, WORK_TREE, BootedCluster, Image
 from totemd_lab.disasters.advice import Step, steps_in
-from totemd_lab.failover.judge import copies
-from totemd_lab.failover.observer import Holders
-from totemd_lab.named_hosts import NamedHosts, read_reports
+from totemd_lab.judges import clients
+from totemd_lab.judges.holders import Holders, copies, two_copies
+from totemd_lab.judges.writes import lost_writes, read_reports
 from totemd_lab.waiting import wait_until
 
 SERVICE = "app"
-FLOATING_ADDRESS = MachineRoom.SETTINGS.network.format(100)
+FLOATING_ADDRESS = NETWORK.format(100)
 PARTS = {"app.service", FLOATING_ADDRESS}
 SPARES_MAX = 5
 CLONES = ("clone1", "clone2")
@@ -30,10 +30,10 @@ _UNITS = {
 [Service]
 ExecStart=sh -c 'echo $$(date +%%s%%N) $$TOTEMD_FENCING_TOKEN >>/lab/out/service-tokens; exec sleep infinity'
 """,
-    "writer.service": """\
+    "writer.service": f"""\
 [Service]
-Environment=PYTHONPATH=/lab/source/src:/lab/packages LD_LIBRARY_PATH=/lab/python/lib
-ExecStart=/lab/python/bin/python3 -BP /lab/source/tests/lab/totemd_lab/disasters/writer.py
+{clients.ENVIRONMENT}
+ExecStart={clients.COMMAND} write-and-lock
 StandardOutput=append:/lab/out/writer
 StandardError=journal
 [Install]
@@ -45,10 +45,10 @@ _LEADS_ON = re.compile(r"totemctl (why|health|cluster (doctor|witness status))")
 
 def address_of(number: int) -> str:
     """Return the address that the host `n{number}` has at first."""
-    return MachineRoom.SETTINGS.network.format(number)
+    return NETWORK.format(number)
 
 
-class Site(NamedHosts):
+class Site(BootedCluster):
     """The nodes n1, n2 ..., each with a writer, and the service "app", which starts on n1. `stack` removes them.
 
     The witness, if any, is the next host. `members` are the hosts that `assert_healthy` expects in the cluster.
@@ -63,7 +63,6 @@ class Site(NamedHosts):
         failure_timeout_s: float = 2,
         image: Image = WORK_TREE,
     ) -> None:
-        self._room = stack.enter_context(closing(MachineRoom(image)))
         self._disks = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="totemd-disks-")))
         self._disk_numbers = count()
         self._given_up: list[tuple[float, float]] = []
@@ -72,11 +71,12 @@ class Site(NamedHosts):
         self.roles: dict[str, str] = {}
         """The hosts that phrases in advice stand for, such as "the new host"."""
         names = [*self.members, *self._unused, *CLONES]
-        self.holders = Holders(stack, [*map(cgroup_of, names)], names, interval_s=0.05)
-        super().__init__(self._room, _UNITS, self.members)
+        self.holders = Holders(stack, names, interval_s=0.05)
+        super().__init__(self.members, _UNITS, image=image)
+        stack.enter_context(self)
         self.create_cluster(self.members, failure_timeout_s)
         self.witness = self._add_witness() if witness else ""
-        self.shell("n1", f"totemctl files wait --no-mount && totemctl files mkdir {writer.DIRECTORY}")
+        self.shell("n1", f"totemctl files wait --no-mount && totemctl files mkdir {clients.DIRECTORY}")
         for name in self.members:
             self.shell(name, "systemctl enable --now writer")
         self.shell(
@@ -88,7 +88,7 @@ class Site(NamedHosts):
 
     def _add_witness(self) -> str:
         name = self.spare(writes=False)
-        self.shell(name, "totemctl witness join", self.shell("n1", "totemctl cluster invite --witness"))
+        self.add_witness(name, via="n1")
         self.roles = {"the witness": name, "its host": name}
         return name
 
@@ -96,7 +96,7 @@ class Site(NamedHosts):
         """Boot a fresh host, and return its name. Advice for "the new host" goes to the latest one."""
         name = self._unused.pop(0)
         enabled = ["writer.service", "totemd.service"] if writes else []
-        self.hosts[name] = self._room.power_on(int(name[1:]), 0, self.units, enabled)
+        self.boot(int(name[1:]), 0, _UNITS, enabled)
         self.roles["(the|a|each) (new|fresh) host"] = name
         return name
 
@@ -105,26 +105,22 @@ class Site(NamedHosts):
         self.shell(name, "totemctl cluster join", self.shell(via, f"totemctl cluster invite {invite_options}"))
         self.members.append(name)
 
-    def power_on(self, name: str, address: str = "") -> None:
-        """Boot a host that is off, at a new address if one is given. Its daemons start in the background."""
-        self.hosts[name].power_on(address=address and f"{address}/24")
-
     def copy_disk(self, name: str) -> Path:
         """Take a snapshot of a host's disk, for `roll_back` or `clone`. The host may be on or off."""
         archive = self._disks / f"{name}-{next(self._disk_numbers)}.tar"
-        self.hosts[name].copy_disk(archive)
+        self.node(name).copy_disk(archive)
         return archive
 
     def roll_back(self, name: str, disk: Path) -> None:
         """Cut a host's power and give it the disk `disk`. It stays off."""
-        if self.hosts[name].is_on():
-            self.power_off(name)
-        self.hosts[name].restore_disk(disk)
+        if self.node(name).running():
+            faults.power_off(self, self.node(name))
+        self.node(name).restore_disk(disk)
 
     def clone(self, disk: Path, number: int) -> str:
-        """Boot a further host from `disk` at `address_of(number)`, which may be in use. Return its key in `hosts`."""
-        name = next(name for name in CLONES if name not in self.hosts)
-        self.hosts[name] = self._room.clone(name, number, self.units, disk)
+        """Boot a further host from `disk` at `address_of(number)`, which may be in use. Return its name."""
+        name = next(name for name in CLONES if all(node.name != name for node in self.nodes))
+        self.boot(number, 0, _UNITS, name=name, disk=disk)
         return name
 
     def advice(self, name: str, command: str = "totemctl why", *, only: str = "", saying: str = "") -> list[Step]:
@@ -147,7 +143,7 @@ class Site(NamedHosts):
 
     def steps_in(self, name: str, output: str) -> list[Step]:
         """Return the steps in a text that the host `name` has printed."""
-        return steps_in(output, name, [member for member in self.members if self.hosts[member].is_on()], self.roles)
+        return steps_in(output, name, [member for member in self.members if self.node(member).running()], self.roles)
 
     def follow(self, steps: Iterable[Step], depth: int = ADVICE_DEPTH_MAX, **values: str) -> str:
         """Type the commands, and return their output. `values` fill in placeholders: ADDRESS="10.78.0.7".
@@ -159,8 +155,8 @@ class Site(NamedHosts):
         outputs, ticket = "", ""
         for name, template in steps:
             command = re.sub(r"\b[A-Z][A-Z_]+\b", lambda word: values.get(word[0], word[0]), template)
-            (self.hosts[name].out / "input").write_text(ticket if " join" in command else "")
-            status, output = self.hosts[name].run("sh", "-c", f"exec </lab/out/input; {command}", timeout_s=60)
+            host = self.node(name)
+            status, output = host.run(*host.script(command, ticket if " join" in command else ""), timeout_s=60)
             print(f"{name}# {command}\n{output}")
             assert "Traceback" not in output, output
             outputs += output
@@ -180,7 +176,7 @@ class Site(NamedHosts):
         return [(at, values[0]) for at, *values in self._reports(name, "write", since)]
 
     def _reports(self, name: str, kind: str, since: float = 0) -> list[list[Any]]:
-        reports = read_reports(self.hosts[name].out / "writer", since)
+        reports = read_reports(self.node(name).out / "writer", since)
         return [[at, *values] for at, found, *values in reports if found == kind]
 
     def give_up_writes(self, since: float) -> None:
@@ -203,15 +199,14 @@ class Site(NamedHosts):
             return not problem
 
         if not wait_until(works, timeout_s, 1):
-            journals = (f"--- {name}\n{host.journal()[-4000:]}" for name, host in self.hosts.items() if host.is_on())
-            print(*journals, sep="\n")
+            print(*(f"--- {host.name}\n{host.journal()[-4000:]}" for host in self.running()), sep="\n")
             raise AssertionError(problem + "".join(self._diagnosis(name) for name in self.members))
         self.assert_safe()
-        acknowledged = [write for name in self.hosts for write in self.writes(name)]
+        acknowledged = [write for host in self.nodes for write in self.writes(host.name)]
         kept = {file for at, file in acknowledged if not any(start <= at <= end for start, end in self._given_up)}
         for name in self.members:
-            lost = kept - set(self.shell(name, f"totemctl files ls --consistent {writer.DIRECTORY}").split())
-            assert not lost, f"{name} lacks {len(lost)} acknowledged writes: {sorted(lost)[:5]}"
+            stored = self.shell(name, f"totemctl files ls --consistent {clients.DIRECTORY}").split()
+            assert not (lost := list(lost_writes(name, kept, stored))), lost
 
     def _diagnosis(self, name: str) -> str:
         return f"\n{name}# totemctl why\n{self.shell(name, 'totemctl why', check=False)}"
@@ -226,7 +221,7 @@ class Site(NamedHosts):
         if not any(held[name] >= PARTS for name in self.members):
             return f"the service runs on no member, but on {self.owners()}"
         for name in self.members:
-            status, output = self.hosts[name].run("totemctl", "health", "--timeout", "10")
+            status, output = self.node(name).run("totemctl", "health", "--timeout", "10")
             if status:
                 return f"{name}# totemctl health\n{output}"
         ring = json.loads(self.shell(self.members[0], "totemctl status --json"))["members"]
@@ -235,15 +230,14 @@ class Site(NamedHosts):
     def assert_safe(self) -> None:
         """Assert that the service never ran twice, and that no fencing token went backwards, on any host."""
         self._assert_one_copy()
-        grants = [grant for name in self.hosts for grant in self._reports(name, "token")]
+        grants = [grant for host in self.nodes for grant in self._reports(host.name, "token")]
         for _, asked, token in grants:
             earlier = max((other for at, _, other in grants if at < asked), default=0)
             assert token > earlier, f"the lock's token went from {earlier} to {token} at {asked:.1f}"
-        files = [host.out / "service-tokens" for host in self.hosts.values()]
+        files = [host.out / "service-tokens" for host in self.nodes]
         starts = sorted(line.split() for file in files if file.exists() for line in file.read_text().splitlines())
         tokens = [int(token) for _, token in starts]
         assert tokens == sorted(tokens), f"the service's tokens went backwards: {tokens}"
 
     def _assert_one_copy(self) -> None:
-        for sample in self.holders.samples():
-            assert len(found := copies(sample, PARTS)) < 2, f"the service ran twice at {sample.at:.2f}: {found}"
+        assert not (twice := next(two_copies(self.holders.samples(), PARTS), "")), f"the service ran twice {twice}"

@@ -13,8 +13,8 @@ from subprocess import TimeoutExpired
 from totemd_lab.builds import snapshot
 from totemd_lab.failover import rounds
 from totemd_lab.failover.graphs import SHAPES
-from totemd_lab.failover.judge import Violation
 from totemd_lab.failover.steps import STEPS
+from totemd_lab.judges.services import Violation
 from totemd_lab.places import LabError
 
 

@@ -3,16 +3,13 @@
 import shlex
 import shutil
 import time
-from collections.abc import Iterator
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack
 from pathlib import Path
 
-from totemd_lab.booted import WORK_TREE, Image, MachineRoom
+from totemd_lab.booted import NAMES, WORK_TREE, BootedCluster, Image
 from totemd_lab.configuration import Member, RingSettings, corosync_conf
-from totemd_lab.failover.observer import Observer
-from totemd_lab.failover.probes import IPV4, IPV6
-from totemd_lab.named_hosts import NAMES, NamedHosts
-from totemd_lab.places import run
+from totemd_lab.judges.outages import Observer
+from totemd_lab.judges.probes import IPV4, IPV6
 from totemd_lab.stack import fencing, sbd
 
 _SUBNET = """\
@@ -27,35 +24,27 @@ WantedBy=multi-user.target
 """
 
 
-class WebCluster(NamedHosts):
+class WebCluster(BootedCluster):
     """Hosts with nginx installed, and an observer. `stack` removes them."""
 
-    nodes: tuple[str, ...] = NAMES
+    members: tuple[str, ...] = NAMES
     parts: tuple[str, ...] = ("nginx.service", IPV4)
     debian_units: tuple[str, ...] = ()
 
     def __init__(self, stack: ExitStack, image: Image = WORK_TREE) -> None:
-        room = stack.enter_context(closing(MachineRoom(image)))
         units = {name: Path("/lib/systemd/system", name).read_text() for name in ("nginx.service", *self.debian_units)}
-        super().__init__(room, {"subnet@.service": _SUBNET, **units})
-        self.observer = Observer(stack, room.bridge, [host.cgroup for host in self.hosts.values()], self.parts)
+        super().__init__(NAMES, {"subnet@.service": _SUBNET, **units}, image=image)
+        stack.enter_context(self)
+        self.observer = Observer(stack, self, self.parts)
 
     def add_subnet(self) -> None:
         """Give each host its own addresses in the subnets of the floating addresses."""
         for number, name in enumerate(NAMES, 1):
             self.shell(name, f"systemctl enable --now subnet@{number}")
 
-    def wait_for_owner(self, other_than: str = "") -> str:
-        """Wait until exactly one host, not counting `other_than`, has the service and answers. Return its name."""
-        self.wait("one host has the service", lambda: len(self.observer.owners() - {other_than}) == 1)
-        now = time.monotonic()
-        self.wait("the service answers", lambda: self.observer.answered(now))
-        (owner,) = self.observer.owners() - {other_than}
-        return owner
-
     def next_node(self, node: str) -> str:
         """Return the node that follows `node`, in a circle."""
-        return self.nodes[(self.nodes.index(node) + 1) % len(self.nodes)]
+        return self.members[(self.members.index(node) + 1) % len(self.members)]
 
     def time_restart(self) -> float:
         """Return the seconds that nginx needs to stop and start. Call it before the cluster manages nginx."""
@@ -77,27 +66,24 @@ class Totemd(WebCluster):
     def __init__(self, stack: ExitStack, options: str = "", *, witness: bool = False, image: Image = WORK_TREE) -> None:
         super().__init__(stack, image)
         self._options, self._witness = options, witness
-        self.nodes = NAMES[:2] if witness else NAMES
+        self.members = NAMES[:2] if witness else NAMES
 
     def install(self) -> None:
         """Create the cluster and the service."""
-        for node in self.nodes:
-            self.hosts[node].add_fuse()
-        self.create_cluster(self.nodes, failure_timeout_s=1)
+        for node in self.members:
+            self.node(node).add_fuse()
+        self.create_cluster(self.members, failure_timeout_s=1)
         if self._witness:
-            self.shell("tope", "totemctl witness join", self.shell("hake", "totemctl cluster invite --witness"))
+            self.add_witness("tope", via="hake")
         self.add_subnet()
         addresses = f"--address {IPV4}/24 --address {IPV6}/64"
         self.shell("hake", f"totemctl service add web --unit nginx.service {addresses} {self._options}")
 
     def wait_for_standby(self, node: str) -> None:
         """Wait until `node` could take over."""
-        self.hosts[node].wait_active("totemd")
-        self.wait(f"{node} is in the ring", lambda: self.readmit(node, self.next_node(node)) == len(self.nodes))
-        self.shell(node, "totemctl files wait --timeout 150")
-        self.hosts[node].wait_active("totemd-services")
+        self.wait_for_runner(node, self.members, files_timeout_s=150)
         if self._witness:
-            for each in self.nodes:
+            for each in self.members:
                 self.wait_for_witness(each)
 
 
@@ -131,8 +117,8 @@ class Keepalived(WebCluster):
 
     def wait_for_standby(self, node: str) -> None:
         """Wait until `node` could take over."""
-        self.hosts[node].wait_active("keepalived")
-        self.hosts[node].wait_active("nginx")
+        self.node(node).wait_active("keepalived")
+        self.node(node).wait_active("nginx")
 
 
 _CIB = f"""\
@@ -172,9 +158,9 @@ class Pacemaker(WebCluster):
             environment=" ".join(f"{key}={value}" for key, value in sbd.ENVIRONMENT.items()),
             command=shlex.join([*sbd.NO_REBOOT, "sh", "-ec", both]),
         )
-        self._watchdogs = {node: sbd.Watchdog(host.out / "watchdog") for node, host in self.hosts.items()}
-        for node, host in self.hosts.items():
-            shutil.copytree(sbd.UNPACKED, host.out / "sbd")
+        self.watchdogs = {host.name: sbd.Watchdog(host.out / "watchdog") for host in self.nodes}
+        for node in NAMES:
+            shutil.copytree(sbd.UNPACKED, self.node(node).out / "sbd")
             self.shell(node, "cp /lab/out/sbd/* /usr/sbin && cat >/etc/corosync/corosync.conf", conf)
             self.shell(node, "install -Dm644 /dev/stdin /etc/systemd/system/pacemaker.service.d/sbd.conf", drop_in)
             self.shell(node, "systemctl enable --now --no-block pacemaker")
@@ -188,13 +174,5 @@ class Pacemaker(WebCluster):
         self.wait("all nodes are online", lambda: online in self.shell(node, "crm_mon -1", check=False))
         time.sleep(fencing.SETTLE_S)
 
-    @contextmanager
-    def cut_off(self, name: str) -> Iterator[None]:
-        """Drop all traffic of a host, and act as its watchdog, which resets it."""
-        run(self.switch, ["ip", "link", "set", self.hosts[name].port, "nomaster"])
-        self.wait("the watchdog expires", self._watchdogs[name].expired)
-        with self.powered_off(name):
-            yield
 
-
-Cluster = Totemd | Keepalived | Pacemaker
+Product = Totemd | Keepalived | Pacemaker

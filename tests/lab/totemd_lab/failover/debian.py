@@ -2,15 +2,13 @@
 
 import shutil
 from collections.abc import Sequence
-from contextlib import ExitStack, closing
+from contextlib import ExitStack
 from dataclasses import replace
 from pathlib import Path
 
-from totemd_lab.booted import ROOT, Image, MachineRoom
-from totemd_lab.named_hosts import NAMES, NamedHosts
-from totemd_lab.places import Machine, run
+from totemd_lab.booted import NAMES, NETWORK, BootedCluster, Image
 
-IPV4 = MachineRoom.SETTINGS.network
+IPV4 = NETWORK
 IPV6 = "2001:db8::{}"
 FOREIGN = "198.51.100.{}"
 """A subnet in which no host has an address of its own."""
@@ -98,63 +96,41 @@ def own_addresses(node: str) -> tuple[str, str]:
     return IPV4.format(number), IPV6.format(number)
 
 
-def others(node: str) -> list[str]:
-    return [name for name in NAMES if name != node]
-
-
-class DebianCluster(NamedHosts):
+class DebianCluster(BootedCluster):
     """Three nodes without services, whose networks `managers` configure. `stack` removes them."""
 
     def __init__(self, stack: ExitStack, image: Image, managers: Sequence[str]) -> None:
-        room = stack.enter_context(closing(MachineRoom(replace(image, prepare=_PREPARE))))
         units = {name: Path("/lib/systemd/system", name).read_text() for name in _STANDARD_UNITS}
-        super().__init__(room, units | _UNITS)
+        super().__init__(NAMES, units | _UNITS, image=replace(image, prepare=_PREPARE))
+        stack.enter_context(self)
         self.managers = dict(zip(NAMES, managers, strict=True))
-        for node, host in self.hosts.items():
+        for host in self.nodes:
             host.add_fuse()
-            self._configure_network(node)
+            self._configure_network(host.name)
         self.create_cluster(NAMES, failure_timeout_s=1)
 
     def _configure_network(self, node: str) -> None:
         ipv4, ipv6 = own_addresses(node)
         values = {"ipv4": ipv4, "ipv6": ipv6, "gateway": IPV4.format(254)}
         if self.managers[node] == "ifupdown":
-            self.shell(node, f"dpkg --install --no-triggers {self.provide(node, 'network')}/*.deb")
-            self.write(node, "/etc/network/interfaces", _INTERFACES.format(**values))
+            self.node(node).install("network")
+            self.node(node).write("/etc/network/interfaces", _INTERFACES.format(**values))
             self.shell(node, "systemctl enable networking && systemctl restart networking")
         else:
-            self.write(node, "/etc/systemd/network/eth0.network", _NETWORK.format(**values))
+            self.node(node).write("/etc/systemd/network/eth0.network", _NETWORK.format(**values))
             self.shell(node, "systemctl enable --now systemd-networkd")
         self.wait(f"{node} has its routes", lambda: "203.0.113.0" in self.shell(node, "ip route"))
-
-    def provide(self, node: str, packages: str) -> str:
-        """Copy a set of tests/lab/fetch-debs to a host, and return its directory there."""
-        run(Machine(), [str(ROOT / "tests/lab/fetch-debs"), packages], timeout_s=100)
-        shutil.copytree(ROOT / "build/debs" / packages, self.hosts[node].out / packages)
-        return f"/lab/out/{packages}"
-
-    def path(self, node: str, path: str) -> Path:
-        """Return a host's file as seen from outside. `path` must not contain symbolic links."""
-        return Path(f"/proc/{self.hosts[node].pid}/root{path}")
-
-    def write(self, node: str, path: str, text: str) -> None:
-        self.path(node, path).parent.mkdir(parents=True, exist_ok=True)
-        self.path(node, path).write_text(text)
 
     def install_units(self, files: dict[str, str]) -> None:
         """Put unit files on all hosts, where packages put them."""
         for node in NAMES:
             for name, text in files.items():
-                self.write(node, f"/usr/lib/systemd/system/{name}", text)
+                self.node(node).write(f"/usr/lib/systemd/system/{name}", text)
             self.shell(node, "systemctl daemon-reload")
-
-    def wait_for_member(self, node: str) -> None:
-        """Wait until a node is back in the ring."""
-        self.wait(f"{node} is in the ring", lambda: self.readmit(node, others(node)[0]) == len(NAMES))
 
     def upgrade(self, node: str, image: Image) -> None:
         """Replace totemd on a running host with a plain build, and run the package's postinst."""
-        host = self.hosts[node]
+        host = self.node(node)
         host.image = replace(image, prepare=_PREPARE)
         shutil.copytree(image.source, host.out / "upgrade")
         self.shell(node, _UPGRADE)

@@ -7,10 +7,11 @@ from contextlib import AbstractContextManager, contextmanager
 from dataclasses import dataclass
 from typing import Literal
 
-from totemd_lab.failover.clusters import Cluster
-from totemd_lab.failover.observer import Outcome
-from totemd_lab.failover.probes import REQUEST_TIMEOUT_S
-from totemd_lab.named_hosts import NamedHosts
+from totemd_lab import faults
+from totemd_lab.booted import BootedNode
+from totemd_lab.failover.clusters import Pacemaker, Product
+from totemd_lab.judges.outages import Outcome
+from totemd_lab.judges.probes import REQUEST_TIMEOUT_S
 
 BYSTANDER_FAULT_S = 10
 """Long enough for the ring to evict even a paused node, whose host still answers."""
@@ -23,72 +24,84 @@ class Event:
     title: str
     kind: Literal["failure", "hang", "planned", "bystander"]
     """A bystander's event happens to another node; the other kinds happen to the owner."""
-    inject: Callable[[Cluster, str], AbstractContextManager[None]]
+    inject: Callable[[Product, BootedNode], AbstractContextManager[None]]
     """Applies the event to a node, and undoes it on exit."""
 
 
 @contextmanager
-def _hung(cluster: Cluster, node: str) -> Iterator[None]:
-    cluster.shell(node, "systemctl kill --signal=STOP totemd totemd-services")
+def _hung(cluster: Product, node: BootedNode) -> Iterator[None]:
+    cluster.shell(node.name, "systemctl kill --signal=STOP totemd totemd-services")
     yield
-    cluster.shell(node, "systemctl kill --signal=CONT totemd")
+    cluster.shell(node.name, "systemctl kill --signal=CONT totemd")
 
 
 @contextmanager
-def _moved(cluster: Cluster, node: str) -> Iterator[None]:
-    cluster.shell(node, cluster.move.format(target=cluster.next_node(node)))
+def _moved(cluster: Product, node: BootedNode) -> Iterator[None]:
+    cluster.shell(node.name, cluster.move.format(target=cluster.next_node(node.name)))
     yield
 
 
 @contextmanager
-def _drained(cluster: Cluster, node: str) -> Iterator[None]:
-    cluster.shell(node, cluster.drain.format(node=node))
+def _drained(cluster: Product, node: BootedNode) -> Iterator[None]:
+    cluster.shell(node.name, cluster.drain.format(node=node.name))
     yield
-    cluster.shell(node, cluster.undrain.format(node=node))
+    cluster.shell(node.name, cluster.undrain.format(node=node.name))
 
 
 @contextmanager
-def _flapping(cluster: Cluster, node: str) -> Iterator[None]:
+def _cut_off(cluster: Product, node: BootedNode) -> Iterator[None]:
+    with faults.cut_off(cluster, node):
+        if isinstance(cluster, Pacemaker):
+            # Act as the host's watchdog, which resets it.
+            cluster.wait("the watchdog expires", cluster.watchdogs[node.name].expired)
+            node.kill()
+        yield
+    if isinstance(cluster, Pacemaker):
+        node.start()
+
+
+@contextmanager
+def _flapping(cluster: Product, node: BootedNode) -> Iterator[None]:
     for down_s in (0.5, 1.2, 2.0):
-        with cluster.cut_off(node):
+        with faults.cut_off(cluster, node):
             time.sleep(down_s)
         time.sleep(1)
     yield
 
 
 @contextmanager
-def _paused_with_notice(cluster: Cluster, node: str) -> Iterator[None]:
-    cluster.shell(node, f"totemctl pause {2 * BYSTANDER_FAULT_S}")
-    with cluster.paused(node):
+def _paused_with_notice(cluster: Product, node: BootedNode) -> Iterator[None]:
+    cluster.shell(node.name, f"totemctl pause {2 * BYSTANDER_FAULT_S}")
+    with faults.paused(node):
         yield
 
 
 EVENTS = {
     "move": Event("`service move`", "planned", _moved),
     "drain": Event("`cluster drain`", "planned", _drained),
-    "reboot": Event("owner reboots cleanly", "planned", NamedHosts.shut_down),
-    "power-off": Event("owner powered off", "failure", NamedHosts.powered_off),
-    "cut-off": Event("owner cut off", "failure", lambda cluster, node: cluster.cut_off(node)),
+    "reboot": Event("owner reboots cleanly", "planned", lambda _, node: faults.stopped(node)),
+    "power-off": Event("owner powered off", "failure", faults.powered_off),
+    "cut-off": Event("owner cut off", "failure", _cut_off),
     "hang": Event("owner's daemon and runner hang", "hang", _hung),
-    "other-off": Event("another node powered off", "bystander", NamedHosts.powered_off),
-    "other-pauses": Event("another node pauses", "bystander", NamedHosts.paused),
+    "other-off": Event("another node powered off", "bystander", faults.powered_off),
+    "other-pauses": Event("another node pauses", "bystander", lambda _, node: faults.paused(node)),
     "other-announces": Event("another node pauses after `totemctl pause`", "bystander", _paused_with_notice),
     "other-flaps": Event("another node's link flaps", "bystander", _flapping),
 }
 
 
-def run_event(cluster: Cluster, event: Event) -> Outcome:
+def run_event(cluster: Product, event: Event) -> Outcome:
     """Apply an event to a healthy cluster and undo it. The outcome includes the node's return."""
-    owner = cluster.wait_for_owner()
+    owner = cluster.observer.wait_for_owner()
     node = cluster.next_node(owner) if event.kind == "bystander" else owner
     # Let earlier requests time out, and avoid a fixed phase relative to the cluster's timers.
     time.sleep(REQUEST_TIMEOUT_S + random.uniform(0, 0.5))
     began = time.monotonic()
-    with event.inject(cluster, node):
+    with event.inject(cluster, cluster.node(node)):
         if event.kind == "bystander":
             time.sleep(max(0, began + BYSTANDER_FAULT_S - time.monotonic()))
         else:
-            cluster.wait_for_owner(other_than=node)
+            cluster.observer.wait_for_owner(other_than=node)
     cluster.wait_for_standby(node)
-    cluster.wait_for_owner()
+    cluster.observer.wait_for_owner()
     return cluster.observer.outcome(began)

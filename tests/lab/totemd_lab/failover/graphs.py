@@ -4,8 +4,8 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from random import Random
 
+from totemd_lab.booted import NAMES
 from totemd_lab.failover.debian import BOOT_MOUNT, FOREIGN, IPV4, IPV6
-from totemd_lab.named_hosts import NAMES
 
 
 @dataclass

@@ -12,7 +12,7 @@ from random import Random
 from totemd_lab.booted import Image
 from totemd_lab.failover import graphs, steps
 from totemd_lab.failover.debian import MANAGERS, DebianCluster
-from totemd_lab.failover.judge import Judge
+from totemd_lab.judges.services import Judge
 
 SERVICES = 4
 CROWD = 40

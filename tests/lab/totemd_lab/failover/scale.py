@@ -7,10 +7,11 @@ from itertools import pairwise
 from pathlib import Path
 from typing import NamedTuple
 
-from totemd_lab.failover.debian import DebianCluster, others
-from totemd_lab.failover.judge import Judge, copies
-from totemd_lab.failover.observer import Sample
-from totemd_lab.failover.steps import busy_cpus
+from totemd_lab import faults
+from totemd_lab.booted import others
+from totemd_lab.failover.debian import DebianCluster
+from totemd_lab.judges.holders import Sample, copies, two_copies
+from totemd_lab.judges.services import Judge
 
 _CALM_S = 10
 """Lets the work that follows a change end, such as the announcements of addresses."""
@@ -49,14 +50,14 @@ def _mib(host: Path) -> float:
 
 def idle_costs(cluster: DebianCluster, seconds: float) -> dict[str, Cost]:
     """Measure each host for `seconds`."""
-    cgroups = [host.cgroup / name for host in cluster.hosts.values() for name in _CGROUPS]
+    cgroups = [host.cgroup / name for host in cluster.nodes for name in _CGROUPS]
     time.sleep(_CALM_S)
     before = {cgroup: _field(cgroup / "cpu.stat", "usage_usec") for cgroup in cgroups}
     time.sleep(seconds)
     used = {cgroup: _field(cgroup / "cpu.stat", "usage_usec") - before[cgroup] for cgroup in cgroups}
     return {
-        node: Cost._make([*(used[host.cgroup / name] / seconds / 1e4 for name in _CGROUPS), _mib(host.cgroup)])
-        for node, host in cluster.hosts.items()
+        host.name: Cost._make([*(used[host.cgroup / name] / seconds / 1e4 for name in _CGROUPS), _mib(host.cgroup)])
+        for host in cluster.nodes
     }
 
 
@@ -76,12 +77,12 @@ def busy_failover(judge: Judge) -> Failover:
         return not parts & sample.held[owner] and not parts.difference(*(sample.held[node] for node in others(owner)))
 
     first = len(judge.holders.samples()) - 1
-    with busy_cpus(), judge.cluster.cut_off(owner):
+    with faults.busy_cpus(), faults.cut_off(judge.cluster, judge.cluster.node(owner)):
         began = time.monotonic()
         judge.cluster.wait("all services have moved", lambda: has_moved(judge.holders.samples()[-1]))
         samples = judge.holders.samples()[first:]
     return Failover(
-        sum(any(len(copies(sample, each)) > 1 for sample in samples) for each in moving),
+        sum(any(two_copies(samples, each)) for each in moving),
         [margin_s(samples, each, owner) for each in moving],
         next(filter(has_moved, samples)).at - began,
     )

@@ -1,16 +1,14 @@
 """What faults, administrators and packages do to a judged cluster. Each step leaves all hosts up and connected."""
 
-import os
 import time
-from collections.abc import Callable, Iterator
-from contextlib import ExitStack, closing, contextmanager
-from pathlib import Path
+from collections.abc import Callable
 from random import Random
 
+from totemd_lab import faults
+from totemd_lab.booted import others
 from totemd_lab.failover import graphs
-from totemd_lab.failover.debian import others
-from totemd_lab.failover.judge import STATUS_LAG_S, Judge, Violation
-from totemd_lab.places import SLOWNESS, Machine, Process, run
+from totemd_lab.judges.services import STATUS_LAG_S, Judge, Violation
+from totemd_lab.places import SLOWNESS
 
 RELOAD_LAG_S = 3.0
 """How long a standby may take to guard a new part after `systemctl daemon-reload`."""
@@ -23,16 +21,6 @@ _NETWORK_RESTARTS = {
         "networkctl reconfigure eth0",
     ),
 }
-
-
-@contextmanager
-def busy_cpus() -> Iterator[None]:
-    """Keep all CPUs busy, for at most five minutes."""
-    argv = ["bash", "-c", "while ((SECONDS < 300)); do :; done"]
-    with ExitStack() as stack:
-        for _ in os.sched_getaffinity(0):
-            stack.enter_context(closing(Process(Machine(), argv, Path(os.devnull))))
-        yield
 
 
 class Step:
@@ -52,22 +40,22 @@ class Step:
             raise Violation("false status", f"{self.service.name} is on {owner} after a move to {self.standby}")
 
     def cut(self) -> None:
-        with self.cluster.cut_off(self.owner):
+        with faults.cut_off(self.cluster, self.cluster.node(self.owner)):
             self.judge.wait_running(others(self.owner))
         self.cluster.wait_for_member(self.owner)
 
     def busy_cut(self) -> None:
-        with busy_cpus():
+        with faults.busy_cpus():
             self.cut()
 
     def short_cut(self) -> None:
         """Reconnect the node around the deadline, while its units may be stopping."""
-        with self.cluster.cut_off(self.node):
+        with faults.cut_off(self.cluster, self.cluster.node(self.node)):
             time.sleep(self.random.uniform(1, 7))
         self.cluster.wait_for_member(self.node)
 
     def power_off(self) -> None:
-        with self.judge.excused(self.node, boots=True), self.cluster.powered_off(self.node):
+        with self.judge.excused(self.node, boots=True), faults.powered_off(self.cluster, self.cluster.node(self.node)):
             if self.random.random() < 0.5:
                 self.judge.wait_running(others(self.node))
         self.cluster.wait_for_member(self.node)
@@ -79,7 +67,7 @@ class Step:
         self._reboot(self.standby)
 
     def _reboot(self, node: str) -> None:
-        with self.judge.excused(node, boots=True), self.cluster.shut_down(node):
+        with self.judge.excused(node, boots=True), faults.stopped(self.cluster.node(node)):
             self.judge.check()
         self.cluster.wait_for_member(node)
 
@@ -93,11 +81,8 @@ class Step:
             self.cluster.wait_for_member(self.owner)
 
     def lose_carrier(self) -> None:
-        port = ["ip", "link", "set", self.cluster.hosts[self.node].port]
-        with self.judge.excused(self.node, boots=False):
-            run(self.cluster.switch, [*port, "down"])
+        with self.judge.excused(self.node, boots=False), faults.unplugged(self.cluster, self.cluster.node(self.node)):
             time.sleep(self.random.choice((2, 6)))
-            run(self.cluster.switch, [*port, "up"])
         self.cluster.wait_for_member(self.node)
 
     def kill_runner(self) -> None:
@@ -118,7 +103,7 @@ class Step:
     def freeze_init(self) -> None:
         """PID 1 does not respond while its host is cut off. The runner may hang or die as well."""
         runner = self._main_pid("totemd-services")
-        with self._frozen_init():
+        with faults.init_frozen(self.cluster.node(self.owner)):
             self.cluster.shell(self.owner, f"kill -{self.random.choice(('0', 'STOP', 'KILL'))} {runner}")
             self.cut()
 
@@ -127,7 +112,7 @@ class Step:
 
     def crash_without_init(self) -> None:
         worker = self._main_pid(self.random.choice(self.service.workers))
-        with self._frozen_init():
+        with faults.init_frozen(self.cluster.node(self.owner)):
             self.cluster.shell(self.owner, f"kill -KILL {worker}")
             self._wait_until_status_admits()
 
@@ -145,7 +130,7 @@ class Step:
         worker = self.random.choice(self.service.workers)
         self.judge.command(self.owner, f"systemctl stop {worker}")
         time.sleep(self.random.uniform(1, 4))
-        if self.cluster.hosts[self.owner].property(worker, "ActiveState") not in ("inactive", "failed"):
+        if self.cluster.node(self.owner).property(worker, "ActiveState") not in ("inactive", "failed"):
             raise Violation("disturbed", f"{worker} was started on {self.owner} after a requested stop")
         self._wait_until_status_admits()
         self.judge.command(self.owner, f"systemctl start {worker} {self._listed}")
@@ -204,18 +189,9 @@ class Step:
         time.sleep(0.5)
 
     def _main_pid(self, unit: str) -> int:
-        if pid := int(self.cluster.hosts[self.owner].property(unit, "MainPID")):
+        if pid := int(self.cluster.node(self.owner).property(unit, "MainPID")):
             return pid
         raise Violation("not running", f"{unit} has no main process on {self.owner}")
-
-    @contextmanager
-    def _frozen_init(self) -> Iterator[None]:
-        freeze = self.cluster.hosts[self.owner].cgroup / "init.scope/cgroup.freeze"
-        freeze.write_text("1")
-        try:
-            yield
-        finally:
-            freeze.write_text("0")
 
     def _wait_until_status_admits(self) -> None:
         def complaint() -> str:

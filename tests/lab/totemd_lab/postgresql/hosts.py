@@ -5,15 +5,16 @@ import subprocess
 import tempfile
 import time
 from collections.abc import Iterator
-from contextlib import ExitStack, closing
+from contextlib import ExitStack
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from totemd_lab.booted import ROOT, Image, MachineRoom
+from totemd_lab.booted import NAMES, ROOT, BootedCluster, Image
 from totemd_lab.console import Step, steps
-from totemd_lab.named_hosts import NAMES, NamedHosts, read_reports
-from totemd_lab.places import LabError, Machine, run
-from totemd_lab.postgresql import judge
+from totemd_lab.judges.holders import simultaneous
+from totemd_lab.judges.writes import lost_writes, read_reports
+from totemd_lab.places import Machine, run
 from totemd_lab.witnessed.hosts import NODES, WITNESS, other
 
 PAGE = ROOT / "docs/postgresql.md"
@@ -33,26 +34,27 @@ fi
 rm /lab/bin/totem*
 mkdir -p /run/lock
 ln -s /proc/self/fd /dev/fd
-ip address add 192.0.2.${{NAME#n}}/24 dev eth0
+ip address add 192.0.2.$NODEID/24 dev eth0
 SYSTEMD_UNIT_PATH=/run/systemd/transient:/etc/systemd/system:/run/systemd/system:/run/systemd/generator
 SYSTEMD_UNIT_PATH=$SYSTEMD_UNIT_PATH:/lab/units:/lib/systemd/system
 systemd-tmpfiles --create --prefix=/run || true
 """
 # The hosts inherit what the real host has installed, and need a first installation.
 _INSTALL = """\
-cd /lab/out/debs
+cd /lab/out/patroni
 cp totemd-patroni_*.deb /
 for file in *.deb; do
     dpkg-deb --field "$file"
     printf 'Filename: ./%s\\nSize: %s\\nSHA256: %.64s\\n\\n' "$file" "$(stat -c %s "$file")" "$(sha256sum "$file")"
 done >Packages
 rm -rf /etc/apt/sources.list.d/* /etc/apt/apt.conf.d/* /var/lib/apt/lists/*
-echo 'deb [trusted=yes] file:/lab/out/debs ./' >/etc/apt/sources.list
+echo 'deb [trusted=yes] file:/lab/out/patroni ./' >/etc/apt/sources.list
 echo 'APT::Get::Assume-Yes "true";' >/etc/apt/apt.conf
 apt-get update -qq
 dpkg-query -Wf '${Package}\\n' | grep -Ex 'postgresql(-common)?|patroni|etcd-server' | xargs -r apt-get purge
 apt-get install totemd
 """
+_UNATTENDED = "set -e; export DEBIAN_FRONTEND=noninteractive; "
 _CLIENT = """\
 [Service]
 ExecStart=/usr/bin/python3 -BP /lab/source/tests/lab/totemd_lab/postgresql/client.py {host} %i
@@ -68,57 +70,39 @@ def build_packages(stack: ExitStack) -> Path:
     return Path(directory)
 
 
-def page_steps(heading: str) -> list[Step]:
-    """Return the commands below a heading of the page."""
-    lines = PAGE.read_text().splitlines()
-    first = lines.index(f"## {heading}") + 1
-    end = next(number for number, line in enumerate([*lines, "## "]) if number >= first and line.startswith("## "))
-    return [step for step in steps(PAGE) if first < step.line <= end]
-
-
-class Site(NamedHosts):
+class Site(BootedCluster):
     """A cluster of two nodes and a witness, on which the page can be typed. `stack` removes it."""
 
     def __init__(self, stack: ExitStack, packages: Path) -> None:
-        run(Machine(), [str(ROOT / "tests/lab/fetch-debs"), "patroni"], timeout_s=200)
         units = {name: Path("/lib/systemd/system", name).read_text() for name in ("dbus.service", "dbus.socket")}
         units["multi-user.target.d/dbus.conf"] = "[Unit]\nWants=dbus.service\n"
         units["local@.service"] = _CLIENT.format(host="127.0.0.1")
         units["remote@.service"] = _CLIENT.format(host=FLOATING)
-        super().__init__(stack.enter_context(closing(MachineRoom(Image(prepare=_PREPARE)))), units)
-        for name, host in self.hosts.items():
+        super().__init__(NAMES, units, image=Image(prepare=_PREPARE))
+        stack.enter_context(self)
+        for host in self.nodes:
             host.add_fuse()
-            for directory in (ROOT / "build/debs/patroni", packages):
-                shutil.copytree(directory, host.out / "debs", dirs_exist_ok=True)
-            self.slowly(name, _INSTALL)
+            host.provide("patroni")
+            shutil.copytree(packages, host.out / "patroni", dirs_exist_ok=True)
+            self.slowly(host.name, _INSTALL)
         self.create_cluster(NODES, FAILURE_TIMEOUT_S)
-        self.shell(WITNESS, "totemctl witness join", self.shell("hake", "totemctl cluster invite --witness"))
+        self.add_witness(WITNESS, via="hake")
 
     def slowly(self, name: str, script: str) -> str:
         """Like `shell`, for commands that can take minutes on a busy machine."""
-        script = f"export DEBIAN_FRONTEND=noninteractive; exec </dev/null; {script}"
-        status, output = self.hosts[name].run("sh", "-ec", script, timeout_s=300)
-        if status:
-            raise LabError(f"{name}# {script}: status {status}: {output}")
-        return output
+        return self.shell(name, _UNATTENDED + script, timeout_s=300)
 
-    def type(self, *commands: Step) -> str:
-        """Type commands of the page, check what it shows of their output, and return the last output."""
-        output = ""
-        for step in commands:
-            for name in NODES if step.host == "both" else [step.host]:
-                output = self.slowly(name, step.command)
-                if not step.pattern.match(output):
-                    raise LabError(f"{PAGE.name}:{step.line}: unexpected output: {output}")
-        return output
+    def follow(self, *commands: Step) -> str:
+        """Type commands of the page, and return the last output."""
+        return self.type([replace(step, command=_UNATTENDED + step.command) for step in commands], Step.begins, 300)[-1]
 
     def start_database(self) -> None:
         """Type the page up to the list of members, and start a client on each server."""
-        *starting, listing = page_steps("Start Patroni")
-        self.type(*page_steps("Install"), *starting)
-        self.wait("the list is complete", lambda: "Sync Standby" in self.type(listing), 120)
+        *starting, listing = steps(PAGE, "Start Patroni")
+        self.follow(*steps(PAGE, "Install"), *starting)
+        self.wait("the list is complete", lambda: "Sync Standby" in self.follow(listing), 120)
         password = self.shell("hake", "totemctl files get /private/patroni-password")
-        for host in self.hosts.values():
+        for host in self.nodes:
             (host.out / "password").write_text(password)
         self.start_clients(PORT)
 
@@ -130,7 +114,7 @@ class Site(NamedHosts):
 
     def add_address(self) -> None:
         """Type the section on the floating address, and start a client of it on the witness."""
-        self.type(*page_steps("Add the address"))
+        self.follow(*steps(PAGE, "Add the address"))
         self.slowly(WITNESS, f"apt-get install python3-psycopg2; systemctl enable --now remote@{PORT}")
 
     def sql(self, node: str, port: int, statement: str) -> str:
@@ -139,7 +123,7 @@ class Site(NamedHosts):
     def has_role(self, node: str, role: str, port: int = PORT) -> bool:
         """Ask a server's Patroni whether it has a role, such as "primary"."""
         url = f"http://127.0.0.1:{8008 + port - PORT}/{role}"
-        command = self.hosts[node].command(["curl", "-sf", "--noproxy", "*", "--max-time", "3", url])
+        command = self.node(node).command(["curl", "-sf", "--noproxy", "*", "--max-time", "3", url])
         return subprocess.run(command, capture_output=True, check=False).returncode == 0
 
     def wait_for_standby(self, port: int = PORT) -> str:
@@ -163,14 +147,14 @@ class Site(NamedHosts):
     def wait_for_ring(self) -> None:
         """Wait until either node could continue alone."""
         for node in NODES:
-            self.hosts[node].wait_active("totemd.service")
+            self.node(node).wait_active("totemd.service")
         self.wait("both nodes are in the ring", lambda: min([self.readmit(other(one), one) for one in NODES]) == 2, 90)
         for node in NODES:
             self.wait_for_witness(node)
 
     def observed(self, name: str, kind: str, since: float = 0.0, port: int = PORT) -> list[list[Any]]:
         """Return the reports of a host's client after the time `since`."""
-        return read_reports(self.hosts[name].out / f"{kind}-{port}", since)
+        return read_reports(self.node(name).out / f"{kind}-{port}", since)
 
     def wait_for_write(self, name: str, since: float, port: int = PORT) -> float:
         """Wait for a transaction of a host's client after the time `since`, and return the seconds until it."""
@@ -182,4 +166,7 @@ class Site(NamedHosts):
         primary = self.wait_for_standby(port)
         acknowledged = [row[1] for name in NAMES for row in self.observed(name, "write", port=port)]
         stored = self.sql(primary, port, "SELECT name FROM written").split()
-        return judge.violations({node: self.observed(node, "role", port=port) for node in NODES}, acknowledged, stored)
+        yield from lost_writes(primary, acknowledged, stored)
+        for node in NODES:
+            for period in simultaneous(*(self.observed(each, "role", port=port) for each in (node, other(node)))):
+                yield f"{other(node)} was a primary while {node} was, {period}"

@@ -4,24 +4,33 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
-from itertools import combinations, groupby, pairwise
+from itertools import combinations
 
-from totemd_lab.named_hosts import NAMES
+from totemd_lab import faults
+from totemd_lab.booted import NAMES, BootedNode
+from totemd_lab.judges.holders import simultaneous
+from totemd_lab.judges.writes import longest_gap_s, lost_writes
 from totemd_lab.witnessed.hosts import LOCK_LEASE_S, NODES, WITNESS, Site, other
+
+Fault = Callable[..., AbstractContextManager[object]]
 
 
 @dataclass(frozen=True)
 class Case:
     """A fault, and the hosts that it affects."""
 
-    fault: Callable[..., AbstractContextManager[None]]
+    fault: Fault
     hosts: tuple[str, ...]
 
 
-_HOST_FAULTS = {"stop": Site.stopped, "power-off": Site.powered_off, "cut-off": Site.cut_off}
+def _stopped(_: Site, host: BootedNode) -> AbstractContextManager[None]:
+    return faults.units_stopped(host, *(["totemd-witness"] if host.name == WITNESS else ["totemd", "totemd-files"]))
+
+
+_HOST_FAULTS: dict[str, Fault] = {"stop": _stopped, "power-off": faults.powered_off, "cut-off": faults.cut_off}
 CASES = {
     **{f"{kind}-{name}": Case(fault, (name,)) for kind, fault in _HOST_FAULTS.items() for name in NAMES},
-    **{f"cut-{'-'.join(ends)}": Case(Site.link_cut, ends) for ends in combinations(NAMES, 2)},
+    **{f"cut-{'-'.join(ends)}": Case(faults.link_cut, ends) for ends in combinations(NAMES, 2)},
 }
 
 
@@ -42,7 +51,7 @@ class Outcome:
 def run_case(site: Site, case: Case) -> Outcome:
     """Inject a fault into a settled cluster, wait for the failover of the lost node's job, and repair the fault."""
     began = time.monotonic()
-    with case.fault(site, *case.hosts):
+    with case.fault(site, *map(site.node, case.hosts)):
         if WITNESS in case.hosts:
             survivors: tuple[str, ...] = NODES
             time.sleep(site.failure_timeout_s + LOCK_LEASE_S)
@@ -68,17 +77,16 @@ def _took_over(site: Site, since: float) -> tuple[str, ...]:
 
 
 def _write_gap_s(site: Site, node: str, start: float, end: float) -> float:
-    times = [start, *(at for at, _ in site.observed(node, "write", start) if at < end), end]
-    return float(max(later - earlier for earlier, later in pairwise(times)))
+    return longest_gap_s((at for at, _ in site.observed(node, "write", start)), start, end)
 
 
 def boot_stale_node(site: Site, stale: str) -> None:
     """Let the other node write alone, power it off, and check that `stale` refuses to continue when it boots."""
-    site.power_off(stale)
+    faults.power_off(site, site.node(stale))
     began = time.monotonic()
     site.wait("the survivor writes alone", lambda: len(site.observed(other(stale), "write", began)) > 3)
-    site.power_off(other(stale))
-    site.hosts[stale].power_on()
+    faults.power_off(site, site.node(other(stale)))
+    site.node(stale).start()
     site.wait("`why` names the override", lambda: "witness takeover" in site.shell(stale, "totemctl why", check=False))
     site.wait_for_client(stale, "quorum")
     # Any restarted node withholds its vote for one lease, so only a longer refusal proves anything.
@@ -92,20 +100,10 @@ def violations(site: Site) -> Iterator[str]:
     acknowledged = {name for node in NODES for _, name in site.observed(node, "write")}
     for node in NODES:
         site.wait_for_client(node, "write")
-        if lost := acknowledged - set(site.shell(node, "totemctl files ls /load").split()):
-            yield f"{node} lacks {len(lost)} acknowledged writes, such as {min(lost)}"
+        yield from lost_writes(node, acknowledged, site.shell(node, "totemctl files ls /load").split())
         tokens = [token for _, token in sorted(row for each in NODES for row in site.observed(each, f"job-{node}"))]
         if tokens != sorted(tokens):
             yield f"two holders of the lock {node} overlapped"
-        claims = [(sent, at) for at, sent, quorate, _ in site.observed(other(node), "quorum") if quorate]
-        for start, end in _quorate_alone(site, node):
-            if any(start < sent and at < end for sent, at in claims):
-                yield f"{other(node)} had quorum while {node} had quorum alone, between {start:.2f} and {end:.2f}"
-
-
-def _quorate_alone(site: Site, node: str) -> Iterator[tuple[float, float]]:
-    """Yield the periods in which all polls of `node` showed quorum in a ring of one."""
-    for is_alone, group in groupby(site.observed(node, "quorum"), lambda row: row[2:] == [True, 1]):
-        if is_alone:
-            polls = list(group)
-            yield polls[0][0], polls[-1][1]
+        alone = [(at, sent, quorate and size == 1) for at, sent, quorate, size in site.observed(node, "quorum")]
+        for period in simultaneous(alone, site.observed(other(node), "quorum")):
+            yield f"{other(node)} had quorum while {node} had quorum alone, {period}"

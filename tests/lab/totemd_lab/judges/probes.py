@@ -1,4 +1,4 @@
-"""Observe services from outside the cluster: `probes.py request ADDRESS` or `probes.py holders SECONDS CGROUP...`.
+"""Observe a cluster from outside: `probes.py request ADDRESS` or `probes.py holders SECONDS PROGRAMS CGROUP...`.
 
 Each prints JSON arrays that start with the monotonic time, and runs until it is killed.
 """
@@ -12,7 +12,7 @@ import sys
 import time
 from collections.abc import Iterator
 from contextlib import closing, suppress
-from functools import lru_cache
+from functools import lru_cache, partial
 
 IPV4 = "192.0.2.10"
 IPV6 = "2001:db8::10"
@@ -89,17 +89,44 @@ def _parts(cgroup: str) -> frozenset[str]:
     return _parse(*tables).union(_units(f"{cgroup}/system.slice"))
 
 
-def holders(interval_s: float, cgroups: list[str]) -> None:
-    """Report each host's parts whenever they change. With many parts, slow down to use a tenth of a CPU."""
-    os.setpriority(os.PRIO_PROCESS, 0, -20)
+def processes(programs: dict[str, str], cgroup: str) -> frozenset[str]:
+    """Return "LABEL#PID" for each process of a host whose "CGROUP NAME ARGUMENTS" match one of `programs`.
+
+    A process whose parent matches is not a further copy: servers fork for connections, and QEMU for its helper.
+    """
+    found = set()
+    for directory, _, _ in os.walk(cgroup):
+        for pid in _read(f"{directory}/cgroup.procs").decode().split():
+            text, parent = _describe(directory, pid)
+            for label, pattern in programs.items():
+                if re.search(pattern, text) and not re.search(pattern, _describe(directory, parent)[0]):
+                    found.add(f"{label}#{pid}")
+    return frozenset(found)
+
+
+def _describe(cgroup: str, pid: str) -> tuple[str, str]:
+    """Return the text by which a process is matched, and its parent. A dead process has neither."""
+    name, _, rest = _read(f"/proc/{pid}/stat").decode(errors="replace").partition("(")[2].rpartition(")")
+    state, parent, *_ = rest.split() or ("Z", "0")
+    arguments = _read(f"/proc/{pid}/cmdline").decode(errors="replace").replace("\0", " ")
+    return ("", "0") if state == "Z" else (f"{os.path.basename(cgroup)} {name} {arguments}", parent)
+
+
+def holders(interval_s: float, programs: dict[str, str], cgroups: list[str]) -> None:
+    """Report each host's copies of `programs`, or else its parts, whenever they change.
+
+    With many parts, slow down to use a tenth of a CPU.
+    """
+    look = partial(processes, programs) if programs else _parts
+    os.setpriority(os.PRIO_PROCESS, 0, 0 if programs else -20)
     reported = None
     while True:
         began = time.process_time()
-        seen = [*map(_parts, cgroups)]
-        cost_s = time.process_time() - began
+        seen = [*map(look, cgroups)]
+        cost_s = 0 if programs else time.process_time() - began
         if seen != reported:
             # One pass is not atomic: it could see the old owner before a move and the new owner after it.
-            reported = [parts & _parts(cgroup) for parts, cgroup in zip(seen, cgroups, strict=True)]
+            reported = [parts & look(cgroup) for parts, cgroup in zip(seen, cgroups, strict=True)]
             _report([sorted(parts) for parts in reported])
         time.sleep(max(interval_s, 9 * cost_s))
 
@@ -108,4 +135,4 @@ if __name__ == "__main__":
     if sys.argv[1] == "request":
         asyncio.run(request(sys.argv[2]))
     else:
-        holders(float(sys.argv[2]), sys.argv[3:])
+        holders(float(sys.argv[2]), json.loads(sys.argv[3]), sys.argv[4:])

@@ -1,6 +1,5 @@
 """Run the probes on a client host, and compute outages and overlaps from their reports."""
 
-import json
 import sys
 import tempfile
 import time
@@ -9,11 +8,13 @@ from contextlib import ExitStack, closing
 from dataclasses import dataclass
 from itertools import pairwise
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import Any
 
-from totemd_lab.failover import probes
-from totemd_lab.named_hosts import NAMES, read_reports
-from totemd_lab.places import Bridge, LabError, Machine, Namespace, Process, run
+from totemd_lab.booted import BootedCluster
+from totemd_lab.judges import probes
+from totemd_lab.judges.holders import Holders
+from totemd_lab.judges.writes import longest_gap_s, read_reports
+from totemd_lab.places import LabError, Namespace, Process, run
 
 
 @dataclass(frozen=True)
@@ -30,62 +31,26 @@ class Outcome:
 
 def summarize(start: float, end: float, requests: list[list[list[Any]]], changes: list[list[set[str]]]) -> Outcome:
     """Compute an outcome from each address's [time, success] pairs, and each host's parts after each change."""
-    successes = [[start, *(at for at, ok in rows if ok), end] for rows in requests]
     return Outcome(
-        max((later - earlier for times in successes for earlier, later in pairwise(times)), default=0),
+        max((longest_gap_s((at for at, ok in rows if ok), start, end) for rows in requests), default=0),
         bool(changes) or not all(ok for rows in requests for _, ok in rows),
         any(sum(map(bool, held)) > 1 for held in changes),
     )
 
 
-class Sample(NamedTuple):
-    """Each host's parts from the time `at` on: mount points, IP addresses, and units with processes."""
-
-    at: float
-    held: dict[str, set[str]]
-
-
-class Holders:
-    """Records the parts of the booted hosts with these control groups."""
-
-    def __init__(
-        self,
-        stack: ExitStack,
-        cgroups: Sequence[Path],
-        names: Sequence[str] = NAMES,
-        interval_s: float = probes.INTERVAL_S,
-    ) -> None:
-        self._names = names
-        output = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="totemd-probes-")), "holders")
-        argv = [sys.executable, "-P", probes.__file__, "holders", str(interval_s), *map(str, cgroups)]
-        self._probe = stack.enter_context(closing(Process(Machine(), argv, output)))
-        self._file = stack.enter_context(output.open())
-        self._partial_line = ""
-        self._samples = [Sample(0, {name: set() for name in names})]
-
-    def samples(self) -> list[Sample]:
-        """Return all samples so far; there is at least one."""
-        if not self._probe.running():
-            raise LabError(f"the probe has ended: {self._probe.output.read_text()[-2000:]}")
-        *lines, self._partial_line = (self._partial_line + self._file.read()).split("\n")
-        for at, held in map(json.loads, lines):
-            self._samples.append(Sample(at, dict(zip(self._names, map(set, held), strict=True))))
-        return self._samples
-
-
 class Observer:
     """Watches `parts`, which only one host may have: floating addresses, and nginx.service."""
 
-    def __init__(self, stack: ExitStack, bridge: Bridge, cgroups: Sequence[Path], parts: Sequence[str]) -> None:
-        self._parts = set(parts)
+    def __init__(self, stack: ExitStack, cluster: BootedCluster, parts: Sequence[str]) -> None:
+        self._cluster, self._parts = cluster, set(parts)
         self._addresses: set[str] = set()
         self._stack = stack
         self._directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="totemd-probes-")))
         self._client = stack.enter_context(closing(Namespace(mounts=())))
-        bridge.attach(self._client, "192.0.2.99/24")
+        cluster.bridge.attach(self._client, "192.0.2.99/24")
         run(self._client, ["ip", "address", "add", "2001:db8::99/64", "dev", "eth0", "nodad"])
         self._probes: dict[str, Process] = {}
-        self._holders = Holders(stack, cgroups)
+        self._holders = Holders(stack)
 
     def start_requests(self) -> None:
         """Start measuring outages. Overlaps are observed from the beginning."""
@@ -106,6 +71,14 @@ class Observer:
     def owners(self) -> set[str]:
         """Return the hosts that now have all parts."""
         return {name for name, parts in self._holders.samples()[-1].held.items() if self._parts <= parts}
+
+    def wait_for_owner(self, other_than: str = "") -> str:
+        """Wait until exactly one host, not counting `other_than`, has the service and answers. Return its name."""
+        self._cluster.wait("one host has the service", lambda: len(self.owners() - {other_than}) == 1)
+        now = time.monotonic()
+        self._cluster.wait("the service answers", lambda: self.answered(now))
+        (owner,) = self.owners() - {other_than}
+        return owner
 
     def answered(self, since: float) -> bool:
         """Return whether each address has answered a request after the time `since`."""

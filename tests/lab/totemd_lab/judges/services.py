@@ -11,6 +11,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from typing import Any, Literal
 
+from totemd_lab.booted import NAMES, others
 from totemd_lab.failover.debian import (
     BOOT_MOUNT,
     FOREIGN,
@@ -18,12 +19,10 @@ from totemd_lab.failover.debian import (
     IPV4,
     IPV6,
     DebianCluster,
-    others,
     own_addresses,
 )
 from totemd_lab.failover.graphs import Service
-from totemd_lab.failover.observer import Holders, Sample
-from totemd_lab.named_hosts import NAMES
+from totemd_lab.judges.holders import Holders, copies, two_copies
 from totemd_lab.waiting import wait_until
 
 Kind = Literal["two copies", "host harmed", "not running", "false status", "disturbed", "command failed"]
@@ -42,18 +41,13 @@ class Violation(Exception):
         self.kind = kind
 
 
-def copies(sample: Sample, parts: set[str]) -> dict[str, list[str]]:
-    """Return the hosts that have any of `parts`, and which."""
-    return {node: sorted(parts & held) for node, held in sample.held.items() if parts & held}
-
-
 class Judge:
     """Watches a cluster from before its first service. Any method may raise Violation."""
 
     def __init__(self, stack: ExitStack, cluster: DebianCluster) -> None:
         self.cluster = cluster
         self.services: list[Service] = []
-        self.holders = Holders(stack, [host.cgroup for host in cluster.hosts.values()])
+        self.holders = Holders(stack)
         self._own = {node: {*own_addresses(node), BOOT_MOUNT, *INFRASTRUCTURE} for node in NAMES}
         cluster.wait("the hosts are up", lambda: all(self._own[node] <= self.held(node) for node in NAMES))
         self._judged = len(self.holders.samples()) - 1
@@ -77,7 +71,7 @@ class Judge:
 
     def command(self, node: str, command: str, kind: Kind = "command failed") -> None:
         """Run a command that must succeed."""
-        status, output = self.cluster.hosts[node].run("sh", "-ec", command, timeout_s=60)
+        status, output = self.cluster.node(node).run("sh", "-ec", command, timeout_s=60)
         self.check()
         if status:
             raise Violation(kind, f"{node}# {command}: status {status}: {output[-3000:]}")
@@ -103,8 +97,8 @@ class Judge:
         samples = self.holders.samples()
         for sample in samples[self._judged :]:
             for service in self.services:
-                if len(found := copies(sample, service.parts)) > 1:
-                    raise Violation("two copies", f"{service.name} at {sample.at:.3f}: {found}")
+                for violation in two_copies([sample], service.parts):
+                    raise Violation("two copies", f"{service.name} {violation}")
             for node, held in sample.held.items():
                 if lost := self._own[node] - held:
                     raise Violation("host harmed", f"{node} lost {sorted(lost)} at {sample.at:.3f}")
@@ -211,7 +205,7 @@ class Judge:
             if units := {
                 unit: each.name for each in self.services if owners[each.name] == node for unit in each.workers
             }:
-                states = self.cluster.hosts[node].systemctl("is-active", *units)[1].split()
+                states = self.cluster.node(node).systemctl("is-active", *units)[1].split()
                 names += [name for name, state in zip(units.values(), states, strict=True) if state != "active"]
         return names
 
@@ -221,13 +215,13 @@ class Judge:
         for node in nodes:
             for path in service.sockets:
                 with socket.socket(socket.AF_UNIX, socket.SOCK_STREAM | socket.SOCK_NONBLOCK) as client:
-                    if client.connect_ex(str(self.cluster.path(node, path))) == 0:
+                    if client.connect_ex(str(self.cluster.node(node).path(path))) == 0:
                         found.append(node)
         return found
 
     def _infrastructure(self, node: str) -> set[tuple[str, int]]:
         """Identify the shared units' control groups. A restart creates a new one."""
-        units = self.cluster.hosts[node].cgroup / "system.slice"
+        units = self.cluster.node(node).cgroup / "system.slice"
         return {(unit.name, unit.stat().st_ino) for unit in units.iterdir() if unit.name in INFRASTRUCTURE}
 
     def _network(self, node: str) -> set[str]:

@@ -1,0 +1,151 @@
+"""The software of a booted host, and the script that boots it."""
+
+import shutil
+import site
+from dataclasses import dataclass
+from pathlib import Path
+
+from totemd_lab.places import PYTHON
+
+ROOT = Path(__file__).parents[4]
+TARGETS = (
+    "basic",
+    "sysinit",
+    "shutdown",
+    "sockets",
+    "timers",
+    "paths",
+    "slices",
+    "network",
+    "network-online",
+    "multi-user",
+)
+JOURNAL = ("systemd-journald.service", "systemd-journald.socket", "systemd-journald-dev-log.socket")
+UNITS = [*(f"{name}.target" for name in TARGETS), *JOURNAL]
+"""The standard systemd units that other units depend on."""
+
+INSTALLED = next(Path(PYTHON).parents[1].glob("lib/python*/site-packages"), site.getsitepackages()[0])
+"""The site-packages of the lab's daemons. If totemd is not installed there, the source tree is used."""
+
+BOOT = """\
+set -e
+echo 0 >"$CGROUP/cgroup.procs"
+mkdir -p "$WORK/upper" "$WORK/work" "$WORK/root"
+mount -t overlay lab -o "lowerdir=/,upperdir=$WORK/upper,workdir=$WORK/work" "$WORK/root"
+cd "$WORK/root"
+mkdir -p lab
+mount -t tmpfs -o mode=755 lab lab
+mkdir lab/python lab/source lab/installed lab/packages lab/bin lab/out lab/units
+mount --rbind "$PYTHON" lab/python
+mount --rbind "$SOURCE" lab/source
+mount --rbind "$INSTALLED" lab/installed
+mount --rbind "$PACKAGES" lab/packages
+mount --rbind "$OUT" lab/out
+[ -z "$SHARED" ] || mount --bind --mkdir "$SHARED" lab/shared
+cp -r "$GIVEN/." lab/
+mount -t proc proc proc
+mount -t sysfs -o ro sysfs sys
+mount -t tmpfs -o mode=755 lab run
+mount -t tmpfs -o mode=1777 lab tmp
+mkdir -p .old
+for device in null zero full random urandom tty; do
+    echo "$device"
+done >lab/devices
+mount -t tmpfs -o mode=755 lab dev
+mkdir dev/shm dev/pts
+mount -t devpts -o ptmxmode=666 lab dev/pts
+ln -s pts/ptmx dev/ptmx
+mount -t tmpfs -o mode=1777 lab dev/shm
+while read -r device; do
+    : >"dev/$device"
+    mount --bind "/dev/$device" "dev/$device"
+done <lab/devices
+[ ! -e "$OUT/fuse" ] || mknod -m 666 dev/fuse c 10 229
+: >dev/console
+mount --bind "$OUT/console" dev/console
+if [ ! -e "$WORK/installed" ]; then
+    rm -rf etc/corosync var/lib/totemd var/lib/totemd-files var/log/journal etc/systemd var/lib/systemd etc/tmpfiles.d
+    # Whatever is installed there would have all manuals read.
+    rm -f var/lib/man-db/auto-update
+    mkdir -p etc/corosync etc/systemd etc/tmpfiles.d
+    [ ! -s lab/corosync.conf ] || cp lab/corosync.conf etc/corosync/corosync.conf
+    cp lab/source/packaging/tmpfiles.d/totemd.conf etc/tmpfiles.d/
+    rm -rf usr/local/lib/systemd
+    mkdir -p usr/local/lib/systemd usr/local/sbin
+    cp -r lab/source/packaging/systemd usr/local/lib/systemd/system
+    ln -sf /lab/bin/totemd /lab/bin/totemctl /lab/bin/totemd-files /lab/bin/totemd-services usr/local/sbin/
+    echo "$NAME" >etc/hostname
+    : >"$WORK/installed"
+fi
+pivot_root . .old
+exec unshare --cgroup sh -ec '
+    mount -t cgroup2 cgroup2 /sys/fs/cgroup
+    umount -l /.old
+    ip link set lo up
+    until ip link show up dev eth0 2>/dev/null | grep -q eth0; do
+        sleep 0.02
+    done
+    # Tests bring these two themselves, and crmsh configures a cluster differently where it finds sbd.
+    for package in pcs sbd; do
+        [ -e "/var/lib/dpkg/info/$package.list" ] || continue
+        # It would stop a service, and systemd does not run yet.
+        rm -f "/var/lib/dpkg/info/$package.prerm"
+        dpkg --purge --force-depends --no-triggers "$package"
+    done
+    systemd-sysusers /lab/source/packaging/sysusers.d/totemd.conf
+    export SYSTEMD_UNIT_PATH=/etc/systemd/system:/usr/local/lib/systemd/system:/lab/units
+    eval "$PREPARE"
+    [ -z "$ENABLED" ] || systemctl enable $ENABLED
+    exec env -i container=lab PATH=/lab/bin:/usr/sbin:/usr/bin:/sbin:/bin "SYSTEMD_UNIT_PATH=$SYSTEMD_UNIT_PATH" \\
+        /lib/systemd/systemd --unit=multi-user.target --log-target=journal --show-status=no'
+"""
+
+WRAPPER = """\
+#!/bin/sh
+export PYTHONPATH=/lab/installed:/lab/source/src:/lab/source/protocol:/lab/packages PYTHONDONTWRITEBYTECODE=1
+# Where its library is elsewhere by its own account.
+export LD_LIBRARY_PATH=/lab/python/lib
+exec /lab/python/bin/python3 -m {module} "$@"
+"""
+
+
+@dataclass(frozen=True)
+class Image:
+    """The software that a host boots."""
+
+    source: Path = ROOT
+    """A tree with totemd's src, protocol and packaging."""
+    installed: Path = Path(INSTALLED)
+    """Python packages that take precedence over `source`."""
+    prepare: str = ""
+    """Shell commands that run inside the host at each boot, just before systemd. $NODEID is its number."""
+    shared: Path | None = None
+    """A directory that all hosts have as /lab/shared, like a shared disk."""
+
+
+WORK_TREE = Image()
+
+
+def write_given(given: Path, corosync_conf: str, units: dict[str, str]) -> None:
+    """Write the files that the host finds in /lab."""
+    (given / "bin").mkdir(parents=True)
+    (given / "units").mkdir()
+    (given / "corosync.conf").write_text(corosync_conf)
+    for unit in UNITS:
+        shutil.copy(f"/lib/systemd/system/{unit}", given / "units")
+    journal = {"sysinit.target.d/journal.conf": "[Unit]\nWants=systemd-journald.service\n"}
+    shutdown = {"stop-all.target": "[Unit]\nDefaultDependencies=no\nRequires=shutdown.target\nAfter=shutdown.target\n"}
+    for unit, text in {**journal, **shutdown, **units}.items():
+        path = given / "units" / unit
+        path.parent.mkdir(exist_ok=True)
+        path.write_text(text)
+    modules = {
+        "totemd": "cli.daemon",
+        "totemctl": "cli.ctl",
+        "totemd-files": "cli.files_daemon",
+        "totemd-services": "ha.runner.command",
+    }
+    for command, module in modules.items():
+        path = given / "bin" / command
+        path.write_text(WRAPPER.format(module=f"totemd.{module}"))
+        path.chmod(0o755)

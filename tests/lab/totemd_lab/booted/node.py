@@ -1,0 +1,266 @@
+"""A booted host."""
+
+import hashlib
+import json
+import os
+import re
+import shutil
+import site
+import subprocess
+import sys
+import tempfile
+import time
+from collections.abc import Sequence
+from contextlib import ExitStack, suppress
+from pathlib import Path
+from typing import Any
+
+from totemd_lab.booted.image import BOOT, ROOT, Image
+from totemd_lab.cluster import Node, View
+from totemd_lab.places import BOUND_TO_US, SLOWNESS, Bridge, LabError, Machine, Namespace, run
+from totemd_lab.waiting import wait_until
+
+PATIENCE_S = 20.0
+SERVING = ("starting", "running", "degraded")
+OTHER_ADDRESS = "192.0.2.1/32"
+"""An address that is in no nodelist."""
+
+_INSTALL_ALL = "dpkg --install --no-triggers ./*.deb"
+_INSTALL_MISSING = """\
+for deb in *.deb; do
+    dpkg-query -W -f '${Status}' "$(dpkg-deb -f "$deb" Package)" 2>/dev/null | grep -q 'ok installed' || echo "$deb"
+done | xargs -r dpkg --install --force-depends --no-triggers"""
+
+
+class BootedNode(Node):
+    """A booted host, usable as a `Place`. The directory `out` is mounted in it as /lab/out."""
+
+    def __init__(self, nodeid: int, name: str, address: str, bridge: Bridge, image: Image) -> None:
+        """Prepare a host that is off and has an empty disk. `BootedCluster.boot` does the rest."""
+        self.nodeid, self.name, self.address, self.place, self._bridge = nodeid, name, address, self, bridge
+        self._directory = Path(tempfile.mkdtemp(prefix="totemd-boot-"))
+        self.cgroup = cgroup_of(name)
+        self._popen: subprocess.Popen[bytes] | None = None
+        self.pid = 0
+        self.image = image
+        self.out = self._directory / "out"
+        self.out.mkdir()
+        self.out.chmod(0o1777)
+        (self.out / "console").touch()
+        (self._directory / "disk").mkdir()
+        self.given = self._directory / "given"
+        # Holds the disk from one boot to the next.
+        self._disk = Namespace(mounts=[str(self._directory / "disk")])
+
+    def add_fuse(self) -> None:
+        """Create /dev/fuse, now and at later boots."""
+        (self.out / "fuse").touch()
+        run(self, ["mknod", "-m", "666", "/dev/fuse", "c", "10", "229"])
+
+    def running(self) -> bool:
+        """Return whether the host has power."""
+        return self._popen is not None and self._popen.poll() is None
+
+    def pause(self) -> None:
+        (self.cgroup / "cgroup.freeze").write_text("1")
+
+    def resume(self) -> None:
+        (self.cgroup / "cgroup.freeze").write_text("0")
+
+    def copy_disk(self, archive: Path) -> None:
+        """Save the disk as a power cut would leave it. A running host is frozen meanwhile."""
+        with ExitStack() as thaw:
+            if self.running():
+                self.pause()
+                thaw.callback(self.resume)
+                if not wait_until(lambda: "frozen 1" in (self.cgroup / "cgroup.events").read_text(), PATIENCE_S, 0.005):
+                    raise LabError("the host does not freeze")
+            self._tar("--create", "--sparse", f"--file={archive}", "upper", "installed")
+
+    def restore_disk(self, archive: Path) -> None:
+        """Replace the disk of a host that is off with one from `copy_disk`."""
+        assert not self.running()
+        run(self._disk, ["find", str(self._directory / "disk"), "-mindepth", "1", "-delete"])
+        self._tar("--extract", f"--file={archive}")
+
+    def _tar(self, *words: str) -> None:
+        # The overlay marks replaced directories with extended attributes.
+        options = ["--xattrs", "--xattrs-include=*", "--numeric-owner", f"--directory={self._directory / 'disk'}"]
+        run(self._disk, ["tar", *options, *words])
+
+    def start(self, *, enabled: Sequence[str] = (), with_address: bool = True, address: str = "") -> None:
+        """Boot from the host's disk, and wait until systemd responds. Everything in /run, /dev and /lab is new.
+
+        The units `enabled` start in the background. `address` replaces the host's address from now on.
+        """
+        self.address = address or self.address
+        self.cgroup.mkdir(exist_ok=True)
+        namespaces = ["--mount", "--net", "--pid", "--uts", "--ipc", "--fork", "--kill-child"]
+        self._popen = subprocess.Popen(
+            self._disk.command(["unshare", *namespaces, "sh", "-c", BOOT]),
+            stdin=subprocess.DEVNULL,
+            stdout=(self.out / "console").open("ab"),
+            stderr=subprocess.STDOUT,
+            env={
+                "PATH": os.environ["PATH"],
+                "NAME": self.name,
+                "NODEID": str(self.nodeid),
+                "ENABLED": " ".join(enabled),
+                "CGROUP": str(self.cgroup),
+                "WORK": str(self._directory / "disk"),
+                "GIVEN": str(self.given),
+                "OUT": str(self.out),
+                "PYTHON": sys.base_prefix,
+                "SOURCE": str(self.image.source),
+                "INSTALLED": str(self.image.installed),
+                "SHARED": str(self.image.shared or ""),
+                "PREPARE": self.image.prepare,
+                "PACKAGES": site.getsitepackages()[0],
+            },
+        )
+        self.pid = self._first_process()
+        # As on real hosts, the MAC address outlasts a reboot, and a clone has another.
+        mac = (b"\x02" + hashlib.sha256(str(self._directory).encode()).digest()[:5]).hex(":")
+        self.port = self._bridge.attach(self, f"{self.address}/24" if with_address else OTHER_ADDRESS, mac)
+        self._master = "br0"
+        if not wait_until(lambda: self.systemctl("is-system-running")[1].strip() in SERVING, PATIENCE_S):
+            raise LabError(f"does not boot:\n{self.journal()}")
+
+    def _first_process(self) -> int:
+        """Return the PID of the host's init process, as seen from outside its namespaces."""
+        assert self._popen is not None
+        children = Path(f"/proc/{self._popen.pid}/task/{self._popen.pid}/children")
+        found: list[str] = []
+
+        def begun() -> bool:
+            found[:] = children.read_text().split()
+            return bool(found)
+
+        if not wait_until(begun, PATIENCE_S, 0.01):
+            raise LabError(f"does not boot:\n{self.journal()}")
+        return int(found[0])
+
+    def command(self, argv: Sequence[str]) -> list[str]:
+        namespaces = ["--mount", "--net", "--pid", "--uts", "--ipc"]
+        return [*BOUND_TO_US, "nsenter", f"--target={self.pid}", *namespaces, "--", *argv]
+
+    def connect(self, master: str) -> None:
+        """Move the host's port to this bridge of the switch, or to none. The carrier stays up."""
+        if master != self._master:
+            run(self._bridge.place, ["ip", "link", "set", self.port, *(["master", master] if master else ["nomaster"])])
+            self._master = master
+
+    def run(self, *argv: str, timeout_s: float = 20.0) -> tuple[int, str]:
+        """Run a command on the host as root, and return its exit status and output."""
+        done = self._run(argv, None, timeout_s)
+        return done.returncode, done.stdout + done.stderr
+
+    def _run(self, argv: Sequence[str], text_in: str | None, timeout_s: float) -> subprocess.CompletedProcess[str]:
+        path, limit_s = {"PATH": "/lab/bin:/usr/sbin:/usr/bin:/sbin:/bin"}, timeout_s * SLOWNESS
+        return subprocess.run(
+            self.command(argv), input=text_in, capture_output=True, text=True, timeout=limit_s, check=False, env=path
+        )
+
+    def _totemctl(self, words: Sequence[str], text_in: str, timeout_s: float) -> subprocess.CompletedProcess[str]:
+        return self._run(["totemctl", *words], text_in, timeout_s)
+
+    def must(self, *argv: str, timeout_s: float = 60.0) -> str:
+        """Run a command and return its output. Raise LabError if it fails."""
+        status, output = self.run(*argv, timeout_s=timeout_s)
+        if status:
+            raise LabError(f"{self.name}# {argv}: status {status}: {output}\n{self.journal()[-6000:]}")
+        return output
+
+    def script(self, text: str, text_in: str = "") -> list[str]:
+        """Return the arguments of `run` or `must` for a shell script with this input."""
+        (self.out / "input").write_text(text_in)
+        return ["sh", "-c", f"exec </lab/out/input; {text}"]
+
+    def status(self) -> Any:
+        """Return the output of `totemctl status --json`."""
+        return json.loads(self._totemctl(["status", "--json"], "", 60).stdout or "{}")
+
+    def view(self) -> View | None:
+        return View.of(status) if "ring" in (status := self.status()) else None
+
+    def log_text(self, whole: bool = False) -> str:
+        """Return the journal, which never outlasts a boot."""
+        return self.journal()
+
+    def provide(self, packages: str, only: str = "") -> str:
+        """Copy those files of a set of tests/lab/fetch-debs that match `only`. Return their directory on the host."""
+        run(Machine(), [str(ROOT / "tests/lab/fetch-debs"), packages], timeout_s=200)
+        (self.out / packages).mkdir(exist_ok=True)
+        for file in (ROOT / "build/debs" / packages).iterdir():
+            if re.match(only, file.name):
+                shutil.copy(file, self.out / packages)
+        return f"/lab/out/{packages}"
+
+    def install(self, packages: str, only: str = "", *, upgrade: bool = True) -> None:
+        """Provide packages, and install them with dpkg. Without `upgrade`, skip those that the host has."""
+        script = _INSTALL_ALL if upgrade else _INSTALL_MISSING
+        self.must("sh", "-ec", f"cd {self.provide(packages, only)}\n{script}\nrm ./*.deb")
+
+    def path(self, path: str) -> Path:
+        """Return a file of the host as seen from outside. `path` must not contain symbolic links."""
+        return Path(f"/proc/{self.pid}/root{path}")
+
+    def write(self, path: str, text: str) -> None:
+        """Write a file on the host, and create its directory."""
+        self.path(path).parent.mkdir(parents=True, exist_ok=True)
+        self.path(path).write_text(text)
+
+    def systemctl(self, *argv: str) -> tuple[int, str]:
+        """Run systemctl on the host."""
+        return self.run("systemctl", "--no-pager", *argv)
+
+    def property(self, unit: str, name: str) -> str:
+        """Return a unit's property from `systemctl show`."""
+        return self.systemctl("show", "--value", f"--property={name}", unit)[1].strip()
+
+    def wait_active(self, unit: str, timeout_s: float = 30.0) -> None:
+        """Wait until a unit is active. Raises LabError with the journal on timeout."""
+        if not wait_until(lambda: self.property(unit, "ActiveState") == "active", timeout_s):
+            raise LabError(f"{unit} does not start:\n{self.journal()}")
+
+    def journal(self) -> str:
+        """Return the console output and the journal."""
+        text = (self.out / "console").read_text(errors="replace")
+        return text + self.run("journalctl", "--no-pager", "--output=short-monotonic")[1] if self.pid else text
+
+    def stop(self) -> None:
+        """Stop the host's units in the order of a clean shutdown, then pull its cable and kill it."""
+        self.must("systemctl", "start", "--job-mode=replace-irreversibly", "stop-all.target")
+        self.connect("")
+        self.kill()
+
+    def kill(self) -> None:
+        """Kill the host without a shutdown. Idempotent."""
+        if self._popen is not None:
+            self._popen.kill()
+            self._popen.wait()
+        deadline = time.monotonic() + 5
+        while self.cgroup.exists() and time.monotonic() < deadline:
+            for directory, _, _ in os.walk(self.cgroup, topdown=False):
+                with suppress(OSError):
+                    Path(directory).rmdir()
+            time.sleep(0.02)
+
+    def close(self) -> None:
+        """Power off the host and delete its files. Idempotent."""
+        self.kill()
+        self._disk.close()
+        shutil.rmtree(self._directory, ignore_errors=True)
+
+
+def cgroup_of(name: str) -> Path:
+    """Return the control group that the host `name` has while it is on."""
+    return _unified_hierarchy() / f"totemd-lab-{os.getpid()}-{name}"
+
+
+def _unified_hierarchy() -> Path:
+    for line in Path("/proc/self/mounts").read_text().splitlines():
+        _, path, kind, *_ = line.split()
+        if kind == "cgroup2":
+            return Path(path)
+    raise LabError("no cgroup2 hierarchy is mounted")

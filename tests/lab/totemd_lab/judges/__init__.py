@@ -1,0 +1,1 @@
+"""The judges, which observe a cluster from outside."""
