@@ -7,6 +7,7 @@ and `alerts`, are imported only when needed. That keeps startup fast, because mo
 import argparse
 import sys
 from collections.abc import Collection, Sequence
+from functools import partial
 from importlib import import_module
 from itertools import takewhile
 from typing import Final
@@ -18,8 +19,9 @@ from totemd.presentation.terminal.command_line import (
     EXIT_HELP,
     EXIT_PIPE_CLOSED,
     FILES_EXIT_HELP,
+    KEYFILE_HELP,
     Commands,
-    Help,
+    GroupedHelp,
     Parser,
     Version,
     WrongUsage,
@@ -35,6 +37,7 @@ from totemd.presentation.terminal.command_line import (
     seconds,
     time_up_to,
 )
+from totemd.spellings import OLD_SPELLINGS
 
 _EPILOG: Final = f"""\
 examples:
@@ -53,15 +56,26 @@ The daemon's socket is /run/totemd/totemd.sock unless --socket or the environmen
 """
 
 
-CLUSTER_EPILOG: Final = """\
+_CLUSTER_EXIT_HELP: Final = """\
 Exit status: 0 success, 1 error, 2 no quorum, 64 usage error, 130 interrupted.
-With --json an error is an object: {"error": TEXT, "code": EXIT STATUS}, on standard output and standard error.
+With --json an error is an object: {"error": TEXT, "code": EXIT STATUS}, on standard output and standard error."""
+
+CLUSTER_EPILOG: Final = f"""\
+{_CLUSTER_EXIT_HELP}
 
 examples:
   totemctl cluster status     show the cluster's configuration and quorum
-  totemctl cluster doctor     check for problems and suggest fixes
+  totemctl cluster invite     issue a ticket for a new node
   totemctl cluster wait-quorum -- start-guests
                               run a command once there is quorum"""
+
+_NODE_EPILOG: Final = f"""\
+{_CLUSTER_EXIT_HELP}
+
+examples:
+  totemctl node drain ling    move all services off the node ling
+  totemctl node set ling --address 198.51.100.2
+                              change its address"""
 
 
 FILES_SOCKET: Final = "/run/totemd-files/files.sock"
@@ -132,32 +146,30 @@ examples:
 
 
 _COMMAND_GROUPS: Final = {
-    "cluster management": ("cluster", "service", "firewall", "witness", "reload", "votes", "token", "replace-corosync"),
-    "monitoring": ("health", "why", "top", "watch", "history", "stats", "alerts", "web", "report"),
-    "node control": ("shutdown", "kill", "pause"),
+    "cluster management": ("cluster", "node", "service", "firewall", "witness", "reload", "token", "replace-corosync"),
+    "monitoring": ("health", "why", "doctor", "top", "watch", "history", "stats", "alerts", "web", "report"),
     "shared data": ("files", "lock", "cpg", "cmap"),
-    "aliases of `cluster` commands": ("status", "nodes", "expected"),
+    "like corosync-quorumtool": ("status", "nodes", "expected"),
     "developer tools": ("demo", "simulate", "decode"),
 }
-"""The headings under which `totemctl --help` lists the commands."""
+_CLUSTER_GROUPS: Final = {
+    "show": ("status", "nodes", "wait-quorum"),
+    "create, join and leave": ("create", "invite", "join", "adopt", "leave"),
+    "configure": ("config", "link", "witness", "rotate-key"),
+    "back up and recover": ("backup", "restore", "recover", "expected", "separate"),
+    "rings configured by hand": ("keygen", "mcast-addr"),
+}
+_NODE_GROUPS: Final = {
+    "show": ("usage", "log"),
+    "maintain": ("drain", "undrain", "pause", "shutdown"),
+    "repair": ("kill", "readmit", "renew-session"),
+    "change": ("set", "votes", "remove"),
+}
+
+_NEED_NODE_COMMANDS: Final = frozenset({"node", *(old.split()[0] for old in OLD_SPELLINGS.values())})
 
 
-class _GroupedHelp(Help):
-    """A help formatter that lists totemctl's commands under headings such as "monitoring" and "node control"."""
-
-    def _format_action(self, action: argparse.Action) -> str:
-        if not isinstance(action, argparse._SubParsersAction):
-            return super()._format_action(action)
-        commands = {command.dest: command for command in action._choices_actions}
-        groups = []
-        self._indent()
-        for title, names in _COMMAND_GROUPS.items():
-            groups.append(f"  {title}:\n" + "".join([self._format_action(commands[name]) for name in names]))
-        self._dedent()
-        return "\n".join(groups)
-
-
-def build_parser(words: Collection[str] | None = None) -> Parser:
+def build_parser(words: Collection[str] | None = None, *, old_spellings: bool = True) -> Parser:
     """Build the argument parser of `totemctl`.
 
     Pass the command-line arguments as `words` to skip building large subcommands that are not needed.
@@ -167,17 +179,18 @@ def build_parser(words: Collection[str] | None = None) -> Parser:
         prog="totemctl",
         description="Query and control totemd on this host: membership, votes, messages, configuration map.",
         epilog=_EPILOG,
-        formatter_class=_GroupedHelp,
+        formatter_class=partial(GroupedHelp, groups=_COMMAND_GROUPS),
         parents=[common_options(default=True)],
     )
     parser.add_argument("--version", action=Version, const="totemctl")
     common = common_options(default=False)
-    commands = Commands(parser, common, "commands")
+    commands = Commands(parser, common, "commands", dest="first_word")
     _add_ring_commands(commands)
     _add_cpg_commands(commands, common)
     _add_cmap_commands(commands, common)
     _add_daemon_commands(commands)
-    _add_cluster_commands(commands, common, fill=words is None or "cluster" in words)
+    cluster = _add_cluster_commands(commands, common, fill=words is None or "cluster" in words)
+    node = _add_node_commands(commands, common, fill=words is None or not _NEED_NODE_COMMANDS.isdisjoint(words))
     _add_service_commands(commands, common, fill=words is None or "service" in words)
     _add_firewall_commands(commands, common, fill=words is None or "firewall" in words)
     _add_files_commands(commands, fill=words is None or not {"files", "lock"}.isdisjoint(words))
@@ -186,16 +199,29 @@ def build_parser(words: Collection[str] | None = None) -> Parser:
     _add_alerts(commands, common, fill=words is None or "alerts" in words)
     _add_witness_commands(commands, fill=words is None or "witness" in words)
     _add_offline_commands(commands)
+    if old_spellings and node:
+        _add_old_spellings(commands, cluster, node)
     return parser
+
+
+def _add_old_spellings(commands: Commands, cluster: Commands | None, node: Commands) -> None:
+    """Let each old spelling reach the parser of the current one, so that the two cannot differ."""
+    for current, old in OLD_SPELLINGS.items():
+        match old.split():
+            case [name]:
+                commands.add_unlisted(name, node[name])
+            case ["cluster", name, *_] if cluster:
+                # `cluster node` leads to the whole group.
+                cluster.add_unlisted(name, node[name] if current == f"node {name}" else commands[name])
 
 
 def _add_ring_commands(commands: Commands) -> None:
     commands.add(
         "status",
         "cli.commands_ring:status",
-        "`cluster status` in corosync-quorumtool's layout",
-        "Alias of `totemctl cluster status` for scripts and health checks: show this node's ring, its votes and its\n"
-        "members, in the layout of `corosync-quorumtool -siH`.",
+        "show quorum, votes and members",
+        "Show this node's ring, its votes and its members, in the layout of `corosync-quorumtool -siH`.\n"
+        "`totemctl cluster status` also shows the cluster's configuration.",
         """\
 "Nodes" and the table list the current members of the ring; `cluster nodes --all` includes nodes that are down.
 "Ring ID" changes with every membership change.
@@ -216,9 +242,9 @@ example:
     nodes = commands.add(
         "nodes",
         "cli.commands_ring:nodes",
-        "`cluster nodes` in corosync-quorumtool's layout",
-        "Alias of `totemctl cluster nodes`: list the members by name, in the layout of `corosync-quorumtool -l`.\n"
-        "Unlike that command, it never lists removed nodes.",
+        "list the members",
+        "List the members by name, in the layout of `corosync-quorumtool -l`.\n"
+        "Unlike `totemctl cluster nodes`, it never lists removed nodes.",
         """\
 --all includes non-members and shows each node's state: member, leaving or absent.
 
@@ -267,12 +293,13 @@ one object per line unless --once is given, or {time, error} while the daemon do
     _add_history(commands)
     _add_health(commands)
     _add_why(commands)
+    _add_doctor(commands)
     expected = commands.add(
         "expected",
         "cli.commands_ring:expected",
-        "`cluster expected` without confirmation or time limit",
-        "Alias of `totemctl cluster expected`: set the expected votes on all members. This form does not ask for\n"
-        "confirmation, and the new value does not expire.",
+        "set the expected votes at once, with no time limit",
+        "Set the expected votes on all members, as `corosync-quorumtool -e` does. Unlike `totemctl cluster\n"
+        "expected`, this command needs no confirmation, and the new value does not expire.",
         """\
 Quorum is more than half of the expected votes. Lowering them lets a partition continue alone: make sure that the other
 nodes are really down, or both sides may have quorum (split brain).
@@ -285,9 +312,42 @@ example:
   totemctl expected 1        let the last surviving node continue""",
     )
     expected.add_argument("votes", metavar="N", type=number(1, "number of votes"), help="expected votes")
-    votes = commands.add("votes", "cli.commands_ring:votes", "set how many quorum votes a node has")
-    votes.add_argument("node", metavar="NODE", help="node id or name")
-    votes.add_argument("votes", metavar="N", type=number(0, "number of votes"), help="votes, 0 or more")
+
+
+def _add_doctor(commands: Commands) -> None:
+    doctor = commands.add(
+        "doctor",
+        "cli.monitoring.doctor:doctor",
+        "check this node and its network, and suggest fixes",
+        "Check this node and its network for common problems. Each check passes, suggests a fix, or says why it "
+        "could not run.\n\n"
+        "The checks cover name resolution, the node's address and interface, multicast in both directions, MTU, "
+        "clocks, timeouts, ports, the key file, the disk and the shared files. If the daemon monitors links, each "
+        "link's latency and packet loss are shown too.",
+        """\
+To test the network between this node and another, both daemons must be running. Alternatively, run this command on both
+nodes at the same time. In a managed cluster with several links, each link is tested in turn.
+
+Exit status: 0 no problems, 1 problems found, 64 usage error, 130 interrupted.""",
+    )
+    doctor.add_argument(
+        "--seconds",
+        metavar="S",
+        type=seconds,
+        default=5.0,
+        help="seconds to listen for test packets from other nodes (default: 5)",
+    )
+    doctor.add_argument(
+        "--port",
+        metavar="P",
+        type=number(2, "port", 65535),
+        help="UDP port for the network test between nodes (default: the ring's port + 10)",
+    )
+    doctor.add_argument(
+        "--node", metavar="NODE", help="this host's name, id or address in the nodelist (default: detect it)"
+    )
+    doctor.add_argument("--keyfile", metavar="FILE", help=KEYFILE_HELP)
+    add_file_options(doctor)
 
 
 def _add_history(commands: Commands) -> None:
@@ -542,44 +602,6 @@ example:
     form = stats.add_mutually_exclusive_group()
     form.add_argument("--prometheus", action="store_true", help="print metrics in the Prometheus text format")
     form.add_argument("--textfile", metavar="FILE", help="atomically write Prometheus metrics to FILE")
-    kill = commands.add(
-        "kill",
-        "admin.nodes.daemons:kill_node",
-        "stop a member's daemon immediately",
-        "Send a request over the ring that makes a member's daemon exit, and wait until the member has left.\n"
-        "Does not ask for confirmation.",
-    )
-    kill.add_argument("node", metavar="NODE", help="node id or name")
-    kill.add_argument(
-        "--reason",
-        metavar="TEXT",
-        default="totemctl kill",
-        help="the reason for the kill, which is written to the killed node's log",
-    )
-    kill.add_argument("--wait", metavar="SECONDS", type=seconds, default=10.0, help="time to wait (default: 10)")
-    shutdown = commands.add(
-        "shutdown",
-        "admin.nodes.daemons:shut_down",
-        "leave the ring and stop this node's daemon",
-        "Leave the ring cleanly and stop this node's daemon, without confirmation. The others continue immediately. "
-        "This node's highly available services move to other nodes first.",
-    )
-    shutdown.add_argument("--wait", metavar="SECONDS", type=seconds, default=10.0, help="time to wait (default: 10)")
-    pause = commands.add(
-        "pause",
-        "admin.nodes.daemons:pause",
-        "announce that this host will pause, as for a VM snapshot",
-        "Tell the other members that this host is about to pause, for example for a snapshot or a live migration.\n"
-        "Returns when all members know. The ring delivers no messages while the host is paused.",
-        """\
-A pause shorter than the failure timeout (see `totemctl status`) needs no announcement. A node that is silent for longer
-than announced is evicted. All members must support announced pauses, so the command fails if any runs corosync.
-
-example:
-  totemctl pause 15    announce a pause of up to 15 seconds, for example just
-                       before a backup freezes this host""",
-    )
-    pause.add_argument("seconds", metavar="SECONDS", type=number(1, "time", 60), help="maximum duration: 1 to 60")
     reload = commands.add(
         "reload",
         "cli.commands_ring:reload",
@@ -629,18 +651,42 @@ examples:
     )
 
 
-def _add_cluster_commands(commands: Commands, common: argparse.ArgumentParser, *, fill: bool) -> None:
+def _add_cluster_commands(commands: Commands, common: argparse.ArgumentParser, *, fill: bool) -> Commands | None:
     cluster = commands.add(
         "cluster",
         None,
-        "show status and nodes; create, extend, configure and check a cluster",
-        "Create a cluster, add and remove nodes, change the configuration on all nodes at once, and check its health.",
+        "show, create, join, configure and recover a cluster",
+        "Create or join a cluster, change the configuration on all nodes at once, back it up and recover it. "
+        "To maintain, change or remove a node, use `totemctl node`.",
         CLUSTER_EPILOG,
     )
-    if fill:
-        from totemd.cli.cluster.parsers import add_commands
+    if not fill:
+        return None
+    from totemd.cli.cluster.parsers import add_commands
 
-        add_commands(Commands(cluster, common, "actions"), common)
+    cluster.formatter_class = partial(GroupedHelp, groups=_CLUSTER_GROUPS)
+    actions = Commands(cluster, common, "actions")
+    add_commands(actions, common)
+    return actions
+
+
+def _add_node_commands(commands: Commands, common: argparse.ArgumentParser, *, fill: bool) -> Commands | None:
+    node = commands.add(
+        "node",
+        None,
+        "drain, pause, stop, change or remove a node",
+        "Inspect, maintain, change or remove one node. `pause`, `shutdown` and `renew-session` act on the node that "
+        "runs them. `totemctl cluster nodes` lists the nodes, and `totemctl cluster join` adds one.",
+        _NODE_EPILOG,
+    )
+    if not fill:
+        return None
+    from totemd.cli.cluster.node.parsers import add_commands
+
+    node.formatter_class = partial(GroupedHelp, groups=_NODE_GROUPS)
+    actions = Commands(node, common, "actions")
+    add_commands(actions)
+    return actions
 
 
 def _add_files_commands(commands: Commands, *, fill: bool) -> None:
@@ -905,8 +951,15 @@ def main(argv: Sequence[str] | None = None) -> int:
     words = sys.argv[1:] if argv is None else list(argv)
     # Look for --json before parsing, which may fail. Arguments after -- belong to another program.
     as_json = "--json" in takewhile("--".__ne__, words)
+    arguments = argparse.Namespace(first_word=None)
+
+    def report(text: str, status: int) -> int:
+        also_as_result = "cluster" in words or arguments.first_word in ("node", "doctor")
+        print_error(text, status, as_json=as_json, also_as_result=also_as_result)
+        return status
+
     try:
-        arguments = build_parser(words).parse_args(words)
+        build_parser(words).parse_args(words, arguments)
         as_json = arguments.json
         module, function = arguments.target.split(":")
         handler = getattr(import_module(f"totemd.{module}"), function)
@@ -922,8 +975,7 @@ def main(argv: Sequence[str] | None = None) -> int:
         status = int(getattr(error, "exit_status", EXIT_ERROR))
         if isinstance(error, WrongUsage) and not as_json:
             sys.stderr.write(error.usage)
-        print_error(str(error), status, as_json=as_json, also_as_result="cluster" in words)
-        return status
+        return report(str(error), status)
     except KeyboardInterrupt as interrupt:
         return interrupted_status(interrupt)
     except BrokenPipeError:
@@ -934,10 +986,9 @@ def main(argv: Sequence[str] | None = None) -> int:
         if error.name not in sys.stdlib_module_names:
             raise
         text = f"this command needs Python's optional module {error.name}: install totemd with a Python that has it"
-        print_error(text, EXIT_ERROR, as_json=as_json, also_as_result="cluster" in words)
-        return EXIT_ERROR
+        return report(text, EXIT_ERROR)
     except OSError as error:
-        print_error(os_error_text(error), EXIT_ERROR, as_json=as_json, also_as_result="cluster" in words)
+        report(os_error_text(error), EXIT_ERROR)
         flush_or_discard_output()
         return EXIT_ERROR
 

@@ -268,22 +268,6 @@ longer be used to read or send packets.
 
 {CHANGE_EXIT_HELP}""",
     )
-    commands.add(
-        "renew-session",
-        "cli.cluster.change:renew_session",
-        "renew session keys after a VM clone or restore",
-        "Start a new encryption session on this node. A virtual machine that was cloned or restored with its memory "
-        "would otherwise reuse packet counters. Anyone who recorded traffic from both the original and the copy could "
-        "then decrypt and forge packets.",
-        """\
-To keep a cloned or restored virtual machine from reusing its old encryption session, run this command in the VM as
-soon as it resumes, from a hypervisor or backup hook. The other nodes accept the new session within a second.
-
-The command is not needed after a restart. Nor is it needed in a VM with
-/dev/vmclock0, where the daemon detects a clone or restore by itself.
-
-Exit status: 0 done, 1 error, 64 usage error.""",
-    )
     keygen = commands.add(
         "keygen",
         "cli.cluster.config:keygen",

@@ -1,4 +1,4 @@
-"""The command-line argument parsers for `totemctl cluster create|invite|join|adopt|leave|remove`."""
+"""The command-line argument parsers for `totemctl cluster create|invite|join|adopt|leave`."""
 
 import argparse
 
@@ -15,13 +15,12 @@ from totemd.presentation.terminal.command_line import (
 
 
 def add(commands: Commands, common: argparse.ArgumentParser) -> None:
-    """Add the subcommands `create`, `invite`, `join`, `adopt`, `leave` and `remove` to `totemctl cluster`."""
+    """Add the subcommands `create`, `invite`, `join`, `adopt` and `leave` to `totemctl cluster`."""
     _add_create(commands)
     _add_invite(commands)
     _add_join(commands)
     _add_adopt(commands)
     _add_leave(commands)
-    _add_remove(commands)
 
 
 def _add_create(commands: Commands) -> None:
@@ -317,30 +316,6 @@ To leave temporarily, just stop the daemon. If the other nodes are unreachable, 
 {CHANGE_EXIT_HELP}""",
     )
     add_timeout(leave)
-
-
-def _add_remove(commands: Commands) -> None:
-    remove = commands.add(
-        "remove",
-        "cli.cluster.members:remove",
-        "permanently remove another node from the cluster",
-        "Remove NODE from the cluster. Its id and identity are never accepted again, and the remaining nodes of an "
-        "encrypted ring get a new key in the same change, so the removed host cannot use its old files to reach the "
-        "cluster.",
-        f"""\
-Stop the node first, or use --force. With --force, a running node's highly available services are moved to other nodes
-if possible, and its daemon is stopped.
-{CHANGE_EXIT_HELP}
-
-example:
-  totemctl cluster remove pike
-                              permanently remove the stopped node pike""",
-    )
-    remove.add_argument("node", metavar="NODE", help="node id or name")
-    remove.add_argument(
-        "--force", action="store_true", help="remove the node even if it is running, by stopping its daemon first"
-    )
-    add_timeout(remove)
 
 
 def add_address(parser: argparse.ArgumentParser) -> None:

@@ -9,9 +9,8 @@ from totemd.cli.cluster import config_parsers as cluster_config_parsers
 from totemd.cli.cluster import disaster_parsers
 from totemd.cli.cluster import join_parsers as cluster_join_parsers
 from totemd.cli.cluster import link_parsers as cluster_link_parsers
-from totemd.cli.cluster.node import parsers as cluster_node_parsers
-from totemd.cli.services.parsers import add_cluster_commands as add_drain_commands
 from totemd.presentation.terminal.command_line import (
+    KEYFILE_HELP,
     Commands,
     add_config_option,
     add_file_options,
@@ -22,7 +21,6 @@ from totemd.presentation.terminal.command_line import (
 from totemd.witness.parsers import add_cluster_commands as add_witness_commands
 
 _QUORUM_EXIT = "Exit status: 0 quorate, 2 not quorate, 1 error (no daemon ...), 64 usage error."
-_KEYFILE = "the key file, if the daemon is started with --keyfile"
 
 
 def add_commands(commands: Commands, common: argparse.ArgumentParser) -> None:
@@ -31,10 +29,8 @@ def add_commands(commands: Commands, common: argparse.ArgumentParser) -> None:
     _add_views(commands)
     _add_quorum(commands)
     add_witness_commands(commands, common)
-    cluster_node_parsers.add(commands, common)
     cluster_link_parsers.add(commands, common)
     cluster_config_parsers.add(commands, common)
-    add_drain_commands(commands)
     disaster_parsers.add(commands)
     _add_maintenance(commands)
 
@@ -166,63 +162,6 @@ example:
         help="names of other clusters on this network, to check for a multicast address collision",
     )
     add_config_option(mcast)
-    doctor = commands.add(
-        "doctor",
-        "cli.monitoring.doctor:doctor",
-        "check this node and its network, and suggest fixes",
-        "Check this node and its network for common problems. Each check passes, suggests a fix, or says why it "
-        "could not run.\n\n"
-        "The checks cover name resolution, the node's address and interface, multicast in both directions, MTU, "
-        "clocks, timeouts, ports, the key file, the disk and the shared files. If the daemon monitors links, each "
-        "link's latency and packet loss are shown too.",
-        """\
-To test the network between this node and another, both daemons must be running. Alternatively, run this command on both
-nodes at the same time. In a managed cluster with several links, each link is tested in turn.
-
-Exit status: 0 no problems, 1 problems found, 64 usage error, 130 interrupted.""",
-    )
-    doctor.add_argument(
-        "--seconds",
-        metavar="S",
-        type=seconds,
-        default=5.0,
-        help="seconds to listen for test packets from other nodes (default: 5)",
-    )
-    doctor.add_argument(
-        "--port",
-        metavar="P",
-        type=number(2, "port", 65535),
-        help="UDP port for the network test between nodes (default: the ring's port + 10)",
-    )
-    doctor.add_argument(
-        "--node", metavar="NODE", help="this host's name, id or address in the nodelist (default: detect it)"
-    )
-    doctor.add_argument("--keyfile", metavar="FILE", help=_KEYFILE)
-    add_file_options(doctor)
-    readmit = commands.add(
-        "readmit",
-        "admin.nodes.daemons:readmit_node",
-        "let a node excluded for bad links try to rejoin now",
-        "Let a node that was excluded for bad links (quarantined) try to rejoin now. All members forget its earlier\n"
-        "evictions. The node still has to "
-        "pass a link test of about a second. Run this command on a member of the\n"
-        "quorate ring. It works whether the cluster is managed or configured by hand.",
-        """\
-A node is quarantined when its links are lossy, slow, flapping or drop some packets. Without this command, the node
-waits before it tries to rejoin. The wait doubles with each quarantine, up to 5 minutes. `totemctl why` shows the
-evidence and the time of the next attempt. --json prints the keys nodeid and name.
-
-Exit status: 0 the wait was ended, 1 the node is unknown or not quarantined, or error, 64 usage error.
-
-example:
-  # Let node pike try to rejoin now that its faulty cable has been replaced
-  totemctl cluster readmit pike""",
-    )
-    readmit.add_argument(
-        "node",
-        metavar="NODE",
-        help="name or id of the node to readmit, which was excluded (quarantined) for unreliable links",
-    )
     separate = commands.add(
         "separate",
         "cli.cluster.separate:separate",
@@ -242,5 +181,5 @@ example:
         action="store_true",
         help="really detach this node from its cluster (default: only show what would be done)",
     )
-    separate.add_argument("--keyfile", metavar="FILE", help=_KEYFILE)
+    separate.add_argument("--keyfile", metavar="FILE", help=KEYFILE_HELP)
     add_file_options(separate)

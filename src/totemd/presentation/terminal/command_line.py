@@ -10,7 +10,7 @@ import io
 import os
 import re
 import sys
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Final, NoReturn
 
@@ -27,6 +27,8 @@ EXIT_PIPE_CLOSED: Final = 141
 
 DEFAULT_FILE: Final = "/etc/corosync/corosync.conf"
 """The default path of the configuration file, overridden by --config."""
+
+KEYFILE_HELP: Final = "the key file, if the daemon is started with --keyfile"
 
 EXIT_HELP: Final = "Exit status: 0 success, 1 error (daemon not running, refused ...), 64 usage error, 130 interrupted."
 
@@ -91,6 +93,25 @@ _PARAGRAPHS: Final = ("Exit status:", "example:", "examples:")
 """The line prefixes that start a new paragraph when help text is wrapped."""
 
 
+class GroupedHelp(Help):
+    """A help formatter that lists subcommands under headings. `groups` has the commands of each heading."""
+
+    def __init__(self, prog: str, groups: Mapping[str, Sequence[str]]) -> None:
+        super().__init__(prog)
+        self._groups = groups
+
+    def _format_action(self, action: argparse.Action) -> str:
+        if not isinstance(action, argparse._SubParsersAction):
+            return super()._format_action(action)
+        commands = {command.dest: command for command in action._choices_actions}
+        groups = []
+        self._indent()
+        for title, names in self._groups.items():
+            groups.append(f"  {title}:\n" + "".join([self._format_action(commands[name]) for name in names]))
+        self._dedent()
+        return "\n".join(groups)
+
+
 class WrongUsage(TotemdError):
     """An invalid command line. `usage` holds the usage summary to print."""
 
@@ -106,6 +127,13 @@ class Parser(argparse.ArgumentParser):
 
     def error(self, message: str) -> NoReturn:
         raise WrongUsage(f"{message} (see {self.prog} --help)", self.format_usage())
+
+    def _check_value(self, action: argparse.Action, value: object) -> None:
+        # argparse would also suggest the unlisted commands.
+        if isinstance(action, argparse._SubParsersAction) and value not in action.choices:
+            listed = ", ".join(repr(command.dest) for command in action._choices_actions)
+            raise argparse.ArgumentError(action, f"invalid choice: {value!r} (choose from {listed})")
+        super()._check_value(action, value)
 
 
 def print_error(text: str, status: int, *, as_json: bool, also_as_result: bool = False) -> None:
@@ -207,11 +235,27 @@ class Commands:
     """A set of subcommands whose handlers are given as `module:name` and imported when they run."""
 
     def __init__(
-        self, parser: argparse.ArgumentParser, common: argparse.ArgumentParser, title: str, *, required: bool = True
+        self,
+        parser: argparse.ArgumentParser,
+        common: argparse.ArgumentParser,
+        title: str,
+        *,
+        required: bool = True,
+        dest: str = argparse.SUPPRESS,
     ) -> None:
-        """Prepare `parser` to take subcommands. Pass `required=False` if it can also run without a subcommand."""
+        """Prepare `parser` to take subcommands. Pass `required=False` if it can also run without a subcommand.
+
+        The subcommand's name is stored as `dest`, even if its arguments are then rejected.
+        """
         self._common = common
-        self._commands = parser.add_subparsers(title=title, metavar="COMMAND", required=required)
+        self._commands = parser.add_subparsers(title=title, metavar="COMMAND", required=required, dest=dest)
+
+    def __getitem__(self, name: str) -> argparse.ArgumentParser:
+        return self._commands.choices[name]
+
+    def add_unlisted(self, name: str, parser: argparse.ArgumentParser) -> None:
+        """Accept `name` for the existing `parser`, without listing it in the help."""
+        self._commands.choices[name] = parser
 
     def add(
         self,
