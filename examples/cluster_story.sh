@@ -144,7 +144,7 @@ await 30 members_are hake 3
 type_on hake "totemctl cluster nodes --all"
 
 say "hake removes pike from the nodelist and replaces the key, in one change"
-type_on hake "totemctl cluster remove pike"
+type_on hake "totemctl node remove pike"
 await 10 members_are hake 3
 type_on hake "totemctl cluster status"
 type_on hake "totemctl cluster nodes --all"

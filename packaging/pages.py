@@ -9,6 +9,7 @@ import itertools
 import re
 import sys
 import textwrap
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from pathlib import Path
 from typing import Final
@@ -16,6 +17,7 @@ from typing import Final
 import manuals
 from totemd import limits
 from totemd.admin import catalogue
+from totemd.cli.services.parsers import SERVICE_EXIT_HELP
 from totemd.client.metrics import decode_metrics
 from totemd.client.prometheus import FAMILIES, labels_of, name_of
 from totemd.config.directives import IGNORED_SECTIONS, SCHEMA
@@ -29,6 +31,8 @@ from totemd.daemon.net.host_prober import UNUSED_PORT_OFFSET
 from totemd.diagnosis.doctor.network import PORT_DISTANCE
 from totemd.diagnosis.health.metrics import GAUGES
 from totemd.node.reporting.metrics import METRICS, description
+from totemd.presentation.terminal.command_line import CHANGE_EXIT_HELP, EXIT_HELP, FILES_EXIT_HELP
+from totemd.spellings import OLD_SPELLINGS
 from totemd.web.paths import PORT as PAGE_PORT
 
 DOCS: Final = Path(__file__).parents[1] / "docs"
@@ -359,7 +363,7 @@ def limits_page() -> str:
         ),
         (
             f"UDP {DEFAULT_PORT + PORT_DISTANCE}",
-            "`totemctl cluster doctor` while it runs; further links use the same offset from their ports",
+            "`totemctl doctor` while it runs; further links use the same offset from their ports",
             "`doctor --port`",
         ),
         (f"TCP {PAGE_PORT}", "the [web UI](web.md); local connections only by default", "`web enable --port`"),
@@ -459,10 +463,36 @@ This page has the same content as `--help` and the man pages. [`totemctl`](#tote
 [`totemd`](#totemd) the daemon, [`totemd-files`](#totemd-files) the store and mount of the shared files, and
 [`totemd-services`](#totemd-services) the runner of highly available services.
 
-The options `--socket` and `--json` are listed once under `totemctl`, and also work after a subcommand. For
-`totemctl files` and `totemctl lock`, `--socket` names the store's socket (default: `$TOTEMD_FILES_SOCKET` or
-`/run/totemd-files/files.sock`).
+## Common options
+
+`--socket` and `--json` are listed under `totemctl`, and also work after every subcommand. For `totemctl files` and
+`totemctl lock`, `--socket` names the store's socket (default: `$TOTEMD_FILES_SOCKET` or
+`/run/totemd-files/files.sock`). The following options apply to the commands whose synopsis names them.
+
+{options}
+
+## Exit statuses
+
+The general statuses apply to each `totemctl` command that states no others.
+
+{statuses}
+
+## Old spellings
+
+These work as before, with the same options. A node that still runs 0.2.0 knows only the old spelling, so advice that
+is meant for another node uses it too.
+
+{spellings}
 """
+
+EXIT_STATUSES: Final = {
+    "general": EXIT_HELP,
+    "cluster changes": CHANGE_EXIT_HELP,
+    "shared files": FILES_EXIT_HELP,
+    "service changes": SERVICE_EXIT_HELP,
+}
+COMMON_FROM: Final = 8
+"""An option that this many commands describe in the same words is described once."""
 
 
 def markdown_text(text: str) -> str:
@@ -475,6 +505,7 @@ def markdown_text(text: str) -> str:
 def help_paragraphs(text: str) -> Iterator[str]:
     """Yield a help text as Markdown paragraphs. Indented lines, such as examples, become code blocks."""
     for paragraph in re.split(r"\n\s*\n|\n(?=Exit status:|examples?:)", text.strip("\n")):
+        paragraph = re.sub(r"^examples?:\n(?=  )", "", paragraph)
         for indented, group in itertools.groupby(paragraph.splitlines(), lambda line: line.startswith("  ")):
             block = "\n".join(line.rstrip() for line in group)
             yield f"```text\n{textwrap.dedent(block)}\n```" if indented else markdown_text(block)
@@ -486,11 +517,34 @@ def argument_name(action: argparse.Action) -> str:
     return f"{', '.join(action.option_strings)} {value}".strip()
 
 
-def command_section(command: manuals.Command) -> Iterator[str]:
-    """Yield the Markdown blocks that describe one command."""
+def argument_row(action: argparse.Action, command: manuals.Command) -> tuple[str, str]:
+    """Return an argument's name and description, for a table."""
+    # A pipe inside a code span of a table is rendered differently by forges and by MkDocs.
+    name = f"`{argument_name(action)}`".replace("|", "`, `")
+    return name, markdown_text(" ".join(manuals._help(action, command.parser).split()))
+
+
+def listed_options(command: manuals.Command) -> list[argparse.Action]:
+    """Return the options of a command that the reference shows."""
+    return [action for action in manuals._own_options(command) if action.help != argparse.SUPPRESS]
+
+
+def notes(command: manuals.Command) -> Iterator[str]:
+    """Yield the paragraphs of a command's epilog, without the exit statuses that the page states once."""
+    shared = {markdown_text(text): kind for kind, text in EXIT_STATUSES.items()}
+    for paragraph in help_paragraphs(command.parser.epilog or ""):
+        if paragraph not in shared:
+            yield paragraph
+        elif shared[paragraph] != "general":
+            yield f"Exit status: as for [{shared[paragraph]}](#exit-statuses)."
+
+
+def command_section(command: manuals.Command, common: Sequence[tuple[str, str]]) -> Iterator[str]:
+    """Yield the Markdown blocks that describe one command. The options in `common` appear only in its synopsis."""
     parser, name = command.parser, " ".join(command.words)
-    options = [action for action in manuals._own_options(command) if action.help != argparse.SUPPRESS]
+    options = [action for action in listed_options(command) if argument_row(action, command) not in common]
     synopsis = [name, "[OPTIONS]"] if options else [name]
+    synopsis += [f"[{argument_name(action)}]" for action in listed_options(command) if action not in options]
     for action in command.positionals():
         optional = action.nargs in ("?", "*")
         word = argument_name(action) + (" ..." if action.nargs in ("*", "+") else "")
@@ -498,17 +552,14 @@ def command_section(command: manuals.Command) -> Iterator[str]:
     if command.children:
         synopsis.append("COMMAND ...")
     yield f"{'#' * (min(len(command.words), 3) + 1)} {name}"
-    yield f"```text\n{' '.join(synopsis)}\n```"
+    yield f"`{' '.join(synopsis)}`"
     yield from help_paragraphs(parser.description or command.brief)
     if actions := [*command.positionals(), *options]:
-        # A pipe inside a code span of a table is rendered differently by forges and by MkDocs.
-        names = [f"`{argument_name(action)}`".replace("|", "`, `") for action in actions]
-        texts = [markdown_text(" ".join(manuals._help(action, parser).split())) for action in actions]
-        yield "\n".join(table(("argument", "description"), list(zip(names, texts, strict=True))))
+        yield "\n".join(table(("argument", "description"), [argument_row(action, command) for action in actions]))
     if command.children:
         rows = [(f"[`{one.words[-1]}`](#{'-'.join(one.words)})", markdown_text(one.brief)) for one in command.children]
         yield "\n".join(table(("command", "description"), rows))
-    yield from help_paragraphs(parser.epilog or "")
+    yield from notes(command)
 
 
 def commands_page() -> str:
@@ -519,7 +570,16 @@ def commands_page() -> str:
         for name in ("totemctl", "totemd", "totemd-files", "totemd-services")
         for command in programs[name].walk()
     ]
-    return COMMANDS_HEAD + "".join(f"\n{block}\n" for command in commands for block in command_section(command))
+    uses = Counter(argument_row(action, command) for command in commands for action in listed_options(command))
+    common = sorted(row for row, count in uses.items() if count >= COMMON_FROM)
+    statuses = [(kind, " ".join(text.split()[2:])) for kind, text in EXIT_STATUSES.items()]
+    spellings = [(f"`{old}`", f"[`{new}`](#totemctl-{new.replace(' ', '-')})") for new, old in OLD_SPELLINGS.items()]
+    head = COMMANDS_HEAD.format(
+        options="\n".join(table(("option", "description"), common)),
+        statuses="\n".join(table(("kind", "statuses"), statuses)),
+        spellings="\n".join(table(("old spelling", "command"), spellings)),
+    )
+    return head + "".join(f"\n{block}\n" for command in commands for block in command_section(command, common))
 
 
 OPERATIONS_HEAD: Final = """\

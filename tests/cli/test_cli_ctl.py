@@ -551,10 +551,9 @@ def test_help_lists_every_command_once_with_developer_tools_last(monkeypatch):
 
 
 @pytest.mark.parametrize("name", ["status", "nodes", "expected"])
-def test_an_alias_names_the_documented_command(name):
-    (alias,) = (child for child in manuals.programs()["totemctl"].children if child.words[-1] == name)
-    assert alias.brief.startswith(f"`cluster {name}`")
-    assert alias.parser.description.startswith(f"Alias of `totemctl cluster {name}`")
+def test_a_command_names_its_counterpart_under_cluster(name):
+    (command,) = (child for child in manuals.programs()["totemctl"].children if child.words[-1] == name)
+    assert f"`totemctl cluster {name}`" in " ".join(command.parser.description.split())
 
 
 def test_version(capsys):

@@ -187,7 +187,8 @@ def test_the_excluded_node_names_the_nodes_that_exclude_it(run, lossy, line):
 def test_causes_top_summary_and_gauge_of_a_quarantine(lossy, healthy):
     (majority,), (excluded,) = lossy.explained(1), lossy.explained(3)
     assert [(each.cause, each.nodes) for each in (majority, excluded)] == [("quarantined", (3,)), ("excluded", (3,))]
-    assert all("totemctl cluster readmit 3" in each.remedy for each in (majority, excluded))
+    assert "totemctl node readmit 3" in majority.remedy
+    assert "totemctl cluster readmit 3" in excluded.remedy
     assert "are lost; next attempt in " in top_text(lossy, 1)
     assert "is quarantined by" in top_text(lossy, 3)
     assert summary(node_of(lossy, 3)).endswith("; quarantined by node 1, 2")
@@ -239,10 +240,10 @@ def test_readmit_ends_the_wait(run, daemon):
     cluster = with_lossy_node()
     node = node_of(cluster, 1)
     daemon.handlers["readmit"] = lambda connection, ident, given: node.readmissions.request(given["nodeid"]) or {}
-    status, out, _ = run("cluster readmit n3", node)
+    status, out, _ = run("node readmit n3", node)
     assert status == 0
     assert out.startswith("Node n3 (3) may leave quarantine now.")
-    assert json.loads(run("cluster readmit 3 --json")[1]) == {
+    assert json.loads(run("node readmit 3 --json")[1]) == {
         "nodeid": 3,
         "name": "n3",
         "changed": True,
@@ -269,13 +270,13 @@ def test_readmit_errors(run, daemon, line, code, status, text):
         raise FakeRefusal(code)
 
     daemon.handlers["readmit"] = refuse
-    found, _, err = run(f"cluster readmit {line} --json")
+    found, _, err = run(f"node readmit {line} --json")
     assert (found, json.loads(err)["code"]) == (status, status)
     assert text in json.loads(err)["error"]
 
 
 def test_readmit_on_the_excluded_node_says_where_to_run_it(run, lossy):
-    status, _, err = run("cluster readmit n3", node_of(lossy, 3))
+    status, _, err = run("node readmit n3", node_of(lossy, 3))
     advice = "run totemctl cluster readmit on a node that imposed the quarantine"
     cause = "n3 (3) is quarantined by n1 (1), n2 (2)"
     assert (status, err) == (1, f"totemctl: cannot run this command on a quarantined node ({cause}): {advice}\n")

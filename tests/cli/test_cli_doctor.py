@@ -1,4 +1,4 @@
-"""`totemctl cluster doctor`: network checks between two doctors, and each doctor's host checks."""
+"""`totemctl doctor`: network checks between two doctors, and each doctor's host checks."""
 
 import ast
 import errno

@@ -18,6 +18,7 @@ from totemd.diagnosis.rules import RULES
 from totemd.diagnosis.rules.ring import MEASURED
 from totemd.node.nodelist import report
 from totemd.node.reporting.link_report import latent_warnings, link_warnings
+from totemd.spellings import OLD_SPELLINGS
 
 ROOT = Path(__file__).parents[2]
 OPENINGS = """
@@ -81,7 +82,8 @@ def test_every_remedy_is_a_sentence_whose_commands_exist(parser):
             check_remedy(advice.text, parser)
         assert not rule.command or advice.command in advice.text, code
         if rule.operation:
-            assert re.match(r"[a-z -]+", operations[rule.operation])[0].strip() in advice.text, code
+            command = re.match(r"[a-z -]+", operations[rule.operation])[0].strip()
+            assert any(f"totemctl {each}" in advice.text for each in (command, OLD_SPELLINGS.get(command))), code
 
 
 def test_every_link_leads_into_the_manual():

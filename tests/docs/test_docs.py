@@ -101,7 +101,10 @@ WITH_COMMANDS = [
 
 @pytest.mark.parametrize("page", WITH_COMMANDS, ids=name_of)
 def test_documented_commands_parse(page: Path) -> None:
-    parsers: dict[str, argparse.ArgumentParser] = {"totemctl": ctl.build_parser(), "totemd": totemd._parser()}
+    parsers: dict[str, argparse.ArgumentParser] = {
+        "totemctl": ctl.build_parser(old_spellings=False),
+        "totemd": totemd._parser(),
+    }
     for program, *words in commands(page):
         words = ["1" if word in ("N", "NODE") else word for word in words]
         said, status = io.StringIO(), None

@@ -89,7 +89,7 @@ def test_a_value_is_stored_exactly_or_refused(value):
         ("totem.interface.8.ttl", "1", "expected 0 to 7"),
         ("totem.interface.1.linknumber", "2", "uses linknumber to find the totem.interface section"),
         ("totem.config_version", "9", "automatically"),
-        ("nodelist.node.0.name", "ling", "cluster node set"),
+        ("nodelist.node.0.name", "ling", "node set"),
         ("quorum.witness.id", "1", "witness remove"),
         ("uidgid.uid", "1", "several values"),
         ("logging.logfile", "é" * 250, "500 bytes"),

@@ -43,7 +43,7 @@ def includes(now: list[int], before: list[int]) -> bool:
     return now[0] <= before[0] and before[1] <= now[1]
 
 
-GROUPS = ("cluster", "files", "web", "alerts", "service", "token", "witness")
+GROUPS = ("cluster", "node", "files", "web", "alerts", "service", "firewall", "token", "witness")
 """totemctl builds the parser of a group of commands only if the command line names it."""
 
 

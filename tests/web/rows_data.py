@@ -206,8 +206,8 @@ SERVICES = (
     ("end_maintenance", "service maintenance off", "DELETE /maintenance", None, service(before=lambda admin: admin.maintenance(on=True)), holds(lambda view, *_: not view.in_maintenance("app"))),
     ("begin_service_maintenance", "service maintenance on app", f"PUT {APP}/maintenance", None, RUNNING, holds(lambda _, app, v: app.definition.maintenance)),
     ("end_service_maintenance", "service maintenance off app", f"DELETE {APP}/maintenance", None, FROZEN, holds(lambda view, *_: not view.in_maintenance("app"))),
-    ("drain_node", "cluster drain hake", "POST /nodes/hake/drain", None, RUNNING, runs_on("ling")),
-    ("undrain_node", "cluster undrain hake", "POST /nodes/1/undrain", None, service(before=lambda admin: admin.drain(1)), holds(lambda view, *_: not view.snapshot.policy.drained)),
+    ("drain_node", "node drain hake", "POST /nodes/hake/drain", None, RUNNING, runs_on("ling")),
+    ("undrain_node", "node undrain hake", "POST /nodes/1/undrain", None, service(before=lambda admin: admin.drain(1)), holds(lambda view, *_: not view.snapshot.policy.drained)),
 )  # fmt: skip
 
 WARNINGS = (
@@ -225,7 +225,7 @@ REFUSALS = (
     ("forget_replica", "admin", "files forget ling", "DELETE /replicas/ling", None, tree, (1, 422, "is present")),
     ("put_service", "admin", f"{ADD} --timeout 9", f"PUT {APP}", SETTINGS, service(defined=False, faults=["harms"]), (1, 409, "ssh would stop")),
     ("move_service", "admin", "service move app cod", f"POST {APP}/move", {"nodeid": "cod"}, RUNNING, (1, 422, "not a node of this cluster")),
-    ("drain_node", "admin", "cluster drain 1", "POST /nodes/1/drain", None, service(allow=(1,), prefer=()), (1, 422, "no other node can run")),
+    ("drain_node", "admin", "node drain 1", "POST /nodes/1/drain", None, service(allow=(1,), prefer=()), (1, 422, "no other node can run")),
 )  # fmt: skip
 
 ROWS = (

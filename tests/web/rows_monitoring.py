@@ -33,7 +33,7 @@ ROWS = (
     Row(
         "run_network_test",
         "operator",
-        "cluster doctor --seconds 0.1 --config {config} --node {node}",
+        "doctor --seconds 0.1 --config {config} --node {node}",
         "POST /network/test",
         {"seconds": 0.1},
         host_files,

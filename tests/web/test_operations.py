@@ -30,7 +30,7 @@ READ_ONLY = """
     status, nodes, watch, top, history, health, why, report, stats, cpg groups, cmap get, cmap list, cmap track,
     cluster status, cluster nodes, cluster wait-quorum, cluster witness, cluster witness status, cluster link,
     cluster link list, cluster config show, cluster config diff, cluster config validate, cluster config history,
-    cluster config get, cluster mcast-addr, cluster doctor, service list, service status, files status, files ls,
+    cluster config get, cluster mcast-addr, doctor, service list, service status, files status, files ls,
     files get, files watch, files wait, files old, files outcome, files verify, files log, files locks, web token,
     web status, alerts, alerts follow, witness status, decode, demo, simulate
 """
@@ -114,7 +114,7 @@ def commands(parser, words=()):
 
 
 def test_every_command_that_changes_something_is_in_the_catalogue():
-    existing = set(commands(ctl.build_parser()))
+    existing = set(commands(ctl.build_parser(old_spellings=False)))
     declared = set()
     for each in filter(lambda each: each.command, catalogue.declarations()):
         declared.add(max((name for name in existing if f"{each.command} ".startswith(f"{name} ")), key=len))

@@ -315,8 +315,8 @@ def test_labels_in_the_ring_diagram_do_not_overlap(count):
 
 def test_commands_about_a_node_say_what_becomes_of_quorum():
     status, (_, other, *_) = decode_status(STATUS), decode_nodes(NODES)
-    assert action("kill_node", node=other).command == "totemctl kill n2"
-    assert action("kill_node", node=replace(other, name="a;b")).command == "totemctl kill 2"
+    assert action("kill_node", node=other).command == "totemctl node kill n2"
+    assert action("kill_node", node=replace(other, name="a;b")).command == "totemctl node kill 2"
     assert "has 2 votes and needs 2, so quorum is kept" in quorum_effect(other, status)
 
 

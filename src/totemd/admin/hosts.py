@@ -57,7 +57,7 @@ class Hosts:
         return "\n".join(map(str, self.hosts))
 
 
-@operation(Declaration("Hosts", "cluster node usage", route="GET /hosts", right="status"))
+@operation(Declaration("Hosts", "node usage", route="GET /hosts", right="status"))
 def list_hosts(session: Session) -> Hosts:
     """Show each node's use of CPU, memory and disks."""
     session.require("hosts", "reports on the hosts")
@@ -77,7 +77,7 @@ class UnitLog:
         return "\n".join(self.lines) or f"The journal of node {self.nodeid} gave no lines for {self.unit}."
 
 
-@operation(Declaration("Unit log", "cluster node log NODE UNIT", route="GET /nodes/{nodeid}/log", right="unit_log"))
+@operation(Declaration("Unit log", "node log NODE UNIT", route="GET /nodes/{nodeid}/log", right="unit_log"))
 def read_unit_log(session: Session, node: NodeName, unit: Annotated[str, Field("Unit", 1, 255)]) -> UnitLog:
     """Show the last log lines of a unit on any node. The unit must belong to a service or to totemd."""
     found = find_node(session.daemon.nodes(), node)

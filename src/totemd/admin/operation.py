@@ -56,7 +56,7 @@ class Declaration:
 
     title: str
     command: str
-    """The words after `totemctl`, with placeholders in capitals: "cluster readmit NODE"."""
+    """The words after `totemctl`, with placeholders in capitals: "node readmit NODE"."""
     risk: str = ""
     route: str = ""
     """The API's method and path: "POST /nodes/{nodeid}/readmit"."""

@@ -317,7 +317,7 @@ def _maintenance(session: Session, name: str | None, wait_s: float, *, on: bool)
 @operation(
     _declare(
         "Drain",
-        "cluster drain NODE",
+        "node drain NODE",
         "POST /nodes/{nodeid}/drain",
         "that node {node} be drained",
         "Its services are interrupted while they move.",
@@ -327,11 +327,11 @@ def drain_node(session: Session, node: NodeName, wait_s: Wait = WAIT_S) -> Servi
     """Move all services off a node, and keep them off."""
     view = session.services.view()
     nodeid = _nodeid(view, node, "not_found")
-    advice = f"{view.label(nodeid)} is drained until `totemctl cluster undrain`."
+    advice = f"{view.label(nodeid)} is drained until `totemctl node undrain`."
     return _finish(session, session.services.drain(nodeid), wait_s, view.owned_by(nodeid), advice)
 
 
-@operation(_declare("Undrain", "cluster undrain NODE", "POST /nodes/{nodeid}/undrain", "that node {node} be undrained"))
+@operation(_declare("Undrain", "node undrain NODE", "POST /nodes/{nodeid}/undrain", "that node {node} be undrained"))
 def undrain_node(session: Session, node: NodeName) -> ServiceChange:
     """Let a drained node run services again."""
     view = session.services.view()

@@ -74,7 +74,7 @@ def check_of(key: Key) -> str:
 
 
 def inhibited(results: Sequence[Finding], *, is_paused: bool) -> list[Finding]:
-    """Return the failures that raise no alert, because another alert or `totemctl pause` accounts for them."""
+    """Return the failures that raise no alert, because another alert or `totemctl node pause` accounts for them."""
     failed = [each for each in results if each.failed]
     expected = {"files_writable", "files_replicas"} if is_paused else set()
     if is_paused or any(each.check == "quorum" for each in failed):
@@ -92,7 +92,7 @@ def _is_covered(finding: Finding) -> bool:
 def problems(
     status: Status, nodes: Sequence[Node], results: Sequence[Finding], paused: Collection[NodeId]
 ) -> list[Problem]:
-    """Convert failed health checks to problems to alert on, ignoring nodes that are paused with `totemctl pause`."""
+    """Convert failed health checks to problems to alert on, ignoring nodes that have announced a pause."""
     me, absent, found = status.nodeid, absent_nodes(status, nodes), list[Problem]()
     for result in (each for each in concerns(results) if each.failed):
         if result.check == "witness" and result.nodes and me not in result.nodes:

@@ -277,7 +277,7 @@ class Daemon:
     def _renew_session(self) -> None:
         """Start a new encryption session: switch this node's outgoing packets to fresh keys.
 
-        This serves `totemctl cluster renew-session`.
+        This serves `totemctl node renew-session`.
         """
         # A VM that was cloned or restored from a snapshot repeats its packet counters, which is unsafe within one
         # session.

@@ -24,7 +24,7 @@ LOST_TOKEN_S: Final = 5.0
 """The longest time between a stall and a token loss that it has caused."""
 
 PAUSE_GRACE_S: Final = 10.0
-"""How long a node may overrun a pause announced with `totemctl pause` before it is reported as a problem."""
+"""How long a node may overrun a pause announced with `totemctl node pause` before it is reported as a problem."""
 
 OVERLOAD_PERCENT: Final = 40.0
 """Share of time spent waiting for CPU, memory or disk above which a host counts as overloaded."""
@@ -64,7 +64,7 @@ def departures(nodeid: NodeId, events: Sequence[HistoryEvent]) -> Iterator[tuple
 
 
 def paused(events: Sequence[HistoryEvent], time: float) -> set[NodeId]:
-    """Return the nodes that had announced a pause (`totemctl pause`) for a period that includes `time`."""
+    """Return the nodes that had announced a pause (`totemctl node pause`) for a period that includes `time`."""
     return {
         event.node
         for event in events

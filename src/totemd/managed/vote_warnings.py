@@ -34,9 +34,7 @@ def about_votes(old: Mapping[NodeId, int], new: Mapping[NodeId, int], names: Map
     side = side_without_files(new)
     if not side or old == new:
         return []
-    commands = (
-        f"`totemctl cluster node set {nodeid} --votes {votes}`" for nodeid, votes in equal_votes(new, side).items()
-    )
+    commands = (f"`totemctl node set {nodeid} --votes {votes}`" for nodeid, votes in equal_votes(new, side).items())
     label = ", ".join(names.get(nodeid) or f"node {nodeid}" for nodeid in side)
     return [
         f"{label} alone would have quorum, but only {len(side)} of {sum(map(bool, new.values()))} file replicas: "

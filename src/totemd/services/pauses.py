@@ -20,7 +20,7 @@ GRANT_POLL_S: Final = 0.02
 # Their agreement lets the node keep quorum during the pause. After the last check, the client that announced the pause
 # gets its reply even without that agreement.
 GRANT_POLLS_MAX: Final = 150
-"""How many times the daemon checks whether the members have agreed to a `totemctl pause` of this node.
+"""How many times the daemon checks whether the members have agreed to a `totemctl node pause` of this node.
 
 After this many checks, the daemon replies to the command anyway.
 """
@@ -95,7 +95,7 @@ class Pauses:
         seconds = min(seconds, PAUSE_MAX_S)
         self._host.log(
             "notice",
-            f"node {sender} announced a pause (`totemctl pause`); "
+            f"node {sender} announced a pause (`totemctl node pause`); "
             f"the ring will wait up to {seconds} s before declaring the node failed",
         )
         self._ring.expect_silence(sender, seconds, self._host.now)

@@ -347,18 +347,18 @@ class Ring:
         A quorum lease lets a peer count this node's vote for a limited time. A restarted daemon reads the bound to know
         how long to wait for its old leases to expire.
 
-        The bound is the failure timeout plus any planned pause (`totemctl pause`); it excludes the renewal margin.
+        The bound is the failure timeout plus any planned pause (`totemctl node pause`); it excludes the renewal margin.
         """
         self._core.now = now
         grants.bound_stored(self._core, seconds)
 
     def expect_silence(self, nodeid: NodeId, seconds: float, now: float) -> None:
-        """Do not declare node `nodeid` failed during its announced pause (`totemctl pause`) of up to `seconds`."""
+        """Do not declare node `nodeid` failed during its announced pause (`totemctl node pause`) of up to `seconds`."""
         self._core.now = now
         grants.expect_pause(self._core, nodeid, seconds)
 
     def pause_is_granted(self) -> bool:
-        """Return whether the members have agreed to let this node keep quorum during its `totemctl pause`."""
+        """Return whether the members have agreed to let this node keep quorum during its `totemctl node pause`."""
         return grants.pause_is_granted(self._core)
 
     def is_quarantined(self, nodeid: NodeId) -> bool:

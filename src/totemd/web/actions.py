@@ -14,6 +14,7 @@ from totemd.client.records import Node, Status
 from totemd.diagnosis.finding import Remedy
 from totemd.diagnosis.names import counted
 from totemd.record import record, replace
+from totemd.spellings import OLD_SPELLINGS
 from totemd.web.agent import ALLOWED_COMMANDS
 from totemd.web.agent import arguments_for as arguments_for  # Its released import path.
 from totemd.web.fields import Field, argument_field
@@ -45,7 +46,8 @@ def action(operation: str, /, *, node: Node | None = None, ask: Any = None, **gi
     command = f"totemctl {found.declared.command}"
     run = None
     if not any(given.values()):
-        allowed = (each for each in ALLOWED_COMMANDS if _stem(each) == _stem(command))
+        stem = " ".join(_stem(found.declared.command))
+        allowed = (each for each in ALLOWED_COMMANDS if _stem(each)[1:] == OLD_SPELLINGS.get(stem, stem).split())
         run = next(({"command": each, "nodeid": node and node.nodeid} for each in allowed), None)
     if node is not None:
         command = command.replace("NODE", node.name if _is_plain(node.name) else str(node.nodeid))
@@ -107,7 +109,7 @@ def local_commands() -> list[Declaration]:
     found = [
         replace(each, summary=summaries.get(each.command, each.summary))
         for each in catalogue.declarations()
-        if each.local and each.command.startswith(("cluster ", "service ", "files "))
+        if each.local and each.command.startswith(("cluster ", "node ", "service ", "files "))
     ]
     return sorted(found, key=lambda each: not each.risk)
 

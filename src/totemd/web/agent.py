@@ -33,7 +33,10 @@ ALLOWED_COMMANDS: Final = (
     "totemctl pause 15",
     "totemctl cluster leave",
 )
-"""All that the web server can make the agent run. NODE stands for a node id."""
+"""All that the web server can make the agent run. NODE stands for a node id.
+
+The spellings are those of 0.2.0, because the server and the agent may be of different versions.
+"""
 
 LINE_BYTES_MAX: Final = 256 * 1024
 

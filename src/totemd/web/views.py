@@ -182,7 +182,7 @@ class Views:
         }
 
     async def doctor(self, query: Query, caller: Caller = ANONYMOUS) -> ViewResult:
-        """Build the view of `totemctl cluster doctor`, without the checks that send packets to other nodes."""
+        """Build the view of `totemctl doctor`, without the checks that send packets to other nodes."""
         when, findings = await self._diagnosis.get()
         return "doctor.html", {
             "when": when,

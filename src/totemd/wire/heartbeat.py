@@ -26,7 +26,7 @@ OPERATIONAL: Final = 4
 STALLED: Final = 8
 """Heartbeat flag: the sender's ring has stopped making progress."""
 SHORTENS: Final = 16
-"""Heartbeat flag: a member's planned pause (`totemctl pause`) has ended early.
+"""Heartbeat flag: a member's planned pause (`totemctl node pause`) has ended early.
 
 A node may count a peer's vote only for a limited time (a lease), which was extended to cover the pause. The sender
 promises to stop using its extended leases within one normal lease duration.

@@ -1,4 +1,4 @@
-"""`totemctl cluster node set` on a host whose daemon is not running."""
+"""`totemctl node set` on a host whose daemon is not running."""
 
 import pytest
 

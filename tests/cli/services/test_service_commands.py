@@ -30,8 +30,8 @@ def test_each_command_has_taken_effect_when_it_returns_and_is_idempotent(site):
         ("service stop web", []),
         (f"{ADD} --unit second --replace", []),
         ("service start web", ["hake"]),
-        ("cluster drain hake", ["ling"]),
-        ("cluster undrain hake", ["ling"]),
+        ("node drain hake", ["ling"]),
+        ("node undrain hake", ["ling"]),
         ("service set web --check-failures 5", ["ling"]),
         ("service maintenance on web", ["ling"]),
         ("service maintenance off web", ["ling"]),
@@ -57,7 +57,7 @@ def test_add_and_status_name_each_nodes_problem(site):
     site.tope.halt()
     site.wait_for("totemd-services is not running")
     assert "no automatic takeover because no other node can run the service" in site.ctl(ADD).err
-    for line in ("cluster drain ling", "service move web", "cluster leave"):
+    for line in ("node drain ling", "service move web", "cluster leave"):
         assert "no other node can run web (hake: the unit" in site.ctl(line, 1, on=site.ling).err
     shown = site.ctl("service status web").out
     assert f"Fencing token:  {site.ling.workloads['web'].token}\n" in shown
@@ -254,7 +254,7 @@ def test_a_restore_brings_back_definitions_but_not_owners(site, tmp_path, way):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("line", ["cluster leave", "cluster remove hake --force"])
+@pytest.mark.parametrize("line", ["cluster leave", "node remove hake --force"])
 def test_services_move_before_their_node_is_removed_and_status_works_without_quorum(tmp_path_factory, line):
     with running_site(tmp_path_factory.mktemp("ha")) as site:
         for host in site.hosts:

@@ -30,7 +30,7 @@ def test_replicas_are_normal_and_the_address_follows_the_primary(site):
     assert "not eligible: HTTP status 503" in status
     assert "http://127.0.0.1:8008/primary" in status
     assert [node["check_fails"] for node in site.services()["web"]["nodes"]] == [True, False, True]
-    for line in ("service move web hake", "service move web", "cluster drain ling"):
+    for line in ("service move web hake", "service move web", "node drain ling"):
         assert "HTTP status 503" in site.ctl(line, 1).err
     promote(site, site.hake)
     wait(lambda: site.active() == ["hake"], "the address moves")

@@ -164,10 +164,10 @@ def test_maintenance_of_one_service_leaves_the_others_alone(site):
     site.changes("service maintenance on web")
     for line in ("stop web", "move web", "restart web", "remove web", "set web --failback"):
         assert "maintenance off web" in site.ctl(f"service {line}", 1).err
-    assert "maintenance off web" in site.ctl("cluster drain hake", 1).err
+    assert "maintenance off web" in site.ctl("node drain hake", 1).err
     assert "web is in maintenance" in failover_concerns(site)[0]
     site.changes("service add db --unit db --prefer ling,tope --grace 60")
-    site.changes("cluster drain ling")
+    site.changes("node drain ling")
     assert (site.active(), site.active("db")) == (["hake"], ["tope"])
     site.changes("service maintenance on")
     assert "web stays in maintenance" in site.ctl("service maintenance off --timeout 30").err

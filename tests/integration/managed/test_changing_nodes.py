@@ -1,4 +1,4 @@
-"""`totemctl cluster node set` on daemons in network namespaces, including docs/change-node.md typed as printed."""
+"""`totemctl node set` on daemons in network namespaces, including docs/change-node.md typed as printed."""
 
 import json
 import re
@@ -91,7 +91,7 @@ def follow(lab: NamespaceCluster, step: Step) -> None:
 
 
 def set_node(node: TotemdNode, words: str, status: int = 0) -> dict:
-    found, output = shell(node, f"totemctl cluster node set {words} --json")
+    found, output = shell(node, f"totemctl node set {words} --json")
     assert found == status, f"{output}\n{node.log_text()}"
     return json.loads(output.splitlines()[0])
 

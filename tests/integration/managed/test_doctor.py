@@ -1,4 +1,4 @@
-"""`totemctl cluster doctor` on faulty networks: the nodes at both ends find the fault."""
+"""`totemctl doctor` on faulty networks: the nodes at both ends find the fault."""
 
 import json
 import subprocess

@@ -170,7 +170,7 @@ def test_invalid_changes_are_rejected_with_reasons(nodes: list[ManagedNode], tmp
     reasons = nodes[0].ctl("cluster", "config", "validate", write(tmp_path / "unsafe.conf", unsafe), check=1).stderr
     assert all(f"{node.name}: " in reasons for node in nodes)
     without = write(tmp_path / "without.conf", text.replace("        nodeid: 3\n", "        nodeid: 4\n"))
-    assert "totemctl cluster remove" in nodes[0].ctl("cluster", "config", "apply", without, check=1).stderr
+    assert "totemctl node remove" in nodes[0].ctl("cluster", "config", "apply", without, check=1).stderr
     other = write(tmp_path / "other.conf", text.replace("aes256", "chacha20"))
     told = nodes[0].ctl("cluster", "config", "validate", other).stdout
     assert "These settings need a daemon restart: totem.crypto_cipher." in told

@@ -126,10 +126,10 @@ def test_containers_outlast_a_restart_of_the_shared_files(cluster):
 
 def test_drain(cluster):
     cluster.gather("ling")
-    cluster.ctl("cluster drain ling")
+    cluster.ctl("node drain ling")
     cluster.wait_until_served(client="hake", not_by="ling")
     assert cluster.leftovers("ling") == ""
-    cluster.ctl("cluster undrain ling")
+    cluster.ctl("node undrain ling")
 
 
 @pytest.mark.parametrize("fault", ["cut_off", "powered_off"])

@@ -169,7 +169,7 @@ def test_a_failed_start_shows_the_log(hosts):
 def test_a_unit_without_a_stop_timeout_does_not_block_a_drain(hosts):
     first, second = hosts
     add(first, "--unit endless --stop-limit 2")
-    sh(first, "totemctl cluster drain 1 --timeout 60; totemctl cluster undrain 1")
+    sh(first, "totemctl node drain 1 --timeout 60; totemctl node undrain 1")
     assert (pid(first, "endless"), bool(pid(second, "endless"))) == (0, True)
 
 

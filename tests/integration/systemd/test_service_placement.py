@@ -48,9 +48,9 @@ def test_the_manual_keeps_two_services_apart_while_two_nodes_are_left(cluster):
         return [len(units) for units in running(cluster, "dns").values()]
 
     assert counts() == [1, 1, 0]
-    cluster.shell("hake", "totemctl cluster drain ling")
+    cluster.shell("hake", "totemctl node drain ling")
     assert counts() == [1, 0, 1]
-    cluster.shell("hake", "totemctl cluster drain tope")
+    cluster.shell("hake", "totemctl node drain tope")
     assert counts() == [2, 0, 0]
-    cluster.shell("hake", "totemctl cluster undrain ling")
+    cluster.shell("hake", "totemctl node undrain ling")
     cluster.wait("they are apart again", lambda: counts() == [1, 1, 0], timeout_s=60)

@@ -155,7 +155,7 @@ def test_systemd_ends_the_service_of_a_hanging_runner(hosts):
     add(first)
 
 
-@pytest.mark.parametrize("command", ["systemctl stop totemd", "totemctl shutdown"])
+@pytest.mark.parametrize("command", ["systemctl stop totemd", "totemctl node shutdown"])
 def test_stopping_the_daemon_moves_the_service_first(hosts, command):
     first, second = hosts
     sh(first, command)

@@ -124,10 +124,10 @@ def test_the_counter_goes_on_after_a_move_a_drain_and_a_shutdown_of_the_host(sit
     for target in (*others(node), node):
         site.shell("hake", f"totemctl service move vm1 {target}")
         assert site.counts_on(target) == (target, boot)
-    site.shell("hake", f"totemctl cluster drain {node}")
+    site.shell("hake", f"totemctl node drain {node}")
     second, same = site.counts_on(*others(node))
     assert same == boot
-    site.shell("hake", f"totemctl cluster undrain {node}")
+    site.shell("hake", f"totemctl node undrain {node}")
     with faults.stopped(site.node(second)):
         assert site.counts_on(*others(second))[1] == boot
     site.wait_for_runner(second)

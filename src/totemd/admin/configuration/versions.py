@@ -35,7 +35,7 @@ LOCAL: Final = (
     ),
     Declaration(
         "Renew the encryption session",
-        "cluster renew-session",
+        "node renew-session",
         local="It must run inside the cloned or restored virtual machine, as soon as that resumes.",
         summary="Start a new encryption session on this node.",
     ),

@@ -56,7 +56,7 @@ _RUNNING_DAEMON = HostOptions()
 @operation(
     Declaration(
         "Test the network",
-        "cluster doctor",
+        "doctor",
         risk="Test packets go to all nodes, on a port of their own. The ring is not disturbed.",
         route="POST /network/test",
         right="network_test",

@@ -14,6 +14,7 @@ from totemd.diagnosis.names import names_of, node_label, with_names
 from totemd.ids import NodeId
 from totemd.record import record
 from totemd.services.pauses import PAUSE_MAX_S
+from totemd.spellings import on_any_node
 
 MOVE_TIMEOUT_S: Final = 80.0
 """How long a shutdown waits for a drain."""
@@ -97,7 +98,7 @@ class Reloaded:
 @operation(
     Declaration(
         "Readmit",
-        "cluster readmit NODE",
+        "node readmit NODE",
         risk="The node is quarantined again if its network is still faulty.",
         route="POST /nodes/{nodeid}/readmit",
         right="readmit",
@@ -112,7 +113,7 @@ def readmit_node(session: Session, node: NodeName) -> Readmission:
     if status.excluded_by:
         raise CommandError(
             f"cannot run this command on a quarantined node ({with_names(exclusion_text(status), names)}): "
-            "run totemctl cluster readmit on a node that imposed the quarantine"
+            f"run {on_any_node('node readmit')} on a node that imposed the quarantine"
         )
     if any(member.nodeid == found.nodeid for member in status.members):
         raise CommandError(f"node {label} is not quarantined: it is a member of this node's ring", "not_exist")
@@ -131,7 +132,7 @@ def readmit_node(session: Session, node: NodeName) -> Readmission:
 @operation(
     Declaration(
         "Stop the daemon",
-        "kill NODE",
+        "node kill NODE",
         risk="This action ends the daemon without first stopping the highly available services that run on the node.",
         route="POST /nodes/{nodeid}/kill",
         right="kill",
@@ -166,7 +167,7 @@ def kill_node(
 @operation(
     Declaration(
         "Shut down the daemon",
-        "shutdown",
+        "node shutdown",
         risk="Highly available services move to other nodes first. Other programs on this host that need the cluster "
         "are not stopped. The web UI cannot start the daemon again.",
         route="POST /shutdown",
@@ -186,7 +187,7 @@ def shut_down(session: Session, wait: Timeout = 10.0) -> Shutdown:
                 "cannot move highly available services to other nodes before the shutdown: run this command as root"
             )
     else:
-        # Imported here, so that `totemctl pause` starts quickly.
+        # Imported here, so that `totemctl node pause` starts quickly.
         from totemd.admin.nodes.evacuation import move_before_shutdown
 
         move_before_shutdown(session, MOVE_TIMEOUT_S)
@@ -205,7 +206,7 @@ def shut_down(session: Session, wait: Timeout = 10.0) -> Shutdown:
 @operation(
     Declaration(
         "Announce a pause",
-        "pause SECONDS",
+        "node pause SECONDS",
         risk="Message delivery stops on all nodes while this node is paused.",
         route="POST /pause",
         right="pause",

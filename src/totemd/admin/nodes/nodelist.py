@@ -36,10 +36,10 @@ LOCAL: Final = (
         summary="Regain quorum by lowering the expected votes. First make sure that the missing nodes are powered off.",
     ),
     Declaration("Force quorum without a time limit", "expected N", local=_NO_OTHER_SIDE),
-    Declaration("Override a node's votes", "votes NODE N", local=_NO_OTHER_SIDE),
+    Declaration("Override a node's votes", "node votes NODE N", local=_NO_OTHER_SIDE),
     Declaration(
         "Change an address without quorum",
-        "cluster node set NODE --address ADDRESS --without-quorum",
+        "node set NODE --address ADDRESS --without-quorum",
         local="It writes this host's state directory, and works without a daemon.",
     ),
 )
@@ -86,7 +86,7 @@ class NodeSettings:
 @operation(
     Declaration(
         "Remove",
-        "cluster remove NODE",
+        "node remove NODE",
         risk="Removal cannot be undone. To return, the host must be invited again and join as a new node.",
         route="DELETE /nodes/{nodeid}",
         right="cluster_remove",
@@ -143,7 +143,7 @@ def leave(session: Session, timeout_s: Timeout = 60.0) -> Departure:
 @operation(
     Declaration(
         "Change",
-        "cluster node set NODE",
+        "node set NODE",
         risk="Add a new address to the host first, and remove the old one afterwards.",
         route="PATCH /nodes/{nodeid}",
         right="cluster_set_node",
@@ -173,7 +173,7 @@ def set_node(
             session.warn(warning)
             if not confirm():
                 raise CommandError("the votes were not changed")
-    session.require("node_set", "`cluster node set`")
+    session.require("node_set", "`node set`")
     session.progress(f"checking and applying the change, waiting up to {timeout_s:g} s")
     request = requests.cluster_set_node(node, address=address, link=link or 0, name=name, votes=votes, force=force)
     return decode(NodeSettings, session.ask(request, timeout_s))

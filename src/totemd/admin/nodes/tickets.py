@@ -132,7 +132,5 @@ def revoke_ticket(session: Session, ticket: Name) -> tuple[TicketState, ...]:
     """Revoke the join ticket with this id, or "all"."""
     revoked = decode_list(TicketState, session.ask(requests.cluster_revoke(ticket), TIMEOUT_S), "tickets")
     for use in (use for each in revoked for use in each.uses if use.nodeid is not None):
-        session.warn(
-            f"{use.who} {use.what} with this ticket. To remove that node: totemctl cluster remove {use.nodeid}"
-        )
+        session.warn(f"{use.who} {use.what} with this ticket. To remove that node: totemctl node remove {use.nodeid}")
     return revoked

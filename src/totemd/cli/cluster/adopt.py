@@ -194,7 +194,7 @@ def _undo(arguments: Namespace, files: AdoptionFiles) -> int:
             raise CommandError(
                 "cannot undo: nodes, votes or quorum options have changed since totemctl cluster adopt. Nodes with "
                 "the old configuration and nodes with the current one could form two quorate partitions. "
-                "Revert those changes first with totemctl cluster config edit or totemctl cluster remove"
+                "Revert those changes first with totemctl cluster config edit or totemctl node remove"
             )
     check_pacemaker()
     question = (

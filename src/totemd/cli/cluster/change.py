@@ -50,7 +50,7 @@ def rotate_key(arguments: Namespace) -> int:
 
 
 def renew_session(arguments: Namespace) -> int:
-    """Run `totemctl cluster renew-session`: start a new encryption session after this VM was cloned or restored."""
+    """Run `totemctl node renew-session`: start a new encryption session after this VM was cloned or restored."""
     with connect(arguments) as client:
         client.renew_session()
     print_result(arguments, "This node started a new encryption session.", renewed=True, changed=True)

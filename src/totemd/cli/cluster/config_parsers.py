@@ -33,7 +33,7 @@ To recover from a configuration with which no daemon can start:
   4. Start the daemons. They import corosync.conf and begin a new
      configuration history.
 
-If the problem is that node addresses have changed, use `totemctl cluster node set` instead.
+If the problem is that node addresses have changed, use `totemctl node set` instead.
 
 examples:
   totemctl cluster config edit

@@ -74,7 +74,7 @@ example:
         "cli.cluster.link:remove",
         "remove a link from the cluster",
         "Remove a link while the cluster is running. Neither link 0 nor a cluster's only link can be removed. "
-        "To change a link's addresses, use `totemctl cluster node set`.",
+        "To change a link's addresses, use `totemctl node set`.",
         f"""\
 Without --force, this is refused while the link is this node's only path to another node.
 

@@ -167,9 +167,9 @@ example:
         "cli.cluster.separate:separate",
         "leave the cluster without contacting the other nodes",
         "Move this node's configuration, key, identity and state aside, so that it no longer belongs to a cluster. "
-        "The daemon must be stopped. The other nodes are not notified: run `totemctl cluster remove` on one of them.",
+        "The daemon must be stopped. The other nodes are not notified: run `totemctl node remove` on one of them.",
         """\
-Use this only as a last resort. First try `totemctl cluster leave` on this node, or `totemctl cluster remove` on another
+Use this only as a last resort. First try `totemctl cluster leave` on this node, or `totemctl node remove` on another
 node.
 
 example:

@@ -70,7 +70,7 @@ def _explain(status: Status, nodes: tuple[Node, ...], votes: int, configured: in
             yield "For details: totemctl cluster witness takeover --help"
     yield f"The override ends after {_duration(seconds)}, or earlier if regular quorum returns or a daemon restarts."
     yield f"When the override ends, expected votes revert to {configured}."
-    yield "To remove a node permanently: totemctl cluster remove NODE."
+    yield "To remove a node permanently: totemctl node remove NODE."
 
 
 def _duration(seconds: int) -> str:

@@ -16,6 +16,7 @@ from totemd.config.parser import Section, value_of
 from totemd.presentation.terminal.command import CommandError, print_result
 from totemd.presentation.terminal.command_line import DEFAULT_FILE
 from totemd.presentation.terminal.operations import local_session
+from totemd.spellings import on_any_node
 
 _DEFAULT_KEYFILE = "/etc/corosync/authkey"
 _DEFAULT_STATE_DIR = "/var/lib/totemd"
@@ -87,11 +88,12 @@ def _keyfile_hint(document: Section, keyfile: Path) -> str:
 
 
 def _next_steps() -> str:
+    remove = f"{on_any_node('node remove')} {socket.gethostname()}"
     return f"""\
 Skip the following steps if this node was already removed, or if this host is a copy of a node that still runs.
 The other nodes still expect this node's vote.
   - If they have no quorum, run `totemctl cluster recover` on one of them.
-  - Otherwise run `totemctl cluster remove {socket.gethostname()}` on one of them, which also rotates the cluster key.
+  - Otherwise run `{remove}` on one of them, which also rotates the cluster key.
     If the nodelist has a different name for this node, use that name or the node id.
 Never start this node with its old configuration and state again.
 Disconnect it from any storage that it shares with the cluster."""

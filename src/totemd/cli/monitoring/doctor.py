@@ -1,4 +1,4 @@
-"""`totemctl cluster doctor`: check that this node and the network to the other nodes are fit for a cluster."""
+"""`totemctl doctor`: check that this node and the network to the other nodes are fit for a cluster."""
 
 from argparse import Namespace
 from contextlib import suppress
@@ -14,7 +14,7 @@ from totemd.presentation.terminal.operations import local_session
 
 
 def doctor(arguments: Namespace) -> int:
-    """Run `totemctl cluster doctor`."""
+    """Run `totemctl doctor`."""
     disable_core_dumps()
     host = HostOptions(arguments.config, arguments.state_dir, arguments.keyfile, arguments.node)
     with local_session(arguments) as session:

@@ -1,1 +1,1 @@
-"""The commands for highly available services: `totemctl service`, and `totemctl cluster drain`."""
+"""The commands for highly available services: `totemctl service`, and `totemctl node drain`."""

@@ -1,15 +1,18 @@
-"""Parsers and help of `totemctl service`, `totemctl cluster drain` and `totemctl cluster undrain`."""
+"""Parsers and help of `totemctl service`, `totemctl node drain` and `totemctl node undrain`."""
 
 from argparse import ArgumentParser, ArgumentTypeError
 from typing import Any, Final
 
 from totemd.presentation.terminal.command_line import Commands, number, seconds
 
-_CHANGE_HELP: Final = """\
-With --json, the output is that of `totemctl service status --json`, plus the boolean `changed`.
-
+SERVICE_EXIT_HELP: Final = """\
 Exit status: 0 success, 1 refused, failed or timed out, 2 no quorum, 4 not yet known whether the request was stored,
 64 usage error, 130 interrupted. After a timeout or an interrupt, the nodes continue with the request."""
+
+_CHANGE_HELP: Final = f"""\
+With --json, the output is that of `totemctl service status --json`, plus the boolean `changed`.
+
+{SERVICE_EXIT_HELP}"""
 
 _JSON_HELP: Final = """\
 With --json, the output has these keys:
@@ -259,21 +262,21 @@ example:
 
 
 def add_cluster_commands(commands: Commands) -> None:
-    """Add `totemctl cluster drain` and `undrain`."""
+    """Add `totemctl node drain` and `undrain`."""
     drain = _add_change_command(
         commands,
         "drain",
         "move all services off a node and keep them off",
-        "Move all highly available services off a node until `totemctl cluster undrain`. The node keeps its vote and "
+        "Move all highly available services off a node until `totemctl node undrain`. The node keeps its vote and "
         "its replica of the shared files. The command is refused if a service on the node cannot run anywhere else.",
-        "cluster drain hake",
+        "node drain hake",
     )
     undrain = _add_change_command(
         commands,
         "undrain",
         "let a drained node run services again",
         "Let a drained node run highly available services again. Only --failback and --apart-from move services there.",
-        "cluster undrain hake",
+        "node undrain hake",
     )
     for parser in (drain, undrain):
         parser.add_argument("node", metavar="NODE", help="node name or id")

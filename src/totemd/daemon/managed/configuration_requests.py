@@ -81,7 +81,7 @@ def _check(current: str, text: str, remedy: str) -> None:
     if gone:
         raise ServiceError(
             Code.INVALID_PARAM,
-            f"the nodelist no longer contains {', '.join(gone)}: use totemctl cluster remove to remove a node, so "
+            f"the nodelist no longer contains {', '.join(gone)}: use totemctl node remove to remove a node, so "
             "that it cannot rejoin and the other nodes get a new key",
         )
 
@@ -247,7 +247,7 @@ class ConfigurationFront:
         The text must parse, and must keep every node of the current nodelist. It must also keep every entry of the
         "removed" section, which stops removed nodes from rejoining the cluster.
         """
-        # Only `totemctl cluster remove` may drop a node from the nodelist. It adds an entry to the "removed" section,
+        # Only `totemctl node remove` may drop a node from the nodelist. It adds an entry to the "removed" section,
         # which keeps the node out and must stay.
         # Parse in a thread, so that a slow text does not hold up the ring.
         await trio.to_thread.run_sync(

@@ -1,4 +1,4 @@
-"""The daemon's side of `totemctl cluster node set`, which changes a node's address, name or votes.
+"""The daemon's side of `totemctl node set`, which changes a node's address, name or votes.
 
 An address set with --without-quorum applies only on this host at first. This module commits such addresses for the
 whole cluster once there is quorum. See protocol/, chapter "Changing a node".
@@ -142,7 +142,7 @@ class NodeEditor:
         return node
 
     def _check_releases(self) -> None:
-        """Raise OperatorError if any member's totemd is too old to support `totemctl cluster node set`."""
+        """Raise OperatorError if any member's totemd is too old to support `totemctl node set`."""
         envelope = self._node.encrypted_envelope
         older = [] if envelope is None else envelope.members_without(MOVES_NODES)
         if older:
@@ -250,7 +250,7 @@ class NodeEditor:
         if votequorum is not None and votequorum.forced.now is not None:
             raise OperatorError(
                 "cannot change a node's votes while expected_votes is manually overridden: the absent nodes could "
-                "form a second quorate partition. Start those nodes, or remove them (totemctl cluster remove)"
+                "form a second quorate partition. Start those nodes, or remove them (totemctl node remove)"
             )
         rights = voting_rights(configuration)
         final = with_votes(rights, nodeid, target)
@@ -267,7 +267,7 @@ class NodeEditor:
     async def commit_provisional(self, next_event: Callable[[], trio.Event]) -> None:
         """Run the background task that copies node address overrides into the cluster's corosync.conf.
 
-        `totemctl cluster node set --without-quorum` stores such an override on this host only. It is copied once the
+        `totemctl node set --without-quorum` stores such an override on this host only. It is copied once the
         cluster has quorum, or discarded if corosync.conf no longer has the address that it overrides.
 
         `next_event()` returns an event that is set at the next change of membership, quorum or configuration.
@@ -319,7 +319,7 @@ class NodeEditor:
 def _prune(state_dir: Path, text: str) -> list[ProvisionalAddress]:
     """Delete the obsolete node address overrides from `state_dir`, and return the remaining ones.
 
-    `totemctl cluster node set --without-quorum` stores such an override to replace a node's old IP address on this host
+    `totemctl node set --without-quorum` stores such an override to replace a node's old IP address on this host
     only. An override is obsolete once the corosync.conf `text` no longer has the old address.
     """
     stored = load_provisional(state_dir)

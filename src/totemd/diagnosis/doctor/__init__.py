@@ -1,1 +1,1 @@
-"""Host and network probes of `totemctl cluster doctor`, and the format of its findings."""
+"""Host and network probes of `totemctl doctor`, and the format of its findings."""

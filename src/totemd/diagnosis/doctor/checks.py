@@ -37,7 +37,7 @@ from totemd.limits import IP_UDP_HEADERS, MCAST_HEADER_SIZE, NET_MTU_DEFAULT
 FAILOVER_LONG_S: Final = 30.0
 # Roughly the space needed by a large corosync.conf and its earlier versions.
 DISK_NEEDED_BYTES: Final = 1024 * 1024
-"""The size of the test file that `totemctl cluster doctor` writes to check for free disk space."""
+"""The size of the test file that `totemctl doctor` writes to check for free disk space."""
 DISK_LOW_MIB: Final = 64
 
 

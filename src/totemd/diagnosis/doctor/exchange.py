@@ -1,4 +1,4 @@
-"""The protocol with which `totemctl cluster doctor`, run on several nodes, tests the network between them.
+"""The protocol with which `totemctl doctor`, run on several nodes, tests the network between them.
 
 The nodes exchange test packets, called probes, with this layout:
 
@@ -68,7 +68,7 @@ class Flow:
 
 
 class Peer:
-    """The results of the network test between this node and one other node that runs `totemctl cluster doctor`.
+    """The results of the network test between this node and one other node that runs `totemctl doctor`.
 
     Test packets are counted by kind, which is a pair of flags: (sent by multicast, full size).
     """
@@ -91,12 +91,12 @@ class Peer:
 
     @property
     def here(self) -> bool:
-        """Whether any network test packet has arrived from the `totemctl cluster doctor` command on this peer node."""
+        """Whether any network test packet has arrived from the `totemctl doctor` command on this peer node."""
         return bool(self.heard)
 
 
 class Exchange:
-    """The local state of the probe exchange between `totemctl cluster doctor` commands on different nodes.
+    """The local state of the probe exchange between `totemctl doctor` commands on different nodes.
 
     `peers` maps the ids of the other nodes to their numeric addresses.
     """

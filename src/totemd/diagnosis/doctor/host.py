@@ -1,4 +1,4 @@
-"""Local checks for `totemctl cluster doctor`: bridges, port usage, clock synchronization and firewall rules."""
+"""Local checks for `totemctl doctor`: bridges, port usage, clock synchronization and firewall rules."""
 
 import ctypes
 import errno

@@ -41,7 +41,7 @@ def each_link(
 def _as_udpu(configuration: Configuration, mtu_bytes: int) -> Configuration:
     """Return a copy of a single knet link's configuration, with the transport changed to udpu.
 
-    This lets `totemctl cluster doctor` reuse its udpu checks for knet. `mtu_bytes` is the link's configured MTU. For 0
+    This lets `totemctl doctor` reuse its udpu checks for knet. `mtu_bytes` is the link's configured MTU. For 0
     (automatic discovery), the minimum MTU is assumed.
     """
     transport = replace(configuration.transport, kind=TransportKind.UDPU, knet=None)

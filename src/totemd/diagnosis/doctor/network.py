@@ -1,4 +1,4 @@
-"""The sockets for the network test of `totemctl cluster doctor`.
+"""The sockets for the network test of `totemctl doctor`.
 
 They are set up like the ring's sockets, but on another port, so the results apply to ring traffic. As with ring
 traffic, the kernel may fragment large packets.
@@ -21,13 +21,13 @@ PERIOD_S: Final = 0.2
 BRIEF_S: Final = 60.0
 """If a network test is set to last at most this many seconds, it stops early once its results are complete."""
 LINGER_S: Final = 4 * PERIOD_S
-"""Seconds for which `totemctl cluster doctor` keeps sending test packets after its own network test is complete.
+"""Seconds for which `totemctl doctor` keeps sending test packets after its own network test is complete.
 
 The same command on the other nodes may still need those packets to complete its test.
 """
 # The ring uses mcastport and mcastport - 1. Likewise, the test also uses the port just below its own.
 PORT_DISTANCE: Final = 10
-"""The offset from the ring's UDP port to the port that `totemctl cluster doctor` uses for its network test."""
+"""The offset from the ring's UDP port to the port that `totemctl doctor` uses for its network test."""
 
 
 def probe(settings: TransportSettings, port: int, exchange: Exchange, seconds: float) -> tuple[tuple[str, int], ...]:

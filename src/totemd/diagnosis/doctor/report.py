@@ -1,4 +1,4 @@
-"""The check results of `totemctl cluster doctor`, and their text format."""
+"""The check results of `totemctl doctor`, and their text format."""
 
 from collections.abc import Iterable
 from itertools import pairwise
@@ -21,7 +21,7 @@ _UNITS: Final = (("d", 86400), ("h", 3600), ("min", 60), ("s", 1))
 
 @record
 class ReportLine:
-    """The result of one check by `totemctl cluster doctor`: a verdict, a description and a suggested fix."""
+    """The result of one check by `totemctl doctor`: a verdict, a description and a suggested fix."""
 
     verdict: str
     check: str
@@ -71,7 +71,7 @@ def duration(seconds: float) -> str:
 
 
 def summary(findings: Iterable[ReportLine]) -> str:
-    """Return the last line of the `totemctl cluster doctor` report, which counts the check results by verdict."""
+    """Return the last line of the `totemctl doctor` report, which counts the check results by verdict."""
     verdicts = [line.verdict for line in findings]
     counts = (f"{verdicts.count(verdict)} {verdict}" for verdict in (OK, ADVICE, PROBLEM, UNKNOWN))
     return ", ".join(counts)

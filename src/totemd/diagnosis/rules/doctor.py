@@ -1,4 +1,4 @@
-"""The rules of `totemctl cluster doctor`. It calls a critical finding a problem, and a warning advice."""
+"""The rules of `totemctl doctor`. It calls a critical finding a problem, and a warning advice."""
 
 from functools import partial
 from typing import Final
@@ -141,7 +141,7 @@ RULES: Final = {
     ),
     "firewall.untested": _unknown(
         "{known}{needed}, which was not tested",
-        f"run `{DOCTOR}` as root with nft(8) installed, or check the rules: nft list ruleset, iptables -S",
+        "run `totemctl doctor` as root with nft(8) installed, or check the rules: nft list ruleset, iptables -S",
     ),
     "firewall.drops": Rule(
         "{known}the firewall chain {chain} drops some incoming traffic and might block the cluster's ports: {needed}",
@@ -190,7 +190,7 @@ RULES: Final = {
     "files.one": Rule(_LAST_REPLICA, _MORE_REPLICAS),
     "network.no_socket": _unknown(
         "cannot send probes: {error}",
-        f"if another `{DOCTOR}` uses the test port here, pick a free one with --port P on all nodes",
+        "if another `totemctl doctor` uses the test port here, pick a free one with --port P on all nodes",
     ),
     "network.too_large": _problem("this host cannot send {size} bytes to {address}: {error}", _MTU),
     "network.refused": _problem("this host cannot send to {address}: {error}", "check the routes and the firewall"),

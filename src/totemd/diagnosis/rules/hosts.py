@@ -44,7 +44,7 @@ RULES: Final = {
     "latency": Rule(
         "{symptom}, although round trips in the network are quick",
         "look for an overloaded host with `{command}`, and for a slow link with `" + DOCTOR + "` on two nodes at once",
-        "totemctl cluster node usage",
+        "totemctl node usage",
         follows=(*_DELAYS, "ring_progress", "files_writable", "host_resources"),
     ),
     "latency.network": Rule(
@@ -56,7 +56,7 @@ RULES: Final = {
         follows=("links",),
     ),
     # What the next start needs
-    "restart": Rule("{path} on {nodes} is not as the daemon needs it: {error}", _RUN, "totemctl cluster doctor"),
+    "restart": Rule("{path} on {nodes} is not as the daemon needs it: {error}", _RUN, DOCTOR),
     "restart.configuration_invalid": Rule(
         _NO_RESTART,
         "correct {path} on {nodes}, or copy it from another node; `{command}` checks it",

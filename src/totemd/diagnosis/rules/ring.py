@@ -4,12 +4,13 @@ from typing import Final
 
 from totemd.diagnosis.rules.rule import Outcome, Rule
 from totemd.record import replace
+from totemd.spellings import on_any_node
 
 _NETWORK_FAULTS: Final = ("cut", "nat", "loss", "delay", "firewall", "multicast", "mtu", "flapping")
 MEASURED: Final = (*_NETWORK_FAULTS, "duplicate_id", "duplicate_address", "overload")
 """The faults that are detected directly. They can cause others, such as a stalled ring."""
 
-DOCTOR: Final = "totemctl cluster doctor"
+DOCTOR: Final = on_any_node("doctor")
 TEST_NETWORK: Final = "test the network: run `{command}` on two nodes at once"
 _CABLE: Final = "check the cables, switches and firewalls between the nodes"
 _QUARANTINE: Final = "troubleshooting.md#a-node-is-quarantined"
@@ -119,7 +120,7 @@ RULES: Final = {
         "{nodes} is quarantined by {by}",
         "run `totemctl why` on {by[0]:node} to see why this node is excluded and when it may rejoin. "
         "Once the network is repaired, you can end the wait from {by[0]:node}: {command}",
-        "totemctl cluster readmit {nodes[0]}",
+        on_any_node("node readmit") + " {nodes[0]}",
         manual=_QUARANTINE,
         in_status=True,
     ),
@@ -152,7 +153,7 @@ RULES: Final = {
         "packets of {nodes} come from {other_address}, which is not its address in the nodelist",
         "remove the address translation (NAT) between the nodes, or correct the nodelist "
         "(in a managed cluster: {command})",
-        "totemctl cluster node set {nodes[0]} --address ADDRESS",
+        "totemctl node set {nodes[0]} --address ADDRESS",
         "set_node",
         undecided="NAT may be rewriting the node's address, or its daemon may be running at another address",
     ),
@@ -263,7 +264,7 @@ RULES: Final = {
     "step.readmit": Rule(
         "",
         "after the repair, `{command}` lets the node rejoin sooner",
-        "totemctl cluster readmit {nodes[0]}",
+        "totemctl node readmit {nodes[0]}",
         "readmit_node",
     ),
     "step.fetch_key": Rule(
@@ -296,7 +297,7 @@ RULES: Final = {
     "frozen": _past(
         "{nodes} was frozen, with no sign of overload: {event}",
         "if the hypervisor paused, migrated or snapshotted {nodes}, announce the next pause beforehand "
-        "with: totemctl pause SECONDS",
+        f"with: {on_any_node('node pause')} SECONDS",
     ),
     "file_rescued": _past(
         "{event}",

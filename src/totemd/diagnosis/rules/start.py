@@ -3,6 +3,7 @@
 from typing import Final
 
 from totemd.diagnosis.rules.rule import Rule
+from totemd.spellings import on_any_node
 
 _START: Final = "run `systemctl restart {daemon}` here"
 _START_STORE: Final = "run `systemctl restart totemd-files` here"
@@ -46,7 +47,7 @@ RULES: Final = {
         "it has {present}, the address of {owner:node}",
         # Hosts that start with a provisional address disturb a ring that has quorum without them.
         "on a node that has quorum, run `{command}`; if none has, on every node run `{command} --without-quorum`",
-        "totemctl cluster node set {local} --address {present}",
+        on_any_node("node set") + " {local} --address {present}",
     ),
     "file.missing": Rule(
         "{error}",
@@ -81,7 +82,7 @@ RULES: Final = {
     ),
     "step.rejoin_anew": Rule(
         "",
-        "run `systemctl stop {daemon}` here, then `totemctl cluster {removal}` on another node, then `totemctl cluster "
+        "run `systemctl stop {daemon}` here, then `{removal}` on another node, then `totemctl cluster "
         "invite` on another node, then `totemctl cluster join --replace{options}` here",
     ),
     "step.fetch_own_key": Rule("", "to fetch the key instead, {rejoin:remedy}"),

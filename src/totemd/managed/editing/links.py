@@ -123,7 +123,7 @@ def check_removable(configuration: Configuration, number: int) -> None:
     if number == 0:
         raise OperatorError(
             "link 0 cannot be removed, because new nodes join over it. If it has only failed, leave it: the other "
-            "links are used automatically. To move it to another network, run totemctl cluster node set NODE "
+            "links are used automatically. To move it to another network, run totemctl node set NODE "
             "--address ADDRESS for each node"
         )
 

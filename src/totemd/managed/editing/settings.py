@@ -19,7 +19,7 @@ _LISTS: Final = ("nodelist.node", "removed.node")
 """Sections that can repeat, and whose instances are numbered from 0 in file order."""
 
 _READ_ONLY: Final = {
-    "nodelist": "to change the nodelist, use totemctl cluster node set, cluster link, cluster join or cluster remove",
+    "nodelist": "to change the nodelist, use totemctl node set, cluster link, cluster join or node remove",
     "removed": "totemd maintains the section 'removed' itself, to keep removed nodes from rejoining",
     **dict.fromkeys(
         ("quorum.witness.id", "quorum.witness.fingerprint"),

@@ -50,7 +50,7 @@ def plan_replacement(
         )
         raise OperatorError(
             f"cannot replace {name}: {cause}, so nothing would stop the old host from rejoining. Remove the node "
-            f"(totemctl cluster remove {node.nodeid}) and invite a new node"
+            f"(totemctl node remove {node.nodeid}) and invite a new node"
         )
     if names := [each.name or f"node {each.nodeid}" for each in configuration.nodes if each.nodeid in outdated]:
         raise OperatorError(

@@ -190,7 +190,7 @@ class Admission:
             return refused(
                 Reason.STALE,
                 "cannot start, because none of its network interfaces has its configured address",
-                f"if the address has changed, run totemctl cluster node set {shown.nodeid} --address NEW_ADDRESS",
+                f"if the address has changed, run totemctl node set {shown.nodeid} --address NEW_ADDRESS",
             )
         if theirs < mine:
             return refused(

@@ -256,7 +256,7 @@ class Reporter:
         nothing if `nodeid` is another node, which records its own pauses.
         """
         if nodeid == self._context.nodeid:
-            text = f"node {nodeid} announced that it may be unresponsive for up to {seconds} s (totemctl pause)"
+            text = f"node {nodeid} announced that it may be unresponsive for up to {seconds} s (totemctl node pause)"
             self._note("pause", EventKind.PAUSE, text, (nodeid,), {"seconds": seconds})
 
     # The configuration

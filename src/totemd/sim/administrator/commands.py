@@ -122,7 +122,7 @@ class Commands:
         return None
 
     def remove(self, nodeid: NodeId, is_running: float = 0) -> Command:
-        """`cluster remove` on another node; with `--force`, or after the host has been powered off."""
+        """`node remove` on another node; with `--force`, or after the host has been powered off."""
         if not is_running and self._world.hosts[nodeid].changes:
             self._hosts.power_off(nodeid)
             yield from self._wait_absent(nodeid)
@@ -142,7 +142,7 @@ class Commands:
         return None
 
     def set_votes(self, nodeid: NodeId, votes: float) -> Command:
-        """`cluster node set --votes`."""
+        """`node set --votes`."""
 
         def compose(life: Incarnation) -> str | None:
             configuration, stores = life.node.configuration, stores_of(life)
@@ -162,7 +162,7 @@ class Commands:
         return (yield from self._terminal.change(self._world.hosts, "edit", compose))
 
     def move(self, nodeid: NodeId) -> Command:
-        """`cluster node set --address` for a member, whose host has both addresses until the change is confirmed."""
+        """`node set --address` for a member, whose host has both addresses until the change is confirmed."""
         host, new = self._world.hosts[nodeid], self._hosts.new_address(nodeid)
         identity = host.identity
 

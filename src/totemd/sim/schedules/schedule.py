@@ -35,7 +35,7 @@ follow. N is a node id, and "the process" is the test client on that node, which
     write N SECONDS          a client writes a file, which must be acknowledged within SECONDS
     part N, join N           the process leaves the group; it joins again
     expect N VOTES           set the expected votes, like `totemctl expected`
-    vote N NODE VOTES        set a node's votes, like `totemctl votes`
+    vote N NODE VOTES        set a node's votes, like `totemctl node votes`
     reload N TOKEN           the configuration file gets another token timeout (milliseconds) and is reloaded
     rekey N WHICH            all configuration files get another key, cipher or hash (knet; see `links.py`), and a
                              client on N requests a cluster-wide reload

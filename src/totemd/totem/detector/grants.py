@@ -13,13 +13,13 @@ from totemd.totem.core import Core, State
 from totemd.totem.detector.timing import Timing
 
 PAUSE_EXCHANGE_S: Final = 1.0
-"""Seconds for which the members exchange heartbeats after one of them announces `totemctl pause`.
+"""Seconds for which the members exchange heartbeats after one of them announces `totemctl node pause`.
 
 These heartbeats let the pausing node keep counting the others' quorum votes until its pause ends.
 """
 # The quorum leases were extended for the pause. These heartbeats tell peers to restore the normal duration.
 SHORTEN_HEARTBEATS: Final = 3
-"""Number of heartbeats in which a node tells its peers that it has resumed early from `totemctl pause`."""
+"""Number of heartbeats in which a node tells its peers that it has resumed early from `totemctl node pause`."""
 
 
 def assume_previous_grants(core: Core, bound_s: float) -> None:
@@ -84,7 +84,7 @@ def length_s(core: Core, holder: NodeId, asked_at: float) -> float:
     A quorum lease lets `holder` count this node's vote for a limited time. The duration runs from `asked_at`, the time
     at which `holder` requested the lease.
     """
-    # The lease is extended to cover a planned pause (`totemctl pause`) of `holder`. It also covers a pause of this node
+    # The lease is extended to cover an announced pause of `holder`. It also covers a pause of this node
     # if quorum needs this node's vote. It never exceeds the maximum recorded on disk, because a restarted daemon waits
     # only that long for its old leases to expire.
     detector = core.detector
@@ -143,7 +143,7 @@ def is_covered(core: Core, bound_s: float) -> bool:
 
     When returning False, also start saving `bound_s`.
     """
-    # `bound_s` is the failure timeout plus any planned pause (`totemctl pause`).
+    # `bound_s` is the failure timeout plus any planned pause (`totemctl node pause`).
     # A restarted daemon relies on this limit to know how long its earlier leases may remain valid.
     if bound_s > max(core.detector.stored_bound_s, core.parameters.silence_s):
         core.detector.voting.store_bound(bound_s)
@@ -172,7 +172,7 @@ def bound_stored(core: Core, seconds: float) -> None:
     A quorum lease lets a peer count this node's vote for a limited time. A restarted daemon reads the bound to know how
     long to wait for its old leases to expire.
 
-    The bound is the failure timeout plus any planned pause (`totemctl pause`); it excludes the renewal margin.
+    The bound is the failure timeout plus any planned pause (`totemctl node pause`); it excludes the renewal margin.
     """
     core.detector.stored_bound_s = seconds
     if core.detector.pauses:
@@ -180,7 +180,7 @@ def bound_stored(core: Core, seconds: float) -> None:
 
 
 def expect_pause(core: Core, nodeid: NodeId, seconds: float) -> None:
-    """Do not declare member `nodeid` failed during its announced pause (`totemctl pause`) of up to `seconds`."""
+    """Do not declare member `nodeid` failed during its announced pause (`totemctl node pause`) of up to `seconds`."""
     detector = core.detector
     if core.now + seconds < detector.pauses.get(nodeid, -inf):
         detector.shorten_until = core.now + SHORTEN_HEARTBEATS * detector.timing.interval_s
@@ -199,7 +199,7 @@ def _exchange_longer_grants(core: Core) -> None:
 
 
 def pause_is_granted(core: Core) -> bool:
-    """Return whether this node can begin its planned pause (`totemctl pause`) without causing a loss of quorum."""
+    """Return whether this node can begin its planned pause (`totemctl node pause`) without causing a loss of quorum."""
     # This node needs a quorum lease from every other member that lasts until the pause ends. Each must also have
     # acknowledged the lease that this node granted for the pause.
     detector = core.detector

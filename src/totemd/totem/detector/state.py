@@ -49,7 +49,7 @@ class Voting(Protocol):
         A quorum lease lets a peer count this node's vote for a limited time. A restarted daemon reads the bound to know
         how long to wait for its old leases to expire.
 
-        The bound is the failure timeout plus any planned pause (`totemctl pause`); it excludes the renewal margin.
+        The bound is the failure timeout plus any planned pause (`totemctl node pause`); it excludes the renewal margin.
 
         The implementation must call `Ring.bound_stored` once the write is durable.
         """
@@ -108,15 +108,15 @@ class Detector:
         self.guards = False
         """Whether the installed ring uses totemd's failure detector and has other members for this node to monitor."""
         self.pauses: dict[NodeId, float] = {}
-        """For each member that has announced a pause (`totemctl pause`), the time at which the pause ends."""
+        """For each member that has announced a pause (`totemctl node pause`), the time at which the pause ends."""
         self.pause_granted_at = inf
-        """When this node became ready for all pauses announced with `totemctl pause`; inf if it is not ready yet.
+        """When this node became ready for all pauses announced with `totemctl node pause`; inf if it is not ready yet.
 
         It is ready once it can let its peers count its vote until the last pause ends.
         """
         # The quorum leases were extended for the pause. The announcement makes peers restore the normal duration.
         self.shorten_until = -inf
-        """When to stop announcing in heartbeats that a `totemctl pause` has ended early."""
+        """When to stop announcing in heartbeats that a `totemctl node pause` has ended early."""
         self.renounced = False
         """Whether this node has stopped counting the other members' votes towards quorum, and says so in its
         heartbeats.
@@ -138,7 +138,7 @@ class Detector:
         self.stored_bound_s = 0.0
         """The longest time for which peers may count this node's vote after losing contact, as saved on disk.
 
-        The value is a failure timeout plus any planned pause (`totemctl pause`).
+        The value is a failure timeout plus any planned pause (`totemctl node pause`).
         """
         # Progress
         # Visits do not count while rotations are persistently slow; see `note_progress`.
@@ -171,7 +171,7 @@ class Detector:
         """The time until which this node keeps sending heartbeats even if the token is rotating normally.
 
         This is done to locate network faults after a ring stall, and to keep votes from expiring during an upcoming
-        `totemctl pause`.
+        `totemctl node pause`.
         """
         # Peers need time to reply after this node starts sending heartbeats, or resumes from a stall of its own.
         self.judge_after = -inf

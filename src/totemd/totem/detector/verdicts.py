@@ -243,7 +243,7 @@ def _count_stall(core: Core, nodeid: NodeId, *, is_silent: bool) -> int:
     """Record that node `nodeid` has held up the ring, and return how often it has done so recently.
 
     `is_silent` says that the node has stopped responding. Repeated calls during one such outage count only once. If the
-    node has announced a pause with `totemctl pause`, record nothing and return 0.
+    node has announced a pause with `totemctl node pause`, record nothing and return 0.
     """
     detector, now = core.detector, core.now
     marks = detector.marks[nodeid] = detector.recent_marks(nodeid, now)

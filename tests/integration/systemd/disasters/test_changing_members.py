@@ -58,7 +58,7 @@ def test_two_nodes_get_each_others_address(make_site, count):
 
 def test_one_of_two_rooms_goes_on_alone(make_site):
     site = make_site(4)
-    site.follow(site.advice("n1", "totemctl cluster node set n1 --votes 2", saying="read-only"))
+    site.follow(site.advice("n1", "totemctl node set n1 --votes 2", saying="read-only"))
     site.assert_healthy()
     site.shell("n1", "totemctl service move app n3")
     began = time.monotonic()
@@ -74,7 +74,7 @@ def test_one_of_two_rooms_goes_on_alone(make_site):
 def test_nodes_without_votes_are_switched_off(make_site):
     site = make_site(4)
     for name in "n3", "n4":
-        assert "warning" not in site.shell("n1", f"totemctl cluster node set {name} --votes 0")
+        assert "warning" not in site.shell("n1", f"totemctl node set {name} --votes 0")
     for name in "n3", "n4":
         faults.power_off(site, site.node(name))
     since = time.monotonic()

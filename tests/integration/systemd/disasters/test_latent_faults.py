@@ -192,11 +192,11 @@ def test_a_slow_link(make_site):
 
 def test_any_node_shows_the_load_and_the_logs_of_another(make_site):
     site = make_site(2)
-    hosts = [each["host"] for each in report(site, "n2", "cluster node usage")["hosts"]]
+    hosts = [each["host"] for each in report(site, "n2", "node usage")["hosts"]]
     assert len(hosts) == 2
     assert all(0 < each["memory_available_bytes"] < each["memory_bytes"] and each["disks"] for each in hosts)
-    assert "Started app.service" in site.shell("n2", "totemctl cluster node log n1 app.service")
-    assert "belongs neither" in site.shell("n2", "totemctl cluster node log n1 writer.service", check=False)
-    assert "invalid unit" in site.shell("n2", "totemctl cluster node log n1 '*.service'", check=False)
-    command = "setpriv --reuid=65534 --regid=65534 --clear-groups totemctl cluster node log n1 app.service"
+    assert "Started app.service" in site.shell("n2", "totemctl node log n1 app.service")
+    assert "belongs neither" in site.shell("n2", "totemctl node log n1 writer.service", check=False)
+    assert "invalid unit" in site.shell("n2", "totemctl node log n1 '*.service'", check=False)
+    command = "setpriv --reuid=65534 --regid=65534 --clear-groups totemctl node log n1 app.service"
     assert "Started" not in site.shell("n2", command, check=False)

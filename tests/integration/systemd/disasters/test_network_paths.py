@@ -42,7 +42,7 @@ def test_snooping_without_a_querier(make_site):
     site.wait("the new node writes", lambda: site.writes("n4"))
     assert longest_pause_s(site, "n2", since) < 3 * FAILURE_TIMEOUT_S
     assert site.owners() == ["n1"]
-    for command in ("health", "status", "cluster doctor"):
+    for command in ("health", "status", "doctor"):
         assert "IGMP snooping but no querier" in " ".join(site.shell("n2", f"totemctl {command}", check=False).split())
 
     (step,) = site.advice("n2", only="mcast_querier")
@@ -58,7 +58,7 @@ def test_a_wrong_route_to_one_member(make_site):
     steps = site.advice("n3", only="ip route", saying=BROKEN_PATH)
     since, ring = time.monotonic(), ring_of(site)
     site.advice("n1", only="ip route", saying=r"nicast (from|between) n[23] \(.\) (to|and) n[23]")
-    doctor = " ".join(site.shell("n3", "totemctl cluster doctor", check=False).split())
+    doctor = " ".join(site.shell("n3", "totemctl doctor", check=False).split())
     assert re.search(BROKEN_PATH, doctor), doctor
     assert "(2) is in the ring: packets pass" not in doctor
     time.sleep(10)

@@ -1,1 +1,1 @@
-"""`totemctl cluster node`: commands that change the settings of a node in the nodelist."""
+"""`totemctl node`: commands that change the settings of a node in the nodelist."""

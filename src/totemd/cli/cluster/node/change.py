@@ -1,4 +1,4 @@
-"""`totemctl cluster node set`: change a node's address, name or votes."""
+"""`totemctl node set`: change a node's address, name or votes."""
 
 import sys
 from argparse import Namespace
@@ -19,7 +19,7 @@ from totemd.presentation.terminal.operations import call, local_session, print_o
 
 
 def set_node(arguments: Namespace) -> int:
-    """Run `totemctl cluster node set`."""
+    """Run `totemctl node set`."""
     if arguments.without_quorum and (arguments.name is not None or arguments.votes is not None):
         raise WrongUsage("--without-quorum applies only to --address: changing a name or votes needs quorum")
 

@@ -46,9 +46,9 @@ Exit status: 0 done or nothing to change, 1 refused or error, 2 no quorum, 64 us
 
 examples:
   # Change the address of the node named ling
-  totemctl cluster node set ling --address 198.51.100.2
+  totemctl node set ling --address 198.51.100.2
   # Rename node 3 to pike and give it two votes
-  totemctl cluster node set 3 --name pike --votes 2""",
+  totemctl node set 3 --name pike --votes 2""",
     )
     change.add_argument("node", metavar="NODE", help="the node's current name, or its id")
     change.add_argument("--address", metavar="ADDRESS", help="the new IP address")
@@ -92,7 +92,7 @@ def _add_views(commands: Commands) -> None:
 Exit status: 0 done, 1 error, 64 usage error.
 
 example:
-  totemctl cluster node usage --json""",
+  totemctl node usage --json""",
     )
     log = commands.add(
         "log",
@@ -104,7 +104,7 @@ example:
 Exit status: 0 done, 1 error, 2 no quorum, 64 usage error.
 
 example:
-  totemctl cluster node log ling nginx.service""",
+  totemctl node log ling nginx.service""",
     )
     log.add_argument("node", metavar="NODE", help="the node's name or id")
     log.add_argument("unit", metavar="UNIT", help="the unit's full name")
@@ -145,8 +145,8 @@ A pause shorter than the failure timeout (see `totemctl status`) needs no announ
 than announced is evicted. All members must support announced pauses, so the command fails if any runs corosync.
 
 example:
-  totemctl pause 15    announce a pause of up to 15 seconds, for example just
-                       before a backup freezes this host""",
+  totemctl node pause 15    announce a pause of up to 15 seconds, for example
+                            just before a backup freezes this host""",
     )
     pause.add_argument("seconds", metavar="SECONDS", type=number(1, "time", 60), help="maximum duration: 1 to 60")
 
@@ -169,7 +169,7 @@ Exit status: 0 the wait was ended, 1 the node is unknown or not quarantined, or 
 
 example:
   # Let node pike try to rejoin now that its faulty cable has been replaced
-  totemctl cluster readmit pike""",
+  totemctl node readmit pike""",
     )
     readmit.add_argument(
         "node",
@@ -208,8 +208,7 @@ if possible, and its daemon is stopped.
 {CHANGE_EXIT_HELP}
 
 example:
-  totemctl cluster remove pike
-                              permanently remove the stopped node pike""",
+  totemctl node remove pike   permanently remove the stopped node pike""",
     )
     remove.add_argument("node", metavar="NODE", help="node id or name")
     remove.add_argument(

@@ -1,4 +1,4 @@
-"""`totemctl cluster node set --without-quorum`: change a node's address while the cluster has no quorum.
+"""`totemctl node set --without-quorum`: change a node's address while the cluster has no quorum.
 
 The change applies only on this host at first. It enters the cluster's configuration when quorum returns.
 """
@@ -16,10 +16,11 @@ from totemd.managed.editing.node_settings import checked_address, find_changeabl
 from totemd.managed.editing.nodelist import setting
 from totemd.managed.editing.provisional import ProvisionalAddress
 from totemd.presentation.terminal.command import CommandError, connect, print_result
+from totemd.spellings import on_any_node
 
 
 def set_provisional(arguments: Namespace, *, daemon_runs: bool) -> int:
-    """Run `totemctl cluster node set --without-quorum`, which overrides a node's address on this host only.
+    """Run `totemctl node set --without-quorum`, which overrides a node's address on this host only.
 
     The override, called a provisional address, is saved in the state directory. `daemon_runs` says whether the local
     daemon is running. If so, the daemon starts to use the address.
@@ -56,6 +57,8 @@ def set_provisional(arguments: Namespace, *, daemon_runs: bool) -> int:
             f"This host now uses the address {new} for {label}.\n"
             "Run the same command on the other nodes. The cluster's configuration is updated when quorum returns."
         )
+        if arguments.first_word == "node":
+            text += f"\nOn a node that still runs 0.2.0, the command is `{on_any_node('node set')}`."
     holder = holder_of(configuration, link, new)
     if holder is not None and holder != node:
         text = f"Node {holder.nodeid} had that address, and gets the one that has become free.\n{text}"

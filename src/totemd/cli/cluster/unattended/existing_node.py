@@ -120,4 +120,4 @@ def _ignored_options(arguments: Namespace, name: str, links: list[str]) -> list[
     ]
     if arguments.node_name not in (None, name):
         found.append(f"this node is named {name}, not {arguments.node_name} as given with --node-name")
-    return [f"{difference}; to change a node's name or address, run: totemctl cluster node set" for difference in found]
+    return [f"{difference}; to change a node's name or address, run: totemctl node set" for difference in found]
