@@ -13,9 +13,9 @@ from pathlib import Path
 
 import pytest
 
-from store_process import StoreProcess, stores
 from totemd.cli.developer import demo
 from totemd.cli.developer.demo_cluster import Cluster, Daemon, DemoFailed
+from totemd_lab.loopback import Store, stores
 
 pytestmark = [pytest.mark.slow, pytest.mark.realtime]
 
@@ -135,7 +135,7 @@ def test_daemon_that_does_not_start_shows_its_log(tmp_path: Path) -> None:
 
 
 @contextmanager
-def example(name: str, daemon: Daemon | StoreProcess) -> Iterator["subprocess.Popen[str]"]:
+def example(name: str, daemon: Daemon | Store) -> Iterator["subprocess.Popen[str]"]:
     """Run an example until the block ends, and end it with Ctrl-C."""
     command = [sys.executable, str(EXAMPLES / name), str(daemon.socket)]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:

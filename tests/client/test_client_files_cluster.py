@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from store_process import stores
-from totemd.cli.developer.demo_cluster import Cluster
 from totemd.client import Refused, open_files
+from totemd_lab.configuration import RingSettings
+from totemd_lab.loopback import LoopbackCluster
 from totemd_lab.network.reservations import reserve_port
 
 SERVICE = Path(__file__).parents[2] / "examples" / "one_node_service.py"
@@ -22,11 +22,10 @@ pytestmark = [pytest.mark.slow, pytest.mark.realtime]
 @pytest.fixture(scope="module")
 def nodes(tmp_path_factory):
     """Three stores and their daemons."""
-    with Cluster() as cluster:
-        for daemon in cluster.daemons:
-            daemon.start()
-        with stores([daemon.socket for daemon in cluster.daemons], tmp_path_factory.mktemp("f")) as found:
-            yield found
+    with LoopbackCluster(tmp_path_factory.mktemp("f")) as cluster:
+        cluster.configure_by_hand(3, RingSettings(token_ms=1000, token_coefficient_ms=0))
+        cluster.start()
+        yield cluster.start_stores()
 
 
 def test_acknowledged_writes_are_visible_on_all_nodes(nodes):
@@ -43,7 +42,7 @@ def test_acknowledged_writes_are_visible_on_all_nodes(nodes):
 def test_all_replicas_are_equal(nodes):
     with open_files(nodes[0].socket) as files:
         copies = files.verify()
-    assert [(copy.name, copy.problem) for copy in copies] == [("alpha", ""), ("beta", ""), ("gamma", "")]
+    assert [(copy.name, copy.problem) for copy in copies] == [("n1", ""), ("n2", ""), ("n3", "")]
     assert len({copy.digest for copy in copies}) == 1
 
 

@@ -14,7 +14,6 @@ from pathlib import Path
 import pytest
 
 import optional_features
-from totemd.cli.developer.demo_cluster import Cluster
 from totemd.client import open_files
 from totemd.config.model import SystemSettings
 from totemd.daemon.clients.qb_memory import check_semaphore_support
@@ -23,6 +22,8 @@ from totemd.host import portability
 from totemd.host.access_lists import READ, allow_user
 from totemd.host.portability import Wakeup, anonymous_file, write_durably
 from totemd.host.scheduling import at_this_priority, raise_priority
+from totemd_lab.configuration import RingSettings
+from totemd_lab.loopback import LoopbackCluster
 from totemd_lab.requirements import require_mounts
 from totemd_lab.waiting import wait_until
 
@@ -158,12 +159,12 @@ def test_daemon_store_and_mount_work_without_optional_features(tmp_path: Path, m
             return bool(files.status()["writable"])
         return False
 
-    with Cluster() as cluster, ExitStack() as running:
-        for daemon in cluster.daemons:
-            daemon.start()
-        stores = [serve(daemon.socket) for daemon in cluster.daemons]
-        sockets = [daemon.socket.with_name("files.sock") for daemon in cluster.daemons]
-        assert wait_until(lambda: all(map(is_writable, sockets)), 30), cluster.log_tails()
+    with LoopbackCluster(tmp_path) as cluster, ExitStack() as running:
+        cluster.configure_by_hand(3, RingSettings(token_ms=1000, token_coefficient_ms=0))
+        cluster.start()
+        stores = [serve(daemon.socket) for daemon in cluster.nodes]
+        sockets = [daemon.socket.with_name("files.sock") for daemon in cluster.nodes]
+        assert wait_until(lambda: all(map(is_writable, sockets)), 30), cluster.describe()
         mount = start("mount", tmp_path / "mount", "--socket", sockets[0])
         assert wait_until((tmp_path / "mount").is_mount, 30)
         contents = {"small": b"text", "large": os.urandom(500_000)}

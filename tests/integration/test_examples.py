@@ -9,8 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from store_process import stores
 from totemd_lab.configuration import RingSettings
+from totemd_lab.loopback import stores
 from totemd_lab.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.forked]
@@ -56,7 +56,7 @@ def test_replicas_converge_after_a_partition(make_lab, tmp_path):
     lab.wait_formed()
     with ExitStack() as stack:
         found = stack.enter_context(stores([node.socket for node in lab.nodes], tmp_path))
-        first, second, third = counters = [Counter(store, store.socket.parents[1] / "counter") for store in found]
+        first, second, third = counters = [Counter(store, store.log.with_name("counter")) for store in found]
         for counter in counters:
             stack.callback(counter.close)
         wait(counters, "value: 0")

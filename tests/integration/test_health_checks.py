@@ -1,12 +1,11 @@
 """`totemctl health` and `totemctl why` on real daemons and stores that hang or stop."""
 
 import json
-import signal
 
 import pytest
 
-from store_process import stores
 from totemd.cli import ctl
+from totemd_lab.loopback import stores
 from totemd_lab.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.forked]
@@ -37,24 +36,24 @@ def test_hung_stores_stopped_stores_and_lost_quorum(make_loopback_lab, tmp_path,
         monkeypatch.setenv("TOTEMD_FILES_SOCKET", str(local.socket))
         # An overloaded test host causes warnings.
         expect((0, 1), ring_progress="passed", files_writable="passed", files_replicas="passed", files_disk="passed")
-        others[1].process.send_signal(signal.SIGSTOP)
+        others[1].pause()
         try:
             # These commands send no test write, and no write is pending.
             assert wait_until(lambda: names_replica("status") and names_replica("cluster", "status"), 30)
             assert wait_until(lambda: names_replica("top", "--once"), 30)
         finally:
-            others[1].process.send_signal(signal.SIGCONT)
+            others[1].resume()
         expect((0, 1), files_replicas="passed")
         for hung, check in ((others, "files_writable"), ([local], "files_store")):
             try:
                 for store in hung:
-                    store.process.send_signal(signal.SIGSTOP)
+                    store.pause()
                 expect((2,), **{check: "failed"})
             finally:
                 for store in hung:
-                    store.process.send_signal(signal.SIGCONT)
+                    store.resume()
         for store in others:
-            store.close()
+            store.stop()
         expect((2,), quorum="passed", files_writable="failed", files_replicas="failed")
         assert wait_until(lambda: run("why")[1]["cause"] == "files_writable", 30)
     expect((2,), files_store="failed", files_writable="unknown")

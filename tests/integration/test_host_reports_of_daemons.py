@@ -9,9 +9,9 @@ from pathlib import Path
 
 import pytest
 
-from store_process import stores
 from totemd.cli import ctl
 from totemd_lab.configuration import RingSettings
+from totemd_lab.loopback import stores
 from totemd_lab.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.forked]

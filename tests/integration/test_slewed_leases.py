@@ -4,17 +4,15 @@ import os
 import signal
 import subprocess
 import sys
-from contextlib import ExitStack, contextmanager
+from contextlib import contextmanager
 
 import pytest
 
-from store_process import StoreProcess
-from totemd.cli.developer.demo_cluster import Cluster
 from totemd.client import LockLost, open_files
 from totemd.client.files import SOCKET_VARIABLE
-from totemd_lab import fork_server
+from totemd_lab.configuration import RingSettings
+from totemd_lab.loopback import LoopbackCluster
 from totemd_lab.slew import FAST, SLOW, build_slew, slewed, true_time
-from totemd_lab.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.forked]
 
@@ -72,19 +70,15 @@ def library(tmp_path_factory):
 @pytest.fixture
 def node(library, tmp_path, monkeypatch):
     """A daemon of a cluster whose stores have fast clocks. Clients use it by default."""
-    with Cluster() as cluster, ExitStack() as stack:
-        for daemon in cluster.daemons:
-            daemon.start()
-        fast = {**os.environ, **slewed(library, FAST)}
-        monkeypatch.setattr(fork_server, "start", lambda command, _: subprocess.Popen(command, env=fast))
-        stores = []
-        for number, daemon in enumerate(cluster.daemons):
-            stores.append(StoreProcess(daemon.socket, tmp_path / f"f{number}"))
-            stack.callback(stores[-1].close)
-        assert wait_until(lambda: all(store.is_writable() for store in stores), 60)
-        monkeypatch.setenv("TOTEMD_SOCKET", str(cluster.daemons[0].socket))
-        monkeypatch.setenv(SOCKET_VARIABLE, str(stores[0].socket))
-        yield cluster.daemons[0]
+    with LoopbackCluster(tmp_path) as cluster:
+        cluster.configure_by_hand(3, RingSettings(token_ms=1000, token_coefficient_ms=0))
+        cluster.start()
+        for store in cluster.stores:
+            store.may_fork, store.environment = False, slewed(library, FAST)
+        cluster.start_stores()
+        monkeypatch.setenv("TOTEMD_SOCKET", str(cluster.nodes[0].socket))
+        monkeypatch.setenv(SOCKET_VARIABLE, str(cluster.stores[0].socket))
+        yield cluster.nodes[0].daemon
 
 
 @contextmanager

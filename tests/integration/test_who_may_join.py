@@ -17,18 +17,19 @@ from totemd.managed.join.messages import Refused, Report, Reservation, Stored
 from totemd.managed.join.probe import ProbeOrder
 from totemd.managed.join.ticket import Ticket, parse_ticket
 from totemd.seal.keys import KeyRing
-from totemd_lab.machines import Machine, Machines, settled, ticket, wait_until
+from totemd_lab.loopback import LoopbackCluster, LoopbackNode, settled, ticket
+from totemd_lab.waiting import wait_for
 
 pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.forked]
 
 
 @dataclass
-class Cluster:
+class Pair:
     """Two nodes: hake issues tickets, and ling has joined with the ticket `used`."""
 
-    machines: Machines
-    hake: Machine
-    ling: Machine
+    lab: LoopbackCluster
+    hake: LoopbackNode
+    ling: LoopbackNode
     used: Ticket
 
     def standing(self) -> tuple[object, ...]:
@@ -38,22 +39,19 @@ class Cluster:
 
 
 @pytest.fixture(scope="module")
-def made(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+def made(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Pair]:
     # Keep the name short: Unix socket paths are limited to 107 bytes.
-    machines = Machines(tmp_path_factory.mktemp("w"))
-    try:
-        hake, ling = machines.add("hake", 1), machines.add("ling", 2)
-        machines.create(hake, token_ms=2000)
+    with LoopbackCluster(tmp_path_factory.mktemp("w")) as lab:
+        hake, ling = lab.add("hake", 1), lab.add("ling", 2)
+        lab.create(hake, token_ms=2000)
         used = ticket(hake, "--ttl", "3600")
         ling.join(used)
         settled([hake, ling])
-        yield Cluster(machines, hake, ling, parse_ticket(used))
-    finally:
-        machines.close()
+        yield Pair(lab, hake, ling, parse_ticket(used))
 
 
 @pytest.fixture
-def cluster(made: Cluster) -> Iterator[Cluster]:
+def cluster(made: Pair) -> Iterator[Pair]:
     """Provide the cluster, and check that the test leaves it unchanged."""
     before = made.standing()
     yield made
@@ -69,12 +67,12 @@ def code(given: Ticket, who: Identity, name: str = "eve", public_key: bytes = b"
         return answer.code
 
 
-def stolen(machine: Machine) -> Identity:
+def stolen(host: LoopbackNode) -> Identity:
     """Return the identity that a copy of the host's disk reveals."""
-    return Identity.parse((machine.state / "identity").read_bytes())
+    return Identity.parse((host.state / "identity").read_bytes())
 
 
-def test_a_used_ticket_admits_no_other_node(cluster: Cluster) -> None:
+def test_a_used_ticket_admits_no_other_node(cluster: Pair) -> None:
     """It admits neither a new host nor one that presents the public identity of the ticket's user."""
     ling = stolen(cluster.ling)
     assert code(cluster.used, new_identity(os.urandom)) == "used"
@@ -87,18 +85,18 @@ def test_a_used_ticket_admits_no_other_node(cluster: Cluster) -> None:
     assert shown["uses"][-1]["what"] == "was refused (duplicate)"
 
 
-def test_a_voting_member_gets_no_keys_with_its_ticket(cluster: Cluster) -> None:
+def test_a_voting_member_gets_no_keys_with_its_ticket(cluster: Pair) -> None:
     assert code(cluster.used, stolen(cluster.ling), "ling") == "duplicate"
 
 
-def test_an_expired_ticket_lets_nobody_in(cluster: Cluster) -> None:
+def test_an_expired_ticket_lets_nobody_in(cluster: Pair) -> None:
     ticket(cluster.hake)  # so that the member keeps listening
     expired = parse_ticket(ticket(cluster.hake, "--ttl", "1"))
     time.sleep(1.2)
     assert code(expired, new_identity(os.urandom)) == "expired"
 
 
-def test_a_revoked_ticket_lets_nobody_in(cluster: Cluster) -> None:
+def test_a_revoked_ticket_lets_nobody_in(cluster: Pair) -> None:
     """This includes a host that has already started to join with it."""
     ticket(cluster.hake)
     revoked = parse_ticket(ticket(cluster.hake))
@@ -113,7 +111,7 @@ def test_a_revoked_ticket_lets_nobody_in(cluster: Cluster) -> None:
     assert code(revoked, new_identity(os.urandom)) == "revoked"
 
 
-def test_a_joining_node_recovers_its_reservation_with_its_ticket(made: Cluster) -> None:
+def test_a_joining_node_recovers_its_reservation_with_its_ticket(made: Pair) -> None:
     """The node may have lost the reply, so it can ask again until its vote counts or the ticket is revoked."""
     given, tope = parse_ticket(ticket(made.hake)), new_identity(os.urandom)
     with RawJoiner(given.contacts[0]) as first:
@@ -137,21 +135,21 @@ def test_a_joining_node_recovers_its_reservation_with_its_ticket(made: Cluster) 
     settled([made.hake, made.ling])
 
 
-def test_a_removed_node_learns_nothing_and_cannot_admit_others(made: Cluster) -> None:
+def test_a_removed_node_learns_nothing_and_cannot_admit_others(made: Pair) -> None:
     """The node still has its old disk and a ticket that it issued earlier."""
     hake, ling = made.hake, made.ling
-    pike = made.machines.add("pike", 4)
+    pike = made.lab.add("pike", 4)
     pike.join(ticket(hake))
     settled([hake, ling, pike])
     given = parse_ticket(ticket(pike, "--ttl", "3600"))
     pike.stop()
-    wait_until(lambda: len(hake.status()["members"]) == 2, 20, hake.log_tail())
+    wait_for(hake.log_tail(), lambda: len(hake.status()["members"]) == 2, 20)
     hake.run("remove", "pike")
     settled([hake, ling])
     had = pike.config.read_text(), keys_of(pike)
     before = made.standing()
     pike.start()
-    wait_until(lambda: pike.logged("was removed from the cluster"), 20, pike.log_tail())
+    wait_for(pike.log_tail(), lambda: pike.logged("was removed from the cluster"), 20)
     time.sleep(1.0)
     assert (pike.config.read_text(), keys_of(pike)) == had
     assert KeyRing.parse(hake.key.read_bytes()).sending.secret not in keys_of(pike)
@@ -163,6 +161,6 @@ def test_a_removed_node_learns_nothing_and_cannot_admit_others(made: Cluster) ->
     pike.stop()
 
 
-def keys_of(machine: Machine) -> set[bytes]:
+def keys_of(host: LoopbackNode) -> set[bytes]:
     """Return all keys on the host's disk."""
-    return {key.secret for key in KeyRing.parse(machine.key.read_bytes()).all()}
+    return {key.secret for key in KeyRing.parse(host.key.read_bytes()).all()}

@@ -13,8 +13,6 @@ from unittest.mock import patch
 import anyio
 from anyio.from_thread import start_blocking_portal
 
-from managed_nodes import ManagedCluster, wait
-from store_process import stores
 from totemd.cli import ctl
 from totemd.client._contending import Follower, poll_lease
 from totemd.ha.core.model import ROOT, RUNNER_LEVEL, RUNNERS, Assessment, Caveat, Exposure, LogAnswer, ManagedUnit
@@ -25,6 +23,7 @@ from totemd.ha.core.snapshot import Snapshot
 from totemd.ha.runner.inquiries import Inquiries
 from totemd.ha.trust import root_only
 from totemd.host.clock import clock
+from totemd_lab.loopback import managed_cluster, retry_until
 
 WARNINGS = {
     "lingers": Caveat("kill-mode:nginx.service", "the unit leaves processes behind"),
@@ -180,7 +179,7 @@ class Site:
         return {one["name"]: one for one in json.loads(self.ctl("service list --json").out)["services"]}
 
     def wait_for(self, text):
-        wait(lambda: text in json.dumps(self.services()), text)
+        retry_until(text, lambda: text in json.dumps(self.services()))
 
     def active(self, name="web"):
         """Return the nodes on which the service's units are not stopped."""
@@ -190,11 +189,9 @@ class Site:
 
 @contextmanager
 def running_site(directory):
-    with ManagedCluster(directory, token_ms=3000) as cluster:
-        cluster.start()
-        with stores([node.socket for node in cluster.nodes], directory) as found, start_blocking_portal() as portal:
-            site = Site([FakeHost(portal, *pair) for pair in zip(cluster.nodes, found, strict=True)])
-            try:
-                yield site
-            finally:
-                portal.call(portal.stop, True)
+    with managed_cluster(directory, token_ms=3000) as cluster, start_blocking_portal() as portal:
+        cluster.start_stores()
+        try:
+            yield Site([FakeHost(portal, node, node.store) for node in cluster.nodes])
+        finally:
+            portal.call(portal.stop, True)

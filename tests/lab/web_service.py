@@ -8,7 +8,8 @@ from contextlib import closing, contextmanager
 from http.client import HTTPConnection
 from types import SimpleNamespace
 
-from totemd_lab.machines import PYTHON, wait_until
+from totemd_lab.places import PYTHON
+from totemd_lab.waiting import wait_for
 
 
 class WebService:
@@ -43,7 +44,7 @@ def web_service(directory, daemon_socket, store_socket=None, python=PYTHON, opti
     log = directory / "web.log"
     with log.open("w") as output, subprocess.Popen(command, stderr=output, env=environment) as process:
         try:
-            wait_until(lambda: "the web UI is at" in log.read_text(), 60, f"the web service starts: see {log}")
+            wait_for(f"the web service starts: see {log}", lambda: "the web UI is at" in log.read_text(), 60)
             yield WebService(int(re.search(r":(\d+)/", log.read_text())[1]), directory)
         finally:
             process.terminate()

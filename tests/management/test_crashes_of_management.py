@@ -5,17 +5,16 @@ takes minutes, so only the first steps are tested unless TOTEMD_ALL_STEPS is set
 """
 
 import os
-import tempfile
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
-from managed_nodes import ManagedCluster, ManagedNode, wait
 from totemd.managed.editing.nodelist import ListedNode, add_node
 from totemd.managed.identity import new_identity
 from totemd.seal.keys import KeyRing
+from totemd_lab.loopback import LoopbackCluster, LoopbackNode, managed_cluster, retry_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.long, pytest.mark.forked]
 
@@ -28,22 +27,17 @@ SHORT = [("stored state", 2), ("stored committed", 0), ("keys", 2)]
 
 
 @pytest.fixture(scope="module")
-def cluster() -> Iterator[ManagedCluster]:
-    # Keep the name short: Unix socket paths are limited to 107 bytes.
-    with (
-        tempfile.TemporaryDirectory(prefix="totemd-c-") as directory,
-        ManagedCluster(Path(directory), token_ms=300) as made,
-    ):
-        made.start()
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LoopbackCluster]:
+    with managed_cluster(tmp_path_factory.mktemp("m"), token_ms=300) as made:
         yield made
 
 
-def in_force(node: ManagedNode) -> int:
+def in_force(node: LoopbackNode) -> int:
     with node.client() as client:
         return client.config_show().version
 
 
-def with_crash(cluster: ManagedCluster, step: str, who: int, *command: str) -> None:
+def with_crash(cluster: LoopbackCluster, step: str, who: int, *command: str) -> None:
     """Run a command on the first node while node `who` crashes at `step`, then restart that node."""
     victim = cluster.nodes[who]
     others = [node for node in cluster.nodes if node is not victim]
@@ -52,25 +46,25 @@ def with_crash(cluster: ManagedCluster, step: str, who: int, *command: str) -> N
     victim.start(crash_at=step)
     cluster.wait_quorate()
     cluster.nodes[0].ctl("cluster", *command, check=None)
-    wait(lambda: not victim.running, f"{victim.name} to die at the step {step!r}")
+    retry_until(f"{victim.name} to die at the step {step!r}", lambda: not victim.running())
     cluster.wait_quorate(others)
     victim.start()
     cluster.wait_quorate()
 
 
-def agreed(cluster: ManagedCluster) -> None:
+def agreed(cluster: LoopbackCluster) -> None:
     """All nodes have the same active version, also on disk, and the same sending key."""
-    wait(lambda: len({in_force(node) for node in cluster.nodes}) == 1, "one version")
+    retry_until("one version", lambda: len({in_force(node) for node in cluster.nodes}) == 1)
     cluster.wait_version(in_force(cluster.nodes[0]))
-    wait(lambda: len({sending(node) for node in cluster.nodes}) == 1, "one key")
+    retry_until("one key", lambda: len({sending(node) for node in cluster.nodes}) == 1)
 
 
-def sending(node: ManagedNode) -> bytes:
-    return KeyRing.parse(node.keyfile.read_bytes()).sending.ident
+def sending(node: LoopbackNode) -> bytes:
+    return KeyRing.parse(node.key.read_bytes()).sending.ident
 
 
 @pytest.mark.parametrize(("step", "who"), CASES if ALL_STEPS else SHORT)
-def test_rotating_the_key(cluster: ManagedCluster, step: str, who: int) -> None:
+def test_rotating_the_key(cluster: LoopbackCluster, step: str, who: int) -> None:
     before = sending(cluster.nodes[0])
     with_crash(cluster, step, who, "rotate-key")
     agreed(cluster)
@@ -81,7 +75,7 @@ def test_rotating_the_key(cluster: ManagedCluster, step: str, who: int) -> None:
 
 
 @pytest.mark.parametrize(("step", "who"), CASES if ALL_STEPS else SHORT)
-def test_removing_a_node(cluster: ManagedCluster, tmp_path: Path, step: str, who: int) -> None:
+def test_removing_a_node(cluster: LoopbackCluster, tmp_path: Path, step: str, who: int) -> None:
     """Uses a non-voting node that never ran, so that every case has a node to remove."""
     first = cluster.nodes[0]
     number = 10 + CASES.index((step, who))
@@ -89,17 +83,17 @@ def test_removing_a_node(cluster: ManagedCluster, tmp_path: Path, step: str, who
     address = first.address.rpartition(".")[0] + f".{number}"
     ghost = ListedNode(number, f"ghost{number}", address, identity.uuid, identity.public_key)
     file = tmp_path / "corosync.conf"
-    file.write_text(add_node(first.text(), replace(ghost, votes=0)))
+    file.write_text(add_node(first.config.read_text(), replace(ghost, votes=0)))
     first.ctl("cluster", "config", "apply", str(file))
     agreed(cluster)
     before = sending(first)
     with_crash(cluster, step, who, "remove", ghost.name)
     agreed(cluster)
-    if ghost.address in first.text():
+    if ghost.address in first.config.read_text():
         first.ctl("cluster", "remove", ghost.name)
         agreed(cluster)
-    assert ghost.address not in first.text()
-    assert identity.uuid.hex() in first.text(), "its tombstone"
+    assert ghost.address not in first.config.read_text()
+    assert identity.uuid.hex() in first.config.read_text(), "its tombstone"
     assert sending(first) != before, "the new key comes in the same change"
     with first.client() as client:
         assert client.status().votes.expected == 3

@@ -4,7 +4,6 @@ This module covers those that need no scenario of their own: quorum arithmetic, 
 effect of a daemon's crash on its clients.
 """
 
-import tempfile
 from collections.abc import Iterator
 from dataclasses import replace
 from pathlib import Path
@@ -14,13 +13,13 @@ import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
-from managed_nodes import ManagedCluster, ManagedNode, wait
 from totemd.client.errors import ConnectionLost
 from totemd.config import Configuration, load
 from totemd.config.model import QuorumSettings
 from totemd.errors import ConfigError
 from totemd.managed.editing.nodelist import ListedNode, add_node, new_cluster, remove_node, set_votes
 from totemd.managed.text import digest, with_version
+from totemd_lab.loopback import LoopbackCluster, LoopbackNode, managed_cluster, retry_until
 from worlds.voting_cluster import VotingCluster
 
 pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.long, pytest.mark.forked]
@@ -118,17 +117,12 @@ def test_r08_the_id_of_a_removed_node_is_not_reused() -> None:
 
 
 @pytest.fixture(scope="module")
-def cluster() -> Iterator[ManagedCluster]:
-    # A short directory, because a Unix socket path is limited to 107 bytes.
-    with (
-        tempfile.TemporaryDirectory(prefix="totemd-r-") as directory,
-        ManagedCluster(Path(directory), token_ms=300) as made,
-    ):
-        made.start()
+def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LoopbackCluster]:
+    with managed_cluster(tmp_path_factory.mktemp("m"), token_ms=300) as made:
         yield made
 
 
-def test_r03_all_members_show_the_same(cluster: ManagedCluster) -> None:
+def test_r03_all_members_show_the_same(cluster: LoopbackCluster) -> None:
     """Only the local identity differs. Views must be of one ring, which can change between queries on a busy host."""
     views: list[Any] = []
 
@@ -139,16 +133,16 @@ def test_r03_all_members_show_the_same(cluster: ManagedCluster) -> None:
         views.extend(map(_view_of, cluster.nodes))
         return all(_ring_of(node) == first for node in cluster.nodes)
 
-    wait(look, "three looks at one ring")
+    retry_until("three looks at one ring", look)
     assert views[0] == views[1] == views[2]
 
 
-def _ring_of(node: ManagedNode) -> object:
+def _ring_of(node: LoopbackNode) -> object:
     with node.client() as client:
         return client.status().ring
 
 
-def _view_of(node: ManagedNode) -> object:
+def _view_of(node: LoopbackNode) -> object:
     """Return the node's view without its own identity and its link quality to peers."""
     # The exit status differs without quorum.
     nodes, status = (node.json(*words, check=None) for words in (("cluster", "nodes", "--all"), ("status",)))
@@ -159,11 +153,11 @@ def _view_of(node: ManagedNode) -> object:
     return nodes, votes, [{**member, "local": None, "hearing": None} for member in status["members"]]
 
 
-def test_r11_a_client_that_lost_the_daemon_can_change_nothing(cluster: ManagedCluster, tmp_path: Path) -> None:
+def test_r11_a_client_that_lost_the_daemon_can_change_nothing(cluster: LoopbackCluster, tmp_path: Path) -> None:
     """Calls fail immediately: none assumes quorum, and none waits for the dead daemon."""
     node = cluster.nodes[0]
     file = tmp_path / "corosync.conf"
-    file.write_text(node.text().replace("token: 300", "token: 310"))
+    file.write_text(node.config.read_text().replace("token: 300", "token: 310"))
     before = file.read_text()
     cluster.wait_quorate()
     with node.client() as client:
@@ -179,4 +173,4 @@ def test_r11_a_client_that_lost_the_daemon_can_change_nothing(cluster: ManagedCl
     assert file.read_text() == before
     node.start()
     cluster.wait_quorate()
-    assert "token: 310" not in node.text()
+    assert "token: 310" not in node.config.read_text()

@@ -4,19 +4,18 @@ from pathlib import Path
 
 import pytest
 
-from managed_nodes import ManagedCluster, wait
+from totemd_lab.loopback import managed_cluster, retry_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.long, pytest.mark.forked]
 
 
 def test_a_hook_begins_a_new_session_and_the_cluster_goes_on(tmp_path: Path) -> None:
-    with ManagedCluster(tmp_path, 3, token_ms=2000) as cluster:
-        cluster.start()
+    with managed_cluster(tmp_path, 3, token_ms=2000) as cluster:
         first, second, _ = cluster.nodes
         admitted = "node 1 (hake) is admitted"
-        assert second.logged().count(admitted) == 1
+        assert second.log_text(whole=True).count(admitted) == 1
         first.ctl("cluster", "renew-session")
-        wait(lambda: second.logged().count(admitted) == 2, "the new session to be admitted")
+        retry_until("the new session to be admitted", lambda: second.log_text(whole=True).count(admitted) == 2)
         cluster.wait_quorate()
         with (
             first.client() as sender,

@@ -1,102 +1,101 @@
 """Steps and checks on a managed cluster whose nodes run different versions of totemd."""
 
 import re
-from collections.abc import Iterator
-from contextlib import ExitStack, closing, contextmanager
-from dataclasses import dataclass, replace
+from collections.abc import Iterable, Iterator
+from contextlib import ExitStack, contextmanager
+from dataclasses import replace
 from pathlib import Path
 
-from replicas import Replica, wait_writable
-
-from totemd.client import blocking
+from totemd.client import blocking, open_files
 from totemd.client.config_records import HistoryEntry
 from totemd.seal.keys import KeyRing
 from totemd_lab.clients import one_order
-from totemd_lab.machines import Machine, Machines, cluster_of, settled, wait_until
+from totemd_lab.loopback import LoopbackCluster, LoopbackNode, Store, settled, wait_writable
 from totemd_lab.released import Installed
+from totemd_lab.waiting import wait_for
 
 
-@dataclass(frozen=True)
-class Cluster:
-    """A managed cluster with a file store on each node."""
+def start_daemons(cluster: LoopbackCluster, installed: Installed) -> None:
+    for node in cluster.nodes:
+        node.python = installed.python
+        node.start()
+    settled(cluster.nodes)
 
-    machines: Machines
-    nodes: list[Machine]
-    replicas: list[Replica]
 
-    def start_daemons(self, installed: Installed) -> None:
-        for node in self.nodes:
-            node.python = installed.python
-            node.start()
-        settled(self.nodes)
+def start_stores(replicas: Iterable[Store], installed: Installed) -> None:
+    for store in replicas:
+        store.python = installed.python
+        store.start()
 
-    def start_stores(self, installed: Installed) -> None:
-        for replica in self.replicas:
-            replica.start(installed)
 
-    def stop(self) -> None:
-        """Crash the stores, and stop the daemons cleanly."""
-        for replica in self.replicas:
-            replica.kill()
-        for node in self.nodes:
-            node.stop()
+def stop_all(cluster: LoopbackCluster) -> None:
+    """Crash the stores, and stop the daemons cleanly."""
+    for store in cluster.stores:
+        store.kill()
+    for node in cluster.nodes:
+        node.stop()
 
 
 @contextmanager
-def cluster_with_files(directory: Path, installed: Installed, *names: str) -> Iterator[Cluster]:
+def cluster_with_files(directory: Path, installed: Installed, *names: str) -> Iterator[LoopbackCluster]:
     """Create a cluster with the commands of `installed`, and wait until its files are writable."""
-    with ExitStack() as opened:
-        machines = opened.enter_context(closing(Machines(directory, installed.python)))
-        nodes = cluster_of(machines, *names)
-        cluster = Cluster(machines, nodes, [Replica(node.socket, node.directory) for node in nodes])
-        for replica in cluster.replicas:
-            opened.callback(replica.kill)
-        cluster.start_stores(installed)
-        wait_writable(cluster.replicas)
+    with LoopbackCluster(directory, installed.python) as cluster:
+        cluster.form(*names)
+        cluster.start_stores()
         yield cluster
 
 
-def edited(machine: Machine) -> Path:
+def check_equal(replicas: list[Store]) -> None:
+    """Check that all replicas take part and are equal, in memory and on disk."""
+    wait_writable(replicas)
+    with open_files(replicas[0].socket) as files:
+        wait_for("all replicas take part", lambda: len(files.verify()) == len(replicas), 20)
+        copies = files.verify()
+    assert {(copy.digest, copy.problem, copy.mended) for copy in copies} == {(copies[0].digest, "", 0)}
+    assert "Traceback" not in "".join(replica.log.read_text() for replica in replicas)
+
+
+def edited(host: LoopbackNode) -> Path:
     """Write a copy of the active configuration with a token timeout that no earlier version had."""
-    text = machine.config.read_text()
+    text = host.config.read_text()
     token_ms = int(re.findall(r"\btoken: (\d+)", text)[0]) + 1
-    file = machine.directory / "edited.conf"
+    file = host.directory / "edited.conf"
     file.write_text(re.sub(r"\btoken: \d+", f"token: {token_ms}", text))
     return file
 
 
-def restart(machine: Machine, among: list[Machine], installed: Installed) -> None:
+def restart(host: LoopbackNode, among: list[LoopbackNode], installed: Installed) -> None:
     """Restart a node as in a rolling upgrade: it keeps its files, and the other nodes keep running."""
-    others = [other for other in among if other is not machine]
-    identity, keys = (machine.state / "identity").read_bytes(), machine.key.read_bytes()
-    machine.stop()
+    others = [other for other in among if other is not host]
+    identity, keys = (host.state / "identity").read_bytes(), host.key.read_bytes()
+    host.stop()
     left(others)
-    machine.python = installed.python
-    machine.start()
+    host.python = installed.python
+    host.start()
     agreed(among)
-    assert (machine.state / "identity").read_bytes() == identity
+    assert (host.state / "identity").read_bytes() == identity
     # Some seconds after a rotation the daemon retires the old key and rewrites the file. That may have been now.
-    assert machine.key.read_bytes() in (keys, KeyRing.parse(keys).settled().to_bytes())
+    assert host.key.read_bytes() in (keys, KeyRing.parse(keys).settled().to_bytes())
 
 
-def left(others: list[Machine]) -> None:
+def left(others: list[LoopbackNode]) -> None:
     """Wait until exactly these nodes form a quorate ring."""
 
     def alone() -> bool:
-        found = [machine.status() for machine in others]
+        found = [host.status() for host in others]
         return all(status["quorate"] and len(status["members"]) == len(others) for status in found)
 
-    wait_until(alone, 20, others[0].log_tail())
+    wait_for(others[0].log_tail(), alone, 20)
 
 
-def agreed(among: list[Machine]) -> None:
+def agreed(among: list[LoopbackNode]) -> None:
     """Assert that all nodes are members and agree on the configuration, history, key and message order."""
     settled(among)
     with ExitStack() as opened:
-        clients = [opened.enter_context(blocking.connect(machine.socket)) for machine in among]
-        wait_until(lambda: is_one_history(list(map(history, clients))), 10, "one history")
+        clients = [opened.enter_context(blocking.connect(host.socket)) for host in among]
+        wait_for("one history", lambda: is_one_history(list(map(history, clients))), 10)
         one_order(clients)
-    assert len({KeyRing.parse(machine.key.read_bytes()).sending for machine in among}) == 1
+    assert len({KeyRing.parse(host.key.read_bytes()).sending for host in among}) == 1
 
 
 def is_one_history(found: list[list[HistoryEntry]]) -> bool:
@@ -110,24 +109,24 @@ def history(client: blocking.BlockingClient) -> list[HistoryEntry]:
     return [replace(entry, has_text=False) for entry in client.config_history()]
 
 
-def history_of(machine: Machine) -> list[HistoryEntry]:
-    with blocking.connect(machine.socket) as client:
+def history_of(host: LoopbackNode) -> list[HistoryEntry]:
+    with blocking.connect(host.socket) as client:
         return history(client)
 
 
-def apply(machine: Machine, among: list[Machine]) -> None:
+def apply(host: LoopbackNode, among: list[LoopbackNode]) -> None:
     """Change the configuration on `machine`, and wait until the change is active on all of `among`."""
-    file = edited(machine)
-    machine.run("config", "apply", str(file), "-m", f"made on {machine.name}")
+    file = edited(host)
+    host.run("config", "apply", str(file), "-m", f"made on {host.name}")
     (token,) = re.findall(r"\btoken: \d+\n", file.read_text())
-    wait_until(lambda: all(token in one.config.read_text() for one in among), 10, machine.log_tail())
+    wait_for(host.log_tail(), lambda: all(token in one.config.read_text() for one in among), 10)
 
 
-def change(machine: Machine, among: list[Machine]) -> None:
+def change(host: LoopbackNode, among: list[LoopbackNode]) -> None:
     """Like `apply`, for all members; also check that the earlier history is preserved."""
-    before = history_of(machine)
-    apply(machine, among)
+    before = history_of(host)
+    apply(host, among)
     agreed(among)
-    *earlier, last = history_of(machine)
+    *earlier, last = history_of(host)
     assert earlier == before
-    assert (last.what, last.outcome) == (f"made on {machine.name}", "committed")
+    assert (last.what, last.outcome) == (f"made on {host.name}", "committed")

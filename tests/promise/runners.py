@@ -9,19 +9,18 @@ from pathlib import Path
 from typing import Any
 from unittest.mock import patch
 
-from replicas import wait_writable
-
-from managed import Cluster, cluster_with_files, left
+from managed import cluster_with_files, left, start_stores
 from totemd.client import blocking
-from totemd_lab.machines import settled, wait_until
+from totemd_lab.loopback import LoopbackCluster, settled, wait_writable
 from totemd_lab.places import Machine, Process
 from totemd_lab.released import PRESENT, ROOT, THIRD_RELEASE, Ended, Installed, extract_source
+from totemd_lab.waiting import wait_for
 
 
 class Site:
     """Daemons, stores and the runners' cores are real; units and addresses exist only in memory."""
 
-    def __init__(self, cluster: Cluster, directory: Path) -> None:
+    def __init__(self, cluster: LoopbackCluster, directory: Path) -> None:
         self.cluster = cluster
         self._released_source = extract_source(THIRD_RELEASE, directory, "tests/lab")
         self._journal = directory / "journal"
@@ -31,11 +30,11 @@ class Site:
     def start_runners(self, installed: Installed, indexes: Iterable[int] = range(3)) -> None:
         lab = (ROOT if installed == PRESENT else self._released_source) / "tests/lab"
         for index in indexes:
-            node, store = self.cluster.nodes[index], self.cluster.replicas[index]
+            node, store = self.cluster.nodes[index], self.cluster.stores[index]
             words = ROOT / "tests/lab/probes/service_runner.py", index + 1, node.name, node.socket, store.socket
             command = [installed.python, *map(str, words), str(self._journal)]
             self._runners[index] = Process(Machine(), command, node.directory / "runner.log", {"PYTHONPATH": str(lab)})
-        wait_until(lambda: self.connected() == len(self._runners), 60, "all runners are connected")
+        wait_for("all runners are connected", lambda: self.connected() == len(self._runners), 60)
 
     def connected(self) -> int:
         """Return the number of runners that the first node sees."""
@@ -57,23 +56,23 @@ class Site:
 
     def restart(self, index: int, installed: Installed) -> None:
         """Restart a node's runner, store and daemon with another version."""
-        node, replica = self.cluster.nodes[index], self.cluster.replicas[index]
+        node, replica = self.cluster.nodes[index], self.cluster.stores[index]
         self.kill_runner(index)
-        replica.stop()
+        replica.stop_cleanly()
         node.stop()
         left([other for other in self.cluster.nodes if other is not node])
         node.python = installed.python
         node.start()
-        replica.start(installed)
+        start_stores([replica], installed)
         settled(self.cluster.nodes)
-        wait_writable(self.cluster.replicas)
+        wait_writable(self.cluster.stores)
         self.start_runners(installed, [index])
 
     def run(self, by: Installed, *lines: str) -> list[Ended]:
         """Run `totemctl --json` command lines of version `by` on the first node."""
         sockets = {
             "TOTEMD_SOCKET": self.cluster.nodes[0].socket,
-            "TOTEMD_FILES_SOCKET": self.cluster.replicas[0].socket,
+            "TOTEMD_FILES_SOCKET": self.cluster.stores[0].socket,
         }
         with patch.dict(os.environ, {name: str(path) for name, path in sockets.items()}):
             return by.run("totemctl", [["--json", *line.split()] for line in lines])

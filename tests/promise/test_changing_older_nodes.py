@@ -1,10 +1,8 @@
 """`totemctl cluster node set` in a cluster that still has a node of an earlier release."""
 
-from contextlib import closing
-
 import pytest
 
-from totemd_lab.machines import Machines, cluster_of, settled
+from totemd_lab.loopback import LoopbackCluster, settled
 from totemd_lab.released import PRESENT, Installed
 
 pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.long, pytest.mark.forked]
@@ -13,8 +11,8 @@ pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.long, pytest.m
 def test_nodes_change_only_after_all_are_upgraded(
     second_release: Installed, tmp_path_factory: pytest.TempPathFactory
 ) -> None:
-    with closing(Machines(tmp_path_factory.mktemp("n"), second_release.python)) as machines:
-        hake, ling = nodes = cluster_of(machines, "hake", "ling")
+    with LoopbackCluster(tmp_path_factory.mktemp("n"), second_release.python) as lab:
+        hake, ling = nodes = lab.form("hake", "ling")
         words = ("node", "set", "ling", "--address", "127.0.0.12", "--name", "pike")
         hake.python = ling.python = PRESENT.python
         for node, refusal in (

@@ -14,14 +14,14 @@ from typing import Any
 from urllib.parse import urlsplit
 
 import pytest
-from replicas import check_equal
 
 from kept_answers import MEASURED, Kept, changed_json
-from managed import Cluster, cluster_with_files
+from managed import check_equal, cluster_with_files, start_daemons, start_stores, stop_all
 from totemd.client import blocking
-from totemd_lab.machines import wait_until
+from totemd_lab.loopback import LoopbackCluster
 from totemd_lab.places import SLOWNESS, Machine, Process
 from totemd_lab.released import PRESENT, Ended, Installed
+from totemd_lab.waiting import wait_for
 
 pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.long, pytest.mark.forked]
 
@@ -99,9 +99,9 @@ def check_series(before: dict[str, Any], now: dict[str, Any]) -> None:
     assert not broken, "\n".join(broken)
 
 
-def ask(cluster: Cluster, client: Installed) -> Answers:
+def ask(cluster: LoopbackCluster, client: Installed) -> Answers:
     node = cluster.nodes[0]
-    daemon, store = str(node.socket), str(cluster.replicas[0].socket)
+    daemon, store = str(node.socket), str(cluster.stores[0].socket)
     tour = json.loads(client.script("probes/files_tour.py", daemon, store))
     lines = [
         ["--json", "--socket", socket, *command.format(directory=node.directory).split()]
@@ -112,14 +112,14 @@ def ask(cluster: Cluster, client: Installed) -> Answers:
     return Answers(tour, commands, series(metrics.out))
 
 
-def browse(cluster: Cluster, installed: Installed, directory: Path) -> Web:
+def browse(cluster: LoopbackCluster, installed: Installed, directory: Path) -> Web:
     """Start the web server of `installed` on loopback, and request every route with and without credentials."""
-    command = ["env", f"TOTEMD_FILES_SOCKET={cluster.replicas[0].socket}", installed.program("totemctl")]
+    command = ["env", f"TOTEMD_FILES_SOCKET={cluster.stores[0].socket}", installed.program("totemctl")]
     command += [f"--socket={cluster.nodes[0].socket}", "web", "serve", "--port=0"]
     command += [f"--state-dir={directory}", f"--run-dir={directory}"]
     with closing(Process(Machine(), command, directory / "log")):
         control = directory / "login.sock"
-        wait_until(control.exists, 20, f"the web server starts: see {directory}/log")
+        wait_for(f"the web server starts: see {directory}/log", control.exists, 20)
         lines = [["web", word, "--json", f"--socket={control}"] for word in ("login", "token")]
         login, token = (json.loads(ended.out) for ended in installed.run("totemctl", lines))
         link, routes = urlsplit(login["link"]), {}
@@ -158,12 +158,12 @@ def recorded(release_with_files: Installed, tmp_path_factory: pytest.TempPathFac
     with cluster_with_files(tmp_path_factory.mktemp("a"), release_with_files, "hake", "ling") as cluster:
         for name, installed in versions.items():
             if installed == PRESENT:
-                cluster.stop()
-                cluster.start_daemons(PRESENT)
-                cluster.start_stores(PRESENT)
-            check_equal(cluster.replicas)
+                stop_all(cluster)
+                start_daemons(cluster, PRESENT)
+                start_stores(cluster.stores, PRESENT)
+            check_equal(cluster.stores)
             with blocking.connect(cluster.nodes[0].socket) as daemon:
-                wait_until(lambda: daemon.config_show().confirmed, 30, "the latest configuration is confirmed")
+                wait_for("the latest configuration is confirmed", lambda: daemon.config_show().confirmed, 30)
             found.answers.update({f"{by} on {name}": ask(cluster, client) for by, client in versions.items()})
             found.web[name] = browse(cluster, installed, tmp_path_factory.mktemp("w"))
     return found

@@ -1,35 +1,34 @@
 """A managed cluster with files is upgraded from a release and downgraded again, node by node, under load."""
 
 import pytest
-from replicas import check_equal, wait_writable
 from traffic import traffic
 
-from managed import Cluster, agreed, change, cluster_with_files, left
-from totemd_lab.machines import settled
+from managed import agreed, change, check_equal, cluster_with_files, left, start_stores
+from totemd_lab.loopback import LoopbackCluster, settled, wait_writable
 from totemd_lab.released import PRESENT, Installed
 
 pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.long, pytest.mark.forked]
 
 
-def restart_under_load(cluster: Cluster, index: int, installed: Installed) -> None:
+def restart_under_load(cluster: LoopbackCluster, index: int, installed: Installed) -> None:
     """Restart a node's daemon and store with another version, while the others order messages and write files."""
-    node, replica = cluster.nodes[index], cluster.replicas[index]
+    node, replica = cluster.nodes[index], cluster.stores[index]
     others = [other for other in cluster.nodes if other is not node]
-    stores = [other.socket for other in cluster.replicas if other is not replica]
+    stores = [other.socket for other in cluster.stores if other is not replica]
     with traffic([other.socket for other in others], stores) as running:
-        replica.stop()
+        replica.stop_cleanly()
         node.stop()
         left(others)
         running.wait_progress()
         node.python = installed.python
         node.start()
-        replica.start(installed)
+        start_stores([replica], installed)
         settled(cluster.nodes)
-        wait_writable(cluster.replicas)
+        wait_writable(cluster.stores)
     agreed(cluster.nodes)
-    for one in cluster.replicas:
+    for one in cluster.stores:
         running.check_stored(one.socket)
-    check_equal(cluster.replicas)
+    check_equal(cluster.stores)
 
 
 def test_upgrade_and_downgrade_under_load(

@@ -1,14 +1,13 @@
 """A released store can join a new cluster and open a new store's database, while fencing tokens keep rising."""
 
 import sys
-from contextlib import ExitStack, closing
+from contextlib import ExitStack
 
 import pytest
 
-from managed_nodes import ManagedCluster, wait
-from store_process import StoreProcess
 from totemd.client import open_files
 from totemd.wire.epochs import EXACT_MAX, is_narrow
+from totemd_lab.loopback import managed_cluster, retry_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.long, pytest.mark.forked]
 
@@ -18,18 +17,13 @@ def test_tokens_rise_beside_a_released_store(release, request, tmp_path_factory)
     """FIL-32, FIL-33."""
     old = request.getfixturevalue(release).python
     directory = tmp_path_factory.mktemp("epochs")
-    with ManagedCluster(directory, 3, token_ms=1000) as cluster, ExitStack() as stack:
-        cluster.start()
-        changing, *_ = stores = [
-            stack.enter_context(closing(StoreProcess(node.socket, directory / f"store{number}")))
-            for number, node in enumerate(cluster.nodes)
-        ]
-        wait(lambda: all(store.is_writable() for store in stores), "the files are writable")
-        files, tokens = stack.enter_context(open_files(stores[1].socket)), []
+    with managed_cluster(directory, 3, token_ms=1000) as cluster, ExitStack() as stack:
+        changing, *_ = replicas = cluster.start_stores()
+        files, tokens = stack.enter_context(open_files(replicas[1].socket)), []
 
         def lock_everywhere(*, narrow):
-            wait(lambda: all(store.is_writable() for store in stores), "all stores take part")
-            for store in stores:
+            retry_until("all stores take part", lambda: all(store.is_writable() for store in replicas))
+            for store in replicas:
                 with open_files(store.socket) as client, client.lock("l") as lock:
                     tokens.append(lock.token)
                     client.put("/shared", b"%d" % lock.token)
@@ -40,7 +34,7 @@ def test_tokens_rise_beside_a_released_store(release, request, tmp_path_factory)
         lock_everywhere(narrow=True)
         new = sys.executable
         for python, misses_writes in ((old, False), (new, False), (old, True), (old, True), (new, True)):
-            changing.close()
+            changing.stop()
             if misses_writes:
                 files.put("/shared", b"missed")
             changing.python = python
@@ -50,4 +44,4 @@ def test_tokens_rise_beside_a_released_store(release, request, tmp_path_factory)
             lock_everywhere(narrow=python == new)
         assert tokens == sorted(set(tokens))
         assert tokens[-1] < EXACT_MAX
-        assert not list(directory.glob("store*/**/aside"))
+        assert not list(directory.glob("**/aside"))

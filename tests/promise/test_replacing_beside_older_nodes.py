@@ -1,36 +1,35 @@
 """`totemctl cluster invite --replace` and `--uses` in a cluster that was created by an earlier release."""
 
-from contextlib import closing
-
 import pytest
 
 from managed import left
-from totemd_lab.machines import Machines, cluster_of, settled, ticket, wait_until
+from totemd_lab.loopback import LoopbackCluster, settled, ticket
 from totemd_lab.released import PRESENT, Installed
+from totemd_lab.waiting import wait_for
 
 pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.long, pytest.mark.forked]
 
 
 def test_older_members_block_a_replacement(second_release: Installed, tmp_path_factory: pytest.TempPathFactory) -> None:
-    with closing(Machines(tmp_path_factory.mktemp("r"), second_release.python)) as machines:
-        hake, ling, tope = cluster_of(machines, "hake", "ling", "tope")
+    with LoopbackCluster(tmp_path_factory.mktemp("r"), second_release.python) as lab:
+        hake, ling, tope = lab.form("hake", "ling", "tope")
         tope.stop()
-        hake.python = ling.python = machines.python = PRESENT.python
+        hake.python = ling.python = lab.python = PRESENT.python
         assert "too old for --uses" in hake.run("invite", "--uses", "2", status=1)
         for node, refusal in ((hake, "too old for --replace"), (ling, "totemd on ling is too old")):
             assert refusal in hake.run("invite", "--replace", "tope", status=1)
             node.stop()
             node.start()
-            wait_until(node.status, 20, f"{node.name} answers")
+            wait_for(f"{node.name} answers", node.status, 20)
             left([hake, ling])
-        wait_until(lambda: hake.status()["quorate"], 20, "quorum")
-        spare = machines.add("spare", 9)
+        wait_for("quorum", lambda: hake.status()["quorate"], 20)
+        spare = lab.add("spare", 9)
         spare.name = "tope"
         spare.join(ticket(hake, "--replace", "tope"))
 
         # The older release understands why it is refused, and can run with the new configuration after a downgrade.
         tope.start()
-        wait_until(lambda: tope.logged("was replaced by another host"), 20, "the old host learns why it is refused")
+        wait_for("the old host learns why it is refused", lambda: tope.logged("was replaced by another host"), 20)
         settled([hake, ling, spare])
         ling.stop()
         ling.python = second_release.python

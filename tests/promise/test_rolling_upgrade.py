@@ -7,10 +7,11 @@ from dataclasses import replace
 
 import pytest
 from by_hand import check_logs, ordered, ring_settings, run_by, wait_quorate
-from replicas import Replica, check_equal, wait_writable
 from traffic import traffic
 
+from managed import check_equal, start_stores
 from totemd_lab.clients import connect
+from totemd_lab.loopback import Store, wait_writable
 from totemd_lab.namespaces import NamespaceCluster, NamespaceNode, TotemdNode
 from totemd_lab.released import FIRST_RELEASE, PRESENT, RELEASES, Installed
 from totemd_lab.waiting import wait_until
@@ -45,33 +46,33 @@ def lab(settings: str, released: Installed, tmp_path_factory: pytest.TempPathFac
 @pytest.fixture
 def replicas(
     lab: NamespaceCluster, released: Installed, first_release: Installed
-) -> Iterator[dict[NamespaceNode, Replica]]:
+) -> Iterator[dict[NamespaceNode, Store]]:
     """A file store on each node, if the release has one."""
-    found = {node: Replica(node.socket, node.directory) for node in lab.nodes if released != first_release}
+    found = {node: Store(node.socket, node.directory) for node in lab.nodes if released != first_release}
     with ExitStack() as started:
         for replica in found.values():
             started.callback(replica.kill)
-            replica.start(released)
+            start_stores([replica], released)
         wait_writable(found.values())
         yield found
 
 
 def restart(
-    lab: NamespaceCluster, replicas: dict[NamespaceNode, Replica], node: NamespaceNode, installed: Installed
+    lab: NamespaceCluster, replicas: dict[NamespaceNode, Store], node: NamespaceNode, installed: Installed
 ) -> None:
     """Restart a node with another version, on its own files, while the others carry traffic."""
     others = [other for other in lab.nodes if other is not node]
     stores = [replicas[other].socket for other in others if replicas]
     with traffic([other.socket for other in others], stores) as running:
         if replicas:
-            replicas[node].stop()
+            replicas[node].stop_cleanly()
         assert node.stop() == 0
         wait_quorate(lab, others)
         running.wait_progress()
         run_by(node, installed)
         lab.start([node])
         if replicas:
-            replicas[node].start(installed)
+            start_stores([replicas[node]], installed)
         wait_quorate(lab, lab.nodes)
         wait_writable(replicas.values())
     for replica in replicas.values():
@@ -130,7 +131,7 @@ def check_last_will(lab: NamespaceCluster, crashing: NamespaceNode, witness: Nam
 
 
 def test_a_ring_is_upgraded_and_downgraded_node_by_node(
-    lab: NamespaceCluster, replicas: dict[NamespaceNode, Replica], released: Installed
+    lab: NamespaceCluster, replicas: dict[NamespaceNode, Store], released: Installed
 ) -> None:
     ordered(lab)
     first, second, third = lab.nodes

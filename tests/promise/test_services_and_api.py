@@ -119,7 +119,7 @@ def said(third_release: Installed, tmp_path_factory: pytest.TempPathFactory) -> 
         created = site.ask(third_release, *(f"token create {name} --role {role}" for name, role in roles.items()))
         tokens = {name: one["token"] for name, one in zip(roles, created, strict=True)}
         site.ask(third_release, "token revoke revoked")
-        sockets = site.cluster.nodes[0].socket, site.cluster.replicas[0].socket
+        sockets = site.cluster.nodes[0].socket, site.cluster.stores[0].socket
 
         @cache
         def ask(pair: str) -> Answers:

@@ -12,12 +12,11 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from replicas import Replica, check_equal
 
-from managed import Cluster, agreed, change, cluster_with_files
+from managed import agreed, change, check_equal, cluster_with_files, start_daemons, start_stores, stop_all
 from totemd.client import FileEntry, blocking, open_files
 from totemd.seal.keys import KeyRing
-from totemd_lab.machines import Machine, wait_until
+from totemd_lab.loopback import LoopbackCluster, LoopbackNode, Store, retry_until
 from totemd_lab.released import PRESENT, Installed
 
 pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.long, pytest.mark.forked]
@@ -26,12 +25,12 @@ LARGE = bytes(range(256)) * 1200
 
 
 @pytest.fixture
-def cluster(release_with_files: Installed, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+def cluster(release_with_files: Installed, tmp_path_factory: pytest.TempPathFactory) -> Iterator[LoopbackCluster]:
     with cluster_with_files(tmp_path_factory.mktemp("s"), release_with_files, "hake", "ling") as cluster:
         yield cluster
 
 
-def write_files(replica: Replica, top: str) -> None:
+def write_files(replica: Store, top: str) -> None:
     """Create entries of every kind and two older versions, one of a removed file."""
     with open_files(replica.socket) as files:
         files.make_directory(top, mode=0o750)
@@ -48,13 +47,13 @@ def write_files(replica: Replica, top: str) -> None:
         files.put(f"/private{top}.key", b"secret")
 
 
-def entries(replica: Replica) -> list[FileEntry]:
+def entries(replica: Store) -> list[FileEntry]:
     """All entries with their contents. Unlike `old_versions`, this does not flush the journal."""
     with open_files(replica.socket) as files:
         return [files.get(one.path) if one.kind == "file" else one for one in files.list(whole=True)]
 
 
-def old_versions(replica: Replica, top: str) -> dict[str, list[bytes]]:
+def old_versions(replica: Store, top: str) -> dict[str, list[bytes]]:
     with open_files(replica.socket) as files:
         paths = {name: f"{top}/{name}" for name in ("hosts", "removed")}
         return {
@@ -63,7 +62,7 @@ def old_versions(replica: Replica, top: str) -> dict[str, list[bytes]]:
         }
 
 
-def in_database(replica: Replica) -> tuple[int, set[str]]:
+def in_database(replica: Store) -> tuple[int, set[str]]:
     """The format of a stopped store's database, and the names in it. Reads a copy, as SQLite would recover the file."""
     copy = shutil.copytree(
         replica.state, replica.state.with_name("inspected"), ignore=shutil.ignore_patterns("*journal*")
@@ -75,7 +74,7 @@ def in_database(replica: Replica) -> tuple[int, set[str]]:
     return int(number), names
 
 
-def daemon_state(node: Machine) -> dict[str, Any]:
+def daemon_state(node: LoopbackNode) -> dict[str, Any]:
     """The node's keys and every version of its configuration."""
     keys = KeyRing.parse(node.key.read_bytes())
     with blocking.connect(node.socket) as client:
@@ -89,54 +88,54 @@ def daemon_state(node: Machine) -> dict[str, Any]:
         }
 
 
-def events(node: Machine) -> list[Any]:
+def events(node: LoopbackNode) -> list[Any]:
     with blocking.connect(node.socket) as client:
         return list(client.history(limit=1000))
 
 
-def switch_version(cluster: Cluster, old: Installed, new: Installed, label: str) -> None:
+def switch_version(cluster: LoopbackCluster, old: Installed, new: Installed, label: str) -> None:
     """Store data with `old`, stop everything with the journals unflushed, and check all data with `new`."""
     hake, ling = cluster.nodes
     change(ling, cluster.nodes)
     hake.run("rotate-key")
     agreed(cluster.nodes)
     tops = flushed, unflushed = f"/{label}-flushed", f"/{label}-unflushed"
-    write_files(cluster.replicas[0], flushed)
+    write_files(cluster.stores[0], flushed)
     # Verifying flushes the journals.
-    check_equal(cluster.replicas)
-    write_files(cluster.replicas[1], unflushed)
-    stored = entries(cluster.replicas[1])
+    check_equal(cluster.stores)
+    write_files(cluster.stores[1], unflushed)
+    stored = entries(cluster.stores[1])
     states, histories = [daemon_state(node) for node in cluster.nodes], [events(node) for node in cluster.nodes]
     assert all(histories)
-    cluster.stop()
+    stop_all(cluster)
 
-    for replica in cluster.replicas if old != PRESENT else ():
+    for replica in cluster.stores if old != PRESENT else ():
         number, names = in_database(replica)
         assert (number, flushed[1:] in names, unflushed[1:] in names) == (3, True, False)
 
     # Without daemons each store has only its own disk.
-    cluster.start_stores(new)
-    for replica in cluster.replicas:
-        wait_until(replica.status, 20, f"the store answers: see {replica.log}")
+    start_stores(cluster.stores, new)
+    for replica in cluster.stores:
+        retry_until(f"the store answers: see {replica.log}", replica.status, 20)
         assert entries(replica) == stored
         for top in tops:
             assert old_versions(replica, top) == {"hosts": [b"first"], "removed": [b"removed"]}
 
-    cluster.start_daemons(new)
+    start_daemons(cluster, new)
     assert [daemon_state(node) for node in cluster.nodes] == states
     for node, history in zip(cluster.nodes, histories, strict=True):
         now = events(node)
         assert [event for event in history if event not in now] == []
-    check_equal(cluster.replicas)
-    assert entries(cluster.replicas[0]) == stored
+    check_equal(cluster.stores)
+    assert entries(cluster.stores[0]) == stored
 
 
-def run_files(installed: Installed, replica: Replica, *words: str) -> None:
+def run_files(installed: Installed, replica: Store, *words: str) -> None:
     (ended,) = installed.run("totemctl", [["files", "--socket", str(replica.socket), *words]])
     assert ended.status == 0, ended
 
 
-def archived(replica: Replica) -> list[FileEntry]:
+def archived(replica: Store) -> list[FileEntry]:
     """The entries, reduced to what a backup preserves: no versions or ids, and the times of files to the second."""
     return [
         replace(one, version=0, ident=0, mtime_ns=one.mtime_ns // 10**9 if one.kind == "file" else 0)
@@ -145,9 +144,9 @@ def archived(replica: Replica) -> list[FileEntry]:
 
 
 def test_stored_data_survives_an_upgrade_and_a_downgrade(
-    cluster: Cluster, release_with_files: Installed, tmp_path: Path
+    cluster: LoopbackCluster, release_with_files: Installed, tmp_path: Path
 ) -> None:
-    replica, archive = cluster.replicas[0], str(tmp_path / "files.tar.gz")
+    replica, archive = cluster.stores[0], str(tmp_path / "files.tar.gz")
     write_files(replica, "/saved")
     run_files(release_with_files, replica, "backup", archive)
     saved = archived(replica)

@@ -4,16 +4,14 @@ import json
 from collections.abc import Iterator
 
 import pytest
-from replicas import check_equal, wait_writable
 from runners import Site, released_site
 
 from kept_answers import Kept
-from managed import cluster_with_files
-from managed_nodes import wait
+from managed import check_equal, cluster_with_files, start_daemons, start_stores, stop_all
 from totemd.client import open_files
-from totemd_lab.machines import wait_until
+from totemd_lab.loopback import Witness, retry_until, wait_for_state, wait_writable
 from totemd_lab.released import PRESENT, Installed
-from totemd_lab.witness import Witness, wait_for_state
+from totemd_lab.waiting import wait_for
 
 pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.long, pytest.mark.forked]
 
@@ -47,15 +45,15 @@ def test_services_and_tokens_open_in_the_other_version(site: Site, third_release
             "service maintenance on",
         )
         site.close()
-        wait_until(lambda: site.connected() == 0, 20, "the runners are gone")
+        wait_for("the runners are gone", lambda: site.connected() == 0, 20)
         before = site.ask(old, *listings)
         db = before[0]["services"][0]
         assert (db["node"], before[0]["drained"], before[0]["maintenance"]) == ("ling", [3], True)
-        cluster.stop()
+        stop_all(cluster)
 
-        cluster.start_daemons(new)
-        cluster.start_stores(new)
-        wait_writable(cluster.replicas)
+        start_daemons(cluster, new)
+        start_stores(cluster.stores, new)
+        wait_writable(cluster.stores)
         now = site.ask(new, *listings)
         released, present = (before, now) if new == PRESENT else (now, before)
         assert Kept(free=("reason", "no_takeover", "problem")).missing(released, present) == []
@@ -63,7 +61,7 @@ def test_services_and_tokens_open_in_the_other_version(site: Site, third_release
 
         site.start_runners(new)
         site.ask(new, "service maintenance off")
-        wait_until(lambda name=db["name"]: site.starts(name) == ["ling", "ling"], 30, "the owner starts it again")
+        wait_for("the owner starts it again", lambda name=db["name"]: site.starts(name) == ["ling", "ling"], 30)
         assert site.starts(f"idle-{label}") == ["hake"]
         site.ask(new, f"service start idle-{label}", f"service remove idle-{label}", f"service remove db-{label}")
         assert site.starts(f"idle-{label}") == ["hake", "hake"]
@@ -106,7 +104,7 @@ def test_a_runner_takes_over_from_a_dead_one_of_the_other_version(
     site.restart(1 if owner == "present" else 2, PRESENT)
     site.ask(third_release, "service add web --unit nginx --allow ling,tope --prefer ling --grace 5")
     site.kill_runner(1)
-    wait_until(lambda: site.starts("web") == ["ling", "tope"], 60, "the takeover")
+    wait_for("the takeover", lambda: site.starts("web") == ["ling", "tope"], 60)
 
 
 @pytest.mark.gate
@@ -121,12 +119,14 @@ def test_a_witness_remembers_which_node_is_stale(
         hake, ling = cluster.nodes
         witness.enrol(hake.socket, ling.socket)
         for new, path in ((PRESENT, "/up"), (third_release, "/down")):
-            wait(lambda: all(one.status()["witness"] == "ready" for one in cluster.replicas), "the files are covered")
-            cluster.replicas[1].stop()
+            retry_until(
+                "the files are covered", lambda: all(one.status()["witness"] == "ready" for one in cluster.stores)
+            )
+            cluster.stores[1].stop_cleanly()
             ling.stop()
-            with open_files(cluster.replicas[0].socket) as files:
-                wait(lambda path=path: files.put(path, b"alone"), "hake writes with the witness's vote")
-            cluster.stop()
+            with open_files(cluster.stores[0].socket) as files:
+                retry_until("hake writes with the witness's vote", lambda path=path: files.put(path, b"alone"))
+            stop_all(cluster)
             before = json.loads(witness.ctl("status", "--json"))
             (record,) = before["clusters"]
             assert {node["name"]: node["current"] for node in record["nodes"]} == {"hake": True, "ling": False}
@@ -141,8 +141,8 @@ def test_a_witness_remembers_which_node_is_stale(
             wait_for_state("stale", ling.socket)
             assert not ling.status()["quorate"]
             hake.start()
-            cluster.start_stores(new)
+            start_stores(cluster.stores, new)
             wait_for_state("ready", hake.socket, ling.socket)
-            check_equal(cluster.replicas)
-            with open_files(cluster.replicas[1].socket) as files:
+            check_equal(cluster.stores)
+            with open_files(cluster.stores[1].socket) as files:
                 assert files.get(path).data == b"alone"

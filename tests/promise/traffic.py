@@ -10,8 +10,8 @@ from uuid import uuid4
 
 from totemd.client import Delivered, Refused, Undecided, blocking, open_files
 from totemd_lab.clients import wait_members
-from totemd_lab.machines import wait_until
 from totemd_lab.places import SLOWNESS
+from totemd_lab.waiting import wait_for
 
 INTERVAL_S = 0.02
 TIMEOUT_S = 20.0
@@ -90,7 +90,7 @@ class Traffic:
                     worker.result()
             return condition()
 
-        wait_until(reached, TIMEOUT_S, what)
+        wait_for(what, reached, TIMEOUT_S)
 
 
 @contextmanager

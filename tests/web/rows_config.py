@@ -9,8 +9,8 @@ from rows_nodes import ask, recover
 
 from totemd.admin.disasters.backup_file import open_backup
 from totemd.managed.text import digest
-from totemd_lab.machines import settled, wait_until
-from totemd_lab.witness import Witness
+from totemd_lab.loopback import Witness, settled
+from totemd_lab.waiting import wait_for
 
 JOIN = "/configuration/settings/totem.join"
 
@@ -68,7 +68,7 @@ def with_links(count):
     def scene(cluster):
         if count == 2:
             ask(cluster, "cluster_add_link", ADDRESSES)
-            wait_until(lambda: all(link.up for link in ask(cluster, "nodes")[1].links), 30, "both links are up")
+            wait_for("both links are up", lambda: all(link.up for link in ask(cluster, "nodes")[1].links), 30)
         try:
             yield {}
         finally:
@@ -88,7 +88,7 @@ def witness(cluster):
         finally:
             if ask(cluster, "status").witness:
                 ask(cluster, "cluster_remove_witness")
-            wait_until(lambda: not ask(cluster, "status").witness, 60, "the witness is removed")
+            wait_for("the witness is removed", lambda: not ask(cluster, "status").witness, 60)
             recover(cluster)
 
 
@@ -98,7 +98,7 @@ def key(cluster):
 
 
 def has_new_key(cluster, values, result):
-    wait_until(lambda: cluster.nodes[1].key.read_bytes() != values["key"], 30, "the other node has a new key")
+    wait_for("the other node has a new key", lambda: cluster.nodes[1].key.read_bytes() != values["key"], 30)
     return result["confirmed"]
 
 

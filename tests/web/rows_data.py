@@ -16,7 +16,7 @@ from totemd.client.errors import Refused
 from totemd.ha.admin import Proposal
 from totemd.ha.admin.settings import settings_of
 from totemd.ha.core.model import OWNERS
-from totemd_lab.machines import wait_until
+from totemd_lab.waiting import wait_for
 
 # Files
 
@@ -63,7 +63,7 @@ def changed_since(cluster):
     with tree(cluster) as values, store(cluster) as files:
         # --at takes whole seconds.
         second = int(time.time()) + 1
-        wait_until(lambda: time.time() > second, 5, "the next second")
+        wait_for("the next second", lambda: time.time() > second, 5)
         files.remove("/t/a")
         body = {"path": "/t", "at_ns": second * 10**9}
         yield values | {"at": datetime.fromtimestamp(second).isoformat(), "body": body}
@@ -82,9 +82,9 @@ def listed_authors(cluster, values, result):
 @contextmanager
 def stopped_replica(cluster):
     with third_node(cluster) as values:
-        wait_until(lambda: len(replicas(cluster)) == 3, 60, "the third replica counts")
-        values["three"].stores[2].close()
-        wait_until(lambda: not all(one["here"] for one in replicas(cluster)), 60, "the third replica is absent")
+        wait_for("the third replica counts", lambda: len(replicas(cluster)) == 3, 60)
+        values["three"].stores[2].stop()
+        wait_for("the third replica is absent", lambda: not all(one["here"] for one in replicas(cluster)), 60)
         yield values
 
 

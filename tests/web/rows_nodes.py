@@ -1,17 +1,17 @@
 """The rows for the operations on nodes, daemons, tickets and API tokens."""
 
 import itertools
-from contextlib import ExitStack, closing, contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from types import SimpleNamespace
 
 from operation_rows import Row
 from web_cluster import service_runners
 
-from store_process import StoreProcess
 from totemd.client import blocking, open_files
 from totemd.client.errors import Refused
 from totemd.ha.admin import Admin, Proposal
-from totemd_lab.machines import settled, ticket, wait_until
+from totemd_lab.loopback import settled, ticket
+from totemd_lab.waiting import wait_for
 
 _numbers = itertools.count(10)
 
@@ -29,11 +29,10 @@ def service_admin(cluster, node=1):
 
 def recover(cluster):
     for node in cluster.nodes:
-        if not node.running:
-            node.stop()
+        if not node.running():
             node.start()
     settled(cluster.nodes, 60)
-    wait_until(lambda: all(store.is_writable() for store in cluster.stores), 60, "the files are writable")
+    wait_for("the files are writable", lambda: all(store.is_writable() for store in cluster.stores), 60)
 
 
 @contextmanager
@@ -48,21 +47,21 @@ def restarting(cluster):
 def third_node(cluster):
     """Add a node with a replica, and a secret file."""
     number = next(_numbers)
-    node = cluster.machines.add(f"tope{number}", number)
+    node = cluster.lab.add(f"tope{number}", number)
     node.join(ticket(cluster.nodes[0]))
     settled([*cluster.nodes, node], 60)
     try:
-        with closing(StoreProcess(node.socket, node.directory / "files")) as store:
-            wait_until(store.is_writable, 60, "the third replica works")
-            cluster.api("PUT", "/files/private/password", b"x")
-            three = SimpleNamespace(nodes=[*cluster.nodes, node], stores=[*cluster.stores, store])
-            yield {"node": node.name, "nodeid": node.status()["nodeid"], "three": three}
+        node.store.start()
+        wait_for("the third replica works", node.store.is_writable, 60)
+        cluster.api("PUT", "/files/private/password", b"x")
+        three = SimpleNamespace(nodes=[*cluster.nodes, node], stores=[*cluster.stores, node.store])
+        yield {"node": node.name, "nodeid": node.status()["nodeid"], "three": three}
     finally:
+        node.store.stop()
         node.stop()
-        if not cluster.nodes[0].running:
-            cluster.nodes[0].stop()
+        if not cluster.nodes[0].running():
             cluster.nodes[0].start()
-        wait_until(lambda: is_removed(cluster, node.name), 60, "the third node is removed")
+        wait_for("the third node is removed", lambda: is_removed(cluster, node.name), 60)
         recover(cluster)
         cluster.api("DELETE", "/files/private/password")
 
@@ -77,7 +76,7 @@ def is_removed(cluster, name):
 def dead_node(cluster):
     with third_node(cluster) as values:
         values["three"].nodes[2].stop()
-        wait_until(lambda: len(ask(cluster, "status").members) == 2, 60, "the third node has left")
+        wait_for("the third node has left", lambda: len(ask(cluster, "status").members) == 2, 60)
         yield values
 
 
@@ -113,13 +112,13 @@ def has_moved(cluster, away_from):
 def removed(cluster, values, result):
     # A daemon that was stopped stays in the ring for a moment, without a name.
     names = [node.name for node in ask(cluster, "nodes") if node.name]
-    wait_until(lambda: len(ask(cluster, "nodes")) == 2, 30, "the removed node is gone")
+    wait_for("the removed node is gone", lambda: len(ask(cluster, "nodes")) == 2, 30)
     return names == ["hake", "ling"] and result["secrets"] == ["/private/password"]
 
 
 def stopped(index):
     def effect(cluster, values, result):
-        wait_until(lambda: not cluster.nodes[index].running, 30, "the daemon exits")
+        wait_for("the daemon exits", lambda: not cluster.nodes[index].running(), 30)
         return True
 
     return effect

@@ -16,8 +16,8 @@ from fake_daemon import NODES, STATUS, FakeDaemon
 from totemd.admin.disasters.backup_file import open_backup
 from totemd.cli import ctl
 from totemd.client import blocking
-from totemd_lab.machines import wait_until
 from totemd_lab.requirements import refuse
+from totemd_lab.waiting import wait_for
 from web_service import web_service
 
 pytestmark = [pytest.mark.slow, pytest.mark.realtime]
@@ -325,7 +325,7 @@ def test_the_configuration_is_validated_before_it_is_applied(page, cluster):
     check(page, "editor")
     press(page, "Apply…")
     confirm(page, "apply")
-    wait_until(lambda: "token: 12000" in cluster.nodes[2].config.read_text(), 30, "the change has reached tope")
+    wait_for("the change has reached tope", lambda: "token: 12000" in cluster.nodes[2].config.read_text(), 30)
 
 
 def test_a_file_is_edited_without_overwriting_others_and_restored(page, cluster):
@@ -424,7 +424,7 @@ def test_a_service_is_moved_stopped_and_removed(page, cluster):
 def test_a_crashed_node_is_shown_and_removed_by_keyboard(page, cluster):
     log_in(page, cluster, "/")
     page.get_by_role("link", name="tope (3)").focus()
-    cluster.nodes[2].stop(9)
+    cluster.nodes[2].kill()
     page.locator("#node-3", has_text="absent").wait_for()
     page.locator(".problems .card", has_text="tope").first.wait_for()
     check(page, "crash")

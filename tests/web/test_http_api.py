@@ -25,7 +25,7 @@ from totemd.ha.core.model import DEFINITIONS, LOGS, ROOT
 from totemd.limits import API_ROLES
 from totemd.web.api import limits
 from totemd.web.api.server import OPERATIONS
-from totemd_lab.machines import wait_until
+from totemd_lab.waiting import wait_for
 
 pytestmark = [pytest.mark.slow, pytest.mark.realtime]
 
@@ -112,7 +112,7 @@ def test_files_are_written_conditionally_and_restored(cluster, api, name):
     api("DELETE", f"/files{path}", status=412, If_Match=first)
     api("DELETE", f"/files{path}", If_Match=second)
     api("GET", f"/files{path}", status=404)
-    wait_until(lambda: len(api("GET", f"/file-versions{path}").body) == 2, 30, "both versions are kept")
+    wait_for("both versions are kept", lambda: len(api("GET", f"/file-versions{path}").body) == 2, 30)
     api("POST", f"/file-versions{path}?version={first[1:-1]}")
     with open_files(cluster.stores[1].socket) as other:
         other.barrier()
@@ -124,9 +124,9 @@ def test_a_file_is_restored_with_its_deleted_directories(api):
     api("PUT", "/directories/gone?mode=700&owner=app")
     api("PUT", "/directories/gone/deep")
     version = api("PUT", "/files/gone/deep/f", b"back").body["version"]
-    wait_until(lambda: api("GET", "/replicas").body["committed"] >= version, 30, "the file is stored")
+    wait_for("the file is stored", lambda: api("GET", "/replicas").body["committed"] >= version, 30)
     api("DELETE", "/files/gone?recursive=true")
-    wait_until(lambda: api("GET", "/file-versions/gone/deep/f").body, 30, "the deleted file is kept")
+    wait_for("the deleted file is kept", lambda: api("GET", "/file-versions/gone/deep/f").body, 30)
     api("POST", f"/file-versions/gone/deep/f?version={version}", If_Match="0")
     api("POST", f"/file-versions/gone/deep/f?version={version}", If_Match="0", status=412)
     assert api("GET", "/files/gone/deep/f").body == b"back"
@@ -138,7 +138,7 @@ def test_viewers_read_consistently_and_see_leases(cluster, api, capsys):
     logged_in = session(cluster, capsys)
     old = api("PUT", "/files/d/leased", b"permanent").body["version"]
     api("DELETE", "/files/d/leased")
-    wait_until(lambda: api("GET", "/file-versions/d/leased").body, 30, "the deleted file is kept")
+    wait_for("the deleted file is kept", lambda: api("GET", "/file-versions/d/leased").body, 30)
     with open_files(cluster.stores[1].socket) as other, other.lock("registered") as lock:
         version = other.put("/d/leased", b"here", lease=("registered", lock.token))
         assert api("GET", "/files/d/leased?consistent=true", role="viewer").body == b"here"
@@ -155,15 +155,15 @@ def test_viewers_read_consistently_and_see_leases(cluster, api, capsys):
 
 def test_consistent_reads_fail_while_the_other_replica_is_away(cluster, api):
     api("PUT", "/files/d/lonely", b"x")
-    cluster.stores[1].close()
+    cluster.stores[1].stop()
     try:
-        wait_until(lambda: not cluster.stores[0].is_writable(), 30, "the majority is lost")
+        wait_for("the majority is lost", lambda: not cluster.stores[0].is_writable(), 30)
         for path in ("/files/d/lonely", "/files", "/locks"):
             api("GET", path, role="viewer")
             api("GET", f"{path}?consistent=true", role="viewer", status=503)
     finally:
         cluster.stores[1].start()
-        wait_until(lambda: all(store.is_writable() for store in cluster.stores), 60, "the replica is back")
+        wait_for("the replica is back", lambda: all(store.is_writable() for store in cluster.stores), 60)
 
 
 def test_a_waiter_that_disconnects_leaves_the_queue(cluster, api):
@@ -175,8 +175,8 @@ def test_a_waiter_that_disconnects_leaves_the_queue(cluster, api):
         waiter.request(
             "POST", "/api/v1/locks/queue", '{"wait_s": 60}', {"Authorization": f"Bearer {cluster.tokens['admin']}"}
         )
-        wait_until(waiting, 30, "the request waits")
-    wait_until(lambda: not waiting(), 30, "the request is withdrawn")
+        wait_for("the request waits", waiting, 30)
+    wait_for("the request is withdrawn", lambda: not waiting(), 30)
     api("DELETE", f"/locks/queue?token={token}", status=204)
 
 
@@ -186,7 +186,7 @@ def test_writes_are_attributed_and_secrets_are_for_admins(cluster, api):
     for method, path in (("GET", "/files/private/hidden-name"), ("PUT", "/files/private/x"), ("PUT", "/files/x")):
         api(method, path, role="operator", status=403)
     with blocking.connect(cluster.nodes[1].socket) as other:
-        wait_until(lambda: "/private" in str(other.history(kinds="token_write")), 30, "the history is replicated")
+        wait_for("the history is replicated", lambda: "/private" in str(other.history(kinds="token_write")), 30)
         texts = "\n".join(event.text for event in other.history(kinds="token_write"))
     assert "token the-operator: write /d/audited" in texts
     assert "hidden-name" not in texts
@@ -255,7 +255,7 @@ def test_a_configuration_change_is_validated_and_attributed(cluster, api):
 def test_streams_resume_and_end_when_the_token_is_revoked(cluster, api):
     with blocking.connect(cluster.nodes[1].socket) as other, ExitStack() as opened:
         token = other.token_create("watcher", "viewer")
-        wait_until(lambda: api("GET", "/whoami", role=token, status=None).status == 200, 30, "the token is valid")
+        wait_for("the token is valid", lambda: api("GET", "/whoami", role=token, status=None).status == 200, 30)
         paths, positions = ("/api/v1/history/stream", "/api/v1/file-changes?path=/watched"), []
         for path in paths:
             with cluster.web.open("GET", path, token) as response:
@@ -286,7 +286,7 @@ def test_open_streams_are_limited_and_do_not_block_requests(cluster, api):
         statuses = [opened.enter_context(cluster.web.open(*request)).status for _ in range(limits.STREAMS_MAX + 1)]
         assert set(statuses) == {200, 429}
         api("GET", "/status")
-    wait_until(lambda: api("HEAD", "/history/stream", status=None).status == 200, 30, "closed streams are released")
+    wait_for("closed streams are released", lambda: api("HEAD", "/history/stream", status=None).status == 200, 30)
 
 
 def test_services_are_managed_and_monitored(cluster, api):
@@ -331,9 +331,9 @@ def test_services_are_managed_and_monitored(cluster, api):
 
         # The owner's runner dies while its node stays in the ring. Read-only users must see that too.
         ling.halt()
-        wait_until(lambda: ("services", "service:web") in failed_checks(), 30, "the health check fails")
+        wait_for("the health check fails", lambda: ("services", "service:web") in failed_checks(), 30)
         assert "has disconnected" in api("GET", "/services/web", role="viewer").body["reason"]
-        wait_until(lambda: cluster.web.ask("GET", "/readyz").status == 200, 30, "the node is still ready")
+        wait_for("the node is still ready", lambda: cluster.web.ask("GET", "/readyz").status == 200, 30)
         api("POST", "/services/web/stop?wait_s=0.1", status=504)
         ling.boot()
         assert change("POST", "/services/web/stop") == (False, ("stopped", None))
@@ -513,14 +513,14 @@ def test_the_probes_follow_the_health_checks(cluster, api):
                 for each in (cluster.web.ask("GET", path, Host="lb.example") for path in ("/healthz", "/readyz"))
             ]
 
-        wait_until(lambda: verdicts() in [[each, readyz] for each in healthz], 60, f"{healthz}, {readyz}")
+        wait_for(f"{healthz}, {readyz}", lambda: verdicts() in [[each, readyz] for each in healthz], 60)
 
     down = [(503, b"critical\n")], (503, b"not ready\n")
     wait_for([(200, b"ok\n"), (200, b"warning\n")], (200, b"ready\n"))
     api("POST", "/nodes/2/kill", status=204)
     wait_for(*down)
-    wait_until(lambda: len(api("GET", "/status", role="viewer").body["members"]) == 1, 60, "node 2 has left")
-    wait_until(lambda: api("PUT", "/files/x", b"", status=None).status == 503, 60, "writes are refused")
+    wait_for("node 2 has left", lambda: len(api("GET", "/status", role="viewer").body["members"]) == 1, 60)
+    wait_for("writes are refused", lambda: api("PUT", "/files/x", b"", status=None).status == 503, 60)
     cluster.nodes[0].stop()
     api("GET", "/status", status=503)
     wait_for(*down)

@@ -9,7 +9,7 @@ from totemd.admin.disasters.backup_file import open_backup
 from totemd.client import blocking, open_files
 from totemd.host.web.settings import KEY, KEY_MARK
 from totemd.web.api import limits
-from totemd_lab.machines import wait_until
+from totemd_lab.waiting import wait_for
 
 pytestmark = [pytest.mark.slow, pytest.mark.realtime]
 
@@ -61,7 +61,7 @@ def test_a_secret_in_the_description_of_a_change_reaches_no_viewer(cluster):
         pages = [cluster.web.ask("GET", f"/view{path}", session) for path in ("/", "/history", "/configuration")]
         return [str(each.body) for each in routes + pages]
 
-    wait_until(lambda: sum("bmc.password set to" in text for text in shown()) >= 4, 30, "the change in the history")
+    wait_for("the change in the history", lambda: sum("bmc.password set to" in text for text in shown()) >= 4, 30)
     assert "QdZ" not in "".join(shown())
 
 

@@ -22,7 +22,7 @@ import pytest
 from web_cluster import service_runners, web_cluster
 
 from totemd.client import blocking, open_files
-from totemd_lab.machines import wait_until
+from totemd_lab.waiting import wait_for
 
 pytestmark = [pytest.mark.slow, pytest.mark.realtime]
 
@@ -474,8 +474,8 @@ def test_without_quorum_reads_are_marked_and_writes_have_one_code(cluster, ask):
     reads = [f"/{path}" for path in ("files/judged", "files/none", "files", "locks", "services", "configuration")]
     assert not [path for path in reads if "Totemd-Stale" in cluster.api("GET", path, status=None).headers]
     cluster.nodes[1].stop()
-    wait_until(lambda: not cluster.api("GET", "/status").body["quorate"], 60, "quorum is lost")
-    wait_until(lambda: cluster.api("GET", "/replicas").body["reason"] == "no_quorum", 60, "the store knows")
+    wait_for("quorum is lost", lambda: not cluster.api("GET", "/status").body["quorate"], 60)
+    wait_for("the store knows", lambda: cluster.api("GET", "/replicas").body["reason"] == "no_quorum", 60)
     assert {cluster.api("GET", path, status=None).headers["Totemd-Stale"] for path in reads} == {"no_quorum"}
     refused = set()
     for method, target, body, described in routes(cluster):
@@ -488,4 +488,4 @@ def test_without_quorum_reads_are_marked_and_writes_have_one_code(cluster, ask):
     assert len(refused) > 20
     assert [one for one in refused if one[:2] != (503, "no_quorum")] == []
     # HAProxy's default health check is OPTIONS.
-    wait_until(lambda: cluster.web.ask("OPTIONS", "/readyz").status == 503, 30, "the probe fails")
+    wait_for("the probe fails", lambda: cluster.web.ask("OPTIONS", "/readyz").status == 503, 30)

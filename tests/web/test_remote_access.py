@@ -3,7 +3,7 @@
 import json
 import socket
 import subprocess
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, contextmanager
 from datetime import UTC, datetime, timedelta
 from types import SimpleNamespace
 
@@ -11,7 +11,6 @@ import pytest
 from cryptography.hazmat.primitives.serialization import Encoding, PublicFormat, load_pem_private_key
 
 from certificate_samples import certbot, fingerprint, issue, openssl, served
-from store_process import stores
 from totemd.cli import ctl
 from totemd.client import Refused, blocking, open_files
 from totemd.client.api_tokens import authenticate
@@ -22,7 +21,8 @@ from totemd.host.web.authority import Authority
 from totemd.host.web.settings import AUTHORITY, KEY, ROOT, SESSIONS, SETTINGS
 from totemd.web.logins import PER_USER_MAX
 from totemd.web.remote.cluster import STATE_FILE
-from totemd_lab.machines import Machines, cluster_of, wait_until
+from totemd_lab.loopback import LoopbackCluster
+from totemd_lab.waiting import wait_for
 from web_service import web_service
 
 pytestmark = [pytest.mark.slow, pytest.mark.realtime]
@@ -44,14 +44,13 @@ def free_port():
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
     directory = tmp_path_factory.mktemp("remote")
-    with ExitStack() as opened:
-        machines = opened.enter_context(closing(Machines(directory)))
-        nodes = cluster_of(machines, "hake", "ling", "tope")
+    with LoopbackCluster(directory) as lab:
+        nodes = lab.form("hake", "ling", "tope")
         with blocking.connect(nodes[0].socket) as client:
             # A busy test host must not cause evictions.
             assert client.config_propose(client.config_show().text.replace("token: 1000", "token: 10000")).accepted
             tokens = {role: client.token_create(role, role) for role in ("viewer", "operator", "admin")}
-        replicas = opened.enter_context(stores([node.socket for node in nodes], directory))
+        replicas = lab.start_stores()
         yield SimpleNamespace(nodes=nodes, stores=replicas, tokens=tokens, port=free_port(), ca=directory / "ca.crt")
 
 
@@ -101,7 +100,7 @@ def unreachable(store):
 
 
 def trusted(site, index, host=None, **options):
-    wait_until(lambda: site.ask(index, "/", host=host, **options)[0] == 200, 30, f"curl trusts {host or index}")
+    wait_for(f"curl trusts {host or index}", lambda: site.ask(index, "/", host=host, **options)[0] == 200, 30)
 
 
 def test_all_nodes_have_certificates_for_their_names_and_the_floating_addresses(site, tmp_path):
@@ -154,7 +153,7 @@ def test_a_default_service_opens_and_closes_its_port(site):
         assert login["link"].startswith(f"https://{site.nodes[0].address}:{site.port}/#login=")
         assert login["fingerprint"] == fingerprint(served(site.nodes[0].address, site.port))
         assert site.totemctl("web", "disable", "--timeout=0")["changed"]
-        wait_until(lambda: curl(other)[0] == 0 and curl(local)[0] == 200, 30, "the port is closed")
+        wait_for("the port is closed", lambda: curl(other)[0] == 0 and curl(local)[0] == 200, 30)
     assert not site.totemctl("web", "disable")["changed"]
 
 
@@ -163,9 +162,9 @@ def test_a_port_in_use_leaves_local_access_until_it_is_free(site):
     web = site.serve(0, f"--port={site.port}")
     with socket.create_server(("127.0.0.77", site.port)):
         site.totemctl("web", "enable", f"--port={site.port}", "--timeout=0")
-        wait_until(lambda: "already in use" in (web.directory / "web.log").read_text(), 30, "the port is reported")
+        wait_for("the port is reported", lambda: "already in use" in (web.directory / "web.log").read_text(), 30)
         assert curl(f"http://127.0.0.1:{site.port}")[0] == 200
-    wait_until(lambda: site.ask(1, "/", "--insecure")[0] == 200, 30, "the port is open")
+    wait_for("the port is open", lambda: site.ask(1, "/", "--insecure")[0] == 200, 30)
 
 
 def test_a_node_with_its_own_options_keeps_its_self_signed_certificate(site):
@@ -184,7 +183,7 @@ def test_a_restore_to_an_earlier_time_keeps_the_new_authority(site):
     site.files.put("/note", b"before")
     # --at takes whole seconds.
     then = datetime.now().replace(microsecond=0) + timedelta(seconds=1)
-    wait_until(lambda: datetime.now() > then, 30, "the next second has begun")
+    wait_for("the next second has begun", lambda: datetime.now() > then, 30)
     site.totemctl("web", "enable", "--new-authority", "--timeout=0")
     site.files.put("/note", b"after")
     wanted = [site.files.get(path).data for path in (KEY, AUTHORITY, SETTINGS)]
@@ -223,7 +222,7 @@ def test_a_session_is_valid_on_all_nodes_until_logout_or_revocation(site):
     with unreachable(site.stores[0]):
         assert site.ask(0, "/logout", "-XPOST", "--oauth2-bearer", late)[0] == 202
         assert [site.ask(0, "/view/", "--oauth2-bearer", each)[0] for each in (late, kept)] == [401, 200]
-    wait_until(lambda: statuses(late) == {401}, 30, "the logout reaches the other node")
+    wait_for("the logout reaches the other node", lambda: statuses(late) == {401}, 30)
     site.totemctl("token", "revoke", "alice")
     assert statuses(kept) == {401}
 
@@ -237,7 +236,7 @@ def test_no_token_gets_the_key_or_changes_remote_access(site):
     key = site.files.get(KEY)
     site.files.put("/private/copy", key.data)
     site.totemctl("web", "enable", "--new-authority", "--timeout=0")
-    wait_until(lambda: key.version in [one.version for one in site.files.old_versions(KEY)], 30, "it is history")
+    wait_for("it is history", lambda: key.version in [one.version for one in site.files.old_versions(KEY)], 30)
     for token in site.tokens.values():
         for path in (KEY, "/private/copy"):
             assert curl(f"http://127.0.0.1:{site.port}/api/v1/files{path}", "--oauth2-bearer", token)[0] == 403
@@ -278,7 +277,7 @@ def test_an_ageing_certificate_is_renewed_and_outlasts_the_store(site):
         assert served("127.0.0.1", site.port) == old
         session = json.loads(site.ask(0, "/login", "-d", site.tokens["viewer"])[1])["session"]
         assert site.ask(0, "/api/v1/status", "--oauth2-bearer", session)[0] == 200
-    wait_until(lambda: served("127.0.0.1", site.port) != old, 30, "the certificate is renewed")
+    wait_for("the certificate is renewed", lambda: served("127.0.0.1", site.port) != old, 30)
     openssl("x509", "-checkend", 29 * 86400, text=served("127.0.0.1", site.port))
     trusted(site, 0)
 
@@ -300,8 +299,8 @@ def test_a_renewal_of_lets_encrypt_files_is_picked_up(site, tmp_path):
     assert login["fingerprint"] == fingerprint(old[1])
     assert login["link"].startswith("https://hake.example.org:")
     certbot(tmp_path, 2, new[0], old[1] + middle)
-    wait_until(lambda: "does not belong" in (web.directory / "web.log").read_text(), 30, "the mismatch is logged")
+    wait_for("the mismatch is logged", lambda: "does not belong" in (web.directory / "web.log").read_text(), 30)
     assert served("127.0.0.1", site.port) == old[1]
     certbot(tmp_path, 3, new[0], new[1] + middle)
-    wait_until(lambda: served("127.0.0.1", site.port) == new[1], 30, "the new certificate is served")
+    wait_for("the new certificate is served", lambda: served("127.0.0.1", site.port) == new[1], 30)
     trusted(site, 0, "hake.example.org", ca=tmp_path / "root.crt")

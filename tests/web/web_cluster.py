@@ -2,15 +2,15 @@
 
 import re
 import time
-from contextlib import ExitStack, closing, contextmanager
+from contextlib import ExitStack, contextmanager
 from types import SimpleNamespace
 
 from anyio.from_thread import start_blocking_portal
 
 from service_site import FakeHost
-from store_process import stores
 from totemd.client import blocking
-from totemd_lab.machines import Machines, cluster_of, wait_until
+from totemd_lab.loopback import LoopbackCluster
+from totemd_lab.waiting import wait_for
 from web_service import web_service
 
 
@@ -18,16 +18,16 @@ from web_service import web_service
 def web_cluster(directory, *names):
     """The web service runs on the first node. A token of each role is created on the last one."""
     with ExitStack() as opened:
-        machines = opened.enter_context(closing(Machines(directory)))
-        nodes = cluster_of(machines, *names)
+        lab = opened.enter_context(LoopbackCluster(directory))
+        nodes = lab.form(*names)
         with blocking.connect(nodes[-1].socket) as client:
             # A busy test host must not cause evictions.
             text = re.sub(r"\btoken: \d+", "token: 10000", client.config_show().text)
             assert client.config_propose(text).accepted
             tokens = {role: client.token_create(f"the-{role}", role) for role in ("viewer", "operator", "admin")}
-        replicas = opened.enter_context(stores([node.socket for node in nodes], directory))
+        replicas = lab.start_stores()
         web = opened.enter_context(web_service(directory, nodes[0].socket, replicas[0].socket))
-        wait_until(lambda: web.ask("GET", "/readyz").status == 200, 60, "the node is ready")
+        wait_for("the node is ready", lambda: web.ask("GET", "/readyz").status == 200, 60)
 
         def api(method, path, body=None, *, role="admin", status=200, **headers):
             # 503 means that nothing was changed, and is the right answer while a busy test host stalls the daemon.
@@ -39,17 +39,15 @@ def web_cluster(directory, *names):
             assert status in (None, response.status), (method, path, response.status, response.body)
             return response
 
-        yield SimpleNamespace(machines=machines, nodes=nodes, stores=replicas, web=web, tokens=tokens, api=api)
+        yield SimpleNamespace(lab=lab, nodes=nodes, stores=replicas, web=web, tokens=tokens, api=api)
 
 
 @contextmanager
 def service_runners(cluster):
     """Run a service runner with in-memory units on each node, and yield their hosts."""
     with start_blocking_portal() as portal, ExitStack() as running:
-        hosts = []
-        for node, store in zip(cluster.nodes, cluster.stores, strict=True):
-            nodeid = node.status()["nodeid"]
-            hosts.append(FakeHost(portal, SimpleNamespace(nodeid=nodeid, name=node.name, socket=node.socket), store))
-            hosts[-1].boot()
-            running.callback(hosts[-1].halt)
+        hosts = [FakeHost(portal, node, node.store) for node in cluster.nodes]
+        for host in hosts:
+            host.boot()
+            running.callback(host.halt)
         yield hosts

@@ -7,11 +7,9 @@ from threading import Event
 
 import pytest
 
-from managed_nodes import ManagedCluster, wait
-from store_process import stores
 from totemd.client import open_files
 from totemd.client.errors import Refused, TotemdClientError
-from totemd_lab.witness import Witness, wait_for_state
+from totemd_lab.loopback import Witness, managed_cluster, retry_until, wait_for_state
 
 pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.forked]
 
@@ -28,14 +26,13 @@ class Site:
         return open_files(self.stores[index].socket)
 
     def wait_ready(self):
-        wait(lambda: all(store.status()["witness"] == "ready" for store in self.stores), "the files are covered")
+        retry_until("the files are covered", lambda: all(store.status()["witness"] == "ready" for store in self.stores))
         wait_for_state("ready", *(node.socket for node in self.nodes))
 
     def power_off(self, index):
         # The daemon is frozen first, so that the other node has to detect the failure by its timeout.
         self.nodes[index].pause()
-        self.stores[index].process.kill()
-        self.stores[index].process.wait()
+        self.stores[index].kill()
 
     def boot(self, index):
         self.nodes[index].kill()
@@ -44,7 +41,7 @@ class Site:
 
     def write(self, index, path):
         with self.files(index) as files:
-            wait(lambda: files.put(path, b"x") is not None, f"{path} is written")
+            retry_until(f"{path} is written", lambda: files.put(path, b"x") is not None)
 
     def paths(self, index):
         with self.files(index) as files:
@@ -74,14 +71,11 @@ class Site:
 @pytest.fixture
 def site(tmp_path_factory):
     directory = tmp_path_factory.mktemp("pair")
-    with ManagedCluster(directory, 2, token_ms=1000) as cluster, Witness(directory) as witness:
-        cluster.start()
-        sockets = [node.socket for node in cluster.nodes]
-        with stores(sockets, directory) as replicas:
-            witness.enrol(*sockets)
-            found = Site(cluster.nodes, replicas, witness)
-            found.wait_ready()
-            yield found
+    with managed_cluster(directory, 2, token_ms=1000) as cluster, Witness(directory) as witness:
+        found = Site(cluster.nodes, cluster.start_stores(), witness)
+        witness.enrol(*(node.socket for node in cluster.nodes))
+        found.wait_ready()
+        yield found
 
 
 @pytest.mark.gate
@@ -98,7 +92,7 @@ def test_writes_and_a_lock_survive_the_loss_of_each_machine(site):
             site.boot(1)
             site.wait_ready()
             lock.check()
-        site.stores[0].close()
+        site.stores[0].stop()
         site.write(1, "/without-store")
         site.nodes[0].stop()
         site.write(1, "/without-daemon")
@@ -109,14 +103,14 @@ def test_writes_and_a_lock_survive_the_loss_of_each_machine(site):
     assert len(acknowledged) > 10
     assert acknowledged <= site.paths(0) & site.paths(1)
     # With the witness and the other replica gone, only an operator can resume writes.
-    site.stores[1].close()
-    wait(lambda: not site.stores[0].is_writable(), "writes are blocked")
+    site.stores[1].stop()
+    retry_until("writes are blocked", lambda: not site.stores[0].is_writable())
     site.nodes[0].ctl("files", "forget", "--lost", "--yes", "--socket", str(site.stores[0].socket))
     site.write(0, "/overridden")
 
 
 def test_a_stale_node_takes_writes_only_after_a_takeover(site):
-    site.stores[1].close()
+    site.stores[1].stop()
     site.nodes[1].stop()
     site.write(0, "/lost")
     with site.files(0) as files, files.lock("service") as old:
@@ -124,13 +118,13 @@ def test_a_stale_node_takes_writes_only_after_a_takeover(site):
     site.power_off(0)
     site.boot(1)
     wait_for_state("stale", site.nodes[1].socket)
-    wait(lambda: site.stores[1].status()["reason"] == "no_quorum", "the store runs")
+    retry_until("the store runs", lambda: site.stores[1].status()["reason"] == "no_quorum")
     with site.files(1) as files:
         with pytest.raises(Refused):
             files.put("/refused", b"x")
         # The witness refuses until the holder has been silent for some seconds.
         takeover = "cluster", "witness", "takeover", "--yes"
-        wait(lambda: site.nodes[1].ctl(*takeover, check=None).returncode == 0, "the takeover")
+        retry_until("the takeover", lambda: site.nodes[1].ctl(*takeover, check=None).returncode == 0)
         site.write(1, "/kept")
         with files.lock("service") as new:
             assert new.token > old_token
@@ -139,4 +133,4 @@ def test_a_stale_node_takes_writes_only_after_a_takeover(site):
     site.boot(0)
     site.wait_ready()
     assert site.paths(0) == site.paths(1) == {"/kept", "/private"}
-    assert len(list(site.stores[0].socket.parents[1].glob("state/aside/*/lost"))) == 1
+    assert len(list(site.stores[0].state.glob("aside/*/lost"))) == 1

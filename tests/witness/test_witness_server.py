@@ -17,7 +17,7 @@ from totemd.managed.identity import new_identity
 from totemd.managed.join.messages import FIRST_MAX, Proof, Welcome, WitnessLogin, encode, framed
 from totemd.wire.witness import Action, Reply, Request, Result, WitnessRecord
 from totemd.witness.control import ask_server
-from totemd_lab.witness import Witness
+from totemd_lab.loopback import Witness
 
 pytestmark = [pytest.mark.trio, pytest.mark.realtime, pytest.mark.forked]
 
@@ -73,7 +73,7 @@ async def test_a_full_witness_needs_less_than_40_mib(witness, nursery):
         one, two = new_cluster(witness, nursery)
         results = [await one.ask(), await two.ask(Action.CLAIM), await one.ask(Action.CLAIM)]
         assert results == [Result.OK, Result.OK, Result.HELD]
-    peak_kib = int(Path(f"/proc/{witness.process.pid}/status").read_text().partition("VmHWM:")[2].split()[0])
+    peak_kib = int(Path(f"/proc/{witness.pid}/status").read_text().partition("VmHWM:")[2].split()[0])
     assert peak_kib < 40 * 1024
 
 
@@ -87,7 +87,7 @@ async def test_the_holder_survives_a_crash_and_the_client_reconnects(witness, nu
     shown = witness.ctl("status")
     assert "holds the vote; not connected" in shown
     assert "stale; connected from 127." in shown
-    assert "\x1b" not in shown + witness.logged()
+    assert "\x1b" not in shown + witness.log.read_text()
     assert "--state-dir" in witness.ctl("serve", "--listen", witness.address, status=1)
 
 
@@ -144,7 +144,7 @@ async def test_invalid_and_idle_connections_do_not_displace_nodes(witness, nurse
         idle = [stack.enter_context(secured(witness)) for _ in range(2 * WITNESS_HANDSHAKES_MAX)]
         assert all(map(is_closed, idle[:WITNESS_HANDSHAKES_MAX]))
         assert [await one.ask(), await two.ask()] == [Result.OK] * 2
-    assert "Traceback" not in witness.logged()
+    assert "Traceback" not in witness.log.read_text()
 
 
 @pytest.mark.slow
@@ -169,5 +169,5 @@ async def test_a_distant_witness_works_and_a_silent_one_is_reported(witness, nur
     try:
         assert "no answer within" in await one.ask()
     finally:
-        witness.pause(False)
+        witness.resume()
     assert await one.ask() is Result.CONFLICT

@@ -11,12 +11,12 @@ from pathlib import Path
 import pytest
 
 from lonely_files import LonelyFiles
-from store_process import stores
-from totemd.cli.developer.demo_cluster import Cluster
 from totemd.cli.files import cgroups
 from totemd.client import open_files
 from totemd.client.blocking import connect
 from totemd.client.files import SOCKET_VARIABLE
+from totemd_lab.configuration import RingSettings
+from totemd_lab.loopback import LoopbackCluster
 from totemd_lab.waiting import wait_until
 
 pytestmark = pytest.mark.realtime
@@ -224,11 +224,11 @@ def test_without_quorum_the_command_ends_before_the_lease(lonely):
 @pytest.mark.slow
 def test_job_survives_a_stalled_ring_and_never_runs_on_two_nodes(tmp_path):
     """Both nodes run on one host, so their timestamps are comparable."""
-    with Cluster() as cluster:
-        for daemon in cluster.daemons:
-            daemon.start()
+    with LoopbackCluster(tmp_path) as cluster:
+        cluster.configure_by_hand(3, RingSettings(token_ms=1000, token_coefficient_ms=0))
+        cluster.start()
+        nodes = cluster.start_stores()
         with (
-            stores([daemon.socket for daemon in cluster.daemons], tmp_path) as nodes,
             Running(nodes[0], "web", "--lease", "4", "--", children=True) as first,
             open_files(nodes[1].socket) as files,
         ):
@@ -236,16 +236,16 @@ def test_job_survives_a_stalled_ring_and_never_runs_on_two_nodes(tmp_path):
             with Running(nodes[1], "web", "--lease", "4", "--wait", "1d", "--", children=True) as second:
                 while not files.locks()[0].waiting:
                     pass
-                with connect(cluster.daemons[2].socket) as bystander, files.lock("python", lease_s=4) as lock:
+                with connect(cluster.nodes[2].socket) as bystander, files.lock("python", lease_s=4) as lock:
                     bystander.pause(8)
-                    os.kill(cluster.daemons[2].pid, signal.SIGSTOP)
+                    cluster.nodes[2].pause()
                     time.sleep(5)
-                    os.kill(cluster.daemons[2].pid, signal.SIGCONT)
+                    cluster.nodes[2].resume()
                     lock.check()
                 survived = time.clock_gettime(time.CLOCK_BOOTTIME)
-                os.kill(cluster.daemons[0].pid, signal.SIGSTOP)
+                cluster.nodes[0].pause()
                 last = max(times(first.end()[0]))
-                os.kill(cluster.daemons[0].pid, signal.SIGKILL)
+                cluster.nodes[0].kill()
                 assert last > survived
                 assert second.said.read(1)
                 second.process.kill()

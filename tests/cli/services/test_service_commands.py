@@ -8,13 +8,13 @@ from pathlib import Path
 
 import pytest
 
-from managed_nodes import wait
 from service_site import running_site
 from totemd.client import blocking, open_files
 from totemd.client.errors import Refused
 from totemd.ha import admin
 from totemd.ha.core.model import DEFINITIONS, OWNERS, POLICY, ROOT, Definition, Resources
 from totemd.ha.status import STATES
+from totemd_lab.loopback import retry_until
 
 pytestmark = [pytest.mark.realtime, pytest.mark.forked]
 
@@ -237,7 +237,7 @@ def test_a_restore_brings_back_definitions_but_not_owners(site, tmp_path, way):
     site.ctl(f"files get -r {ROOT} {tmp_path}/tree")
     # --at takes whole seconds.
     second = int(time.time()) + 1
-    wait(lambda: time.time() > second, "the next second")
+    retry_until("the next second", lambda: time.time() > second)
     then = datetime.fromtimestamp(second).isoformat()
     site.changes("service remove db")
     site.changes("service move web ling")
@@ -249,7 +249,7 @@ def test_a_restore_brings_back_definitions_but_not_owners(site, tmp_path, way):
     }
     site.ctl(f"files {way} {lines[way]}")
     assert (site.services()["web"]["token"], site.active()) == (token, ["ling"])
-    wait(lambda: site.active("db"), "the restored service starts")
+    retry_until("the restored service starts", lambda: site.active("db"))
     assert "could start a service on two nodes" in site.ctl(f"files restore --at {then} {OWNERS}/web", 1).err
 
 
@@ -262,7 +262,7 @@ def test_services_move_before_their_node_is_removed_and_status_works_without_quo
         site.changes(ADD)
         site.ctl(line, on=site.hake if "leave" in line else site.tope)
         assert site.active() == ["ling"]
-        wait(lambda: "Drained" not in site.ctl("service list").out, "the drain is forgotten")
+        retry_until("the drain is forgotten", lambda: "Drained" not in site.ctl("service list").out)
         site.ling.node.kill()
         site.wait_for("this node has no quorum")
         assert "last known state is 'running' on ling" in site.ctl("service status web", 2).out

@@ -7,8 +7,8 @@ import sys
 import pytest
 from test_service_settings import failover_concerns, stored
 
-from managed_nodes import wait
 from totemd.ha.core.documents import encode
+from totemd_lab.loopback import retry_until
 from totemd_lab.released import THIRD_RELEASE, NoHistoryError, extract_source
 from totemd_lab.requirements import refuse
 
@@ -33,7 +33,7 @@ def test_replicas_are_normal_and_the_address_follows_the_primary(site):
     for line in ("service move web hake", "service move web", "node drain ling"):
         assert "HTTP status 503" in site.ctl(line, 1).err
     promote(site, site.hake)
-    wait(lambda: site.active() == ["hake"], "the address moves")
+    retry_until("the address moves", lambda: site.active() == ["hake"])
 
 
 def test_an_address_may_be_added_before_any_node_passes_but_a_typo_does_not_take_it_down(site):

@@ -10,7 +10,6 @@ from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
-from managed_nodes import wait
 from totemd.client import blocking, open_files
 from totemd.ha.admin import Admin, Proposal, inquiry
 from totemd.ha.admin.settings import DEFAULTS, settings_of
@@ -18,6 +17,7 @@ from totemd.ha.core.documents import decode, encode
 from totemd.ha.core.model import DEFINITIONS, INQUIRIES, LOGS, QUESTION, Definition, Inquiry, Resources
 from totemd.ha.flag import FLAG
 from totemd.ha.runner import inquiries
+from totemd_lab.loopback import retry_until
 
 pytestmark = [pytest.mark.realtime, pytest.mark.forked]
 
@@ -182,7 +182,7 @@ def test_acknowledged_warnings_are_shown_but_healthy(site):
     site.changes("service acknowledge web escapes:nginx.service")
     assert "leaves processes behind" in failover_concerns(site)[0]
     assert [site.changes("service acknowledge web") for _ in range(2)] == [True, False]
-    wait(lambda: not failover_concerns(site), "health is OK")
+    retry_until("health is OK", lambda: not failover_concerns(site))
     assert not site.changes(ADD)
     assert "[kill-mode:nginx.service, acknowledged]" in site.ctl("service status web").out
     site.changes("service acknowledge web --undo")
@@ -202,14 +202,14 @@ def test_a_paused_service_is_waiting(site):
 @pytest.mark.slow
 def test_a_dead_service_is_not_running_while_its_owners_store_is_down(site):
     site.changes("service add web --unit nginx --allow hake --grace 60")
-    site.hake.store.close()
+    site.hake.store.stop()
     try:
         site.hake.faults.add("crashes")
         site.wait_for("cannot write the shared files")
         site.ctl("service status web", 3)
     finally:
         site.hake.store.start()
-        wait(site.hake.store.is_writable, "the store is back")
+        retry_until("the store is back", site.hake.store.is_writable)
 
 
 def test_a_failure_log_is_bounded_not_backed_up_and_removed_with_the_service(site, tmp_path):
@@ -229,11 +229,11 @@ def test_an_inquiry_starts_the_runners_and_does_not_outlive_its_command(site, tm
     site.hake.faults.add("mute")
     site.ling.halt()
     flag = site.ling.store.socket.with_name(FLAG)
-    wait(lambda: not flag.exists(), "no service is defined")
+    retry_until("no service is defined", lambda: not flag.exists())
     sockets = {"TOTEMD_SOCKET": str(site.tope.node.socket), "TOTEMD_FILES_SOCKET": str(site.tope.store.socket)}
     with subprocess.Popen([sys.executable, "-m", "totemd.cli.ctl", *ADD.split()], env=os.environ | sockets) as command:
         try:
-            wait(lambda: flag.exists() and site.hake.inquiries.busy, "the runners are wanted")
+            retry_until("the runners are wanted", lambda: flag.exists() and site.hake.inquiries.busy)
             site.ctl(f"files backup {tmp_path}/all.tar")
         finally:
             command.send_signal(ending)
@@ -242,7 +242,7 @@ def test_an_inquiry_starts_the_runners_and_does_not_outlive_its_command(site, tm
     assert (INQUIRIES in paths(site)) == (ending == signal.SIGKILL)
     monkeypatch.setattr(inquiries, "EXPIRY_S", 0.1)
     site.ling.boot()
-    wait(lambda: not (INQUIRIES in paths(site) or flag.exists() or site.hake.inquiries.busy), "nothing is left")
+    retry_until("nothing is left", lambda: not (INQUIRIES in paths(site) or flag.exists() or site.hake.inquiries.busy))
     assert not site.services()
 
 
@@ -253,7 +253,7 @@ def test_only_roots_questions_are_answered(site):
         for name, data, mode in (("exposed", question, 0o666), ("junk", b"{", 0o600), ("good", question, 0o600)):
             files.make_directory(f"{INQUIRIES}/{name}")
             files.put(f"{INQUIRIES}/{name}/{QUESTION}", data, mode=mode)
-        wait(lambda: {f"{INQUIRIES}/junk/1", f"{INQUIRIES}/good/1"} <= paths(site), "hake answers")
+        retry_until("hake answers", lambda: {f"{INQUIRIES}/junk/1", f"{INQUIRIES}/good/1"} <= paths(site))
         assert f"{INQUIRIES}/exposed/1" not in paths(site)
         assert b"invalid JSON" in files.get(f"{INQUIRIES}/junk/1").data
         files.remove(INQUIRIES, whole=True)

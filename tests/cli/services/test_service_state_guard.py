@@ -8,7 +8,6 @@ import pytest
 from hypothesis import HealthCheck, example, given, settings
 from hypothesis import strategies as st
 
-from managed_nodes import wait
 from totemd.client import open_files
 from totemd.client.api_tokens import authenticate
 from totemd.client.errors import Refused
@@ -16,6 +15,7 @@ from totemd.ha.core.documents import decode, encode
 from totemd.ha.core.model import DEFINITIONS, LOGS, NODES, OWNERS, POLICY, ROOT
 from totemd.ha.core.ownership import OwnerRecord, Terms, reservation
 from totemd.ha.trust import root_only
+from totemd_lab.loopback import retry_until
 
 pytestmark = [pytest.mark.realtime, pytest.mark.forked]
 
@@ -60,7 +60,7 @@ def steps_on(files):
 @pytest.mark.parametrize("who", ["root", "token"])
 def test_no_generated_transaction_disturbs_a_running_service(site, who):
     site.changes(ADD)
-    wait(lambda: all(not node["problem"] for node in site.services()["web"]["nodes"]), "all reports")
+    retry_until("all reports", lambda: all(not node["problem"] for node in site.services()["web"]["nodes"]))
     token = site.services()["web"]["token"]
     with open_files(site.tope.store.socket) as files:
         if who == "token":
@@ -104,7 +104,7 @@ def test_only_root_can_release_the_record_of_an_absent_owner(site):
             with pytest.raises(Refused, match="on two nodes"):
                 client.change(sent)
         files.change(steps)
-    wait(lambda: site.active() == ["ling"], "the takeover")
+    retry_until("the takeover", lambda: site.active() == ["ling"])
 
 
 def test_the_directory_can_be_removed_without_services_but_comes_back_only_without_owners(site):
@@ -131,4 +131,4 @@ def test_the_directory_can_be_removed_without_services_but_comes_back_only_witho
         files.change([arrival])
     for host in site.hosts:
         host.boot()
-    wait(site.active, "the restored service")
+    retry_until("the restored service", site.active)

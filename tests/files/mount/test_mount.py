@@ -24,9 +24,10 @@ from mount_model import TwoMounts
 
 from lonely_files import LonelyFiles
 from totemd.cli.ctl import main
-from totemd.cli.developer.demo_cluster import Cluster
 from totemd.client import blocking, open_files
 from totemd.client.files import set_limits
+from totemd_lab.configuration import RingSettings
+from totemd_lab.loopback import LoopbackCluster
 from totemd_lab.requirements import refuse, require_mounts
 from totemd_lab.waiting import wait_until
 
@@ -90,9 +91,10 @@ def end(process):
 
 
 @pytest.fixture(scope="module")
-def nodes(_needs):
-    with Cluster() as cluster, ExitStack() as running:
-        nodes = [Node(daemon, daemon.socket.parents[2]) for daemon in cluster.daemons]
+def nodes(_needs, tmp_path_factory):
+    with LoopbackCluster(tmp_path_factory.mktemp("m")) as cluster, ExitStack() as running:
+        cluster.configure_by_hand(3, RingSettings(token_ms=1000, token_coefficient_ms=0))
+        nodes = [Node(daemon, daemon.socket.parents[2]) for daemon in cluster.nodes]
         for node in nodes:
             node.daemon.start()
         for node in nodes:

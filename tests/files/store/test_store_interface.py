@@ -35,7 +35,7 @@ from totemd.files.store.locks import requests as lock_requests
 from totemd.files.store.reads import requests as read_requests
 from totemd.ipc.native.arguments import BadRequest
 from totemd.node.reporting.status import _protection
-from totemd_lab.machines import wait_until
+from totemd_lab.waiting import wait_for
 
 pytestmark = [pytest.mark.gate, pytest.mark.slow, pytest.mark.realtime]
 
@@ -492,7 +492,7 @@ def test_a_leak_is_named_and_leaves_room_for_other_processes(tmp_path, monkeypat
         monkeypatch.setattr("totemd.host.connection_holders._program", lambda _: "")
         assert lonely.store.connection_usage().program == "leak"
         stack.close()
-        wait_until(lambda: not lonely.store.connection_usage().open, 30, "the connections to close")
+        wait_for("the connections to close", lambda: not lonely.store.connection_usage().open, 30)
 
 
 def test_secrets_require_an_encrypted_ring(files, tmp_path):

@@ -11,7 +11,7 @@ import pytest
 from totemd.client import CannotConnect, open_files
 from totemd.ipc.native.frames import encode_frame
 from totemd.testing import Cluster
-from totemd_lab.machines import wait_until
+from totemd_lab.waiting import wait_for
 
 pytestmark = [pytest.mark.slow, pytest.mark.realtime]
 
@@ -38,7 +38,7 @@ def test_a_watch_from_the_status_version_gets_a_write_that_was_in_flight(cluster
         before = files.put("/a", b"old")
         with alone(cluster):
             written = pool.submit(writer.put, "/a", b"newer")
-            wait_until(lambda: files.status()["applied"] > before, 10, "the write is applied")
+            wait_for("the write is applied", lambda: files.status()["applied"] > before, 10)
             status = files.status()
             assert (status["version"], status["bytes"], files.get("/a").data) == (before, 3, b"old")
         version = written.result()

@@ -2,48 +2,43 @@
 
 import os
 import shutil
-import signal
 import subprocess
 import time
-from contextlib import ExitStack, closing, suppress
+from contextlib import ExitStack, suppress
 
 import pytest
 
-from store_process import StoreProcess
 from totemd.client import CannotConnect, Refused, open_files
 from totemd.client.blocking import connect
 from totemd.ha.core.documents import decode, encode
 from totemd.ha.core.model import DEFINITIONS, ROOT, Definition, Resources
-from totemd_lab.machines import Machines, cluster_of, settled, ticket, wait_until
+from totemd_lab.loopback import settled, ticket, wait_writable
+from totemd_lab.waiting import wait_for
 
 pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.forked]
 
 
 class Site:
-    def __init__(self, machines, opened):
-        self.machines, self.opened, self.stores = machines, opened, {}
-
-    def start_store(self, host):
-        store = self.stores[host] = self.opened.enter_context(closing(StoreProcess(host.socket, host.directory / "f")))
-        return store
+    def __init__(self, lab, opened):
+        self.lab, self.opened = lab, opened
 
     def files(self, host):
-        wait_until(self.stores[host].is_writable, 60, f"the files on {host.name} are writable")
-        return self.opened.enter_context(open_files(self.stores[host].socket))
+        wait_writable([host.store], 60)
+        return self.opened.enter_context(open_files(host.store.socket))
 
     def create(self, *names):
-        hosts = cluster_of(self.machines, *names)
+        hosts = self.lab.form(*names)
         for host in hosts:
-            self.start_store(host)
+            host.store.start()
         return hosts
 
     def power_off(self, host):
-        self.stores[host].process.kill()
-        host.stop(signal.SIGKILL)
+        host.store.kill()
+        host.kill()
 
 
 def store_option(host):
-    return "--files-socket", str(host.directory / "f/run/files.sock")
+    return "--files-socket", str(host.store.socket)
 
 
 def tree_of(files):
@@ -51,10 +46,9 @@ def tree_of(files):
 
 
 @pytest.fixture
-def site(tmp_path_factory):
-    with closing(Machines(tmp_path_factory.mktemp("b"))) as machines, ExitStack() as opened:
-        yield Site(machines, opened)
-        print(machines.log_tails())
+def site(lab):
+    with ExitStack() as opened:
+        yield Site(lab, opened)
 
 
 def test_a_killed_restore_is_completed_by_the_same_command(site, tmp_path):
@@ -76,11 +70,11 @@ def test_a_killed_restore_is_completed_by_the_same_command(site, tmp_path):
     # A recovery numbers its tokens by the clock.
     time.sleep(1)
 
-    new = site.machines.add("new", 5)
+    new = site.lab.add("new", 5)
     restore = "restore", backup, "--node-name", "new", "--address", new.address, *new.files, *store_option(new)
     assert "Start both daemons" in new.run(*restore, status=3)
     new.start()
-    site.start_store(new)
+    new.store.start()
     files = site.files(new)
 
     with files.lock("early") as early:
@@ -90,8 +84,8 @@ def test_a_killed_restore_is_completed_by_the_same_command(site, tmp_path):
         with suppress(Refused):
             return files.stat("/0")
 
-    with subprocess.Popen(new.command(*restore)) as killed:
-        wait_until(has_begun, 60, "the upload has begun")
+    with subprocess.Popen(new.command("cluster", *restore)) as killed:
+        wait_for("the upload has begun", has_begun, 60)
         killed.kill()
     if (new.state / "restoring").exists():
         new.run(*restore)
@@ -111,14 +105,14 @@ def test_import_reserves_an_id_for_a_host_that_has_not_joined_yet(site, tmp_path
     site.power_off(hake)
     site.power_off(ling)
 
-    first, stranger, late = (site.machines.add(name, number) for number, name in enumerate(("a", "b", "c"), 5))
+    first, stranger, late = (site.lab.add(name, number) for number, name in enumerate(("a", "b", "c"), 5))
     first.name, late.name = "ling", "hake"
-    site.machines.create(first)
+    site.lab.create(first)
     monkeypatch.setenv("TOTEMD_SOCKET", str(first.socket))
-    store = site.start_store(first)
+    first.store.start()
     files = site.files(first)
     subprocess.run(
-        [first.python, "-m", "totemd.cli.ctl", "files", "--socket", store.socket, "import", backup], check=True
+        [first.python, "-m", "totemd.cli.ctl", "files", "--socket", first.store.socket, "import", backup], check=True
     )
     stranger.join(ticket(first))
     late.join(ticket(first))
@@ -136,8 +130,8 @@ def test_recovery_overcomes_wait_for_all_and_a_fixed_number_of_expected_votes(si
     for host in (ling, tope, hake):
         site.power_off(host)
     hake.start()
-    site.start_store(hake)
-    wait_until(lambda: "any writes" in hake.run("recover", *store_option(hake), status=None), 30, "hake has started")
+    hake.store.start()
+    wait_for("hake has started", lambda: "any writes" in hake.run("recover", *store_option(hake), status=None), 30)
     assert "its host is up" in hake.run(
         "recover", "--yes", "--powered-off", "--tokens-above", str(2**52), *store_option(hake)
     )
@@ -154,25 +148,25 @@ def test_empty_stores_give_up_the_only_replica_only_in_a_recovery(site, names):
     old_version = site.files(tope).put("/before", b"x")
     site.power_off(tope)
     for host in survivors:
-        site.stores[host].close()
-        shutil.rmtree(host.directory / "f/state")
-    wait_until(lambda: len(hake.status()["members"]) == len(survivors), 30, "tope is absent")
+        host.store.stop()
+        shutil.rmtree(host.store.state)
+    wait_for("tope is absent", lambda: len(hake.status()["members"]) == len(survivors), 30)
     if len(survivors) == 1:
         hake.run("expected", "1", "--yes")
     for host in survivors:
-        site.start_store(host)
+        host.store.start()
 
     def are_empty():
         with suppress(CannotConnect, OSError):
-            return all(site.stores[host].status()["reason"] == "no_store" for host in survivors)
+            return all(host.store.status()["reason"] == "no_store" for host in survivors)
 
-    wait_until(are_empty, 30, "the stores have found no files")
+    wait_for("the stores have found no files", are_empty, 30)
     refusal = hake.run("remove", "tope", status=1)
     assert "tope may have the only one" in refusal
-    wait_until(are_empty, 30, "the stores are still empty")
+    wait_for("the stores are still empty", are_empty, 30)
 
     advice = *refusal.partition("run: totemctl cluster ")[2].partition(".")[0].split(), *store_option(hake)
-    wait_until(lambda: "all shared files" in hake.run(*advice, status=None), 30, "the preview names the loss")
+    wait_for("the preview names the loss", lambda: "all shared files" in hake.run(*advice, status=None), 30)
     assert ("unless another survivor" in hake.run(*advice, status=None)) == (len(survivors) > 1)
     assert "creating empty shared files" in hake.run(*advice, "--yes", "--powered-off")
     settled(survivors)
@@ -181,4 +175,4 @@ def test_empty_stores_give_up_the_only_replica_only_in_a_recovery(site, names):
         files = site.files(host)
         assert files.put(f"/{host.name}", b"x") > old_version
         assert "/before" not in tree_of(files)
-    wait_until(lambda: len(files.status()["copies"]) == len(survivors), 30, "each survivor has a replica")
+    wait_for("each survivor has a replica", lambda: len(files.status()["copies"]) == len(survivors), 30)

@@ -1,28 +1,18 @@
 """R06 with real daemons on loopback: kill -9 either side of a join at each protocol step, then retry."""
 
 import select
-import signal
 import socket
 import subprocess
 import threading
-from collections.abc import Callable, Iterator
+from collections.abc import Callable
 
 import pytest
 
 from totemd.managed.join.ticket import Ticket, parse_ticket
-from totemd_lab.machines import Machines, cluster_of, settled, ticket, wait_until
+from totemd_lab.loopback import LoopbackCluster, settled, ticket
+from totemd_lab.waiting import wait_for
 
 pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.forked]
-
-
-@pytest.fixture
-def machines(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Machines]:
-    # Short, because a Unix socket path is limited to 107 bytes.
-    made = Machines(tmp_path_factory.mktemp("m"))
-    try:
-        yield made
-    finally:
-        made.close()
 
 
 class Relay:
@@ -78,23 +68,23 @@ PIECES = 13
 """Number of chunks that the relay sees during a join: the TLS handshake and each message."""
 
 
-def test_r06_the_joiner_dies_at_every_step(machines: Machines) -> None:
+def test_r06_the_joiner_dies_at_every_step(lab: LoopbackCluster) -> None:
     """The member keeps its quorum and votes after each kill -9, and a retry with the same ticket succeeds."""
-    [hake] = cluster_of(machines, "hake")
-    ling = machines.add("ling", 2)
+    [hake] = lab.form("hake")
+    ling = lab.add("ling", 2)
     text = ticket(hake)
     contact = parse_ticket(text).contacts[0]
     for step in range(1, PIECES):
         relay = Relay(contact, step)
         joins = subprocess.Popen(
-            ling.command(*ling.join_words(through(relay, text))),
+            ling.command("cluster", *ling.join_words(through(relay, text))),
             stdin=subprocess.DEVNULL, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL,
         )  # fmt: skip
         relay.start(joins.kill)
         joins.wait(20)
         relay.close()
         ling.adopt()
-        if ling.running:
+        if ling.running():
             break
         assert relay.pieces > step, "it ended before"
         status = hake.status()
@@ -105,15 +95,15 @@ def test_r06_the_joiner_dies_at_every_step(machines: Machines) -> None:
     settled([hake, ling])
 
 
-def test_r06_the_member_dies_at_every_step(machines: Machines) -> None:
+def test_r06_the_member_dies_at_every_step(lab: LoopbackCluster) -> None:
     """After each kill -9 the only member restarts quorate and remembers the ticket, so a retry succeeds."""
-    [hake] = cluster_of(machines, "hake")
-    ling = machines.add("ling", 2)
+    [hake] = lab.form("hake")
+    ling = lab.add("ling", 2)
     text = ticket(hake)
     contact = parse_ticket(text).contacts[0]
     for step in (4, 7):
         relay = Relay(contact, step)
-        relay.start(lambda: hake.signal(signal.SIGKILL))
+        relay.start(hake.kill)
         words = ling.join_words(through(relay, text), "--timeout", "0")
         # Replace --start with --no-start (the last one would win), so that no daemon runs yet.
         ling.run(*[word for word in words if word not in ("--start", ling.start_command)], "--no-start", status=None)
@@ -121,10 +111,10 @@ def test_r06_the_member_dies_at_every_step(machines: Machines) -> None:
         if relay.pieces <= step:
             # The resumed join got the lost reply immediately, which takes fewer messages.
             break
-        wait_until(lambda: not hake.running, 5, "it was killed")
+        wait_for("it was killed", lambda: not hake.running(), 5)
         hake.start()
-        wait_until(lambda: (found := hake.status()) and found["quorate"], 15, hake.log_tail())
+        wait_for(hake.log_tail(), lambda: (found := hake.status()) and found["quorate"], 15)
         assert hake.status()["votes"]["expected"] == 1
     ling.join(text)
     settled([hake, ling])
-    assert [node["nodeid"] for node in hake.ctl("nodes")["nodes"]] == [1, 2]
+    assert [node["nodeid"] for node in hake.json("nodes")["nodes"]] == [1, 2]

@@ -3,14 +3,12 @@
 import base64
 import json
 import os
-import signal
 import socket
 import subprocess
 import time
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
 from dataclasses import replace
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -23,49 +21,35 @@ from totemd.managed.join.messages import Hello, Refused, Report, Reservation, de
 from totemd.managed.join.probe import ProbeOrder
 from totemd.managed.join.ticket import Ticket, parse_ticket
 from totemd.seal.keys import KeyRing
-from totemd_lab.machines import Machine, Machines, cluster_of, settled, ticket, wait_until
+from totemd_lab.loopback import LoopbackCluster, LoopbackNode, settled, ticket
+from totemd_lab.waiting import wait_for
 
 pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.forked]
 
 
-@pytest.fixture
-def machines(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Machines]:
-    # Short, because a Unix socket path is limited to 107 bytes.
-    made = Machines(tmp_path_factory.mktemp("m"))
-    try:
-        yield made
-    finally:
-        made.close()
-
-
 @pytest.fixture(scope="module")
-def one(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Machines]:
+def one(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LoopbackCluster]:
     """A shared single-node cluster (hake). Its tests attempt only rejected operations, except for the last test."""
-    made = Machines(tmp_path_factory.mktemp("o"))
-    try:
+    with LoopbackCluster(tmp_path_factory.mktemp("o")) as made:
         made.create(made.add("hake", 1), token_ms=2000)
         yield made
-    finally:
-        made.close()
 
 
-def unmoved(machines: list[Machine]) -> list[Any]:
+def unmoved(hosts: list[LoopbackNode]) -> list[Any]:
     """Snapshot the state that a non-member must not affect: votes, members and configuration."""
-    return [(machine.status()["votes"], machine.members()) for machine in machines] + [
-        machine.config.read_bytes() for machine in machines
-    ]
+    return [(host.status()["votes"], host.members()) for host in hosts] + [host.config.read_bytes() for host in hosts]
 
 
-def no_ring_formed(machines: list[Machine], logged_before: list[int]) -> None:
+def no_ring_formed(hosts: list[LoopbackNode], logged_before: list[int]) -> None:
     """Assert that no ring formed after the given log offsets, unless an overloaded host lost the token."""
-    for machine, before in zip(machines, logged_before, strict=True):
-        news = machine.log.read_text()[before:]
+    for host, before in zip(hosts, logged_before, strict=True):
+        news = host.log.read_text()[before:]
         assert " formed: " not in news or "the token was lost" in news, news
 
 
-def test_hosts_join_at_once_with_one_ticket(machines: Machines) -> None:
-    hake, late, *hosts = [machines.add(f"host{number}", number) for number in range(1, 7)]
-    machines.create(hake)
+def test_hosts_join_at_once_with_one_ticket(lab: LoopbackCluster) -> None:
+    hake, late, *hosts = [lab.add(f"host{number}", number) for number in range(1, 7)]
+    lab.create(hake)
     shared = ticket(hake, "--uses", str(len(hosts)))
     with ThreadPoolExecutor(len(hosts)) as pool:
         list(pool.map(lambda host: host.join(shared), hosts))
@@ -77,22 +61,22 @@ def test_hosts_join_at_once_with_one_ticket(machines: Machines) -> None:
     assert "cannot be combined" in hake.run("invite", "--uses", "2", "--node-name", "cod", status=64)
 
 
-def test_cluster_lifecycle(machines: Machines) -> None:
-    hake, ling = machines.add("hake", 1), machines.add("ling", 2)
-    machines.create(hake, token_ms=2000)
+def test_cluster_lifecycle(lab: LoopbackCluster) -> None:
+    hake, ling = lab.add("hake", 1), lab.add("ling", 2)
+    lab.create(hake, token_ms=2000)
     first = ticket(hake)
     hake.run("create", "sea", *hake.files, status=1)
     assert "node 2 (ling) of sea" in ling.join(first)
     settled([hake, ling])
-    tope = machines.add("tope", 3)
+    tope = lab.add("tope", 3)
     assert json.loads(tope.join(ticket(hake, "--node-name", "tope"), "--json").splitlines()[-1])["nodeid"] == 3
     settled([hake, ling, tope])
-    for machine in (hake, ling, tope):
-        assert [file.stat().st_mode & 0o777 for file in (machine.key, machine.state / "identity")] == [0o600, 0o600]
+    for host in (hake, ling, tope):
+        assert [file.stat().st_mode & 0o777 for file in (host.key, host.state / "identity")] == [0o600, 0o600]
 
     # Rejected requests change nothing.
     before = unmoved([hake, ling, tope])
-    pike = machines.add("pike", 4)
+    pike = lab.add("pike", 4)
     assert "has been used" in pike.join(first, status=1)
     assert "is this node" in hake.run("remove", "hake", status=1)
     assert "is currently a member" in hake.run("remove", "tope", status=1)
@@ -104,17 +88,17 @@ def test_cluster_lifecycle(machines: Machines) -> None:
 
     # R09, R08: a node removed while offline restarts with its old state and does not affect the others.
     tope.stop()
-    wait_until(lambda: len(hake.status()["members"]) == 2, 20, hake.log_tail())
+    wait_for(hake.log_tail(), lambda: len(hake.status()["members"]) == 2, 20)
     before_key = hake.key.read_bytes()
     assert "Removed node" in hake.run("remove", "tope")
     settled([hake, ling])
-    wait_until(lambda: hake.key.read_bytes() != before_key, 10, hake.log_tail())
+    wait_for(hake.log_tail(), lambda: hake.key.read_bytes() != before_key, 10)
     assert "already removed" in hake.run("remove", "tope", status=1)
     before = unmoved([hake, ling])
-    logged_before = [len(machine.log.read_text()) for machine in (hake, ling)]
+    logged_before = [len(host.log.read_text()) for host in (hake, ling)]
     tope.start()
-    wait_until(lambda: tope.logged("was removed from the cluster"), 15, tope.log_tail())
-    wait_until(lambda: hake.logged("node 3 (tope) is refused (removed)"), 15, hake.log_tail())
+    wait_for(tope.log_tail(), lambda: tope.logged("was removed from the cluster"), 15)
+    wait_for(hake.log_tail(), lambda: hake.logged("node 3 (tope) is refused (removed)"), 15)
     time.sleep(1.0)
     status = tope.status()
     assert (status["quorate"], len(status["members"])) == (False, 1)
@@ -131,20 +115,20 @@ def test_cluster_lifecycle(machines: Machines) -> None:
     said = json.loads(tope.run("leave", "--json").splitlines()[-1])
     assert (said["nodeid"], said["ended"]) == (4, True)
     settled([hake, ling])
-    wait_until(lambda: hake.key.read_bytes() != before_key, 10, hake.log_tail())
+    wait_for(hake.log_tail(), lambda: hake.key.read_bytes() != before_key, 10)
     assert not hake.logged("non-primary")
 
     # Creating another cluster on the same multicast address only warns: the keys keep the clusters separate.
     group = hake.config.read_text().partition("mcastaddr: ")[2].split()[0]
-    options = ["--address", pike.address, "--mcast-addr", group, "--mcast-port", str(machines.port), *pike.files]
+    options = ["--address", pike.address, "--mcast-addr", group, "--mcast-port", str(lab.port), *pike.files]
     assert f"sending to {group}" in pike.run("create", "lake", *options)
 
 
-def tope_joins_again(tope: Machine, hake: Machine) -> str:
+def tope_joins_again(tope: LoopbackNode, hake: LoopbackNode) -> str:
     """Attempt a join on an existing node whose daemon appears to be stopped. Return the error output."""
     words = [word for word in tope.join_words(ticket(hake)) if word]
     done = subprocess.run(
-        [*tope.command(*words), "--socket", str(tope.directory / "no.sock")],
+        [*tope.command("cluster", *words), "--socket", str(tope.directory / "no.sock")],
         capture_output=True,
         text=True,
         check=False,
@@ -153,10 +137,10 @@ def tope_joins_again(tope: Machine, hake: Machine) -> str:
     return done.stderr
 
 
-def test_remove_by_force_and_without_quorum(machines: Machines) -> None:
-    hake, ling = cluster_of(machines, "hake", "ling")
-    ling.stop(signal.SIGKILL)
-    wait_until(lambda: not hake.status()["quorate"], 15, hake.log_tail())
+def test_remove_by_force_and_without_quorum(lab: LoopbackCluster) -> None:
+    hake, ling = lab.form("hake", "ling")
+    ling.kill()
+    wait_for(hake.log_tail(), lambda: not hake.status()["quorate"], 15)
     before = hake.config.read_bytes()
     for words in (["remove", "ling"], ["leave"], ["invite"]):
         assert "no quorum" in hake.run(*words, status=2)
@@ -166,58 +150,58 @@ def test_remove_by_force_and_without_quorum(machines: Machines) -> None:
     lost = hake.log.read_text().count("non-primary")
     assert "Removed node" in hake.run("remove", "ling", "--force")
     settled([hake])
-    wait_until(lambda: not ling.running, 10, ling.log_tail())
+    wait_for(ling.log_tail(), lambda: not ling.running(), 10)
     # The node gave up its votes before leaving; otherwise one of two nodes could not have removed the other.
     assert hake.log.read_text().count("non-primary") == lost
     # Even if it is restarted immediately, it is no longer a member.
     ling.start()
     # It knows of its removal if that version reached it in time; otherwise the cluster tells it now.
     refusals = ("this host was taken out of the cluster", "was removed from the cluster")
-    wait_until(lambda: any(map(ling.logged, refusals)), 15, ling.log_tail())
+    wait_for(ling.log_tail(), lambda: any(map(ling.logged, refusals)), 15)
     assert hake.is_settled(1)
 
 
-def two_node(machine: Machine) -> None:
+def two_node(host: LoopbackNode) -> None:
     """Enable two_node, so that one of two nodes has quorum."""
-    text = machine.run("config", "show").replace("quorum {\n", "quorum {\n    two_node: 1\n", 1)
-    machine.run("config", "apply", "-", text=text)
+    text = host.run("config", "show").replace("quorum {\n", "quorum {\n    two_node: 1\n", 1)
+    host.run("config", "apply", "-", text=text)
 
 
-def test_a_third_node_replaces_a_dead_one_of_two(machines: Machines) -> None:
+def test_a_third_node_replaces_a_dead_one_of_two(lab: LoopbackCluster) -> None:
     """At no step does the survivor's quorum, or the next cold start, depend on the dead node."""
-    hake, ling = cluster_of(machines, "hake", "ling")
+    hake, ling = lab.form("hake", "ling")
     two_node(hake)
-    ling.stop(signal.SIGKILL)
-    wait_until(lambda: len(hake.status()["members"]) == 1, 15, hake.log_tail())
-    tope = machines.add("tope", 3)
+    ling.kill()
+    wait_for(hake.log_tail(), lambda: len(hake.status()["members"]) == 1, 15)
+    tope = lab.add("tope", 3)
     tope.join(ticket(hake))
-    wait_until(lambda: tope.status()["votes"]["expected"] == 3 and tope.status()["quorate"], 20, tope.log_tail())
+    wait_for(tope.log_tail(), lambda: tope.status()["votes"]["expected"] == 3 and tope.status()["quorate"], 20)
     assert not hake.logged("non-primary")
     assert "two_node" not in hake.run("config", "show")
     assert "two_node is now disabled" in hake.run("config", "history")
 
-    for machine in (hake, tope):
-        machine.stop(signal.SIGKILL)
-    for machine in (hake, tope):
-        machine.start()
-    wait_until(lambda: all(m.status() and m.status()["quorate"] for m in (hake, tope)), 20, machines.log_tails())
+    for host in (hake, tope):
+        host.kill()
+    for host in (hake, tope):
+        host.start()
+    wait_for(lab.describe(), lambda: all(m.status() and m.status()["quorate"] for m in (hake, tope)), 20)
 
     assert "two_node: 1" in hake.run("remove", "ling")
     settled([hake, tope])
     two_node(tope)
-    tope.stop(signal.SIGKILL)
-    wait_until(lambda: len(hake.status()["members"]) == 1, 15, hake.log_tail())
+    tope.kill()
+    wait_for(hake.log_tail(), lambda: len(hake.status()["members"]) == 1, 15)
     assert hake.status()["quorate"]
 
 
-def test_the_last_node_cannot_leave(one: Machines) -> None:
-    hake = one.all["hake"]
+def test_the_last_node_cannot_leave(one: LoopbackCluster) -> None:
+    hake = one.node("hake")
     assert "only voting node" in hake.run("leave", status=1)
     assert hake.is_settled(1)
 
 
-def test_invalid_tickets(one: Machines) -> None:
-    hake, ling = one.all["hake"], one.add("rudd", 2)
+def test_invalid_tickets(one: LoopbackCluster) -> None:
+    hake, ling = one.node("hake"), one.add("rudd", 2)
     right = parse_ticket(ticket(hake))
     before = unmoved([hake])
 
@@ -253,8 +237,8 @@ def test_invalid_tickets(one: Machines) -> None:
     assert not ling.config.exists()
 
 
-def test_r07_duplicates(one: Machines) -> None:
-    hake, pike = one.all["hake"], one.add("pike", 2)
+def test_r07_duplicates(one: LoopbackCluster) -> None:
+    hake, pike = one.node("hake"), one.add("pike", 2)
     before = unmoved([hake])
     text = ticket(hake)
     for more, told in (
@@ -267,9 +251,9 @@ def test_r07_duplicates(one: Machines) -> None:
     assert unmoved([hake]) == before
 
 
-def test_a_blocked_network_path_is_reported(one: Machines) -> None:
+def test_a_blocked_network_path_is_reported(one: LoopbackCluster) -> None:
     """The joiner's port is in use, as if by a daemon. Connectivity cannot be verified, so nothing changes."""
-    hake, ling = one.all["hake"], one.add("cod", 2)
+    hake, ling = one.node("hake"), one.add("cod", 2)
     before = unmoved([hake])
     with socket.socket(socket.AF_INET, socket.SOCK_DGRAM) as taken:
         taken.bind((ling.address, one.port))
@@ -277,25 +261,25 @@ def test_a_blocked_network_path_is_reported(one: Machines) -> None:
     assert unmoved([hake]) == before
 
 
-def test_create_rejects_bad_input_and_supports_a_dry_run(tmp_path: Path) -> None:
-    machine = Machine(tmp_path, "hake", 1)
-    options = ["--address", "127.0.0.1", *machine.files]
-    assert "has 17 characters; at most 15" in machine.run("create", "YOUR-CLUSTER-NAME", *options, status=1)
-    assert "invalid cluster name" in machine.run("create", "sea_1", *options, status=1)
-    assert "no interface has" in machine.run("create", "sea", "--address", "192.0.2.77", *machine.files, status=1)
-    machine.run("create", "sea", "--votes", "0", *options, status=64)
-    shown = machine.run("create", "sea", "--dry-run", *options)
+def test_create_rejects_bad_input_and_supports_a_dry_run(lab: LoopbackCluster) -> None:
+    host = lab.add("hake", 1)
+    options = ["--address", "127.0.0.1", *host.files]
+    assert "has 17 characters; at most 15" in host.run("create", "YOUR-CLUSTER-NAME", *options, status=1)
+    assert "invalid cluster name" in host.run("create", "sea_1", *options, status=1)
+    assert "no interface has" in host.run("create", "sea", "--address", "192.0.2.77", *host.files, status=1)
+    host.run("create", "sea", "--votes", "0", *options, status=64)
+    shown = host.run("create", "sea", "--dry-run", *options)
     assert "cluster_name: sea" in shown
-    assert not machine.config.exists()
-    assert not machine.state.exists()
-    said = json.loads(machine.run("create", "x", "--transport", "udpu", *options, "--json"))
+    assert not host.config.exists()
+    assert not host.state.exists()
+    said = json.loads(host.run("create", "x", "--transport", "udpu", *options, "--json"))
     assert (said["nodeid"], said["warnings"]) == (1, [])
-    assert "is already a node" in machine.run("create", "sea", *options, status=1)
+    assert "is already a node" in host.run("create", "sea", *options, status=1)
 
 
-def test_bad_clients_on_the_join_port_do_not_block_a_join(one: Machines) -> None:
+def test_bad_clients_on_the_join_port_do_not_block_a_join(one: LoopbackCluster) -> None:
     """Slow, idle, oversized and malformed requests, with and without TLS, are cut off while a node joins."""
-    hake, ling = one.all["hake"], one.add("ling", 2)
+    hake, ling = one.node("hake"), one.add("ling", 2)
     text = ticket(hake)
     known = parse_ticket(text)
     contact = known.contacts[0]
@@ -325,15 +309,15 @@ def test_bad_clients_on_the_join_port_do_not_block_a_join(one: Machines) -> None
     assert base64.b64encode(known.secret).decode() not in hake.log.read_text()
 
 
-def keys_of(machine: Machine) -> set[bytes]:
+def keys_of(host: LoopbackNode) -> set[bytes]:
     """Return all secrets in the node's key file."""
-    return {key.secret for key in KeyRing.parse(machine.key.read_bytes()).all()}
+    return {key.secret for key in KeyRing.parse(host.key.read_bytes()).all()}
 
 
-def test_a_node_never_gets_a_key_from_before_it_joined(machines: Machines) -> None:
+def test_a_node_never_gets_a_key_from_before_it_joined(lab: LoopbackCluster) -> None:
     """Checked right after a key rotation, after the next one, and after catching up with a missed one."""
-    hake, ling, tope = (machines.add(name, number) for number, name in enumerate(("hake", "ling", "tope"), 1))
-    machines.create(hake, token_ms=2000)
+    hake, ling, tope = (lab.add(name, number) for number, name in enumerate(("hake", "ling", "tope"), 1))
+    lab.create(hake, token_ms=2000)
     tope.join(ticket(hake))
     settled([hake, tope])
     before = keys_of(hake)
@@ -342,9 +326,9 @@ def test_a_node_never_gets_a_key_from_before_it_joined(machines: Machines) -> No
     settled([hake, ling, tope])
     assert not keys_of(ling) & before
     hake.run("rotate-key")
-    wait_until(lambda: len(keys_of(ling)) == 2, 15, ling.log_tail())
+    wait_for(ling.log_tail(), lambda: len(keys_of(ling)) == 2, 15)
     ling.stop()
-    wait_until(lambda: len(hake.status()["members"]) == 2, 15, hake.log_tail())
+    wait_for(hake.log_tail(), lambda: len(hake.status()["members"]) == 2, 15)
     hake.run("rotate-key")
     ling.start()
     settled([hake, ling, tope])
@@ -355,9 +339,9 @@ def test_a_node_never_gets_a_key_from_before_it_joined(machines: Machines) -> No
     assert before < keys_of(tope)
 
 
-def test_an_aborted_join_leaves_the_joiner_without_a_valid_key(machines: Machines) -> None:
-    hake = machines.add("hake", 1)
-    machines.create(hake, token_ms=2000)
+def test_an_aborted_join_leaves_the_joiner_without_a_valid_key(lab: LoopbackCluster) -> None:
+    hake = lab.add("hake", 1)
+    lab.create(hake, token_ms=2000)
     text = ticket(hake)
     known = parse_ticket(text)
     before_key = hake.key.read_bytes()
@@ -372,18 +356,18 @@ def test_an_aborted_join_leaves_the_joiner_without_a_valid_key(machines: Machine
         reservation = eve.say(Report((), proofs))
         assert isinstance(reservation, Reservation)
         assert KeyRing.parse(before_key).sending.secret not in reservation.keys
-    wait_until(lambda: hake.key.read_bytes() != before_key, 15, hake.log_tail())
-    wait_until(lambda: "eve" not in hake.config.read_text(), 5, hake.log_tail())
+    wait_for(hake.log_tail(), lambda: hake.key.read_bytes() != before_key, 15)
+    wait_for(hake.log_tail(), lambda: "eve" not in hake.config.read_text(), 5)
     assert [(node["nodeid"], node["state"]) for node in hake.ask("nodes", "--all")["nodes"]] == [(1, "member")]
     # The ticket still works.
-    ling = machines.add("ling", 2)
+    ling = lab.add("ling", 2)
     ling.run(*ling.join_words(text))
     ling.adopt()
     settled([hake, ling])
 
 
-def test_a_joiner_must_prove_that_it_reached_the_members(one: Machines) -> None:
-    hake = one.all["hake"]
+def test_a_joiner_must_prove_that_it_reached_the_members(one: LoopbackCluster) -> None:
+    hake = one.node("hake")
     before = unmoved([hake])
     known = parse_ticket(ticket(hake))
     with RawJoiner(known.contacts[0]) as eve:
@@ -394,18 +378,18 @@ def test_a_joiner_must_prove_that_it_reached_the_members(one: Machines) -> None:
     assert unmoved([hake]) == before
 
 
-def test_a_join_cannot_be_hijacked(machines: Machines) -> None:
+def test_a_join_cannot_be_hijacked(lab: LoopbackCluster) -> None:
     """A valid ticket and a joining node's world-readable configuration are not enough to impersonate it.
 
     The impostor gets no key and cannot undo the join: the real node's daemon starts, and its vote counts.
     """
-    hake, ling = machines.add("hake", 1), machines.add("ling", 2)
-    machines.create(hake, token_ms=2000)
+    hake, ling = lab.add("hake", 1), lab.add("ling", 2)
+    lab.create(hake, token_ms=2000)
     used = ticket(hake)
     words = ling.join_words(used)
     at = words.index("--start")
     ling.run(*words[:at], "--no-start", *words[at + 2 :])
-    wait_until(lambda: "joining_votes" in hake.config.read_text(), 5, hake.log_tail())
+    wait_for(hake.log_tail(), lambda: "joining_votes" in hake.config.read_text(), 5)
     before = unmoved([hake])
     node = configuration_of(hake).node(2)
     assert node is not None
@@ -424,22 +408,22 @@ def test_a_join_cannot_be_hijacked(machines: Machines) -> None:
     settled([hake, ling])
 
 
-def test_a_voting_member_is_no_longer_marked_as_joining(machines: Machines) -> None:
+def test_a_voting_member_is_no_longer_marked_as_joining(lab: LoopbackCluster) -> None:
     """This holds even if no command waited for the join, so that a later join cannot overwrite the node's files."""
-    hake, ling = machines.add("hake", 1), machines.add("ling", 2)
-    machines.create(hake, token_ms=2000)
+    hake, ling = lab.add("hake", 1), lab.add("ling", 2)
+    lab.create(hake, token_ms=2000)
     words = ling.join_words(ticket(hake))
     at = words.index("--start")
     ling.run(*words[:at], "--no-start", *words[at + 2 :])
     assert (ling.state / "joining").exists()
     ling.start()
     settled([hake, ling])
-    wait_until(lambda: not (ling.state / "joining").exists(), 5, ling.log_tail())
+    wait_for(ling.log_tail(), lambda: not (ling.state / "joining").exists(), 5)
 
 
-def configuration_of(machine: Machine) -> Configuration:
+def configuration_of(host: LoopbackNode) -> Configuration:
     """Load the host's world-readable configuration."""
-    text = machine.config.read_text()
+    text = host.config.read_text()
     return load(
-        text, file="corosync.conf", resolve=lambda name, version: [], local_addresses=[], local_override=machine.name
+        text, file="corosync.conf", resolve=lambda name, version: [], local_addresses=[], local_override=host.name
     )

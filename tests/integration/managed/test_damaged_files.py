@@ -8,16 +8,16 @@ import os
 import random
 import shlex
 import subprocess
-from contextlib import ExitStack, closing, contextmanager, suppress
+from contextlib import contextmanager, suppress
 from functools import partial
+from unittest.mock import patch
 
 import pytest
 
-from store_process import stores
 from totemd.client import TotemdClientError, open_files
-from totemd_lab import fork_server, waiting
 from totemd_lab.disasters.advice import steps_in
-from totemd_lab.machines import COMMAND_TIMEOUT_S, Machines, cluster_of, settled, wait_until
+from totemd_lab.loopback import settled
+from totemd_lab.waiting import wait_for, wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.forked]
 
@@ -30,22 +30,20 @@ DAMAGE = {
 }
 
 
-class Cluster:
+class DamagedNode:
     """Three nodes with stores. n3 is the one whose files are damaged."""
 
-    def __init__(self, stack, directory):
-        self.hosts = cluster_of(stack.enter_context(closing(Machines(directory))), *NAMES)
-        self.stores = stack.enter_context(stores([host.socket for host in self.hosts], directory))
-        self.host, self.store = self.hosts[-1], self.stores[-1]
-        self.store_state = directory / "f3" / "state"
+    def __init__(self, lab):
+        self.lab = lab
+        self.host = lab.form(*NAMES)[-1]
+        self.store = lab.start_stores()[-1]
         self.written = 0
         self.assert_healthy()
 
     def ctl(self, name, *words):
-        host, store = self.hosts[NAMES.index(name)], self.stores[NAMES.index(name)]
-        command = [host.python, "-m", "totemd.cli.ctl", "--socket", str(host.socket), *words]
-        environment = {**os.environ, "TOTEMD_FILES_SOCKET": str(store.socket)}
-        done = fork_server.run(command, timeout_s=COMMAND_TIMEOUT_S, environment=environment)
+        host = self.lab.node(name)
+        with patch.dict(os.environ, TOTEMD_FILES_SOCKET=str(host.store.socket)):
+            done = host.ctl(*words, check=None)
         assert "Traceback" not in done.stderr, done.stderr
         return done.returncode, done.stdout + done.stderr
 
@@ -56,7 +54,7 @@ class Cluster:
 
     def files(self):
         found = [self.host.config, self.host.key]
-        for directory in (self.host.state, self.host.state / "changes", self.store_state):
+        for directory in (self.host.state, self.host.state / "changes", self.store.state):
             found += sorted(path for path in directory.iterdir() if path.is_file() and "damaged" not in path.name)
         return found
 
@@ -65,28 +63,28 @@ class Cluster:
             self.host.stop()
             if verb != "stop":
                 self.host.start()
-                wait_until(lambda: self.host.status() or not self.host.running, 20, "the daemon answers or exits")
+                wait_for("the daemon answers or exits", lambda: self.host.status() or not self.host.running(), 20)
         else:
-            self.store.close()
+            self.store.stop()
             if verb != "stop":
                 self.store.start()
-                wait_until(self._has_store_started, 20, "the store answers or exits")
+                wait_for("the store answers or exits", self._has_store_started, 20)
 
     def _has_store_started(self):
         with suppress(TotemdClientError):
             return self.store.status()
-        return self.store.process.poll() is not None
+        return not self.store.running
 
     @contextmanager
     def stopped(self, path):
-        unit = "totemd-files" if path.is_relative_to(self.store_state) else "totemd"
+        unit = "totemd-files" if path.is_relative_to(self.store.state) else "totemd"
         self.systemctl("stop", unit)
         yield
         self.systemctl("start", unit)
 
     def repair(self, path):
         """Follow the advice of `why` if `health` fails on n3 for more than a moment."""
-        refused = not self.host.running or self.store.process.poll() is not None
+        refused = not self.host.running() or not self.store.running
         output = ""
 
         def is_decided():
@@ -98,7 +96,7 @@ class Cluster:
             faults = "different key", "cannot write", "cannot store", "may not write"
             return refused or any(fault in output for fault in faults)
 
-        wait_until(is_decided, 20, f"n3 is healthy or knows why not\n{self.host.log_tail()}")
+        wait_for(f"n3 is healthy or knows why not\n{self.host.log_tail()}", is_decided, 20)
         print(f"{path}: {output or 'healed'}")
         if refused:
             self._assert_all_agree(path, output)
@@ -111,7 +109,7 @@ class Cluster:
         assert str(path.with_name(path.name.partition("-")[0])) in output.splitlines()[0]
         assert "keygen" not in output
         expected = steps_in(output, "n3", NAMES, {})
-        log = self.store_state.with_name("log") if self.host.running else self.host.log
+        log = self.store.log if self.host.running() else self.host.log
         assert steps_in(log.read_text().splitlines()[-1], "n3", NAMES, {}) == expected
         assert set(expected) <= set(steps_in(self.ctl("n3", "health")[1], "n3", NAMES, {}))
         doctor = self.ctl("n3", "cluster", "doctor", "--seconds", "1", "--node", "n3", *self.host.files)[1]
@@ -133,11 +131,9 @@ class Cluster:
         return ""
 
     def assert_healthy(self, otherwise=lambda: None):
-        settled(self.hosts)
+        settled(self.lab.nodes)
         for name in reversed(NAMES):
-            assert waiting.wait_until(lambda name=name: self.is_healthy(name) or otherwise(), 20), self.ctl(
-                name, "health"
-            )
+            assert wait_until(lambda name=name: self.is_healthy(name) or otherwise(), 20), self.ctl(name, "health")
         with open_files(self.store.socket) as files:
             assert sum(entry.kind == "file" for entry in files.list("/", consistent=True)) == self.written
             files.put(f"/{self.written}", b"kept")
@@ -145,37 +141,36 @@ class Cluster:
 
 
 @pytest.fixture
-def cluster(tmp_path_factory):
-    with ExitStack() as stack:
-        yield Cluster(stack, tmp_path_factory.mktemp("d"))
+def damaged(lab):
+    return DamagedNode(lab)
 
 
 @pytest.mark.parametrize("damage", ["missing", *DAMAGE])
-def test_any_file_can_be_damaged(cluster, damage):
-    paths = cluster.files()
+def test_any_file_can_be_damaged(damaged, damage):
+    paths = damaged.files()
     assert {"identity", "ringid_3", "committed", "state", "files.sqlite"} <= {path.name for path in paths}
     for path in paths:
-        with cluster.stopped(path):
+        with damaged.stopped(path):
             data = path.read_bytes() if path.exists() else b""
             if damage == "missing":
                 path.unlink(missing_ok=True)
             else:
                 path.write_bytes(DAMAGE[damage](data))
-        cluster.repair(path)
-        cluster.assert_healthy()
+        damaged.repair(path)
+        damaged.assert_healthy()
 
 
 @pytest.mark.root
-def test_any_file_or_directory_can_be_unwritable(cluster):
-    directories = [cluster.host.state, cluster.host.state / "changes", cluster.store_state]
+def test_any_file_or_directory_can_be_unwritable(damaged):
+    directories = [damaged.host.state, damaged.host.state / "changes", damaged.store.state]
     try:
-        for path in (*directories, *cluster.files()):
-            with cluster.stopped(path):
+        for path in (*directories, *damaged.files()):
+            with damaged.stopped(path):
                 if path.exists():
                     subprocess.run(["chattr", "+i", path], check=True)
-            cluster.repair(path)
+            damaged.repair(path)
             # The fault shows only at the first write to that file, which may come late.
-            cluster.assert_healthy(otherwise=partial(cluster.repair, path))
+            damaged.assert_healthy(otherwise=partial(damaged.repair, path))
             subprocess.run(["chattr", "-f", "-i", path], check=False)
     finally:
-        subprocess.run(["chattr", "-Rf", "-i", cluster.host.directory, cluster.store_state], check=False)
+        subprocess.run(["chattr", "-Rf", "-i", damaged.host.directory], check=False)

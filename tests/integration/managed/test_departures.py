@@ -1,37 +1,21 @@
 """Real daemons and stores on loopback: votes, replicas and the witness change together ([JOIN-14], [MOVE-8])."""
 
-import signal
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack
 
 import pytest
 
-from store_process import stores
 from totemd.client import open_files
 from totemd.client.blocking import connect
-from totemd_lab.machines import Machines, settled, ticket, wait_until
-from totemd_lab.witness import Witness, wait_for_state
+from totemd_lab.loopback import Witness, settled, wait_for_state
+from totemd_lab.waiting import wait_for
 
 pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.forked]
 
 
 @pytest.fixture
-def start(tmp_path_factory):
+def start(lab):
     """Returns a function that starts nodes n1, n2 ... and their stores."""
-    machines = Machines(tmp_path_factory.mktemp("m"))
-
-    def start(count):
-        nodes = [machines.add(f"n{number}", number) for number in range(1, count + 1)]
-        machines.create(nodes[0], token_ms=2000)
-        for node in nodes[1:]:
-            node.join(ticket(nodes[0]))
-        settled(nodes)
-        return nodes, stack.enter_context(stores([node.socket for node in nodes], machines.directory))
-
-    with ExitStack() as stack:
-        stack.callback(machines.close)
-        stack.callback(lambda: print(machines.log_tails()))
-        yield start
+    return lambda count: (lab.form(*(f"n{number + 1}" for number in range(count)), token_ms=2000), lab.start_stores())
 
 
 def counted(store):
@@ -39,7 +23,7 @@ def counted(store):
 
 
 def assert_writes(store):
-    wait_until(store.is_writable, 20, "the files are writable")
+    wait_for("the files are writable", store.is_writable, 20)
     with open_files(store.socket) as files:
         files.put("/file", b"x")
 
@@ -67,16 +51,16 @@ def test_two_of_four_leave(start, at_once):
 
 def test_stopped_stores_hold_a_departure_up_also_after_a_restart(start):
     (first, second), replicas = start(2)
-    wait_until((second.state / "replicas").exists, 10, "the replicas are recorded")
+    wait_for("the replicas are recorded", (second.state / "replicas").exists, 10)
     before = first.config.read_text()
     for store in replicas:
-        store.close()
+        store.stop()
     second.stop()
     second.start()
     settled([first, second])
     assert "on n1, n2, run: systemctl start totemd-files" in second.run("leave", status=1)
     replicas[0].start()
-    wait_until(lambda: replicas[0].socket.exists(), 20, "the store runs")
+    wait_for("the store runs", lambda: replicas[0].socket.exists(), 20)
     assert "run: systemctl start totemd-files" in first.run("remove", "n2", "--force", status=1)
     assert first.config.read_text() == before
     replicas[1].start()
@@ -87,16 +71,16 @@ def test_stopped_stores_hold_a_departure_up_also_after_a_restart(start):
 
 def test_a_node_that_crashes_halfway_returns_and_leaves_again(start):
     (first, second), replicas = start(2)
-    replicas[0].process.send_signal(signal.SIGSTOP)
+    replicas[0].pause()
     with ThreadPoolExecutor(1) as pool:
         pool.submit(second.run, "leave", status=None)
         try:
-            wait_until(lambda: "leaving" in first.config.read_text(), 20, "the node has given up its vote")
-            second.stop(signal.SIGKILL)
-            wait_until(lambda: len(first.members()) == 1, 20, "the ring has formed")
+            wait_for("the node has given up its vote", lambda: "leaving" in first.config.read_text(), 20)
+            second.kill()
+            wait_for("the ring has formed", lambda: len(first.members()) == 1, 20)
         finally:
-            replicas[0].process.send_signal(signal.SIGCONT)
-    wait_until(lambda: replicas[0].status()["reason"] == "no_majority", 20, "the replica is missed")
+            replicas[0].resume()
+    wait_for("the replica is missed", lambda: replicas[0].status()["reason"] == "no_majority", 20)
     assert "may need the replica on n2" in first.run("remove", "n2", status=1)
     second.start()
     assert_writes(replicas[0])
@@ -109,8 +93,8 @@ def test_leaving_retires_the_witness(start):
     (first, second), replicas = start(2)
     with Witness(first.directory.parent) as witness:
         witness.enrol(first.socket, second.socket)
-        wait_until(lambda: all(store.status()["witness"] == "ready" for store in replicas), 30, "the files are covered")
-        replicas[1].close()
+        wait_for("the files are covered", lambda: all(store.status()["witness"] == "ready" for store in replicas), 30)
+        replicas[1].stop()
         wait_for_state("holding", first.socket)
         assert_writes(replicas[0])
         for node, words in (first, ["leave"]), (second, ["leave"]), (first, ["witness", "remove"]):
@@ -126,7 +110,7 @@ def test_a_removal_returns_when_the_witness_has_recorded_it(start):
     (first, second), replicas = start(2)
     with Witness(first.directory.parent) as witness:
         witness.enrol(first.socket, second.socket)
-        wait_until(lambda: all(store.status()["witness"] == "ready" for store in replicas), 30, "the files are covered")
+        wait_for("the files are covered", lambda: all(store.status()["witness"] == "ready" for store in replicas), 30)
         second.stop()
         wait_for_state("holding", first.socket)
         assert first.ask("remove", "n2")["advice"] == ""
@@ -138,10 +122,10 @@ def test_a_removal_returns_when_the_witness_has_recorded_it(start):
 def test_the_replicas_follow_the_votes(start):
     nodes, replicas = start(3)
     first = nodes[0]
-    replicas[2].close()
+    replicas[2].stop()
     assert "on n3, run: systemctl start totemd-files" in first.run("node", "set", "n2", "--votes", "0", status=1)
     nodes[1].stop()
-    wait_until(lambda: replicas[0].status()["reason"] == "no_majority", 20, "the files are read-only")
+    wait_for("the files are read-only", lambda: replicas[0].status()["reason"] == "no_majority", 20)
     assert "may need the replica on n2" in first.run("invite", "--replace", "n2", status=1)
     nodes[1].start()
     settled(nodes)

@@ -1,19 +1,17 @@
 """Types each procedure of docs/replace-node.md on real daemons and file stores on loopback."""
 
 import shlex
-import signal
 import subprocess
-from contextlib import ExitStack, closing
 from pathlib import Path
 
 import pytest
 
-from store_process import StoreProcess
 from totemd.client import open_files
 from totemd.seal.keys import KeyRing
 from totemd_lab.console import steps
-from totemd_lab.machines import COMMAND_TIMEOUT_S, Machines, cluster_of, settled, ticket, wait_until
-from totemd_lab.witness import Witness, wait_for_state
+from totemd_lab.loopback import Witness, settled, ticket, wait_for_state
+from totemd_lab.places import SLOWNESS
+from totemd_lab.waiting import wait_for
 
 pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.forked]
 
@@ -31,35 +29,33 @@ def section(title):
 class Site:
     """Hosts with file stores. It starts a store whenever systemd would."""
 
-    def __init__(self, machines, opened):
-        self.machines, self.opened = machines, opened
-        self.stores = {}
+    def __init__(self, lab):
+        self.lab = lab
         self.invitation = ""
+
+    def host(self, name):
+        """Return a host by its name in the manual, which for the spare one is not its node name."""
+        return next(host for host in self.lab.nodes if host.directory.name == name)
 
     def create(self, *names, spare_address):
         """Create a cluster with one file, and return its hosts and a spare one for the last node."""
-        nodes = cluster_of(self.machines, *names)
+        nodes = self.lab.form(*names)
         for name in names:
-            self.start_store(name)
+            self.host(name).store.start()
         self.write(names[0], "/before")
-        spare = self.machines.add("spare", spare_address)
+        spare = self.lab.add("spare", spare_address)
         # Only for the daemon's --node option, which loopback needs. `join` has to take the name from the ticket.
         spare.name = names[-1]
         return *nodes, spare
 
-    def start_store(self, name):
-        host = self.machines.all[name]
-        self.stores[name] = StoreProcess(host.socket, host.directory / "f")
-        self.opened.callback(self.stores[name].close)
-
     def power_off(self, name):
-        self.stores[name].process.kill()
-        self.machines.all[name].stop(signal.SIGKILL)
+        self.host(name).store.kill()
+        self.host(name).kill()
 
     def write(self, name, path):
         """Write a file on a host, and return the paths of all files there."""
-        wait_until(self.stores[name].is_writable, 60, f"the files on {name} are writable")
-        with open_files(self.stores[name].socket) as files:
+        wait_for(f"the files on {name} are writable", self.host(name).store.is_writable, 60)
+        with open_files(self.host(name).store.socket) as files:
             files.put(path, b"x")
             return {entry.path for entry in files.list("/") if entry.kind == "file"}
 
@@ -68,21 +64,21 @@ class Site:
             if step.command == "poweroff":
                 self.power_off(step.host)
             elif step.command == "poweron":
-                self.machines.all[step.host].start()
-                self.start_store(step.host)
+                self.host(step.host).start()
+                self.host(step.host).store.start()
             elif step.command.split()[2] in ("status", "nodes"):
-                wait_until(lambda step=step: self.prints_as_shown(step), 40, str(step))
+                wait_for(str(step), lambda step=step: self.prints_as_shown(step), 40)
             else:
                 assert self.prints_as_shown(step), step
 
     def prints_as_shown(self, step):
-        host, words = self.machines.all[step.host], shlex.split(step.command)[1:]
-        words += ["--socket", str((self.stores[step.host] if words[0] == "files" else host).socket)]
+        host, words = self.host(step.host), shlex.split(step.command)[1:]
+        words += ["--socket", str((host.store if words[0] == "files" else host).socket)]
         if words[1] == "join":
             words += ["--address", host.address, "--start", host.start_command, *host.files]
-            self.start_store(step.host)
+            self.host(step.host).store.start()
         command = [host.python, "-m", "totemd.cli.ctl", *words]
-        done = subprocess.run(command, input=self.invitation, capture_output=True, text=True, timeout=COMMAND_TIMEOUT_S)
+        done = subprocess.run(command, input=self.invitation, capture_output=True, text=True, timeout=60 * SLOWNESS)
         host.adopt()
         print(f"{step.host}# {step.command}\n{done.stdout}{done.stderr}")
         if words[1] == "invite":
@@ -91,11 +87,15 @@ class Site:
 
 
 @pytest.fixture
-def site(tmp_path_factory):
-    with closing(Machines(tmp_path_factory.mktemp("r"))) as machines, ExitStack() as opened:
-        yield Site(machines, opened)
-        print(machines.log_tails())
-        assert not any(host.logged("Traceback") for host in machines.all.values())
+def site(lab):
+    yield Site(lab)
+    assert not any(host.logged("Traceback") for host in lab.nodes)
+
+
+@pytest.fixture
+def witness(lab):
+    with Witness(lab.directory) as started:
+        yield started
 
 
 def sending_key(host):
@@ -115,20 +115,19 @@ def test_three_nodes_and_another_address(site):
 
     # The new vote and replica count, while the old host is still running and learns nothing.
     site.power_off("ling")
-    wait_until(lambda: len(spare.members()) == 2, 20, "ling is missed")
+    wait_for("ling is missed", lambda: len(spare.members()) == 2, 20)
     assert site.write("spare", "/after") == {"/before", "/after"}
     assert tope.status()["configuration"]["version"] == version
-    assert not site.stores["tope"].is_writable()
+    assert not site.host("tope").store.is_writable()
 
 
-def test_two_nodes_and_a_witness(site):
+def test_two_nodes_and_a_witness(site, witness):
     hake, ling, spare = site.create("hake", "ling", spare_address=9)
-    witness = site.opened.enter_context(Witness(site.machines.directory))
     witness.enrol(hake.socket, ling.socket)
 
     def wait_until_covered(*names):
-        wait_until(lambda: all(site.stores[name].status()["witness"] == "ready" for name in names), 30, "covered")
-        wait_for_state("ready", *(site.machines.all[name].socket for name in names))
+        wait_for("covered", lambda: all(site.host(name).store.status()["witness"] == "ready" for name in names), 30)
+        wait_for_state("ready", *(site.host(name).socket for name in names))
 
     wait_until_covered("hake", "ling")
     site.type(section("Two nodes and a witness"))
@@ -148,7 +147,7 @@ def test_two_nodes_and_the_same_address(site, monkeypatch):
     site.type(commands[:2])
     assert "totemctl cluster recover" in hake.run("invite", "--replace", "ling", status=2)
     site.type(commands[2:4])
-    monkeypatch.setenv("TOTEMD_FILES_SOCKET", str(site.stores["hake"].socket))
+    monkeypatch.setenv("TOTEMD_FILES_SOCKET", str(site.host("hake").store.socket))
     assert "totemctl cluster recover" in hake.run("invite", "--replace", "ling")
     unused = ticket(hake, "--replace", "ling")
     site.type(commands[4:])
@@ -159,6 +158,6 @@ def test_two_nodes_and_the_same_address(site, monkeypatch):
     # The old disk cannot stand in for its successor, and quorum is no longer forced.
     site.power_off("spare")
     ling.start()
-    wait_until(lambda: ling.logged("was replaced by another host"), 20, "the old host learns why it is refused")
-    wait_until(lambda: not hake.status()["quorate"], 20, "hake is alone")
+    wait_for("the old host learns why it is refused", lambda: ling.logged("was replaced by another host"), 20)
+    wait_for("hake is alone", lambda: not hake.status()["quorate"], 20)
     assert not ling.status()["quorate"]

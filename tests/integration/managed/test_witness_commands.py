@@ -1,43 +1,33 @@
 """Real daemons and a real witness on loopback: enrolment, takeover, removal and retirement."""
 
 import json
+import os
 import shutil
 import time
 from dataclasses import replace
 
 import pytest
 
-from managed_nodes import ManagedCluster, ManagedNode, wait
-from store_process import stores
-from totemd.managed.editing.nodelist import add_node
+from totemd.managed.editing.nodelist import ListedNode, add_node
 from totemd.managed.editing.witness import drop_witness
+from totemd.managed.identity import new_identity
 from totemd.managed.join.ticket import parse_ticket
 from totemd.managed.witness import ANSWER_TIMEOUT_S
-from totemd_lab.machines import Machines, cluster_of, settled, ticket, wait_until
-from totemd_lab.witness import Witness, wait_for_state
+from totemd_lab.loopback import Witness, managed_cluster, retry_until, settled, ticket, wait_for_state
+from totemd_lab.waiting import wait_for
 
 pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.forked]
 
 
 @pytest.fixture
-def machines(tmp_path_factory):
-    made = Machines(tmp_path_factory.mktemp("m"))
-    try:
-        yield made
-    finally:
-        made.close()
-        print(made.log_tails())
-
-
-@pytest.fixture
-def witness(machines):
-    with Witness(machines.directory) as started:
+def witness(lab):
+    with Witness(lab.directory) as started:
         yield started
 
 
-def test_enrolment_removal_and_retirement(machines, witness):
-    hake, ling = cluster_of(machines, "hake", "ling")
-    tope = machines.add("tope", 3)
+def test_enrolment_removal_and_retirement(lab, witness):
+    hake, ling = lab.form("hake", "ling")
+    tope = lab.add("tope", 3)
     invitation, before = hake.run("invite", "--witness"), hake.config.read_text()
 
     # A witness's ticket never admits a node, which would get the cluster's key.
@@ -77,31 +67,31 @@ def test_enrolment_removal_and_retirement(machines, witness):
     assert "has no witness" in hake.run("witness", "status", status=1)
     assert "exactly two voting nodes" in hake.run("invite", "--witness", status=1)
     witness.ctl("forget", "sea", "--yes")
-    assert witness.stop() == 0
+    witness.stop_cleanly()
 
 
-def test_takeover_a_reinstalled_witness_and_leaving(machines, witness):
-    hake, ling = cluster_of(machines, "hake", "ling")
+def test_takeover_a_reinstalled_witness_and_leaving(lab, witness):
+    hake, ling = lab.form("hake", "ling")
     witness.enrol(hake.socket, ling.socket)
-    ling.stop(9)
+    ling.kill()
     wait_for_state("holding", hake.socket)
-    wait_until(lambda: hake.status()["quorate"], 20, "the survivor has quorum")
+    wait_for("the survivor has quorum", lambda: hake.status()["quorate"], 20)
     assert "needs both nodes" in hake.run("witness", "remove", status=1)
-    hake.stop(9)
+    hake.kill()
     ling.start()
     wait_for_state("stale", ling.socket)
     assert "repeat the command with --yes" in ling.run("witness", "takeover", status=1)
     assert not ling.status()["quorate"]
     # The witness refuses for a few seconds after the holder's last request.
-    wait_until(lambda: "now holds" in ling.run("witness", "takeover", "--yes", status=None), 30, "the takeover")
-    wait_until(lambda: ling.status()["quorate"], 20, "quorum after the takeover")
+    wait_for("the takeover", lambda: "now holds" in ling.run("witness", "takeover", "--yes", status=None), 30)
+    wait_for("quorum after the takeover", lambda: ling.status()["quorate"], 20)
     hake.start()
     wait_for_state("ready", hake.socket, ling.socket)
 
     witness.kill()
     shutil.rmtree(witness.state)
     witness.start()
-    wait_until(lambda: "certificate does not match" in hake.run("witness", status=None), 20, "the reason is shown")
+    wait_for("the reason is shown", lambda: "certificate does not match" in hake.run("witness", status=None), 20)
     hake.run("witness", "remove")
     witness.enrol(hake.socket, ling.socket)
 
@@ -110,35 +100,34 @@ def test_takeover_a_reinstalled_witness_and_leaving(machines, witness):
     assert "witness {" not in hake.config.read_text()
 
 
-def test_an_interrupted_enrolment_is_decided_while_the_witness_is_down(machines, witness):
-    with ManagedCluster(machines.directory, 2, token_ms=2000) as cluster:
+def test_an_interrupted_enrolment_is_decided_while_the_witness_is_down(lab, witness):
+    with managed_cluster(lab.directory, 2, token_ms=2000) as cluster:
         hake, ling = cluster.nodes
-        cluster.start()
         hake.kill()
         hake.start(crash_at="stored state")
         cluster.wait_quorate()
         witness.ctl("join", "--timeout", "5", text=ling.json("cluster", "invite", "--witness")["ticket"], status=1)
-        wait(lambda: not hake.running, "the crash")
+        retry_until("the crash", lambda: not hake.running())
         witness.kill()
         hake.start()
         cluster.wait_quorate()
-        wait(
-            lambda: all(node.json("cluster", "config", "show")["pending"] is None for node in cluster.nodes),
+        retry_until(
             "a decision",
+            lambda: all(node.json("cluster", "config", "show")["pending"] is None for node in cluster.nodes),
         )
-        assert hake.running
+        assert hake.running()
 
 
-def test_a_third_vote_is_refused_while_the_files_depend_on_the_witness(machines, witness):
-    with ManagedCluster(machines.directory, 2, token_ms=2000) as cluster:
-        cluster.start()
-        hake, sockets = cluster.nodes[0], [node.socket for node in cluster.nodes]
-        with stores(sockets, machines.directory) as replicas:
-            witness.enrol(*sockets)
-            wait(lambda: all(store.status()["witness"] == "ready" for store in replicas), "the files are covered")
-            tope = ManagedNode(3, machines.directory, hake.address.removesuffix("1") + "3")
-            text = add_node(drop_witness(hake.text()), tope.listed())
-            replicas[1].process.kill()
-            wait_for_state("holding", hake.socket)
-            with hake.client() as client:
-                assert "start totemd-files on both" in str(client.config_validate(text).reasons)
+def test_a_third_vote_is_refused_while_the_files_depend_on_the_witness(lab, witness):
+    with managed_cluster(lab.directory, 2, token_ms=2000) as cluster:
+        hake, ling = cluster.nodes
+        replicas = cluster.start_stores()
+        witness.enrol(hake.socket, ling.socket)
+        retry_until("the files are covered", lambda: all(store.status()["witness"] == "ready" for store in replicas))
+        identity = new_identity(os.urandom)
+        tope = ListedNode(3, "tope", hake.address.removesuffix("1") + "3", identity.uuid, identity.public_key)
+        text = add_node(drop_witness(hake.config.read_text()), tope)
+        replicas[1].kill()
+        wait_for_state("holding", hake.socket)
+        with hake.client() as client:
+            assert "start totemd-files on both" in str(client.config_validate(text).reasons)

@@ -5,7 +5,7 @@ forks a copy for each start. The copy has its own process id, environment, direc
 and exits with the process that requested it.
 
 Copies share their server's hash seed and memory, and skip the lazy imports. So only the tests with the marker
-`forked` use them (`enabled`). For all others, and for the benchmarks, `start` and `run` start an ordinary process.
+`forked` use them (`enabled`). For all others, and for the benchmarks, programs start as ordinary processes.
 """
 
 import ctypes
@@ -23,7 +23,6 @@ import weakref
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from importlib import import_module
-from pathlib import Path
 from threading import Lock
 from typing import IO, Any, Final, Protocol
 
@@ -154,14 +153,6 @@ _making = Lock()
 def settings_of(environment: Mapping[str, str]) -> dict[str, str]:
     """Return the environment variables that must be equal in a copy and its fork server."""
     return {name: value for name, value in environment.items() if name.startswith(SETTINGS)}
-
-
-def start(command: Sequence[str], log: Path, environment: Mapping[str, str] = os.environ) -> Running:
-    """Start `command` with its output appended to `log`."""
-    with open(os.devnull) as nothing, log.open("ab") as output:
-        return fork(command, (nothing, output, output), environment) or subprocess.Popen(
-            command, stdin=nothing, stdout=output, stderr=output, env=environment
-        )
 
 
 def run(
