@@ -30,8 +30,7 @@ from load_python import cpu_ns  # noqa: E402
 from totemd.client import blocking  # noqa: E402
 from totemd.client.records import Delivered  # noqa: E402
 from totemd_lab.configuration import RingSettings  # noqa: E402
-from totemd_lab.namespaces import NamespaceCluster, TotemdNode  # noqa: E402
-from totemd_lab.network.reservations import reserve_port  # noqa: E402
+from totemd_lab.loopback import LoopbackCluster, LoopbackNode  # noqa: E402
 
 SETTLE_S = 1.0
 """Delay between the first viewer's first request and the measurement."""
@@ -40,7 +39,7 @@ SETTLE_S = 1.0
 class Page:
     """The web UI process and its simulated viewers."""
 
-    def __init__(self, python: str, node: TotemdNode, directory: Path) -> None:
+    def __init__(self, python: str, node: LoopbackNode, directory: Path) -> None:
         self._ctl = [python, "-m", "totemd.cli.ctl"]
         directories = ["--run-dir", str(directory), "--state-dir", str(directory)]
         serve = [*self._ctl, "--socket", str(node.socket), "web", "serve", "--port", "0", *directories]
@@ -108,7 +107,7 @@ class Page:
         self._process.communicate()
 
 
-def stream(nodes: list[TotemdNode], rate: int, seconds: float, page: Page | None) -> list[float]:
+def stream(nodes: list[LoopbackNode], rate: int, seconds: float, page: Page | None) -> list[float]:
     """Send messages and return each daemon's CPU time per message, in microseconds."""
     count, came = int(rate * seconds), 0
     with blocking.connect(str(nodes[1].socket)) as client, client.join("page-cost") as group:
@@ -126,7 +125,7 @@ def stream(nodes: list[TotemdNode], rate: int, seconds: float, page: Page | None
 
 
 def one_round(
-    nodes: list[TotemdNode], served: TotemdNode | None, arguments: argparse.Namespace, directory: Path
+    nodes: list[LoopbackNode], served: LoopbackNode | None, arguments: argparse.Namespace, directory: Path
 ) -> list[float]:
     """Measure one round with the web UI of `served`, or without a web UI."""
     if served is None:
@@ -136,13 +135,13 @@ def one_round(
 
 
 @contextmanager
-def ring(directory: Path, kinds: str) -> Iterator[list[TotemdNode]]:
+def ring(directory: Path, count: int, python: str) -> Iterator[list[LoopbackNode]]:
     """Run a ring on this process's loopback addresses."""
-    settings = RingSettings("udpu", port=reserve_port(), mcast_address=None)
-    with NamespaceCluster(directory, kinds, settings, bridged=False) as lab:
+    with LoopbackCluster(directory, python) as lab:
+        lab.configure_by_hand(count, RingSettings("udpu", mcast_address=None))
         lab.start()
         lab.wait_formed()
-        yield [node for node in lab.nodes if isinstance(node, TotemdNode)]
+        yield lab.nodes
 
 
 def summary(what: str, ratios: list[float]) -> str:
@@ -162,11 +161,13 @@ def main() -> None:
     parser.add_argument("--alone", action="store_true", help="compare with rounds that run no web UI at all")
     arguments = parser.parse_args()
     arguments.python = os.path.abspath(arguments.python)
-    TotemdNode.python = arguments.python
     at_node, at_all = [], []
     with tempfile.TemporaryDirectory(prefix="page-cost-") as name:
         directory = Path(name)
-        with ring(directory / "ring", "TTT") as nodes, ring(directory / "other", "T") as (other,):
+        with (
+            ring(directory / "ring", 3, arguments.python) as nodes,
+            ring(directory / "other", 1, arguments.python) as (other,),
+        ):
             print("| round | without, µs for each message, at n1 and at all | with the page |\n|---|---|---|")
             for number in range(arguments.rounds):
                 found = {}

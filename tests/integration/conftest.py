@@ -4,15 +4,14 @@ import os
 import tempfile
 from collections.abc import Iterator
 from contextlib import ExitStack
-from dataclasses import replace
 from pathlib import Path
 
 import pytest
 
 from totemd_lab.configuration import RingSettings
 from totemd_lab.loads import SOURCE, compile_client
+from totemd_lab.loopback import LoopbackCluster, LoopbackMaker
 from totemd_lab.namespaces import LabMaker, NamespaceCluster
-from totemd_lab.network.reservations import reserve_port
 from totemd_lab.players import LIBRARIES, compile_players
 
 
@@ -50,14 +49,13 @@ def make_lab(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LabMaker]:
 
 
 @pytest.fixture
-def make_loopback_lab(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LabMaker]:
-    """Builds rings of totemd nodes on 127.0.0.0/8, which need no privilege, on a free port."""
+def make_loopback(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LoopbackMaker]:
+    """Builds hand-configured rings on loopback, which need no privilege: make_loopback(3, RingSettings(...))."""
     with ExitStack() as labs:
 
-        def make(kinds: str, settings: RingSettings | None = None, *, managed: bool = False) -> NamespaceCluster:
-            chosen = replace(settings or RingSettings(transport="udpu"), port=reserve_port())
-            return labs.enter_context(
-                NamespaceCluster(tmp_path_factory.mktemp("lab"), kinds, chosen, managed=managed, bridged=False)
-            )
+        def make(count: int, settings: RingSettings | None = None) -> LoopbackCluster:
+            lab = labs.enter_context(LoopbackCluster(tmp_path_factory.mktemp("lab")))
+            lab.configure_by_hand(count, settings)
+            return lab
 
         yield make

@@ -14,8 +14,10 @@ from pathlib import Path
 import pytest
 
 from totemd_lab import native
+from totemd_lab.cluster import Cluster, Node
 from totemd_lab.configuration import RingSettings
-from totemd_lab.namespaces import LabMaker, NamespaceCluster, NamespaceNode, TotemdNode
+from totemd_lab.loopback import LoopbackMaker
+from totemd_lab.namespaces import LabMaker
 from totemd_lab.places import Process
 from totemd_lab.waiting import wait_until
 
@@ -35,8 +37,7 @@ NOTE = "date +%s.%N"
 class Guest:
     """A process gated by the wait command of totemd-quorum.service."""
 
-    def __init__(self, node: NamespaceNode) -> None:
-        assert isinstance(node, TotemdNode)
+    def __init__(self, node: Node) -> None:
         self.node = node
         self._began = node.directory / "guest"
         command = waiting_command()
@@ -62,20 +63,19 @@ def waiting_command() -> list[str]:
     return str(command).split()
 
 
-def quorate(node: NamespaceNode) -> bool:
-    assert isinstance(node, TotemdNode)
+def quorate(node: Node) -> bool:
     status = native.status(node.socket) if node.running() else None
     return status is not None and bool(status["quorate"])
 
 
-def random_order(lab: NamespaceCluster) -> list[NamespaceNode]:
+def random_order(lab: Cluster) -> list[Node]:
     given = os.environ.get("TOTEMD_COLD_START_ORDER")
     if given:
         return [lab.node(int(number)) for number in given.split(",")]
     return random.sample(lab.nodes, len(lab.nodes))
 
 
-def play(lab: NamespaceCluster, *, late: NamespaceNode | None = None) -> None:
+def play(lab: Cluster, *, late: Node | None = None) -> None:
     """Run a cold start. All guests wait from the beginning, except that of `late`, which starts with its node."""
     order = random_order(lab)
     gaps = [random.uniform(0, GAP_S) for _ in order]
@@ -104,9 +104,9 @@ def play(lab: NamespaceCluster, *, late: NamespaceNode | None = None) -> None:
             guest.close()
 
 
-def test_guests_start_after_quorum_and_never_before(make_loopback_lab: LabMaker) -> None:
+def test_guests_start_after_quorum_and_never_before(make_loopback: LoopbackMaker) -> None:
     """Management rule R10."""
-    lab = make_loopback_lab("TTTTT", SETTINGS)
+    lab = make_loopback(5, SETTINGS)
     play(lab, late=random.choice(lab.nodes))
 
 
@@ -115,8 +115,8 @@ def test_the_same_with_multicast_and_networks_of_their_own(make_lab: LabMaker) -
     play(make_lab("TTTTT", RingSettings(token_ms=1000, token_coefficient_ms=0)))
 
 
-def test_a_flapping_node_does_not_let_guests_start(make_loopback_lab: LabMaker) -> None:
-    lab = make_loopback_lab("TTTTT", SETTINGS)
+def test_a_flapping_node_does_not_let_guests_start(make_loopback: LoopbackMaker) -> None:
+    lab = make_loopback(5, SETTINGS)
     steady, fickle, third, *_ = random_order(lab)
     guest = Guest(steady)
     try:

@@ -74,8 +74,8 @@ def test_replicas_converge_after_a_partition(make_lab, tmp_path):
         wait(counters, "value: 6")
 
 
-def test_the_readme_example_receives_its_own_message(make_loopback_lab):
-    lab = make_loopback_lab("T")
+def test_the_readme_example_receives_its_own_message(make_loopback):
+    lab = make_loopback(1)
     lab.start()
     lab.wait_formed()
     (program,) = re.findall(r"^```python\n(.*?)^```$", (ROOT / "README.md").read_text(), re.M | re.S)

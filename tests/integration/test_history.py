@@ -8,22 +8,21 @@ import pytest
 from test_sealed_loopback import settings, write_key
 
 from totemd.cli import ctl
-from totemd_lab.namespaces import LabMaker, NamespaceNode, TotemdNode
+from totemd_lab.loopback import LoopbackMaker, LoopbackNode
 from totemd_lab.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.forked]
 
 
 def test_a_node_that_crashes_and_comes_back_with_another_key(
-    make_loopback_lab: LabMaker, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    make_loopback: LoopbackMaker, tmp_path: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     common = settings(tmp_path / "key")
-    lab = make_loopback_lab("TTT", common)
+    lab = make_loopback(3, common)
     first, _, third = lab.nodes
 
-    def why(node: NamespaceNode = first) -> tuple[str, str]:
+    def why(node: LoopbackNode = first) -> tuple[str, str]:
         """The cause and the sentence."""
-        assert isinstance(node, TotemdNode)
         assert ctl.main(["--socket", str(node.socket), "why", "--json"]) == 0
         told = json.loads(capsys.readouterr().out)
         return told["cause"], told["sentence"]

@@ -34,20 +34,20 @@ def expect(capsys):
 
 
 @pytest.mark.parametrize("transport", ["udpu", "knet"])
-def test_files_that_would_fail_the_next_start(make_loopback_lab, tmp_path, expect, transport):
+def test_files_that_would_fail_the_next_start(make_loopback, tmp_path, expect, transport):
     key = tmp_path / "key"
     key.touch(0o600)
     key.write_bytes(os.urandom(128))
-    lab = make_loopback_lab("TT", RingSettings(transport, totem={"secauth": "on", "keyfile": str(key)}))
+    lab = make_loopback(2, RingSettings(transport, totem={"secauth": "on", "keyfile": str(key)}))
     lab.start()
     lab.wait_formed()
-    conf = lab.nodes[1].conf
-    edited = conf.read_bytes().replace(b"totem {", b"totem {\n    token_retransmits_before_loss_const: 7", 1)
+    config = lab.nodes[1].config
+    edited = config.read_bytes().replace(b"totem {", b"totem {\n    token_retransmits_before_loss_const: 7", 1)
     for file, content, words in [
-        (conf, conf.read_bytes() + b"totem {\n", "node 2 would not start again"),
-        (conf, b"", "node 2 would not start again"),
-        (conf, None, "node 2 would not start again"),
-        (conf, edited, "on node 2 differs from what the daemon runs with"),
+        (config, config.read_bytes() + b"totem {\n", "node 2 would not start again"),
+        (config, b"", "node 2 would not start again"),
+        (config, None, "node 2 would not start again"),
+        (config, edited, "on node 2 differs from what the daemon runs with"),
         (key, os.urandom(128), "no longer holds the key"),
         (key, None, "no key file"),
     ]:
@@ -57,15 +57,15 @@ def test_files_that_would_fail_the_next_start(make_loopback_lab, tmp_path, expec
             file.write_bytes(content)
         expect(lab, "restart", "failed", words)
         (tmp_path / "saved").rename(file)
-    conf.write_bytes(edited)
+    config.write_bytes(edited)
     lab.nodes[1].ctl("reload")
     expect(lab, "restart", "passed")
 
 
 @pytest.mark.root
 @pytest.mark.skipif(not Path("/dev/fuse").exists(), reason="needs FUSE")
-def test_a_hung_mount_is_reported_and_blocks_nothing(make_loopback_lab, tmp_path, monkeypatch, expect):
-    lab = make_loopback_lab("TT")
+def test_a_hung_mount_is_reported_and_blocks_nothing(make_loopback, tmp_path, monkeypatch, expect):
+    lab = make_loopback(2)
     lab.start()
     lab.wait_formed()
     with stores([node.socket for node in lab.nodes], tmp_path) as (local, other):

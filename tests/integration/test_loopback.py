@@ -4,7 +4,7 @@ import pytest
 
 from totemd_lab.clients import connect, deliveries, wait_members
 from totemd_lab.configuration import RingSettings
-from totemd_lab.namespaces import LabMaker, TotemdNode
+from totemd_lab.loopback import LoopbackMaker, LoopbackNode
 from totemd_lab.waiting import wait_until
 
 pytestmark = pytest.mark.realtime
@@ -17,9 +17,9 @@ def settings(transport: str) -> RingSettings:
 
 
 @pytest.mark.parametrize("transport", ["udp", "udpu"])
-def test_ring_lifecycle(make_loopback_lab: LabMaker, transport: str) -> None:
+def test_ring_lifecycle(make_loopback: LoopbackMaker, transport: str) -> None:
     """The ring forms, one node leaves, another crashes and quorum is lost, then both return."""
-    lab = make_loopback_lab("TTT", settings(transport))
+    lab = make_loopback(3, settings(transport))
     first, second, third = lab.nodes
     lab.start()
     assert lab.wait_formed().quorate
@@ -34,8 +34,8 @@ def test_ring_lifecycle(make_loopback_lab: LabMaker, transport: str) -> None:
     assert wait_until(lambda: lab.wait_formed().quorate, 10)
 
 
-def test_stopping_daemon_notifies_its_clients(make_loopback_lab: LabMaker) -> None:
-    lab = make_loopback_lab("TT", settings("udpu"))
+def test_stopping_daemon_notifies_its_clients(make_loopback: LoopbackMaker) -> None:
+    lab = make_loopback(2, settings("udpu"))
     lab.start()
     lab.wait_formed()
     with connect(lab.node(1)) as client:
@@ -45,8 +45,8 @@ def test_stopping_daemon_notifies_its_clients(make_loopback_lab: LabMaker) -> No
     assert ended.reason
 
 
-def test_a_reconnected_client_keeps_receiving_in_order(make_loopback_lab: LabMaker) -> None:
-    lab = make_loopback_lab("TT", settings("udpu"))
+def test_a_reconnected_client_keeps_receiving_in_order(make_loopback: LoopbackMaker) -> None:
+    lab = make_loopback(2, settings("udpu"))
     lab.start()
     lab.wait_formed()
     with connect(lab.node(1)) as one, one.join("g") as here:
@@ -58,16 +58,17 @@ def test_a_reconnected_client_keeps_receiving_in_order(make_loopback_lab: LabMak
             assert [(message.nodeid, message.data) for message in deliveries(here, 1, 5.0)] == [(2, text)]
 
 
-def test_two_daemons_never_share_a_run_directory(make_loopback_lab: LabMaker) -> None:
-    lab = make_loopback_lab("T", settings("udpu"))
+def test_two_daemons_never_share_a_run_directory(make_loopback: LoopbackMaker) -> None:
+    lab = make_loopback(1, settings("udpu"))
     node = lab.node(1)
     node.start()
     lab.wait_formed()
-    twin = TotemdNode(node.member, node.place, node.directory)
+    twin = LoopbackNode(node.directory, node.nodeid, node.address)
+    twin.has_own_keyfile = False
     twin.start()
     try:
         assert twin.wait_end(10) not in (0, -6, -11)
         assert "Traceback" not in twin.log_text()
     finally:
-        twin.close()
+        twin.kill()
     assert lab.wait_formed().members == (1,)

@@ -30,14 +30,14 @@ def ring_of(node):
 
 
 @pytest.mark.parametrize("kind", ["udp", "udpu", "sealed"])
-def test_a_node_listed_in_only_one_file_does_not_disturb_the_ring(make_loopback_lab, tmp_path, kind):
+def test_a_node_listed_in_only_one_file_does_not_disturb_the_ring(make_loopback, tmp_path, kind):
     settings = replace(QUICK, transport="udp" if kind == "sealed" else kind)
     if kind == "sealed":
         key = tmp_path / "key"
         key.write_bytes(os.urandom(128))
         key.chmod(0o600)
         settings = replace(settings, totem={"secauth": "on", "keyfile": str(key)})
-    lab = make_loopback_lab("TTTT", settings)
+    lab = make_loopback(4, settings)
     first, second, third, fourth = lab.nodes
     for node in (second, third):
         lab.configure(node, lab.settings, {1, 2, 3})
@@ -57,8 +57,8 @@ def test_a_node_listed_in_only_one_file_does_not_disturb_the_ring(make_loopback_
     assert lab.wait_formed().quorate
 
 
-def test_a_member_that_one_file_lacks_stays(make_loopback_lab):
-    lab = make_loopback_lab("TTT", QUICK)
+def test_a_member_that_one_file_lacks_stays(make_loopback):
+    lab = make_loopback(3, QUICK)
     first, _, third = lab.nodes
     lab.start()
     assert lab.wait_formed().quorate
@@ -77,9 +77,9 @@ def test_a_member_that_one_file_lacks_stays(make_loopback_lab):
 
 
 @pytest.mark.parametrize("kind", ["udp", "udpu", "knet"])
-def test_a_member_missing_from_all_other_files_stalls_nobody(make_loopback_lab, kind):
+def test_a_member_missing_from_all_other_files_stalls_nobody(make_loopback, kind):
     """The other nodes stop sending it the token, and would otherwise wait 3 seconds for the token timeout."""
-    lab = make_loopback_lab("TTT", RingSettings(kind, mcast_address=None))
+    lab = make_loopback(3, RingSettings(kind, mcast_address=None))
     others = lab.nodes[:2]
     lab.start()
     assert lab.wait_formed().quorate
@@ -90,8 +90,8 @@ def test_a_member_missing_from_all_other_files_stalls_nobody(make_loopback_lab, 
     assert not any("the token was lost" in node.log_text(whole=True) for node in others), lab.describe()
 
 
-def test_a_node_with_another_transport_is_named_and_left_alone(make_loopback_lab):
-    lab = make_loopback_lab("TTT", QUICK)
+def test_a_node_with_another_transport_is_named_and_left_alone(make_loopback):
+    lab = make_loopback(3, QUICK)
     first, second, third = lab.nodes
     lab.start()
     assert lab.wait_formed().quorate

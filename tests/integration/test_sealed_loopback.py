@@ -10,7 +10,7 @@ import pytest
 from totemd_lab import native
 from totemd_lab.clients import connect, deliveries, wait_members
 from totemd_lab.configuration import RingSettings
-from totemd_lab.namespaces import LabMaker, NamespaceNode, TotemdNode
+from totemd_lab.loopback import LoopbackMaker, LoopbackNode
 from totemd_lab.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.forked]
@@ -30,9 +30,8 @@ def write_key(path: Path) -> None:
     path.chmod(0o600)
 
 
-def sealing(node: NamespaceNode) -> dict[str, int]:
+def sealing(node: LoopbackNode) -> dict[str, int]:
     """Return the node's encryption counters."""
-    assert isinstance(node, TotemdNode)
     stats = native.ask(node.socket, "stats", timeout_s=10)
     assert stats is not None
     counters: dict[str, int] = stats["sealing"]
@@ -44,9 +43,9 @@ def sealing(node: NamespaceNode) -> dict[str, int]:
     [("udp", {"secauth": "on"}), ("udpu", {"crypto_cipher": "chacha20"})],
 )
 def test_encrypted_ring_lifecycle(
-    make_loopback_lab: LabMaker, tmp_path: Path, transport: str, totem: dict[str, str]
+    make_loopback: LoopbackMaker, tmp_path: Path, transport: str, totem: dict[str, str]
 ) -> None:
-    lab = make_loopback_lab("TTT", settings(tmp_path / "key", transport, **totem))
+    lab = make_loopback(3, settings(tmp_path / "key", transport, **totem))
     first, second, third = lab.nodes
     lab.start()
     assert lab.wait_formed().quorate
@@ -63,10 +62,10 @@ def test_encrypted_ring_lifecycle(
     assert "Traceback" not in "".join(node.log_text(whole=True) for node in lab.nodes)
 
 
-def test_an_encryption_mismatch_is_logged_in_one_line(make_loopback_lab: LabMaker, tmp_path: Path) -> None:
+def test_an_encryption_mismatch_is_logged_in_one_line(make_loopback: LoopbackMaker, tmp_path: Path) -> None:
     """One node has a different key and one has encryption off. The ring of the others is unaffected."""
     common = settings(tmp_path / "key")
-    lab = make_loopback_lab("TTTT", common)
+    lab = make_loopback(4, common)
     ring, other_key, no_seal = lab.nodes[:2], lab.node(3), lab.node(4)
     write_key(tmp_path / "other")
     lab.configure(other_key, replace(lab.settings, totem={**common.totem, "keyfile": str(tmp_path / "other")}))
@@ -87,9 +86,9 @@ def test_an_encryption_mismatch_is_logged_in_one_line(make_loopback_lab: LabMake
     assert lab.wait_formed(ring) == before
 
 
-def test_only_an_unencrypted_ring_logs_a_warning_once(make_loopback_lab: LabMaker, tmp_path: Path) -> None:
+def test_only_an_unencrypted_ring_logs_a_warning_once(make_loopback: LoopbackMaker, tmp_path: Path) -> None:
     for chosen, count in ((RingSettings(transport="udpu"), 1), (settings(tmp_path / "key"), 0)):
-        lab = make_loopback_lab("T", chosen)
+        lab = make_loopback(1, chosen)
         lab.start()
         lab.wait_formed()
         assert lab.node(1).log_text().count("this ring is unencrypted") == count
@@ -102,9 +101,11 @@ def test_only_an_unencrypted_ring_logs_a_warning_once(make_loopback_lab: LabMake
         (b"short", "{}: a key must have 32 to 4096 bytes"),
     ],
 )
-def test_a_key_that_cannot_be_used(make_loopback_lab: LabMaker, tmp_path: Path, data: bytes | None, words: str) -> None:
+def test_a_key_that_cannot_be_used(
+    make_loopback: LoopbackMaker, tmp_path: Path, data: bytes | None, words: str
+) -> None:
     key = tmp_path / "key"
-    lab = make_loopback_lab("T", settings(key))
+    lab = make_loopback(1, settings(key))
     key.unlink()
     if data is not None:
         key.write_bytes(data)
@@ -113,8 +114,8 @@ def test_a_key_that_cannot_be_used(make_loopback_lab: LabMaker, tmp_path: Path, 
     assert words.format(key) in lab.node(1).log_text()
 
 
-def test_a_key_that_others_can_read_is_warned_of(make_loopback_lab: LabMaker, tmp_path: Path) -> None:
-    lab = make_loopback_lab("T", settings(tmp_path / "key"))
+def test_a_key_that_others_can_read_is_warned_of(make_loopback: LoopbackMaker, tmp_path: Path) -> None:
+    lab = make_loopback(1, settings(tmp_path / "key"))
     (tmp_path / "key").chmod(0o644)
     lab.start()
     lab.wait_formed()
@@ -128,16 +129,14 @@ REMOVED = "removed {\n node {\n nodeid: 3\n name: n3\n version: 7\n }\n}\n"
     ("transport", "more", "word"), [("udpu", "", "unlisted"), ("udp", REMOVED, "removed")], ids=["unlisted", "removed"]
 )
 def test_an_unlisted_node_learns_why_and_has_no_effect(
-    make_loopback_lab: LabMaker, tmp_path: Path, transport: str, more: str, word: str
+    make_loopback: LoopbackMaker, tmp_path: Path, transport: str, more: str, word: str
 ) -> None:
     """The others' nodelist lacks the third node, or has a tombstone for it; its own file is the old one."""
-    lab = make_loopback_lab("TTT", settings(tmp_path / "key", transport))
+    lab = make_loopback(3, settings(tmp_path / "key", transport))
     others, stranger = lab.nodes[:2], lab.node(3)
-    everybody, lab.members = lab.members, lab.members[:2]
     for node in others:
-        lab.configure(node, lab.settings)
-        node.conf.write_text(node.conf.read_text() + more)
-    lab.members = everybody
+        lab.configure(node, lab.settings, nodeids=(1, 2))
+        node.config.write_text(node.config.read_text() + more)
     lab.start(others)
     before = lab.wait_formed(others)
     lab.start([stranger])
@@ -154,15 +153,13 @@ def test_an_unlisted_node_learns_why_and_has_no_effect(
         assert sealing(node)[f"refused: {word}"] >= 1
 
 
-def test_a_removed_node_is_ignored(make_loopback_lab: LabMaker, tmp_path: Path) -> None:
-    lab = make_loopback_lab("TTT", settings(tmp_path / "key"))
+def test_a_removed_node_is_ignored(make_loopback: LoopbackMaker, tmp_path: Path) -> None:
+    lab = make_loopback(3, settings(tmp_path / "key"))
     lab.start()
     lab.wait_formed()
-    everybody, lab.members = lab.members, lab.members[:2]
     for node in lab.nodes[:2]:
-        lab.configure(node, lab.settings)
+        lab.configure(node, lab.settings, nodeids=(1, 2))
         os.kill(node.pid, signal.SIGHUP)
-    lab.members = everybody
     assert lab.wait_formed(lab.nodes[:2]).quorate
     assert lab.wait_formed([lab.node(3)]).members == (3,)
     assert wait_until(lambda: "refuses this node (unlisted)" in lab.node(3).log_text(), 10)

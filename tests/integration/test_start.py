@@ -5,7 +5,7 @@ import re
 import pytest
 
 from totemd_lab.clients import connect
-from totemd_lab.namespaces import LabMaker
+from totemd_lab.loopback import LoopbackMaker
 
 pytestmark = [pytest.mark.slow, pytest.mark.realtime]
 
@@ -31,10 +31,10 @@ NOT_NEEDED = {
 
 
 def test_a_serving_daemon_has_loaded_no_heavy_module_that_it_does_not_need(
-    make_loopback_lab: LabMaker, monkeypatch: pytest.MonkeyPatch
+    make_loopback: LoopbackMaker, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setenv("PYTHONPROFILEIMPORTTIME", "1")
-    lab = make_loopback_lab("T")
+    lab = make_loopback(1)
     lab.start()
     lab.wait_formed()
     with connect(lab.nodes[0]) as client:

@@ -26,7 +26,7 @@ class Lane(Enum):
 
 INSTALLING_WORKERS_MIN: Final = 5
 
-LABS: Final = frozenset({"make_lab", "make_loopback_lab"})
+LABS: Final = frozenset({"make_lab", "make_loopback"})
 """Fixtures that start daemons."""
 
 PRIORITY: Final = os.getpriority(os.PRIO_PROCESS, 0)

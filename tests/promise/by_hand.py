@@ -7,8 +7,9 @@ from dataclasses import replace
 from pathlib import Path
 
 from totemd_lab.clients import connect, one_order
+from totemd_lab.cluster import Cluster, Node
 from totemd_lab.configuration import RingSettings
-from totemd_lab.namespaces import NamespaceCluster, NamespaceNode, TotemdNode
+from totemd_lab.namespaces import TotemdNode
 from totemd_lab.network.reservations import reserve_port
 from totemd_lab.released import Installed
 from totemd_lab.waiting import wait_until
@@ -30,21 +31,20 @@ def ring_settings(name: str, directory: Path) -> RingSettings:
     return replace(settings, totem={**settings.totem, "keyfile": str(key)})
 
 
-def run_by(node: NamespaceNode, installed: Installed) -> None:
+def run_by(node: TotemdNode, installed: Installed) -> None:
     """Use this version from the node's next start on."""
-    assert isinstance(node, TotemdNode)
     node.python = installed.python
 
 
-def wait_quorate(lab: NamespaceCluster, nodes: Sequence[NamespaceNode]) -> None:
+def wait_quorate(lab: Cluster, nodes: Sequence[Node]) -> None:
     """Wait until exactly these nodes form a ring and have quorum, which may come later than the ring."""
     assert wait_until(lambda: lab.wait_formed(nodes).quorate, 20), lab.describe()
 
 
-def ordered(lab: NamespaceCluster) -> None:
+def ordered(lab: Cluster) -> None:
     with ExitStack() as clients:
         one_order([clients.enter_context(connect(node)) for node in lab.nodes])
 
 
-def check_logs(lab: NamespaceCluster) -> None:
+def check_logs(lab: Cluster) -> None:
     assert "Traceback" not in "".join(node.log_text(whole=True) for node in lab.nodes)

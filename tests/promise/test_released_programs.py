@@ -14,11 +14,10 @@ from pathlib import Path
 from typing import Any
 
 import pytest
-from by_hand import run_by, wait_quorate
 
 from kept_answers import MEASURED, Kept, blurred, changed_json, missing_lines
 from totemd_lab.configuration import RingSettings
-from totemd_lab.namespaces import NamespaceCluster
+from totemd_lab.loopback import LoopbackCluster
 from totemd_lab.network.reservations import reserve_port
 from totemd_lab.released import FIRST_RELEASE, PRESENT, RELEASES, Ended, Installed
 
@@ -113,14 +112,13 @@ class Ring:
     """A hand-configured ring on `port`, with three nodes of one totemd version."""
 
     def __init__(self, directory: Path, installed: Installed, port: int) -> None:
-        self.lab = NamespaceCluster(directory, "TTT", RingSettings("udpu", port=port, token_ms=2000), bridged=False)
-        for node in self.lab.nodes:
-            run_by(node, installed)
+        self.lab = LoopbackCluster(directory, installed.python, port)
+        self.lab.configure_by_hand(3, RingSettings("udpu", token_ms=2000))
         self.socket = str(self.lab.node(1).socket)
 
     def start(self) -> None:
         self.lab.start()
-        wait_quorate(self.lab, self.lab.nodes)
+        self.lab.wait_quorate()
 
     def tour(self, by: Installed) -> Any:
         """Run the tour program with the client library of version `by`, and return its results."""

@@ -2,17 +2,15 @@
 
 import re
 from collections.abc import Iterator
-from contextlib import ExitStack
 from dataclasses import replace
 
 import pytest
-from by_hand import check_logs, ordered, ring_settings, run_by, wait_quorate
+from by_hand import check_logs, ordered, ring_settings, wait_quorate
 from traffic import traffic
 
 from managed import check_equal, start_stores
 from totemd_lab.clients import connect
-from totemd_lab.loopback import Store, wait_writable
-from totemd_lab.namespaces import NamespaceCluster, NamespaceNode, TotemdNode
+from totemd_lab.loopback import LoopbackCluster, LoopbackNode, Store, wait_writable
 from totemd_lab.released import FIRST_RELEASE, PRESENT, RELEASES, Installed
 from totemd_lab.waiting import wait_until
 
@@ -32,33 +30,24 @@ pytestmark = [
 
 
 @pytest.fixture
-def lab(settings: str, released: Installed, tmp_path_factory: pytest.TempPathFactory) -> Iterator[NamespaceCluster]:
+def lab(settings: str, released: Installed, tmp_path_factory: pytest.TempPathFactory) -> Iterator[LoopbackCluster]:
     """Three released nodes, one ring, configured by hand."""
     directory = tmp_path_factory.mktemp("u")
-    with NamespaceCluster(directory, "TTT", ring_settings(settings, directory), bridged=False) as lab:
-        for node in lab.nodes:
-            run_by(node, released)
+    with LoopbackCluster(directory, released.python) as lab:
+        lab.configure_by_hand(3, ring_settings(settings, directory))
         lab.start()
         wait_quorate(lab, lab.nodes)
         yield lab
 
 
 @pytest.fixture
-def replicas(
-    lab: NamespaceCluster, released: Installed, first_release: Installed
-) -> Iterator[dict[NamespaceNode, Store]]:
+def replicas(lab: LoopbackCluster, released: Installed, first_release: Installed) -> dict[LoopbackNode, Store]:
     """A file store on each node, if the release has one."""
-    found = {node: Store(node.socket, node.directory) for node in lab.nodes if released != first_release}
-    with ExitStack() as started:
-        for replica in found.values():
-            started.callback(replica.kill)
-            start_stores([replica], released)
-        wait_writable(found.values())
-        yield found
+    return {} if released == first_release else dict(zip(lab.nodes, lab.start_stores(), strict=True))
 
 
 def restart(
-    lab: NamespaceCluster, replicas: dict[NamespaceNode, Store], node: NamespaceNode, installed: Installed
+    lab: LoopbackCluster, replicas: dict[LoopbackNode, Store], node: LoopbackNode, installed: Installed
 ) -> None:
     """Restart a node with another version, on its own files, while the others carry traffic."""
     others = [other for other in lab.nodes if other is not node]
@@ -69,24 +58,23 @@ def restart(
         assert node.stop() == 0
         wait_quorate(lab, others)
         running.wait_progress()
-        run_by(node, installed)
+        node.python = installed.python
         lab.start([node])
         if replicas:
             start_stores([replicas[node]], installed)
         wait_quorate(lab, lab.nodes)
-        wait_writable(replicas.values())
+        wait_writable(list(replicas.values()))
     for replica in replicas.values():
         running.check_stored(replica.socket)
     ordered(lab)
 
 
-def tell(node: NamespaceNode, words: str) -> None:
+def tell(node: LoopbackNode, words: str) -> None:
     """Run a command with the totemctl of the node's own version."""
-    assert isinstance(node, TotemdNode)
     node.ctl(*words.split())
 
 
-def change_votes(lab: NamespaceCluster) -> None:
+def change_votes(lab: LoopbackCluster) -> None:
     """Check that runtime vote changes reach all nodes, whichever version receives the command."""
     for asked, words, known in (
         (lab.node(1), "votes n2 2", (4, 4)),
@@ -98,7 +86,7 @@ def change_votes(lab: NamespaceCluster) -> None:
         assert wait_until(lambda known=known: {votes_of(node) for node in lab.nodes} == {known}, 10), in_vain  # type: ignore[misc]
 
 
-def edit_and_reload(lab: NamespaceCluster, token_ms: int) -> None:
+def edit_and_reload(lab: LoopbackCluster, token_ms: int) -> None:
     """Edit the token timeout in all configuration files, and check that a reload applies it on every node."""
     for node in lab.nodes:
         lab.configure(node, replace(lab.settings, token_ms=token_ms))
@@ -106,20 +94,20 @@ def edit_and_reload(lab: NamespaceCluster, token_ms: int) -> None:
     assert wait_until(lambda: {token_of(node) for node in lab.nodes} == {token_ms}, 10), lab.describe()
 
 
-def votes_of(node: NamespaceNode) -> tuple[int, int]:
+def votes_of(node: LoopbackNode) -> tuple[int, int]:
     """Return the node's expected and total votes."""
     with connect(node) as client:
         votes = client.status().votes
     return votes.expected, votes.total
 
 
-def token_of(node: NamespaceNode) -> object:
+def token_of(node: LoopbackNode) -> object:
     """Return the node's effective token timeout."""
     with connect(node) as client:
         return client.cmap_get("runtime.config.totem.token").value
 
 
-def check_last_will(lab: NamespaceCluster, crashing: NamespaceNode, witness: NamespaceNode) -> None:
+def check_last_will(lab: LoopbackCluster, crashing: LoopbackNode, witness: LoopbackNode) -> None:
     """A released node understands a present node's last will. The first release logs it as a leave."""
     mark = len(witness.log_text())
     crashing.kill()
@@ -131,7 +119,7 @@ def check_last_will(lab: NamespaceCluster, crashing: NamespaceNode, witness: Nam
 
 
 def test_a_ring_is_upgraded_and_downgraded_node_by_node(
-    lab: NamespaceCluster, replicas: dict[NamespaceNode, Store], released: Installed
+    lab: LoopbackCluster, replicas: dict[LoopbackNode, Store], released: Installed
 ) -> None:
     ordered(lab)
     first, second, third = lab.nodes
@@ -141,7 +129,7 @@ def test_a_ring_is_upgraded_and_downgraded_node_by_node(
         edit_and_reload(lab, 1000 + node.nodeid)
     restart(lab, replicas, second, released)
     check_last_will(lab, third, second)
-    wait_writable(replicas.values())
+    wait_writable(list(replicas.values()))
     for node in (first, third):
         restart(lab, replicas, node, released)
     if replicas:

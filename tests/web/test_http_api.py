@@ -506,7 +506,7 @@ def test_the_api_conforms_to_its_openapi_document(cluster, tmp_path):
 def test_the_probes_follow_the_health_checks(cluster, api):
     """This test comes last, because it stops the cluster."""
 
-    def wait_for(healthz, readyz):
+    def expect(healthz, readyz):
         def verdicts():
             return [
                 (each.status, each.body)
@@ -516,11 +516,11 @@ def test_the_probes_follow_the_health_checks(cluster, api):
         wait_for(f"{healthz}, {readyz}", lambda: verdicts() in [[each, readyz] for each in healthz], 60)
 
     down = [(503, b"critical\n")], (503, b"not ready\n")
-    wait_for([(200, b"ok\n"), (200, b"warning\n")], (200, b"ready\n"))
+    expect([(200, b"ok\n"), (200, b"warning\n")], (200, b"ready\n"))
     api("POST", "/nodes/2/kill", status=204)
-    wait_for(*down)
+    expect(*down)
     wait_for("node 2 has left", lambda: len(api("GET", "/status", role="viewer").body["members"]) == 1, 60)
     wait_for("writes are refused", lambda: api("PUT", "/files/x", b"", status=None).status == 503, 60)
     cluster.nodes[0].stop()
     api("GET", "/status", status=503)
-    wait_for(*down)
+    expect(*down)

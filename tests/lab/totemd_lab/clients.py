@@ -6,12 +6,14 @@ from contextlib import ExitStack
 
 from totemd.client import blocking
 from totemd.client.records import Delivered, MembersChanged
-from totemd_lab.namespaces import NamespaceNode, TotemdNode
+from totemd_lab.cluster import Node
+from totemd_lab.loopback import LoopbackNode
+from totemd_lab.namespaces import TotemdNode
 
 
-def connect(node: NamespaceNode) -> blocking.BlockingClient:
+def connect(node: Node) -> blocking.BlockingClient:
     """Connect a blocking client to the node."""
-    assert isinstance(node, TotemdNode)
+    assert isinstance(node, TotemdNode | LoopbackNode)
     return blocking.connect(node.socket)
 
 

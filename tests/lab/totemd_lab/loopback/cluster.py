@@ -28,11 +28,11 @@ class LoopbackCluster(Cluster[LoopbackNode]):
     settings: RingSettings
     """The settings of a hand-configured ring."""
 
-    def __init__(self, directory: Path, python: str = PYTHON) -> None:
+    def __init__(self, directory: Path, python: str = PYTHON, port: int = 0) -> None:
         self.directory = directory
         self.python = python
         self.nodes = []
-        self.port = reserve_port()
+        self.port = port or reserve_port()
 
     def add(self, name: str, number: int, network: str = "127.0.0") -> LoopbackNode:
         """Add a host without any files. `number` ends its address, and is its node id until it joins."""

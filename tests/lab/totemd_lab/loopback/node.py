@@ -57,7 +57,7 @@ class LoopbackNode(Node):
         self.has_own_keyfile = True
         """False: the daemon's key file is not `key`, but the one that the configuration names."""
         self.socket = directory / "run" / "totemd.sock"
-        self.socket.parent.mkdir(parents=True)
+        self.socket.parent.mkdir(parents=True, exist_ok=True)
         self.log = directory / "log"
         self.log.touch()
         self.daemon = Program(self.name, self._arguments(), self.log)
@@ -100,6 +100,10 @@ class LoopbackNode(Node):
 
     def running(self) -> bool:
         return self.daemon.running
+
+    @property
+    def pid(self) -> int:
+        return self.daemon.pid
 
     def wait_end(self, timeout_s: float) -> int | None:
         """Wait until the daemon ends by itself, and return its exit status."""

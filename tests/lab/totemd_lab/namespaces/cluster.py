@@ -3,7 +3,6 @@
 import time
 from collections.abc import Collection, Iterable, Sequence
 from contextlib import AbstractContextManager, ExitStack, closing
-from functools import cache
 from pathlib import Path
 from typing import Protocol, TypeVar
 
@@ -12,8 +11,7 @@ from totemd_lab.cluster import View, WiredCluster
 from totemd_lab.configuration import Member, RingSettings, corosync_conf
 from totemd_lab.namespaces.managed import enrol, write_managed
 from totemd_lab.namespaces.nodes import CorosyncNode, NamespaceNode, TotemdNode
-from totemd_lab.network.reservations import reserve_network
-from totemd_lab.places import Bridge, LabError, Machine, Namespace, Place
+from totemd_lab.places import Bridge, Namespace
 
 T = TypeVar("T")
 
@@ -26,20 +24,14 @@ nodes must not join within a millisecond of each other.
 
 
 class NamespaceCluster(WiredCluster[NamespaceNode]):
-    """Nodes of one ring, numbered from 1, at the settings' addresses (or on 127.0.0.0/8 when `bridged` is false).
+    """Nodes of one ring, numbered from 1, at the settings' addresses.
 
     `kinds` has a letter for each node: "C" corosync, "T" totemd. With `managed`, the nodes get the files of a
     managed cluster. Nothing is started by the constructor.
     """
 
     def __init__(
-        self,
-        directory: Path,
-        kinds: str,
-        settings: RingSettings | None = None,
-        *,
-        managed: bool = False,
-        bridged: bool = True,
+        self, directory: Path, kinds: str, settings: RingSettings | None = None, *, managed: bool = False
     ) -> None:
         self.settings = settings or RingSettings()
         self.directory = directory
@@ -47,14 +39,14 @@ class NamespaceCluster(WiredCluster[NamespaceNode]):
         self.bridges = []
         self._opened = ExitStack()
         self._partition = ExitStack()
-        network = self.settings.network if bridged else _loopback_network()
+        network = self.settings.network
         others = self.settings.further_networks
         self.members = [
             Member(nodeid, network.format(nodeid), tuple(other.format(nodeid) for other in others))
             for nodeid in range(1, len(kinds) + 1)
         ]
         try:
-            for link in range(1 + len(others) if bridged else 0):
+            for link in range(1 + len(others)):
                 self.bridges.append(self.hold(closing(Bridge(f"eth{link}"))))
             for member, kind in zip(self.members, kinds, strict=True):
                 self._add(member, kind)
@@ -65,13 +57,9 @@ class NamespaceCluster(WiredCluster[NamespaceNode]):
             raise
 
     def _add(self, member: Member, kind: str) -> None:
-        place: Place = Machine()
-        if self.bridges:
-            place = namespace = self.hold(closing(Namespace()))
-            for bridge, address in zip(self.bridges, (member.address, *member.further), strict=True):
-                bridge.attach(namespace, f"{address}/{self.settings.prefix_length}")
-        elif kind == "C":
-            raise LabError("corosync has fixed paths and needs a namespace")
+        place = self.hold(closing(Namespace()))
+        for bridge, address in zip(self.bridges, (member.address, *member.further), strict=True):
+            bridge.attach(place, f"{address}/{self.settings.prefix_length}")
         directory = self.directory / member.name
         directory.mkdir(parents=True)
         node = CorosyncNode(member, place, directory) if kind == "C" else TotemdNode(member, place, directory)
@@ -145,14 +133,8 @@ class NamespaceCluster(WiredCluster[NamespaceNode]):
 
 
 class LabMaker(Protocol):
-    """The fixtures `make_lab` and `make_loopback_lab`: build a ring's nodes without starting them."""
+    """The fixture `make_lab`: build a ring's nodes without starting them."""
 
     def __call__(
         self, kinds: str, settings: RingSettings | None = None, *, managed: bool = False
     ) -> NamespaceCluster: ...
-
-
-@cache
-def _loopback_network() -> str:
-    """Return the address pattern that this process's rings share, so that their output can be compared."""
-    return reserve_network() + ".{}"
