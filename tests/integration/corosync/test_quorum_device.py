@@ -2,8 +2,6 @@
 
 import re
 import sys
-from collections.abc import Iterator
-from contextlib import ExitStack
 from dataclasses import replace
 from pathlib import Path
 
@@ -12,8 +10,8 @@ import pytest
 from totemd_lab import faults, native
 from totemd_lab.configuration import RingSettings
 from totemd_lab.namespaces import LabMaker, NamespaceCluster, NamespaceNode, TotemdNode
-from totemd_lab.places import run
-from totemd_lab.stack.device import Qdevice, Qnetd, add_device, wait_votes
+from totemd_lab.places import Process, run
+from totemd_lab.stack.device import add_device, start_qdevice, start_qnetd, wait_votes
 from totemd_lab.upstream import again_when_a_real_node_aborts
 from totemd_lab.waiting import wait_until
 
@@ -166,24 +164,12 @@ def test_the_tools_work_while_synchronization_waits_for_the_device(make_lab: Lab
     wait_votes(lab, [lab.node(1)], "Total votes:      1 *\n.*blocked.*NA,NV")
 
 
-@pytest.fixture
-def devices() -> Iterator[ExitStack]:
-    with ExitStack() as stack:
-        yield stack
-
-
-def with_devices(lab: NamespaceCluster, stack: ExitStack, directory: Path) -> list[Qdevice]:
+def with_devices(lab: NamespaceCluster) -> list[Process]:
     """Start qnetd, the ring and its quorum devices, and wait until all devices vote."""
-    qnetd = Qnetd(lab, directory)
-    stack.callback(qnetd.kill)
-    add_device(lab, qnetd.address, **TIMES)
-    qnetd.start()
+    add_device(lab, start_qnetd(lab), **TIMES)
     lab.start()
     lab.wait_formed()
-    devices = [Qdevice(node) for node in lab.nodes]
-    for device in devices:
-        stack.callback(device.kill)
-        device.start()
+    devices = [start_qdevice(lab, node) for node in lab.nodes]
     wait_votes(lab, lab.nodes, r"Total votes:      3.*A,V,NMW.*A,V,NMW.*0          1            Qdevice")
     return devices
 
@@ -191,24 +177,20 @@ def with_devices(lab: NamespaceCluster, stack: ExitStack, directory: Path) -> li
 @pytest.mark.slow
 @pytest.mark.qdevice
 @pytest.mark.parametrize("kinds", ["TT", "CT"])
-def test_corosync_qdevice_breaks_a_tie(make_lab: LabMaker, devices: ExitStack, tmp_path: Path, kinds: str) -> None:
-    @again_when_a_real_node_aborts
-    def script(make_lab: LabMaker) -> None:
-        devices.close()
-        lab = make_lab(kinds, SETTINGS)
-        running = with_devices(lab, devices, Path(tmp_path, lab.directory.name))
-        with faults.unplugged(lab, lab.node(2)):
-            wait_votes(lab, [lab.node(1)], r"Nodes: +1\n.*Quorate: +Yes.*Total votes:      2.*A,V,NMW n1", 40)
-            wait_votes(lab, [lab.node(2)], r"Nodes: +1\n.*Quorate: +No.*Total votes:      1.*NV", 40)
-        lab.wait_formed(timeout_s=40)
-        wait_votes(lab, lab.nodes, r"Total votes:      3.*A,V,NMW.*A,V,NMW", 40)
-        assert all(device.running() for device in running)
-        for device in running:
-            device.kill()
-        wait_votes(lab, lab.nodes, r"Quorate: +Yes.*Total votes:      2.*NA,NV.*NA,NV", 40)
-        lab.node(2).stop()
-        wait_votes(lab, [lab.node(1)], r"Quorate: +No.*Total votes:      1", 40)
-        running[0].start()
-        wait_votes(lab, [lab.node(1)], r"Quorate: +Yes.*Total votes:      2.*A,V,NMW", 40)
-
-    script(make_lab=make_lab)
+@again_when_a_real_node_aborts
+def test_corosync_qdevice_breaks_a_tie(make_lab: LabMaker, kinds: str) -> None:
+    lab = make_lab(kinds, SETTINGS)
+    running = with_devices(lab)
+    with faults.unplugged(lab, lab.node(2)):
+        wait_votes(lab, [lab.node(1)], r"Nodes: +1\n.*Quorate: +Yes.*Total votes:      2.*A,V,NMW n1", 40)
+        wait_votes(lab, [lab.node(2)], r"Nodes: +1\n.*Quorate: +No.*Total votes:      1.*NV", 40)
+    lab.wait_formed(timeout_s=40)
+    wait_votes(lab, lab.nodes, r"Total votes:      3.*A,V,NMW.*A,V,NMW", 40)
+    assert all(device.running() for device in running)
+    for device in running:
+        device.close()
+    wait_votes(lab, lab.nodes, r"Quorate: +Yes.*Total votes:      2.*NA,NV.*NA,NV", 40)
+    lab.node(2).stop()
+    wait_votes(lab, [lab.node(1)], r"Quorate: +No.*Total votes:      1", 40)
+    start_qdevice(lab, lab.node(1))
+    wait_votes(lab, [lab.node(1)], r"Quorate: +Yes.*Total votes:      2.*A,V,NMW", 40)

@@ -8,10 +8,10 @@ one of them aborted this way.
 import functools
 import warnings
 from collections.abc import Callable
+from typing import Any
 
 import pytest
 
-from totemd_lab.configuration import RingSettings
 from totemd_lab.namespaces import LabMaker, NamespaceCluster
 from totemd_lab.waiting import waiting_is_vain_if
 
@@ -37,10 +37,8 @@ def again_when_a_real_node_aborts(test: Callable[..., None]) -> Callable[..., No
         for attempt in range(1, ATTEMPTS + 1):
             labs: list[NamespaceCluster] = []
 
-            def make(
-                kinds: str, settings: RingSettings | None = None, labs: list[NamespaceCluster] = labs
-            ) -> NamespaceCluster:
-                labs.append(make_lab(kinds, settings))
+            def make(*given: Any, labs: list[NamespaceCluster] = labs, **options: Any) -> NamespaceCluster:
+                labs.append(make_lab(*given, **options))
                 return labs[-1]
 
             try:

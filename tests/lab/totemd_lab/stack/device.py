@@ -3,11 +3,11 @@
 import re
 import shutil
 from collections.abc import Iterable
-from contextlib import suppress
+from contextlib import closing
 from pathlib import Path
 
 from totemd_lab.namespaces import NamespaceCluster, NamespaceNode
-from totemd_lab.places import LabError, Namespace, Process, run
+from totemd_lab.places import LabError, Place, Process, run
 from totemd_lab.waiting import wait_until
 
 CLUSTER = "lab"
@@ -29,81 +29,44 @@ def missing_programs() -> str | None:
     return None
 
 
-def _prepare(place: Namespace) -> None:
+def _prepare(place: Place) -> None:
     """Give the namespace a private /etc/corosync and the directories that a service manager would create."""
     run(place, ["mount", "-t", "tmpfs", "lab", str(ETC)])
     run(place, ["mkdir", "-p", *RUN_DIRECTORIES])
 
 
-class Qnetd:
-    """The qnetd arbiter, at its own address.
-
-    The constructor creates and imports certificates for all nodes, which is slow. It starts nothing else.
-    """
-
-    def __init__(self, lab: NamespaceCluster, directory: Path) -> None:
-        self.place, self.address = lab.add_stranger()
-        self._directory = directory
-        directory.mkdir(parents=True, exist_ok=True)
-        self._process: Process | None = None
-        _prepare(self.place)
-        run(self.place, ["corosync-qnetd-certutil", "-i", "-G"], timeout_s=60)
-        self._certify(lab.nodes)
-
-    def _certify(self, nodes: list[NamespaceNode]) -> None:
-        authority, request, signed = (self._directory / name for name in ("ca.crt", "node.crq", "cluster.crt"))
-        bundle = self._directory / "node.p12"
-        certutil = "corosync-qdevice-net-certutil"
-        run(self.place, ["cp", str(SERVER_DATABASE / "qnetd-cacert.crt"), str(authority)])
-        for node in nodes:
-            assert isinstance(node.place, Namespace)
-            _prepare(node.place)
-            run(node.place, [certutil, "-i", "-c", str(authority)], timeout_s=60)
-        first = nodes[0].place
-        run(first, [certutil, "-r", "-n", CLUSTER], timeout_s=60)
-        run(first, ["cp", str(NODE_DATABASE / "qdevice-net-node.crq"), str(request)])
-        run(self.place, ["corosync-qnetd-certutil", "-s", "-c", str(request), "-n", CLUSTER], timeout_s=60)
-        run(self.place, ["cp", str(SERVER_DATABASE / f"cluster-{CLUSTER}.crt"), str(signed)])
-        run(first, [certutil, "-M", "-c", str(signed)], timeout_s=60)
-        run(first, ["cp", str(NODE_DATABASE / "qdevice-net-node.p12"), str(bundle)])
-        for node in nodes[1:]:
-            run(node.place, [certutil, "-m", "-c", str(bundle)], timeout_s=60)
-
-    def start(self) -> None:
-        self._process = Process(self.place, ["corosync-qnetd", "-f", "-d", "-s", "req"], self._directory / "log")
-
-    def kill(self) -> None:
-        """Kill qnetd to simulate a crash."""
-        if self._process is not None:
-            self._process.close()
-
-    def log_text(self) -> str:
-        with suppress(FileNotFoundError):
-            return (self._directory / "log").read_text(errors="replace")
-        return ""
+def start_qnetd(lab: NamespaceCluster) -> str:
+    """Start the arbiter at an address of its own, and return that. Issuing the nodes' certificates is slow."""
+    place, address = lab.add_stranger()
+    _prepare(place)
+    run(place, ["corosync-qnetd-certutil", "-i", "-G"], timeout_s=60)
+    _certify(place, lab.nodes, lab.directory)
+    lab.hold(closing(Process(place, ["corosync-qnetd", "-f", "-d", "-s", "req"], lab.directory / "qnetd.log")))
+    return address
 
 
-class Qdevice:
-    """The corosync-qdevice process of one node."""
+def start_qdevice(lab: NamespaceCluster, node: NamespaceNode) -> Process:
+    """Start a node's corosync-qdevice."""
+    return lab.hold(closing(Process(node.place, ["corosync-qdevice", "-f", "-d"], node.directory / "qdevice.log")))
 
-    def __init__(self, node: NamespaceNode) -> None:
-        self.node = node
-        self._process: Process | None = None
-        self.log = node.directory / "qdevice.log"
 
-    def start(self) -> None:
-        self._process = Process(self.node.place, ["corosync-qdevice", "-f", "-d"], self.log)
-
-    def kill(self) -> None:
-        """Kill the device to simulate a crash, without notifying the daemon."""
-        if self._process is not None:
-            self._process.close()
-
-    def running(self) -> bool:
-        return self._process is not None and self._process.running()
-
-    def log_text(self) -> str:
-        return self.log.read_text(errors="replace") if self.log.exists() else ""
+def _certify(server: Place, nodes: list[NamespaceNode], directory: Path) -> None:
+    authority, request, signed = (directory / name for name in ("ca.crt", "node.crq", "cluster.crt"))
+    bundle = directory / "node.p12"
+    certutil = "corosync-qdevice-net-certutil"
+    run(server, ["cp", str(SERVER_DATABASE / "qnetd-cacert.crt"), str(authority)])
+    for node in nodes:
+        _prepare(node.place)
+        run(node.place, [certutil, "-i", "-c", str(authority)], timeout_s=60)
+    first = nodes[0].place
+    run(first, [certutil, "-r", "-n", CLUSTER], timeout_s=60)
+    run(first, ["cp", str(NODE_DATABASE / "qdevice-net-node.crq"), str(request)])
+    run(server, ["corosync-qnetd-certutil", "-s", "-c", str(request), "-n", CLUSTER], timeout_s=60)
+    run(server, ["cp", str(SERVER_DATABASE / f"cluster-{CLUSTER}.crt"), str(signed)])
+    run(first, [certutil, "-M", "-c", str(signed)], timeout_s=60)
+    run(first, ["cp", str(NODE_DATABASE / "qdevice-net-node.p12"), str(bundle)])
+    for node in nodes[1:]:
+        run(node.place, [certutil, "-m", "-c", str(bundle)], timeout_s=60)
 
 
 def device_section(host: str, **more: str) -> str:
