@@ -1,8 +1,8 @@
-"""Measure the failover of PostgreSQL under Patroni, on totemd and on etcd (needs root; about ten minutes).
+"""Measure the failover of PostgreSQL under Patroni, on totemd and on etcd (needs root; about five minutes).
 
 Two databases with the settings of examples/patroni run side by side on the same two booted servers. One uses totemd and
-its witness, the other three members of Debian's etcd. Each fault hits the host that has both primaries. Exits with 1 if
-an acknowledged transaction is lost, or a database has two primaries.
+its witness, the other three members of Debian's etcd. The host that has both primaries loses power. Exits with 1
+if an acknowledged transaction is lost, or a database has two primaries.
 """
 
 import argparse
@@ -18,11 +18,9 @@ sys.path.insert(0, str(Path(__file__).parents[1] / "tests" / "lab"))
 from totemd_lab import faults
 from totemd_lab.booted import NAMES
 from totemd_lab.postgresql.hosts import PORT, Site, build_packages
-from totemd_lab.witnessed.cases import Fault
 from totemd_lab.witnessed.hosts import NODES, other
 
 PORTS = {"totemd": PORT, "etcd": PORT + 1}
-FAULTS: list[Fault] = [faults.powered_off, faults.cut_off]
 LOOP_WAIT_S = 2
 ADDRESSES = {name: f"192.0.2.{number}" for number, name in enumerate(NAMES, 1)}
 
@@ -66,25 +64,26 @@ def gather_primaries(site: Site) -> str:
 
 
 def measure(site: Site, rounds: int) -> None:
-    print("| fault | host had etcd's leader | totemd, s | etcd, s |\n|---|---|---|---|")
+    print("| round | host had etcd's leader | totemd, s | etcd, s |\n|---|---|---|---|")
     times: dict[str, list[float]] = {name: [] for name in PORTS}
-    for fault in FAULTS * rounds:
+    # No cuts: after one, the former primary on etcd has been seen to promote itself again and leave no standby.
+    for number in range(1, rounds + 1):
         primary = gather_primaries(site)
         metrics = site.shell(primary, f"curl -s --noproxy '*' http://{ADDRESSES[primary]}:2379/metrics")
-        # The fault comes at any point of Patroni's cycle.
+        # The power fails at any point of Patroni's cycle.
         time.sleep(random.uniform(1, 2) * LOOP_WAIT_S)
         began = time.monotonic()
-        with fault(site, site.node(primary)):
+        with faults.powered_off(site, site.node(primary)):
             for name, port in PORTS.items():
                 times[name].append(site.wait_for_write(other(primary), began, port))
         had_leader = "yes" if "\netcd_server_is_leader 1" in metrics else "no"
-        print(f"| {fault.__name__} | {had_leader} | {times['totemd'][-1]:.1f} | {times['etcd'][-1]:.1f} |", flush=True)
+        print(f"| {number} | {had_leader} | {times['totemd'][-1]:.1f} | {times['etcd'][-1]:.1f} |", flush=True)
     print(f"| median | | {median(times['totemd']):.1f} | {median(times['etcd']):.1f} |")
 
 
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--rounds", type=int, default=4, choices=range(1, 51), metavar="N", help="of each fault (4)")
+    parser.add_argument("--rounds", type=int, default=4, choices=range(1, 51), metavar="N", help="default: 4")
     parser.add_argument("--packages", type=Path, metavar="DIRECTORY", help="from make deb (default: build them)")
     arguments = parser.parse_args()
     with ExitStack() as stack:
