@@ -6,10 +6,13 @@ import re
 import shlex
 import subprocess
 import sys
+import tomllib
 from functools import cache
 from pathlib import Path
 
 import pytest
+from packaging.requirements import Requirement
+from packaging.utils import canonicalize_name
 
 from totemd_lab.released import RELEASES
 
@@ -71,6 +74,25 @@ def test_importing_a_probe_does_not_run_it():
     for name in imported:
         body = ast.parse((ROOT / f"tests/lab/probes/{name}.py").read_text()).body
         assert not [node for node in body[1:] if isinstance(node, ast.Expr) and isinstance(node.value, ast.Call)], name
+
+
+@pytest.mark.parametrize("python", ["3.11", "3.12", "3.13", "3.14"])
+def test_each_requirement_is_locked_for_each_python_of_the_forge(python):
+    assert f'"{python}"' in (ROOT / ".github/workflows/ci.yml").read_text()
+
+    def applicable(lines):
+        environment = {"python_version": python, "python_full_version": f"{python}.0"}
+        return [each for each in map(Requirement, lines) if not each.marker or each.marker.evaluate(environment)]
+
+    project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
+    extras = [
+        line for name, lines in project["optional-dependencies"].items() if name != "compression" for line in lines
+    ]
+    lines = [line for line in (ROOT / "constraints.txt").read_text().splitlines() if not line.startswith("#")]
+    locked = {each.name: str(each.specifier).removeprefix("==") for each in applicable(lines)}
+    for wanted in applicable(project["dependencies"] + extras):
+        version = locked.get(canonicalize_name(wanted.name))
+        assert wanted.name == "totemd" or (version and version in wanted.specifier), f"run `make lock` for {wanted}"
 
 
 def test_paths_select_their_tests_of_both_suites():

@@ -24,7 +24,7 @@ from totemd.client import (
     open_client,
 )
 
-pytestmark = [pytest.mark.anyio, pytest.mark.realtime]
+pytestmark = [pytest.mark.anyio, pytest.mark.realtime, pytest.mark.libraries, pytest.mark.compiled]
 
 RING = {"rep": 1, "seq": 9, "id": "1.9"}
 

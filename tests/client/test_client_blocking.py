@@ -13,7 +13,7 @@ from totemd.client.blocking import BlockingClient, BlockingGroup
 from totemd.client.errors import CannotConnect, ConnectionLost, CutOff, ProtocolError, Refused, TryAgain
 from totemd.client.records import CmapChanged, CmapValue, Delivered, MembersChanged, Membership
 
-pytestmark = pytest.mark.realtime
+pytestmark = [pytest.mark.realtime, pytest.mark.libraries, pytest.mark.compiled]
 
 RING = {"rep": 1, "seq": 9, "id": "1.9"}
 

@@ -30,7 +30,7 @@ from totemd.client import (
 from totemd.client.files import SOCKET_VARIABLE, put
 from totemd.files.store import interface, receipts, server
 
-pytestmark = pytest.mark.realtime
+pytestmark = [pytest.mark.realtime, pytest.mark.libraries, pytest.mark.compiled]
 
 
 @pytest.fixture

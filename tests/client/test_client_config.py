@@ -12,7 +12,7 @@ from totemd.client import blocking, open_client
 from totemd.client.config_records import ChangeOutcome, ChangeProgress, ConfigurationVersion, HistoryEntry, NodeReason
 from totemd.client.errors import ProtocolError
 
-pytestmark = pytest.mark.realtime
+pytestmark = [pytest.mark.realtime, pytest.mark.libraries]
 
 REASON = {"nodeid": 2, "name": "n2", "reason": "no"}
 SHOWN: Frame = {

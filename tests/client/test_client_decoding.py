@@ -14,7 +14,7 @@ from totemd.ids import NO_RING
 from totemd.record import record
 from worlds.node_world import World
 
-pytestmark = pytest.mark.realtime
+pytestmark = [pytest.mark.realtime, pytest.mark.libraries, pytest.mark.compiled]
 
 
 @record

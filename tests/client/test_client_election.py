@@ -28,7 +28,7 @@ from totemd.testing import Cluster
 from totemd_lab.unprivileged import acting_as
 from totemd_lab.waiting import wait_until
 
-pytestmark = pytest.mark.realtime
+pytestmark = [pytest.mark.realtime, pytest.mark.libraries]
 
 EXAMPLE = Path(__file__).parents[2] / "examples" / "elected_leader.py"
 NOBODY = 65534

@@ -13,7 +13,7 @@ from fake_daemon import SILENCE, FakeDaemon, FakeRefusal
 from lonely_files import LonelyFiles
 from totemd.client import open_files
 
-pytestmark = pytest.mark.realtime
+pytestmark = [pytest.mark.realtime, pytest.mark.libraries]
 
 EXAMPLE = Path(__file__).parents[2] / "examples" / "health_check.py"
 RING = {"rep": 1, "seq": 9, "id": "1.9"}

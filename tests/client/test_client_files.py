@@ -22,7 +22,7 @@ from totemd.client import (
 )
 from totemd.client.files import SOCKET_VARIABLE
 
-pytestmark = pytest.mark.realtime
+pytestmark = [pytest.mark.realtime, pytest.mark.libraries, pytest.mark.compiled]
 
 
 @pytest.fixture

@@ -16,7 +16,7 @@ from totemd_lab.network.reservations import reserve_port
 
 SERVICE = Path(__file__).parents[2] / "examples" / "one_node_service.py"
 
-pytestmark = [pytest.mark.slow, pytest.mark.realtime]
+pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.libraries]
 
 
 @pytest.fixture(scope="module")

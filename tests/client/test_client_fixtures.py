@@ -11,7 +11,7 @@ from fake_daemon import FakeDaemon, echo_group
 from lonely_files import LonelyFiles
 from totemd.client import Delivered, open_client, open_files
 
-pytestmark = pytest.mark.realtime
+pytestmark = [pytest.mark.realtime, pytest.mark.libraries]
 
 USER_TESTS = """
 import asyncio

@@ -17,7 +17,7 @@ from client_judge import PATIENCE_S, SHORT_S, check_exclusion, prepared_cluster
 from totemd.client import open_files
 from totemd_lab.places import BOUND_TO_US
 
-pytestmark = [pytest.mark.slow, pytest.mark.realtime]
+pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.libraries]
 
 WORKERS = 8
 REQUESTS = 400

@@ -7,7 +7,7 @@ import pytest
 
 import totemd.client
 
-pytestmark = pytest.mark.realtime
+pytestmark = [pytest.mark.realtime, pytest.mark.libraries]
 
 NEED_ANYIO = {
     *("AsyncElection", "Election", "Leader", "LeaderWatch", "Leadership"),

@@ -13,7 +13,7 @@ from totemd.ipc.native.frames import encode_frame
 from totemd.ipc.native.ports import Credentials
 from worlds.detector_world import formed, stall
 
-pytestmark = pytest.mark.realtime
+pytestmark = [pytest.mark.realtime, pytest.mark.libraries]
 
 
 class Tracker:

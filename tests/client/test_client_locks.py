@@ -21,7 +21,7 @@ from totemd.files.core.rights import Caller
 from totemd.files.store import server
 from totemd.files.store.locks import waits
 
-pytestmark = pytest.mark.realtime
+pytestmark = [pytest.mark.realtime, pytest.mark.libraries]
 
 HOUR = 3600
 TICKET = 2**62 + 1

@@ -10,7 +10,7 @@ import trio
 from fake_daemon import SILENCE, FakeConnection, FakeDaemon, FakeRefusal, Frame, echo_group
 from totemd.client import ConnectionLost, Delivered, MembersChanged, Refused, open_client
 
-pytestmark = pytest.mark.realtime
+pytestmark = [pytest.mark.realtime, pytest.mark.libraries]
 
 
 @pytest.fixture

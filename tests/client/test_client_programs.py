@@ -11,7 +11,7 @@ from hypothesis.stateful import run_state_machine_as_test
 
 from client_judge import SHORT_S, USERS, Judge, prepared_cluster
 
-pytestmark = [pytest.mark.slow, pytest.mark.realtime]
+pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.libraries]
 
 RUNS = int(os.environ.get("TOTEMD_PROGRAM_RUNS", "8"))
 """The number of generated scenarios."""

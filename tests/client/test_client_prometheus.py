@@ -13,7 +13,7 @@ from totemd.client.metrics import decode_metrics
 from totemd.client.records import ClusterWarning, NodeLink, decode_nodes, decode_status
 from worlds.node_world import World
 
-pytestmark = pytest.mark.realtime
+pytestmark = [pytest.mark.realtime, pytest.mark.libraries]
 
 
 def read(text):

@@ -30,7 +30,7 @@ from totemd.ids import RingId
 from totemd.ipc.native.frames import FrameDecoder, encode_frame
 from totemd.limits import FRAME_SIZE_MAX
 
-pytestmark = pytest.mark.realtime
+pytestmark = [pytest.mark.realtime, pytest.mark.libraries, pytest.mark.compiled]
 
 HELLO = {
     "hello": {"protocol": 1, "server": "totemd", "version": "1", "nodeid": 7, "cluster_name": "c", "incarnation": "f"}

@@ -12,7 +12,7 @@ import pytest
 from totemd.client import Refused, blocking, open_client
 from totemd.client.protocol import ClientProtocol
 
-pytestmark = pytest.mark.realtime
+pytestmark = [pytest.mark.realtime, pytest.mark.libraries]
 
 
 class QuickRefusal:

@@ -23,7 +23,7 @@ from totemd.client.requests import Request
 from totemd.ipc.native.requests import REQUESTS
 from worlds.node_world import World
 
-pytestmark = pytest.mark.realtime
+pytestmark = [pytest.mark.realtime, pytest.mark.libraries]
 
 CHAPTER = (Path(__file__).parents[2] / "protocol" / "8-native-socket.md").read_text()
 

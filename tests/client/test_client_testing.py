@@ -14,7 +14,7 @@ from totemd.daemon.net.host_prober import UNUSED_PORT_OFFSET
 from totemd.testing import Cluster, ClusterError, relay
 from totemd_lab.waiting import wait_until
 
-pytestmark = pytest.mark.realtime
+pytestmark = [pytest.mark.realtime, pytest.mark.libraries]
 
 DOCS = Path(__file__).parents[2] / "docs"
 

@@ -8,17 +8,13 @@ from pathlib import Path
 
 import pytest
 
+import markers
 from totemd_lab.booted.image import INSTALLED
 from totemd_lab.requirements import require_compiled
 
 pytestmark = [pytest.mark.slow, pytest.mark.realtime]
 
 ROOT = Path(__file__).parents[2]
-FILES = sorted(path.name for path in ROOT.glob("tests/client/test_*.py"))
-GATED = tuple(
-    f"test_client_{name}.py" for name in ("async", "blocking", "concurrency", "decoding", "files", "protocol")
-)
-"""The files whose basic tests run for every change."""
 
 PYTEST = """
 import sys, pytest, totemd.ids
@@ -27,11 +23,10 @@ sys.exit(pytest.main(sys.argv[1:]))
 """
 
 
-def run_compiled(names, *options):
+def run_compiled(paths, *options):
     require_compiled()
     environment = {name: value for name, value in os.environ.items() if not name.startswith("PYTEST_")}
     environment["PYTHONPATH"] = str(INSTALLED)
-    paths = [f"tests/client/{name}" for name in names]
     command = [sys.executable, "-c", PYTEST, "-q", "-p", "no:cacheprovider", *options, *paths]
     done = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True, check=False)
     assert done.returncode == 0, done.stdout[-8000:] + done.stderr[-2000:]
@@ -39,12 +34,12 @@ def run_compiled(names, *options):
 
 @pytest.mark.gate
 def test_the_main_tests():
-    run_compiled(GATED, "--suite=basic", "--hypothesis-profile=quick")
+    run_compiled(markers.files_with("compiled"), "--suite=basic", "--hypothesis-profile=quick")
 
 
-@pytest.mark.parametrize("name", FILES)
-def test_all_tests(name):
-    run_compiled([name])
+@pytest.mark.parametrize("path", sorted(ROOT.glob("tests/client/test_*.py")), ids=lambda path: path.name)
+def test_all_tests(path):
+    run_compiled([path])
 
 
 @pytest.mark.gate

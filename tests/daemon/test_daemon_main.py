@@ -30,7 +30,7 @@ from totemd.node.effects import ConfigureLogs, PersistFile
 from totemd_lab.network.reservations import reserve_network, reserve_port
 from worlds.small_configuration import small_configuration
 
-pytestmark = pytest.mark.realtime
+pytestmark = [pytest.mark.realtime, pytest.mark.libraries]
 
 WAIT_S = 10.0
 ADDRESS = f"{reserve_network()}.1"

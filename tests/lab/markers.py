@@ -32,6 +32,13 @@ def of_file(path: str | Path) -> Set[str]:
     return set(re.findall(r"pytest\.mark\.(\w+)", found[1])) if found else set()
 
 
+def files_with(marker: str) -> list[Path]:
+    """Return the test files that have a marker in their `pytestmark`. There is at least one."""
+    files = [file for file in sorted(ROOT.glob("tests/**/test_*.py")) if marker in of_file(file)]
+    assert files, marker
+    return files
+
+
 def suite(markers: Set[str]) -> str:
     """Return the one suite that runs a test."""
     return "system" if markers & NEEDS or "slow" in markers else "basic"

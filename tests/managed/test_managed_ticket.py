@@ -20,6 +20,8 @@ from totemd.managed.join.issued_tickets import (
 )
 from totemd.managed.join.ticket import PREFIX, BadTicket, Ticket, parse_ticket, secret_digest
 
+pytestmark = pytest.mark.libraries
+
 TICKET = Ticket((("192.0.2.1", 5406), ("2001:db8::1", 5406)), b"f" * 32, b"s" * 32, "sea", 1_800_000_000, 3)
 
 FIELDS = {"c": [["192.0.2.1", 5406]], "f": b"f" * 32, "s": b"s" * 32, "n": "sea", "e": 1_800_000_000, "v": 1}

@@ -9,13 +9,10 @@ from pathlib import Path
 
 import pytest
 
+import markers
 from totemd_lab.requirements import refuse
 
 ROOT = Path(__file__).parents[2]
-THEIR_USERS = (
-    *("tests/client", "tests/seal", "tests/managed/test_managed_ticket.py", "tests/daemon/test_daemon_main.py"),
-    "tests/web/test_web.py",
-)
 
 pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.long]
 
@@ -38,11 +35,10 @@ def test_tests_pass_with_the_oldest_libraries(tmp_path):
     seen = subprocess.run([sys.executable, "-c", versions], env=environment, capture_output=True, text=True, check=True)
     minimums = dict(requirement.split("==") for requirement in oldest)
     assert seen.stdout.split() == [minimums["hypercorn"] + ".0", minimums["cryptography"] + ".0.0"]
-    tests = [name for name in THEIR_USERS if (ROOT / name).exists()]
     # A missing library feature shows up in the first few examples.
     options = ["-q", "-x", "-p", "no:cacheprovider", "--hypothesis-profile=quick"]
     # The slow tests of elections wait for failovers, and use no library that the other ones do not.
     options += ["-k", "not (slow and test_client_election)"]
-    command = [sys.executable, "-m", "pytest", *options, *tests]
+    command = [sys.executable, "-m", "pytest", *options, *markers.files_with("libraries")]
     done = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True, check=False, timeout=400)
     assert done.returncode == 0, done.stdout[-4000:] + done.stderr[-1000:]

@@ -8,6 +8,8 @@ from totemd.ids import NodeId
 from totemd.seal import ADMITTED, CONTROL_SIZE_MAX, Credentials, KeyRing, Reason, Verdict, new_key, refused
 from worlds.sealed_nodes import KEY, Air, SealedNode, accept_all, pair
 
+pytestmark = pytest.mark.libraries
+
 
 def refuse(*nodeids: NodeId, reason: Reason = Reason.REMOVED) -> Callable[[Credentials], Verdict]:
     """Return an admission policy that rejects these nodes."""

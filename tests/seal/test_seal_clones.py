@@ -11,6 +11,8 @@ from totemd.seal.messages import Ruling, Run, decode_message, encode_message
 from totemd.seal.notice import NODES_MAX, Notice
 from worlds.sealed_nodes import KEY, Air, pair
 
+pytestmark = pytest.mark.libraries
+
 RUNS = st.builds(Run, st.binary(min_size=8, max_size=8), st.integers(0, 2000), st.integers(0, 2000))
 
 

@@ -13,6 +13,8 @@ from totemd.seal.suite import Suite
 from totemd.seal.window import WINDOW_SIZE, Window
 from worlds.sealed_nodes import CLUSTER_ID, Air, SealedNode, pair
 
+pytestmark = pytest.mark.libraries
+
 packets = st.binary(max_size=200)
 
 

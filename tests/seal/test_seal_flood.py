@@ -10,6 +10,8 @@ from totemd.seal.datagram import HEADER_SIZE, PREFIX_SIZE, Header, Kind, encode_
 from totemd.seal.peers import PEERS_MAX
 from worlds.sealed_nodes import KEY, Air, SealedNode, pair
 
+pytestmark = pytest.mark.libraries
+
 FORGERIES = 10_000
 
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from random import Random
 
+import pytest
 from hypothesis import settings
 from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, invariant, precondition, rule
@@ -12,6 +13,8 @@ from totemd.ids import NodeId
 from totemd.seal import KeyRing, new_key
 from totemd.seal.datagram import HEADER_SIZE
 from worlds.sealed_nodes import KEY, SealedNode
+
+pytestmark = pytest.mark.libraries
 
 NODES = (1, 2, 3)
 nodeids = st.sampled_from(NODES)

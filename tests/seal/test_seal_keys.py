@@ -12,6 +12,8 @@ from totemd.errors import OperatorError
 from totemd.seal import Key, KeyRing, new_key
 from totemd.seal.keys import KEYS_MAX, SECRET_SIZE_MAX, weakness
 
+pytestmark = pytest.mark.libraries
+
 secrets = st.binary(min_size=32, max_size=64).filter(lambda data: not data.startswith(b"totemd-keys"))
 keys = secrets.map(Key.of)
 

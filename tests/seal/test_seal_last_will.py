@@ -4,8 +4,12 @@ from __future__ import annotations
 
 from random import Random
 
+import pytest
+
 from totemd.seal import KeyRing, new_key
 from worlds.sealed_nodes import KEY, Air
+
+pytestmark = pytest.mark.libraries
 
 
 def test_a_will_is_accepted_once_and_ends_the_session() -> None:

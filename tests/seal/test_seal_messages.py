@@ -19,6 +19,8 @@ from totemd.seal.messages import (
     encode_message,
 )
 
+pytestmark = pytest.mark.libraries
+
 sixteen = st.binary(min_size=16, max_size=16)
 credentials = st.builds(
     Credentials, sixteen, sixteen, st.integers(0, 2**32 - 1), st.text(max_size=60), st.integers(0, 2**64 - 1), sixteen,

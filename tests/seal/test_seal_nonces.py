@@ -13,6 +13,8 @@ from totemd.seal import Key, KeyRing, new_key
 from totemd.seal import suite as suite_module
 from worlds.sealed_nodes import KEY, Air, SealedNode
 
+pytestmark = pytest.mark.libraries
+
 actions = st.lists(
     st.one_of(
         st.tuples(st.just("say"), st.integers(1, 2)),

@@ -5,6 +5,8 @@ import pytest
 from totemd.seal.datagram import decode_header
 from worlds.sealed_nodes import SealedNode, pair
 
+pytestmark = pytest.mark.libraries
+
 
 def test_the_next_datagram_is_of_a_new_session_and_the_others_admit_it() -> None:
     air, first, second = pair()

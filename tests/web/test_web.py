@@ -33,7 +33,7 @@ from totemd.web.logins import LINK_S, PER_USER_MAX, SESSION_S, Logins
 from totemd.web.picture import HORIZONTAL_LABELS_MAX, draw
 from totemd_lab.waiting import wait_until
 
-pytestmark = pytest.mark.realtime
+pytestmark = [pytest.mark.realtime, pytest.mark.libraries]
 
 HOSTILE = "</title><script>alert(1)</script>\u202e"
 EVENT = {"node": 1, "number": 1, "time": 1e9, "kind": "started", "nodes": [1], "text": HOSTILE, "details": {}}
