@@ -479,8 +479,8 @@ The general statuses apply to each `totemctl` command that states no others.
 
 ## Old spellings
 
-These work as before, with the same options. A node that still runs 0.2.0 knows only the old spelling, so advice that
-is meant for another node uses it too.
+These work as before, with the same options. A node that still runs 0.2.0 lacks `totemctl node` and `totemctl doctor`,
+so advice that is meant for another node uses the old spelling.
 
 {spellings}
 """

@@ -6,6 +6,7 @@ from typing import Any
 
 import pytest
 
+from totemd.spellings import OLD_SPELLINGS
 from totemd_lab.configuration import Member, RingSettings, corosync_conf
 from totemd_lab.released import PRESENT, Installed
 
@@ -56,6 +57,19 @@ def test_released_options_and_arguments_still_parse(released: Installed) -> None
         assert before["options"]
         found += lost(before, understood(PRESENT, program, *GROUPS), program)
     assert not found, "\n".join(found)
+
+
+def test_the_current_spellings_accept_all_that_the_released_ones_did(third_release: Installed) -> None:
+    def find(syntax: Any, command: str) -> Any:
+        for word in command.split():
+            syntax = syntax and syntax["commands"].get(word)
+        return syntax
+
+    before, now = (understood(each, "totemctl", *GROUPS) for each in (third_release, PRESENT))
+    released = {current: syntax for current, old in OLD_SPELLINGS.items() if (syntax := find(before, old))}
+    # Advice for other nodes relies on the rest.
+    assert OLD_SPELLINGS.keys() - released.keys() == {"node usage", "node log"}
+    assert [line for current, syntax in released.items() for line in lost(syntax, find(now, current), current)] == []
 
 
 CONFIGURATIONS = {

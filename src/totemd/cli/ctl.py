@@ -886,9 +886,9 @@ Fault sets for long runs (minutes), with production timeouts:
   blackhole, stolen, firewall
                        an MTU black hole, an IP address conflict, or a firewall
                        that rejects packets, respectively
-  restarts, announced  restarts or `totemctl node pause`, while nodes move from one
+  restarts, announced  restarts or announced pauses, while nodes move from one
                        partition to another
-  overlap              rejecting firewalls, restarts and `totemctl node pause`
+  overlap              rejecting firewalls, restarts and announced pauses
   paths                multicast stops, or single unicast paths fail; if
                        combined, it is added to the runs of the other sets
   admin                nodes join, leave and change; forced quorum, recovery,
