@@ -157,13 +157,13 @@ def test_a_crash_is_noticed_at_once_after_sbd_has_stopped():
     assert time_until_gone(world, 2, lambda: will(world, life, 0, 0, 0)) < 0.2
 
 
-@pytest.mark.parametrize("silence_ms", [1000, 2000])
+@pytest.mark.parametrize("silence_ms", [1000, 2000, None])
 @pytest.mark.parametrize("how", ["is frozen", "is cut off"])
 def test_a_short_outage_causes_no_ring_or_quorum_change(silence_ms, how):
     for seed in range(4):
         world = formed(3, seed, silence_ms=silence_ms)
         began = world.now
-        silence_s = 0.95 * silence_ms / 1000
+        silence_s = 0.99 * (silence_ms or 3000) / 1000
         if how == "is frozen":
             world.hosts[2].stand(silence_s, world.now)
         else:

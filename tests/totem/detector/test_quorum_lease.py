@@ -276,6 +276,18 @@ def test_restarted_nodes_withhold_their_votes_for_one_lease():
     assert LEASE_S - 0.01 <= seconds_to_quorum(world, 1) < LEASE_S + 0.5
 
 
+@pytest.mark.parametrize(("token", "delay_s"), [("3000", 4.2), ("30000", 31.2)])
+def test_the_delay_after_a_restart_is_as_documented(token, delay_s):
+    world = World(3, totem=(("token", token), ("token_coefficient", "650")))
+    for nodeid in world.hosts:
+        world.start(nodeid)
+    assert world.run(60, world.whole)
+    world.run(2)
+    power_off(world, 3)
+    restart(world, 1, 2)
+    assert delay_s - 0.05 <= seconds_to_quorum(world, 1) < delay_s + 0.5
+
+
 def test_a_restart_with_all_nodes_present_does_not_wait():
     world = formed(3, silence_ms=5000)
     restart(world, 1, 2, 3)
