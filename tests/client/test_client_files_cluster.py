@@ -16,7 +16,7 @@ from totemd_lab.network.reservations import reserve_port
 
 SERVICE = Path(__file__).parents[2] / "examples" / "one_node_service.py"
 
-pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.libraries]
+pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.libraries, pytest.mark.forked]
 
 
 @pytest.fixture(scope="module")

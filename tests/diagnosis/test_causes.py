@@ -13,8 +13,6 @@ from totemd.wire.packets import HoldCancel, PacketType, encode_echo, encode_hold
 from worlds.node_world import World, lose
 from worlds.noting import HistoryWorld
 
-pytestmark = pytest.mark.slow
-
 
 class Probing(HistoryWorld):
     """A cluster whose nodes probe, except those in `old`. Packets for which `drops` is true are lost."""

@@ -7,8 +7,6 @@ from totemd.sim.schedules.schedule import NetworkPath
 from totemd.wire.packets import PacketType, decode_packet
 from worlds.node_world import World
 
-pytestmark = pytest.mark.slow
-
 NODES = 5
 SLOW_TIMEOUT = (("token", "20000"), ("token_coefficient", "0"))
 
@@ -142,7 +140,7 @@ def test_a_token_is_recovered_fast_even_if_searches_are_lost():
     assert world.run(0.11, lambda: stats.orf_token_rx > visits)
 
 
-@pytest.mark.parametrize("direct_token", ["yes", "no"])
+@pytest.mark.parametrize("direct_token", ["yes", pytest.param("no", marks=pytest.mark.slow)])
 def test_messages_wait_little_where_packets_are_lost(direct_token):
     world = formed(direct_token, loss=0.01)
     for turn in range(300):

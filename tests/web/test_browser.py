@@ -20,7 +20,7 @@ from totemd_lab.requirements import refuse
 from totemd_lab.waiting import wait_for
 from web_service import web_service
 
-pytestmark = [pytest.mark.slow, pytest.mark.realtime]
+pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.forked]
 
 ROOT = Path(__file__).parents[2]
 SCREENS = {"phone": (375, 740, "dark"), "desktop": (1280, 900, "light")}

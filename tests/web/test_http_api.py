@@ -27,7 +27,7 @@ from totemd.web.api import limits
 from totemd.web.api.server import OPERATIONS
 from totemd_lab.waiting import wait_for
 
-pytestmark = [pytest.mark.slow, pytest.mark.realtime]
+pytestmark = [pytest.mark.realtime, pytest.mark.long, pytest.mark.forked]
 
 BODIES = {
     "/configuration/links": {"addresses": {}},

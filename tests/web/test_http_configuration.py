@@ -11,7 +11,7 @@ from totemd.host.web.settings import KEY, KEY_MARK
 from totemd.web.api import limits
 from totemd_lab.waiting import wait_for
 
-pytestmark = [pytest.mark.slow, pytest.mark.realtime]
+pytestmark = [pytest.mark.realtime, pytest.mark.long, pytest.mark.forked]
 
 
 @pytest.fixture(scope="module")

@@ -21,7 +21,7 @@ from totemd.limits import API_ROLES
 from totemd.presentation.terminal import operations as command_adapter
 from totemd.web.api.server import OPERATIONS
 
-pytestmark = pytest.mark.realtime
+pytestmark = [pytest.mark.realtime, pytest.mark.long, pytest.mark.forked]
 
 ROWS = [row for file in sorted(Path(__file__).parent.glob("rows_*.py")) for row in import_module(file.stem).ROWS]
 REMOTE = {each.name: each.declared for each in catalogue.operations() if not each.declared.local}

@@ -25,7 +25,7 @@ from totemd_lab.loopback import LoopbackCluster
 from totemd_lab.waiting import wait_for
 from web_service import web_service
 
-pytestmark = [pytest.mark.slow, pytest.mark.realtime]
+pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.forked]
 
 
 def curl(url, *words):

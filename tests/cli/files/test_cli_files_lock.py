@@ -19,7 +19,7 @@ from totemd_lab.configuration import RingSettings
 from totemd_lab.loopback import LoopbackCluster
 from totemd_lab.waiting import wait_until
 
-pytestmark = pytest.mark.realtime
+pytestmark = [pytest.mark.realtime, pytest.mark.forked]
 
 CHILDREN = """
 import os, signal, sys, time

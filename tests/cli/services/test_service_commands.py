@@ -16,7 +16,7 @@ from totemd.ha.core.model import DEFINITIONS, OWNERS, POLICY, ROOT, Definition, 
 from totemd.ha.status import STATES
 from totemd_lab.loopback import retry_until
 
-pytestmark = [pytest.mark.realtime, pytest.mark.forked]
+pytestmark = [pytest.mark.realtime, pytest.mark.forked, pytest.mark.long]
 
 # The long grace period keeps a busy test machine from stopping the service.
 ADD = "service add web --unit nginx --address 192.0.2.10/24 --prefer hake,ling --grace 60"

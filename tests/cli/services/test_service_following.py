@@ -12,7 +12,7 @@ from totemd_lab.loopback import retry_until
 from totemd_lab.released import THIRD_RELEASE, NoHistoryError, extract_source
 from totemd_lab.requirements import refuse
 
-pytestmark = [pytest.mark.realtime, pytest.mark.forked]
+pytestmark = [pytest.mark.realtime, pytest.mark.forked, pytest.mark.long]
 
 ADD = "service add web --address 192.0.2.10/24 --follow http://127.0.0.1:8008/primary --grace 60"
 

@@ -19,7 +19,7 @@ from totemd.ha.flag import FLAG
 from totemd.ha.runner import inquiries
 from totemd_lab.loopback import retry_until
 
-pytestmark = [pytest.mark.realtime, pytest.mark.forked]
+pytestmark = [pytest.mark.realtime, pytest.mark.forked, pytest.mark.long]
 
 ADD = "service add web --unit nginx --prefer hake,ling --grace 60"
 RECENT = {
