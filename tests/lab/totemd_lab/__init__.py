@@ -1,7 +1,5 @@
-"""The lab: real daemons in separate network namespaces, for integration tests and benchmarks.
+"""The lab: real daemons for tests and benchmarks. CONTRIBUTING.md, "The lab", tells how to use it.
 
-`places` creates the namespaces and their bridge, `nodes` runs corosync or totemd in a namespace, `ring` puts nodes with
-a common configuration on one network, `loads` drives process groups, and `network` injects loss and partitions. Nothing
-outlives the Python process that started it: every child is killed with its parent, and unnamed namespaces vanish with
-their last process.
+`cluster` is the interface, which `loopback`, `namespaces` and `booted` implement. `faults` breaks a cluster, `waiting`
+waits for it, and `judges` checks from outside what it did.
 """
