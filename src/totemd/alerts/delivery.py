@@ -18,8 +18,6 @@ import trio
 from totemd.alerts.programs import TIME_MAX_S, Outcome, programs, run_all
 from totemd.errors import MachineError, OperatorError
 
-SOCKET: Final = "/run/totemd-alerts.sock"
-
 SIZE_MAX: Final = 1024 * 1024
 """The maximum size in bytes of a request to, or a reply from, the service that runs the alert handlers."""
 

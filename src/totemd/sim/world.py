@@ -8,7 +8,6 @@ from totemd.ids import NodeId
 from totemd.limits import MESSAGE_SIZE_MAX, REASSEMBLY_SIZE_MAX
 from totemd.node.held_effects import HELD_EFFECTS_MAX
 from totemd.node.shutdown import LEAVE_TIMEOUT_S
-from totemd.sim import cluster, config_files, simulation
 from totemd.sim.cluster import WORKLOAD, Cluster
 from totemd.sim.device import POLL_S
 from totemd.sim.history import (
@@ -43,11 +42,6 @@ from totemd.sim.verbs import (
     unplug,
 )
 from totemd.sim.wills import kill_each
-
-# Released versions defined these names here.
-address, configuration = config_files.address, config_files.configuration
-configuration_text = config_files.configuration_text
-CLEAR_S, LOOK_S, MARGINS = simulation.CLEAR_S, simulation.LOOK_S, cluster.MARGINS
 
 STEPS_MAX: Final = 5_000_000
 """The number of event loop iterations after which a simulation is considered to be in a livelock."""

@@ -145,7 +145,12 @@ _LABELS: Final = {
     Departure.QUARANTINED: "quarantined",
 }
 _NO_ANSWER: Final = "no longer answers"
-_SAID_BY: Final = {CauseKind.JOINS: "joined", CauseKind.LEFT: "left with a goodbye", CauseKind.CRASHED: "crashed"}
+_JOINED: Final = "joined"
+_SAID_BY: Final = {
+    CauseKind.JOINS: _JOINED,
+    CauseKind.LEFT: _LABELS[Departure.LEFT],
+    CauseKind.CRASHED: _LABELS[Departure.CRASHED],
+}
 
 
 def describe(
@@ -155,8 +160,8 @@ def describe(
 
     A summary does not repeat what the cause says, and has "node" before each list of ids.
     """
-    groups: dict[str, list[NodeId]] = {label: [] for label in ("joined", *_LABELS.values(), _NO_ANSWER)}
-    groups["joined"].extend(joined)
+    groups: dict[str, list[NodeId]] = {label: [] for label in (_JOINED, *_LABELS.values(), _NO_ANSWER)}
+    groups[_JOINED].extend(joined)
     for nodeid, departure in departures.items():
         groups[_LABELS.get(departure, _NO_ANSWER)].append(nodeid)
     parts = [str(cause)]

@@ -86,6 +86,11 @@ class Core:
         usable = parameters.heartbeat_failures_allowed > 0 and heartbeat < parameters.token_timeout_s
         self.heartbeat_timeout_s = heartbeat if usable else None
 
+    @property
+    def loan_answer_s(self) -> float:
+        """How long 0.2.0 waited for the answer to a token loan. Only kept because it is a released attribute."""
+        return min(self.parameters.token_retransmit_timeout_s / 10, 0.05)
+
     def check(self) -> None:
         """Assert that the ring's protocol state is consistent. The simulator calls this after every input."""
         membership = self.membership

@@ -5,6 +5,7 @@ from functools import partial
 from stat import S_IROTH, S_IXOTH
 from typing import Final
 
+from totemd.admin.files.versions import as_text
 from totemd.client import AsyncFiles, open_files_async
 from totemd.client.errors import CannotConnect, Refused, TotemdClientError
 from totemd.client.files import entries, lock_list
@@ -63,7 +64,7 @@ async def _path_view(caller: Caller, path: str, after: str, store: AsyncFiles) -
         "entry": entry,
         "page": await store.call(entries(path, after=after)) if entry.kind == "directory" else None,
         "old": (await store.old_versions(path))[:ENTRIES_SHOWN] if caller.has_role("admin") else (),
-        "text": _as_text(data),
+        "text": as_text(data),
         "limit": FILE_BYTES_SHOWN,
     }
 
@@ -77,12 +78,3 @@ async def _is_world_readable(store: AsyncFiles, path: str) -> bool:
         if not entry.mode & (S_IROTH if count == len(names) else S_IXOTH):
             return False
     return True
-
-
-def _as_text(data: bytes) -> str | None:
-    """Decode `data` as text, or return None if it is binary."""
-    try:
-        text = data.decode()
-    except UnicodeDecodeError:
-        return None
-    return None if "\0" in text else text

@@ -372,9 +372,6 @@ class Alive:
     """
 
 
-NOT_HEARD: Final = 0xFFFF
-
-
 @record
 class Beat:
     """A periodic keepalive with which members measure latency and packet loss between each other."""
@@ -473,17 +470,6 @@ PLAIN_TOKEN_HEAD: Final = bytes((0x70, 0xC0, VERSION, PacketType.ORF_TOKEN))
 """The first bytes of every regular token."""
 PLAIN_TOKEN_SIZE: Final = _TOKEN.size
 """Size in bytes of a token without retransmit requests."""
-
-_TOKEN_FIELDS: Final = Struct("<5xIIIIIIIQIIii")
-
-
-def unpack_plain_token(data: bytes) -> tuple[int, int, int, int, int, NodeId, NodeId, int, int, int, int, int]:
-    """Decode a token without retransmit requests into a tuple of its fields, in wire order.
-
-    `data` must have PLAIN_TOKEN_SIZE bytes and start with PLAIN_TOKEN_HEAD. The ring id appears as two items, rep and
-    seq. The last item is the number of retransmit requests, which is 0 unless the token is malformed.
-    """
-    return _TOKEN_FIELDS.unpack(data)
 
 
 def token_target(data: bytes) -> int:

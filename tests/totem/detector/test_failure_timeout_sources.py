@@ -5,7 +5,7 @@ import pytest
 from totemd.config.load import load
 from totemd.config.model import TimeoutSource
 from totemd.errors import ConfigError
-from totemd.sim.world import address, configuration_text
+from totemd.sim.config_files import address, configuration_text
 
 MANAGED = {"cluster_id": "0123456789abcdef" * 2}
 

@@ -128,7 +128,7 @@ def remove_node(
     )
 )
 def leave(session: Session, timeout_s: Timeout = 60.0) -> Departure:
-    """Remove this node from the cluster, and delete its key and configuration."""
+    """Remove this node from the cluster permanently, and stop its daemon."""
     with evacuated(session, None, timeout_s, moves=True):
         session.progress("giving up this node's votes")
         found = session.ask(requests.cluster_leave(), timeout_s)

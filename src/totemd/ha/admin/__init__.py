@@ -7,8 +7,8 @@ A rejected or failed operation raises Refused. Its error code is "not_found", "e
 "timeout", or is passed on from totemd-files.
 """
 
-from totemd.ha.admin.defining import Proposal
-from totemd.ha.admin.operations import Admin, Operation
-from totemd.ha.admin.requests import find_service, summary
-
-__all__ = ["Admin", "Operation", "Proposal", "find_service", "summary"]
+from totemd.ha.admin.defining import Proposal as Proposal
+from totemd.ha.admin.operations import Admin as Admin
+from totemd.ha.admin.operations import Operation as Operation
+from totemd.ha.admin.requests import find_service as find_service
+from totemd.ha.admin.requests import summary as summary

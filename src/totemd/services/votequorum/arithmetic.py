@@ -204,14 +204,19 @@ def _has_won_tie(electorate: Electorate, count: Tally) -> bool:
 
 def _absent(electorate: Electorate) -> set[NodeId]:
     here = {voter.nodeid for voter in electorate.present()} if electorate.synchronizing else set(electorate.members)
-    return {*electorate.previous, *electorate.last_quorate} - here | electorate.unsettled.difference(electorate.members)
+    return {*electorate.previous, *electorate.last_quorate} - here | _left_unsettled(electorate)
+
+
+def _left_unsettled(electorate: Electorate) -> frozenset[NodeId]:
+    """Return the nodes that left a ring during its synchronization, and have not returned."""
+    return electorate.unsettled.difference(electorate.members)
 
 
 def has_tie_breaker(electorate: Electorate) -> bool:
     """Return whether the node that breaks ties (auto_tie_breaker) is in this partition."""
     # If auto_tie_breaker_node lists several nodes, the first of them that was a member before the split breaks ties.
     # A node that left a ring during its synchronization may have become the tie breaker in the meantime.
-    gone = electorate.unsettled.difference(electorate.members)
+    gone = _left_unsettled(electorate)
     match electorate.tie_breaker:
         case TieBreaker.NONE:
             return False

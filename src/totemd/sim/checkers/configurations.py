@@ -8,7 +8,6 @@ from totemd.sim.checkers.chronicle import IncarnationLog, IndexedHistory
 from totemd.sim.history import Configured, Limits
 from totemd.totem.api import MembershipKind
 
-REGULAR = MembershipKind.REGULAR
 TRANSITIONAL = MembershipKind.TRANSITIONAL
 
 
