@@ -393,6 +393,7 @@ MOVED_MODULES = {
 RENAMED = {
     "admin.files.sources": {"item_of": "_item_of"},
     "admin.files.tree_upload": {"arrive": "upload_tree"},
+    "admin.nodes.tickets": {"INVITE_TIMEOUT_S": "TIMEOUT_S"},
     "admin.replica_setup": {"PATIENCE_S": "REPLY_TIMEOUT_S"},
     "alerts.document": {"trial": "sample_alert"},
     "alerts.monitor": {"AGAIN_S": "RECONNECT_S", "Follower": "AlertMonitor", "KEPT_S": "STATE_AGE_MAX_S"},
@@ -449,6 +450,7 @@ RENAMED = {
     "client._files_async": {"Watch": "AsyncWatch"},
     "client._local_stream": {"AGAIN_S": "RETRY_DELAY_S"},
     "client._locks.acquisition": {"PASSING": "TRANSIENT_CODES"},
+    "client._locks.asynchronous": {"LEASE_CHECK_INTERVAL_S": "CHECK_INTERVAL_S", "LOOK_S": "CHECK_INTERVAL_S"},
     "client._plans": {
         "AGAIN_S": "RETRY_DELAY_S",
         "GOODBYE_S": "RELEASE_TIMEOUT_S",
@@ -615,6 +617,7 @@ RENAMED = {
         "Recent": "RecentEvents",
         "TELLS_MAX": "NOTIFICATIONS_MAX",
     },
+    "ha.runner.monitor": {"RETRY_S": "FIRST_RETRY_S"},
     "host.access_lists": {"let_in": "allow_user"},
     "host.address_wait": {"LOOK_S": "POLL_INTERVAL_S", "once_at_home": "wait_for_own_address"},
     "host.core_files": {"keep_memory_secret": "disable_core_dumps", "tell_where_it_ended": "enable_fatal_traceback"},
@@ -887,6 +890,7 @@ MOVED_NAMES = {
     "cli.cluster.files": {"admin.service_units": "has_unit", "daemon.managed.path_allowlist": "LOG_DIRECTORY"},
     "cli.cluster.join": {"admin.inviter": "ANSWER_TIMEOUT_S CONNECT_TIMEOUT_S EXPIRED_TIMEOUT_S JoinLacksQuorum"},
     "cli.cluster.link": {"admin.configuration.links": "LINK_UP_TIMEOUT_S POLL_S"},
+    "cli.cluster.members": {"admin.nodes.tickets": "INVITE_TIMEOUT_S"},
     "cli.cluster.unattended.settings": {"admin.configuration.settings": "ATTEMPTS_MAX"},
     "cli.commands_ring": {
         "admin.errors": "CommandError NoQuorumError",
@@ -920,6 +924,7 @@ MOVED_NAMES = {
     "cli.monitoring.why": {"admin.monitoring.state": "EVENTS", "presentation.findings": "sentence"},
     "cli.services.changing": {"cli.services.defining": "add"},
     "cli.services.showing": {"presentation.terminal.command": "warn"},
+    "client._files_async": {"client._locks.asynchronous": "LEASE_CHECK_INTERVAL_S LOOK_S"},
     "client._plans": {"client._locks.acquisition": "Lease PASSING TRANSIENT_CODES", "host.clock": "clock"},
     "client.blocking": {"client._blocking_connection": "E READY_POLL_S T"},
     "client.protocol": {"_retired": "DEFAULT_SOCKET SOCKET_VARIABLE"},
@@ -950,6 +955,7 @@ MOVED_NAMES = {
     "ha.core.service": {"ha.core.incidents": "FAILURES_MAX FAILURE_EXPIRY_S LAST_RESORT_S"},
     "ha.runner.addresses": {"ha.runner.floating": "EXPIRY_DELAY_S"},
     "ha.runner.process": {"ha.runner.deadman": "HANG_S"},
+    "ha.runner.workload": {"ha.runner.monitor": "RETRY_S"},
     "host.addresses": {
         "ha.runner.floating": "FOREVER",
         "host.netlink": "IFA_ADDRESS IFA_CACHEINFO IFA_FLAGS IFA_F_NODAD IFA_F_NOPREFIXROUTE IFA_LOCAL NLMSG_DONE "

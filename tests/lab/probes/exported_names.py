@@ -1,13 +1,14 @@
 """Print the Python interface of the installed totemd as JSON: python exported_names.py
 
-The interface is everything in any `__all__`, the public names of the client's modules, and the public members of all
-these classes. Each name maps to the result of `describe`.
+docs/python-api.md defines the interface. Each name maps to the result of `describe`.
 """
 
 import enum
 import inspect
 import json
+import re
 from collections.abc import Iterator
+from contextlib import suppress
 from importlib import import_module
 from importlib.util import find_spec
 from pathlib import Path
@@ -16,6 +17,7 @@ from typing import Any
 PACKAGES = ("totemd", "totemd_protocol")
 CLIENT_MODULES = ("", ".blocking", ".config_records", ".errors", ".records", ".requests", ".files", ".metrics")
 """The first release lacks the last two."""
+DOCUMENTED = {"totemd.client.prometheus": ("text",), "totemd.totem.effects": ("Broadcast", "Unicast")}
 
 
 def exporting_modules() -> Iterator[str]:
@@ -29,8 +31,8 @@ def exporting_modules() -> Iterator[str]:
 def exported() -> Iterator[tuple[str, Any]]:
     """Yield each public object with its name, as "module:Class.member"."""
     clients = {f"totemd.client{name}" for name in CLIENT_MODULES if find_spec(f"totemd.client{name}")}
-    for module in map(import_module, sorted({*clients, *exporting_modules()})):
-        names = set(getattr(module, "__all__", ()))
+    for module in map(import_module, sorted({*clients, *exporting_modules(), *filter(find_spec, DOCUMENTED)})):
+        names = {*getattr(module, "__all__", ()), *DOCUMENTED.get(module.__name__, ())}
         if module.__name__ in clients:
             code = inspect.getmembers(module, lambda one: inspect.isfunction(one) or inspect.isclass(one))
             names |= {name for name, one in code if one.__module__ == module.__name__}
@@ -47,6 +49,18 @@ def members(cls: type) -> list[str]:
     return sorted({name for base in ours for name in vars(base) if not name.startswith("_")})
 
 
+def attributes(cls: type) -> list[str]:
+    """List the public attributes that our own classes declare, or set on the instances of `cls`."""
+    names = set(dir(cls))
+    for base in cls.__mro__:
+        if base.__module__.partition(".")[0] in PACKAGES:
+            names.update(inspect.get_annotations(base))
+            for method in filter(inspect.isfunction, vars(base).values()):
+                with suppress(OSError):  # generated methods have no source
+                    names.update(re.findall(r"self\.(\w+)(?=(?:: .+)? = )", inspect.getsource(method)))
+    return sorted(name for name in names if not name.startswith("_"))
+
+
 def has_parameters(cls: type) -> bool:
     """Return whether totemd defines the constructor of `cls`. Built-in constructors have no signature."""
     named_tuple = hasattr(cls, "_fields")
@@ -54,17 +68,18 @@ def has_parameters(cls: type) -> bool:
 
 
 def describe(value: Any) -> dict[str, Any]:
-    """Return what a program can rely on: the value of an enum member, the parameters of a callable."""
+    """Return what a program can rely on: the value of an enum member, the parameters of a callable, and so on."""
     if isinstance(value, enum.Enum):
         return {"value": repr(value.value)}
     if not (inspect.isfunction(value) or inspect.ismethod(value) or inspect.isclass(value)):
         return {}
+    facts: dict[str, Any] = {"attributes": attributes(value)} if inspect.isclass(value) else {}
     if inspect.isclass(value) and not has_parameters(value):
-        return {}
+        return facts
     parameters = inspect.signature(value).parameters.values()
     placed = [each for each in parameters if each.kind is each.POSITIONAL_OR_KEYWORD]
     named = [each for each in parameters if each.kind is each.KEYWORD_ONLY]
-    return {
+    return facts | {
         "awaited": inspect.iscoroutinefunction(value),
         "positional": [each.name for each in placed],
         "keyword": [each.name for each in named],
