@@ -2,8 +2,8 @@
 
 The node's `ServiceRegistry` dispatches messages and membership changes to every service.
 
-To add a service whose constructor matches `services.base.ServiceMaker`, list its class in `FURTHER_SERVICES`. A service
-with more dependencies must be constructed explicitly by the node.
+The node constructs totemd's own services. `FURTHER_SERVICES` and `services.transfer` serve only programs that add their
+own, as releases documented; tests/services/notes_service.py is such a service.
 """
 
 from typing import TYPE_CHECKING, Final
