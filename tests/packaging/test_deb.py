@@ -2,15 +2,24 @@
 
 import os
 import re
+import shutil
 import subprocess
+import time
 import tomllib
 from collections.abc import Iterator
+from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 
 import pytest
 
 from totemd import __version__
 from totemd_lab.booted import BootedCluster, BootedNode
+from totemd_lab.judges import clients
+from totemd_lab.judges.outages import Observer
+from totemd_lab.judges.probes import IPV4
+from totemd_lab.judges.writes import lost_writes, read_reports
+from totemd_lab.released import THIRD_RELEASE, NoHistoryError, extract_source
 from totemd_lab.requirements import refuse, require
 from totemd_lab.waiting import wait_until
 
@@ -64,6 +73,14 @@ async def main():
 asyncio.run(main())
 trio.run(main)
 """
+WRITER = f"""\
+[Service]
+{clients.ENVIRONMENT.replace("/lab/source/src", "/lab/out/released")}
+ExecStart={clients.COMMAND} write
+StandardOutput=append:/lab/out/write
+StandardError=journal
+"""
+"""A program that keeps using the released client."""
 pytestmark = [
     pytest.mark.root,
     pytest.mark.systemd,
@@ -114,9 +131,11 @@ def room() -> Iterator[BootedCluster]:
         yield room
 
 
-def boot(room: BootedCluster, number: int, count: int, units: dict[str, str] | None = None) -> BootedNode:
+def boot(
+    room: BootedCluster, number: int, count: int, units: dict[str, str] | None = None, name: str = ""
+) -> BootedNode:
     """Boot a Debian host without totemd, on which packages can install and start systemd units."""
-    machine = room.boot(number, count, units or {}, ())
+    machine = room.boot(number, count, units or {}, (), name=name)
     removed = "/lab/bin/totem* /usr/local/sbin/totem* /usr/local/lib/systemd /etc/tmpfiles.d"
     machine.must("sh", "-c", f"rm -rf {removed}; ! command -v totemd totemctl")
     heed_packages(machine)
@@ -346,3 +365,71 @@ def test_a_build_without_a_package_index_fails_clearly(tmp_path: Path) -> None:
     assert done.returncode == 1
     assert "make deb: pip failed" in done.stderr
     assert list(tmp_path.iterdir()) == []
+
+
+@pytest.fixture(scope="module")
+def released(tmp_path_factory):
+    """Return the source of release 0.2.0, with its package in build/."""
+    try:
+        source = extract_source(THIRD_RELEASE, tmp_path_factory.mktemp("released"))
+    except NoHistoryError as error:
+        refuse(str(error))
+    # The archive has no file modes.
+    ran("chmod", "-R", "a+rx", source / "packaging")
+    ran("env", "COMPILE=0", source / "packaging/deb/build")
+    return source
+
+
+@pytest.mark.parametrize("order", [NAMES, NAMES[::-1]], ids=["owner-first", "witness-first"])
+def test_apt_upgrades_a_busy_cluster_of_the_last_release_node_by_node(packages, released, room, order):
+    servers, (old,) = NAMES[:2], released.glob("build/totemd_*.deb")
+    units = {"nginx.service": Path("/lib/systemd/system/nginx.service").read_text(), "write.service": WRITER}
+    for number, name in enumerate(NAMES, 1):
+        machine = boot(room, number, 0, units, name)
+        machine.add_fuse()
+        shutil.copytree(released / "src", machine.out / "released")
+        machine.must("ip", "address", "add", f"192.0.2.{number}/24", "dev", "eth0")
+        machine.must("apt-get", "install", "--yes", put(machine, old))
+    room.create_cluster(servers, failure_timeout_s=5)
+    room.add_witness("tope", via="hake")
+
+    def acknowledged(name, since=0):
+        return [file for _, file in read_reports(room.node(name).out / "write", since)]
+
+    def settle():
+        now = time.monotonic()
+        for name in servers:
+            room.wait_for_runner(name, servers)
+            room.wait_for_witness(name)
+            room.wait(f"{name} writes", partial(acknowledged, name, now))
+
+    def outcome_of(name, command):
+        began = time.monotonic()
+        room.shell(name, command, timeout_s=100)
+        settle()
+        observer.wait_for_owner()
+        return observer.outcome(began)
+
+    with ExitStack() as stack:
+        observer = Observer(stack, room, ("nginx.service", IPV4))
+        room.shell("hake", f"totemctl service add web --unit nginx.service --address {IPV4}/24 --prefer ling")
+        room.shell("hake", "totemctl files mkdir /load")
+        for name in servers:
+            room.shell(name, "systemctl start write")
+        observer.start_requests()
+        settle()
+        move_s = outcome_of("hake", "totemctl service move web hake").outage_s
+        for name in order:
+            upgrade = outcome_of(name, f"apt-get install --yes {put(room.node(name), packages['totemd'])}")
+            print(f"longest gap: {upgrade.outage_s:.2f} s while {name} was upgraded, {move_s:.2f} s in a move")
+            # On a busy host, answers can be late although none fails.
+            assert not upgrade.disturbed or upgrade.outage_s <= move_s
+            assert __version__ in room.shell(name, "totemctl --version")
+        assert room.shell("hake", "totemctl cluster nodes --versions").count(__version__) == len(servers)
+        outcome_of("ling", "totemctl service move web ling")
+        assert observer.owners() == {"ling"}
+        assert not observer.outcome(since=0).overlap
+    written = [file for name in servers for file in acknowledged(name)]
+    settle()
+    for name in servers:
+        assert not list(lost_writes(name, written, room.shell(name, "totemctl files ls /load").split()))
