@@ -17,7 +17,7 @@ sys.path.insert(0, str(Path(__file__).parents[1] / "tests" / "lab"))
 
 from totemd_lab import faults
 from totemd_lab.booted import NAMES
-from totemd_lab.postgresql.hosts import PORT, Site, build_packages
+from totemd_lab.postgresql.hosts import PORT, Database, build_packages
 from totemd_lab.witnessed.hosts import NODES, other
 
 PORTS = {"totemd": PORT, "etcd": PORT + 1}
@@ -42,7 +42,7 @@ systemctl enable --now patroni-etcd
 """
 
 
-def start_database_on_etcd(site: Site) -> None:
+def start_database_on_etcd(site: Database) -> None:
     members = ",".join(f"{name}=http://{address}:2380" for name, address in ADDRESSES.items())
     for name, address in ADDRESSES.items():
         site.slowly(name, "apt-get install etcd-server")
@@ -53,7 +53,7 @@ def start_database_on_etcd(site: Site) -> None:
     site.start_clients(PORTS["etcd"])
 
 
-def gather_primaries(site: Site) -> str:
+def gather_primaries(site: Database) -> str:
     """Wait until both databases can fail over, with their primaries on one host. Return that host."""
     site.wait_for_ring()
     primary = site.wait_for_standby()
@@ -63,7 +63,7 @@ def gather_primaries(site: Site) -> str:
     return primary
 
 
-def measure(site: Site, rounds: int) -> None:
+def measure(site: Database, rounds: int) -> None:
     print("| round | host had etcd's leader | totemd, s | etcd, s |\n|---|---|---|---|")
     times: dict[str, list[float]] = {name: [] for name in PORTS}
     # No cuts: after one, the former primary on etcd has been seen to promote itself again and leave no standby.
@@ -87,7 +87,7 @@ def main() -> int:
     parser.add_argument("--packages", type=Path, metavar="DIRECTORY", help="from make deb (default: build them)")
     arguments = parser.parse_args()
     with ExitStack() as stack:
-        site = Site(stack, arguments.packages or build_packages(stack))
+        site = Database(stack, arguments.packages or build_packages(stack))
         site.start_database()
         start_database_on_etcd(site)
         measure(site, arguments.rounds)

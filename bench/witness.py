@@ -18,13 +18,13 @@ from totemd_lab import faults
 from totemd_lab.console import steps
 from totemd_lab.network.relay import Impairment
 from totemd_lab.witnessed.cases import CASES, boot_stale_node, run_case, violations
-from totemd_lab.witnessed.hosts import NODES, PAGE, WITNESS, Site
+from totemd_lab.witnessed.hosts import NODES, PAGE, WITNESS, WitnessedPair
 
 MEMORY_MIB_MAX = 40
 STALE = "stale"
 
 
-def measure(site: Site, names: Sequence[str]) -> Iterator[str]:
+def measure(site: WitnessedPair, names: Sequence[str]) -> Iterator[str]:
     """Run the named cases, print a table row for each, and yield the failures."""
     peak_mib = site.witness_peak_mib()
     print("| fault | continued | write gap, s | on rejoining, s |\n|---|---|---|---|")
@@ -68,7 +68,7 @@ def main() -> int:
     arguments = parser.parse_args()
     names = [name for name in arguments.case or [*CASES, STALE] if not (arguments.round_trip and WITNESS in name)]
     with ExitStack() as stack:
-        site = Site(stack, arguments.failure_timeout)
+        site = WitnessedPair(stack, arguments.failure_timeout)
         if arguments.journals:
             stack.callback(site.save_journals, arguments.journals)
         if arguments.round_trip:

@@ -18,14 +18,6 @@ pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.forked]
 PAGE = Path(__file__).parents[3] / "docs" / "replace-node.md"
 
 
-def section(title):
-    """Return the commands under one heading of the page."""
-    lines = PAGE.read_text().splitlines()
-    start = lines.index(f"## {title}") + 1
-    end = next(number for number in range(start, len(lines)) if lines[number].startswith("## "))
-    return [step for step in steps(PAGE) if start < step.line <= end]
-
-
 class Site:
     """Hosts with file stores. It starts a store whenever systemd would."""
 
@@ -107,7 +99,7 @@ def test_three_nodes_and_another_address(site):
     assert "tope: it is running" in hake.run("invite", "--replace", "3", status=1)
     assert "cannot be combined" in hake.run("invite", "--replace", "3", "--votes", "2", status=64)
     version = hake.status()["configuration"]["version"]
-    site.type(section("Three or more nodes"))
+    site.type(steps(PAGE, "Three or more nodes"))
     settled([hake, ling, spare])
     assert sending_key(hake) == sending_key(spare) != sending_key(tope)
     assert "would undo the replacement of tope" in ling.run("config", "rollback", str(version), status=1)
@@ -130,7 +122,7 @@ def test_two_nodes_and_a_witness(site, witness):
         wait_for_state("ready", *(site.host(name).socket for name in names))
 
     wait_until_covered("hake", "ling")
-    site.type(section("Two nodes and a witness"))
+    site.type(steps(PAGE, "Two nodes and a witness"))
     wait_until_covered("hake", "spare")
     ling.start()
     wait_for_state("refused", ling.socket)
@@ -143,7 +135,7 @@ def test_two_nodes_and_a_witness(site, witness):
 
 def test_two_nodes_and_the_same_address(site, monkeypatch):
     hake, ling, spare = site.create("hake", "ling", spare_address=2)
-    commands = section("Two nodes without a witness")
+    commands = steps(PAGE, "Two nodes without a witness")
     site.type(commands[:2])
     assert "totemctl cluster recover" in hake.run("invite", "--replace", "ling", status=2)
     site.type(commands[2:4])

@@ -9,7 +9,7 @@ import pytest
 from totemd_lab import faults
 from totemd_lab.booted import NAMES, ROOT, WORK_TREE, others
 from totemd_lab.console import steps
-from totemd_lab.failover.debian import DebianCluster
+from totemd_lab.failover.debian import DebianServers
 from totemd_lab.judges.holders import Programs
 from totemd_lab.requirements import require
 
@@ -29,7 +29,7 @@ PODMAN = {
 }
 
 
-class Containers(DebianCluster):
+class Containers(DebianServers):
     def __init__(self, stack):
         super().__init__(stack, WORK_TREE, ["networkd"] * 3)
         for number, node in enumerate(NAMES, 1):

@@ -51,7 +51,7 @@ print(json.dumps([[port for port in ports if is_open(sockets[address, port])] fo
 """
 
 
-class Site(BootedCluster):
+class Firewalls(BootedCluster):
     """Three nodes, a fourth host that may join, and a client."""
 
     def __init__(self, stack, nodes=NAMES):
@@ -86,7 +86,7 @@ class Site(BootedCluster):
 @pytest.fixture
 def site():
     with ExitStack() as stack:
-        yield Site(stack)
+        yield Firewalls(stack)
 
 
 def test_the_manual_with_a_ruleset_that_drops_everything(site):
@@ -196,7 +196,7 @@ def test_faults_change_nothing_and_are_reported(site):
 
 def test_a_witness_joins_and_votes_through_a_ruleset_that_drops_everything():
     with ExitStack() as stack:
-        site = Site(stack, NAMES[:2])
+        site = Firewalls(stack, NAMES[:2])
         site.type(blocks(PAGE)[1][:1])
         site.shell("hake", "totemctl firewall set nothing.nft && totemctl firewall enable")
         assert site.has_open({SSH}, NAMES[:2])

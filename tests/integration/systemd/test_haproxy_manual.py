@@ -11,7 +11,7 @@ import pytest
 from totemd_lab import faults
 from totemd_lab.booted import NAMES, ROOT, WORK_TREE, others
 from totemd_lab.console import Step, steps
-from totemd_lab.failover.debian import DebianCluster
+from totemd_lab.failover.debian import DebianServers
 from totemd_lab.judges.outages import Observer
 from totemd_lab.judges.probes import IPV4
 from totemd_lab.places import Namespace, Process, run
@@ -27,7 +27,7 @@ NO_RESTART = "mkdir -p /run/systemd/system/haproxy.service.d; cat >/run/systemd/
 KILLS = 9
 
 
-class Proxies(DebianCluster):
+class Proxies(DebianServers):
     """The hosts of the page, its two web servers, and a client that watches the address."""
 
     def __init__(self, stack, directory):

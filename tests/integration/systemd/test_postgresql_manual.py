@@ -7,7 +7,7 @@ import pytest
 
 from totemd_lab import faults
 from totemd_lab.console import steps
-from totemd_lab.postgresql.hosts import PAGE, Site, build_packages
+from totemd_lab.postgresql.hosts import PAGE, Database, build_packages
 from totemd_lab.witnessed.hosts import NODES, WITNESS, other
 
 pytestmark = [pytest.mark.root, pytest.mark.systemd, pytest.mark.timeout(2400)]
@@ -105,7 +105,7 @@ def pause_and_failsafe(site):
 
 def test_no_fault_loses_a_transaction_or_makes_two_primaries(tmp_path):
     with ExitStack() as stack:
-        site = Site(stack, build_packages(stack))
+        site = Database(stack, build_packages(stack))
         stack.callback(site.save_journals, tmp_path)
         site.start_database()
         site.add_address()

@@ -9,7 +9,7 @@ import pytest
 from totemd_lab import faults
 from totemd_lab.booted import NAMES, ROOT
 from totemd_lab.console import steps
-from totemd_lab.failover.clusters import WebCluster
+from totemd_lab.failover.clusters import WebServers
 from totemd_lab.requirements import refuse
 
 pytestmark = [pytest.mark.root, pytest.mark.systemd]
@@ -20,7 +20,7 @@ def test_the_tutorial_moves_nginx_between_hosts_without_an_overlap():
         refuse("needs the packages nginx and curl")
     pages = []
     with ExitStack() as stack:
-        cluster = WebCluster(stack)
+        cluster = WebServers(stack)
         for host in cluster.nodes:
             host.add_fuse()
         cluster.create_cluster(NAMES, failure_timeout_s=3)

@@ -29,7 +29,7 @@ ip link add br0 up type bridge
 """
 
 
-class Site(BootedCluster):
+class Hypervisors(BootedCluster):
     """A cluster with a shared disk, on which the guest's disk is ready."""
 
     def __init__(self, stack, shared):
@@ -92,7 +92,7 @@ class Site(BootedCluster):
 @pytest.fixture(scope="module")
 def typed(tmp_path_factory):
     with ExitStack() as stack:
-        site = Site(stack, tmp_path_factory.mktemp("shared"))
+        site = Hypervisors(stack, tmp_path_factory.mktemp("shared"))
         install, *setup = steps(PAGE)
         assert install.command == "apt install qemu-system-x86"
         for host in site.nodes:

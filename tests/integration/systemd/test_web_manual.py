@@ -12,7 +12,7 @@ from certificate_samples import certbot, issue
 from totemd_lab import faults
 from totemd_lab.booted import NAMES, ROOT
 from totemd_lab.console import blocks
-from totemd_lab.failover.clusters import WebCluster
+from totemd_lab.failover.clusters import WebServers
 from totemd_lab.requirements import refuse
 
 pytestmark = [pytest.mark.root, pytest.mark.systemd]
@@ -26,7 +26,7 @@ def test_one_command_opens_all_nodes_and_a_login_survives_a_failover(tmp_path):
         refuse("needs the packages nginx, curl and openssl")
     enable, add_address, disable, replace, own_certificate, renewal_hook = blocks(ROOT / "docs/web.md")
     with ExitStack() as stack:
-        cluster = WebCluster(stack)
+        cluster = WebServers(stack)
         shell, wait = cluster.shell, cluster.wait
 
         def type_in(block):

@@ -6,7 +6,7 @@ import pytest
 
 from totemd_lab.console import blocks
 from totemd_lab.witnessed.cases import CASES, boot_stale_node, run_case, violations
-from totemd_lab.witnessed.hosts import NODES, PAGE, Site
+from totemd_lab.witnessed.hosts import NODES, PAGE, WitnessedPair
 
 pytestmark = [pytest.mark.root, pytest.mark.systemd]
 
@@ -14,7 +14,7 @@ pytestmark = [pytest.mark.root, pytest.mark.systemd]
 def test_the_manual_from_adding_a_witness_to_removing_it():
     add, take_over, remove = blocks(PAGE)
     with ExitStack() as stack:
-        site = Site(stack, failure_timeout_s=2)
+        site = WitnessedPair(stack, failure_timeout_s=2)
         assert "ready" in site.type(add)[-1]
         site.start_load()
         assert run_case(site, CASES["cut-hake-ling"]).kept_locks

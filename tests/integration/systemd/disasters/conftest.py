@@ -6,7 +6,7 @@ from contextlib import ExitStack
 import pytest
 
 from totemd_lab.booted import ROOT
-from totemd_lab.disasters.site import Site
+from totemd_lab.disasters.site import DisasterSite
 
 
 @pytest.fixture(scope="session")
@@ -19,4 +19,4 @@ def _bytecode():
 def make_site(_bytecode):
     """Builds a cluster under load: make_site(3), make_site(2, witness=True). One per test."""
     with ExitStack() as stack:
-        yield lambda *arguments, **options: Site(stack, *arguments, **options)
+        yield lambda *arguments, **options: DisasterSite(stack, *arguments, **options)

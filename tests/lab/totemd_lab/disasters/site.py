@@ -48,7 +48,7 @@ def address_of(number: int) -> str:
     return NETWORK.format(number)
 
 
-class Site(BootedCluster):
+class DisasterSite(BootedCluster):
     """The nodes n1, n2 ..., each with a writer, and the service "app", which starts on n1. `stack` removes them.
 
     The witness, if any, is the next host. `members` are the hosts that `assert_healthy` expects in the cluster.

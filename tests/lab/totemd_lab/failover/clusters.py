@@ -24,7 +24,7 @@ WantedBy=multi-user.target
 """
 
 
-class WebCluster(BootedCluster):
+class WebServers(BootedCluster):
     """Hosts with nginx installed, and an observer. `stack` removes them."""
 
     members: tuple[str, ...] = NAMES
@@ -56,7 +56,7 @@ class WebCluster(BootedCluster):
         return restart_s
 
 
-class Totemd(WebCluster):
+class Totemd(WebServers):
     """A service of totemd with an IPv4 and an IPv6 address. `options` are for `totemctl service add`."""
 
     parts = ("nginx.service", IPV4, IPV6)
@@ -100,7 +100,7 @@ vrrp_instance web {{
 """
 
 
-class Keepalived(WebCluster):
+class Keepalived(WebServers):
     """VRRP with default timers. nginx runs on all hosts, and only the address moves."""
 
     parts = (IPV4,)
@@ -137,7 +137,7 @@ ExecStart=:{command}
 """
 
 
-class Pacemaker(WebCluster):
+class Pacemaker(WebServers):
     """pacemaker on corosync with default timers and diskless sbd, whose watchdog is a plain file."""
 
     debian_units = ("corosync.service", "pacemaker.service", "dbus.service", "dbus.socket")

@@ -96,7 +96,7 @@ def own_addresses(node: str) -> tuple[str, str]:
     return IPV4.format(number), IPV6.format(number)
 
 
-class DebianCluster(BootedCluster):
+class DebianServers(BootedCluster):
     """Three nodes without services, whose networks `managers` configure. `stack` removes them."""
 
     def __init__(self, stack: ExitStack, image: Image, managers: Sequence[str]) -> None:

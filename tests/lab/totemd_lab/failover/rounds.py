@@ -11,7 +11,7 @@ from random import Random
 
 from totemd_lab.booted import Image
 from totemd_lab.failover import graphs, steps
-from totemd_lab.failover.debian import MANAGERS, DebianCluster
+from totemd_lab.failover.debian import MANAGERS, DebianServers
 from totemd_lab.judges.services import Judge
 
 SERVICES = 4
@@ -51,7 +51,7 @@ def judged(
 ) -> Iterator[Judge]:
     """Boot a cluster with a judge. After a failure, save the hosts' journals and the unit files in `evidence`."""
     with ExitStack() as stack:
-        judge = Judge(stack, DebianCluster(stack, image, managers))
+        judge = Judge(stack, DebianServers(stack, image, managers))
         try:
             yield judge
         except Exception:

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from totemd_lab import faults
 from totemd_lab.booted import others
-from totemd_lab.failover.debian import DebianCluster
+from totemd_lab.failover.debian import DebianServers
 from totemd_lab.judges.holders import Sample, copies, two_copies
 from totemd_lab.judges.services import Judge
 
@@ -48,7 +48,7 @@ def _mib(host: Path) -> float:
     return sum(_field(Path("/proc", pid, "smaps_rollup"), "Pss:") for pid in pids) / 1024
 
 
-def idle_costs(cluster: DebianCluster, seconds: float) -> dict[str, Cost]:
+def idle_costs(cluster: DebianServers, seconds: float) -> dict[str, Cost]:
     """Measure each host for `seconds`."""
     cgroups = [host.cgroup / name for host in cluster.nodes for name in _CGROUPS]
     time.sleep(_CALM_S)

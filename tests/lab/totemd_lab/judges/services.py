@@ -18,7 +18,7 @@ from totemd_lab.failover.debian import (
     INFRASTRUCTURE,
     IPV4,
     IPV6,
-    DebianCluster,
+    DebianServers,
     own_addresses,
 )
 from totemd_lab.failover.graphs import Service
@@ -44,7 +44,7 @@ class Violation(Exception):
 class Judge:
     """Watches a cluster from before its first service. Any method may raise Violation."""
 
-    def __init__(self, stack: ExitStack, cluster: DebianCluster) -> None:
+    def __init__(self, stack: ExitStack, cluster: DebianServers) -> None:
         self.cluster = cluster
         self.services: list[Service] = []
         self.holders = Holders(stack)

@@ -70,7 +70,7 @@ def build_packages(stack: ExitStack) -> Path:
     return Path(directory)
 
 
-class Site(BootedCluster):
+class Database(BootedCluster):
     """A cluster of two nodes and a witness, on which the page can be typed. `stack` removes it."""
 
     def __init__(self, stack: ExitStack, packages: Path) -> None:

@@ -10,7 +10,7 @@ from totemd_lab import faults
 from totemd_lab.booted import NAMES, BootedNode
 from totemd_lab.judges.holders import simultaneous
 from totemd_lab.judges.writes import longest_gap_s, lost_writes
-from totemd_lab.witnessed.hosts import LOCK_LEASE_S, NODES, WITNESS, Site, other
+from totemd_lab.witnessed.hosts import LOCK_LEASE_S, NODES, WITNESS, WitnessedPair, other
 
 Fault = Callable[..., AbstractContextManager[object]]
 
@@ -23,7 +23,7 @@ class Case:
     hosts: tuple[str, ...]
 
 
-def _stopped(_: Site, host: BootedNode) -> AbstractContextManager[None]:
+def _stopped(_: WitnessedPair, host: BootedNode) -> AbstractContextManager[None]:
     return faults.units_stopped(host, *(["totemd-witness"] if host.name == WITNESS else ["totemd", "totemd-files"]))
 
 
@@ -48,7 +48,7 @@ class Outcome:
     kept_locks: bool
 
 
-def run_case(site: Site, case: Case) -> Outcome:
+def run_case(site: WitnessedPair, case: Case) -> Outcome:
     """Inject a fault into a settled cluster, wait for the failover of the lost node's job, and repair the fault."""
     began = time.monotonic()
     with case.fault(site, *map(site.node, case.hosts)):
@@ -72,15 +72,15 @@ def run_case(site: Site, case: Case) -> Outcome:
     )
 
 
-def _took_over(site: Site, since: float) -> tuple[str, ...]:
+def _took_over(site: WitnessedPair, since: float) -> tuple[str, ...]:
     return tuple(node for node in NODES if site.observed(node, f"job-{other(node)}", since))
 
 
-def _write_gap_s(site: Site, node: str, start: float, end: float) -> float:
+def _write_gap_s(site: WitnessedPair, node: str, start: float, end: float) -> float:
     return longest_gap_s((at for at, _ in site.observed(node, "write", start)), start, end)
 
 
-def boot_stale_node(site: Site, stale: str) -> None:
+def boot_stale_node(site: WitnessedPair, stale: str) -> None:
     """Let the other node write alone, power it off, and check that `stale` refuses to continue when it boots."""
     faults.power_off(site, site.node(stale))
     began = time.monotonic()
@@ -95,7 +95,7 @@ def boot_stale_node(site: Site, stale: str) -> None:
     assert not site.observed(stale, "write", began), "the stale node accepted a write"
 
 
-def violations(site: Site) -> Iterator[str]:
+def violations(site: WitnessedPair) -> Iterator[str]:
     """Yield each safety violation since the load started. Both nodes must be running."""
     acknowledged = {name for node in NODES for _, name in site.observed(node, "write")}
     for node in NODES:

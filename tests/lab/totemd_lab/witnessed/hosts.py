@@ -41,7 +41,7 @@ def other(node: str) -> str:
     return NODES[1 - NODES.index(node)]
 
 
-class Site(BootedCluster):
+class WitnessedPair(BootedCluster):
     """A managed cluster of two booted nodes, and a third host for the witness."""
 
     def __init__(self, stack: ExitStack, failure_timeout_s: float) -> None:
