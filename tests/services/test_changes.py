@@ -6,6 +6,8 @@ from totemd.errors import BadPacket
 from totemd.ids import RingId
 from totemd.managed.editing.nodelist import ListedNode, remove_node, replace_host, set_votes
 from totemd.services.changes import Outcome, ReplicatedConfiguration, synchronization
+from totemd.services.changes.dry_runs import DRY_RUN_TIMEOUT_S, DRY_RUNS_MAX
+from totemd.services.changes.proposals import DECIDE_S, PROPOSALS_MAX
 from totemd.services.changes.store import PENDING_PARSES_MAX, ChangeStore
 from totemd.wire.changes import VERSION_LIMIT, ChangesFunction, State, decode_changes, encode_changes
 from worlds.changes_cluster import ChangesCluster, cluster_text
@@ -611,3 +613,50 @@ def test_an_in_flight_change_is_rejected_when_its_client_disconnects() -> None:
     cluster.wait(6)
     assert not cluster.outcomes[lost.ident].accepted
     assert cluster.versions() == [1, 1, 1]
+
+
+def test_a_dry_run_does_not_pass_without_an_answer_from_every_member() -> None:
+    cluster = three()
+    cluster.environment[2].questions = Unasked()
+    outcomes: list[Outcome] = []
+    cluster.service(1).dry_run(cluster.text, outcomes.append)
+    cluster.wait(DRY_RUN_TIMEOUT_S + 1)
+    assert [(outcome.accepted, outcome.reasons) for outcome in outcomes] == [(False, {2: "has not answered"})]
+
+
+def test_dry_runs_are_bounded_and_end_with_their_ring() -> None:
+    cluster = three()
+    cluster.environment[2].questions = Unasked()
+    outcomes: list[Outcome] = []
+    for _ in range(DRY_RUNS_MAX + 1):
+        cluster.service(1).dry_run(cluster.text, outcomes.append)
+    cluster.settle()
+    assert len(outcomes) == 1
+    cluster.ring.form({1, 3}, {2})
+    cluster.settle()
+    assert [(outcome.accepted, outcome.again) for outcome in outcomes] == [(False, True)] * (DRY_RUNS_MAX + 1)
+
+
+def test_a_proposal_that_times_out_on_its_way_is_undecided_and_may_still_take_effect() -> None:
+    cluster = three()
+    ident = cluster.propose(2, cluster.change(2, token="1500"))
+    while cluster.environment[2].answer():
+        pass
+    cluster.pass_time(DECIDE_S + 1)
+    assert (cluster.outcomes[ident].accepted, cluster.outcomes[ident].undecided) == (False, True)
+    cluster.settle()
+    assert cluster.versions() == [2, 2, 2]
+
+
+def test_waiting_proposals_are_distinct_and_bounded() -> None:
+    cluster = three()
+    changes = [cluster.change(1, token=str(1500 + number)) for number in range(PROPOSALS_MAX + 1)]
+    outcomes: list[Outcome] = []
+    for change in (changes[0], *changes):
+        cluster.service(1).propose(change, outcomes.append)
+    twice, too_many = outcomes
+    assert "already submitted" in twice.why
+    assert "too many" in too_many.why
+    cluster.settle()
+    assert sum(outcome.accepted for outcome in outcomes) == 1
+    assert cluster.versions() == [2, 2, 2]

@@ -1,10 +1,14 @@
 """Changes of votes and quorum options are refused if they could make two components quorate."""
 
+from itertools import combinations
+
 import pytest
+from hypothesis import example, given
+from hypothesis import strategies as st
 
 from totemd.config.load import load
-from totemd.config.model import Configuration
-from totemd.services.changes.majorities import problem
+from totemd.config.model import Configuration, QuorumSettings
+from totemd.services.changes.majorities import EXACT_VOTES_MAX, VotingRights, can_go_back, next_votes, overlap, problem
 from worlds.changes_cluster import ChangesCluster, cluster_text
 
 
@@ -77,3 +81,45 @@ def test_without_a_provider_the_votes_are_counted() -> None:
     ident = cluster.propose(1, cluster.change(1, token="1500"))
     cluster.settle()
     assert cluster.outcomes[ident].accepted
+
+
+def plain_majority(votes: dict[int, int]) -> VotingRights:
+    return VotingRights(votes, sum(votes.values()) // 2 + 1, QuorumSettings())
+
+
+def can_split(old: VotingRights, new: VotingRights) -> bool:
+    """Try every partition for an old majority on one side and a new one on the other."""
+    nodes = {*old.votes, *new.votes}
+    sides = (set(side) for size in range(len(nodes) + 1) for side in combinations(nodes, size))
+    return any(old.present(side) >= old.quorum and new.present(nodes - side) >= new.quorum for side in sides)
+
+
+VOTES = st.dictionaries(st.integers(1, 5), st.integers(0, 5) | st.integers(EXACT_VOTES_MAX // 2, 10**6), min_size=1)
+
+
+@given(VOTES, VOTES)
+@example({1: 20_000, 2: 20_000, 3: 20_000}, {3: 40_002})
+def test_majorities_overlap_only_if_no_partition_separates_them(votes: dict[int, int], changed: dict[int, int]) -> None:
+    old, new = plain_majority(votes), plain_majority(votes | changed)
+    if old.total <= EXACT_VOTES_MAX:
+        assert overlap(old, new) != can_split(old, new)
+    else:
+        assert overlap(old, old)
+        assert not (overlap(old, new) and can_split(old, new))
+
+
+@given(VOTES, st.integers(0, 40), st.integers(0, 40))
+def test_no_step_towards_other_votes_can_split_the_cluster(others: dict[int, int], votes: int, target: int) -> None:
+    old = plain_majority(others | {9: votes})
+    while votes != target:
+        step = next_votes(old, 9, target)
+        new = plain_majority(others | {9: step})
+        assert abs(target - step) < abs(target - votes)
+        assert not can_split(old, new)
+        old, votes = new, step
+
+
+@pytest.mark.parametrize("quorum", ["expected_votes: 7", LOWEST, "wait_for_all: 1"])
+def test_a_node_does_not_roll_back_other_quorum_rules_alone(quorum: str) -> None:
+    assert can_go_back(configuration(FOUR, quorum), configuration(FOUR, quorum))
+    assert not can_go_back(configuration(FOUR), configuration(FOUR, quorum))

@@ -249,3 +249,17 @@ def test_the_daemon_waits_for_half_the_shortest_local_lease(holder):
         extensions.review(0.0)
         timeouts.append(extensions.timeout_s)
     assert timeouts == [15.0, 15.0, TIMEOUT_S[1], 10.0, TIMEOUT_S[0]]
+
+
+@pytest.mark.parametrize("name", ["", "é" * 128])
+def test_a_lock_needs_a_name_of_bounded_length(name):
+    assert apply(new_state(), Acquire(name, 1, 500)).code == "invalid"
+
+
+def test_the_waiters_of_all_locks_together_are_bounded(monkeypatch):
+    monkeypatch.setattr("totemd.files.core.locks.WAITING_MAX", 2)
+    state = new_state()
+    codes = [apply(state, Acquire(name, session, 500, waits=True)).code for name in "abc" for session in (1, 2)]
+    assert codes == [""] * 5 + ["busy"]
+    apply(state, Withdraw(2, "a"))
+    assert apply(state, Acquire("c", 2, 500, waits=True)).code == ""

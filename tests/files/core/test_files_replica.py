@@ -1,12 +1,16 @@
 """Replication guarantees in cases that random testing rarely reaches."""
 
+from dataclasses import replace
+
 import pytest
 from replica_group import Group
 
+from totemd.files.core import state_transfer
 from totemd.files.core.errors import FileError
 from totemd.files.core.messages import Begin, CaughtUp, Progress, Submitted, TransferChunk
 from totemd.files.core.operations import Acquire, Release, RemoveReplica
-from totemd.files.core.replica import ROUND_TIMEOUT_S
+from totemd.files.core.replica import ROUND_TIMEOUT_S, TRANSFER_TIMEOUT_S
+from totemd.files.core.state_transfer import Receiver
 from totemd.wire.epochs import epoch_of
 
 
@@ -365,3 +369,60 @@ def test_own_progress_reports_do_not_delay_replies(group):
     group[1].replica.handle_timer(group.now)
     group.settle()
     assert group[1].answers[number].code == ""
+
+
+def with_other_content(chunk):
+    buckets = [(bucket, tuple(replace(one, data=b"rot") for one in entries)) for bucket, entries in chunk.buckets]
+    return replace(chunk, buckets=tuple(buckets))
+
+
+@pytest.mark.parametrize(
+    ("method", "damage"),
+    [("take", with_other_content), ("finish", lambda end: replace(end, version=end.version + 1))],
+    ids=["files", "version"],
+)
+def test_a_damaged_transfer_changes_nothing_and_is_repeated(group, monkeypatch, method, damage):
+    before, receive = group[3].replica.state.digest(), getattr(Receiver, method)
+    with monkeypatch.context() as patch:
+        patch.setattr(Receiver, method, lambda receiver, message: receive(receiver, damage(message)))
+        behind(group)
+        group.settle(1)
+    assert group.refused
+    assert group.writable == {1, 2}
+    assert group[3].replica.state.digest() == before
+    group.settle(TRANSFER_TIMEOUT_S + 1)
+    group.check_alike(1, 2, 3)
+    assert content(group, 3, "f29") == bytes([29]) * 50_000
+
+
+def test_a_write_that_overflows_the_buffer_of_a_lagging_replica_is_not_lost(group, monkeypatch):
+    monkeypatch.setattr(state_transfer, "BUFFERED_BYTES_MAX", 0)
+    behind(group)
+    while not group.said(TransferChunk):
+        assert group.step()
+    rounds = len(group.said(Begin))
+    number = group[2].put("a")
+    group.settle(2)
+    assert len(group.said(Begin)) > rounds
+    assert group[2].answers[number].code == ""
+    assert content(group, 3, "a") == b"x"
+    group.check_alike(1, 2, 3)
+
+
+def test_a_write_whose_outcome_is_forgotten_is_not_applied_again(group, monkeypatch):
+    for module in ("state", "replica"):
+        monkeypatch.setattr(f"totemd.files.core.{module}.OUTCOMES_MAX", 4)
+    number = group[3].put("a", b"old", timeout_s=60.0)
+    while not group[2].heard:
+        assert group[3].step()
+    group[3].heard.clear()
+    group.part({1, 2}, {3})
+    group.settle(1)
+    assert content(group, 1, "a") == b"old"
+    for _ in range(5):
+        group[1].put("a", b"new")
+    group.settle(1)
+    group.part({1, 2, 3})
+    group.settle(2)
+    assert group[3].answers[number].code == "open"
+    assert [content(group, nodeid, "a") for nodeid in (1, 2, 3)] == [b"new"] * 3

@@ -2,11 +2,13 @@
 
 from functools import partial
 from itertools import count
+from math import inf, nan
 from random import Random
 
 import pytest
 
 from mutations import rewritten
+from totemd.ha.core.documents import InvalidDocument
 from totemd.ha.core.ownership import FROZEN, MANUAL, Contender, LeaseState, OwnerRecord, Ownership, Terms
 
 TERMS = (*[Terms(0.5, 0.5)] * 4, Terms(), Terms(0.5, 0.5, mode=MANUAL), Terms(mode=FROZEN))
@@ -150,3 +152,44 @@ def test_an_owner_that_had_to_stop_gets_a_new_token(away_s, token):
         view.polled(LeaseState(term, True, "", {"a": 1}), now, now)
         view.hold(OwnerRecord(me, Terms()), now)
     assert (view.token, view.record.token or view.version) == (token, token)
+
+
+ME, OTHER = Contender("me", 1), Contender("other", 2)
+
+
+def contender(write=lambda record, done: None):
+    view = Ownership(ME, write, count(1).__next__)
+    view.polled(LeaseState("term", True, "", {"me": 1, "other": 2}), 0.0, 0.0)
+    return view
+
+
+def test_nothing_is_claimed_before_the_owner_has_been_read():
+    view = contender()
+    assert not view.may_claim(100.0)
+    view.observe(None, 0, TERMS[0], 100.0, 100.0)
+    assert view.may_claim(100.0)
+
+
+@pytest.mark.parametrize("terms", [Terms(0.5, 0.5), Terms(30, 60)])
+def test_an_owner_whose_record_was_deleted_gets_the_time_to_stop(terms):
+    view = contender()
+    view.observe(OwnerRecord(OTHER, terms), 7, TERMS[0], 0.0, 0.0)
+    view.observe(None, 0, TERMS[0], 1.0, 1.0)
+    assert not view.may_claim(0.99 + terms.takeover_s)
+    assert view.may_claim(1.01 + terms.takeover_s)
+
+
+def test_a_read_from_before_the_claim_does_not_end_it():
+    view = contender(lambda record, done: done(7, 0.2))
+    view.observe(None, 0, TERMS[0], 0.0, 0.0)
+    view.hold(OwnerRecord(ME, TERMS[0]), 0.1)
+    assert not view.observe(None, 0, TERMS[0], 0.05, 0.3)
+    assert (view.token, view.version) == (7, 7)
+
+
+@pytest.mark.parametrize(
+    "terms", [Terms(grace_s=0), Terms(stop_s=inf), Terms(stop_s=nan), Terms(stop_s=5, watchdog_s=5), Terms(mode="x")]
+)
+def test_terms_that_cannot_be_kept_are_refused(terms):
+    with pytest.raises(InvalidDocument):
+        terms.validate()

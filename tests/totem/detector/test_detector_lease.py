@@ -93,3 +93,35 @@ def test_an_older_grant_counts_only_if_its_grantor_has_stayed(renounced, stayed)
     for _ in ("held from before", "delayed in the network"):
         assert (2 in lease.granted(0.1)) == (stayed and not renounced)
         lease.receive_grant(2, RING_SEQ, 0.0, LENGTH_S)
+
+
+@given(DELAYS, DELAYS, st.booleans())
+def test_a_shortened_grant_ends_for_the_holder_first(waited_s, length_s, grant_is_late):
+    holder, grantor = installed(1), installed(2)
+    grantor.grant(1, 60.0, 0.0)
+    if not grant_is_late:
+        holder.receive_grant(2, RING_SEQ, 0.0, 60.0)
+    now = 0.1 + waited_s
+    holder.truncate(now, length_s)
+    grantor.shorten(1, RING_SEQ, now + length_s)
+    if grant_is_late:
+        holder.receive_grant(2, RING_SEQ, 0.0, 60.0)
+    assert 0 < holder.held_until()[2] <= grantor.promised_until(1) == now + length_s
+
+
+@given(st.integers(0, 2 * RING_SEQ), st.floats(0, 120))
+def test_shortening_neither_extends_a_promise_nor_affects_one_of_a_newer_ring(ring_seq, until):
+    lease = installed(2)
+    lease.grant(1, 60.0, 0.0)
+    lease.shorten(1, ring_seq, until)
+    assert lease.promised_until(1) == (min(until, 60.0) if ring_seq >= RING_SEQ else 60.0)
+
+
+def test_releasing_the_outsiders_keeps_the_promises_to_members():
+    lease = Lease(1)
+    lease.restarted(MEMBERS, 60.0, RING_SEQ)
+    lease.install((1, 2), RING_SEQ + 4, (), withheld=[1])
+    assert lease.granted(1.0) == set()
+    lease.release_outsiders()
+    assert lease.granted(1.0) == {1}
+    assert lease.promised_until(2) == 60.0
