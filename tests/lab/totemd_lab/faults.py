@@ -211,14 +211,10 @@ def mtu_changed(node: Node, mtu_bytes: int) -> Iterator[None]:
         _ip(node.place, f"link set eth0 mtu {before}")
 
 
-def impaired(cluster: WiredCluster[N], node: N, impairment: relay.Impairment) -> AbstractContextManager[None]:
-    """Put a relay into the node's cable. Frames that are still delayed when the fault heals are lost."""
-    return impaired_port(cluster.bridge.place, cluster.port(node), impairment)
-
-
 @contextmanager
-def impaired_port(switch: Place, port: str, impairment: relay.Impairment) -> Iterator[None]:
-    """Put a relay between a switch and one of its ports."""
+def impaired(cluster: WiredCluster[N], node: N, impairment: relay.Impairment) -> Iterator[None]:
+    """Put a relay into the node's cable. Frames that are still delayed when the fault heals are lost."""
+    switch, port = cluster.bridge.place, cluster.port(node)
     bridge, near, far = (f"{prefix}-{port}" for prefix in ("side", "near", "far"))
     argv = [sys.executable, "-I", "-S", relay.__file__, near, far, json.dumps(asdict(impairment))]
     with tempfile.NamedTemporaryFile() as log, closing(Process(switch, argv, Path(log.name))) as process:
