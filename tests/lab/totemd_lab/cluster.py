@@ -129,6 +129,12 @@ class Cluster(ABC, Generic[N]):
         """End the partition."""
         self.partition()
 
+    def power_off(self, node: N) -> None:
+        """Cut a node's power. Its cable goes first, so that dying processes cannot send a crash notice or TCP reset."""
+        self.partition([node])
+        node.kill()
+        self.heal()
+
     def node(self, key: int | str) -> N:
         """Return the node with this id or name."""
         return {part: node for node in self.nodes for part in (node.nodeid, node.name)}[key]

@@ -69,9 +69,8 @@ def cut_off(cluster: Cluster[N], *nodes: N) -> AbstractContextManager[None]:
 
 
 def power_off(cluster: Cluster[N], node: N) -> None:
-    """Cut a node's power. Its cable goes first, so that dying processes cannot send a crash notice or TCP reset."""
-    with cut_off(cluster, node):
-        node.kill()
+    """Cut a node's power for good, or until it is started."""
+    cluster.power_off(node)
 
 
 @contextmanager

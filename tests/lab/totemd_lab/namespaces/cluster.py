@@ -128,6 +128,11 @@ class NamespaceCluster(WiredCluster[NamespaceNode]):
                     addresses = [address for peer in far for address in (peer.address, *peer.further)]
                     self._partition.enter_context(faults.deaf_to(node, *addresses))
 
+    def power_off(self, node: NamespaceNode) -> None:
+        # The namespace and the crash notifier outlive the daemon, and must stay silent.
+        node.until_start.enter_context(faults.firewalled(node))
+        node.close()
+
     def close(self) -> None:
         self._opened.close()
 

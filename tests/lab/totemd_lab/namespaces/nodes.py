@@ -4,6 +4,7 @@ import os
 import re
 from abc import abstractmethod
 from collections.abc import Sequence
+from contextlib import ExitStack
 from pathlib import Path
 from signal import SIGCONT, SIGSTOP, SIGTERM, Signals
 from subprocess import CompletedProcess
@@ -34,6 +35,8 @@ class NamespaceNode(Node):
         self.state = directory / "state"
         self.state.mkdir(parents=True, exist_ok=True)
         self.log.touch()
+        self.until_start = ExitStack()
+        """Faults that end when the daemon starts."""
         self._process: Process | None = None
         self._log_mark = 0
 
@@ -48,6 +51,7 @@ class NamespaceNode(Node):
     def start(self) -> None:
         if self.running():
             raise LabError(f"node {self.nodeid} runs already")
+        self.until_start.close()
         self._log_mark = self.log.stat().st_size
         self._process = self._launch()
 
