@@ -11,7 +11,6 @@ import pytest
 
 from totemd.cli import ctl
 from totemd_lab.configuration import RingSettings
-from totemd_lab.loopback import stores
 from totemd_lab.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.forked]
@@ -68,28 +67,21 @@ def test_a_hung_mount_is_reported_and_blocks_nothing(make_loopback, tmp_path, mo
     lab = make_loopback(2)
     lab.start()
     lab.wait_formed()
-    with stores([node.socket for node in lab.nodes], tmp_path) as (local, other):
-        monkeypatch.setenv("TOTEMD_FILES_SOCKET", str(local.socket))
-        argv = [
-            sys.executable,
-            "-m",
-            "totemd.cli.files_daemon",
-            "mount",
-            f"--socket={other.socket}",
-            tmp_path / "shared",
-        ]
-        with subprocess.Popen(["unshare", "--mount", *argv]) as mount:
-            try:
-                expect(lab, "files_mount", "passed")
-                server = int(Path(f"/proc/{mount.pid}/task/{mount.pid}/children").read_text())
-                os.kill(server, signal.SIGSTOP)
-                expect(lab, "files_mount", "failed", "on node 2 does not answer")
-                assert len(os.listdir(f"/proc/{mount.pid}/task")) == 2
-                os.kill(server, signal.SIGCONT)
-                expect(lab, "files_mount", "passed")
-                os.kill(server, signal.SIGSTOP)
-                expect(lab, "files_mount", "failed")
-            finally:
-                mount.terminate()
-                assert mount.wait(30) == 0
-        expect(lab, "files_mount", "not_applicable")
+    local, other = lab.start_stores()
+    monkeypatch.setenv("TOTEMD_FILES_SOCKET", str(local.socket))
+    argv = [sys.executable, "-m", "totemd.cli.files_daemon", "mount", f"--socket={other.socket}", tmp_path / "shared"]
+    with subprocess.Popen(["unshare", "--mount", *argv]) as mount:
+        try:
+            expect(lab, "files_mount", "passed")
+            server = int(Path(f"/proc/{mount.pid}/task/{mount.pid}/children").read_text())
+            os.kill(server, signal.SIGSTOP)
+            expect(lab, "files_mount", "failed", "on node 2 does not answer")
+            assert len(os.listdir(f"/proc/{mount.pid}/task")) == 2
+            os.kill(server, signal.SIGCONT)
+            expect(lab, "files_mount", "passed")
+            os.kill(server, signal.SIGSTOP)
+            expect(lab, "files_mount", "failed")
+        finally:
+            mount.terminate()
+            assert mount.wait(30) == 0
+    expect(lab, "files_mount", "not_applicable")

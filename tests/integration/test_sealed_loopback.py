@@ -97,7 +97,7 @@ def test_only_an_unencrypted_ring_logs_a_warning_once(make_loopback: LoopbackMak
 @pytest.mark.parametrize(
     ("data", "words"),
     [
-        (None, "there is no key file {}; copy the key file from another"),
+        (None, "there is no key file {0}. To do: copy {0} from another node"),
         (b"short", "{}: a key must have 32 to 4096 bytes"),
     ],
 )
@@ -105,7 +105,7 @@ def test_a_key_that_cannot_be_used(
     make_loopback: LoopbackMaker, tmp_path: Path, data: bytes | None, words: str
 ) -> None:
     key = tmp_path / "key"
-    lab = make_loopback(1, settings(key))
+    lab = make_loopback(2, settings(key))
     key.unlink()
     if data is not None:
         key.write_bytes(data)

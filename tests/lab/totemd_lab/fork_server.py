@@ -24,7 +24,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from importlib import import_module
 from threading import Lock
-from typing import IO, Any, Final, Protocol
+from typing import IO, Any, Final
 
 PROGRAMS: Final = {
     "totemd.cli.daemon": (
@@ -48,22 +48,6 @@ PR_SET_PDEATHSIG: Final = 1
 SYS_PIDFD_OPEN: Final = 434
 
 enabled = False
-
-
-class Running(Protocol):
-    """The common interface of `Copy` and `subprocess.Popen`."""
-
-    pid: int
-
-    def poll(self) -> int | None: ...
-
-    def wait(self, timeout: float | None = None) -> int: ...
-
-    def send_signal(self, sig: int) -> None: ...
-
-    def terminate(self) -> None: ...
-
-    def kill(self) -> None: ...
 
 
 class Copy:
@@ -104,9 +88,6 @@ class Copy:
         if self.poll() is None:
             with suppress(ProcessLookupError):
                 os.kill(self.pid, sig)
-
-    def terminate(self) -> None:
-        self.send_signal(signal.SIGTERM)
 
     def kill(self) -> None:
         self.send_signal(signal.SIGKILL)

@@ -159,7 +159,7 @@ class Process:
         with open(os.devnull) as nothing, output.open("ab") as log:
             if (namespaces := _namespaces_to_fork_in(place)) is not None:
                 forked = fork_server.fork(argv, (nothing, log, log), environment, namespaces)
-            self._popen: fork_server.Running = forked or subprocess.Popen(
+            self._popen: fork_server.Copy | subprocess.Popen[bytes] = forked or subprocess.Popen(
                 place.command(argv), stdin=nothing, stdout=log, stderr=log, env=environment
             )
         self.pid = self._popen.pid
