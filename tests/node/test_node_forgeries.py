@@ -11,7 +11,7 @@ from totemd.totem.causes import Cause, CauseKind
 from worlds.node_world import World
 from worlds.packet_forgery import Forger
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.simulation]
 
 TOTEM_OPTIONS = (
     ("fail_recv_const", "20"),

@@ -9,7 +9,7 @@ from totemd.totem.core import RING_SEQ_MARGIN, State
 from totemd.wire.packets import PacketType
 from worlds.node_world import World
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.simulation]
 
 
 def make_deaf(world: World, nodes):

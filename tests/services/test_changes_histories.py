@@ -12,6 +12,8 @@ from hypothesis import strategies as st
 
 from worlds.changes_histories import CUTS, NODES, Histories
 
+pytestmark = pytest.mark.simulation
+
 _node = st.sampled_from(NODES)
 _steps = st.integers(0, 40)
 _partition = st.lists(st.integers(0, 2), min_size=len(NODES), max_size=len(NODES))

@@ -13,6 +13,8 @@ from totemd.ids import NodeId, RingId
 from totemd.services.cpg import Cpg, CpgMembershipChanged, EndpointState, TotemMembershipChanged
 from worlds.service_cluster import Recorder, ServiceCluster
 
+pytestmark = pytest.mark.simulation
+
 SIZE = 4
 GROUPS = (b"a", b"b")
 EVERYBODY = set(range(1, SIZE + 1))

@@ -11,7 +11,7 @@ from totemd.services.votequorum.service import decode_ev_tracking
 from totemd.wire.votequorum import RECONFIGURE_EXPECTED_VOTES, RECONFIGURE_FORCED, Reconfigure, encode_reconfigure
 from worlds.voting_cluster import VotingCluster
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.simulation]
 
 
 def survivor(size: int, present: int = 1) -> VotingCluster:

@@ -30,7 +30,7 @@ from worlds.detector_world import (
 )
 from worlds.node_world import World
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.simulation]
 
 
 @pytest.mark.parametrize("count", [2, 3, 8])
@@ -119,7 +119,7 @@ def test_a_stalled_daemon_is_evicted_after_token_and_consensus():
 
 def with_sbd(world, nodeid):
     """Join sbd's process group on a node, and return the client."""
-    life, client = world.lives[nodeid], Mock(spec=["push"])
+    life, client = world.lives[nodeid], Mock(spec=["push"], push=lambda event: None)
     life.call(lambda: life.node.cpg.join(client, SBD_GROUP, 4711))
     world.run(1)
     return client

@@ -7,7 +7,7 @@ from totemd.sim.history import Configured
 from totemd.totem.detector.quarantine import LONG_PROBATION_S, Reason
 from worlds.detector_world import cut_off, events, form_anew, formed, lost_quorum, power_off, went_on_without
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.simulation]
 
 
 def evict_for_loss(world, nodeid):

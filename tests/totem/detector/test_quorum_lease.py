@@ -27,7 +27,7 @@ from worlds.detector_world import (
 )
 from worlds.node_world import World
 
-pytestmark = [pytest.mark.slow, pytest.mark.gate]
+pytestmark = [pytest.mark.slow, pytest.mark.gate, pytest.mark.simulation]
 
 
 @pytest.mark.parametrize(("token_ms", "silence_ms"), [(3000, 1000), (3000, None), (10000, 1000), (10000, None)])

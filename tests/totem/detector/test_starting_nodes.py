@@ -9,7 +9,7 @@ from totemd.totem.core import RING_SEQ_MARGIN
 from worlds.detector_world import announce_pause, cut_off, events
 from worlds.node_world import World
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.simulation]
 
 
 def started(count, seed, silences=()):
