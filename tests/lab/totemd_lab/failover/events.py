@@ -78,14 +78,14 @@ def _paused_with_notice(cluster: Product, node: BootedNode) -> Iterator[None]:
 
 EVENTS = {
     "move": Event("`service move`", "planned", _moved),
-    "drain": Event("`cluster drain`", "planned", _drained),
+    "drain": Event("`node drain`", "planned", _drained),
     "reboot": Event("owner reboots cleanly", "planned", lambda _, node: faults.stopped(node)),
     "power-off": Event("owner powered off", "failure", faults.powered_off),
     "cut-off": Event("owner cut off", "failure", _cut_off),
     "hang": Event("owner's daemon and runner hang", "hang", _hung),
     "other-off": Event("another node powered off", "bystander", faults.powered_off),
     "other-pauses": Event("another node pauses", "bystander", lambda _, node: faults.paused(node)),
-    "other-announces": Event("another node pauses after `totemctl pause`", "bystander", _paused_with_notice),
+    "other-announces": Event("another node pauses after `totemctl node pause`", "bystander", _paused_with_notice),
     "other-flaps": Event("another node's link flaps", "bystander", _flapping),
 }
 
