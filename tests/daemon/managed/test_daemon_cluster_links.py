@@ -25,7 +25,7 @@ def front(text, members, sealing, envelope=None):
         configuration=loaded(text),
         nodeid=1,
         quorum=SimpleNamespace(membership=SimpleNamespace(members=members)),
-        sealing=sealing,
+        encrypted_envelope=sealing,
         envelope=envelope or Plain(),
     )
     made._random_bytes = bytes
