@@ -182,13 +182,13 @@ def test_the_page_has_procedures() -> None:
         "join",
         "status",
         "nodes",
-        "remove",
         "leave",
         "expected",
         "separate",
         "wait-quorum",
     ):
         assert f"totemctl cluster {word}" in commands
+    assert "totemctl node remove" in commands
 
 
 @pytest.mark.slow
