@@ -342,3 +342,19 @@ def test_an_announced_pause_is_honoured_after_a_restart_and_the_bound_is_lowered
     assert not overlaps(world)
     world.run(2 * LOWER_AFTER_S)
     assert stored_bound_s(world, 2) == 1
+
+
+@pytest.mark.parametrize("cut_after_s", [0.0, 0.01, 0.1, 2.0])
+def test_a_shortened_pause_shortens_the_lease_without_an_overlap(cut_after_s):
+    world = formed(3)
+    announce_pause(world, 2, 30)
+    announce_pause(world, 2, 1)
+    world.run(cut_after_s)
+    leases = {life.nodeid: life.node.ring.core.detector.lease for life in world.living}
+    assert all(until <= leases[grantor].promised_until(2) for grantor, until in leases[2].held_until().items())
+    cut_off(world, 2)
+    others = [world.lives[nodeid].node for nodeid in (1, 3)]
+    limit_s = 10 if cut_after_s > 1 else 40
+    assert world.run(limit_s, lambda: went_on_without(world, 2) and all(node.has_quorum for node in others))
+    assert not world.lives[2].node.has_quorum
+    assert not overlaps(world)
