@@ -3,17 +3,14 @@
 Both clusters have one node on loopback. Exits with 1 if the trees differ.
 """
 
-import argparse
 import os
 import subprocess
-import sys
 import tempfile
 import time
 from hashlib import sha256
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).parent.parent / "tests" / "lab"))
-
+from bench_script import parser_for
 from totemd.client import open_files
 from totemd.files.core.tree import Limits
 from totemd_lab.loopback import LoopbackCluster, LoopbackNode, Store
@@ -56,9 +53,8 @@ def timed(host: LoopbackNode, *words: str, status: int = 0) -> float:
 
 def main() -> None:
     """Parse the arguments and run the benchmark."""
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = parser_for(__doc__, python=True)
     parser.add_argument("--files", type=int, default=32_768, help="number of files, up to 262000 (default 32768)")
-    parser.add_argument("--python", default=sys.executable, help="the interpreter that runs totemd")
     arguments = parser.parse_args()
     with tempfile.TemporaryDirectory() as scratch, LoopbackCluster(Path(scratch), arguments.python) as lab:
         old, new, backup = lab.add("old", 1), lab.add("new", 2), f"{scratch}/sea.backup"

@@ -21,8 +21,7 @@ from concurrent.futures import ProcessPoolExecutor
 from dataclasses import asdict, dataclass, replace
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).parents[1] / "tests" / "lab"))
-
+from bench_script import parser_for
 from totemd_lab.namespaces import NamespaceCluster
 from totemd_lab.places import LabError
 from totemd_lab.stack import pacemaker, sbd
@@ -114,7 +113,7 @@ def _print_table(results: Results, problems: dict[Case, str | None]) -> None:
 
 
 def _parser() -> argparse.ArgumentParser:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = parser_for(__doc__)
     for option, choices, meaning in (
         ("--faults", FAULTS, "see above"),
         ("--tokens", TOKENS_MS, "long is 'token: 10000'"),

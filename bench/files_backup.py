@@ -4,46 +4,23 @@ Then import it again over a full tree, kill that import and repeat it, and undo 
 `restore`. Real daemons in network namespaces, each with a store (root). Exits with 1 if any node's tree differs.
 """
 
-import argparse
 import random
 import subprocess
-import sys
 import tempfile
 import time
-from collections.abc import Iterator
-from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 
-HERE = Path(__file__).parent
-sys.path[:0] = [str(HERE), str(HERE.parent / "tests" / "lab")]
-
-from files_at_size import PATIENCE_S, Store  # noqa: E402
-from totemd.cli.files.times import format_time  # noqa: E402
-from totemd.client import Files, open_files  # noqa: E402
-from totemd_bench.plan import Engine, Options  # noqa: E402
-from totemd_bench.stage import Programs, Ring, Stage, installed, settings_for  # noqa: E402
-from totemd_lab.namespaces import TotemdNode  # noqa: E402
+from bench_script import parser_for
+from files_at_size import PATIENCE_S, three_nodes
+from totemd.cli.files.times import format_time
+from totemd.client import Files, open_files
+from totemd_lab.namespaces import TotemdNode
 
 STEPS = 500
 DIRECTORIES = 10
 OWNERS = ("root", "www-data", "nobody")
 
 Tree = dict[str, tuple[object, ...]]
-
-
-@contextmanager
-def cluster(directory: Path, python: str) -> Iterator[list[Store]]:
-    """Three new nodes with empty stores."""
-    with ExitStack() as opened:
-        stage = opened.enter_context(closing(Stage(3, settings_for(3, Options()))))
-        programs = Programs(directory / "programs", client_priority=0)
-        ring = Ring(stage, installed(Engine("totemd", python, "")), directory / "ring", programs)
-        opened.callback(ring.stop)
-        ring.start(at_once=False)
-        stores = [opened.enter_context(closing(Store(n, python))) for n in ring.nodes if isinstance(n, TotemdNode)]
-        for store in stores:
-            store.wait()
-        yield stores
 
 
 def change(files: Files, steps: list[dict[str, object]]) -> None:
@@ -68,9 +45,9 @@ def fill(files: Files, count: int) -> None:
     change(files, steps)
 
 
-def tree_of(store: Store) -> Tree:
+def tree_of(node: TotemdNode) -> Tree:
     """Return the contents and metadata that a backup must preserve."""
-    with open_files(store.socket, timeout_s=PATIENCE_S) as files:
+    with open_files(node.store_socket, timeout_s=PATIENCE_S) as files:
         return {e.path: (e.kind, e.mode, e.owner, e.group, e.mtime_ns, e.to, e.data) for e in files.copy()}
 
 
@@ -81,59 +58,58 @@ class Run:
         self._totemctl = str(Path(python).with_name("totemctl"))
         self._tree = tree
 
-    def argv(self, store: Store, *words: str) -> list[str]:
+    def argv(self, node: TotemdNode, *words: str) -> list[str]:
         """The command line."""
-        return [self._totemctl, "files", "--socket", str(store.socket), *words]
+        return [self._totemctl, "files", "--socket", str(node.store_socket), *words]
 
-    def check(self, name: str, stores: list[Store], *words: str) -> None:
+    def check(self, name: str, nodes: list[TotemdNode], *words: str) -> None:
         """Run a command on the first node."""
         began = time.monotonic()
-        subprocess.run(self.argv(stores[0], *words), check=True, timeout=PATIENCE_S)
+        subprocess.run(self.argv(nodes[0], *words), check=True, timeout=PATIENCE_S)
         took_s = time.monotonic() - began
-        for store in stores:
-            found = tree_of(store)
+        for node in nodes:
+            found = tree_of(node)
             different = sorted(path for path in {*found, *self._tree} if found.get(path) != self._tree.get(path))
             if different:
-                raise SystemExit(f"{name}: {len(different)} entries differ at {store.socket}: {different[:5]}")
-        print(f"== {name}: {took_s:.1f} s; {len(self._tree)} entries are equal on {len(stores)} nodes", flush=True)
+                raise SystemExit(f"{name}: {len(different)} entries differ at {node.store_socket}: {different[:5]}")
+        print(f"== {name}: {took_s:.1f} s; {len(self._tree)} entries are equal on {len(nodes)} nodes", flush=True)
 
 
-def restore_after(run: Run, stores: list[Store], name: str, steps: list[dict[str, object]]) -> None:
+def restore_after(run: Run, nodes: list[TotemdNode], name: str, steps: list[dict[str, object]]) -> None:
     """Make a mistake, and undo it."""
     # --at takes whole seconds.
     time.sleep(1.0)
     at = format_time(time.time_ns())
-    with open_files(stores[1].socket) as files:
+    with open_files(nodes[1].store_socket) as files:
         change(files, steps)
-    run.check(f"restore after {name}", stores, "restore", "--at", at, "/")
+    run.check(f"restore after {name}", nodes, "restore", "--at", at, "/")
 
 
 def main() -> None:
     """Parse the arguments and run the benchmark."""
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = parser_for(__doc__, python=True)
     parser.add_argument("--files", type=int, default=20_000, help="number of files (default 20000)")
-    parser.add_argument("--python", default=sys.executable, help="the interpreter that runs totemd")
     arguments = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="files-backup") as scratch:
         archive = str(Path(scratch, "files.tar.gz"))
-        with cluster(Path(scratch, "old"), arguments.python) as stores:
-            with open_files(stores[0].socket) as files:
+        with three_nodes(arguments.python) as nodes:
+            with open_files(nodes[0].store_socket) as files:
                 fill(files, arguments.files)
-            tree = tree_of(stores[0])
+            tree = tree_of(nodes[0])
             run = Run(arguments.python, tree)
-            run.check("backup", stores, "backup", archive)
-        with cluster(Path(scratch, "new"), arguments.python) as stores, open_files(stores[1].socket) as files:
-            run.check("import", stores, "import", archive)
+            run.check("backup", nodes, "backup", archive)
+        with three_nodes(arguments.python) as nodes, open_files(nodes[1].store_socket) as files:
+            run.check("import", nodes, "import", archive)
             status = files.status()
             files.set_limits(total_bytes=status["bytes"], entries=status["entries"])
             chmod: list[dict[str, object]] = [{"do": "rights", "path": path, "mode": 0o777} for path in tree]
-            restore_after(run, stores, "chmod -R", chmod)
-            restore_after(run, stores, "rm -r", [{"do": "remove", "path": "/hosts", "whole": True}])
+            restore_after(run, nodes, "chmod -R", chmod)
+            restore_after(run, nodes, "rm -r", [{"do": "remove", "path": "/hosts", "whole": True}])
             change(files, chmod)
-            with files.watch() as changes, subprocess.Popen(run.argv(stores[0], "import", "--replace", archive)) as one:
+            with files.watch() as changes, subprocess.Popen(run.argv(nodes[0], "import", "--replace", archive)) as one:
                 changes.next_change(PATIENCE_S)
                 one.kill()
-            run.check("import --replace on a full tree, after SIGKILL", stores, "import", "--replace", archive)
+            run.check("import --replace on a full tree, after SIGKILL", nodes, "import", "--replace", archive)
 
 
 if __name__ == "__main__":

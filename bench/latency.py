@@ -3,19 +3,15 @@
 Further options are those of the benchmark; `make bench BENCH_ARGS=--help` shows them.
 """
 
-import argparse
 import sys
-from pathlib import Path
 
-HERE = Path(__file__).parent
-sys.path[:0] = [str(HERE), str(HERE.parent / "tests" / "lab")]
-
-from totemd_bench.__main__ import main as measure  # noqa: E402
+from bench_script import parser_for
+from totemd_bench.__main__ import main as measure
 
 
 def main() -> int:
     """Run the benchmark and return the exit status."""
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = parser_for(__doc__)
     parser.add_argument("--nodes", type=int, default=3, help="nodes of each ring (default 3)")
     parser.add_argument("--rate", type=int, default=1000, help="messages per second; 0: unlimited (default 1000)")
     parser.add_argument("--size", type=int, default=64, help="message size in bytes (default 64)")

@@ -14,7 +14,6 @@ import os
 import statistics
 import subprocess
 import sys
-import tempfile
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator
@@ -23,15 +22,14 @@ from contextlib import ExitStack, closing, contextmanager
 from pathlib import Path
 from threading import Event
 
-HERE = Path(__file__).parent
-sys.path[:0] = [str(HERE), str(HERE.parent / "tests" / "lab")]
-
-from files_at_size import STEPS, Store, mounted  # noqa: E402
-from totemd.client import open_files  # noqa: E402
-from totemd_bench.plan import Engine, Options  # noqa: E402
-from totemd_bench.stage import Programs, Ring, Stage, installed, settings_for  # noqa: E402
-from totemd_lab.namespaces import TotemdNode  # noqa: E402
-from totemd_lab.waiting import wait_until  # noqa: E402
+from bench_script import parser_for
+from files_at_size import STEPS, three_nodes
+from totemd.client import open_files
+from totemd_bench.files import mounted
+from totemd_lab import proc
+from totemd_lab.namespaces import TotemdNode
+from totemd_lab.places import Machine
+from totemd_lab.waiting import wait_until
 
 PARTS = ("nginx", "directory", "latency")
 PORT = 8080
@@ -127,7 +125,7 @@ def cpu_s() -> float:
     while waiting:
         pid = waiting.pop()
         ticks += sum(map(int, Path(f"/proc/{pid}/stat").read_text().rpartition(")")[2].split()[11:15]))
-        waiting += map(int, Path(f"/proc/{pid}/task/{pid}/children").read_text().split())
+        waiting += proc.children(pid)
     return ticks / os.sysconf("SC_CLK_TCK")
 
 
@@ -138,10 +136,10 @@ def timed(name: str, work: Callable[..., object], *arguments: object) -> None:
     print(f"{name}: {time.monotonic() - began:.1f} s, {cpu_s() - before_s:.1f} s of CPU on all nodes", flush=True)
 
 
-def directory(store: Store, mounts: dict[str, Path], count: int) -> None:
+def directory(socket: Path, mounts: dict[str, Path], count: int) -> None:
     """List and remove a large directory."""
     paths = [f"/many/{number}" for number in range(count)]
-    with open_files(store.socket) as files:
+    with open_files(socket) as files:
 
         def fill() -> None:
             files.make_directory("/many")
@@ -175,51 +173,43 @@ def latency(mounts: dict[str, Path]) -> None:
         print(f"median write, {pause_s * 1000:g} ms apart: {medians}", flush=True)
 
 
-def measure(ring: Ring, opened: ExitStack, arguments: argparse.Namespace) -> bool:
+def measure(nodes: list[TotemdNode], opened: ExitStack, arguments: argparse.Namespace) -> bool:
     """Run the chosen parts. False: nginx has sent a broken response."""
-    nodes = [node for node in ring.nodes if isinstance(node, TotemdNode)]
-    stores = [opened.enter_context(closing(Store(node, ring.engine.python))) for node in nodes]
-    for store in stores:
-        store.wait()
-    here, there = (opened.enter_context(mounted(stores[number], ring.directory / f"m{number}")) for number in (0, 1))
+
+    def mount(node: TotemdNode, name: str, python: str) -> Path:
+        return opened.enter_context(mounted(Machine(), python, node.store_socket, node.directory / name))
+
+    here, there = (mount(node, "mount", node.python) for node in nodes[:2])
     mounts, is_good = {"this version": here}, True
     if arguments.beside:
-        stores[0].command[0] = arguments.beside
-        mounts["beside"] = opened.enter_context(mounted(stores[0], ring.directory / "beside"))
+        mounts["beside"] = mount(nodes[0], "beside", arguments.beside)
     parts = arguments.only or PARTS
     if "nginx" in parts:
-        with serving(arguments.nginx, here, ring.directory):
+        with serving(arguments.nginx, here, nodes[0].directory):
             for renames in (True, False):
                 is_good &= replace_while_served(there / "page", arguments.times, renames=renames)
     if "latency" in parts:
         latency(mounts)
     if "directory" in parts:
-        directory(stores[0], mounts, arguments.files)
+        directory(nodes[0].store_socket, mounts, arguments.files)
     return is_good
 
 
 def main() -> int:
     """Parse the arguments and run the benchmark."""
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = parser_for(__doc__, python=True)
     parser.add_argument("--only", action="append", choices=PARTS, help="run this part; may be repeated")
     parser.add_argument("--times", type=int, default=1000, help="replacements of each kind (default 1000)")
     parser.add_argument("--files", type=int, default=20_000, help="files in the large directory (default 20000)")
     parser.add_argument("--nginx", default="nginx", help="the nginx program")
-    parser.add_argument("--python", default=sys.executable, help="the interpreter that runs totemd")
     parser.add_argument("--beside", metavar="PYTHON", help="an interpreter with another version of the mount")
     parser.add_argument("--unshared", action="store_true", help=argparse.SUPPRESS)
     arguments = parser.parse_args()
     if not arguments.unshared:
         os.execvp("unshare", ["unshare", "--net", "--mount", sys.executable, *sys.argv, "--unshared"])
     subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
-    with ExitStack() as opened:
-        home = Path(opened.enter_context(tempfile.TemporaryDirectory(prefix="bench-mount")))
-        stage = opened.enter_context(closing(Stage(3, settings_for(3, Options()))))
-        programs = Programs(home / "programs", client_priority=0)
-        ring = Ring(stage, installed(Engine("totemd", arguments.python, "")), home / "ring", programs)
-        opened.callback(ring.stop)
-        ring.start(at_once=False)
-        return 0 if measure(ring, opened, arguments) else 1
+    with three_nodes(arguments.python) as nodes, ExitStack() as opened:
+        return 0 if measure(nodes, opened, arguments) else 1
 
 
 if __name__ == "__main__":

@@ -5,7 +5,6 @@ its witness, the other three members of Debian's etcd. The host that has both pr
 if an acknowledged transaction is lost, or a database has two primaries.
 """
 
-import argparse
 import random
 import sys
 import time
@@ -13,8 +12,7 @@ from contextlib import ExitStack
 from pathlib import Path
 from statistics import median
 
-sys.path.insert(0, str(Path(__file__).parents[1] / "tests" / "lab"))
-
+from bench_script import parser_for
 from totemd_lab import faults
 from totemd_lab.booted import NAMES
 from totemd_lab.postgresql.hosts import PORT, Database, build_packages
@@ -82,7 +80,7 @@ def measure(site: Database, rounds: int) -> None:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__)
+    parser = parser_for(__doc__)
     parser.add_argument("--rounds", type=int, default=4, choices=range(1, 51), metavar="N", help="default: 4")
     parser.add_argument("--packages", type=Path, metavar="DIRECTORY", help="from make deb (default: build them)")
     arguments = parser.parse_args()

@@ -5,23 +5,19 @@
 Times are microseconds on one CPU. The best round counts, because other load on the host can only add time.
 """
 
-import argparse
 import json
 import os
 import sys
 import time
 from collections.abc import Callable
-from pathlib import Path
 from random import Random
 from typing import Final
 
-HERE = Path(__file__).parent
-sys.path[:0] = [str(HERE), str(HERE.parent / "tests" / "lab")]
-
-from totemd.seal import SUITES  # noqa: E402
-from totemd.seal.datagram import HEADER_SIZE, PREFIX_SIZE, Header, Kind, encode_header  # noqa: E402
-from totemd.seal.suite import Suite  # noqa: E402
-from worlds.sealed_nodes import KEY, Air, SealedNode, pair  # noqa: E402
+from bench_script import parser_for
+from totemd.seal import SUITES
+from totemd.seal.datagram import HEADER_SIZE, PREFIX_SIZE, Header, Kind, encode_header
+from totemd.seal.suite import Suite
+from worlds.sealed_nodes import KEY, Air, SealedNode, pair
 
 SIZES: Final = (100, 1400)
 COUNT: Final = 500
@@ -114,7 +110,7 @@ def _old(air: Air) -> list[bytes]:
 
 def main() -> int:
     """Run the benchmark and return the exit status."""
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = parser_for(__doc__)
     parser.add_argument("--rounds", type=int, default=50, help="rounds per measurement (default 50)")
     parser.add_argument("--forgeries", type=int, default=20_000, help="forged datagrams of each kind (default 20000)")
     parser.add_argument("--json", action="store_true", help="print JSON instead of tables")

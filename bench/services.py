@@ -8,7 +8,6 @@ Exits with 1 if a run fails, or if totemd misses a target or has two owners at o
 --many N measures N slow-stopping services instead: their adds, their idle cost, and a failover with all CPUs busy.
 """
 
-import argparse
 import os
 import sys
 import time
@@ -24,8 +23,7 @@ from pathlib import Path
 from statistics import median
 from subprocess import TimeoutExpired
 
-sys.path.insert(0, str(Path(__file__).parents[1] / "tests" / "lab"))
-
+from bench_script import parser_for
 from totemd_lab.builds import snapshot
 from totemd_lab.failover import scale
 from totemd_lab.failover.clusters import Keepalived, Pacemaker, Product, Totemd
@@ -185,7 +183,7 @@ def exit_status(failures: Sequence[str]) -> int:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__)
+    parser = parser_for(__doc__)
     for flag, names in (("--row", [*EVENTS, SERIES]), ("--column", [*COLUMNS])):
         parser.add_argument(
             flag, nargs="+", choices=names, default=names, metavar="NAME", help="only these: %(choices)s"

@@ -44,8 +44,7 @@ from fnmatch import fnmatch
 from pathlib import Path
 from typing import Any
 
-sys.path.insert(0, str(Path(__file__).parents[1] / "tests" / "lab"))
-
+from bench_script import parser_for
 from totemd.client.errors import TotemdClientError
 from totemd_lab.fork_server import PR_SET_PDEATHSIG
 from totemd_lab.places import LabError
@@ -91,7 +90,7 @@ def print_row(row: dict[str, Any], progress: str) -> None:
 
 def parse_options() -> tuple[argparse.Namespace, dict[str, Case]]:
     """The options, and the cases that they select."""
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = parser_for(__doc__)
     parser.add_argument("patterns", nargs="*", metavar="PATTERN", help="a kind, or a glob for names (default: all)")
     parser.add_argument("--list", action="store_true", help="print the selected cases and exit")
     parser.add_argument("--seed", default=secrets.token_hex(4), help="default: a new one, which is printed")

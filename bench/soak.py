@@ -13,7 +13,6 @@ ring is not whole again after the last disturbance. Bounded buffers (history, fl
 part of a run, so a short run shows growth that is no leak.
 """
 
-import argparse
 import json
 import os
 import random
@@ -27,14 +26,13 @@ from dataclasses import asdict, dataclass, field
 from pathlib import Path
 from typing import Final
 
-sys.path.insert(0, str(Path(__file__).parents[1] / "tests" / "lab"))
-
+from bench_script import parser_for
 from totemd.client.errors import TotemdClientError
 from totemd_lab import faults
 from totemd_lab.clients import connect
 from totemd_lab.namespaces import NamespaceNode
 from totemd_sick import sickness
-from totemd_sick.cluster import RINGS, Cluster, Setup, running_cluster
+from totemd_sick.cluster import RINGS, RecordedRing, Setup, running_cluster
 
 NODES: Final = 5
 RESTARTED: Final = (4, 5)
@@ -59,9 +57,9 @@ class Report:
     failures: list[str] = field(default_factory=list)
 
 
-def disturb(cluster: Cluster, kind: str, source: random.Random) -> None:
+def disturb(cluster: RecordedRing, kind: str, source: random.Random) -> None:
     """Apply one disturbance and heal it."""
-    node = cluster.nodes[source.choice(RESTARTED) if kind in ("restart", "kill") else source.randint(1, NODES)]
+    node = cluster.node(source.choice(RESTARTED) if kind in ("restart", "kill") else source.randint(1, NODES))
     if kind in ("restart", "kill"):
         if kind == "restart":
             node.stop()
@@ -69,10 +67,10 @@ def disturb(cluster: Cluster, kind: str, source: random.Random) -> None:
         time.sleep(source.uniform(0.0, 2.0))
         node.start()
     elif kind == "cut":
-        with faults.silenced(cluster.lab, [node]):
+        with faults.silenced(cluster, [node]):
             time.sleep(source.uniform(0.2, 4.0))
     elif kind == "sick":
-        with sickness.draw(source.choice(sickness.KINDS), source.random(), source).applied(cluster.lab, node.nodeid):
+        with sickness.draw(source.choice(sickness.KINDS), source.random(), source).applied(cluster, node.nodeid):
             time.sleep(source.uniform(2.0, 8.0))
     else:
         visit(node)
@@ -92,7 +90,7 @@ def visit(node: NamespaceNode) -> None:
                     group.close()
 
 
-def churn(cluster: Cluster, report: Report, seconds: float, pause_s: float) -> None:
+def churn(cluster: RecordedRing, report: Report, seconds: float, pause_s: float) -> None:
     """Disturb the cluster and sample its memory until the time is over or a daemon has ended."""
     source, began, printed = random.Random(report.seed), time.monotonic(), -1
     while time.monotonic() < began + seconds:
@@ -100,18 +98,18 @@ def churn(cluster: Cluster, report: Report, seconds: float, pause_s: float) -> N
         disturb(cluster, kind, source)
         report.disturbances[kind] += 1
         time.sleep(pause_s)
-        if ended := [nodeid for nodeid, node in cluster.nodes.items() if not node.running()]:
-            report.failures.append(f"daemons {ended} ended by themselves:\n{cluster.lab.describe()}")
+        if ended := [node.nodeid for node in cluster.nodes if not node.running()]:
+            report.failures.append(f"daemons {ended} ended by themselves:\n{cluster.describe()}")
             return
         minutes = (time.monotonic() - began) / 60
         report.minutes.append(round(minutes, 3))
-        for nodeid, node in cluster.nodes.items():
-            report.rss_mb.setdefault(nodeid, []).append(node.rss_bytes() / MEGABYTE)
+        for node in cluster.nodes:
+            report.rss_mb.setdefault(node.nodeid, []).append(node.rss_bytes() / MEGABYTE)
         if int(minutes) > printed:
             printed = int(minutes)
             print(f"{printed:6}", *(f"{samples[-1]:7.2f}" for samples in report.rss_mb.values()), flush=True)
     if cluster.wait_working(RECOVERY_MAX_S) is None:
-        report.failures.append(f"the ring did not recover:\n{cluster.lab.describe()}")
+        report.failures.append(f"the ring did not recover:\n{cluster.describe()}")
 
 
 def fit_slopes(report: Report, slope_max: float) -> None:
@@ -130,7 +128,7 @@ def fit_slopes(report: Report, slope_max: float) -> None:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = parser_for(__doc__)
     parser.add_argument("--seconds", type=float, default=3600.0, help="duration of the churn (default: 3600)")
     parser.add_argument("--ring", choices=RINGS, default="knet", help="default: knet")
     parser.add_argument("--pause", type=float, default=4.0, help="seconds between disturbances (default: 4)")

@@ -6,14 +6,12 @@ have quorum apart, a survivor loses its lock or quorum or cannot write for the f
 needs 40 MiB.
 """
 
-import argparse
 import sys
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack
 from pathlib import Path
 
-sys.path.insert(0, str(Path(__file__).parents[1] / "tests" / "lab"))
-
+from bench_script import parser_for
 from totemd_lab import faults
 from totemd_lab.console import steps
 from totemd_lab.network.relay import Impairment
@@ -54,7 +52,7 @@ def measure(site: WitnessedPair, names: Sequence[str]) -> Iterator[str]:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__)
+    parser = parser_for(__doc__)
     parser.add_argument("--case", nargs="+", choices=[*CASES, STALE], metavar="NAME", help="only these: %(choices)s")
     parser.add_argument("--failure-timeout", type=float, default=1.0, metavar="SECONDS", help="default: %(default)s")
     parser.add_argument(

@@ -1,10 +1,9 @@
 """Benchmarks of false positives: nodes are briefly paused or cut off, and none may be evicted."""
 
-import os
 import random
-import signal
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager, ExitStack
 from dataclasses import dataclass
 from typing import Final
 
@@ -15,8 +14,8 @@ from totemd_bench.figures import Figures
 from totemd_bench.plan import Options, token_s
 from totemd_bench.stage import Ring
 from totemd_bench.watch import View, Watchers
+from totemd_lab.faults import firewalled, lossy, paused
 from totemd_lab.namespaces import NamespaceNode
-from totemd_lab.network.faults import heal, lose, silence
 
 FORMED_S: Final = 20.0
 
@@ -40,39 +39,21 @@ class Done:
 
 def disturb(node: NamespaceNode, disturbance: Disturbance) -> Done:
     """Apply a disturbance to the node, then undo it."""
-    begin: list[Callable[[], object]] = []
-    end: list[Callable[[], object]] = []
-    if disturbance.kind in ("machine", "link"):
-        begin.append(lambda: silence(node))
-        end.append(lambda: lose(node, LOSS_PERCENT))
-    if disturbance.kind in ("machine", "daemon"):
-        begin.append(lambda: os.kill(node.pid, signal.SIGSTOP))
-        end.append(lambda: os.kill(node.pid, signal.SIGCONT))
-    if disturbance.kind in ("much lost", "all lost"):
-        begin.append(lambda: lose(node, 80 if disturbance.kind == "much lost" else 100))
-        end.append(lambda: lose(node, LOSS_PERCENT))
+    faults: dict[str, list[AbstractContextManager[object]]] = {
+        "machine": [firewalled(node), paused(node)],
+        "link": [firewalled(node)],
+        "daemon": [paused(node)],
+        "much lost": [lossy(node, percent=80)],
+        "all lost": [lossy(node)],
+    }
+    first, *others = faults[disturbance.kind]
     over = time.monotonic() + disturbance.lasts_s
-    try:
-        begin[0]()
+    with first, ExitStack() as held:
         begin_ns = time.monotonic_ns()
-        for action in begin[1:]:
-            action()
+        for fault in others:
+            held.enter_context(fault)
         time.sleep(max(0.0, over - time.monotonic()))
-    finally:
-        for action in reversed(end):
-            action()
     return Done(begin_ns, node.nodeid, disturbance, (time.monotonic_ns() - begin_ns) / 1e9)
-
-
-def lossy(ring: Ring, load: Callable[[], Figures]) -> Figures:
-    """Run `load` with loss on all packets, including the token."""
-    try:
-        for node in ring.nodes:
-            lose(node, LOSS_PERCENT)
-        return load()
-    finally:
-        for node in ring.nodes:
-            heal(node)
 
 
 def disturbed(ring: Ring, options: Options, note: Callable[[str], None]) -> Figures:
@@ -80,16 +61,14 @@ def disturbed(ring: Ring, options: Options, note: Callable[[str], None]) -> Figu
 
     Raises RingError if the ring is not whole again in the end.
     """
-    everyone = [node.nodeid for node in ring.nodes]
+    everyone = ring.nodeids
     silence_s = SILENCE_S if options.silence_ms is None else options.silence_ms / 1000
     token_timeout_s = token_s(options, len(everyone))
     chance = random.Random()
     done: list[Done] = []
-    watchers = Watchers(ring, ring.nodes)
-    try:
+    with Watchers(ring, ring.nodes) as watchers:
         watchers.wait(everyone, FORMED_S)
-        for node in ring.nodes:
-            lose(node, LOSS_PERCENT)
+        watchers.enter_context(lossy(*ring.nodes, percent=LOSS_PERCENT))
         over = time.monotonic() + options.disturbed_s
         while time.monotonic() < over:
             time.sleep(chance.uniform(*REST_S))
@@ -97,10 +76,6 @@ def disturbed(ring: Ring, options: Options, note: Callable[[str], None]) -> Figu
             done.append(disturb(chance.choice(ring.nodes), drawn))
         watchers.wait(everyone, bound_s(options, len(everyone)))
         views = watchers.views()
-    finally:
-        for node in ring.nodes:
-            heal(node)
-        watchers.close()
     since = {nodeid: [view for view in ones if view.time_ns > done[0].begin_ns] for nodeid, ones in views.items()}
     cost_a_member = cost_quorum = 0
     for one, end_ns in zip(done, [*(later.begin_ns for later in done[1:]), time.monotonic_ns()], strict=True):

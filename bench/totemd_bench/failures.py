@@ -5,7 +5,7 @@ import random
 import signal
 import time
 from collections.abc import Iterable, Mapping, Sequence
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from itertools import pairwise
 from pathlib import Path
 from typing import Final, TypeAlias
@@ -13,10 +13,11 @@ from typing import Final, TypeAlias
 from totemd_bench.changes import SETTLE_S, bound_s
 from totemd_bench.figures import Figures
 from totemd_bench.plan import Cell, Options
-from totemd_bench.stage import STAGGER_S, Ring, RingError
-from totemd_bench.watch import View, Watchers
-from totemd_lab.namespaces import CorosyncNode, NamespaceNode
-from totemd_lab.network.faults import drop_everything_from, heal
+from totemd_bench.stage import Ring, require
+from totemd_bench.watch import View, Watchers, last_ns
+from totemd_lab import proc
+from totemd_lab.faults import deaf_to, unplugged
+from totemd_lab.namespaces import STAGGER_S, CorosyncNode, NamespaceNode
 from totemd_lab.places import Process
 
 PULSE_S: Final = 0.05
@@ -34,7 +35,6 @@ WORKS_S: Final = 0.5
 STEP_S: Final = 0.1
 """How finely the time in a working ring is measured."""
 
-POLL_S: Final = 0.02
 FLOW_S: Final = 20.0
 """Timeout for messages to reach all nodes once they agree on the membership."""
 
@@ -42,20 +42,21 @@ Delivery: TypeAlias = tuple[int, int]
 """A message's delivery time (CLOCK_MONOTONIC, ns) and sender."""
 
 
-class Pulses:
+class Pulses(ExitStack):
     """A heartbeat client on each node; those on `senders` multicast every `interval_s`."""
 
     def __init__(
         self, ring: Ring, nodes: Iterable[NamespaceNode], senders: Sequence[NamespaceNode], interval_s: float
     ) -> None:
+        super().__init__()
         tag = time.monotonic_ns()
         self._outputs: dict[int, Path] = {}
-        self._processes: list[Process] = []
         for node in nodes:
             interval_us = round(interval_s * 1e6) if node in senders else 0
             argv = [*ring.programs.prefix, str(ring.programs.pulse), f"pulse-{tag}", str(node.nodeid), str(interval_us)]
             output = self._outputs[node.nodeid] = node.directory / f"pulse-{tag}"
-            self._processes.append(Process(node.place, argv, output))
+            self.callback(output.unlink, missing_ok=True)
+            self.callback(Process(node.place, argv, output).close)
 
     def deliveries(self) -> dict[int, list[Delivery]]:
         """Return each node's deliveries so far."""
@@ -63,22 +64,12 @@ class Pulses:
 
     def wait_after(self, time_ns: int) -> dict[int, list[Delivery]]:
         """Wait until every node has a delivery after `time_ns`; return all deliveries. Raises RingError."""
-        deadline = time.monotonic() + FLOW_S
-        while True:
-            found = self.deliveries()
-            silent = [nodeid for nodeid, ones in found.items() if not ones or ones[-1][0] <= time_ns]
-            if not silent:
-                return found
-            if time.monotonic() > deadline:
-                raise RingError(f"no message is delivered to {', '.join(f'n{nodeid}' for nodeid in silent)}")
-            time.sleep(POLL_S)
 
-    def close(self) -> None:
-        """End the clients."""
-        for process in self._processes:
-            process.close()
-        for output in self._outputs.values():
-            output.unlink(missing_ok=True)
+        def silent() -> list[str]:
+            return [f"n{nodeid}" for nodeid, ones in self.deliveries().items() if not ones or ones[-1][0] <= time_ns]
+
+        require(lambda: not silent(), FLOW_S, lambda: f"no message is delivered to {', '.join(silent())}")
+        return self.deliveries()
 
 
 def parse_deliveries(text: str) -> list[Delivery]:
@@ -129,58 +120,52 @@ def victims_of(cell: Cell, nodes: Sequence[NamespaceNode], number: int) -> list[
 
 def kill_all_of(node: NamespaceNode) -> None:
     """Kill the daemon and its children as if simultaneously."""
-    with suppress(ProcessLookupError):
-        # Pause the daemon first, so that it cannot react to a child's exit.
-        os.kill(node.pid, signal.SIGSTOP)
-    for task in Path(f"/proc/{node.pid}/task").iterdir():
-        for child in (task / "children").read_text().split():
-            with suppress(ProcessLookupError):
-                os.kill(int(child), signal.SIGKILL)
-    with suppress(ProcessLookupError):
-        os.kill(node.pid, signal.SIGKILL)
+    # Pause the daemon first, so that it cannot react to a child's exit.
+    node.pause()
+    for child in proc.children(node.pid):
+        with suppress(ProcessLookupError):
+            os.kill(child, signal.SIGKILL)
+    node.signal(signal.SIGKILL)
 
 
-def fail(ring: Ring, cell: Cell, victims: Sequence[NamespaceNode]) -> None:
-    """Inject the cell's kind of failure into `victims`."""
+def fail(ring: Ring, cell: Cell, victims: Sequence[NamespaceNode], cables: ExitStack) -> None:
+    """Inject the cell's kind of failure into `victims`. Closing `cables` plugs them in again."""
     if cell.name == "fail-off":
         for node in victims:
-            ring.stage.plug(node, up=False)
+            cables.enter_context(unplugged(ring, node))
     for node in victims:
         if cell.name in ("fail-group", "fail-off"):
             kill_all_of(node)
         else:
-            os.kill(node.pid, signal.SIGKILL)
+            node.signal(signal.SIGKILL)
 
 
 def failure(ring: Ring, options: Options, cell: Cell, number: int) -> Figures:
     """Fail nodes, time the survivors' membership change, then restart the nodes. Raises RingError."""
-    everyone = [node.nodeid for node in ring.nodes]
+    everyone = ring.nodeids
     victims = victims_of(cell, ring.nodes, number)
     others = [node for node in ring.nodes if node not in victims]
     rest = [node.nodeid for node in others]
-    watchers = Watchers(ring, others)
-    pulses = Pulses(ring, others, others[-1:], PULSE_S)
-    try:
+    with (
+        Watchers(ring, others) as watchers,
+        Pulses(ring, others, others[-1:], PULSE_S) as pulses,
+        ExitStack() as cables,
+    ):
         watchers.wait(everyone, FLOW_S)
         pulses.wait_after(0)
         # Randomize the token's position.
         time.sleep(SETTLE_S + random.random())
         begin = time.monotonic_ns()
-        fail(ring, cell, victims)
-        found = watchers.wait(rest, bound_s(options, len(everyone)))
-        end = max(view.time_ns for view in found.values())
+        fail(ring, cell, victims, cables)
+        end = last_ns(watchers.wait(rest, bound_s(options, len(everyone))))
         deliveries = pulses.wait_after(end)
         views = {nodeid: [view for view in ones if view.time_ns > begin] for nodeid, ones in watchers.views().items()}
         pulses.close()
+        cables.close()
         _start_again(ring, victims)
         for node in victims:
             watchers.add(node)
         watchers.wait(everyone, bound_s(options, len(everyone)))
-    finally:
-        for node in victims:
-            ring.stage.plug(node, up=True)
-        pulses.close()
-        watchers.close()
     return {
         "detected": (end - begin) / 1e9,
         "stood": max(longest_silence_ns(ones, begin) for ones in deliveries.values()) / 1e9,
@@ -191,8 +176,7 @@ def failure(ring: Ring, options: Options, cell: Cell, number: int) -> Figures:
 
 def _start_again(ring: Ring, nodes: Iterable[NamespaceNode]) -> None:
     for node in nodes:
-        node.close()
-        ring.stage.plug(node, up=True)
+        node.kill()
         ring.start_node(node)
         if isinstance(node, CorosyncNode):
             # corosync daemons that start simultaneously may abort.
@@ -201,23 +185,19 @@ def _start_again(ring: Ring, nodes: Iterable[NamespaceNode]) -> None:
 
 def cut(ring: Ring, options: Options, cell: Cell) -> Figures:
     """Block traffic between two nodes for a while, in one or both directions. Raises RingError."""
-    nodes = ring.nodes
-    everyone = [node.nodeid for node in nodes]
+    nodes, everyone = ring.nodes, ring.nodeids
     # The third node's predecessor in the ring; or the representative and the last node, which sends it the token.
     deaf = {nodes[2]: nodes[1]} if cell.name == "cut-one-way" else {nodes[0]: nodes[-1], nodes[-1]: nodes[0]}
-    watchers = Watchers(ring, nodes)
-    pulses = Pulses(ring, nodes, nodes, CROWD_PULSE_S)
-    try:
+    with Watchers(ring, nodes) as watchers, Pulses(ring, nodes, nodes, CROWD_PULSE_S) as pulses:
         watchers.wait(everyone, FLOW_S)
         pulses.wait_after(0)
         time.sleep(SETTLE_S + WORKS_S)
         begin = time.monotonic_ns()
-        for node, unheard in deaf.items():
-            drop_everything_from(node, [unheard.address])
-        time.sleep(options.cut_s)
-        end = time.monotonic_ns()
-        for node in deaf:
-            heal(node)
+        with ExitStack() as filters:
+            for node, unheard in deaf.items():
+                filters.enter_context(deaf_to(node, unheard.address))
+            time.sleep(options.cut_s)
+            end = time.monotonic_ns()
         found: Figures = {
             "working": 100 * working_share(pulses.deliveries(), begin, end),
             "rings": float(max(sum(begin < view.time_ns < end for view in ones) for ones in watchers.views().values())),
@@ -225,35 +205,23 @@ def cut(ring: Ring, options: Options, cell: Cell) -> Figures:
         }
         if not found["ended"]:
             views = watchers.wait(everyone, bound_s(options, len(everyone)))
-            found["healed"] = max(0.0, (max(view.time_ns for view in views.values()) - end) / 1e9)
+            found["healed"] = max(0.0, (last_ns(views) - end) / 1e9)
         return found
-    finally:
-        for node in deaf:
-            heal(node)
-        pulses.close()
-        watchers.close()
 
 
 def cut_network(ring: Ring, options: Options) -> Figures:
     """The second node's first network is cut while a thousand messages a second are sent. Raises RingError."""
-    nodes = ring.nodes
-    everyone = [node.nodeid for node in nodes]
-    watchers = Watchers(ring, nodes)
-    pulses = Pulses(ring, nodes, nodes[:1], FAST_PULSE_S)
-    try:
+    nodes, everyone = ring.nodes, ring.nodeids
+    with Watchers(ring, nodes) as watchers, Pulses(ring, nodes, nodes[:1], FAST_PULSE_S) as pulses:
         watchers.wait(everyone, FLOW_S)
         pulses.wait_after(0)
         # corosync is slower to declare a link down if it came up recently.
         time.sleep(LINK_REST_S)
         begin = time.monotonic_ns()
-        ring.stage.plug(nodes[1], up=False)
-        time.sleep(options.cut_s)
-        deliveries = pulses.wait_after(time.monotonic_ns())
-        return {
-            "stood": max(longest_silence_ns(ones, begin) for ones in deliveries.values()) / 1e9,
-            "rings": float(max(sum(begin < view.time_ns for view in ones) for ones in watchers.views().values())),
-        }
-    finally:
-        ring.stage.plug(nodes[1], up=True)
-        pulses.close()
-        watchers.close()
+        with unplugged(ring, nodes[1]):
+            time.sleep(options.cut_s)
+            deliveries = pulses.wait_after(time.monotonic_ns())
+            return {
+                "stood": max(longest_silence_ns(ones, begin) for ones in deliveries.values()) / 1e9,
+                "rings": float(max(sum(begin < view.time_ns for view in ones) for ones in watchers.views().values())),
+            }

@@ -3,17 +3,16 @@
 import signal
 import sys
 import time
-from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager, suppress
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager, suppress
 from pathlib import Path
 from typing import Final, TypeAlias
 
-from totemd.client import TotemdClientError, open_files
 from totemd_bench.figures import Figures, percentile
 from totemd_bench.plan import Cell
-from totemd_bench.stage import SOURCES, Ring, RingError, Stage
-from totemd_lab.configuration import Member
-from totemd_lab.namespaces import TotemdNode
+from totemd_bench.stage import SOURCES, Ring, RingError, require
+from totemd_lab.cluster import Node
+from totemd_lab.namespaces import NamespaceCluster
 from totemd_lab.places import LabError, Place, Process, run
 
 PROGRAM: Final = SOURCES / "write_files.py"
@@ -21,7 +20,6 @@ READER: Final = SOURCES / "read_files.py"
 BEGIN_S: Final = 30.0
 """Timeout for the replicas to become writable."""
 
-POLL_S: Final = 0.05
 PATIENCE_S: Final = 30.0
 """Time allowed in addition to the write phase."""
 
@@ -38,25 +36,24 @@ def measure(ring: Ring, cell: Cell, seconds: float) -> Figures:
             return _read(reader, writer, python, cell, seconds, node.directory)
         if not cell.mounted:
             return _write(node.place, python, ("store", str(sockets[0])), cell, seconds)
-        with _mount(node.place, python, sockets[0], node.directory) as directory:
+        with mounted(node.place, python, sockets[0], node.directory / "mount") as directory:
             return _write(node.place, python, ("mount", str(directory)), cell, seconds)
 
 
-def measure_etcd(stage: Stage, directory: Path, cell: Cell, seconds: float) -> Figures:
+def measure_etcd(lab: NamespaceCluster, cell: Cell, seconds: float) -> Figures:
     """Write to or read from an etcd with a member on each node. Raises RingError or LabError."""
-    members = list(zip(stage.members, stage.places, strict=False))
-    peers = ",".join(f"{member.name}=http://{member.address}:2380" for member, _ in members)
-    directory.mkdir(parents=True, exist_ok=True)
-    commands = [(place, _etcd(member, peers, directory)) for member, place in members]
+    nodes, directory = lab.nodes, lab.directory
+    peers = ",".join(f"{node.name}=http://{node.address}:2380" for node in nodes)
+    commands = [(node.place, _etcd(node, peers, directory)) for node in nodes]
     # After SIGTERM the leader would spend seconds on handing over to a member that has ended.
     with _running(commands, directory, signal.SIGKILL):
-        where = "etcd", ",".join(member.address for member, _ in members)
+        where = "etcd", ",".join(node.address for node in nodes)
         if cell.reads:
-            return _read((members[0][1], where), (members[-1][1], where), sys.executable, cell, seconds, directory)
-        return _write(members[0][1], sys.executable, where, cell, seconds)
+            return _read((nodes[0].place, where), (nodes[-1].place, where), sys.executable, cell, seconds, directory)
+        return _write(nodes[0].place, sys.executable, where, cell, seconds)
 
 
-def _etcd(member: Member, peers: str, directory: Path) -> list[str]:
+def _etcd(member: Node, peers: str, directory: Path) -> list[str]:
     here = f"http://{member.address}"
     urls = {
         "listen-client-urls": f"{here}:2379",
@@ -66,7 +63,7 @@ def _etcd(member: Member, peers: str, directory: Path) -> list[str]:
         "initial-cluster": peers,
     }
     words = [f"--{name}={value}" for name, value in urls.items()]
-    return ["etcd", f"--name={member.name}", f"--data-dir={directory / member.name}", *words]
+    return ["etcd", f"--name={member.name}", f"--data-dir={directory / member.name}/etcd", *words]
 
 
 def delivered_meanwhile(ring: Ring, cell: Cell, deliver: Callable[[], Figures]) -> Figures:
@@ -115,56 +112,46 @@ def request_figures(request: str, took_ns: Sequence[int], clients: int) -> Figur
     return found
 
 
+def start_stores(lab: NamespaceCluster, timeout_s: float) -> list[Process]:
+    """Start a replica on each node, and wait until all are writable."""
+    started = [node.start_store() for node in lab.totemds]
+    complaint = f"the files cannot be written after {timeout_s:g} s"
+    require(lambda: all(node.store_status().get("writable") for node in lab.totemds), timeout_s, lambda: complaint)
+    return started
+
+
 @contextmanager
 def _stores(ring: Ring) -> Iterator[list[Path]]:
-    """Run a replica on each node; yield their sockets once all are writable."""
-    commands, sockets = [], []
-    for node in ring.nodes:
-        assert isinstance(node, TotemdNode)
-        home = node.directory / "files"
-        sockets.append(home / "run" / "files.sock")
-        argv = [ring.engine.python, "-m", "totemd.cli.files_daemon", "serve", "--socket", str(node.socket)]
-        commands.append((node.place, [*argv, "--state-dir", str(home), "--run-dir", str(home / "run")]))
-    with _running(commands, ring.directory):
-        deadline = time.monotonic() + BEGIN_S
-        while not all(map(_is_writable, sockets)):
-            if time.monotonic() > deadline:
-                raise RingError(f"the files cannot be written after {BEGIN_S:g} s")
-            time.sleep(POLL_S)
-        yield sockets
-
-
-def _is_writable(socket: Path) -> bool:
-    try:
-        with open_files(socket) as files:
-            return bool(files.status()["writable"])
-    except TotemdClientError:
-        return False
+    with _supervised(start_stores(ring, BEGIN_S)):
+        yield [node.store_socket for node in ring.totemds]
 
 
 @contextmanager
-def _mount(place: Place, python: str, socket: Path, directory: Path) -> Iterator[Path]:
-    mounted = directory / "mount"
-    argv = [python, "-m", "totemd.cli.files_daemon", "mount", str(mounted), "--socket", str(socket)]
-    with _running([(place, argv)], directory):
-        deadline = time.monotonic() + BEGIN_S
-        while run(place, ["mountpoint", "-q", str(mounted)], check=False).returncode != 0:
-            if time.monotonic() > deadline:
-                raise RingError("the files are not mounted")
-            time.sleep(POLL_S)
-        yield mounted
+def mounted(place: Place, python: str, socket: Path, directory: Path) -> Iterator[Path]:
+    """Mount the files of the store at `socket` on `directory`."""
+    argv = [python, "-m", "totemd.cli.files_daemon", "mount", str(directory), "--socket", str(socket)]
+    with _supervised([Process(place, argv, directory.with_suffix(".log"))]):
+        probe = ["mountpoint", "-q", str(directory)]
+        require(lambda: run(place, probe, check=False).returncode == 0, BEGIN_S, lambda: "the files are not mounted")
+        yield directory
 
 
-@contextmanager
 def _running(
     commands: Sequence[tuple[Place, list[str]]], directory: Path, stop: signal.Signals = signal.SIGTERM
-) -> Iterator[None]:
-    """Run background processes during the context. Raises RingError if one exits early."""
+) -> AbstractContextManager[None]:
+    started = (
+        Process(place, argv, directory / f"{Path(argv[0]).name}-{number}.log")
+        for number, (place, argv) in enumerate(commands)
+    )
+    return _supervised(started, stop)
+
+
+@contextmanager
+def _supervised(started: Iterable[Process], stop: signal.Signals = signal.SIGTERM) -> Iterator[None]:
+    """Stop these processes after the context. Raises RingError if one exits early."""
     processes: list[Process] = []
     try:
-        for number, (place, argv) in enumerate(commands):
-            output = directory / f"{Path(argv[0]).name}-{number}.log"
-            processes.append(Process(place, argv, output))
+        processes.extend(started)
         yield
         for process in processes:
             if not process.running():
@@ -174,10 +161,6 @@ def _running(
         for process in processes:
             process.signal(stop)
         for process in processes:
-            _end(process)
-
-
-def _end(process: Process) -> None:
-    with suppress(LabError):
-        process.wait(5.0)
-    process.close()
+            with suppress(LabError):
+                process.wait(5.0)
+            process.close()

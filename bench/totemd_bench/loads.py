@@ -41,11 +41,11 @@ class LoadRun:
         if self._cell.network != IDEAL:
             self._ring.yield_to_switch()
         try:
-            self._ring.stage.set_network(lossless)
+            self._ring.switch.set_network(lossless)
             for index, node in enumerate(self._nodes):
                 processes.append(Process(node.place, self._argv(index, node), self._file(node, "output")))
             self._wait(processes)
-            switch = self._ring.stage.set_network(lossless)
+            switch = self._ring.switch.set_network(lossless)
             return self._figures([process.output.read_text() for process in processes]) | switch
         except ValueError as error:
             raise RingError(str(error)) from None
@@ -64,7 +64,7 @@ class LoadRun:
             time.sleep(POLL_S)
             if joining and all(process.output.stat().st_size for process in processes):
                 joining = False
-                self._ring.stage.set_network(self._cell.network)
+                self._ring.switch.set_network(self._cell.network)
             for node, process in [*waiting.items()]:
                 if process.running():
                     continue

@@ -1,30 +1,24 @@
-"""The benchmark's virtual network, and the rings that run on it."""
+"""The benchmark's rings and clients."""
 
 import contextlib
 import os
-import shutil
 import signal
 import subprocess
 import time
-from collections.abc import Container, Sequence
+from collections.abc import Callable, Collection, Container
 from dataclasses import replace
 from pathlib import Path
 
-from totemd_bench.figures import Figures
-from totemd_bench.plan import IDEAL, MANAGED, Engine, Network, Options
-from totemd_bench.switch import PRIORITY, Switch, mac_address, set_static_arp
-from totemd_lab.configuration import Member, RingSettings, corosync_conf
+from totemd_bench.plan import MANAGED, Engine, Options
+from totemd_bench.switch import PRIORITY, Switch
+from totemd_lab.configuration import RingSettings, corosync_conf, write_key
 from totemd_lab.loads import compile_client
-from totemd_lab.namespaces import CorosyncNode, NamespaceNode, TotemdNode
-from totemd_lab.namespaces.managed import write_managed
-from totemd_lab.network.faults import drop_multicasts, heal
-from totemd_lab.places import PRIVATE_MOUNTS, Bridge, Namespace
+from totemd_lab.namespaces import STAGGER_S, CorosyncNode, NamespaceCluster, NamespaceNode
+from totemd_lab.places import SLOWNESS
 from totemd_lab.released import NoHistoryError, install_released
+from totemd_lab.waiting import wait_until
 
 SOURCES = Path(__file__).parent.parent
-STAGGER_S = 0.3
-"""Delay between corosync starts: started simultaneously, they abort or take long to form a ring."""
-
 KNET_CRYPTO = {"crypto_cipher": "aes256", "crypto_hash": "sha256"}
 
 
@@ -43,6 +37,8 @@ class Programs:
         self.watch = compile_client(SOURCES / "watch_quorum.c", directory, "-lquorum")
         self.pulse = compile_client(SOURCES / "pulse.c", directory)
         self.first_packets = compile_client(SOURCES / "first_packets.c", directory)
+        self.switch: list[str] = []
+        """The result of `switch_command`, if the networks need delay or loss."""
 
 
 def switch_command(directory: Path, *, real_time: bool) -> list[str]:
@@ -51,135 +47,47 @@ def switch_command(directory: Path, *, real_time: bool) -> list[str]:
     return [*prefix, str(compile_client(SOURCES / "switch.c", directory))]
 
 
-class BenchTotemd(TotemdNode):
-    """totemd, run by a chosen interpreter."""
-
-    def __init__(self, member: Member, place: Namespace, directory: Path, python: str) -> None:
-        super().__init__(member, place, directory)
-        self._python = python
-
-    def _argv(self) -> list[str]:
-        return [self._python, *super()._argv()[1:]]
+def require(condition: Callable[[], object], timeout_s: float, complaint: Callable[[], str]) -> None:
+    """Wait for the condition, or raise RingError. A benchmark's limits do not grow with the lab's SLOWNESS."""
+    if not wait_until(condition, timeout_s / SLOWNESS, 0.02):
+        raise RingError(complaint())
 
 
-class Stage:
-    """A bridge with a namespace per node, plus one for packet capture that is connected only when needed."""
-
-    def __init__(self, nodes: int, settings: RingSettings, switch: Sequence[str] = ()) -> None:
-        """With `switch`, a result of `switch_command`, the first network can have delay and loss."""
-        self.settings = settings
-        self.members = [
-            Member(
-                nodeid,
-                settings.network.format(nodeid),
-                tuple(network.format(nodeid) for network in settings.further_networks),
-            )
-            for nodeid in range(1, nodes + 1)
-        ]
-        self.places: list[Namespace] = []
-        self._bridge = Bridge()
-        self._switch = Switch(self._bridge, nodes, switch) if switch else None
-        self._further = [Bridge(f"eth{link}") for link, _ in enumerate(settings.further_networks, 1)]
-        try:
-            for address in [*(member.address for member in self.members), settings.network.format(250)]:
-                place = Namespace()
-                self.places.append(place)
-                self._bridge.attach(place, f"{address}/{settings.prefix_length}", mac_address(len(self.places)))
-            if switch:
-                set_static_arp(self.places[:nodes], [member.address for member in self.members])
-            for link, bridge in enumerate(self._further):
-                for member, place in zip(self.members, self.places, strict=False):
-                    bridge.attach(place, f"{member.further[link]}/{settings.prefix_length}")
-            self.plug_listener(up=False)
-        except BaseException:
-            self.close()
-            raise
-
-    @property
-    def listener(self) -> Namespace:
-        """The capture namespace, which receives every multicast while connected."""
-        return self.places[-1]
-
-    def set_network(self, network: Network) -> Figures:
-        """Change the delay and loss; see `Switch.set_network`."""
-        assert self._switch is not None or network == IDEAL
-        return {} if self._switch is None else self._switch.set_network(network)
-
-    def plug(self, node: NamespaceNode, *, up: bool) -> None:
-        """Connect or disconnect a node's bridge port. The node keeps its address."""
-        self._bridge.set_port(node.nodeid, up)
-
-    def plug_listener(self, *, up: bool) -> None:
-        """Plug the listener in or out."""
-        self._bridge.set_port(len(self.places), up)
-
-    def sweep(self) -> None:
-        """Remove what killed daemons and clients leave in the namespaces' private directories."""
-        for place in self.places:
-            for directory in PRIVATE_MOUNTS:
-                for entry in Path(f"/proc/{place.pid}/root{directory}").iterdir():
-                    if entry.is_dir() and not entry.is_symlink():
-                        shutil.rmtree(entry, ignore_errors=True)
-                    else:
-                        entry.unlink(missing_ok=True)
-
-    def close(self) -> None:
-        """Remove the namespaces and bridges. Idempotent."""
-        if self._switch is not None:
-            self._switch.close()
-        for place in self.places:
-            place.close()
-        for bridge in (self._bridge, *self._further):
-            bridge.close()
-
-
-class Ring:
+class Ring(NamespaceCluster):
     """The nodes of one engine; node ids in `real` run corosync instead. The constructor starts nothing."""
 
+    formed_s = 0.0
+    """Time from the start of the first daemon to full membership."""
+
     def __init__(
-        self, stage: Stage, engine: Engine, directory: Path, programs: Programs, real: Container[int] = ()
+        self,
+        directory: Path,
+        engine: Engine,
+        nodes: int,
+        options: Options,
+        programs: Programs,
+        real: Container[int] = (),
     ) -> None:
-        self.stage = stage
         self.engine = engine
-        self.directory = directory
         self.programs = programs
-        self.nodes: list[NamespaceNode] = []
-        self.formed_s = 0.0
-        """Time from the start of the first daemon to full membership."""
-        for member, place in zip(stage.members, stage.places, strict=False):
-            home = directory / member.name
-            home.mkdir(parents=True)
-            if engine.python and member.nodeid not in real:
-                self.nodes.append(BenchTotemd(member, place, home, engine.python))
-            else:
-                self.nodes.append(CorosyncNode(member, place, home))
-            node = self.nodes[-1]
+        self.nodeids = list(range(1, nodes + 1))
+        kinds = "".join("T" if engine.python and nodeid not in real else "C" for nodeid in self.nodeids)
+        settings, managed = settings_for(nodes, options), engine.setup == MANAGED
+        super().__init__(
+            directory, kinds, settings if managed else _encrypted(settings, engine, directory), managed=managed
+        )
+        for node in self.totemds:
+            node.python = engine.python
+        self.switch = self.hold(contextlib.closing(Switch(self, programs.switch)))
+
+    def configure(self, node: NamespaceNode, settings: RingSettings, nodeids: Collection[int] | None = None) -> None:
+        if "cluster_id" in settings.totem:
             # The files of a managed cluster are the same on all nodes; the command line says where the state is.
-            managed = "cluster_id" in self._settings().totem
-            where = ("/nowhere", "/nowhere") if managed else (str(node.state), str(home / "corosync.log"))
-            node.conf.write_text(corosync_conf(stage.members, self._settings(), *where))
-        if engine.setup == MANAGED:
-            write_managed(self.nodes, stage.settings)
+            node.conf.write_text(corosync_conf(self.members, settings, "/nowhere", "/nowhere"))
+        else:
+            super().configure(node, settings, nodeids)
 
-    def _settings(self) -> RingSettings:
-        """Return the stage's settings plus the engine's encryption settings."""
-        settings = self.stage.settings
-        if self.engine.setup == "knet":
-            settings = replace(settings, transport="knet", totem=settings.totem | KNET_CRYPTO)
-        if not self.engine.cipher and "crypto_hash" not in settings.totem:
-            return settings
-        key = self.directory / "key"
-        if not key.exists():
-            key.write_bytes(os.urandom(128))
-            key.chmod(0o600)
-        totem = {**settings.totem, "keyfile": str(key)}
-        if settings.transport != "knet":
-            totem["crypto_cipher"] = self.engine.cipher
-        if settings.transport != "knet" and settings.further_networks:
-            totem["cluster_id"] = "5ea" + 29 * "0"
-        return replace(settings, totem=totem)
-
-    def start(self, *, at_once: bool) -> int:
+    def start_all(self, *, at_once: bool) -> int:
         """Start all daemons, staggering corosync unless `at_once`. Return the first start time in ns."""
         first_ns = time.monotonic_ns()
         for index, node in enumerate(self.nodes):
@@ -206,23 +114,25 @@ class Ring:
                     if os.sched_getparam(thread).sched_priority == PRIORITY:
                         os.sched_setparam(thread, os.sched_param(PRIORITY - 1))
 
-    def set_loss(self, percent: int) -> None:
-        """Drop this percentage of incoming multicasts at each node."""
+    def close(self) -> None:
+        # Kill all daemons at once, so that none spends time on a new ring.
         for node in self.nodes:
-            if percent:
-                drop_multicasts(node, percent)
-            else:
-                heal(node)
+            node.signal(signal.SIGKILL)
+        super().close()
 
-    def stop(self) -> None:
-        """Kill all daemons at once."""
-        for node in self.nodes:
-            if node.running():
-                with contextlib.suppress(ProcessLookupError):
-                    os.kill(node.pid, signal.SIGKILL)
-        for node in self.nodes:
-            node.close()
-        self.stage.sweep()
+
+def _encrypted(settings: RingSettings, engine: Engine, directory: Path) -> RingSettings:
+    """Add the engine's encryption settings."""
+    if engine.setup == "knet":
+        settings = replace(settings, transport="knet", totem=settings.totem | KNET_CRYPTO)
+    if not engine.cipher and "crypto_hash" not in settings.totem:
+        return settings
+    totem = {**settings.totem, "keyfile": write_key(directory / "key")}
+    if settings.transport != "knet":
+        totem["crypto_cipher"] = engine.cipher
+    if settings.transport != "knet" and settings.further_networks:
+        totem["cluster_id"] = "5ea" + 29 * "0"
+    return replace(settings, totem=totem)
 
 
 def pid_file(node: NamespaceNode) -> Path:

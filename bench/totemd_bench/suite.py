@@ -10,6 +10,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Final, TypeAlias
 
+from totemd.sim.schedules.disturbances import LOSS_PERCENT
 from totemd_bench import changes, disturbances, failures, files
 from totemd_bench.figures import Figures
 from totemd_bench.loads import LoadRun
@@ -29,7 +30,9 @@ from totemd_bench.plan import (
     schedule,
     skipped,
 )
-from totemd_bench.stage import Programs, Ring, RingError, Stage, settings_for, switch_command
+from totemd_bench.stage import Programs, Ring, RingError, settings_for, switch_command
+from totemd_lab.faults import lossy, multicast_lost
+from totemd_lab.namespaces import NamespaceCluster
 from totemd_lab.places import LabError
 
 FORM_ATTEMPTS: Final = 3
@@ -107,22 +110,11 @@ class Suite:
 
     def _run_in(self, directory: Path) -> None:
         programs = Programs(directory / "programs", client_priority=self._options.client_priority)
-        switch = []
         if any(cell.network != IDEAL for cell in self._options.cells):
-            switch = switch_command(directory / "programs", real_time=self._options.real_time)
-        stage: Stage | None = None
-        try:
-            for number, task in enumerate(self._tasks):
-                if stage is None or len(stage.members) != task.nodes:
-                    if stage is not None:
-                        stage.close()
-                    stage = Stage(task.nodes, settings_for(task.nodes, self._options), switch)
-                life = _Life(self, task, stage, directory / str(number), programs)
-                life.run()
-                self._expected_done = sum(expected_s(self._options, done) for done in self._tasks[: number + 1])
-        finally:
-            if stage is not None:
-                stage.close()
+            programs.switch = switch_command(directory / "programs", real_time=self._options.real_time)
+        for number, task in enumerate(self._tasks):
+            _Life(self, task, directory / str(number), programs).run()
+            self._expected_done = sum(expected_s(self._options, done) for done in self._tasks[: number + 1])
 
     def remaining_s(self) -> float:
         """Return what is left of the time budget."""
@@ -170,7 +162,9 @@ class Suite:
         if cell.name == CUT_NETWORK:
             return failures.cut_network(ring, options)
         if cell.name == LOSSY:
-            return disturbances.lossy(ring, LoadRun(ring, step, options.disturbed_s, str(self.serial())).run)
+            # The loss also hits the token.
+            with lossy(*ring.nodes, percent=LOSS_PERCENT):
+                return LoadRun(ring, step, options.disturbed_s, str(self.serial())).run()
         if cell.disturbs:
             return disturbances.disturbed(ring, options, self.note)
         if cell.cuts:
@@ -188,13 +182,8 @@ class Suite:
 
         if cell.work == FILES:
             return files.delivered_meanwhile(ring, cell, load)
-        if cell.loss_percent:
-            ring.set_loss(cell.loss_percent)
-        try:
+        with multicast_lost(*ring.nodes if cell.loss_percent else (), percent=cell.loss_percent):
             return load()
-        finally:
-            if cell.loss_percent:
-                ring.set_loss(0)
 
     @property
     def options(self) -> Options:
@@ -213,10 +202,9 @@ class Suite:
 class _Life:
     """Runs one task, replacing its ring if the ring breaks."""
 
-    def __init__(self, suite: Suite, task: Task, stage: Stage, directory: Path, programs: Programs) -> None:
+    def __init__(self, suite: Suite, task: Task, directory: Path, programs: Programs) -> None:
         self._suite = suite
         self._task = task
-        self._stage = stage
         self._directory = directory
         self._programs = programs
         self._attempt = 0
@@ -251,12 +239,14 @@ class _Life:
 
     def _outcome(self, step: Step) -> Outcome:
         try:
-            if step.cell.network == IDEAL:
-                self._stage.set_network(IDEAL)
+            if step.cell.network == IDEAL and self._ring is not None:
+                self._ring.switch.set_network(IDEAL)
             if self._task.engine == ETCD:
-                return files.measure_etcd(
-                    self._stage, self._directory / step.cell.name, step.cell, self._suite.options.seconds
-                )
+                options, nodes = self._suite.options, self._task.nodes
+                with NamespaceCluster(
+                    self._directory / step.cell.name, "C" * nodes, settings_for(nodes, options)
+                ) as lab:
+                    return files.measure_etcd(lab, step.cell, options.seconds)
             if self._task.cold:
                 return changes.cold_start(self._new_ring(), self._suite.options.bound_s)
             return self._suite.measure(self._formed(joining=step.cell.name == "join"), step)
@@ -278,7 +268,6 @@ class _Life:
     def _form(self) -> Ring:
         if self._cannot_form:
             raise RingError("no ring")
-        self._stage.set_network(IDEAL)
         reason = "the time was up"
         for _ in range(FORM_ATTEMPTS):
             if self._suite.remaining_s() <= 0:
@@ -298,12 +287,12 @@ class _Life:
         self._stop()
         self._attempt += 1
         directory = self._directory / str(self._attempt)
-        self._ring = Ring(self._stage, self._task.engine, directory, self._programs)
+        self._ring = Ring(directory, self._task.engine, self._task.nodes, self._suite.options, self._programs)
         return self._ring
 
     def _stop(self) -> None:
         if self._ring is not None:
-            self._ring.stop()
+            self._ring.close()
             self._ring = None
 
 

@@ -11,7 +11,8 @@ from typing import Final
 
 from totemd_bench.figures import Figures
 from totemd_bench.plan import IDEAL, Network
-from totemd_lab.places import Bridge, LabError, Namespace, run
+from totemd_lab.namespaces import NamespaceCluster
+from totemd_lab.places import LabError, run
 
 PRIORITY: Final = 99
 REPLY_S: Final = 10.0
@@ -22,22 +23,24 @@ def mac_address(port: int) -> str:
     return f"02:00:00:00:00:{port:02x}"
 
 
-def set_static_arp(places: Sequence[Namespace], addresses: Sequence[str]) -> None:
-    """Give each host all MAC addresses, since one lost ARP frame would cut a path for a second."""
+def set_static_arp(lab: NamespaceCluster) -> None:
+    """Give each node its own and all other MAC addresses: one lost ARP frame would cut a path for a second."""
     entries = "".join(
-        f"neighbour replace {address} lladdr {mac_address(port)} dev eth0 nud permanent\n"
-        for port, address in enumerate(addresses, 1)
+        f"neighbour replace {node.address} lladdr {mac_address(node.nodeid)} dev eth0 nud permanent\n"
+        for node in lab.nodes
     )
-    for place in places:
-        run(place, ["ip", "-batch", "-"], text_in=entries)
+    for node in lab.nodes:
+        run(node.place, ["ip", "-batch", "-"], text_in=f"link set eth0 address {mac_address(node.nodeid)}\n{entries}")
 
 
 class Switch:
-    """Controls the network between the first `ports` ports of a bridge. `command` runs switch.c."""
+    """Controls the first network of a cluster. `command` runs switch.c; without one, the network is always ideal."""
 
-    def __init__(self, bridge: Bridge, ports: int, command: Sequence[str]) -> None:
-        self._place = bridge.place
-        self._argv = self._place.command([*command, str(ports)])
+    def __init__(self, lab: NamespaceCluster, command: Sequence[str]) -> None:
+        if command:
+            set_static_arp(lab)
+        self._place = lab.bridge.place
+        self._argv = self._place.command([*command, str(len(lab.nodes))])
         self._process: subprocess.Popen[bytes] | None = None
 
     def set_network(self, network: Network) -> Figures:

@@ -1,13 +1,14 @@
 """Record each node's membership changes with timestamps."""
 
 import time
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
+from contextlib import ExitStack, closing
 from dataclasses import dataclass
 from pathlib import Path
 
-from totemd_bench.stage import Ring, RingError, last_line, pid_file
+from totemd_bench.stage import Ring, RingError, last_line, pid_file, require
 from totemd_lab.namespaces import NamespaceNode
-from totemd_lab.places import Namespace, Process
+from totemd_lab.places import Process
 
 POLL_S = 0.02
 
@@ -47,13 +48,13 @@ def since(views: Sequence[View], members: Iterable[int]) -> View | None:
     return found
 
 
-class Watchers:
+class Watchers(ExitStack):
     """A client on each node that records membership and quorum changes."""
 
     def __init__(self, ring: Ring, nodes: Iterable[NamespaceNode]) -> None:
+        super().__init__()
         self._ring = ring
         self._outputs: dict[int, Path] = {}
-        self._processes: list[Process] = []
         for node in nodes:
             self.add(node)
 
@@ -65,7 +66,7 @@ class Watchers:
         # Poll less often in larger rings, so that the watchers do not slow the startup that they measure.
         interval_us = 5000 + 1500 * len(self._ring.nodes)
         argv = [*programs.prefix, str(programs.watch), str(pid_file(node)), str(interval_us)]
-        self._processes.append(Process(node.place, argv, output))
+        self.callback(Process(node.place, argv, output).close)
 
     def views(self) -> dict[int, list[View]]:
         """All views of each watched node so far."""
@@ -89,30 +90,17 @@ class Watchers:
                 raise RingError(f"{len(found)} of {len(self._outputs)} list all {len(members)} after {timeout_s:g} s")
             time.sleep(POLL_S)
 
-    def close(self) -> None:
-        """Stop the watching clients."""
-        for process in self._processes:
-            process.close()
+
+def last_ns(views: Mapping[int, View]) -> int:
+    """Return when the last node installed its view."""
+    return max(view.time_ns for view in views.values())
 
 
-class FirstPackets:
-    """Captures the time of each node's first packet."""
-
-    def __init__(self, ring: Ring, place: Namespace) -> None:
-        self._output = ring.directory / f"packets-{time.monotonic_ns()}"
-        argv = [*ring.programs.prefix, str(ring.programs.first_packets), str(ring.stage.settings.port)]
-        self._process = Process(place, argv, self._output)
-        deadline = time.monotonic() + 5
-        while "ready" not in self._output.read_text():
-            if time.monotonic() > deadline:
-                raise RingError("cannot listen to the network")
-            time.sleep(POLL_S)
-
-    def times_ns(self) -> list[int]:
-        """The time of each address's first packet, ascending."""
-        lines = self._output.read_text().splitlines()
-        return sorted(int(line.split()[0]) for line in lines if line != "ready")
-
-    def close(self) -> None:
-        """Stop the capture."""
-        self._process.close()
+def capture_first_packets(ring: Ring) -> Callable[[], list[int]]:
+    """Listen until the ring is closed. The result returns the time of each node's first packet, ascending."""
+    place, _ = ring.add_stranger()
+    output = ring.directory / "first-packets"
+    argv = [*ring.programs.prefix, str(ring.programs.first_packets), str(ring.settings.port)]
+    ring.hold(closing(Process(place, argv, output)))
+    require(lambda: "ready" in output.read_text(), 5.0, lambda: "cannot listen to the network")
+    return lambda: sorted(int(line.split()[0]) for line in output.read_text().splitlines() if line != "ready")

@@ -13,11 +13,13 @@ from pathlib import Path
 
 from totemd_incidents.plan import Incident
 from totemd_incidents.stage import HOST_FAULTS, Stage, require
-from totemd_lab.faults import address_stolen, impaired, silenced
+from totemd_lab import proc
+from totemd_lab.configuration import write_key
+from totemd_lab.faults import Filter, address_stolen, impaired, in_switch, port_rejected, silenced
 from totemd_lab.namespaces import TotemdNode
 from totemd_lab.namespaces.managed import KEYFILE
 from totemd_lab.network.relay import Impairment
-from totemd_lab.places import PYTHON, LabError, Namespace, Place, run
+from totemd_lab.places import PYTHON, LabError, Namespace, run
 
 
 def inject(stage: Stage, incident: Incident) -> None:
@@ -42,26 +44,25 @@ def _cable(stage: Stage, incident: Incident, node: TotemdNode) -> bool:
 def _packet_filter(stage: Stage, incident: Incident, node: TotemdNode) -> bool:
     hold, address, port = stage.cleanup.enter_context, node.address, stage.lab.settings.port
 
-    def in_switch(rules: str) -> None:
-        hold(_filtered(stage.lab.bridge.place, f"bridge lab_{incident.kind}", forward=rules))
+    def switch_rules(rules: str) -> None:
+        hold(_effective(in_switch(stage.lab, rules)))
 
     match incident.kind:
         case "stolen":
             hold(address_stolen(stage.lab, node))
         case "reject":
-            ring = f"udp dport {port} counter"
-            hold(_filtered(node.place, "inet lab", input=f"{ring} reject", output=f"{ring} drop"))
+            hold(_effective(port_rejected(node, port)))
         case "firewalled":
-            hold(_filtered(node.place, "inet lab", input="iifname eth0 meta l4proto udp counter drop"))
+            hold(_effective(Filter([node.place], input="iifname eth0 meta l4proto udp counter drop")))
         case "one_way":
-            in_switch(f"ip saddr {address} oifname p{incident.nodes[1]} counter drop")
+            switch_rules(f"ip saddr {address} oifname p{incident.nodes[1]} counter drop")
         case "multicast":
-            in_switch("ip daddr 224.0.0.0/4 counter drop")
+            switch_rules("ip daddr 224.0.0.0/4 counter drop")
         case "split":
             far = "{" + ", ".join(f"p{nodeid}" for nodeid in incident.nodes) + "}"
-            in_switch(f"iifname {far} oifname != {far} counter drop; iifname != {far} oifname {far} counter drop")
+            switch_rules(f"iifname {far} oifname != {far} counter drop; iifname != {far} oifname {far} counter drop")
         case "qnetd":
-            in_switch(f"ip daddr {stage.qnetd_address} counter drop; ip saddr {stage.qnetd_address} counter drop")
+            switch_rules(f"ip daddr {stage.qnetd_address} counter drop; ip saddr {stage.qnetd_address} counter drop")
         case "nat":
             outside = stage.lab.settings.network.format(150 + node.nodeid)
             node.stop()
@@ -69,7 +70,7 @@ def _packet_filter(stage: Stage, incident: Incident, node: TotemdNode) -> bool:
             run(node.place, ["ip", "address", "add", f"{outside}/32", "dev", "lo"])
             outbound = f"ip saddr {address} counter ip saddr set {outside}"
             # The address in the nodelist is now a private one, which the peers cannot reach.
-            in_switch(f"{outbound}; ip daddr {address} drop; ip daddr {outside} ip daddr set {address}")
+            switch_rules(f"{outbound}; ip daddr {address} drop; ip daddr {outside} ip daddr set {address}")
             _start(node)
         case _:
             return False
@@ -88,7 +89,7 @@ def _daemon(stage: Stage, incident: Incident, node: TotemdNode) -> bool:
             node.kill()
             stage.kill(node.nodeid, "store", "qdevice")
         case "freeze":
-            os.kill(node.pid, signal.SIGSTOP)
+            node.pause()
         case "overload":
             hold(_stalling(node, incident.value / 1000))
         case "clone":
@@ -98,7 +99,7 @@ def _daemon(stage: Stage, incident: Incident, node: TotemdNode) -> bool:
         case "no_secauth":
             restart_with(node, r" *secauth: on\n *keyfile: .*\n", "")
         case "wrong_key":
-            restart_with(node, r"keyfile: .*", f"keyfile: {stage.write_key('other-key')}")
+            restart_with(node, r"keyfile: .*", f"keyfile: {write_key(stage.directory / 'other-key')}")
         case _:
             return False
     return True
@@ -133,11 +134,11 @@ def _latent(stage: Stage, incident: Incident, node: TotemdNode) -> bool:
             own = shutil.copy(stage.directory / "key", node.directory)
             restart_with(node, r"keyfile: .*", f"keyfile: {own}")
             stage.lab.wait_formed()
-            Path(own).write_bytes(os.urandom(128))
+            write_key(Path(own))
         case "lost_identity":
             (node.state / "identity").unlink()
         case "lost_replica":
-            (node.directory / "files" / "files.sqlite").unlink()
+            (node.store_state / "files.sqlite").unlink()
         case _:
             return False
     return True
@@ -173,13 +174,12 @@ def _healed(stage: Stage, incident: Incident, node: TotemdNode) -> bool:
 
 
 @contextmanager
-def _filtered(place: Place, table: str, **rules: str) -> Iterator[None]:
-    """Install nftables rules, given by hook. On exit, check that they have matched packets."""
-    chains = "".join(f"chain {hook} {{ type filter hook {hook} priority 0; {rules[hook]}; }}\n" for hook in rules)
-    run(place, ["nft", "-f", "-"], text_in=f"table {table} {{\n{chains}}}\n")
-    yield
-    if not re.search(r"packets [1-9]", run(place, ["nft", "list", "table", *table.split()]).stdout):
-        raise LabError(f"no packet matched {rules}")
+def _effective(rules: Filter) -> Iterator[None]:
+    """Install a filter. On exit, check that it has matched packets."""
+    with rules:
+        yield
+        if not any(rules.matched()):
+            raise LabError(f"no packet matched {rules.chains}")
 
 
 @contextmanager
@@ -188,7 +188,7 @@ def _stalling(node: TotemdNode, stall_s: float) -> Iterator[None]:
 
     Real CPU load would also hit the other nodes on this host.
     """
-    pids = [node.pid, *map(int, Path(f"/proc/{node.pid}/task/{node.pid}/children").read_text().split())]
+    pids = [node.pid, *proc.children(node.pid)]
     ended = threading.Event()
 
     def stall() -> None:

@@ -11,6 +11,7 @@ from typing import Any, Final
 from totemd.client import blocking
 from totemd_incidents.plan import Run
 from totemd_incidents.stage import TOTEMCTL, Stage, require, staged
+from totemd_lab import proc
 from totemd_lab.places import LabError
 
 CLUSTER: Final = Run(0, "managed", size=3, observer=1, silence_ms=5000)
@@ -118,5 +119,4 @@ def _send(group: blocking.BlockingGroup, count: int, rate_per_s: int) -> None:
 
 
 def _cpu_ns(stage: Stage) -> int:
-    threads = (path for node in stage.nodes.values() for path in Path(f"/proc/{node.pid}/task").glob("*/schedstat"))
-    return sum(int(path.read_text().split()[0]) for path in threads)
+    return sum(proc.cpu_ns(node.pid) for node in stage.nodes.values())

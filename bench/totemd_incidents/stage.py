@@ -1,7 +1,6 @@
 """The cluster of one run, in network namespaces: daemons, stores, quorum device and observers."""
 
 import json
-import os
 import struct
 import tempfile
 import time
@@ -12,9 +11,8 @@ from pathlib import Path
 from typing import Any, Final
 
 from totemd_incidents.plan import DEVICE_KINDS, Run
-from totemd_lab.configuration import RingSettings
+from totemd_lab.configuration import RingSettings, write_key
 from totemd_lab.namespaces import NamespaceCluster, TotemdNode
-from totemd_lab.namespaces.managed import write_managed
 from totemd_lab.places import PYTHON, LabError, Machine, Place, Process, run
 from totemd_lab.stack.device import RUN_DIRECTORIES, add_device
 from totemd_lab.waiting import wait_until
@@ -48,38 +46,31 @@ class Stage:
         self.has_stores = plan.ring == "managed"
         totem = {"silence": str(plan.silence_ms)}
         if plan.ring in ("udpu", "knet"):
-            totem |= {"secauth": "on", "keyfile": str(self.write_key("key"))}
+            totem |= {"secauth": "on", "keyfile": write_key(directory / "key")}
         settings = RingSettings("udp" if plan.ring == "managed" else plan.ring, totem=totem)
-        self.lab = cleanup.enter_context(NamespaceCluster(directory, "T" * plan.size, settings))
-        self.nodes = {node.nodeid: node for node in self.lab.nodes if isinstance(node, TotemdNode)}
+        self.lab = cleanup.enter_context(
+            NamespaceCluster(directory, "T" * plan.size, settings, managed=self.has_stores)
+        )
+        self.nodes = {node.nodeid: node for node in self.lab.totemds}
         self.services: dict[int, dict[str, Process]] = {nodeid: {} for nodeid in self.nodes}
         """Each node's processes other than the daemon, by name."""
         self.observed: list[int] = []
         self.healthy_at = 0.0
         """The monotonic time at which all observers had seen the cluster work."""
         self.qnetd_address: str | None = None
-        if plan.ring == "managed":
-            write_managed(self.lab.nodes, settings)
         for node in self.nodes.values():
             node.place = _WithEnvironment(node.place, self._environment(node))
 
     def _environment(self, node: TotemdNode) -> dict[str, Path]:
         variables = {"TOTEMD_SOCKET": node.socket}
         if self.has_stores:
-            variables["TOTEMD_FILES_SOCKET"] = node.directory / "files-run" / "files.sock"
+            variables["TOTEMD_FILES_SOCKET"] = node.store_socket
         if any(each.kind in ("clock", "slow_disk") and node.nodeid in each.nodes for each in self.plan.incidents):
             library, faults = node.directory / "host_faults.so", node.directory / "host_faults"
             run(Machine(), ["gcc", "-shared", "-fPIC", "-o", str(library), str(HERE / "host_faults.c"), "-ldl"])
             faults.write_bytes(bytes(HOST_FAULTS.size))
             variables |= {"LD_PRELOAD": library, "HOST_FAULTS": faults}
         return variables
-
-    def write_key(self, name: str) -> Path:
-        """Create a random key file."""
-        path = self.directory / name
-        path.touch(0o600)
-        path.write_bytes(os.urandom(128))
-        return path
 
     def start(self) -> None:
         """Start all nodes and wait until they form a ring."""
@@ -98,9 +89,7 @@ class Stage:
         for nodeid in nodeids:
             node = self.nodes[nodeid]
             if self.has_stores:
-                serve = [PYTHON, "-m", "totemd.cli.files_daemon", "serve", "--socket", str(node.socket)]
-                paths = [f"--state-dir={node.directory}/files", f"--run-dir={node.directory}/files-run"]
-                self.spawn(nodeid, "store", "env", "SLOW_DISK=1", *serve, *paths)
+                self.services[nodeid]["store"] = node.start_store(env={"SLOW_DISK": "1"})
             if self.qnetd_address:
                 run(node.place, ["mkdir", "-p", *RUN_DIRECTORIES])
                 self.spawn(nodeid, "qdevice", "corosync-qdevice", "-f")

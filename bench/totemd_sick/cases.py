@@ -1,6 +1,5 @@
 """The three kinds of case. Each plays a fault on a new ring and checks what the clients saw."""
 
-import os
 import signal
 import time
 from abc import ABC, abstractmethod
@@ -9,12 +8,12 @@ from pathlib import Path
 from typing import Final
 
 from totemd_lab.clients import connect
-from totemd_lab.faults import silenced
-from totemd_lab.network import faults
+from totemd_lab.faults import port_rejected, silenced
+from totemd_lab.judges.quorum import Trace, overlap_s
 from totemd_lab.places import SLOWNESS, LabError
-from totemd_sick.cluster import Cluster, Setup, running_cluster
+from totemd_sick.cluster import RecordedRing, Setup, running_cluster
 from totemd_sick.sickness import Sickness
-from totemd_sick.traces import Trace, overlap_s, timely_share
+from totemd_sick.traces import timely_share
 
 SPLITS: Final = ("firewall", "restart", "restart-both", "pause")
 
@@ -67,7 +66,7 @@ class Case(ABC):
         """A description of the fault."""
 
     @abstractmethod
-    def _play(self, cluster: Cluster, limits: Limits, result: Result) -> None:
+    def _play(self, cluster: RecordedRing, limits: Limits, result: Result) -> None:
         """Apply the fault and record the figures of this kind of case."""
 
     def run(self, directory: Path, limits: Limits) -> Result:
@@ -79,15 +78,15 @@ class Case(ABC):
             traces = cluster.traces()
             overlap = overlap_s(traces, time.monotonic())
             result.require("overlap_s", overlap, overlap <= limits.overlap_s)
-            result.require_zero("daemons_ended", self.setup.nodes - len(cluster.lab.running()))
-            for node in cluster.nodes.values():
+            result.require_zero("daemons_ended", self.setup.nodes - len(cluster.running()))
+            for node in cluster.totemds:
                 if not node.running():
                     result.figures[f"exit_status_{node.nodeid}"] = node.wait_end(1.0)
             result.figures["rings"] = len({ring for trace in traces.values() for ring in trace.rings_since(began)})
         return result
 
 
-def _heal(cluster: Cluster, timeout_s: float, result: Result) -> dict[int, Trace]:
+def _heal(cluster: RecordedRing, timeout_s: float, result: Result) -> dict[int, Trace]:
     """Require that the ring recovers by itself; return the complete traces."""
     back_s = cluster.wait_working(timeout_s)
     result.require("back_s", back_s, back_s is not None)
@@ -106,9 +105,9 @@ class SickNode(Case):
     def fault(self) -> str:
         return self.sickness.description
 
-    def _play(self, cluster: Cluster, limits: Limits, result: Result) -> None:
+    def _play(self, cluster: RecordedRing, limits: Limits, result: Result) -> None:
         began = time.monotonic()
-        with self.sickness.applied(cluster.lab, self.victim):
+        with self.sickness.applied(cluster, self.victim):
             time.sleep(self.seconds)
             healed = time.monotonic()
         healthy = _heal(cluster, self.seconds + limits.return_margin_s, result)
@@ -132,9 +131,9 @@ class Outage(Case):
     def fault(self) -> str:
         return f"{'switch' if self.whole_switch else 'node'} silent for {self.seconds:g} s, token {self.setup.token_ms}"
 
-    def _play(self, cluster: Cluster, limits: Limits, result: Result) -> None:
-        lab, began = cluster.lab, time.monotonic()
-        with silenced(lab, lab.nodes if self.whole_switch else [lab.node(self.victim)]):
+    def _play(self, cluster: RecordedRing, limits: Limits, result: Result) -> None:
+        began = time.monotonic()
+        with silenced(cluster, cluster.nodes if self.whole_switch else [cluster.node(self.victim)]):
             time.sleep(self.seconds)
         traces = _heal(cluster, self.seconds + limits.return_margin_s, result).values()
         result.require_zero("quorum_losses", sum(trace.quorum_losses(began) for trace in traces))
@@ -159,30 +158,30 @@ class Split(Case):
         pause = f" {self.pause_s} s" if self.variant == "pause" else ""
         return f"{self.variant}{pause}, silence {self.setup.silence_ms}"
 
-    def _play(self, cluster: Cluster, limits: Limits, result: Result) -> None:
-        victim = cluster.nodes[self.victim]
-        partner, third = others = [node for node in cluster.nodes.values() if node is not victim]
+    def _play(self, cluster: RecordedRing, limits: Limits, result: Result) -> None:
+        victim = cluster.node(self.victim)
+        partner, third = others = [node for node in cluster.totemds if node is not victim]
         # A slow start would outlast the victim's claim, and so hide an overlap.
         for node in {"restart": [partner], "restart-both": others}.get(self.variant, []):
             node.prepare_start()
         if self.variant in ("restart", "pause"):
-            faults.partition([victim, partner], [third])
+            cluster.partition([victim, partner], [third])
             if not cluster.wait_quorum({victim.nodeid, partner.nodeid}, 20.0):
-                raise LabError(f"the first partition did not settle:\n{cluster.lab.describe()}")
+                raise LabError(f"the first partition did not settle:\n{cluster.describe()}")
         if self.variant == "pause":
             with connect(partner) as client:
                 client.pause(self.pause_s)
         began = time.monotonic()
         if self.variant == "firewall":
-            faults.reject(victim, cluster.lab.settings.port)
+            cluster.hold(port_rejected(victim, cluster.settings.port))
         else:
-            faults.partition([victim], others)
+            cluster.partition([victim], others)
         if self.variant == "restart":
             partner.kill()
             partner.start()
         elif self.variant == "restart-both":
             for node in others:
-                os.kill(node.pid, signal.SIGTERM)
+                node.signal(signal.SIGTERM)
             for node in others:
                 node.wait_end(20.0)
                 node.start()

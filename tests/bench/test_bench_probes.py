@@ -4,8 +4,8 @@ import os
 
 import pytest
 
-from totemd_bench.probes import cpu_ns, kilobytes, memory
 from totemd_bench.watch import View, parse_views, since
+from totemd_lab.proc import cpu_ns, kilobytes, memory
 
 pytestmark = pytest.mark.realtime
 

@@ -2,12 +2,13 @@
 
 import pytest
 
+from totemd_lab.judges.quorum import Trace, overlap_s, parse_trace
 from totemd_lab.network.relay import Impairment
 from totemd_sick.cases import SickNode
 from totemd_sick.cluster import RINGS
 from totemd_sick.plan import sweep
 from totemd_sick.sickness import KINDS
-from totemd_sick.traces import Trace, all_delivered_since, overlap_s, parse_trace, timely_share
+from totemd_sick.traces import all_delivered_since, timely_share
 
 pytestmark = pytest.mark.realtime
 

@@ -13,8 +13,9 @@ import pytest
 
 from totemd.daemon.net.segments import UDP_SEGMENT
 from totemd_bench.plan import IDEAL, Network
-from totemd_bench.stage import Stage, switch_command
+from totemd_bench.switch import Switch, switch_command
 from totemd_lab.configuration import RingSettings
+from totemd_lab.namespaces import NamespaceCluster
 from totemd_lab.places import LabError, Namespace
 
 pytestmark = [pytest.mark.root, pytest.mark.corosync]
@@ -25,16 +26,24 @@ SO_RCVBUFFORCE = 33
 
 
 @pytest.fixture
-def stage(tmp_path: Path) -> Iterator[Stage]:
-    with closing(Stage(3, RingSettings(), switch_command(tmp_path, real_time=True))) as stage:
-        yield stage
+def lab(tmp_path: Path) -> Iterator[NamespaceCluster]:
+    with NamespaceCluster(tmp_path, "TTT") as lab:
+        yield lab
 
 
 @pytest.fixture
-def hosts(stage: Stage) -> Iterator[list[socket.socket]]:
+def switch(lab: NamespaceCluster, tmp_path: Path) -> Switch:
+    return lab.hold(closing(Switch(lab, switch_command(tmp_path, real_time=True))))
+
+
+@pytest.fixture
+def hosts(lab: NamespaceCluster) -> Iterator[list[socket.socket]]:
     with ExitStack() as stack, ThreadPoolExecutor(1) as thread:
-        addresses = [member.address for member in stage.members]
-        yield [stack.enter_context(host) for host in thread.map(enter_and_bind, stage.places, addresses)]
+        addresses = [member.address for member in lab.members]
+        yield [
+            stack.enter_context(host)
+            for host in thread.map(enter_and_bind, [node.place for node in lab.nodes], addresses)
+        ]
 
 
 def enter_and_bind(place: Namespace, address: str) -> socket.socket:
@@ -58,13 +67,13 @@ def drain(host: socket.socket) -> list[bytes]:
     return received
 
 
-def test_the_delay_changes_under_open_sockets(stage: Stage, hosts: list[socket.socket]) -> None:
+def test_the_delay_changes_under_open_sockets(switch: Switch, hosts: list[socket.socket]) -> None:
     for delay_ms in (20, 5, 0, 10):
-        stage.set_network(Network(delay_ms))
+        switch.set_network(Network(delay_ms))
         times_ms = []
         for number in range(10):
             began = time.monotonic()
-            hosts[2].sendto(bytes([number]), (stage.members[0].address, PORT))
+            hosts[2].sendto(bytes([number]), (lab.members[0].address, PORT))
             assert hosts[0].recv(10) == bytes([number])
             times_ms.append((time.monotonic() - began) * 1000)
         assert delay_ms <= min(times_ms) < delay_ms + 4
@@ -72,15 +81,15 @@ def test_the_delay_changes_under_open_sockets(stage: Stage, hosts: list[socket.s
 
 @pytest.mark.parametrize(("per_send", "loss_percent"), [(1, 20), (20, 20), (20, 0)])
 def test_each_receiver_loses_its_own_datagrams(
-    stage: Stage, hosts: list[socket.socket], per_send: int, loss_percent: int
+    switch: Switch, hosts: list[socket.socket], per_send: int, loss_percent: int
 ) -> None:
-    stage.set_network(Network(1, loss_percent))
+    switch.set_network(Network(1, loss_percent))
     sent = [number.to_bytes(2) * (100 if number % 20 == 19 else 700) for number in range(2000)]
     offload = [(socket.SOL_UDP, UDP_SEGMENT, struct.pack("H", 1400))]
     for first in range(0, len(sent), per_send):
         hosts[0].sendmsg(sent[first : first + per_send], offload, 0, (GROUP, PORT))
     own, one, other = map(drain, hosts)
-    found = stage.set_network(IDEAL)
+    found = switch.set_network(IDEAL)
 
     assert (own, found["switch_dropped"]) == ([], 0)
     for received in (one, other):
@@ -95,5 +104,8 @@ def test_each_receiver_loses_its_own_datagrams(
 
 
 def test_a_switch_that_exits_is_an_error() -> None:
-    with closing(Stage(1, RingSettings(), ["sh", "-c", "read line"])) as stage, pytest.raises(LabError, match="exited"):
-        stage.set_network(Network(1))
+    with (
+        closing(Stage(1, RingSettings(), ["sh", "-c", "read line"])) as switch,
+        pytest.raises(LabError, match="exited"),
+    ):
+        switch.set_network(Network(1))

@@ -3,7 +3,7 @@
 import pytest
 
 from totemd_chaos.checks import MEBIBYTE, exit_faults, resource_faults
-from totemd_chaos.ring import DaemonRun, Sample
+from totemd_lab.judges.recordings import DaemonRun, Sample
 
 
 def run(*, status: int | None = None, began: bool = True, asked: frozenset[int] = frozenset()) -> DaemonRun:

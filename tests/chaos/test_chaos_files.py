@@ -21,7 +21,7 @@ from totemd_chaos.file_histories import (
     lock_after,
 )
 from totemd_chaos.file_views import ABSENT, Read, View
-from totemd_chaos.linearizable import Call, unexplained
+from totemd_lab.judges.linearizable import Call, unexplained
 
 
 def is_explained_by_trying(calls, first, do):

@@ -4,8 +4,7 @@ from pathlib import Path
 
 from totemd.sim.checkers import check_all
 from totemd.sim.history import Accepted, Calm, Configured, Delivered, End, Ended, History, Limits, Synchronized
-from totemd_chaos.recordings import Recordings, read_recordings
-from totemd_chaos.ring import DaemonRun
+from totemd_lab.judges.recordings import DaemonRun, Recordings, read_recordings
 
 ONE = """\
 10.000000 L 7 7 1 aa

@@ -1,16 +1,18 @@
 """Fault schedules: determinism for a seed, bounds, and effects on the network."""
 
 from dataclasses import replace
+from types import SimpleNamespace
 
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from totemd_chaos.network import rules_of
+from totemd_chaos.network import filters_of
 from totemd_chaos.schedule import CUTS, Action, Fault, Terrain, draw_schedule
 
 TERRAIN = Terrain("TCTCT", 0.6, anchor=1)
 ADDRESSES = {node: f"10.78.0.{node}" for node in (1, 2, 3)}
+NODES = [SimpleNamespace(nodeid=node, place=node, address=address) for node, address in ADDRESSES.items()]
 ENDS = (Fault.KILL, Fault.LEAVE, Fault.STORM)
 
 
@@ -54,8 +56,12 @@ def test_firewall_rules_block_the_expected_peers(
 ) -> None:
     action = Action(0.0, 1.0, fault, nodes)
     for node, peers in unheard.items():
-        rules = " ".join(rules_of(node, ADDRESSES, [action]))
+        rules = " ".join(rules_of(node, [action]))
         assert {peer for peer, address in ADDRESSES.items() if address in rules} == peers
+
+
+def rules_of(node, actions):
+    return [one.chains for action in actions for one in filters_of(action, NODES) if one.places == [node]]
 
 
 def test_faults_add_up() -> None:
@@ -64,6 +70,7 @@ def test_faults_add_up() -> None:
         Action(0.5, 1.0, Fault.DEAF, (1, 3)),
         Action(0.6, 1.0, Fault.LOSS, (1,), 20),
     ]
-    loss, unheard = rules_of(1, ADDRESSES, faults)[::-1]
+    second, third, loss = rules_of(1, faults)
     assert "< 20" in loss
-    assert "10.78.0.2, 10.78.0.3" in unheard
+    assert "10.78.0.2" in second
+    assert "10.78.0.3" in third

@@ -8,7 +8,8 @@ from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
 from statistics import median
 
-from totemd_chaos.ring import ChaosRing, DaemonRun, Sample
+from totemd_chaos.ring import ChaosRing
+from totemd_lab.judges.recordings import DaemonRun, Sample
 from totemd_lab.namespaces import NamespaceNode
 
 MEBIBYTE = 1024 * 1024

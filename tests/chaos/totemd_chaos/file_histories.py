@@ -6,7 +6,7 @@ from math import inf
 from typing import TypeAlias
 
 from totemd_chaos.file_views import Read, View, wrong_views
-from totemd_chaos.linearizable import Call, Do, unexplained
+from totemd_lab.judges.linearizable import Call, Do, unexplained
 
 SHOWN = 8
 """The number of earlier calls to show with a call that cannot be linearized."""

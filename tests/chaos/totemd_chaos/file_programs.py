@@ -17,7 +17,7 @@ from totemd.client.requests import Request
 from totemd_chaos.file_histories import Clash, Doubt, Freed, Histories, Kept, Lost, Put, Took
 from totemd_chaos.file_reads import Reads, identity
 from totemd_chaos.file_views import Read, View
-from totemd_chaos.linearizable import Call
+from totemd_lab.judges.linearizable import Call
 
 FILES = LOCKS = 3
 """Number of files, and of locks, that all clients contend for."""

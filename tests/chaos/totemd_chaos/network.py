@@ -1,56 +1,22 @@
-"""Translates the active network faults into nftables rules in each node's namespace."""
+"""Translates a network fault into the lab's packet filters."""
 
-from collections.abc import Iterable
+from collections.abc import Iterator, Sequence
 
 from totemd_chaos.schedule import Action, Fault
-from totemd_lab.namespaces import NamespaceNode
-from totemd_lab.places import run
-
-TABLE = """\
-table inet chaos
-delete table inet chaos
-table inet chaos {{
-    chain input {{
-        type filter hook input priority 0
-        {rules}
-    }}
-}}
-"""
+from totemd_lab.cluster import Node
+from totemd_lab.faults import Filter, deaf_to, lossy
 
 
-def rules_of(node: int, address: dict[int, str], faults: Iterable[Action]) -> list[str]:
-    """Return the node's input drop rules for these faults."""
-    unheard: set[int] = set()
-    rules = []
-    for action in faults:
-        here = node in action.nodes
-        if action.fault is Fault.SPLIT:
-            unheard |= {peer for peer in address if (peer in action.nodes) != here}
-        elif action.fault is Fault.BRIDGE and here:
-            unheard |= set(action.nodes)
-        elif action.fault is Fault.DEAF and node == action.nodes[0]:
-            unheard.add(action.nodes[1])
-        elif action.fault is Fault.LOSS and here:
-            rules.append(f"meta l4proto udp numgen random mod 100 < {action.percent} counter drop")
-    unheard.discard(node)
-    if unheard:
-        rules.append(f"ip saddr {{ {', '.join(address[peer] for peer in sorted(unheard))} }} counter drop")
-    return sorted(rules)
+def filters_of(action: Action, nodes: Sequence[Node]) -> Iterator[Filter]:
+    """Yield a filter for each node that the action affects."""
+    for node in nodes:
+        if action.fault is Fault.LOSS and node.nodeid in action.nodes:
+            yield lossy(node, percent=action.percent)
+        elif unheard := [peer.address for peer in nodes if peer is not node and _is_deaf(action, node, peer)]:
+            yield deaf_to(node, *unheard)
 
 
-class Network:
-    """Keeps each namespace's rules in sync with the active faults."""
-
-    def __init__(self, nodes: Iterable[NamespaceNode]) -> None:
-        self._nodes = list(nodes)
-        self._address = {node.nodeid: node.address for node in self._nodes}
-        self._installed: dict[int, list[str]] = {node.nodeid: [] for node in self._nodes}
-
-    def apply(self, faults: Iterable[Action]) -> None:
-        """Replace the set of active faults."""
-        faults = list(faults)
-        for node in self._nodes:
-            rules = rules_of(node.nodeid, self._address, faults)
-            if rules != self._installed[node.nodeid]:
-                run(node.place, ["nft", "-f", "-"], text_in=TABLE.format(rules="\n        ".join(rules)))
-                self._installed[node.nodeid] = rules
+def _is_deaf(action: Action, node: Node, peer: Node) -> bool:
+    here, there = node.nodeid in action.nodes, peer.nodeid in action.nodes
+    is_pair = (node.nodeid, peer.nodeid) == action.nodes
+    return {Fault.SPLIT: here != there, Fault.BRIDGE: here and there, Fault.DEAF: is_pair}.get(action.fault, False)

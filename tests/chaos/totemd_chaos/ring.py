@@ -3,23 +3,22 @@
 import os
 import signal
 import subprocess
-import sys
 import time
 from collections.abc import Callable
-from contextlib import AbstractContextManager, nullcontext, suppress
-from dataclasses import dataclass, field
+from contextlib import AbstractContextManager, ExitStack, nullcontext, suppress
 from pathlib import Path
 
 from totemd.client import TotemdClientError, blocking
 from totemd.client.protocol import ClientProtocol
 from totemd.client.requests import cpg_join
-from totemd_chaos import recorder
-from totemd_chaos.network import Network
+from totemd_chaos.network import filters_of
 from totemd_chaos.schedule import CUTS, STORM_PERIOD_S, Action, Fault
 from totemd_chaos.stores import Store, stores_of
 from totemd_lab import native
 from totemd_lab.cluster import View
 from totemd_lab.configuration import RingSettings
+from totemd_lab.judges import recorder
+from totemd_lab.judges.recordings import DaemonRun, Sample, start_recorder
 from totemd_lab.loads import compile_client
 from totemd_lab.namespaces import STAGGER_S, NamespaceCluster, NamespaceNode, TotemdNode
 from totemd_lab.places import LabError, Process, run
@@ -29,38 +28,6 @@ LIVES_PER_NODE = 100_000
 SAMPLE_PERIOD_S = 2.0
 LEAVE_PATIENCE_S = 20.0
 """Time within which a daemon must exit after a stop request, excluding pauses."""
-
-SOURCE = Path(__file__).parent / "recorder_cpg.c"
-
-
-@dataclass
-class Sample:
-    """One sample of a daemon's resource usage."""
-
-    time: float
-    rss_bytes: int
-    descriptors: int
-    cpu_s: float
-
-
-@dataclass
-class DaemonRun:
-    """One run of a daemon, from start to exit. Times are CLOCK_MONOTONIC."""
-
-    node: int
-    kind: str
-    pid: int
-    started: float
-    ended: float | None = None
-    status: int | None = None
-    """Its exit status; negative: killed by that signal."""
-    asked: set[int] = field(default_factory=set)
-    """The termination signals that the test sent to the daemon."""
-    began: bool = True
-    """Whether the daemon logged its node id. Before that, signals still have their default effect."""
-    samples: list[Sample] = field(default_factory=list)
-    terminated: float | None = None
-    """When it was first sent SIGTERM."""
 
 
 class ChaosRing:
@@ -75,7 +42,7 @@ class ChaosRing:
         self.stores: dict[int, Store] = stores_of(self.lab.nodes)
         self._rate_per_s = rate_per_s
         self._seed = seed
-        self._network = Network(self.lab.nodes)
+        self._filters: dict[Action, ExitStack] = {}
         self._current: dict[int, DaemonRun] = {}
         self._recorders: list[Process] = []
         self._in_force: list[Action] = []
@@ -83,7 +50,11 @@ class ChaosRing:
         self._last_start = 0.0
         self._guests: dict[Action, object] = {}
         self._sample_at = 0.0
-        self._program = compile_client_with_math(directory) if "C" in kinds else None
+        self._program = (
+            compile_client(Path(recorder.__file__).with_name("recorder_cpg.c"), directory, "-lm")
+            if "C" in kinds
+            else None
+        )
 
     # the daemons
 
@@ -155,20 +126,10 @@ class ChaosRing:
 
     def start_recorders(self, tag: str, first_life: int) -> list[Path]:
         """Start a recorder on each node. Return their output files in node order."""
-        paths = []
-        for node in self.lab.nodes:
-            path = node.directory / f"recording{tag}"
-            if isinstance(node, TotemdNode):
-                argv = [sys.executable, "-m", "totemd_chaos.recorder", str(node.socket)]
-            else:
-                assert self._program is not None
-                argv = [str(self._program)]
-            argv += [str(node.nodeid), str(node.nodeid * LIVES_PER_NODE + first_life)]
-            argv += [str(self._rate_per_s), str(self._seed), str(path)]
-            path.touch()
-            environment = {"PYTHONPATH": os.pathsep.join(sys.path)}
-            self._recorders.append(Process(node.place, argv, node.directory / "recorder.log", environment))
-            paths.append(path)
+        paths = [node.directory / f"recording{tag}" for node in self.lab.nodes]
+        for node, path in zip(self.lab.nodes, paths, strict=True):
+            life = node.nodeid * LIVES_PER_NODE + first_life
+            self._recorders.append(start_recorder(node, path, life, self._rate_per_s, self._seed, cpg=self._program))
         return paths
 
     def stop_sending(self) -> None:
@@ -225,7 +186,7 @@ class ChaosRing:
         for action in list(self._in_force):
             self._end(action)
         for node in self.lab.nodes:
-            self._signal(node, signal.SIGCONT)
+            node.signal(signal.SIGCONT)
         for store in self.stores.values():
             store.signal(signal.SIGCONT)
         self.start_all()
@@ -236,7 +197,9 @@ class ChaosRing:
         nodes = [self.lab.node(nodeid) for nodeid in action.nodes]
         match action.fault:
             case Fault.SPLIT | Fault.BRIDGE | Fault.DEAF | Fault.LOSS:
-                self._network.apply(self._in_force)
+                held = self._filters.setdefault(action, ExitStack())
+                for one in filters_of(action, self.lab.nodes):
+                    held.enter_context(one)
             case Fault.KILL:
                 for node in nodes:
                     self._kill(node, action.lasts_s)
@@ -265,7 +228,7 @@ class ChaosRing:
         others = [other for other in self._in_force if other.fault is action.fault and other.nodes == action.nodes]
         match action.fault:
             case Fault.SPLIT | Fault.BRIDGE | Fault.DEAF | Fault.LOSS:
-                self._network.apply(self._in_force)
+                self._filters.pop(action).close()
             case Fault.PAUSE | Fault.STILL | Fault.FROZEN:
                 self._stop_and_go(node)
             case Fault.INTERFACE if not others:
@@ -292,7 +255,7 @@ class ChaosRing:
     def _stop_and_go(self, node: NamespaceNode) -> None:
         """Suspend or resume the node's daemon and store according to the active faults."""
         faults = {action.fault for action in self._in_force if node.nodeid in action.nodes}
-        self._signal(node, signal.SIGSTOP if faults & {Fault.PAUSE, Fault.FROZEN} else signal.SIGCONT)
+        node.signal(signal.SIGSTOP if faults & {Fault.PAUSE, Fault.FROZEN} else signal.SIGCONT)
         if node.nodeid in self.stores:
             stands = faults & {Fault.STILL, Fault.FROZEN}
             self.stores[node.nodeid].signal(signal.SIGSTOP if stands else signal.SIGCONT)
@@ -319,12 +282,8 @@ class ChaosRing:
             return
         daemon.asked.add(signal.SIGTERM)
         daemon.terminated = daemon.terminated or time.monotonic()
-        self._signal(node, signal.SIGTERM)
+        node.signal(signal.SIGTERM)
         self._start_at[node.nodeid] = time.monotonic() + away_s
-
-    def _signal(self, node: NamespaceNode, number: signal.Signals) -> None:
-        if node.running():
-            os.kill(node.pid, number)
 
     # queries
 
@@ -342,8 +301,6 @@ class ChaosRing:
         """Kill everything. Idempotent."""
         for process in self._recorders:
             process.close()
-        for store in self.stores.values():
-            store.close()
         self.lab.close()
 
 
@@ -356,11 +313,6 @@ def _view(node: NamespaceNode) -> View | None:
     except subprocess.TimeoutExpired:
         # corosync did not answer its own tool.
         return None
-
-
-def compile_client_with_math(directory: Path) -> Path:
-    """The recorder for corosync nodes."""
-    return compile_client(SOURCE, directory, "-lm")
 
 
 def join_blindly(node: NamespaceNode) -> object:

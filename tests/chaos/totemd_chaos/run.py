@@ -16,12 +16,12 @@ from totemd.sim.history import Calm, Event, Limits, Stopping, Violation
 from totemd_chaos.checks import exit_faults, log_faults, own_ends, resource_faults, usage_of
 from totemd_chaos.file_programs import FilePrograms
 from totemd_chaos.real_nodes import torn_messages, without
-from totemd_chaos.recordings import Recordings, read_recordings
 from totemd_chaos.results import Result, Round, measure
 from totemd_chaos.ring import ChaosRing
 from totemd_chaos.schedule import CUTS, Terrain, draw_schedule
 from totemd_chaos.stores import differences
 from totemd_lab.configuration import RingSettings
+from totemd_lab.judges.recordings import Recordings, read_recordings
 from totemd_lab.namespaces import TotemdNode
 from totemd_lab.places import LabError
 from totemd_lab.released import Installed

@@ -24,11 +24,11 @@ class Store:
     def __init__(self, node: TotemdNode, *, founds: bool) -> None:
         """With `founds`, this store initializes the file system although not all nodes have stores."""
         self.nodeid = node.nodeid
-        self.socket = node.directory / "files" / "files.sock"
-        self.log = node.directory / "files.log"
+        self.socket = node.store_socket
+        self.log = node.directory / "store.log"
         self._node = node
         self._founds = founds
-        self._state = node.directory / "disk"
+        self._state = node.store_state
         self._state.mkdir()
         run(node.place, ["mount", "-t", "tmpfs", "-o", f"size={DISK_BYTES}", "disk", str(self._state)])
         self._process: Process | None = None
@@ -44,12 +44,9 @@ class Store:
                 status = self._process.wait(1.0)
                 self.faults.append(f"the store of node {self.nodeid} ended with {status}: {self._said()[-1500:]}")
                 self._start_at = now + AWAY_S
-            self._process.close()
             self._process = None
         if self._process is None and now >= self._start_at:
-            argv = [self._node.python, "-m", "totemd.cli.files_daemon", "serve", "--socket", str(self._node.socket)]
-            argv += ["--state-dir", str(self._state), "--run-dir", str(self.socket.parent)]
-            self._process = Process(self._node.place, [*argv, *["--init"] * self._founds], self.log)
+            self._process = self._node.start_store(*["--init"] * self._founds)
             self._is_killed = False
 
     def kill(self, away_s: float) -> None:
@@ -81,12 +78,8 @@ class Store:
 
     def is_writable(self) -> bool:
         """Whether the store accepts writes and reports no disk error."""
-        try:
-            with open_files(self.socket) as files:
-                status = files.status()
-        except TotemdClientError:
-            return False
-        return bool(status["writable"]) and not status["disk_error"]
+        status = self._node.store_status()
+        return bool(status.get("writable")) and not status["disk_error"]
 
     def _said(self) -> str:
         return self.log.read_text(errors="replace") if self.log.exists() else ""
@@ -98,11 +91,6 @@ class Store:
         place = text.find("Traceback")
         if place >= 0:
             yield f"the store of node {self.nodeid} logged: {text[place : place + 3000]}"
-
-    def close(self) -> None:
-        """Kill the store. Idempotent."""
-        if self._process is not None:
-            self._process.close()
 
 
 def stores_of(nodes: Iterable[NamespaceNode]) -> dict[int, Store]:

@@ -1,7 +1,9 @@
 """Generates the corosync.conf shared by the nodes of a lab ring."""
 
+import os
 from collections.abc import Sequence
 from dataclasses import dataclass, field
+from pathlib import Path
 
 
 @dataclass(frozen=True)
@@ -81,3 +83,11 @@ def corosync_conf(members: Sequence[Member], settings: RingSettings, state_dir: 
 def _section(name: str, values: dict[str, str], inner: Sequence[str] = ()) -> str:
     body = "".join(f"    {key}: {value}\n" for key, value in values.items())
     return f"{name} {{\n{body}{''.join(inner)}}}\n"
+
+
+def write_key(path: Path) -> str:
+    """Write a random key file, and return its path for `totem.keyfile`."""
+    path.parent.mkdir(parents=True, exist_ok=True)
+    path.touch(0o600)
+    path.write_bytes(os.urandom(128))
+    return str(path)

@@ -114,16 +114,16 @@ class Filter:
     """The same nftables rules in several places, given by hook. Each filter has a table of its own."""
 
     def __init__(self, places: Iterable[Place], family: str = "inet", **rules: str) -> None:
-        self._places = list(places)
-        if any(isinstance(place, Machine) for place in self._places):
+        self.places = list(places)
+        if any(isinstance(place, Machine) for place in self.places):
             raise LabError("a packet filter needs a network namespace, or it would act on this host")
         self._table = f"table {family} lab{next(_table_numbers)}"
-        self._chains = "".join(
+        self.chains = "".join(
             f"chain {hook} {{ type filter hook {hook} priority 0; {rule}; }}\n" for hook, rule in rules.items()
         )
 
     def __enter__(self) -> Self:
-        self._nft(f"{self._table} {{\n{self._chains}}}\n")
+        self._nft(f"{self._table} {{\n{self.chains}}}\n")
         return self
 
     def __exit__(self, *_: object) -> None:
@@ -135,7 +135,7 @@ class Filter:
         return [sum(map(int, re.findall(r"packets (\d+)", text))) for text in self._nft(f"list {self._table}\n")]
 
     def _nft(self, commands: str) -> list[str]:
-        return [run(place, ["nft", "-f", "-"], text_in=commands).stdout for place in self._places]
+        return [run(place, ["nft", "-f", "-"], text_in=commands).stdout for place in self.places]
 
 
 def lossy(*nodes: Node, percent: int = 100) -> Filter:

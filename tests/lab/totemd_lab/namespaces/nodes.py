@@ -4,12 +4,14 @@ import os
 import re
 from abc import abstractmethod
 from collections.abc import Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from signal import SIGCONT, SIGSTOP, SIGTERM, Signals
 from subprocess import CompletedProcess
+from typing import Any
 
-from totemd_lab import native
+from totemd.client import TotemdClientError, open_files
+from totemd_lab import native, proc
 from totemd_lab.cluster import Node, View
 from totemd_lab.configuration import Member
 from totemd_lab.places import PYTHON, LabError, Place, Process, run
@@ -103,9 +105,7 @@ class NamespaceNode(Node):
 
     def rss_bytes(self) -> int:
         """Resident memory of the daemon."""
-        status = Path(f"/proc/{self.pid}/status").read_text()
-        found = re.search(r"^VmRSS:\s+(\d+) kB", status, re.MULTILINE)
-        return int(found[1]) * 1024 if found else 0
+        return proc.kilobytes(Path(f"/proc/{self.pid}/status").read_text(), "VmRSS")
 
     def cpu_s(self) -> float:
         """CPU time used by the daemon."""
@@ -202,6 +202,12 @@ class TotemdNode(NamespaceNode):
         argv += ["--state-dir", str(self.store_state), "--run-dir", str(self.store_socket.parent)]
         self.store = Process(self.place, argv, self.directory / "store.log", env)
         return self.store
+
+    def store_status(self) -> dict[str, Any]:
+        """Return the store's status, which is empty while it does not answer."""
+        with suppress(TotemdClientError), open_files(self.store_socket) as files:
+            return files.status()
+        return {}
 
     def _argv(self) -> list[str]:
         return [self.python, "-m", "totemd.cli.daemon", *self._options()]

@@ -1,4 +1,4 @@
-"""Merge the recorders' files into one history (totemd.sim.history) for the simulator's checkers.
+"""The judge of order: start recorders, and merge their files into one history for the simulator's checkers.
 
 An incarnation ("life") in the history is one recorder connection. It ends with its daemon. If the daemon survived, the
 recorder was disconnected, which counts as a crash. A message still unacknowledged at that point counts as accepted,
@@ -10,6 +10,8 @@ chooses whether to include these configurations. With them, only the properties 
 order of rings hold.
 """
 
+import os
+import sys
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field, replace
 from math import inf
@@ -30,13 +32,56 @@ from totemd.sim.history import (
     Synchronized,
 )
 from totemd.totem.api import MembershipKind
-from totemd_chaos.ring import DaemonRun
+from totemd_lab.namespaces import NamespaceNode, TotemdNode
+from totemd_lab.places import Process
 
 STOPPED = "stopped"
 """The exit reason of a recorder that was asked to stop."""
 
 END_SLACK_S = 4.0
 """How far apart the recorder and the harness may notice that a daemon has exited."""
+
+
+def start_recorder(
+    node: NamespaceNode, path: Path, first_life: int, rate_per_s: float, seed: str, *more: str, cpg: Path | None = None
+) -> Process:
+    """Start recorder.py on a node, writing to `path`. A corosync node needs `cpg`, the compiled recorder_cpg.c."""
+    program: list[object] = [cpg]
+    if isinstance(node, TotemdNode):
+        program = [sys.executable, "-m", "totemd_lab.judges.recorder", node.socket]
+    argv = [*map(str, (*program, node.nodeid, first_life, rate_per_s, seed, path)), *more]
+    path.touch()
+    return Process(node.place, argv, node.directory / "recorder.log", {"PYTHONPATH": os.pathsep.join(sys.path)})
+
+
+@dataclass
+class Sample:
+    """One sample of a daemon's resource usage."""
+
+    time: float
+    rss_bytes: int
+    descriptors: int
+    cpu_s: float
+
+
+@dataclass
+class DaemonRun:
+    """One run of a daemon, from start to exit. Times are CLOCK_MONOTONIC."""
+
+    node: int
+    kind: str
+    pid: int
+    started: float
+    ended: float | None = None
+    status: int | None = None
+    """Its exit status; negative: killed by that signal."""
+    asked: set[int] = field(default_factory=set)
+    """The termination signals that the test sent to the daemon."""
+    began: bool = True
+    """Whether the daemon logged its node id. Before that, signals still have their default effect."""
+    samples: list[Sample] = field(default_factory=list)
+    terminated: float | None = None
+    """When it was first sent SIGTERM."""
 
 
 @dataclass

@@ -1,6 +1,5 @@
-"""Read a process's CPU time, memory and packet count from /proc."""
+"""Read a process's CPU time, memory, children and packet count from /proc."""
 
-import os
 import re
 from dataclasses import dataclass
 from pathlib import Path
@@ -8,11 +7,15 @@ from pathlib import Path
 
 def cpu_ns(pid: int) -> int:
     """Return the CPU time of all threads in nanoseconds. Raises OSError if the process has exited."""
-    directory = f"/proc/{pid}/task"
-    total = 0
-    for thread in os.listdir(directory):
-        total += int(Path(f"{directory}/{thread}/schedstat").read_text().split()[0])
-    return total
+    return sum(int(path.read_text().split()[0]) for path in _of_threads(pid, "schedstat"))
+
+
+def children(pid: int) -> list[int]:
+    return [int(child) for path in _of_threads(pid, "children") for child in path.read_text().split()]
+
+
+def _of_threads(pid: int, name: str) -> list[Path]:
+    return [thread / name for thread in Path(f"/proc/{pid}/task").iterdir()]
 
 
 @dataclass(frozen=True)
@@ -46,3 +49,8 @@ def packets_sent(pid: int) -> int:
     """Return the transmit counter of eth0 in the process's network namespace."""
     lines = Path(f"/proc/{pid}/net/dev").read_text().splitlines()
     return next(int(line.split()[10]) for line in lines if line.lstrip().startswith("eth0:"))
+
+
+def written_bytes(pid: int) -> int:
+    """Return the bytes that the process has sent to disks."""
+    return int(Path(f"/proc/{pid}/io").read_text().partition("\nwrite_bytes:")[2].split()[0])

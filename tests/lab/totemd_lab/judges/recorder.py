@@ -1,6 +1,6 @@
 """A client that joins the group, multicasts continuously, and records all events with timestamps.
 
-python -m totemd_chaos.recorder SOCKET NODEID FIRST_LIFE RATE_PER_S SEED OUT [light]
+python -m totemd_lab.judges.recorder SOCKET NODEID FIRST_LIFE RATE_PER_S SEED OUT [light]
 
 With `light`, no message is safe or longer than LIGHT_BYTES_MAX.
 
