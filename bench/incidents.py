@@ -14,13 +14,12 @@ from functools import partial
 from pathlib import Path
 from typing import Any
 
-sys.path[:0] = [str(Path(__file__).resolve().parents[1] / "tests" / "lab")]
-
-from totemd_incidents import healthy  # noqa: E402
-from totemd_incidents.plan import KINDS, draw_runs  # noqa: E402
-from totemd_incidents.playing import play  # noqa: E402
-from totemd_incidents.scoring import passes  # noqa: E402
-from totemd_lab.places import LabError  # noqa: E402
+from bench_script import parser_for
+from totemd_incidents import healthy
+from totemd_incidents.plan import KINDS, draw_runs
+from totemd_incidents.playing import play
+from totemd_incidents.scoring import passes
+from totemd_lab.places import LabError
 
 
 def positive(text: str) -> int:
@@ -31,9 +30,8 @@ def positive(text: str) -> int:
 
 def _arguments() -> argparse.Namespace:
     kinds = "\n".join(f"  {name:<15}{kind.text.format(nodes='N', value='X')}" for name, kind in KINDS.items())
-    parser = argparse.ArgumentParser(
-        description=__doc__, epilog=f"kinds:\n{kinds}", formatter_class=argparse.RawDescriptionHelpFormatter
-    )
+    parser = parser_for(__doc__)
+    parser.epilog = f"kinds:\n{kinds}"
     add, mode = parser.add_argument, parser.add_mutually_exclusive_group().add_argument
     add("--seed", type=int, default=1, help="determines the clusters and incidents (default: 1)")
     add("--runs", type=positive, help="default: 40; one per kind with --only; 6 pairs of phases with --cost")

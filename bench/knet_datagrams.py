@@ -5,11 +5,11 @@
 Times are microseconds on one CPU. The best round counts, because other load on the host can only add time.
 """
 
-import argparse
 import os
 import time
 from typing import Final
 
+from bench_script import parser_for
 from totemd.config.model import KnetSettings, LinkSettings
 from totemd.knet import Knet
 from totemd.knet.cipher import OPEN, Protection
@@ -64,7 +64,7 @@ def measure(protection: Protection, size: int, rounds: int) -> tuple[float, floa
 
 def main() -> None:
     """Print one line per encryption setting and size."""
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser = parser_for(__doc__)
     parser.add_argument("--rounds", type=int, default=300, help="number of rounds; more rounds reduce noise")
     rounds = parser.parse_args().rounds
     for name, protection in PROTECTIONS.items():

@@ -23,14 +23,12 @@ from contextlib import closing, contextmanager
 from http.client import HTTPConnection
 from pathlib import Path
 
-HERE = Path(__file__).parent
-sys.path[:0] = [str(HERE), str(HERE.parent / "tests" / "lab")]
-
-from load_python import cpu_ns  # noqa: E402
-from totemd.client import blocking  # noqa: E402
-from totemd.client.records import Delivered  # noqa: E402
-from totemd_lab.configuration import RingSettings  # noqa: E402
-from totemd_lab.loopback import LoopbackCluster, LoopbackNode  # noqa: E402
+from bench_script import parser_for
+from totemd.client import blocking
+from totemd.client.records import Delivered
+from totemd_lab.configuration import RingSettings
+from totemd_lab.loopback import LoopbackCluster, LoopbackNode
+from totemd_lab.proc import cpu_ns
 
 SETTLE_S = 1.0
 """Delay between the first viewer's first request and the measurement."""
@@ -152,8 +150,7 @@ def summary(what: str, ratios: list[float]) -> str:
 
 def main() -> None:
     """Parse the arguments and run the benchmark."""
-    parser = argparse.ArgumentParser(description=(__doc__ or "").partition("\n\n")[0])
-    parser.add_argument("--python", default=sys.executable, help="the interpreter that runs totemd")
+    parser = parser_for(__doc__, python=True)
     parser.add_argument("--rounds", type=int, default=10, help="pairs of rounds, with and without the UI (default 10)")
     parser.add_argument("--seconds", type=float, default=8.0, help="duration of each round (default 8)")
     parser.add_argument("--rate", type=int, default=500, help="messages a second (default 500)")

@@ -1,7 +1,7 @@
 """Tables that compare the results with the performance targets."""
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
@@ -295,11 +295,9 @@ def number(value: float | None) -> str:
 
 def entry_text(row: Row, entry: Entry) -> str:
     """Format a table cell as "ours : theirs = ratio"."""
-    show: Callable[[float | None], str] = number
-    if row.figure == FORMED:
 
-        def show(value: float | None) -> str:
-            return "-" if value is None else f"{value:.0%}"
+    def show(value: float | None) -> str:
+        return f"{value:.0%}" if value is not None and row.figure == FORMED else number(value)
 
     ours = "failed" if entry.ours is None and entry.failed else show(entry.ours)
     text = ours

@@ -14,7 +14,6 @@ import pytest
 from totemd.daemon.net.segments import UDP_SEGMENT
 from totemd_bench.plan import IDEAL, Network
 from totemd_bench.switch import Switch, switch_command
-from totemd_lab.configuration import RingSettings
 from totemd_lab.namespaces import NamespaceCluster
 from totemd_lab.places import LabError, Namespace
 
@@ -67,7 +66,9 @@ def drain(host: socket.socket) -> list[bytes]:
     return received
 
 
-def test_the_delay_changes_under_open_sockets(switch: Switch, hosts: list[socket.socket]) -> None:
+def test_the_delay_changes_under_open_sockets(
+    lab: NamespaceCluster, switch: Switch, hosts: list[socket.socket]
+) -> None:
     for delay_ms in (20, 5, 0, 10):
         switch.set_network(Network(delay_ms))
         times_ms = []
@@ -103,9 +104,9 @@ def test_each_receiver_loses_its_own_datagrams(
     assert 0 <= found["switch_lost"] - (2 * len(sent) - len(one) - len(other)) < 40
 
 
-def test_a_switch_that_exits_is_an_error() -> None:
+def test_a_switch_that_exits_is_an_error(lab: NamespaceCluster) -> None:
     with (
-        closing(Stage(1, RingSettings(), ["sh", "-c", "read line"])) as switch,
+        closing(Switch(lab, ["sh", "-c", "read line"])) as switch,
         pytest.raises(LabError, match="exited"),
     ):
         switch.set_network(Network(1))
