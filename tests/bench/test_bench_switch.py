@@ -13,7 +13,8 @@ import pytest
 
 from totemd.daemon.net.segments import UDP_SEGMENT
 from totemd_bench.plan import IDEAL, Network
-from totemd_bench.switch import Switch, switch_command
+from totemd_bench.stage import switch_command
+from totemd_bench.switch import Switch
 from totemd_lab.namespaces import NamespaceCluster
 from totemd_lab.places import LabError, Namespace
 

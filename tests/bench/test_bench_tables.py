@@ -4,7 +4,6 @@ import json
 import statistics
 import sys
 from array import array
-from contextlib import closing
 from itertools import pairwise
 from pathlib import Path
 
@@ -14,9 +13,8 @@ from totemd_bench import __main__ as command
 from totemd_bench import changes, loads, record, tables
 from totemd_bench.figures import worst_node_figures
 from totemd_bench.plan import LIBCPG, MANAGED, Engine, Network, Options, cell_named, expected_s, schedule
-from totemd_bench.stage import Programs, Ring, RingError, Stage
+from totemd_bench.stage import Programs, Ring, RingError
 from totemd_bench.suite import FORM_ATTEMPTS, Key, Results, Suite
-from totemd_lab.configuration import RingSettings
 from totemd_lab.namespaces import TotemdNode
 
 pytestmark = pytest.mark.realtime
@@ -179,13 +177,7 @@ def test_all_subjects_and_clients_get_the_same_poisson_traffic(monkeypatch: pyte
 @pytest.mark.corosync
 @pytest.mark.slow
 def test_the_managed_subject_can_rotate_its_key(tmp_path: Path) -> None:
-    with closing(Stage(3, RingSettings())) as stage:
-        engine = Engine(MANAGED, sys.executable, setup=MANAGED)
-        ring = Ring(stage, engine, tmp_path, Programs(tmp_path, client_priority=0))
-        try:
-            changes.form(ring, 60.0)
-            node = ring.nodes[-1]
-            assert isinstance(node, TotemdNode)
-            node.ctl("cluster", "rotate-key")
-        finally:
-            ring.stop()
+    engine = Engine(MANAGED, sys.executable, setup=MANAGED)
+    with Ring(tmp_path, engine, 3, Options(real_time=False), Programs(tmp_path, client_priority=0)) as ring:
+        changes.form(ring, 60.0)
+        ring.totemds[-1].ctl("cluster", "rotate-key")
