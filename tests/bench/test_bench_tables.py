@@ -91,7 +91,6 @@ def test_a_run_outlasts_a_broken_ring_and_saves_each_step(
 
     monkeypatch.setattr(changes, "form", form)
     monkeypatch.setattr(TotemdNode, "running", lambda node: forms)
-    monkeypatch.setattr(Ring, "stop", lambda ring: None)
     monkeypatch.setattr(Suite, "measure", stall)
     chosen = options("--table main --subjects knet --nodes 2 --work idle,one-100,all-100")
     Suite(chosen, lambda text: None, lambda results: saved.append(len(results.rounds))).run()
