@@ -20,7 +20,7 @@ from totemd_chaos.results import Result, Round, measure
 from totemd_chaos.ring import ChaosRing
 from totemd_chaos.schedule import CUTS, Terrain, draw_schedule
 from totemd_chaos.stores import differences
-from totemd_lab.configuration import RingSettings
+from totemd_lab.configuration import RingSettings, write_key
 from totemd_lab.judges.recordings import Recordings, read_recordings
 from totemd_lab.namespaces import TotemdNode
 from totemd_lab.places import LabError
@@ -79,10 +79,7 @@ class Plan:
         """Return the ring's settings. For an encrypted ring, create a new key in `directory`."""
         totem = {"downcheck": "300"}
         if self.sealed:
-            key = directory / "key"
-            key.write_bytes(os.urandom(128))
-            key.chmod(0o600)
-            totem |= {"secauth": "on", "keyfile": str(key)}
+            totem |= {"secauth": "on", "keyfile": write_key(directory / "key")}
         return RingSettings(token_ms=self.token_ms, token_coefficient_ms=0, totem=totem)
 
     def terrain(self) -> Terrain:
