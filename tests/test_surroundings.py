@@ -5,7 +5,9 @@ import subprocess
 import sys
 from pathlib import Path
 
-from totemd_lab.requirements import refuse
+import pytest
+
+pytestmark = pytest.mark.realtime
 
 LAB = Path(__file__).parent / "lab"
 
@@ -44,9 +46,9 @@ def test_programs_inherit_no_ignored_or_blocked_signals() -> None:
     assert (ignored, int(status["SigBlk"], 16), status["Umask"]) == (0, 0, "0022")
 
 
+@pytest.mark.root
+@pytest.mark.gate
 def test_another_user_imports_from_a_private_directory(tmp_path: Path) -> None:
-    if os.geteuid() != 0:
-        refuse("needs root to become another user")
     (tmp_path / "private.py").write_text("import os\nUSER = os.geteuid()\n")
     tmp_path.chmod(0o700)
     assert output(AS_NOBODY, tmp_path).split() == ["65534", "False", "0"]

@@ -137,6 +137,8 @@ def test_a_command_names_the_standard_module_that_it_lacks(tmp_path: Path) -> No
     assert done.stderr.startswith("totemctl: this command needs Python's optional module _curses")
 
 
+@pytest.mark.root
+@pytest.mark.gate
 def test_daemon_store_and_mount_work_without_optional_features(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     require_mounts()
     (tmp_path / "optional_features.py").symlink_to(optional_features.__file__)

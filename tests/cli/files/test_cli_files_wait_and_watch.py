@@ -70,6 +70,8 @@ def test_wait_does_not_trust_a_status_that_the_cluster_does_not_confirm(tmp_path
         assert waited(capsys, "--socket", cut_off.path, "--no-mount", "--timeout", "0")[0] == 2
 
 
+@pytest.mark.root
+@pytest.mark.gate
 def test_wait_needs_a_mount_that_answers(store, tmp_path, capsys):
     require_mounts()
     place = tmp_path / "mount"
