@@ -13,9 +13,9 @@ import textwrap
 from collections.abc import Callable
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
+from functools import partial
 from math import inf
 from pathlib import Path
-from types import ModuleType
 from typing import TYPE_CHECKING, Any
 
 import pytest
@@ -107,9 +107,8 @@ class Mutation:
     """
 
     name: str
-    where: Any
-    """A module, or a class."""
-    function: str
+    function: Any
+    """A module's function, or a class's method or property."""
     old: str
     new: str
     finds: tuple[str, ...]
@@ -133,9 +132,12 @@ class Mutation:
     @property
     def package(self) -> str:
         """The package that the fault is planted in."""
-        module = self.where.__name__ if isinstance(self.where, ModuleType) else self.where.__module__
-        parts = str(module).split(".")
+        parts = str(_code_of(self.function).__module__).split(".")
         return parts[2] if parts[1] == "services" else "ring" if parts[1] == "totem" else parts[1]
+
+
+def _code_of(function: Any) -> Any:
+    return function.fget if isinstance(function, property) else function
 
 
 def rewritten(function: Any, old: str, new: str) -> Any:
@@ -150,28 +152,16 @@ def rewritten(function: Any, old: str, new: str) -> Any:
 
 def plant(mutation: Mutation, patch: pytest.MonkeyPatch) -> None:
     """Patch the mutated function in wherever the original is bound to its name."""
-    if isinstance(mutation.where, ModuleType):
-        original = getattr(mutation.where, mutation.function)
-        mutated = rewritten(original, mutation.old, mutation.new)
-        for name, module in list(sys.modules.items()):
-            if name.startswith("totemd.") and getattr(module, mutation.function, None) is original:
-                patch.setattr(module, mutation.function, mutated)
+    original = _code_of(mutation.function)
+    # A getter's source includes its decorator, so it comes back as a property.
+    mutated = rewritten(original, mutation.old, mutation.new)
+    owner, _, name = original.__qualname__.rpartition(".")
+    if owner:
+        patch.setattr(original.__globals__[owner], name, mutated)
         return
-    original = inspect.getattr_static(mutation.where, mutation.function)
-    if isinstance(original, property):
-        patch.setattr(mutation.where, mutation.function, property(rewritten_getter(original, mutation)))
-    else:
-        patch.setattr(mutation.where, mutation.function, rewritten(original, mutation.old, mutation.new))
-
-
-def rewritten_getter(original: property, mutation: Mutation) -> Any:
-    """A property's getter, mutated."""
-    source = textwrap.dedent(inspect.getsource(original.fget)).replace("@property\n", "")  # type: ignore[arg-type]
-    if source.count(mutation.old) != 1:
-        raise LookupError(f"{mutation.function} has {mutation.old!r} {source.count(mutation.old)} times")
-    names: dict[str, Any] = {}
-    exec(source.replace(mutation.old, mutation.new), original.fget.__globals__, names)  # type: ignore[union-attr]
-    return names[mutation.function]
+    for path, module in list(sys.modules.items()):
+        if path.startswith("totemd.") and getattr(module, name, None) is original:
+            patch.setattr(module, name, mutated)
 
 
 @contextmanager
@@ -228,7 +218,6 @@ def _token_defers_the_timer(patch: pytest.MonkeyPatch) -> None:
     patch.setattr(detector, "note_progress", rewritten(detector.note_progress, " and now < self.deadline", ""))
 
 
-OVERLAP = ("no overlap",)
 CHANGE_OF_SIDES = "regressions/overlap-after-crash-and-change-of-sides.txt"
 
 HARD = Faults(
@@ -236,8 +225,6 @@ HARD = Faults(
 )
 """Faults under which nearly every ring ends with missing messages, and recoveries are interrupted."""
 
-FILES = PRESETS["files"]
-WITNESSED_FILES = replace(PRESETS["witness"], files=True)
 PARTED_FILES = replace(PRESETS["partitions"], files=True)
 """Replicas leave and return during writes, with no other faults."""
 
@@ -252,22 +239,28 @@ STUCK = ("one ring", "settles", "all delivered")
 """The properties that detect a ring that does not form or makes no progress."""
 
 
-def _ownership(
-    name: str, where: Any, function: str, old: str, new: str, case: str, finds: str = "one owner"
-) -> Mutation:
-    return Mutation(name, where, function, old, new, (finds,), schedule=f"planted/service-{case}.txt")
+def _ownership(name: str, function: Any, old: str, new: str, case: str, finds: str = "one owner") -> Mutation:
+    return Mutation(name, function, old, new, (finds,), schedule=f"planted/service-{case}.txt")
 
 
-def _sequencer(name: str, where: Any, function: str, old: str, new: str, case: str, finds: tuple[str, ...]) -> Mutation:
-    return Mutation(name, where, function, old, new, finds, schedule=f"planted/sequencer-{case}.txt")
+def _sequencer(name: str, function: Any, old: str, new: str, case: str, finds: tuple[str, ...]) -> Mutation:
+    return Mutation(name, function, old, new, finds, schedule=f"planted/sequencer-{case}.txt")
 
+
+_machines = partial(Mutation, faults=PRESETS["machines"], nodes=(3, 5))
+_lease = partial(Mutation, finds=("no overlap",))
+_files = partial(Mutation, faults=PRESETS["files"], nodes=(3, 5))
+_parted_files = partial(Mutation, faults=PARTED_FILES, nodes=(3, 5))
+_witnessed_files = partial(Mutation, faults=replace(PRESETS["witness"], files=True))
+_locks = partial(Mutation, faults=LOCKS, nodes=(3, 3))
+_witness = partial(Mutation, faults=PRESETS["witness"])
+_knet = partial(Mutation, faults=PRESETS["links"])
 
 MUTATIONS = (
     # The ring: ordering
     Mutation(
         "a hole is skipped: delivery before aru",
-        totem.ordering.delivery,
-        "deliver",
+        totem.ordering.delivery.deliver,
         "message = items.get(ordering.high_delivered + 1)\n",
         "message = items.get(ordering.high_delivered + 1)\n"
         "        if message is None and ordering.high > ordering.high_delivered + 1:\n"
@@ -279,16 +272,14 @@ MUTATIONS = (
     ),
     Mutation(
         "SAFE is treated as AGREED",
-        totem.ordering.delivery,
-        "deliver",
+        totem.ordering.delivery.deliver,
         "message.guarantee == GUARANTEE_SAFE and",
         "False and",
         ("safe delivery",),
     ),
     Mutation(
         "safe after one rotation instead of two",
-        totem.ordering.delivery,
-        "note_received_by_all",
+        totem.ordering.delivery.note_received_by_all,
         "min(ordering.last_aru, token_aru)",
         "token_aru & 0x7FFFFFFF",
         ("safe delivery", *LOST),
@@ -297,16 +288,14 @@ MUTATIONS = (
     ),
     Mutation(
         "messages are released before all members have them",
-        totem.ordering.delivery,
-        "note_received_by_all",
+        totem.ordering.delivery.note_received_by_all,
         "min(stable, ordering.high_delivered)",
         "ordering.high_delivered",
         LOST,
     ),
     Mutation(
         "the token's aru is never lowered",
-        totem.ordering.token,
-        "update_token_aru",
+        totem.ordering.token.update_token_aru,
         "if precedes(core.ordering.aru, aru) or aru_addr",
         "if aru_addr",
         ("safe delivery", *LOST),
@@ -317,8 +306,7 @@ MUTATIONS = (
     ),
     Mutation(
         "no guard against the window's overflow",
-        totem.ordering.token,
-        "handle_token",
+        totem.ordering.token.handle_token,
         "if not precedes(window.released + SEQUENCE_WINDOW - reserve, seq):",
         "if True:",
         ("self-delivery", "all delivered", "settles"),
@@ -328,32 +316,28 @@ MUTATIONS = (
     ),
     Mutation(
         "a duplicate token is accepted",
-        totem.ordering.token,
-        "handle_token",
+        totem.ordering.token.handle_token,
         "if precedes_or_equals(token.token_seq, ordering.my_token_seq):",
         "if False:",
         ("agreed order", "integrity", *LOST),
     ),
     Mutation(
         "sent messages are not counted by the token",
-        totem.ordering.token,
-        "handle_token",
+        totem.ordering.token.handle_token,
         "core.me, target, seq, ",
         "core.me, target, token.seq, ",
         ("agreed order", "no gaps", *LOST),
     ),
     Mutation(
         "a token without retransmit requests gets none added",
-        totem.ordering.token,
-        "handle_token",
+        totem.ordering.token.handle_token,
         " or ordering.aru < seq:",
         ":",
         LOST,
     ),
     Mutation(
         "the message fast path ignores a gap",
-        totem.ordering.fast_messages,
-        "take_in_order",
+        totem.ordering.fast_messages.take_in_order,
         "number != seq + 1",
         "number <= seq",
         ("no exception escapes", *LOST),
@@ -361,8 +345,7 @@ MUTATIONS = (
     ),
     Mutation(
         "the successor is the next but one",
-        Membership,
-        "successor",
+        Membership.successor,
         "members.index(self.me) + 1",
         "members.index(self.me) + 2",
         STUCK,
@@ -370,8 +353,7 @@ MUTATIONS = (
     # The ring: the sequencer
     _sequencer(
         "a sequencer goes on after it has appointed another (SEQ-2)",
-        terms,
-        "_begin_term",
+        terms._begin_term,
         "    submitting.take_back(core)\n",
         "    submitting.take_back(core)\n"
         "    sequencer = sequencer and (core.me if appointment.sender == core.me else sequencer)\n",
@@ -380,8 +362,7 @@ MUTATIONS = (
     ),
     _sequencer(
         "an idle token gives the right to send (SEQ-3)",
-        terms,
-        "token_arrived",
+        terms.token_arrived,
         "state.token_is_idle = bool(marks & MARK_IDLE)",
         "state.token_is_idle = False",
         "fall-backs",
@@ -389,8 +370,7 @@ MUTATIONS = (
     ),
     _sequencer(
         "the representative appoints itself despite a gap (SEQ-4)",
-        terms,
-        "token_leaves",
+        terms.token_leaves,
         "and ordering.aru == seq",
         "",
         "fall-backs",
@@ -398,8 +378,7 @@ MUTATIONS = (
     ),
     _sequencer(
         "pending submissions end with their term (SEQ-8)",
-        terms,
-        "_begin_term",
+        terms._begin_term,
         "submitting.take_back(core)",
         "state.submission_retry.stop()",
         "hand-overs",
@@ -407,8 +386,7 @@ MUTATIONS = (
     ),
     _sequencer(
         "a submission may skip an index (SEQ-9)",
-        sequencer,
-        "accept_arrived",
+        sequencer.accept_arrived,
         "submission.index == expected and",
         "submission.index >= expected and",
         "hand-overs",
@@ -416,8 +394,7 @@ MUTATIONS = (
     ),
     _sequencer(
         "stamps are not checked (SEQ-10)",
-        sequencer,
-        "accept_arrived",
+        sequencer.accept_arrived,
         " and submission.stamp > term.last_stamp",
         "",
         "overtaken",
@@ -425,8 +402,7 @@ MUTATIONS = (
     ),
     _sequencer(
         "every refusal changes the stamps (SEQ-11)",
-        submitting,
-        "handle_refusal",
+        submitting.handle_refusal,
         "if first.submission.stamp > refusal.stamp:",
         "if False:",
         "late-copy",
@@ -434,8 +410,7 @@ MUTATIONS = (
     ),
     _sequencer(
         "a SAFE message waits for no acknowledgement (SEQ-12)",
-        progress,
-        "collect",
+        progress.collect,
         "state.arus.get(nodeid, 0)",
         "stable",
         "cut-off",
@@ -443,8 +418,7 @@ MUTATIONS = (
     ),
     _sequencer(
         "pending submissions are not recovered (SEQ-17)",
-        totem.membership.recovery,
-        "enter_recovery",
+        totem.membership.recovery.enter_recovery,
         "in core.sequencing.term.pending",
         "in ()",
         "cut-off",
@@ -452,8 +426,7 @@ MUTATIONS = (
     ),
     _sequencer(
         "pending submissions are resent in the next ring (SEQ-17)",
-        totem.membership.recovery,
-        "enter_recovery",
+        totem.membership.recovery.enter_recovery,
         "    recovery.resent.clear()\n",
         "    recovery.resent.clear()\n"
         "    core.ordering.put_back([each.outgoing for each in core.sequencing.term.pending])\n"
@@ -463,8 +436,7 @@ MUTATIONS = (
     ),
     _sequencer(
         "recovered fragments do not count as sent (SEQ-17)",
-        totem.membership.install,
-        "install_ring",
+        totem.membership.install.install_ring,
         "in core.sequencing.term.pending",
         "in ()",
         "fragments",
@@ -472,8 +444,7 @@ MUTATIONS = (
     ),
     _sequencer(
         "pending submissions are delivered by sender (SEQ-18)",
-        old_ring,
-        "deliver_in_transitional_configuration",
+        old_ring.deliver_in_transitional_configuration,
         "(each.stamp, each.sender,",
         "((each.sender, each.index), each.sender,",
         "cut-off",
@@ -481,8 +452,7 @@ MUTATIONS = (
     ),
     _sequencer(
         "a submission before the gap is delivered twice (SEQ-18)",
-        old_ring,
-        "deliver_in_transitional_configuration",
+        old_ring.deliver_in_transitional_configuration,
         "unplaced.pop(ident, None)",
         "pass",
         "cut-off",
@@ -490,8 +460,7 @@ MUTATIONS = (
     ),
     _sequencer(
         "an aborted recovery forgets the recovered messages (SEQ-19)",
-        old_ring,
-        "abort_recovery",
+        old_ring.abort_recovery,
         "_, pending = take_over_recovered(core)",
         "pending = []",
         "aborted-recovery",
@@ -500,24 +469,21 @@ MUTATIONS = (
     # The ring: membership
     Mutation(
         "the ring number is forgotten by a restart",
-        Membership,
-        "__init__",
+        Membership.__init__,
         "RingId(me, stored_ring_seq + 1)",
         "RingId(me, 1)",
         ("ring ids grow", "one membership"),
     ),
     Mutation(
         "the ring number is not persisted",
-        totem.membership.commit,
-        "enter_commit",
+        totem.membership.commit.enter_commit,
         "stored_number.claim(core, token.ring.seq)",
         "pass",
         ("ring ids grow",),
     ),
     Mutation(
         "a lone node does not wait for its disk",
-        totem.membership.stored_number,
-        "claim",
+        totem.membership.stored_number.claim,
         "if core.emit(PersistRingSeq(stored.requested)):",
         "if core.emit(PersistRingSeq(stored.requested)) and False:",
         ("ring ids grow", "one membership"),
@@ -526,16 +492,14 @@ MUTATIONS = (
     ),
     Mutation(
         "a new ring reuses the last ring number",
-        totem.membership.commit,
-        "propose",
+        totem.membership.commit.propose,
         "membership.token_ring_seq + RING_SEQ_STEP",
         "max(membership.ring.seq, 1)",
         ("ring ids grow", *STUCK),
     ),
     Mutation(
         "a stale join is accepted",
-        totem.membership.gather,
-        "_is_stale",
+        totem.membership.gather._is_stale,
         "if membership.state not in (State.COMMIT, State.RECOVERY):",
         "if True:",
         STUCK,
@@ -543,24 +507,21 @@ MUTATIONS = (
     ),
     Mutation(
         "failed nodes are proposed as members",
-        totem.membership.commit,
-        "propose",
+        totem.membership.commit.propose,
         "for nodeid in membership.proc if nodeid not in membership.failed",
         "for nodeid in membership.proc",
         STUCK,
     ),
     Mutation(
         "packets of another ring start no merge",
-        totem.membership.merging,
-        "handle_other_ring",
+        totem.membership.merging.handle_other_ring,
         "if membership.state not in (State.OPERATIONAL, State.GATHER) or sender in membership.barred:",
         "if True:",
         STUCK,
     ),
     Mutation(
         "a merge detect of another ring is ignored",
-        totem.membership.merging,
-        "handle_merge_detect",
+        totem.membership.merging.handle_merge_detect,
         'handle_other_ring(core, sender, packet.ring, "merge detect", installed=True)',
         "pass",
         STUCK,
@@ -568,24 +529,21 @@ MUTATIONS = (
     ),
     Mutation(
         "a leave from a member of the proposed ring is ignored",
-        totem.membership.gather,
-        "_is_stale",
+        totem.membership.gather._is_stale,
         "return join.ring_seq < min(membership.ring.seq, membership.join_ring_seqs.get(sender, membership.ring.seq))",
         "return True",
         ("leaves at once",),
     ),
     Mutation(
         "a lost leave message is not repeated",
-        totem.membership.farewell.Farewell,
-        "_send_or_end",
+        totem.membership.farewell.Farewell._send_or_end,
         "self._attempts == TIMES",
         "self._attempts == 1",
         ("leaves at once",),
     ),
     Mutation(
         "both ends of a broken link are excluded",
-        totem.detector.blame,
-        "culprits",
+        totem.detector.blame.culprits,
         "found.append(worse_end(cut, ring, votes, paths))",
         "found.extend(cut)\n        ring.remove(cut[0])",
         ("rest under a cut", "settles"),
@@ -594,48 +552,37 @@ MUTATIONS = (
     ),
     Mutation(
         "a will of an old ring counts",
-        totem.membership.last_will,
-        "counts",
+        totem.membership.last_will.counts,
         "will.ring_seq < newest",
         "False",
         ("last wills",),
         faults=PRESETS["wills"],
     ),
     # The ring: failure detection
-    Mutation(
+    _machines(
         "a stalled daemon is treated as a dead host",
-        totem.detector.verdicts,
-        "_down_at",
+        totem.detector.verdicts._down_at,
         "if hinted or evidence.gets_long_timeout(core, nodeid):",
         "if False:",
         ("healthy nodes stay",),
-        faults=PRESETS["machines"],
-        nodes=(3, 5),
     ),
-    Mutation(
+    _machines(
         "an announced pause is not waited for",
-        totem.detector.grants,
-        "expect_pause",
+        totem.detector.grants.expect_pause,
         "detector.pauses[nodeid] = core.now + seconds",
         "detector.pauses[nodeid] = core.now",
         ("healthy nodes stay",),
-        faults=PRESETS["machines"],
-        nodes=(3, 5),
     ),
-    Mutation(
+    _machines(
         "a dead host is treated as a stalled daemon",
-        totem.detector.verdicts,
-        "_down_at",
+        totem.detector.verdicts._down_at,
         "if hinted or evidence.gets_long_timeout(core, nodeid):",
         "if True:",
         ("gone in time",),
-        faults=PRESETS["machines"],
-        nodes=(3, 5),
     ),
     Mutation(
         "the failure detector is off until the first ring",
-        totem.detector.state.Detector,
-        "__init__",
+        totem.detector.state.Detector.__init__,
         "self.enabled = timeout_s > 0",
         "self.enabled = False",
         ("healthy majority",),
@@ -643,178 +590,142 @@ MUTATIONS = (
     ),
     Mutation(
         "a disputed gather waits for the consensus timeout",
-        totem.detector.verdicts,
-        "_settle_dispute",
+        totem.detector.verdicts._settle_dispute,
         "if accuser in membership.memb or accuser not in peers:",
         "if True:",
         ("healthy majority",),
         schedule="planted/disputed-gather.txt",
     ),
     # The ring: the quorum lease
-    Mutation(
+    _lease(
         "the holder counts expired grants",
-        Lease,
-        "granted",
+        Lease.granted,
         " if until > now}",
         "}",
-        OVERLAP,
         schedule="planted/cut-off.txt",
         environment=_no_verdicts,
     ),
-    Mutation(
+    _lease(
         "the holder does not allow for clock drift",
-        Lease,
-        "_hold",
+        Lease._hold,
         " * (1 - DRIFT)",
         "",
-        OVERLAP,
         schedule="planted/slow-clock.txt",
     ),
-    Mutation(
+    _lease(
         "the holder counts a heartbeat's grant from its receipt",
-        totem.detector.heartbeats,
-        "_take_own_report",
+        totem.detector.heartbeats._take_own_report,
         "heartbeat.ring.seq, sent_at,",
         "heartbeat.ring.seq, core.now,",
-        OVERLAP,
         schedule="planted/late-grants.txt",
     ),
-    Mutation(
+    _lease(
         "the holder counts the token's grants from its receipt",
-        Lease,
-        "token_arrived",
+        Lease.token_arrived,
         "self.lap_begun_at = self._passed_at",
         "self.lap_begun_at = now",
-        OVERLAP,
         schedule="planted/late-grants.txt",
     ),
-    Mutation(
+    _lease(
         "the holder counts a node that it has given up",
-        totem.detector.grants,
-        "report",
+        totem.detector.grants.report,
         "lease.renounce(nodeid)",
         "pass",
-        OVERLAP,
         schedule="planted/gives-up-the-majority.txt",
     ),
-    Mutation(
+    _lease(
         "the holder counts withheld votes",
-        Lease,
-        "granted",
+        Lease.granted,
         " - self.withheld",
         "",
-        OVERLAP,
         schedule=CHANGE_OF_SIDES,
     ),
-    Mutation(
+    _lease(
         "a lease that lapses while a ring forms is not forfeited",
-        Lease,
-        "forfeit",
+        Lease.forfeit,
         "self.forfeited = True",
         "pass",
-        OVERLAP,
         schedule="planted/returns-from-an-old-ring.txt",
         environment=_lease_alone,
     ),
-    Mutation(
+    _lease(
         "the lease is not checked after a stall",
-        Ring,
-        "check_lease",
+        Ring.check_lease,
         "if now >= core.detector.lease_deadline:",
         "if False:",
-        OVERLAP,
         schedule="planted/wakes-with-a-token.txt",
         environment=_token_defers_the_timer,
     ),
-    Mutation(
+    _lease(
         "the grantor grants while it owes its vote outside the ring",
-        Lease,
-        "grant",
+        Lease.grant,
         " or self._withholds(now)",
         "",
-        OVERLAP,
         schedule=CHANGE_OF_SIDES,
     ),
-    Mutation(
+    _lease(
         "the grantor does not mark its vote as withheld",
-        totem.membership.commit,
-        "_fill_in_lease",
+        totem.membership.commit._fill_in_lease,
         "own |= LEASE_WITHHELD",
         "pass",
-        OVERLAP,
         schedule=CHANGE_OF_SIDES,
     ),
-    Mutation(
+    _lease(
         "the grantor releases outsiders without a majority of other grants",
-        totem.detector.grants,
-        "report",
+        totem.detector.grants.report,
         " and detector.is_majority(granted)",
         "",
-        OVERLAP,
         schedule=CHANGE_OF_SIDES,
     ),
-    Mutation(
+    _lease(
         "grants are forgotten at a restart",
-        Lease,
-        "restarted",
+        Lease.restarted,
         "self._promise(nodeid, until, ring_seq)",
         "pass",
-        OVERLAP,
         schedule=CHANGE_OF_SIDES,
     ),
-    Mutation(
+    _lease(
         "the stored bound is ignored at a restart",
-        totemd.node.voting.NodeVoting,
-        "start",
+        totemd.node.voting.NodeVoting.start,
         "max(self._stored_s, context.configuration.totem.silence_s)",
         "context.configuration.totem.silence_s",
-        OVERLAP,
         schedule="planted/restart-during-pause.txt",
         environment=_no_verdicts,
     ),
-    Mutation(
+    _lease(
         "a pause is granted before its bound is stored",
-        totem.detector.grants,
-        "length_s",
+        totem.detector.grants.length_s,
         "detector.stored_bound_s - detector.timing.timeout_s",
         "inf",
-        OVERLAP,
         schedule="planted/pause-not-stored.txt",
         environment=_no_verdicts,
     ),
-    Mutation(
+    _lease(
         "a stale release counts",
-        Lease,
-        "release",
+        Lease.release,
         "ring_seq < self._given[holder][1]",
         "False",
-        OVERLAP,
         schedule="planted/deaf-and-excluded.txt",
     ),
-    Mutation(
+    _lease(
         "the token's rest is overstated",
-        totem.ordering.hold,
-        "release",
+        totem.ordering.hold.release,
         "(core.now - ordering.parked_at)",
         "2 * (core.now - ordering.parked_at)",
-        OVERLAP,
         schedule="planted/representative-dies.txt",
     ),
-    Mutation(
+    _lease(
         "an ICMP refusal releases a grant",
-        Ring,
-        "machine_answered",
+        Ring.machine_answered,
         "self._core.detector.hosts.answered(nodeid, has_daemon=has_daemon)",
         "self._core.detector.hosts.answered(nodeid, has_daemon=has_daemon)\n"
         "    if not has_daemon:\n        grants.release(self._core, nodeid, self.ring.seq)",
-        OVERLAP,
         schedule="regressions/overlap-behind-rejecting-firewall.txt",
     ),
     # The ring: quarantine
     Mutation(
         "a node that fails repeatedly never has to wait",
-        totem.detector.quarantine.Quarantine,
-        "strike",
+        totem.detector.quarantine.Quarantine.strike,
         "case.strikes += 1",
         "return",
         ("healthy majority",),
@@ -822,8 +733,7 @@ MUTATIONS = (
     ),
     Mutation(
         "the higher id is blamed, whatever the evidence",
-        totem.detector.blame,
-        "worse_end",
+        totem.detector.blame.worse_end,
         "others = ring.difference(cut)",
         "return max(cut)",
         ("healthy majority",),
@@ -831,8 +741,7 @@ MUTATIONS = (
     ),
     Mutation(
         "no probe has the full size",
-        totem.detector.heartbeats,
-        "_send_probe",
+        totem.detector.heartbeats._send_probe,
         "0 if link.probes_sent % 2 else full",
         "0",
         ("healthy majority",),
@@ -841,8 +750,7 @@ MUTATIONS = (
     # The ring: recovery
     Mutation(
         "old messages are not sent again",
-        totem.membership.recovery,
-        "_plan",
+        totem.membership.recovery._plan,
         "membership.recovery.queue.append(message)",
         "pass",
         ("virtual synchrony", *LOST),
@@ -850,8 +758,7 @@ MUTATIONS = (
     ),
     Mutation(
         "the commit token hides missing old messages",
-        totem.membership.commit,
-        "_fill_in",
+        totem.membership.commit._fill_in,
         "CommitEntry(entry.ring, entry.aru, entry.high_delivered, 0)",
         "entry",
         ("virtual synchrony", *LOST),
@@ -859,8 +766,7 @@ MUTATIONS = (
     ),
     Mutation(
         "the recovery window is not cleared between attempts",
-        totem.ordering.state.Ordering,
-        "begin_recovery",
+        totem.ordering.state.Ordering.begin_recovery,
         "self.recovery_window = Window()",
         "pass",
         ("no exception escapes", "virtual synchrony", "one configuration", "agreed order", *LOST, *STUCK),
@@ -869,8 +775,7 @@ MUTATIONS = (
     ),
     Mutation(
         "all messages of the old ring count as safe",
-        totem.ordering.state.Ordering,
-        "save",
+        totem.ordering.state.Ordering.save,
         "self.high, self.safe_up_to",
         "self.high, self.high",
         ("safe delivery",),
@@ -878,8 +783,7 @@ MUTATIONS = (
     ),
     Mutation(
         "recovered messages are discarded",
-        old_ring,
-        "take_over_recovered",
+        old_ring.take_over_recovered,
         "if ordering.window.add(inner.seq, inner):",
         "if False:",
         ("virtual synchrony", *LOST),
@@ -887,8 +791,7 @@ MUTATIONS = (
     ),
     Mutation(
         "old messages of all senders are delivered after a gap",
-        old_ring,
-        "deliver_in_transitional_configuration",
+        old_ring.deliver_in_transitional_configuration,
         "message.system_from in core.membership.recovery.deliver_from",
         "True",
         ("no gaps", "views follow", "same views"),
@@ -896,16 +799,14 @@ MUTATIONS = (
     ),
     Mutation(
         "a node from another ring is a transitional member",
-        totem.membership.recovery,
-        "_plan",
+        totem.membership.recovery._plan,
         "if nodeid in entries and entries[nodeid].ring == membership.old_ring",
         "if nodeid in entries",
         ("transitional members",),
     ),
     Mutation(
         "SAFE messages do not wait for the transitional membership",
-        old_ring,
-        "deliver_in_old_configuration",
+        old_ring.deliver_in_old_configuration,
         "message.guarantee == GUARANTEE_SAFE and",
         "False and",
         ("safe delivery",),
@@ -913,16 +814,14 @@ MUTATIONS = (
     ),
     Mutation(
         "a failed attempt counts as the previous ring",
-        totem.membership.commit,
-        "enter_commit",
+        totem.membership.commit.enter_commit,
         "if not membership.saved:",
         "if True:",
         ("transitional members", "virtual synchrony", *LOST),
     ),
     Mutation(
         "the ring is installed before the old messages have been exchanged",
-        totem.membership.recovery,
-        "count_rotations",
+        totem.membership.recovery.count_rotations,
         "if recovery.rotation_counter < 2:",
         "if recovery.retrans_flg_count < 1:",
         ("virtual synchrony", *LOST),
@@ -931,8 +830,7 @@ MUTATIONS = (
     # Groups
     Mutation(
         "reassembly buffers are not switched",
-        groups.reassembly.Reassembly,
-        "switch",
+        groups.reassembly.Reassembly.switch,
         "self._transitional if transitional else self._regular",
         "self._regular",
         LOST,
@@ -942,8 +840,7 @@ MUTATIONS = (
     ),
     Mutation(
         "clients' messages are taken during synchronization",
-        services.cpg.service.Cpg,
-        "_multicast",
+        services.cpg.service.Cpg._multicast,
         "if self._host.sync_in_progress:",
         "if False:",
         ("synchronized service", *LOST),
@@ -951,16 +848,14 @@ MUTATIONS = (
     ),
     Mutation(
         "the transitional queue is not switched to",
-        totem.membership.install,
-        "install_ring",
+        totem.membership.install.install_ring,
         "core.ordering.await_synchronization()",
         "pass",
         ("synchronized service", *STUCK),
     ),
     Mutation(
         "a half-sent message is not sent again as a whole",
-        totem.ordering.state.Ordering,
-        "restart_unfinished",
+        totem.ordering.state.Ordering.restart_unfinished,
         "if self.started:",
         "if False:",
         LOST,
@@ -968,8 +863,7 @@ MUTATIONS = (
     ),
     Mutation(
         "middle fragments are cut at the wrong offset",
-        groups.packing.Packer,
-        "_cut",
+        groups.packing.Packer._cut,
         "encode_part(following, number, rest[begin:end])",
         "encode_part(following, number, rest[: end - begin])",
         ("integrity",),
@@ -977,16 +871,14 @@ MUTATIONS = (
     # Synchronization
     Mutation(
         "a barrier is counted twice",
-        totemd.sync.engine.SyncEngine,
-        "_all_received",
+        totemd.sync.engine.SyncEngine._all_received,
         "if len(self._received) < len(self._members):",
         "if len(self._received) * 2 < len(self._members):",
         ("same views", "synchronized service", "views follow", *STUCK),
     ),
     Mutation(
         "a barrier is sent without the service's state",
-        totemd.sync.engine.SyncEngine,
-        "_process",
+        totemd.sync.engine.SyncEngine._process,
         "done = service.sync_process()",
         "done = True",
         ("reasons", "same views"),
@@ -994,16 +886,14 @@ MUTATIONS = (
     # cpg
     Mutation(
         "the downlist is dropped: processes of lost nodes stay",
-        services.cpg.service.Cpg,
-        "sync_activate",
+        services.cpg.service.Cpg.sync_activate,
         "self._remove_lost_nodes(self._activated - self._survivors)",
         "pass",
         ("reasons",),
     ),
     Mutation(
         "nodes lost in an aborted synchronization are forgotten",
-        services.cpg.service.Cpg,
-        "sync_init",
+        services.cpg.service.Cpg.sync_init,
         "self._survivors &= frozenset(transitional)",
         "self._survivors = self._activated & frozenset(transitional)",
         ("reasons", "same views"),
@@ -1012,16 +902,14 @@ MUTATIONS = (
     ),
     Mutation(
         "join lists are ignored",
-        services.cpg.service.Cpg,
-        "sync_activate",
+        services.cpg.service.Cpg.sync_activate,
         "self._add_announced(self._round)",
         "pass",
         ("same views", "views follow"),
     ),
     Mutation(
         "a program that dies while the ring synchronizes is forgotten",
-        services.cpg.service.Cpg,
-        "_begin_leave",
+        services.cpg.service.Cpg._begin_leave,
         "self._unsent_leaves[process.key] = process",
         "pass",
         ("only who is there", "same views"),
@@ -1029,8 +917,7 @@ MUTATIONS = (
     ),
     Mutation(
         "a batch reuses the header of another message size",
-        services.cpg.service.Cpg,
-        "multicast_all",
+        services.cpg.service.Cpg.multicast_all,
         "len(piece)",
         "vars(self).setdefault('first_size', len(piece))",
         LOST,
@@ -1039,16 +926,14 @@ MUTATIONS = (
     # votequorum
     Mutation(
         "votes are counted twice",
-        services.votequorum.arithmetic,
-        "tally",
+        services.votequorum.arithmetic.tally,
         "votes, nodes = voters.votes",
         "votes, nodes = 2 * voters.votes",
         ("one quorate",),
     ),
     Mutation(
         "half of the votes are enough",
-        services.votequorum.arithmetic,
-        "calculate_quorum",
+        services.votequorum.arithmetic.calculate_quorum,
         "max((expected + 2) // 2, (count.votes + 2) // 2)",
         "max((expected + 1) // 2, (count.votes + 1) // 2)",
         ("one quorate",),
@@ -1056,40 +941,35 @@ MUTATIONS = (
     ),
     Mutation(
         "dead nodes vote",
-        services.votequorum.rules,
-        "_counting_only",
+        services.votequorum.rules._counting_only,
         "if voter.nodeid in nodes or",
         "if voter.nodeid or",
         ("one quorate",),
     ),
     Mutation(
         "the quorum falls with the votes that are present",
-        services.votequorum.arithmetic,
-        "calculate_quorum",
+        services.votequorum.arithmetic.calculate_quorum,
         "max((expected + 2) // 2, (count.votes + 2) // 2)",
         "(count.votes + 2) // 2",
         ("one quorate",),
     ),
     Mutation(
         "a bare majority is not enough",
-        services.votequorum.arithmetic,
-        "are_we_quorate",
+        services.votequorum.arithmetic.are_we_quorate,
         "majority = electorate.quorum <= count.votes",
         "majority = electorate.quorum < count.votes",
         ("verdict by votes",),
     ),
     Mutation(
         "wait_for_all never ends",
-        services.votequorum.arithmetic,
-        "are_we_quorate",
+        services.votequorum.arithmetic.are_we_quorate,
         "and count.votes != electorate.own.expected_votes",
         "and True",
         ("verdict by votes",),
     ),
     Mutation(
         "a vote change applies only on the requesting node",
-        services.votequorum.service.VoteQuorum,
-        "_reconfigure_delivered",
+        services.votequorum.service.VoteQuorum._reconfigure_delivered,
         "self._adopt(apply_reconfigure(self._electorate, change))",
         "self._adopt(apply_reconfigure(self._electorate, change) if sender == self._host.nodeid else self._electorate)",
         ("all count alike",),
@@ -1097,8 +977,7 @@ MUTATIONS = (
     ),
     Mutation(
         "both halves have the tie breaker",
-        services.votequorum.arithmetic,
-        "_wins_tie",
+        services.votequorum.arithmetic._wins_tie,
         "return has_tie_breaker(electorate)",
         "return True",
         ("one quorate",),
@@ -1106,8 +985,7 @@ MUTATIONS = (
     ),
     Mutation(
         "a quorum device's votes are dropped before all nodes agree",
-        services.votequorum.rules,
-        "apply_settings",
+        services.votequorum.rules.apply_settings,
         "if not electorate.agreed:",
         "if False:",
         ("one quorate",),
@@ -1117,8 +995,7 @@ MUTATIONS = (
     ),
     Mutation(
         "quorum is not reported after synchronization",
-        services.votequorum.service.VoteQuorum,
-        "sync_activate",
+        services.votequorum.service.VoteQuorum.sync_activate,
         "self._publish()",
         "pass",
         ("verdict in ring",),
@@ -1126,8 +1003,7 @@ MUTATIONS = (
     # The node: nodelists that differ
     Mutation(
         "every node uses its own nodelist",
-        totemd.node.nodelist.in_force.Nodelists,
-        "_choose",
+        totemd.node.nodelist.in_force.Nodelists._choose,
         "nodes = nodes_to_follow(me, stated)",
         "nodes = self._own.nodes",
         ("one ring", "settles"),
@@ -1138,8 +1014,7 @@ MUTATIONS = (
     # changes
     Mutation(
         "a change commits without a majority",
-        services.changes.majorities,
-        "can_decide_without_others",
+        services.changes.majorities.can_decide_without_others,
         "2 * present > sum(votes.values())",
         "present > 0",
         ("one history", "answers hold", "settles"),
@@ -1149,8 +1024,7 @@ MUTATIONS = (
     ),
     Mutation(
         "a change counts as prepared after a write error",
-        services.changes.attempts.Attempts,
-        "_accepted",
+        services.changes.attempts.Attempts._accepted,
         "if error is None:",
         "if True:",
         ("one history", "answers hold", "settles"),
@@ -1160,213 +1034,158 @@ MUTATIONS = (
     ),
     Mutation(
         "changes after version 3 are ignored",
-        services.changes.service.ReplicatedConfiguration,
-        "_may_follow",
+        services.changes.service.ReplicatedConfiguration._may_follow,
         "return in_turn and change.version == self._synchronization.highest + 1",
         "return in_turn and change.version == self._synchronization.highest + 1 < 4",
         ("changes go on",),
         faults=PRESETS["managed"],
     ),
     # The shared files
-    Mutation(
+    _witnessed_files(
         "a replica writes alone before the witness has voted",
-        totemd.files.core.witness.WitnessVote,
-        "replied",
+        totemd.files.core.witness.WitnessVote.replied,
         "reply.granted != 0 and ",
         "",
         ("what was answered stays",),
-        faults=WITNESSED_FILES,
     ),
-    Mutation(
+    _witnessed_files(
         "a replica uses the witness's vote before its own disk has the write",
-        totemd.files.core.replica.Replica,
-        "_commit",
+        totemd.files.core.replica.Replica._commit,
         "{self.identity.copy: self._stored}",
         "{self.identity.copy: self.state.version}",
         ("what was answered stays",),
-        faults=WITNESSED_FILES,
     ),
-    Mutation(
+    _witnessed_files(
         "a replica gives the witness's vote back before the other has saved its writes",
-        totemd.files.core.witness.WitnessVote,
-        "_assess",
+        totemd.files.core.witness.WitnessVote._assess,
         "peer.stored if peer.synced else 0",
         "committed",
         ("what was answered stays",),
-        faults=WITNESSED_FILES,
     ),
-    Mutation(
+    _witnessed_files(
         "a replica waits for a stuck disk despite the witness",
-        totemd.files.core.witness.WitnessVote,
-        "_assess",
+        totemd.files.core.witness.WitnessVote._assess,
         "now + PEER_STUCK_S",
         "inf",
         ("the survivor takes writes",),
-        faults=WITNESSED_FILES,
     ),
-    Mutation(
+    _witnessed_files(
         "writes are rejected while the witness's vote is claimed",
-        totemd.files.core.replica.Replica,
-        "witness_replied",
+        totemd.files.core.replica.Replica.witness_replied,
         " + VOTE_WAIT_S",
         "",
         ("the survivor takes writes",),
-        faults=WITNESSED_FILES,
     ),
-    Mutation(
+    _files(
         "readers see a change as soon as it is applied",
-        totemd.files.core.reads.committed.CommittedView,
-        "applied",
+        totemd.files.core.reads.committed.CommittedView.applied,
         "in changes.previous:",
         "in ():",
         ("reads are committed",),
-        faults=FILES,
-        nodes=(3, 5),
     ),
-    Mutation(
+    _files(
         "a restarted store shows all that its disk has",
-        totemd.files.core.reads.committed.CommittedView,
-        "restore",
+        totemd.files.core.reads.committed.CommittedView.restore,
         "self.commit(committed,",
         "self.commit(self._state.version,",
         ("reads are committed",),
-        faults=FILES,
-        nodes=(3, 5),
     ),
     Mutation(
         "changes that a state transfer has undone are announced",
-        totemd.files.core.reads.committed.CommittedView,
-        "applied",
+        totemd.files.core.reads.committed.CommittedView.applied,
         "changes.is_transfer or ",
         "",
         ("reads are committed",),
         faults=PARTED_FILES,
         schedule="planted/write-while-cut-off.txt",
     ),
-    Mutation(
+    _files(
         "a plain read does not wait for a write that has returned",
-        totemd.files.core.reads.waiting.Reads,
-        "add_plain",
+        totemd.files.core.reads.waiting.Reads.add_plain,
         "version <= self._overdue",
         "True",
         ("reads are current",),
-        faults=FILES,
-        nodes=(3, 5),
     ),
-    Mutation(
+    _parted_files(
         "a consistent read asks no other replica",
-        totemd.files.core.reads.waiting.Reads,
-        "_confirmed",
+        totemd.files.core.reads.waiting.Reads._confirmed,
         "has_vote or 2 *",
         "True or 2 *",
         ("reads are current",),
-        faults=PARTED_FILES,
-        nodes=(3, 5),
     ),
-    Mutation(
+    _files(
         "a leased file outlives its lock",
-        totemd.files.core.state.State,
-        "_end_lock",
+        totemd.files.core.state.State._end_lock,
         "self.leased.bound_to(lock.token)",
         "()",
         ("leased files vanish",),
-        faults=FILES,
-        nodes=(3, 5),
     ),
-    Mutation(
+    _files(
         "a write is acknowledged when one replica has stored it",
-        totemd.files.core.replica.Replica,
-        "_commit",
+        totemd.files.core.replica.Replica._commit,
         "enough = len(replicas) // 2",
         "enough = 0",
         ("what was answered stays",),
-        faults=FILES,
-        nodes=(3, 5),
     ),
-    Mutation(
+    _files(
         "an epoch is promised twice",
-        totemd.files.core.replica.Replica,
-        "_decide",
+        totemd.files.core.replica.Replica._decide,
         "self.store, self._promised = decision.store, decision.epoch",
         "self.store = decision.store",
         ("no exception escapes", "one order of files", "what was answered stays"),
-        faults=FILES,
-        nodes=(3, 5),
     ),
-    Mutation(
+    _parted_files(
         "the oldest replica wins",
-        totemd.files.core.round,
-        "decide",
+        totemd.files.core.round.decide,
         "newest = max(",
         "newest = min(",
         ("what was answered stays",),
-        faults=PARTED_FILES,
-        nodes=(3, 5),
     ),
-    Mutation(
+    _parted_files(
         "operations during a state transfer are lost",
-        totemd.files.core.state_transfer.Receiver,
-        "finish",
+        totemd.files.core.state_transfer.Receiver.finish,
         "tuple(self._buffered)",
         "()",
         ("files are the same everywhere", "one order of files"),
-        faults=PARTED_FILES,
-        nodes=(3, 5),
     ),
-    Mutation(
+    _files(
         "a stalled replica counts as up to date",
-        totemd.files.core.replica.Replica,
-        "_resume_replication",
+        totemd.files.core.replica.Replica._resume_replication,
         "peer.synced = member in decision.synced",
         "peer.synced = True",
         ("no exception escapes", "files are the same everywhere", "settles"),
-        faults=FILES,
-        nodes=(3, 5),
     ),
-    Mutation(
+    _locks(
         "a lease ends before its time",
-        totemd.files.core.leases.Leases,
-        "restart",
+        totemd.files.core.leases.Leases.restart,
         "_wait_s(lock.lease_ms)",
         "lock.lease_ms / 10000",
         TWO_HOLDERS,
-        faults=LOCKS,
-        nodes=(3, 3),
     ),
-    Mutation(
+    _locks(
         "a store extends no locks",
-        totemd.files.core.extensions.Extensions,
-        "extend",
+        totemd.files.core.extensions.Extensions.extend,
         "not self._is_confirmed or",
         "True or",
         ("a holder survives stalls",),
-        faults=LOCKS,
-        nodes=(3, 3),
     ),
-    Mutation(
+    _locks(
         "other stores count a lease while the holder's store is present",
-        totemd.files.core.leases.Leases,
-        "_may_extend",
+        totemd.files.core.leases.Leases._may_extend,
         "return True",
         "return False",
         TWO_HOLDERS,
-        faults=LOCKS,
-        nodes=(3, 3),
     ),
-    Mutation(
+    _locks(
         "an extension does not restart the store's own countdown",
-        totemd.files.core.extensions.Extensions,
-        "extend",
+        totemd.files.core.extensions.Extensions.extend,
         "self._leases.restart(name, lock, now)",
         "pass",
         TWO_HOLDERS,
-        faults=LOCKS,
-        nodes=(3, 3),
     ),
     Mutation(
         "a recovery skips no versions",
-        totemd.files.core.replica.Replica,
-        "_skip_lost_versions",
+        totemd.files.core.replica.Replica._skip_lost_versions,
         "beyond_lost(known, wall_ns, last_write_ns)",
         "known",
         TWO_HOLDERS,
@@ -1376,8 +1195,7 @@ MUTATIONS = (
     ),
     Mutation(
         "an absent node is removed while the files need its replica",
-        totemd.managed.departure,
-        "loss_obstacle",
+        totemd.managed.departure.loss_obstacle,
         "if is_forced or",
         "if True or",
         ("the files are writable",),
@@ -1386,8 +1204,7 @@ MUTATIONS = (
     ),
     Mutation(
         "a lock is extended after its node was cut off",
-        totemd.files.core.extensions.Extensions,
-        "may_extend",
+        totemd.files.core.extensions.Extensions.may_extend,
         " and hold.term == self.term",
         "",
         TWO_HOLDERS,
@@ -1395,20 +1212,16 @@ MUTATIONS = (
         schedule="planted/holder-returns.txt",
         seeds=5,
     ),
-    Mutation(
+    _locks(
         "a lock is extended beside an older store",
-        totemd.node.presence.Presence,
-        "_all_stores_defer",
+        totemd.node.presence.Presence._all_stores_defer,
         " and stores.issubset(cpg.members(LOCKS))",
         "",
         TWO_HOLDERS,
-        faults=LOCKS,
-        nodes=(3, 3),
     ),
     Mutation(
         "a lock is extended in a ring without a lease",
-        totemd.node.presence.Presence,
-        "grants_changed",
+        totemd.node.presence.Presence.grants_changed,
         "self._ring.core.detector.lease.members",
         "self._ring.members",
         TWO_HOLDERS,
@@ -1416,168 +1229,130 @@ MUTATIONS = (
         schedule="planted/holder-without-a-lease.txt",
         seeds=5,
     ),
-    Mutation(
+    _locks(
         "a frozen store stays present",
-        totemd.node.presence.Presence,
-        "_expired",
+        totemd.node.presence.Presence._expired,
         "evict()",
         "pass",
         NO_FAILOVER,
-        faults=LOCKS,
-        nodes=(3, 3),
     ),
-    Mutation(
+    _locks(
         "a resynchronization restarts the leases",
-        totemd.files.core.leases.Leases,
-        "round_ended",
+        totemd.files.core.leases.Leases.round_ended,
         "self._round, self._due,",
         "self._countdowns = {}\n    self._round, self._due,",
         NO_FAILOVER,
-        faults=LOCKS,
-        nodes=(3, 3),
     ),
-    Mutation(
+    _locks(
         "a restarted store is not told the countdowns",
-        totemd.files.core.leases.Leases,
-        "_share",
+        totemd.files.core.leases.Leases._share,
         "if rows:",
         "if False:",
         NO_FAILOVER,
-        faults=LOCKS,
-        nodes=(3, 3),
     ),
-    Mutation(
+    _parted_files(
         "new members do not get the status values",
-        totemd.files.core.notes.Notes,
-        "view",
+        totemd.files.core.notes.Notes.view,
         "if joined and self._own:",
         "if False:",
         ("notes are everywhere",),
-        faults=PARTED_FILES,
-        nodes=(3, 5),
     ),
     # the witness
-    Mutation(
+    _witness(
         "the witness votes for a stale node",
-        totemd.managed.witness,
-        "_check",
+        totemd.managed.witness._check,
         "and not overrides",
         "and False",
         ("one holder", "one history"),
-        faults=PRESETS["witness"],
     ),
-    Mutation(
+    _witness(
         "the witness accepts delayed requests",
-        totemd.managed.witness,
-        "_check",
+        totemd.managed.witness._check,
         "request.number != record.number",
         "False",
         ("one holder",),
-        faults=PRESETS["witness"],
     ),
-    Mutation(
+    _witness(
         "the witness's vote counts after its release was sent",
-        Exchange,
-        "begin",
+        Exchange.begin,
         "self.holds = False",
         "pass",
         ("one holder",),
-        faults=PRESETS["witness"],
     ),
-    Mutation(
+    _witness(
         "an outdated reply from the witness is accepted",
-        Exchange,
-        "answered",
+        Exchange.answered,
         " or reply.serial != self.pending.serial",
         "",
         ("one holder",),
-        faults=PRESETS["witness"],
     ),
-    Mutation(
+    _witness(
         "the witness's vote counts without a claim",
-        Exchange,
-        "answered",
+        Exchange.answered,
         "(self.holds or won) and self.is_recorded_holder and not is_superseded",
         "self.is_recorded_holder",
         ("one holder",),
-        faults=PRESETS["witness"],
     ),
-    Mutation(
+    _witness(
         "the witness's vote counts while the holder's own vote is withheld",
-        services.votequorum.service.VoteQuorum,
-        "would_be_quorate",
+        services.votequorum.service.VoteQuorum.would_be_quorate,
         "if me in members:",
         "if me in members or electorate.witness_holder == me:",
         ("no overlap", "one quorate"),
-        faults=PRESETS["witness"],
     ),
-    Mutation(
+    _witness(
         "the witness's vote is claimed only when the lease has expired",
-        WitnessService,
-        "_claim_at",
+        WitnessService._claim_at,
         " - lead_s",
         "",
         ("one node continues",),
-        faults=PRESETS["witness"],
     ),
-    Mutation(
+    _witness(
         "a new ring does not wait for the witness's vote",
-        WitnessService,
-        "seek_vote",
+        WitnessService.seek_vote,
         "else self._lease_ends_at",
         "else -inf",
         ("one node continues",),
-        faults=PRESETS["witness"],
     ),
-    Mutation(
+    _witness(
         "the witness's vote is released before the configuration is stored",
-        WitnessService,
-        "_shared_version",
+        WitnessService._shared_version,
         " and state.stored_version == own",
         "",
         ("release after catching up",),
-        faults=PRESETS["witness"],
     ),
-    Mutation(
+    _witness(
         "the witness's vote is released before the files are stored",
-        WitnessService,
-        "_may_release",
+        WitnessService._may_release,
         " and self._replica.permits_release",
         "",
         ("what was answered stays", "one order of files"),
-        faults=PRESETS["witness"],
     ),
-    Mutation(
+    _witness(
         "the witness's vote is never released",
-        WitnessService,
-        "_may_release",
+        WitnessService._may_release,
         "return votes_count",
         "return False",
         ("the vote is released",),
-        faults=PRESETS["witness"],
     ),
-    Mutation(
+    _witness(
         "the witness's vote counts while its removal is undecided",
-        services.changes.witness,
-        "suspends_witness",
+        services.changes.witness.suspends_witness,
         "return not _has_witness(accepted.change.text)",
         "return False",
         ("no overlap", "one quorate", "one history"),
-        faults=PRESETS["witness"],
     ),
     # highly available services
     _ownership(
         "an unacknowledged write counts (OWN-1)",
-        Ownership,
-        "_submit",
+        Ownership._submit,
         "if not version:",
         "if not (version := version or self.version):",
         "evicted",
     ),
     _ownership(
         "all owners get the same fencing token (OWN-1)",
-        Ownership,
-        "_submit",
+        Ownership._submit,
         "written.token or version",
         "1",
         "slow-stop",
@@ -1585,18 +1360,16 @@ MUTATIONS = (
     ),
     _ownership(
         "any lease term extends a deadline (OWN-2)",
-        Ownership,
-        "_confirms",
+        Ownership._confirms,
         "term == self._lease.term",
         "self._lease.quorate",
         "evicted",
     ),
-    _ownership("a lease term outlasts its connection (OWN-2)", Contenders, "poll", ".{serial}", "", "evicted"),
-    _ownership("a lease term outlasts a loss of quorum (OWN-2)", Contenders, "poll", ".{presence.lapses}", "", "lapse"),
+    _ownership("a lease term outlasts its connection (OWN-2)", Contenders.poll, ".{serial}", "", "evicted"),
+    _ownership("a lease term outlasts a loss of quorum (OWN-2)", Contenders.poll, ".{presence.lapses}", "", "lapse"),
     _ownership(
         "a lease term ends with each ring (OWN-2)",
-        Contenders,
-        "poll",
+        Contenders.poll,
         "{serial}",
         "{serial}{context.members}",
         "bystander",
@@ -1604,80 +1377,69 @@ MUTATIONS = (
     ),
     _ownership(
         "a hung runner has no deadline (OWN-3)",
-        Service,
-        "_pass_deadline",
+        Service._pass_deadline,
         "expire_at(self.ownership.stopped_by)",
         "expire_at(inf)",
         "hang",
     ),
     _ownership(
         "a slow service is killed late (OWN-3)",
-        Ownership,
-        "_set_deadlines",
+        Ownership._set_deadlines,
         "terms.stop_s",
         "2 * terms.stop_s",
         "slow-stop",
     ),
     _ownership(
         "the watchdog is fed after a failed stop (OWN-4)",
-        Service,
-        "needs_reset",
+        Service.needs_reset,
         "and overdue",
         "and False",
         "jam-alone",
     ),
     _ownership(
         "a new runner opens the watchdog at once (OWN-4)",
-        Runner,
-        "_feed_watchdog",
+        Runner._feed_watchdog,
         "not self._owns_watchdog or ",
         "",
         "jam",
     ),
     _ownership(
-        "a takeover does not wait for the stop (OWN-5)", Terms, "takeover_s", "max(self.stop_s,", "max(0,", "slow-stop"
+        "a takeover does not wait for the stop (OWN-5)", Terms.takeover_s, "max(self.stop_s,", "max(0,", "slow-stop"
     ),
-    _ownership(
-        "a takeover waits for one watchdog timeout (OWN-5)", Terms, "takeover_s", "2 * self", "self", "jam-hang"
-    ),
+    _ownership("a takeover waits for one watchdog timeout (OWN-5)", Terms.takeover_s, "2 * self", "self", "jam-hang"),
     _ownership(
         "an owner that has returned stays absent (OWN-5)",
-        Ownership,
-        "_adopt",
+        Ownership._adopt,
         "now, inf",
         "now, self._absent_at",
         "returns",
     ),
     _ownership(
         "a service is released before it has stopped (OWN-6)",
-        Service,
-        "_operate",
+        Service._operate,
         "if self.stopped:",
         "if True:",
         "blocked",
     ),
-    _ownership("a blocked service is taken over (OWN-6)", Terms, "takeover_s", "FOLLOWING)", "MANUAL)", "blocked"),
-    _ownership("a new runner lifts a block (OWN-6)", Service, "_is_blocked", "(inherited and", "(False and", "blocked"),
+    _ownership("a blocked service is taken over (OWN-6)", Terms.takeover_s, "FOLLOWING)", "MANUAL)", "blocked"),
+    _ownership("a new runner lifts a block (OWN-6)", Service._is_blocked, "(inherited and", "(False and", "blocked"),
     _ownership(
         "shorter terms wait for their acknowledgement (OWN-7)",
-        Ownership,
-        "hold",
+        Ownership.hold,
         "self._promises.setdefault(",
         "(",
         "thaw",
     ),
     _ownership(
         "longer terms apply before their acknowledgement (OWN-7)",
-        Ownership,
-        "hold",
+        Ownership.hold,
         "self._promises.setdefault(",
         "self._promises.__setitem__(",
         "evicted",
     ),
     _ownership(
         "an owner ignores that quorum can overlap (OWN-8)",
-        Service,
-        "_terms",
+        Service._terms,
         "situation.lease.overlap",
         "False",
         "manual",
@@ -1685,24 +1447,21 @@ MUTATIONS = (
     ),
     _ownership(
         "a deleted owner record is claimed at once (OWN-9)",
-        Ownership,
-        "may_claim",
+        Ownership.may_claim,
         " or now < self._distrust_until",
         "",
         "erased",
     ),
     _ownership(
         "an owner without a store gives up a running service (OWN-10)",
-        Service,
-        "_end_idle_tenure",
+        Service._end_idle_tenure,
         "is_idle and ",
         "",
         "storeless",
     ),
     _ownership(
         "an owner without a store keeps a dead service (OWN-10)",
-        Service,
-        "_signal",
+        Service._signal,
         "if ended else",
         "if False else",
         "storeless",
@@ -1710,32 +1469,28 @@ MUTATIONS = (
     ),
     _ownership(
         "a reservation can be taken over (OWN-11)",
-        totemd.ha.core.ownership,
-        "reservation",
+        totemd.ha.core.ownership.reservation,
         "mode=MANUAL",
         "mode=AUTOMATIC",
         "adopter-late",
     ),
     _ownership(
         "a first start does not wait for a slow runner (OWN-12)",
-        Service,
-        "_is_stopped_elsewhere",
+        Service._is_stopped_elsewhere,
         "self._examination.complete and ",
         "",
         "slow-runner",
     ),
     _ownership(
         "a start does not wait for a stray copy (OWN-12)",
-        Service,
-        "_is_stopped_elsewhere",
+        Service._is_stopped_elsewhere,
         " and not self.placement.strays",
         "",
         "slow-runner",
     ),
     _ownership(
         "a planned restart keeps the short terms (OWN-13)",
-        Service,
-        "_terms",
+        Service._terms,
         "situation.grace_s",
         "0",
         "daemon-restart",
@@ -1743,205 +1498,177 @@ MUTATIONS = (
     ),
     _ownership(
         "the long terms outlast the restart (OWN-13)",
-        DaemonRestart,
-        "grace_s",
+        DaemonRestart.grace_s,
         "now >= self._settled_at",
         "False",
         "daemon-restart",
         "a service fails over",
     ),
     _ownership(
-        "a payload that escapes its unit is taken over (OWN-14)", Service, "_escapes", "== ESCAPES", "== ''", "escapes"
+        "a payload that escapes its unit is taken over (OWN-14)", Service._escapes, "== ESCAPES", "== ''", "escapes"
     ),
     # knet
-    Mutation(
+    _knet(
         "a link that has failed is never used again",
-        totemd.knet.link.Link,
-        "ponged",
+        totemd.knet.link.Link.ponged,
         "if not self.up and self.pongs > self.settings.pong_count:",
         "if not self.up and self.pongs > self.settings.pong_count and not self.counts.downs:",
         ("links are used again",),
-        faults=PRESETS["links"],
     ),
-    Mutation(
+    _knet(
         "the first link is used whether it works or not",
-        totemd.knet.choice,
-        "choose_links",
+        totemd.knet.choice.choose_links,
         "[link for link in links if link.up]",
         "list(links)[:1]",
         ("links carry the ring", "all links cut"),
-        faults=PRESETS["links"],
         nodes=(2, 3),
     ),
-    Mutation(
+    _knet(
         "a lower path MTU is not detected",
-        totemd.knet.link.Link,
-        "_unanswered",
+        totemd.knet.link.Link._unanswered,
         "if size <= self.mtu_bytes:",
         "if False:",
         ("links carry the ring", *LOST),
-        faults=PRESETS["links"],
     ),
-    Mutation(
+    _knet(
         "duplicates from redundant links are accepted",
-        totemd.knet.peer.Peer,
-        "take",
+        totemd.knet.peer.Peer.take,
         "return self._window.take(counter)",
         "return True",
         ("only what was sent",),
-        faults=PRESETS["links"],
     ),
 )
 
 TESTED_MUTATIONS = (
     Mutation(
         "one member's flag makes a ring capable (SEQ-1)",
-        totem.membership.install,
-        "install_ring",
+        totem.membership.install.install_ring,
         "capable = all(",
         "capable = any(",
         ("test_one_member_without_the_flag_keeps_the_ring_plain",),
     ),
     Mutation(
         "a term begins during synchronization (SEQ-4)",
-        terms,
-        "token_leaves",
+        terms.token_leaves,
         "and not ordering.waiting_trans_ack",
         "",
         ("test_the_first_term_waits_for_synchronization",),
     ),
     Mutation(
         "a dominant sender is not appointed (SEQ-5)",
-        sequencer,
-        "_pass_on",
+        sequencer._pass_on,
         "terms.appoint(core, term.favourite)",
         "pass",
         ("test_a_dominant_sender_is_appointed",),
     ),
     Mutation(
         "the sequencer ignores objections (SEQ-6)",
-        terms,
-        "token_arrived",
+        terms.token_arrived,
         "marks & MARK_OBJECTIONS or ",
         "",
         ("test_any_member_can_object",),
     ),
     Mutation(
         "a term may last without a sequencer (SEQ-6)",
-        terms,
-        "is_stuck",
+        terms.is_stuck,
         "return state",
         "return False and state",
         ("test_a_term_without_a_sequencer_ends_the_ring",),
     ),
     Mutation(
         "an idle token does not rest (SEQ-7)",
-        terms,
-        "token_leaves",
+        terms.token_leaves,
         "expect_rest(core, not objections)",
         "expect_rest(core, False)",
         ("test_the_token_rests_while_a_sequencer_orders",),
     ),
     Mutation(
         "a node that is cut off goes on sending (SEQ-7)",
-        fallback,
-        "is_token_overdue",
+        fallback.is_token_overdue,
         "return core",
         "return False and core",
         ("test_nobody_sends_while_the_token_is_overdue",),
     ),
     Mutation(
         "any number of submissions may be pending (SEQ-8)",
-        submitting,
-        "has_room",
+        submitting.has_room,
         "< PENDING_MAX",
         ">= 0",
         ("test_pending_submissions_are_limited",),
     ),
     Mutation(
         "pending submissions free their space in the queue (SEQ-8)",
-        Ring,
-        "send_queue_free",
+        Ring.send_queue_free,
         " + len(core.sequencing.term.pending)",
         "",
         ("test_returned_submissions_take_no_free_space",),
     ),
     Mutation(
         "a member submits to a term that it has seen end (SEQ-8)",
-        submitting,
-        "has_room",
+        submitting.has_room,
         "and ordering.own_high <= ordering.aru",
         "",
         ("test_a_submission_does_not_overtake_a_message_sent_with_the_token",),
     ),
     Mutation(
         "a submission for an earlier term is accepted (SEQ-9)",
-        sequencer,
-        "handle_submission",
+        sequencer.handle_submission,
         "or submission.term != term.number",
         "",
         ("test_implausible_submissions_are_not_ordered",),
     ),
     Mutation(
         "a refused submission keeps its stamp (SEQ-11)",
-        submitting,
-        "handle_refusal",
+        submitting.handle_refusal,
         "if first.submission.stamp > refusal.stamp:",
         "if True:",
         ("test_an_overtaken_submission_gets_a_new_stamp",),
     ),
     Mutation(
         "SAFE messages are not acknowledged (SEQ-12)",
-        progress,
-        "acknowledge",
+        progress.acknowledge,
         "state.safe_high > known",
         "False",
         ("test_a_safe_message_needs_no_token",),
     ),
     Mutation(
         "the sequencer has no flow control (SEQ-13)",
-        sequencer,
-        "has_room",
+        sequencer.has_room,
         "progress.is_window_full(core)",
         "False",
         ("test_a_silent_member_closes_the_window",),
     ),
     Mutation(
         "a gap is not requested at once (SEQ-14)",
-        gaps,
-        "ask",
+        gaps.ask,
         "_request(core, witness, first, up_to)",
         "pass",
         ("test_a_gap_is_filled_in_one_round_trip",),
     ),
     Mutation(
         "no tail probe is sent (SEQ-15)",
-        progress,
-        "probe_tail",
+        progress.probe_tail,
         "_announce(core)",
         "pass",
         ("test_a_probe_reveals_the_loss_of_the_last_message",),
     ),
     Mutation(
         "a lost submission is not repeated (SEQ-16)",
-        submitting,
-        "retry",
+        submitting.retry,
         "_send(core, pending[0])",
         "pass",
         ("test_lost_requests_are_repeated",),
     ),
     Mutation(
         "an absent member returns after an aborted recovery (SEQ-19)",
-        old_ring,
-        "abort_recovery",
+        old_ring.abort_recovery,
         "return bool(pending)",
         "return False",
         ("test_an_aborted_recovery_keeps_the_absent_sequencer_out",),
     ),
     Mutation(
         "rotations are never wide (SEQ-22)",
-        flow,
-        "visit_packets",
+        flow.visit_packets,
         "if wide else",
         "if False else",
         ("test_two_long_queues_take_wide_turns_with_the_token",),

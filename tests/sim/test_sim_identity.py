@@ -210,30 +210,30 @@ def test_a_member_with_an_older_disk_enters_only_a_later_ring():
 
 PLANTED = [
     (
-        Mutation("IDENT-3: no asking", Standing, "start", "self._asks_until = until", "pass", ()),
+        Mutation("IDENT-3: no asking", Standing.start, "self._asks_until = until", "pass", ()),
         partial(test_a_cold_start_waits_only_for_absent_nodes, 2, TIMEOUT_S),
     ),
     (
-        Mutation("IDENT-5: not passed on", Admission, "_reject_removed", "notice.covers(shown)", "False", ()),
+        Mutation("IDENT-5: not passed on", Admission._reject_removed, "notice.covers(shown)", "False", ()),
         test_removed_nodes_tell_each_other_and_stay_out,
     ),
     (
         Mutation(
-            "IDENT-6: any origin", Removal, "_is_valid", "not self._admission.has_removed(notice.origin)", "True", ()
+            "IDENT-6: any origin", Removal._is_valid, "not self._admission.has_removed(notice.origin)", "True", ()
         ),
         test_a_stale_node_returns_if_its_notice_came_from_a_removed_node,
     ),
     (
-        Mutation("IDENT-10: twins ignored", Standing, "_met_twin", "shown.run is not None", "False", ()),
+        Mutation("IDENT-10: twins ignored", Standing._met_twin, "shown.run is not None", "False", ()),
         partial(test_clones_are_refused_and_disturb_nothing, 1, 0, [1]),
     ),
     (
-        Mutation("IDENT-12: keys only", Daemons, "answer", "refusal is not None", "False", ()),
+        Mutation("IDENT-12: keys only", Daemons.answer, "refusal is not None", "False", ()),
         partial(test_a_clone_that_reaches_only_the_witness_gets_no_vote, "4 off 2 1"),
     ),
     (
         Mutation(
-            "IDENT-14: same ring id", Standing, "_may_enter", "run.stored_ring_seq >= membership.ring.seq", "True", ()
+            "IDENT-14: same ring id", Standing._may_enter, "run.stored_ring_seq >= membership.ring.seq", "True", ()
         ),
         test_a_member_with_an_older_disk_enters_only_a_later_ring,
     ),

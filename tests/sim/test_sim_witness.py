@@ -251,18 +251,17 @@ def test_the_holder_confirms_a_change_that_it_made_alone():
 # The simulator's checkers do not judge an operator's requests, so the tests above have to detect these faults.
 PLANTED = [
     (
-        Mutation("WIT-10: removal by one node", change_rules, "witness_problem", "and absent and", "and False and", ()),
+        Mutation("WIT-10: removal by one node", change_rules.witness_problem, "and absent and", "and False and", ()),
         test_a_member_without_a_vote_coordinates_changes_for_the_holder,
     ),
     (
-        Mutation("WIT-10: a member loses its vote", change_rules, "witness_problem", "present.items()", "()", ()),
+        Mutation("WIT-10: a member loses its vote", change_rules.witness_problem, "present.items()", "()", ()),
         test_a_replaced_identity_is_unknown_to_the_witness,
     ),
     (
         Mutation(
             "WIT-10: no rollback",
-            Confirmation,
-            "keep_or_roll_back",
+            Confirmation.keep_or_roll_back,
             " and not self._witness_hides_split(members)",
             "",
             (),
@@ -270,21 +269,19 @@ PLANTED = [
         partial(test_a_change_that_separates_the_nodes_is_rolled_back, 1, 0.9),
     ),
     (
-        Mutation("WIT-12: vote kept", ReplicatedConfiguration, "_discard_superseded_vote", "if complete", "if 0", ()),
+        Mutation("WIT-12: vote kept", ReplicatedConfiguration._discard_superseded_vote, "if complete", "if 0", ()),
         test_a_superseded_removal_does_not_keep_the_witness_suspended,
     ),
     (
-        Mutation(
-            "WIT-13: takeover from a running holder", witness_rules, "_check", " and not holder_is_active", "", ()
-        ),
+        Mutation("WIT-13: takeover from a running holder", witness_rules._check, " and not holder_is_active", "", ()),
         test_a_stale_node_is_refused_until_a_takeover,
     ),
     (
-        Mutation("WIT-13: no higher version", WitnessService, "_finish_takeover", " + TAKEOVER_VERSIONS", " - 1", ()),
+        Mutation("WIT-13: no higher version", WitnessService._finish_takeover, " + TAKEOVER_VERSIONS", " - 1", ()),
         partial(test_the_old_holder_adopts_the_configuration_of_a_takeover, "1 1"),
     ),
     (
-        Mutation("WIT-13: old holder keeps the vote", WitnessService, "review", "self._peer in self._states", "0", ()),
+        Mutation("WIT-13: old holder keeps the vote", WitnessService.review, "self._peer in self._states", "0", ()),
         test_the_old_holder_learns_of_a_takeover_from_the_other_node,
     ),
 ]

@@ -261,45 +261,41 @@ given_back = test_the_vote_is_not_used_once_the_daemon_may_release_it
 
 
 @pytest.mark.parametrize(
-    ("where", "function", "old", "new", "test"),
+    ("function", "old", "new", "test"),
     [
-        (round_module, "_with_witness", "newest < floor", "False", partial(rolled_back, "stale")),
-        (round_module, "_with_witness", "mark > newest", "False", partial(rolled_back, "damaged")),
+        (round_module._with_witness, "newest < floor", "False", partial(rolled_back, "stale")),
+        (round_module._with_witness, "mark > newest", "False", partial(rolled_back, "damaged")),
         (
-            round_module,
-            "decide",
+            round_module.decide,
             "next_epoch(floor, narrow=narrow)",
             "0",
             partial(test_a_replica_that_missed_writes_needs_a_takeover, 1, 2),
         ),
         (
-            replica_set,
-            "next_change",
+            replica_set.next_change,
             "(WITNESSED_REPLICAS if",
             "(3 if",
             test_the_number_of_replicas_changes_only_without_the_witness,
         ),
         (
-            WitnessVote,
-            "replied",
+            WitnessVote.replied,
             " and reply.store == store",
             "",
             test_the_witness_does_not_count_for_another_file_system,
         ),
-        (WitnessVote, "replied", " and is_reserved", "", partial(given_back, True)),
-        (WitnessVote, "report", "view.floor, False", "view.floor, view.has_vote", partial(given_back, False)),
+        (WitnessVote.replied, " and is_reserved", "", partial(given_back, True)),
+        (WitnessVote.report, "view.floor, False", "view.floor, view.has_vote", partial(given_back, False)),
         (
-            WitnessVote,
-            "_assess",
+            WitnessVote._assess,
             " <= min(saved, own.stored)",
             "",
             test_the_vote_is_kept_while_the_other_disk_lacks_the_last_write,
         ),
     ],
 )
-def test_planted_faults_are_found(where, function, old, new, test):
+def test_planted_faults_are_found(function, old, new, test):
     """These rules matter after rollbacks, takeovers and narrow races, which the simulator does not generate."""
-    with planted(Mutation("", where, function, old, new, ())), pytest.raises(AssertionError):
+    with planted(Mutation("", function, old, new, ())), pytest.raises(AssertionError):
         test()
 
 
