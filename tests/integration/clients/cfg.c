@@ -1,39 +1,28 @@
 /* libcfg, call by call: see player.h. */
-#include "player.h"
-
 #include <arpa/inet.h>
 #include <corosync/cfg.h>
 #include <netinet/in.h>
+
+#define LIBRARY(function) corosync_cfg_##function
+#include "player.h"
 
 static void on_shutdown(corosync_cfg_handle_t handle, corosync_cfg_shutdown_flags_t flags)
 {
 	printf("! shutdown %d %d\n", slot_of(handle), flags);
 }
 
-static void make_open(struct slot *slot, int count, struct word *words)
+CALL(make_open)
 {
 	corosync_cfg_callbacks_t callbacks = {on_shutdown};
-	int fd = -1;
-	(void)count, (void)words;
 	cs_error_t status = corosync_cfg_initialize(&slot->handle, &callbacks);
-	if (status == CS_OK)
-		corosync_cfg_fd_get(slot->handle, &fd);
-	opened(slot, status, fd);
+	opened(slot, status);
 	result(status, "");
 }
 
-static void make_close(struct slot *slot, int count, struct word *words)
-{
-	(void)count, (void)words;
-	closed(slot);
-	result(corosync_cfg_finalize(slot->handle), "");
-}
-
-static void make_rings(struct slot *slot, int count, struct word *words)
+CALL(make_rings)
 {
 	char **names, **states;
 	unsigned int found = 0;
-	(void)count, (void)words;
 	cs_error_t status = corosync_cfg_ring_status_get(slot->handle, &names, &states, &found);
 	printf("= %d", status);
 	if (status == CS_OK)
@@ -43,7 +32,7 @@ static void make_rings(struct slot *slot, int count, struct word *words)
 }
 
 /* node S NODEID [VERSION] */
-static void make_node(struct slot *slot, int count, struct word *words)
+CALL(make_node)
 {
 	struct corosync_cfg_node_status_v1 node;
 	memset(&node, 0, sizeof(node));
@@ -64,12 +53,11 @@ static void make_node(struct slot *slot, int count, struct word *words)
 	putchar('\n');
 }
 
-static void make_addresses(struct slot *slot, int count, struct word *words)
+CALL(make_addresses)
 {
 	corosync_cfg_node_address_t list[8];
 	char text[INET6_ADDRSTRLEN];
 	int found = 0;
-	(void)count;
 	cs_error_t status =
 		corosync_cfg_get_node_addrs(slot->handle, (unsigned int)number(&words[0]), 8, &found, list);
 	printf("= %d", status);
@@ -82,60 +70,47 @@ static void make_addresses(struct slot *slot, int count, struct word *words)
 	putchar('\n');
 }
 
-static void make_local(struct slot *slot, int count, struct word *words)
+CALL(make_local)
 {
 	unsigned int nodeid = 0;
-	(void)count, (void)words;
 	cs_error_t status = corosync_cfg_local_get(slot->handle, &nodeid);
 	result(status, "%u", nodeid);
 }
 
 /* kill S NODEID REASON */
-static void make_kill(struct slot *slot, int count, struct word *words)
+CALL(make_kill)
 {
-	(void)count;
 	result(corosync_cfg_kill_node(slot->handle, (unsigned int)number(&words[0]), words[1].text), "");
 }
 
-static void make_shutdown(struct slot *slot, int count, struct word *words)
+CALL(make_shutdown)
 {
-	(void)count;
 	result(corosync_cfg_try_shutdown(slot->handle, (corosync_cfg_shutdown_flags_t)number(&words[0])), "");
 }
 
-static void make_reply(struct slot *slot, int count, struct word *words)
+CALL(make_reply)
 {
-	(void)count;
 	result(corosync_cfg_replyto_shutdown(slot->handle, (corosync_cfg_shutdown_reply_flags_t)number(&words[0])), "");
 }
 
-static void make_track(struct slot *slot, int count, struct word *words)
+CALL(make_track)
 {
-	(void)count;
 	result(corosync_cfg_trackstart(slot->handle, (uint8_t)number(&words[0])), "");
 }
 
-static void make_untrack(struct slot *slot, int count, struct word *words)
+CALL(make_untrack)
 {
-	(void)count, (void)words;
 	result(corosync_cfg_trackstop(slot->handle), "");
 }
 
-static void make_reload(struct slot *slot, int count, struct word *words)
+CALL(make_reload)
 {
-	(void)count, (void)words;
 	result(corosync_cfg_reload_config(slot->handle), "");
 }
 
-static void make_reopen(struct slot *slot, int count, struct word *words)
+CALL(make_reopen)
 {
-	(void)count, (void)words;
 	result(corosync_cfg_reopen_log_files(slot->handle), "");
-}
-
-static cs_error_t library_dispatch(struct slot *slot, cs_dispatch_flags_t mode)
-{
-	return corosync_cfg_dispatch(slot->handle, mode);
 }
 
 static const struct call calls[] = {
@@ -144,8 +119,3 @@ static const struct call calls[] = {
 	{"reply", make_reply},	   {"track", make_track},   {"untrack", make_untrack}, {"reload", make_reload},
 	{"reopen", make_reopen},   {NULL, NULL},
 };
-
-int main(void)
-{
-	return play();
-}

@@ -1,7 +1,8 @@
 /* libcmap, call by call: see player.h. */
-#include "player.h"
-
 #include <corosync/cmap.h>
+
+#define LIBRARY(function) cmap_##function
+#include "player.h"
 
 #define TRACKS 16
 
@@ -27,26 +28,16 @@ static void on_change(cmap_handle_t handle, cmap_track_handle_t track, int32_t e
 }
 
 /* open S: cmap_initialize. open S MAP: cmap_initialize_map. */
-static void make_open(struct slot *slot, int count, struct word *words)
+CALL(make_open)
 {
-	int fd = -1;
 	cs_error_t status = count ? cmap_initialize_map(&slot->handle, (cmap_map_t)number(&words[0]))
 				  : cmap_initialize(&slot->handle);
-	if (status == CS_OK)
-		cmap_fd_get(slot->handle, &fd);
-	opened(slot, status, fd);
+	opened(slot, status);
 	result(status, "");
 }
 
-static void make_close(struct slot *slot, int count, struct word *words)
-{
-	(void)count, (void)words;
-	closed(slot);
-	result(cmap_finalize(slot->handle), "");
-}
-
 /* set S KEY TYPE VALUE [LENGTH]: VALUE is the bytes of the value */
-static void make_set(struct slot *slot, int count, struct word *words)
+CALL(make_set)
 {
 	size_t length = count > 3 ? number(&words[3]) : words[2].length;
 	static char value[70000];
@@ -56,20 +47,18 @@ static void make_set(struct slot *slot, int count, struct word *words)
 }
 
 /* set_u32 S KEY VALUE, set_string S KEY VALUE: the library's own encodings */
-static void make_set_u32(struct slot *slot, int count, struct word *words)
+CALL(make_set_u32)
 {
-	(void)count;
 	result(cmap_set_uint32(slot->handle, words[0].text, (uint32_t)number(&words[1])), "");
 }
 
-static void make_set_string(struct slot *slot, int count, struct word *words)
+CALL(make_set_string)
 {
-	(void)count;
 	result(cmap_set_string(slot->handle, words[0].text, words[1].text), "");
 }
 
 /* get S KEY [BUFFER]: BUFFER bytes of room (none: ask for length and type alone) */
-static void make_get(struct slot *slot, int count, struct word *words)
+CALL(make_get)
 {
 	static char value[70000];
 	size_t length = count > 1 ? number(&words[1]) : 0;
@@ -86,7 +75,7 @@ static void make_get(struct slot *slot, int count, struct word *words)
 }
 
 /* The typed ones: they check the type. */
-static void make_get_typed(struct slot *slot, int count, struct word *words)
+CALL(make_get_typed)
 {
 	int8_t i8 = 0;
 	uint8_t u8 = 0;
@@ -96,7 +85,6 @@ static void make_get_typed(struct slot *slot, int count, struct word *words)
 	double dbl = 0;
 	char *text = NULL;
 	const char *key = words[0].text;
-	(void)count;
 	printf("= %d", cmap_get_int8(slot->handle, key, &i8));
 	printf(" %d", cmap_get_uint8(slot->handle, key, &u8));
 	printf(" %d", cmap_get_uint32(slot->handle, key, &u32));
@@ -108,26 +96,23 @@ static void make_get_typed(struct slot *slot, int count, struct word *words)
 	free(text);
 }
 
-static void make_delete(struct slot *slot, int count, struct word *words)
+CALL(make_delete)
 {
-	(void)count;
 	result(cmap_delete(slot->handle, words[0].text), "");
 }
 
-static void make_increment(struct slot *slot, int count, struct word *words)
+CALL(make_increment)
 {
-	(void)count;
 	result(cmap_inc(slot->handle, words[0].text), "");
 }
 
-static void make_decrement(struct slot *slot, int count, struct word *words)
+CALL(make_decrement)
 {
-	(void)count;
 	result(cmap_dec(slot->handle, words[0].text), "");
 }
 
 /* iterate S [PREFIX]: from beginning to end */
-static void make_iterate(struct slot *slot, int count, struct word *words)
+CALL(make_iterate)
 {
 	char key[CMAP_KEYNAME_MAXLEN + 1];
 	size_t length;
@@ -148,30 +133,27 @@ static void make_iterate(struct slot *slot, int count, struct word *words)
 }
 
 /* iteration S PREFIX: begin one and keep it; next S: one step; end S: finalize it */
-static void make_iteration(struct slot *slot, int count, struct word *words)
+CALL(make_iteration)
 {
-	(void)count;
 	result(cmap_iter_init(slot->handle, words[0].text, &iterations[number_of(slot)]), "");
 }
 
-static void make_next(struct slot *slot, int count, struct word *words)
+CALL(make_next)
 {
 	char key[CMAP_KEYNAME_MAXLEN + 1] = "";
 	size_t length = 0;
 	cmap_value_types_t type = 0;
-	(void)count, (void)words;
 	cs_error_t status = cmap_iter_next(slot->handle, iterations[number_of(slot)], key, &length, &type);
 	result(status, "%s", status == CS_OK ? key : "");
 }
 
-static void make_end(struct slot *slot, int count, struct word *words)
+CALL(make_end)
 {
-	(void)count, (void)words;
 	result(cmap_iter_finalize(slot->handle, iterations[number_of(slot)]), "");
 }
 
 /* track S NUMBER TYPE [KEY] */
-static void make_track(struct slot *slot, int count, struct word *words)
+CALL(make_track)
 {
 	uint64_t index = number(&words[0]) % TRACKS;
 	result(cmap_track_add(slot->handle, count > 2 ? words[2].text : NULL, (int32_t)number(&words[1]), on_change,
@@ -179,13 +161,12 @@ static void make_track(struct slot *slot, int count, struct word *words)
 	       "");
 }
 
-static void make_untrack(struct slot *slot, int count, struct word *words)
+CALL(make_untrack)
 {
-	(void)count;
 	result(cmap_track_delete(slot->handle, tracks[number(&words[0]) % TRACKS]), "");
 }
 
-static void make_context(struct slot *slot, int count, struct word *words)
+CALL(make_context)
 {
 	const void *context = NULL;
 	cs_error_t status;
@@ -196,11 +177,6 @@ static void make_context(struct slot *slot, int count, struct word *words)
 	result(status, "%" PRIuPTR, (uintptr_t)context);
 }
 
-static cs_error_t library_dispatch(struct slot *slot, cs_dispatch_flags_t mode)
-{
-	return cmap_dispatch(slot->handle, mode);
-}
-
 static const struct call calls[] = {
 	{"open", make_open},	       {"close", make_close},	      {"set", make_set},
 	{"set_u32", make_set_u32},     {"set_string", make_set_string}, {"get", make_get},
@@ -209,8 +185,3 @@ static const struct call calls[] = {
 	{"next", make_next},	       {"end", make_end},	      {"track", make_track},
 	{"untrack", make_untrack},     {"context", make_context},     {NULL, NULL},
 };
-
-int main(void)
-{
-	return play();
-}

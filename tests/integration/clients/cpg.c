@@ -1,12 +1,13 @@
 /* libcpg, call by call: see player.h. */
-#include "player.h"
-
 #include <corosync/cpg.h>
 #include <sys/uio.h>
 #include <time.h>
 
+#define LIBRARY(function) cpg_##function
+#include "player.h"
+
 static uint64_t iterations[SLOTS];
-static unsigned char *message;
+static unsigned char message[8 << 20];
 
 /* FNV-1a, enough to tell messages apart. */
 static uint32_t digest(const unsigned char *data, size_t length)
@@ -70,10 +71,9 @@ static void on_ring(cpg_handle_t handle, struct cpg_ring_id ring, uint32_t count
 }
 
 /* open S [old]: cpg_initialize. open S MODEL FLAGS CONTEXT: cpg_model_initialize. */
-static void make_open(struct slot *slot, int count, struct word *words)
+CALL(make_open)
 {
 	cs_error_t status;
-	int fd = -1;
 	cpg_model_v1_data_t model = {CPG_MODEL_V1, on_deliver, on_change, on_ring, (unsigned int)number(&words[1])};
 	cpg_callbacks_t callbacks = {on_deliver, on_change};
 
@@ -82,35 +82,24 @@ static void make_open(struct slot *slot, int count, struct word *words)
 	else
 		status = cpg_model_initialize(&slot->handle, (cpg_model_t)number(&words[0]), (cpg_model_data_t *)&model,
 					      (void *)(uintptr_t)number(&words[2]));
-	if (status == CS_OK)
-		cpg_fd_get(slot->handle, &fd);
-	opened(slot, status, fd);
+	opened(slot, status);
 	result(status, "");
 }
 
-static void make_close(struct slot *slot, int count, struct word *words)
-{
-	(void)count, (void)words;
-	closed(slot);
-	result(cpg_finalize(slot->handle), "");
-}
-
-static void make_join(struct slot *slot, int count, struct word *words)
+CALL(make_join)
 {
 	struct cpg_name group;
 	cs_error_t status;
-	(void)count;
 	name_of(&group, &words[0]);
 	for (int tries = 0; (status = cpg_join(slot->handle, &group)) == CS_ERR_TRY_AGAIN && tries < 500; tries++)
 		usleep(10000);
 	result(status, "");
 }
 
-static void make_leave(struct slot *slot, int count, struct word *words)
+CALL(make_leave)
 {
 	struct cpg_name group;
 	cs_error_t status;
-	(void)count;
 	name_of(&group, &words[0]);
 	for (int tries = 0; (status = cpg_leave(slot->handle, &group)) == CS_ERR_TRY_AGAIN && tries < 500; tries++)
 		usleep(10000);
@@ -139,29 +128,27 @@ static cs_error_t multicast(struct slot *slot, size_t length, unsigned int seed,
 }
 
 /* send S LENGTH SEED [PIECES] */
-static void make_send(struct slot *slot, int count, struct word *words)
+CALL(make_send)
 {
 	result(multicast(slot, number(&words[0]), (unsigned int)number(&words[1]), count > 2 ? (int)number(&words[2]) : 1), "");
 }
 
 /* burst S COUNT LENGTH: until all are taken */
-static void make_burst(struct slot *slot, int count, struct word *words)
+CALL(make_burst)
 {
 	cs_error_t status = CS_OK;
-	(void)count;
 	for (uint64_t i = 0; i < number(&words[0]) && status == CS_OK; i++)
 		status = multicast(slot, number(&words[1]), (unsigned int)i, 1);
 	result(status, "");
 }
 
 /* flood S LENGTH MOST: send without reading until TRY_AGAIN comes for a whole second, or MOST were taken */
-static void make_flood(struct slot *slot, int count, struct word *words)
+CALL(make_flood)
 {
 	struct iovec piece = {message, number(&words[0])};
 	uint64_t sent = 0, most = number(&words[1]);
 	cs_error_t status = CS_OK;
 	int refused = 0, ever = 0;
-	(void)count;
 	while (sent < most && refused < 1000) {
 		status = cpg_mcast_joined(slot->handle, CPG_TYPE_AGREED, &piece, 1);
 		if (status == CS_OK) {
@@ -180,9 +167,8 @@ static void make_flood(struct slot *slot, int count, struct word *words)
 }
 
 /* count S LENGTH: write down no messages any more, until "counted". */
-static void make_count(struct slot *slot, int count, struct word *words)
+CALL(make_count)
 {
-	(void)slot, (void)count, (void)words;
 	counting = 1;
 	counted_bytes = counted_messages = 0;
 	counted_digest = 0;
@@ -190,11 +176,10 @@ static void make_count(struct slot *slot, int count, struct word *words)
 }
 
 /* counted S MESSAGES: wait until so many have come */
-static void make_counted(struct slot *slot, int count, struct word *words)
+CALL(make_counted)
 {
 	cs_error_t status = CS_OK;
 	time_t end = time(NULL) + 60;
-	(void)count;
 	while (counted_messages < number(&words[0]) && time(NULL) < end && status == CS_OK) {
 		struct pollfd wait = {.fd = slot->fd, .events = POLLIN};
 		if (poll(&wait, 1, 100) > 0)
@@ -206,12 +191,11 @@ static void make_counted(struct slot *slot, int count, struct word *words)
 	counting = 0;
 }
 
-static void make_members(struct slot *slot, int count, struct word *words)
+CALL(make_members)
 {
 	struct cpg_address list[CPG_MEMBERS_MAX];
 	struct cpg_name group;
 	int found = CPG_MEMBERS_MAX;
-	(void)count;
 	name_of(&group, &words[0]);
 	memset(list, 0, sizeof(list));
 	cs_error_t status = cpg_membership_get(slot->handle, &group, list, &found);
@@ -221,32 +205,29 @@ static void make_members(struct slot *slot, int count, struct word *words)
 	putchar('\n');
 }
 
-static void make_local(struct slot *slot, int count, struct word *words)
+CALL(make_local)
 {
 	unsigned int nodeid = 0;
-	(void)count, (void)words;
 	cs_error_t status = cpg_local_get(slot->handle, &nodeid);
 	result(status, "%u", nodeid);
 }
 
-static void make_limit(struct slot *slot, int count, struct word *words)
+CALL(make_limit)
 {
 	uint32_t size = 0;
-	(void)count, (void)words;
 	cs_error_t status = cpg_max_atomic_msgsize_get(slot->handle, &size);
 	result(status, "%u", size);
 }
 
-static void make_flow(struct slot *slot, int count, struct word *words)
+CALL(make_flow)
 {
 	cpg_flow_control_state_t state = 9;
-	(void)count, (void)words;
 	cs_error_t status = cpg_flow_control_state_get(slot->handle, &state);
 	result(status, "%d", state);
 }
 
 /* context S [VALUE]: set, or get */
-static void make_context(struct slot *slot, int count, struct word *words)
+CALL(make_context)
 {
 	void *context = NULL;
 	cs_error_t status;
@@ -258,7 +239,7 @@ static void make_context(struct slot *slot, int count, struct word *words)
 }
 
 /* iterate S TYPE [GROUP]: from beginning to end */
-static void make_iterate(struct slot *slot, int count, struct word *words)
+CALL(make_iterate)
 {
 	struct cpg_iteration_description_t entry;
 	struct cpg_name group;
@@ -283,16 +264,14 @@ static void make_iterate(struct slot *slot, int count, struct word *words)
 }
 
 /* iteration S: begin one of all groups and keep it; next S: one step of it */
-static void make_iteration(struct slot *slot, int count, struct word *words)
+CALL(make_iteration)
 {
-	(void)count, (void)words;
 	result(cpg_iteration_initialize(slot->handle, CPG_ITERATION_ALL, NULL, &iterations[number_of(slot)]), "");
 }
 
-static void make_next(struct slot *slot, int count, struct word *words)
+CALL(make_next)
 {
 	struct cpg_iteration_description_t entry;
-	(void)count, (void)words;
 	cs_error_t status = cpg_iteration_next(iterations[number_of(slot)], &entry);
 	printf("= %d", status);
 	if (status == CS_OK) {
@@ -304,12 +283,11 @@ static void make_next(struct slot *slot, int count, struct word *words)
 }
 
 /* zero_copy S LENGTH SEED */
-static void make_zero_copy(struct slot *slot, int count, struct word *words)
+CALL(make_zero_copy)
 {
 	size_t length = number(&words[0]);
 	unsigned int seed = (unsigned int)number(&words[1]);
 	unsigned char *buffer = NULL;
-	(void)count;
 	cs_error_t status = cpg_zcb_alloc(slot->handle, length, (void **)&buffer);
 	printf("= %d", status);
 	if (status == CS_OK) {
@@ -324,11 +302,6 @@ static void make_zero_copy(struct slot *slot, int count, struct word *words)
 	putchar('\n');
 }
 
-static cs_error_t library_dispatch(struct slot *slot, cs_dispatch_flags_t mode)
-{
-	return cpg_dispatch(slot->handle, mode);
-}
-
 static const struct call calls[] = {
 	{"open", make_open},	     {"close", make_close},	{"join", make_join},	   {"leave", make_leave},
 	{"send", make_send},	     {"burst", make_burst},	{"flood", make_flood},	   {"count", make_count},
@@ -336,9 +309,3 @@ static const struct call calls[] = {
 	{"flow", make_flow},	     {"context", make_context}, {"iterate", make_iterate}, {"iteration", make_iteration},
 	{"next", make_next},	     {"zero_copy", make_zero_copy}, {NULL, NULL},
 };
-
-int main(void)
-{
-	message = malloc(8 << 20);
-	return message ? play() : 1;
-}

@@ -9,6 +9,9 @@
  *
  * A slot is a small number for a handle. Events are dispatched as they come ("auto 0 0" stops that, "dispatch 0 MODE"
  * does it by hand). In words, %xx is a byte and %% alone an empty word.
+ *
+ * A program includes its library's header, defines LIBRARY(function) to add the library's prefix, includes this file,
+ * and lists its calls in `calls`.
  */
 #ifndef PLAYER_H
 #define PLAYER_H
@@ -46,8 +49,9 @@ struct call {
 	void (*make)(struct slot *slot, int count, struct word *words);
 };
 
-/* The library's own. */
-static cs_error_t library_dispatch(struct slot *slot, cs_dispatch_flags_t mode);
+#define UNUSED __attribute__((unused))
+#define CALL(name) static void name(UNUSED struct slot *slot, UNUSED int count, UNUSED struct word *words)
+
 static const struct call calls[];
 
 static inline int number_of(const struct slot *slot)
@@ -88,15 +92,18 @@ static inline void print_bytes(const void *data, size_t length)
 		printf(bytes[i] > 32 && bytes[i] < 127 && bytes[i] != '%' ? "%c" : "%%%02x", bytes[i]);
 }
 
-static inline void opened(struct slot *slot, cs_error_t status, int fd)
+static inline void opened(struct slot *slot, cs_error_t status)
 {
-	slot->fd = status == CS_OK ? fd : -1;
+	slot->fd = -1;
+	if (status == CS_OK)
+		LIBRARY(fd_get)(slot->handle, &slot->fd);
 	slot->automatic = 1;
 }
 
-static inline void closed(struct slot *slot)
+CALL(make_close)
 {
 	slot->fd = -1;
+	result(LIBRARY(finalize)(slot->handle), "");
 }
 
 static inline int read_word(struct word *word, const char *text)
@@ -139,7 +146,7 @@ static inline void make(char *line)
 		return;
 	}
 	if (strcmp(name, "dispatch") == 0) {
-		result(library_dispatch(slot, (cs_dispatch_flags_t)number(&words[0])), "");
+		result(LIBRARY(dispatch)(slot->handle, (cs_dispatch_flags_t)number(&words[0])), "");
 		return;
 	}
 	if (strcmp(name, "readable") == 0) {
@@ -158,7 +165,7 @@ static inline void make(char *line)
 
 static inline void await_events(struct slot *slot)
 {
-	cs_error_t status = library_dispatch(slot, CS_DISPATCH_ONE);
+	cs_error_t status = LIBRARY(dispatch)(slot->handle, CS_DISPATCH_ONE);
 
 	if (status != CS_OK && status != CS_ERR_TRY_AGAIN) {
 		printf("~ dispatch %d %d\n", number_of(slot), status);
@@ -166,7 +173,7 @@ static inline void await_events(struct slot *slot)
 	}
 }
 
-static inline int play(void)
+int main(void)
 {
 	static char input[8192];
 	size_t length = 0;

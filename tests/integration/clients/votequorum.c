@@ -1,7 +1,8 @@
 /* libvotequorum, call by call: see player.h. */
-#include "player.h"
-
 #include <corosync/votequorum.h>
+
+#define LIBRARY(function) votequorum_##function
+#include "player.h"
 
 static votequorum_ring_id_t last_ring;
 
@@ -29,30 +30,18 @@ static void on_nodes(votequorum_handle_t handle, uint64_t context, votequorum_ri
 	printf("]\n");
 }
 
-static void make_open(struct slot *slot, int count, struct word *words)
+CALL(make_open)
 {
 	votequorum_callbacks_t callbacks = {on_quorum, on_expected, on_nodes};
-	int fd = -1;
-	(void)count, (void)words;
 	cs_error_t status = votequorum_initialize(&slot->handle, &callbacks);
-	if (status == CS_OK)
-		votequorum_fd_get(slot->handle, &fd);
-	opened(slot, status, fd);
+	opened(slot, status);
 	result(status, "");
 }
 
-static void make_close(struct slot *slot, int count, struct word *words)
-{
-	(void)count, (void)words;
-	closed(slot);
-	result(votequorum_finalize(slot->handle), "");
-}
-
 /* info S NODEID */
-static void make_info(struct slot *slot, int count, struct word *words)
+CALL(make_info)
 {
 	struct votequorum_info info;
-	(void)count;
 	memset(&info, 0, sizeof(info));
 	cs_error_t status = votequorum_getinfo(slot->handle, (unsigned int)number(&words[0]), &info);
 	if (status == CS_OK)
@@ -63,33 +52,29 @@ static void make_info(struct slot *slot, int count, struct word *words)
 		result(status, "");
 }
 
-static void make_expected(struct slot *slot, int count, struct word *words)
+CALL(make_expected)
 {
-	(void)count;
 	result(votequorum_setexpected(slot->handle, (unsigned int)number(&words[0])), "");
 }
 
 /* votes S NODEID VOTES */
-static void make_votes(struct slot *slot, int count, struct word *words)
+CALL(make_votes)
 {
-	(void)count;
 	result(votequorum_setvotes(slot->handle, (unsigned int)number(&words[0]), (unsigned int)number(&words[1])), "");
 }
 
 /* track S CONTEXT FLAGS */
-static void make_track(struct slot *slot, int count, struct word *words)
+CALL(make_track)
 {
-	(void)count;
 	result(votequorum_trackstart(slot->handle, number(&words[0]), (unsigned int)number(&words[1])), "");
 }
 
-static void make_untrack(struct slot *slot, int count, struct word *words)
+CALL(make_untrack)
 {
-	(void)count, (void)words;
 	result(votequorum_trackstop(slot->handle), "");
 }
 
-static void make_context(struct slot *slot, int count, struct word *words)
+CALL(make_context)
 {
 	void *context = NULL;
 	cs_error_t status;
@@ -100,41 +85,32 @@ static void make_context(struct slot *slot, int count, struct word *words)
 	result(status, "%" PRIuPTR, (uintptr_t)context);
 }
 
-static void make_register(struct slot *slot, int count, struct word *words)
+CALL(make_register)
 {
-	(void)count;
 	result(votequorum_qdevice_register(slot->handle, words[0].text), "");
 }
 
-static void make_unregister(struct slot *slot, int count, struct word *words)
+CALL(make_unregister)
 {
-	(void)count;
 	result(votequorum_qdevice_unregister(slot->handle, words[0].text), "");
 }
 
-static void make_rename(struct slot *slot, int count, struct word *words)
+CALL(make_rename)
 {
-	(void)count;
 	result(votequorum_qdevice_update(slot->handle, words[0].text, words[1].text), "");
 }
 
 /* poll S NAME VOTE [stale]: for the ring of the last "nodes" event */
-static void make_poll(struct slot *slot, int count, struct word *words)
+CALL(make_poll)
 {
 	votequorum_ring_id_t ring = last_ring;
 	ring.seq -= count > 2;
 	result(votequorum_qdevice_poll(slot->handle, words[0].text, (unsigned int)number(&words[1]), ring), "");
 }
 
-static void make_master_wins(struct slot *slot, int count, struct word *words)
+CALL(make_master_wins)
 {
-	(void)count;
 	result(votequorum_qdevice_master_wins(slot->handle, words[0].text, (unsigned int)number(&words[1])), "");
-}
-
-static cs_error_t library_dispatch(struct slot *slot, cs_dispatch_flags_t mode)
-{
-	return votequorum_dispatch(slot->handle, mode);
 }
 
 static const struct call calls[] = {
@@ -144,8 +120,3 @@ static const struct call calls[] = {
 	{"unregister", make_unregister}, {"rename", make_rename}, {"poll", make_poll},
 	{"master_wins", make_master_wins}, {NULL, NULL},
 };
-
-int main(void)
-{
-	return play();
-}
