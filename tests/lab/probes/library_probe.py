@@ -1,20 +1,16 @@
-"""Call corosync's unmodified libcfg and libvotequorum, and print their results and callbacks.
+"""Call corosync's unmodified libvotequorum, and print its results and callbacks.
 
-This standalone program runs in a node's namespaces. It executes a Python script from standard input, with `Cfg`,
+This standalone program runs in a node's namespaces. It executes a Python script from standard input, with
 `Votequorum` and `say` predefined. Its output can be compared between daemons.
 """
 
 import ctypes
-import select
-import socket
 import sys
-import time
-from collections.abc import Callable
-from ctypes import CFUNCTYPE, POINTER, Structure, byref, c_char, c_char_p, c_int, c_uint8, c_uint32, c_uint64, c_void_p
+import time  # noqa: F401 - for the scripts
+from ctypes import CFUNCTYPE, POINTER, Structure, byref, c_char, c_char_p, c_uint32, c_uint64
 from typing import Any
 
 DISPATCH_ALL = 2
-EVENT_PATIENCE_S = 15.0
 OK = 1
 
 
@@ -48,94 +44,19 @@ class _Standing(Structure):
     _fields_ = [("nodeid", c_uint32), ("state", c_uint32)]
 
 
-class _Link(Structure):
-    _fields_ = [
-        ("enabled", c_uint8),
-        ("connected", c_uint8),
-        ("dynconnected", c_uint8),
-        ("mtu", c_uint32),
-        ("src", c_char * 256),
-        ("dst", c_char * 256),
-    ]
-
-
-class _NodeStatus(Structure):
-    _fields_ = [
-        ("version", c_uint32),
-        ("nodeid", c_uint32),
-        *((name, c_uint8) for name in ("reachable", "remote", "external", "onwire_min", "onwire_max", "onwire_ver")),
-        ("links", _Link * 8),
-    ]
-
-
-class _Address(Structure):
-    _fields_ = [("length", c_int), ("sockaddr", c_char * 28)]
-
-
 _QUORUM_CALLBACK = CFUNCTYPE(None, c_uint64, c_uint64, c_uint32, c_uint32, POINTER(_Standing))
 _EXPECTED_CALLBACK = CFUNCTYPE(None, c_uint64, c_uint64, c_uint32)
 _NODELIST_CALLBACK = CFUNCTYPE(None, c_uint64, c_uint64, _RingId, c_uint32, POINTER(c_uint32))
-_SHUTDOWN_CALLBACK = CFUNCTYPE(None, c_uint64, c_uint32)
 
 
 class _VotequorumCallbacks(Structure):
     _fields_ = [("quorum", _QUORUM_CALLBACK), ("expected", _EXPECTED_CALLBACK), ("nodelist", _NODELIST_CALLBACK)]
 
 
-class _CfgCallbacks(Structure):
-    _fields_ = [("shutdown", _SHUTDOWN_CALLBACK)]
-
-
-class _Connection:
-    """A handle of one of the libraries. Events are kept as tuples until they are taken."""
-
-    library: ctypes.CDLL
-    prefix: str
-
-    def __init__(self, callbacks: Structure) -> None:
-        self.events: list[tuple[Any, ...]] = []
-        self._callbacks = callbacks
-        self.handle = c_uint64()
-        self.code = self.library[f"{self.prefix}_initialize"](byref(self.handle), byref(callbacks))
-
-    def call(self, name: str, *arguments: Any) -> int:
-        """Call a function of the library with the handle in front. Returns its code."""
-        code: int = self.library[f"{self.prefix}_{name}"](self.handle, *arguments)
-        return code
-
-    def fileno(self) -> int:
-        descriptor = c_int()
-        assert self.call("fd_get", byref(descriptor)) == OK
-        return descriptor.value
-
-    def take(self) -> list[tuple[Any, ...]]:
-        """Return and clear the events received so far."""
-        self.call("dispatch", DISPATCH_ALL)
-        events, self.events = self.events, []
-        return events
-
-    def wait(self, condition: Callable[[tuple[Any, ...]], bool]) -> list[tuple[Any, ...]]:
-        """Return the events up to the first that satisfies `condition`, or all received before the timeout."""
-        deadline = time.monotonic() + EVENT_PATIENCE_S
-        taken: list[tuple[Any, ...]] = []
-        while time.monotonic() < deadline:
-            if select.select([self.fileno()], [], [], 0.2)[0] and self.call("dispatch", 4) not in (OK, 6):
-                break
-            while self.events:
-                taken.append(self.events.pop(0))
-                if condition(taken[-1]):
-                    return taken
-        return [*taken, ("nothing more",)]
-
-    def finalize(self) -> int:
-        return self.call("finalize")
-
-
-class Votequorum(_Connection):
-    """libvotequorum."""
+class Votequorum:
+    """A handle of libvotequorum. Events are kept as tuples until they are taken."""
 
     library = ctypes.CDLL("libvotequorum.so.8")
-    prefix = "votequorum"
 
     def __init__(self) -> None:
         def quorum(handle: int, context: int, quorate: int, count: int, nodes: Any) -> None:
@@ -149,9 +70,23 @@ class Votequorum(_Connection):
             self.ring = (ring.nodeid, ring.seq)
             self.events.append(("nodelist", context, [nodes[i] for i in range(count)]))
 
+        self.events: list[tuple[Any, ...]] = []
         self.ring = (0, 0)
         functions = _QUORUM_CALLBACK(quorum), _EXPECTED_CALLBACK(expected), _NODELIST_CALLBACK(nodelist)
-        super().__init__(_VotequorumCallbacks(*functions))
+        self._callbacks = _VotequorumCallbacks(*functions)
+        self.handle = c_uint64()
+        self.code = self.library["votequorum_initialize"](byref(self.handle), byref(self._callbacks))
+
+    def call(self, name: str, *arguments: Any) -> int:
+        """Call a function of the library with the handle in front. Returns its code."""
+        code: int = self.library[f"votequorum_{name}"](self.handle, *arguments)
+        return code
+
+    def take(self) -> list[tuple[Any, ...]]:
+        """Return and clear the events received so far."""
+        self.call("dispatch", DISPATCH_ALL)
+        events, self.events = self.events, []
+        return events
 
     def info(self, nodeid: int = 0) -> tuple[int, dict[str, Any]]:
         info = _Info()
@@ -165,57 +100,7 @@ class Votequorum(_Connection):
         return self.call("qdevice_poll", c_char_p(name), c_uint32(cast_vote), _RingId(*ring))
 
 
-class Cfg(_Connection):
-    """libcfg."""
-
-    library = ctypes.CDLL("libcfg.so.7")
-    prefix = "corosync_cfg"
-
-    def __init__(self) -> None:
-        def shutdown(handle: int, flags: int) -> None:
-            self.events.append(("shutdown", flags))
-
-        super().__init__(_CfgCallbacks(_SHUTDOWN_CALLBACK(shutdown)))
-
-    def ring_status(self) -> tuple[int, list[tuple[bytes, bytes]]]:
-        names, states = POINTER(c_char_p)(), POINTER(c_char_p)()
-        count = c_uint32()
-        code = self.call("ring_status_get", byref(names), byref(states), byref(count))
-        return code, [(names[i] or b"", states[i] or b"") for i in range(count.value)] if code == OK else []
-
-    def addresses(self, nodeid: int) -> tuple[int, list[tuple[int, str]]]:
-        addresses = (_Address * 8)()
-        count = c_int()
-        code = self.call("get_node_addrs", c_uint32(nodeid), c_int(8), byref(count), byref(addresses))
-        return code, [_address(addresses[i]) for i in range(count.value)] if code == OK else []
-
-    def node_status(self, nodeid: int, version: int = 1) -> tuple[int, dict[str, Any], list[tuple[Any, ...]]]:
-        status = _NodeStatus()
-        code = self.call("node_status_get", c_uint32(nodeid), c_uint32(version), byref(status))
-        if code != OK:
-            return code, {}, []
-        head = {field[0]: getattr(status, field[0]) for field in _NodeStatus._fields_ if field[0] != "links"}
-        return code, head, [tuple(getattr(link, field[0]) for field in _Link._fields_) for link in status.links]
-
-    def local(self) -> tuple[int, int]:
-        nodeid = c_uint32()
-        return self.call("local_get", byref(nodeid)), nodeid.value
-
-    def kill(self, nodeid: int, reason: bytes) -> int:
-        return self.call("kill_node", c_uint32(nodeid), c_char_p(reason))
-
-
-def _address(address: _Address) -> tuple[int, str]:
-    raw = ctypes.string_at(ctypes.addressof(address) + _Address.sockaddr.offset, 28)
-    family = int.from_bytes(raw[:2], sys.byteorder)
-    packed = raw[4:8] if family == socket.AF_INET else raw[8:24]
-    return family, socket.inet_ntop(socket.AF_INET if family == socket.AF_INET else socket.AF_INET6, packed)
-
-
-for _function in ("votequorum_qdevice_poll",):
-    Votequorum.library[_function].argtypes = [c_uint64, c_char_p, c_uint32, _RingId]
-for _function in ("corosync_cfg_ring_status_get",):
-    Cfg.library[_function].argtypes = [c_uint64, c_void_p, c_void_p, c_void_p]
+Votequorum.library["votequorum_qdevice_poll"].argtypes = [c_uint64, c_char_p, c_uint32, _RingId]
 
 if __name__ == "__main__":
     exec(compile(sys.stdin.read(), "script", "exec"))

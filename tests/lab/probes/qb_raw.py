@@ -20,7 +20,6 @@ REQUEST = struct.Struct("=i4xi4x")
 AUTHENTICATE = struct.Struct("=i4xi4xI4x")
 REPLY = struct.Struct("=i4xi4xi4xiIQ4096s4096s4096s")
 MESSAGE_MAX = 1048576
-DATA_SIZE = 1052672
 COMMITTED = 0xA1A1A1A1
 DELIVER = 5
 """The id of cpg's deliver event."""

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from itertools import pairwise
-from random import Random
 from typing import Any
 
 from totemd.managed.editing.nodelist import set_votes
@@ -157,38 +156,3 @@ class Histories:
         idents = {ident for ident, _ in self.contents.values()}
         assert set(self.accepted) <= idents
         assert all(version <= services[0].current().version for version in self.accepted.values())
-
-
-def play_seed(seed: int) -> Histories:
-    """Run a random history. Raises AssertionError if an invariant is violated."""
-    random = Random(seed)
-    histories = Histories()
-    histories.cluster.ring.form(set(NODES))
-    histories.do_steps(30)
-    for _ in range(random.randint(5, 50)):
-        histories.play(_action(random))
-    histories.end()
-    return histories
-
-
-def _action(random: Random) -> Action:
-    node = random.choice(NODES)
-    together = random.random() < 0.4
-    parts = [0 if together else random.randint(0, 2) for _ in NODES]
-    crashed = random.sample(NODES, random.choice((0, 0, 1, 2)))
-    turns = [random.choice(NODES) for _ in range(random.randint(0, 60))]
-    actions: list[tuple[int, Action]] = [
-        (2, ("form", parts, random.randint(0, 3))),
-        (4, ("edit", node, random.randint(1000, 9000))),
-        (1, ("vote", node, random.choice(NODES), random.randint(0, 2))),
-        (1, ("crash", node)),
-        (2, ("hold", node)),
-        (2, ("full", node)),
-        (4, ("cut", random.choice(CUTS), parts, crashed, random.randint(0, 4))),
-        (2, ("release", node)),
-        (0 if random.random() < 0.7 else 1, ("refuse", node)),
-        (3, ("turns", turns)),
-        (2, ("steps", random.randint(0, 30))),
-        (1, ("wait", random.choice((1.0, 12.0, 40.0)))),
-    ]
-    return random.choices([action for _, action in actions], [weight for weight, _ in actions])[0]
