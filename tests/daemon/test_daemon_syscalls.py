@@ -10,6 +10,7 @@ import socket
 import struct
 import subprocess
 import sys
+import tempfile
 import threading
 import time
 from contextlib import ExitStack, contextmanager, suppress
@@ -81,7 +82,7 @@ def waiting(receiver):
 @contextmanager
 def shared_word():
     """Yield the descriptor of a shared file, and its mapped first word."""
-    with open(os.memfd_create("word"), "r+b") as file:
+    with tempfile.TemporaryFile() as file:
         file.truncate(mmap.PAGESIZE)
         word = ctypes.c_uint32.from_buffer(mmap.mmap(file.fileno(), mmap.PAGESIZE))
         yield file.fileno(), word
