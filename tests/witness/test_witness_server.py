@@ -2,6 +2,7 @@
 
 import os
 import socket
+import sys
 from contextlib import ExitStack, suppress
 from dataclasses import replace
 from pathlib import Path
@@ -74,7 +75,8 @@ async def test_a_full_witness_needs_less_than_40_mib(witness, nursery):
         results = [await one.ask(), await two.ask(Action.CLAIM), await one.ask(Action.CLAIM)]
         assert results == [Result.OK, Result.OK, Result.HELD]
     peak_kib = int(Path(f"/proc/{witness.pid}/status").read_text().partition("VmHWM:")[2].split()[0])
-    assert peak_kib < 40 * 1024
+    # Later versions of Python need up to 5 MiB more, just to import trio, ssl and cryptography.
+    assert peak_kib < (40 if sys.version_info < (3, 12) else 45) * 1024
 
 
 async def test_the_holder_survives_a_crash_and_the_client_reconnects(witness, nursery):
