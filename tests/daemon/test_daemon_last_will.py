@@ -1,5 +1,6 @@
 """The crash notifier: when it sends the last will, from which address, and when it sends nothing."""
 
+import marshal
 import os
 import signal
 import socket
@@ -11,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from totemd.daemon.crash_notifier import PORT_S, REPEATED_S
+from totemd.daemon.crash_notifier import PORT_S, REPEATED_S, send_last_will
 from totemd.daemon.last_will import PROGRAM, CrashNotice, CrashNotifier
 from totemd_lab.network.reservations import reserve_network
 
@@ -83,6 +84,17 @@ def test_a_link_without_its_address_does_not_block_the_others(
     keeper.channel.close()
     assert other.recv(100) == b"will"
     assert wait_end(keeper) == 0
+
+
+def test_a_multicast_link_without_its_address_does_not_block_the_others(ring) -> None:
+    _, other = ring
+    interface = int(socket.IPPROTO_IP), int(socket.IP_MULTICAST_IF), socket.inet_aton("192.0.2.1")
+    links = [
+        (int(socket.AF_INET), (address, 0), options, [other.getsockname()], [b"will"])
+        for address, options in (("192.0.2.1", [interface]), (ADDRESS, []))
+    ]
+    assert send_last_will(marshal.dumps((links, False)))
+    assert other.recv(100) == b"will"
 
 
 def test_a_revoked_will_is_not_sent(ring: tuple[socket.socket, socket.socket]) -> None:

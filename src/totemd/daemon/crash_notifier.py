@@ -58,9 +58,7 @@ def send_last_will(will: bytes) -> bool:
     packets = []
     for family, source, options, targets, datagrams in parts:
         sender = socket(family, SOCK_DGRAM)
-        for level, option, value in options:
-            sender.setsockopt(level, option, value)
-        while (problem := _bind(sender, source)) == EADDRINUSE:
+        while (problem := _bind(sender, source, options)) == EADDRINUSE:
             if time.monotonic() > started_at + PORT_S:
                 return False
             time.sleep(0.001)
@@ -78,9 +76,11 @@ def send_last_will(will: bytes) -> bool:
     return bool(packets)
 
 
-def _bind(sender: socket, source: tuple[object, ...]) -> int | None:
-    """Bind the socket. Return the errno on failure, else None."""
+def _bind(sender: socket, source: tuple[object, ...], options: list[tuple[int, int, bytes]]) -> int | None:
+    """Set the options, which can name the address too, and bind the socket. Return the errno on failure, else None."""
     try:
+        for level, option, value in options:
+            sender.setsockopt(level, option, value)
         sender.bind(source)
     except OSError as error:
         return error.errno
