@@ -148,7 +148,7 @@ ROWS = (
         configured("join: 62"), has("join: 62", present=False), slow=True),
     Row("roll_back_configuration", "admin", "cluster config rollback 9999",
         "POST /configuration/versions/9999/rollback", refusal=(1, 404, "there is no version 9999")),
-    Row("rotate_key", "admin", "cluster rotate-key", "POST /rotate-key", None, key, has_new_key),
+    Row("rotate_key", "admin", "cluster rotate-key", "POST /rotate-key", None, key, has_new_key, slow=True),
     Row("get_setting", "viewer", "cluster config get totem.token", "GET /configuration/settings/totem.token",
         effect=field("key", "value", "default", "version")),
     Row("get_setting", "viewer", "cluster config get totem.tokn", "GET /configuration/settings/totem.tokn",

@@ -193,7 +193,7 @@ ROWS = (
     Row("remove_node", "admin", "node remove {node} --force", "DELETE /nodes/{node}?force=true", None, service_on(2),
         lambda *given: removed(*given) and has_moved(given[0], given[1]["nodeid"]), slow=True),
     Row("set_node", "admin", "node set ling --name cod", "PATCH /nodes/ling", {"name": "cod"},
-        node_settings, second_node_has(name="cod")),
+        node_settings, second_node_has(name="cod"), slow=True),
     Row("set_node", "admin", "node set 2 --votes 2", "PATCH /nodes/2", {"votes": 2},
         node_settings, second_node_has(votes=2), warning="alone would have quorum", slow=True),
     Row("set_node", "admin", "node set 2", "PATCH /nodes/2", refusal=(64, 422, "nothing to change")),

@@ -65,6 +65,7 @@ def test_a_secret_in_the_description_of_a_change_reaches_no_viewer(cluster):
     assert "QdZ" not in "".join(shown())
 
 
+@pytest.mark.slow
 def test_without_a_version_an_outdated_text_needs_force(cluster):
     old = real_text(cluster)
     cluster.api("PUT", "/configuration/settings/totem.join", {"value": 77})

@@ -60,6 +60,7 @@ def test_mistakes_are_refused(site):
     assert not site.services()
 
 
+@pytest.mark.slow
 def test_an_old_runner_prevents_both_settings_even_while_it_is_absent(site):
     site.changes("service add db --unit db --grace 60")
     site.hake.faults.add("old")
