@@ -7,7 +7,7 @@
  * configurations, only after their synchronization. Each connection is a process of its own, so that each life has a
  * pid of its own; the parent counts lives and passes signals on.
  */
-#include "../../lab/crc32.h"
+#include "../../crc32.h"
 
 #include <corosync/cpg.h>
 #include <errno.h>
