@@ -96,6 +96,7 @@ def test_one_command_opens_all_nodes_and_a_login_survives_a_failover(tmp_path):
         assert curl("https://192.0.2.3:5480/", "-k") == "200"
         shell("tope", "systemctl mask --now totemd-web.path totemd-web")
         shell("hake", "systemctl enable totemd-web")
+        wait("the others have removed tope", lambda: "removed" in shell("hake", "totemctl cluster nodes --all"))
         type_in(disable)
         wait("the services stop where they are not enabled", lambda: list(filter(is_running, NAMES)) == ["hake"])
         assert (curl("http://127.0.0.1:5480/"), curl("http://192.0.2.1:5480/")) == ("200", "000")
