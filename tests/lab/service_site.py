@@ -14,7 +14,6 @@ import anyio
 from anyio.from_thread import start_blocking_portal
 
 from totemd.cli import ctl
-from totemd.client import open_files
 from totemd.client._contending import Follower, poll_lease
 from totemd.ha.core.model import ROOT, RUNNER_LEVEL, RUNNERS, Assessment, Caveat, Exposure, LogAnswer, ManagedUnit
 from totemd.ha.core.ownership import Contender
@@ -191,10 +190,7 @@ class Site:
 @contextmanager
 def running_site(directory):
     with managed_cluster(directory, token_ms=3000) as cluster, start_blocking_portal() as portal:
-        # The stores create /private just after they have become writable, which tests would take for a change.
-        for store in cluster.start_stores():
-            with open_files(store.socket) as files:
-                retry_until("/private exists", partial(files.stat, "/private"))
+        cluster.start_stores()
         try:
             yield Site([FakeHost(portal, node, node.store) for node in cluster.nodes])
         finally:

@@ -5,10 +5,11 @@ import random
 from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import contextmanager
 from dataclasses import replace
-from functools import cache
+from functools import cache, partial
 from pathlib import Path
 from typing import Protocol
 
+from totemd.client import open_files
 from totemd.testing.managed import for_loopback, provision
 from totemd_lab.cluster import NAMES, Cluster
 from totemd_lab.configuration import Member, RingSettings, corosync_conf
@@ -94,6 +95,11 @@ class LoopbackCluster(Cluster[LoopbackNode]):
         for store in self.stores:
             store.start()
         wait_writable(self.stores, 60)
+        # In an encrypted ring, today's stores then create /private, which a test could take for its own change.
+        if all(store.python == PYTHON and store.status()["sealed"] for store in self.stores):
+            for store in self.stores:
+                with open_files(store.socket) as files:
+                    retry_until("/private exists", partial(files.stat, "/private"))
         return self.stores
 
     def wait_quorate(self, nodes: Sequence[LoopbackNode] | None = None) -> None:
