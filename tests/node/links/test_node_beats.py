@@ -1,11 +1,14 @@
 """Members measure the packet loss between them and identify the node that causes it."""
 
+from itertools import permutations
+
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from totemd.node.links.reachability import SAMPLES_MIN, _Peer
 from totemd.node.reporting.loss_report import EVIDENCE_LOSS, WARNING_LOSS, loss_warnings
-from totemd.wire.packets import FEATURE_BEATS
+from totemd.wire.packets import FEATURE_BEATS, PacketType
 from worlds.node_world import World, lose
 
 
@@ -50,6 +53,33 @@ def test_no_heartbeats_are_sent_with_an_older_node_in_the_ring():
     world.run(20)
     assert first.ring.members == (1, 3)
     assert first.nodes()[2]["hearing"]["heard_ago_s"] < 5
+
+
+@pytest.mark.parametrize("restarted", [False, True])
+@pytest.mark.parametrize(("deaf", "unheard"), [pair for pair in permutations((1, 2, 3, 4), 2) if pair[0] != 1])
+def test_a_node_that_missed_a_members_joins_still_takes_part(deaf, unheard, restarted):
+    # Only the representative, node 1, needs a join from every member.
+    world = ring_of(4) if restarted else World(4)
+    transmit = world.transmit
+
+    def without_joins(host, target, data, *, unicast):
+        if (host.nodeid, target, data[3]) != (unheard, deaf, PacketType.JOIN):
+            transmit(host, target, data, unicast=unicast)
+
+    if restarted:
+        world.leave(unheard)
+        world.run(2)
+    world.transmit = without_joins
+    for nodeid in [unheard] if restarted else range(1, 5):
+        world.start(nodeid)
+    world.run(12)
+    for nodeid, life in world.lives.items():
+        assert life.node.ring.members == (1, 2, 3, 4)
+        assert [node["nodeid"] for node in life.node.nodes() if not node["hearing"]] == [nodeid]
+        assert world.send(nodeid, count=3) == 3
+    world.run(1)
+    assert [len(world.heard(nodeid)) for nodeid in world.lives] == [12] * 4
+    world.check()
 
 
 @given(st.integers(3, 9), st.data())

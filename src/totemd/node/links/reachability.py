@@ -6,7 +6,7 @@ and report it in their own probes. Every member thus knows the loss between all 
 traffic.
 """
 
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from itertools import permutations
 from math import inf
 from typing import Final
@@ -133,22 +133,24 @@ class LinkQuality:
 
         Measuring is turned off if this node is alone, or if any member does not support the probes.
         """
-        context = self._context
-        members = change.members
-        if len(members) < 2 or not self._ring.core.membership.all_announced(FEATURE_BEATS, members):
+        if len(change.members) > 1 and self._ring.core.membership.all_announced(FEATURE_BEATS, change.members):
+            self._begin(change.members, change.joined)
+        else:
             self._members = ()
-            context.timers.cancel("beat")
-            return
+            self._context.timers.cancel("beat")
+
+    def _begin(self, members: tuple[NodeId, ...], joined: Collection[NodeId]) -> None:
+        context = self._context
         self._members = members
         self._formed_at = context.now
-        if change.joined or context.now - self._sent.get(self._number, -inf) > OVERDUE_BEATS * self._every_s:
+        if joined or context.now - self._sent.get(self._number, -inf) > OVERDUE_BEATS * self._every_s:
             self._beating_since = context.now
         listed = {entry.nodeid for entry in context.configuration.nodes}.union(members)
         self._peers = {nodeid: peer for nodeid, peer in self._peers.items() if nodeid in listed}
         for nodeid in members:
             if nodeid != context.nodeid:
                 peer = self._peers.setdefault(nodeid, _Peer())
-                if nodeid in change.joined:
+                if nodeid in joined:
                     # Beats that the node sent in another ring do not count as lost.
                     peer.number = 0
                     peer.clock = ClockOffset()
@@ -213,6 +215,10 @@ class LinkQuality:
 
     def heard(self, beat: Beat) -> None:
         """Update the loss and latency figures from one of the test packets that each member sends periodically."""
+        ring = self._context.membership
+        if not self._members and ring is not None and beat.ring == ring.ring and beat.sender in ring.members:
+            # All members support beats, but this node has missed the joins in which one of them said so.
+            self._begin(ring.members, ring.members)
         peer, now = self._peers.get(beat.sender), self._context.now
         if peer is None or beat.sender not in self._members:
             return
