@@ -1,5 +1,6 @@
 """Two sides never claim quorum at once, also across restarts and pauses (protocol/, "Quorum lease")."""
 
+from math import inf
 from random import Random
 from struct import unpack
 
@@ -18,6 +19,7 @@ from worlds.detector_world import (
     events,
     form_anew,
     formed,
+    just_formed,
     links_of,
     lost_quorum,
     overlaps,
@@ -306,6 +308,25 @@ def test_a_restarted_node_votes_at_once_if_the_others_have_quorum_without_it():
     world.leave(3)
     assert world.run(1, lambda: went_on_without(world, 3))
     assert not lost_quorum(world, began)
+
+
+@pytest.mark.parametrize(("count", "outside"), [(n, k) for n in range(3, 8) for k in range(1, (n + 1) // 2)])
+def test_promises_to_outsiders_end_early_only_if_the_other_members_are_a_majority(count, outside):
+    """LEASE-7. Exactly half of the votes is not enough."""
+    world = just_formed(count)
+    me, outsiders = count - outside, range(count - outside + 1, count + 1)
+    for nodeid in outsiders:
+        power_off(world, nodeid)
+    assert world.run(10, lambda: all(went_on_without(world, nodeid) for nodeid in outsiders))
+    restart(world, me)
+    detector = world.lives[me].node.ring.core.detector
+    world.run(0.5)
+    assert detector.lease.members == tuple(range(1, me + 1))
+    is_released = 2 * (me - 1) > count
+    assert {detector.lease.promised_until(nodeid) == -inf for nodeid in outsiders} == {is_released}
+    assert (detector.counted is None) == is_released
+    assert [life.node.has_quorum for life in world.living] == [is_released] * me
+    assert world.run(2, lambda: detector.counted is None and all(life.node.has_quorum for life in world.living))
 
 
 def test_the_stored_bound_outlasts_a_restart_with_a_shorter_timeout_and_is_lowered_then():
