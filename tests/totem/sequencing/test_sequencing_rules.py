@@ -13,6 +13,7 @@ from totemd.totem.ordering.flow import BURST_PACKETS
 from totemd.totem.sequencing.progress import WINDOW_BYTES, WINDOW_PACKETS
 from totemd.totem.sequencing.sequencer import DOMINANT_SCORE
 from totemd.totem.sequencing.state import PENDING_MAX
+from totemd.totem.sequencing.submitting import REFUSALS_MAX
 from totemd.totem.sequencing.timers import PATIENCE_S
 from totemd.wire.packets import GUARANTEE_APPOINTMENT, ORDINARY, Gap, Join, Mcast, OrfToken, decode_packet, encode_mcast
 from totemd.wire.sequencing import STAMP_MAX, Progress, Refusal, Submission
@@ -181,6 +182,39 @@ def test_an_overtaken_submission_gets_a_new_stamp(ring):
         ring.run(HOP_S / 2)
     assert ring.run(REPAIR_S, ring.all_delivered)
     assert ring.seen(Refusal)
+
+
+def refuse(ring, nodeid, count):
+    """Lose a new submission, and refuse it `count` times as if it had been overtaken."""
+    ring.lose(Submission)
+    ring.send(nodeid)
+    ring.run(HOP_S / 10)
+    for _ in range(count):
+        last = ring.seen(Submission, nodeid)[-1]
+        ring.inject(nodeid, Refusal(1, last.ring, last.term, last.index, last.stamp))
+
+
+@pytest.mark.parametrize("count", range(1, REFUSALS_MAX + 2))
+def test_repeated_refusals_end_the_term(ring, count):
+    refuse(ring, 2, count)
+    ends = count >= REFUSALS_MAX
+    assert ring.run(8 * HOP_S, lambda: ring.sequencers() == {0}) == ends
+    # Submissions are still lost, so only the token can have ordered the message.
+    assert ring.run(8 * HOP_S, ring.all_delivered) == ends
+    assert not ring.core(2).stats.sequencer_timeouts
+    ring.judge()
+    assert ring.run(1, lambda: 0 not in ring.sequencers())
+    assert not ring.seen(Join)
+
+
+def test_only_refusals_in_a_row_count(ring):
+    term = ring.core(2).sequencing.term
+    for _ in range(3):
+        refuse(ring, 2, REFUSALS_MAX - 1)
+        ring.lose()
+        assert ring.run(REPAIR_S, ring.all_delivered)
+    ring.run(REPAIR_S)
+    assert ring.core(2).sequencing.term is term
 
 
 def test_a_reordered_burst_needs_no_repetition(ring):
