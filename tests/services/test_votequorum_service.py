@@ -418,6 +418,40 @@ def test_partition_while_a_device_is_being_removed() -> None:
     assert cluster.quorate() == []
 
 
+@pytest.mark.parametrize("size", [1, 4])
+@pytest.mark.parametrize("is_synchronizing", [False, True])
+@pytest.mark.parametrize(("old", "new"), [(old, new) for old in range(1, 4) for new in range(old)])
+def test_a_device_loses_votes_only_when_all_nodes_agree(old: int, new: int, is_synchronizing: bool, size: int) -> None:
+    def counted() -> set[tuple[int, int, bool]]:
+        services = [node.votes for node in cluster.nodes.values()]
+        return {
+            (one.get_info().qdevice_votes, one.get_info().expected_votes, one.keeps_device_votes) for one in services
+        }
+
+    everyone = tuple(range(1, size + 1))
+    cluster = VotingCluster(size, QuorumSettings(expected_votes=size + old, device_model="net", device_votes=old))
+    cluster.form(everyone)
+    for node in cluster.nodes.values():
+        node.votes.set_agreed(False)
+        node.votes.reconfigure(
+            QuorumSettings(expected_votes=size + new, device_model="net" if new else None, device_votes=new)
+        )
+    cluster.settle()
+    assert counted() == {(old, size + old, True)}
+    if is_synchronizing:
+        cluster.begin(everyone)
+    for node in cluster.nodes.values():
+        # A node queues these messages as ordinary ones, which follow those of the synchronization.
+        node.host.syncing = False
+        node.votes.set_agreed(True)
+        node.host.syncing = is_synchronizing
+    if is_synchronizing:
+        cluster.finish(everyone)
+    cluster.settle()
+    assert counted() == {(new, size + new, False)}
+    assert cluster.quorate() == (list(everyone) if size > new else [])
+
+
 def test_a_reload_ends_votes_of_a_device_that_only_other_nodes_gave_it() -> None:
     def with_device(votes: int) -> QuorumSettings:
         return QuorumSettings(expected_votes=3 + votes, device_model="net", device_votes=votes)
