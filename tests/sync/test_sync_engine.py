@@ -1,6 +1,7 @@
 """The synchronization engine, alone and with peers on a totally ordered bus."""
 
 from collections import deque
+from itertools import permutations, product
 from typing import NamedTuple
 
 import pytest
@@ -337,6 +338,26 @@ def test_forged_barrier_with_our_id_keeps_us_in_step() -> None:
     assert bench.engine.phase == "process votequorum"
     bench.engine.token_sent()
     assert bench.calls[-1] == "process votequorum"
+
+
+@pytest.mark.parametrize("first", [(), (FIRST_SERVICE,)])
+def test_early_barriers_count_in_any_order(first: tuple[int, ...]) -> None:
+    """All barriers precede the last service list only if a member's barrier has overtaken its own list."""
+    bodies = encode_service_build(ServiceBuild(RING, (CPG, *first), at_once=True)), encode_barrier(Barrier(RING))
+    for messages in permutations(product(Bench.MEMBERS, bodies)):
+        bench = Bench(CPG)
+        bench.at_once = True
+        bench.start()
+        for sender, body in messages:
+            assert bench.engine.phase in ("build", "barrier service 32" if first else "barrier cpg")
+            bench.engine.message_received(sender, body)
+        if first:
+            # The early barriers must not count for the second turn too.
+            assert (bench.engine.phase, bench.engine.missing) == ("process cpg", Bench.MEMBERS)
+            bench.engine.token_sent()
+            bench.barriers()
+        assert bench.completed == [RING]
+        assert bench.calls == ["init cpg", "process cpg", "activate cpg"]
 
 
 def test_absurd_number_of_services_is_cut_to_the_same_list_everywhere() -> None:
