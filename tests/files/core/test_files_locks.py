@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from totemd.errors import BadPacket
 from totemd.files.core.extensions import TIMEOUT_S, Extensions
 from totemd.files.core.leases import GRACE, GRACE_S, Leases
-from totemd.files.core.locks import WAITERS_MAX
+from totemd.files.core.locks import WAITERS_MAX, lock_from
 from totemd.files.core.operations import Acquire, Expire, Release, Renew, Withdraw
 from totemd.files.core.state import VotingReplica
 from totemd.wire.epochs import BLOCK
@@ -102,6 +102,30 @@ def test_waiters_are_bounded_and_removed_with_their_store():
     assert state.locks.get("l").holder.life == LIFE
 
 
+def test_the_number_of_locks_is_bounded(monkeypatch):
+    monkeypatch.setattr("totemd.files.core.locks.LOCKS_MAX", 2)
+    state = new_state()
+    assert [apply(state, Acquire(name, 1, 500)).code for name in "abc"] == ["", "", "full"]
+    assert apply(state, Acquire("a", 2, 500, waits=True)).code == ""
+
+
+def test_a_stored_lock_with_a_wrong_or_missing_field_is_refused():
+    def spoilt(fields):
+        for at in range(len(fields)):
+            yield [*fields[:at], "text", *fields[at + 1 :]]
+            yield [*fields[:at], *fields[at + 1 :]]
+
+    state = new_state()
+    for session in (1, 2):
+        apply(state, Acquire("l", session, 500, waits=True))
+    lock = state.locks.get("l")
+    assert lock_from(lock.encode()) == lock
+    *head, (waiter,) = msgpack.unpackb(lock.encode())
+    for fields in (*spoilt([*head, [waiter]]), *([*head, [bad]] for bad in spoilt(waiter))):
+        with pytest.raises(BadPacket):
+            lock_from(msgpack.packb(fields))
+
+
 WAIT_S = GRACE + GRACE_S
 """The time until a one-second lease expires."""
 
@@ -189,6 +213,18 @@ def test_a_new_store_takes_over_the_countdowns_of_its_own_round(is_behind, name)
     assert new.leases.next_deadline() == pytest.approx((100.0 if name == b"round" else 101.0) + WAIT_S, abs=0.002)
 
 
+@pytest.mark.parametrize("left_s", [0.1, 100.0])
+@pytest.mark.parametrize("about", ["this lease", "an earlier renewal", "another holder", "a free lock", "an own lock"])
+def test_a_shared_countdown_only_shortens_that_of_the_same_lease_elsewhere(about, left_s):
+    judge = Judge(LIFE if about == "an own lock" else b"bystande")
+    judge.round(0.0, [ME])
+    judge.renew(0.0)
+    name, token = "m" if about == "a free lock" else "l", judge.token - (about == "another holder")
+    row = [name, token, 0 if about == "an earlier renewal" else 1, round(1000 * left_s)]
+    judge.leases.shared(msgpack.packb([b"round", [row]]), judge.state.locks.all(), 0.0)
+    assert judge.leases.next_deadline() == pytest.approx(min(left_s, WAIT_S) if about == "this lease" else WAIT_S)
+
+
 @pytest.mark.parametrize(
     "message", [0, [b"", []], [b"r", [["l", 1, 0]]], [b"r", [["l", 1, 0, -1]]], [b"r", [0] * 1001]]
 )
@@ -236,6 +272,20 @@ def test_an_extension_needs_unbroken_presence(holder, answers, is_extended):
 def test_a_lock_that_is_being_released_is_not_extended(holder):
     holder.extensions.drop("l", holder.token)
     assert not holder.extensions.extend("l", holder.token, 0.5, 0.5)
+
+
+def test_a_lock_that_was_committed_without_a_term_is_not_extended(holder):
+    """Too few replicas confirm this node, so the daemon's term does not count."""
+    extensions = holder.extensions
+    extensions.confirmed(7, (1, 4, 5))
+    extensions.committed("l", holder.token, extensions.term, 0.0)
+    assert not extensions.extend("l", holder.token, 0.5, 0.5)
+
+
+def test_a_former_holder_does_not_affect_the_extension_of_its_successor(holder):
+    holder.extensions.drop("l", holder.token - 1)
+    holder.extensions.committed("l", holder.token - 1, 7, 0.4)
+    assert holder.extensions.extend("l", holder.token, 0.5, 0.5)
 
 
 def test_the_daemon_waits_for_half_the_shortest_local_lease(holder):
