@@ -8,7 +8,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from totemd.managed.witness import decide
-from totemd.managed.witness_daemons import IN_CONTACT_S, MOVED_S, Daemons
+from totemd.managed.witness_daemons import COPIES_MAX, IN_CONTACT_S, MOVED_S, Daemons
 from totemd.wire.witness import Action, Reply, Request, Result, WitnessRecord
 
 A, B, C = (bytes([n]) * 32 for n in (1, 2, 3))
@@ -75,6 +75,16 @@ def test_another_host_waits_for_a_holder_that_it_may_have_cut_off(returns):
         witness.ask(A, FIRST)
     witness.now += 2 * IN_CONTACT_S
     assert witness.ask(A, OTHER_HOST, Action.CLAIM) is (Result.DUPLICATE if returns else Result.OK)
+
+
+def test_more_copies_than_the_witness_remembers_are_refused_too():
+    witness, copies = Witness(), [b"copy%04d" % number for number in range(2 * COPIES_MAX)]
+    witness.ask(A, FIRST, Action.CLAIM)
+    assert {witness.ask(A, copy, Action.CLAIM) for copy in copies} == {Result.MOVED}
+    witness.ask(A, FIRST)
+    results = [witness.ask(A, copy, Action.CLAIM) for copy in copies]
+    assert results == [Result.DUPLICATE] * COPIES_MAX + [Result.MOVED] * COPIES_MAX
+    assert witness.record.daemon == FIRST
 
 
 def test_a_restarted_witness_waits_for_the_holder():

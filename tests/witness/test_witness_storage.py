@@ -10,7 +10,7 @@ from totemd.errors import MachineError, OperatorError
 from totemd.host.clock import clock
 from totemd.limits import WITNESS_CLUSTERS_MAX
 from totemd.wire.witness import Action, Request, Result, WitnessRecord
-from totemd.witness.storage import REWRITE_S, Storage
+from totemd.witness.storage import FILE_SIZE_MAX, FORMAT, REWRITE_S, Storage
 
 pytestmark = [pytest.mark.realtime, pytest.mark.forked]
 
@@ -51,6 +51,38 @@ def test_a_damaged_or_truncated_record_grants_nothing(storage, tmp_path):
             reopened.add(ID, "sea", "ticket", EMPTY)
             assert ask(reopened, B, Action.CLAIM).result is Result.UNKNOWN
             assert "is damaged" in str(reopened.describe({})[0]["problem"])
+
+
+@pytest.mark.parametrize("trouble", ["newer format", "too large"])
+def test_a_record_that_cannot_be_read_grants_nothing_and_is_kept(storage, tmp_path, monkeypatch, trouble):
+    with monkeypatch.context() as patch:
+        patch.setattr("totemd.witness.storage.FORMAT", FORMAT + (trouble == "newer format"))
+        ask(storage, A, Action.CLAIM)
+    (file,) = tmp_path.iterdir()
+    content = file.read_bytes() + bytes(FILE_SIZE_MAX if trouble == "too large" else 0)
+    file.write_bytes(content)
+    said = []
+    reopened = Storage(tmp_path, said.append)
+    reopened.add(ID, "sea", "ticket", EMPTY)
+    assert {ask(reopened, node, action, 1).result for node in (A, B) for action in Action} == {Result.UNKNOWN}
+    assert file.read_bytes() == content
+    (line,) = said
+    assert ("install a newer totemd" if trouble == "newer format" else "record is unavailable") in line
+
+
+def test_a_record_that_cannot_be_deleted_stays_in_force(storage, tmp_path, monkeypatch):
+    def fail(*_, **__):
+        raise OSError(errno.EROFS, os.strerror(errno.EROFS))
+
+    ask(storage, A, Action.CLAIM)
+    with monkeypatch.context() as patch:
+        patch.setattr("pathlib.Path.unlink", fail)
+        with pytest.raises(MachineError, match="cannot delete"):
+            storage.forget(ID)
+    assert ask(storage, B, Action.CLAIM, 1).result is Result.HELD
+    for _ in range(2):
+        storage.forget(ID)
+    assert not list(tmp_path.iterdir())
 
 
 @pytest.mark.parametrize("successful_syncs", [0, 1])
