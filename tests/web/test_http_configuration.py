@@ -13,6 +13,9 @@ from totemd_lab.waiting import wait_for
 
 pytestmark = [pytest.mark.realtime, pytest.mark.long, pytest.mark.forked]
 
+SECRET = r"secret\.[a-z]+"
+"""The dot keeps the random keys in the configuration from matching."""
+
 
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
@@ -27,15 +30,17 @@ def real_text(cluster):
 
 def test_secrets_are_masked_for_lower_roles_and_survive_a_round_trip(cluster):
     api, setting = cluster.api, "/configuration/settings/quorum.device.net.bmc_pass"
-    text = re.sub(r"( *)name: (hake|ling)\n", r"\g<0>\1ipmi_password: Q\2Z\n", real_text(cluster))
-    version = api("PUT", "/configuration", {"text": text, "comment": "pass=QcZ"}, If_Match="*").body["version"]
-    api("PUT", setting, {"value": "QbZ"})
+    text = re.sub(r"( *)name: (hake|ling)\n", r"\g<0>\1ipmi_password: secret.\2\n", real_text(cluster))
+    version = api("PUT", "/configuration", {"text": text, "comment": "pass=secret.comment"}, If_Match="*").body[
+        "version"
+    ]
+    api("PUT", setting, {"value": "secret.bmc"})
     for role in ("viewer", "operator"):
         masked = api("GET", "/configuration", role=role)
         paths = ("/configuration/versions", f"/configuration/versions/{version}", setting)
         seen = [masked.body, *(api("GET", path, role=role).body for path in paths)]
         seen.append(api("POST", "/configuration/diff", {"text": "#"}, role=role).body)
-        assert not re.search("Q[a-z]+Z", str(seen))
+        assert not re.search(SECRET, str(seen))
     checked = api("POST", "/configuration/validate", {"text": masked.body["text"]}, role="operator").body
     assert (checked["valid"], checked["diff"]) == (True, "")
     # A right guess looks like a wrong one.
@@ -44,15 +49,15 @@ def test_secrets_are_masked_for_lower_roles_and_survive_a_round_trip(cluster):
     edited = {"text": masked.body["text"].replace("token: 10000", "token: 10001")}
     assert api("PUT", "/configuration", edited, If_Match=masked.headers["ETag"]).body["changed"]
     assert not api("PUT", setting, {"value": "***"}).body["changed"]
-    assert api("GET", setting).body["value"] == "QbZ"
-    assert sorted(re.findall("Q[a-z]+Z", real_text(cluster))) == ["QbZ", "QhakeZ", "QlingZ"]
+    assert api("GET", setting).body["value"] == "secret.bmc"
+    assert sorted(re.findall(SECRET, real_text(cluster))) == ["secret.bmc", "secret.hake", "secret.ling"]
     api("PUT", f"{setting}2", {"value": "***"}, status=422)
     api("DELETE", setting)
 
 
 def test_a_secret_in_the_description_of_a_change_reaches_no_viewer(cluster):
     with blocking.connect(cluster.nodes[0].socket) as client:
-        client.config_propose(real_text(cluster) + "# noted\n", what="bmc.password set to QdZ")
+        client.config_propose(real_text(cluster) + "# noted\n", what="bmc.password set to secret.what")
     token = cluster.tokens["viewer"]
     session = cluster.web.ask("POST", "/login", "", token, Origin=cluster.web.url).body["session"]
 
@@ -62,7 +67,7 @@ def test_a_secret_in_the_description_of_a_change_reaches_no_viewer(cluster):
         return [str(each.body) for each in routes + pages]
 
     wait_for("the change in the history", lambda: sum("bmc.password set to" in text for text in shown()) >= 4, 30)
-    assert "QdZ" not in "".join(shown())
+    assert "secret.what" not in "".join(shown())
 
 
 @pytest.mark.slow
