@@ -136,8 +136,8 @@ def boot(
 ) -> BootedNode:
     """Boot a Debian host without totemd, on which packages can install and start systemd units."""
     machine = room.boot(number, count, units or {}, (), name=name)
-    removed = "/lab/bin/totem* /usr/local/sbin/totem* /usr/local/lib/systemd /etc/tmpfiles.d"
-    machine.must("sh", "-c", f"rm -rf {removed}; ! command -v totemd totemctl")
+    removed = "/usr/local/sbin/totem* /usr/local/lib/systemd /etc/tmpfiles.d"
+    machine.must("sh", "-c", f"mv /lab/bin/totem* /opt; rm -rf {removed}; ! command -v totemd totemctl")
     heed_packages(machine)
     return machine
 
@@ -152,6 +152,12 @@ def put(machine: BootedNode, package: Path) -> str:
     """Copy the package to the host and return its path there."""
     (machine.out / package.name).write_bytes(package.read_bytes())
     return f"/lab/out/{package.name}"
+
+
+def make_install(machine: BootedNode) -> str:
+    (machine.out / "python").write_text(PYTHON_WITHOUT_PIP)
+    (machine.out / "python").chmod(0o755)
+    return machine.must("env", "PYTHON=/lab/out/python", "/lab/source/packaging/install")
 
 
 def members(machine: BootedNode) -> list[str]:
@@ -339,9 +345,7 @@ def test_package_and_make_install_can_replace_each_other(packages: dict[str, Pat
     machine = room.boot(1, 1, {}, ["totemd.service"])
     machine.wait_active("totemd.service")
     heed_packages(machine)
-    (machine.out / "python").write_text(PYTHON_WITHOUT_PIP)
-    (machine.out / "python").chmod(0o755)
-    text = machine.must("env", "PYTHON=/lab/out/python", "/lab/source/packaging/install")
+    text = make_install(machine)
     assert "still runs the previous version. Next, on one node at a time:\n  systemctl restart totemd\n" in text
     package = put(machine, packages["totemd"])
     status, text = machine.run(*INSTALL, package, timeout_s=60)
@@ -357,6 +361,13 @@ def test_package_and_make_install_can_replace_each_other(packages: dict[str, Pat
     status, text = machine.run("/lab/source/packaging/install")
     assert status == 1
     assert "the totemd package is installed" in text
+
+
+def test_make_install_names_all_units_to_restart_when_totemd_runs_as_corosync(room):
+    machine = room.boot(1, 1, {}, [])
+    machine.must("totemctl", "replace-corosync")
+    machine.must("systemctl", "start", "corosync.service", "totemd-files.service")
+    assert re.findall("systemctl restart (.*)", make_install(machine)) == ["corosync", "totemd-files"]
 
 
 @pytest.mark.usefixtures("packages")
@@ -380,8 +391,26 @@ def released(tmp_path_factory):
     return source
 
 
-@pytest.mark.parametrize("order", [NAMES, NAMES[::-1]], ids=["owner-first", "witness-first"])
-def test_apt_upgrades_a_busy_cluster_of_the_last_release_node_by_node(packages, released, room, order):
+def with_apt(machine, packages):
+    return f"apt-get install --yes {put(machine, packages['totemd'])}"
+
+
+def with_make_install(machine, _):
+    """Install over the released files, as if they had come from `make install` too. Return the printed advice."""
+    machine.must("sh", "-c", "mv /opt/totem* /lab/bin && mount --bind /bin/false /usr/bin/dpkg-query")
+    was_owner = machine.run("systemctl", "is-active", "nginx.service")[0] == 0
+    (advice,) = re.findall("^  (.*)$", make_install(machine), re.MULTILINE)
+    # The released runner must not be the one that moves a service: it would leave parts behind.
+    assert not was_owner or machine.run("test", "-S", "/run/totemd-services/restart.sock")[0] == 0
+    return advice
+
+
+@pytest.mark.parametrize(
+    ("upgrade_command", "order"),
+    [(with_apt, NAMES), (with_apt, NAMES[::-1]), (with_make_install, NAMES)],
+    ids=["apt-owner-first", "apt-witness-first", "make-install"],
+)
+def test_a_busy_cluster_of_the_last_release_is_upgraded_node_by_node(packages, released, room, upgrade_command, order):
     servers, (old,) = NAMES[:2], released.glob("build/totemd_*.deb")
     units = {"nginx.service": Path("/lib/systemd/system/nginx.service").read_text(), "write.service": WRITER}
     for number, name in enumerate(NAMES, 1):
@@ -420,7 +449,7 @@ def test_apt_upgrades_a_busy_cluster_of_the_last_release_node_by_node(packages, 
         settle()
         move_s = outcome_of("hake", "totemctl service move web hake").outage_s
         for name in order:
-            upgrade = outcome_of(name, f"apt-get install --yes {put(room.node(name), packages['totemd'])}")
+            upgrade = outcome_of(name, upgrade_command(room.node(name), packages))
             print(f"longest gap: {upgrade.outage_s:.2f} s while {name} was upgraded, {move_s:.2f} s in a move")
             # On a busy host, answers can be late although none fails.
             assert not upgrade.disturbed or upgrade.outage_s <= move_s
