@@ -432,12 +432,12 @@ def test_a_busy_cluster_of_the_last_release_is_upgraded_node_by_node(packages, r
             room.wait_for_witness(name)
             room.wait(f"{name} writes", partial(acknowledged, name, now))
 
-    def outcome_of(name, command):
+    def requests_lost_by(name, command):
         began = time.monotonic()
         room.shell(name, command, timeout_s=100)
         settle()
         observer.wait_for_owner()
-        return observer.outcome(began)
+        return observer.failed_requests(began)
 
     with ExitStack() as stack:
         observer = Observer(stack, room, ("nginx.service", IPV4))
@@ -447,15 +447,15 @@ def test_a_busy_cluster_of_the_last_release_is_upgraded_node_by_node(packages, r
             room.shell(name, "systemctl start write")
         observer.start_requests()
         settle()
-        move_s = outcome_of("hake", "totemctl service move web hake").outage_s
+        # Count requests, which start at a fixed rate: on a busy host, gaps between answers exceed a move's anyway.
+        in_a_move = requests_lost_by("hake", "totemctl service move web hake")
         for name in order:
-            upgrade = outcome_of(name, upgrade_command(room.node(name), packages))
-            print(f"longest gap: {upgrade.outage_s:.2f} s while {name} was upgraded, {move_s:.2f} s in a move")
-            # On a busy host, answers can be late although none fails.
-            assert not upgrade.disturbed or upgrade.outage_s <= move_s
+            lost = requests_lost_by(name, upgrade_command(room.node(name), packages))
+            print(f"{lost} requests failed while {name} was upgraded, {in_a_move} in a move")
+            assert lost <= in_a_move
             assert __version__ in room.shell(name, "totemctl --version")
         assert room.shell("hake", "totemctl cluster nodes --versions").count(__version__) == len(servers)
-        outcome_of("ling", "totemctl service move web ling")
+        requests_lost_by("ling", "totemctl service move web ling")
         assert observer.owners() == {"ling"}
         assert not observer.outcome(since=0).overlap
     written = [file for name in servers for file in acknowledged(name)]

@@ -84,6 +84,11 @@ class Observer:
         """Return whether each address has answered a request after the time `since`."""
         return all(any(ok for _, ok in self._reports(address, since)) for address in self._addresses)
 
+    def failed_requests(self, since: float) -> int:
+        """Count the failures after `since`, including those of the requests that are still under way."""
+        time.sleep(2 * probes.REQUEST_TIMEOUT_S)
+        return sum(not ok for address in self._addresses for _, ok in self._reports(address, since))
+
     def outcome(self, since: float) -> Outcome:
         """Summarize the period from `since` until now."""
         now = time.monotonic()
