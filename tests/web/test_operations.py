@@ -89,8 +89,10 @@ def check(cluster, row, values, got, *, is_api):
         assert row.warning in "\n".join(got.warnings) if row.warning else not got.warnings, got
         effect = row.effect(cluster, values, got.result)
         assert effect, got
+    # The first rejection ends a change, so it varies which nodes give the same reason.
+    reasons = dict.fromkeys(re.sub("^(hake|ling): ", "", reason) for reason in str(got.error).split("; "))
     # Each scene may have its own node ids, versions and numbered names.
-    return effect, re.sub(r"\d+", "0", str([got.error, got.warnings]))
+    return effect, re.sub(r"\d+", "0", str([*reasons, got.warnings]))
 
 
 def test_every_operation_has_a_row_and_an_endpoint():
