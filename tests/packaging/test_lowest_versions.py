@@ -17,7 +17,10 @@ ROOT = Path(__file__).parents[2]
 pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.long]
 
 
-def test_tests_pass_with_the_oldest_libraries(tmp_path):
+@pytest.fixture(scope="module")
+def environment(tmp_path_factory):
+    """Return environment variables with which Python imports the oldest libraries."""
+    tmp_path = tmp_path_factory.mktemp("oldest")
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     wanted = [*project["optional-dependencies"]["web"], *project["dependencies"]]
     oldest = [re.sub(">=", "==", requirement) for requirement in wanted]
@@ -35,10 +38,22 @@ def test_tests_pass_with_the_oldest_libraries(tmp_path):
     seen = subprocess.run([sys.executable, "-c", versions], env=environment, capture_output=True, text=True, check=True)
     minimums = dict(requirement.split("==") for requirement in oldest)
     assert seen.stdout.split() == [minimums["hypercorn"] + ".0", minimums["cryptography"] + ".0.0"]
+    return environment
+
+
+# The slow tests of elections wait for failovers, and use no library that the other ones do not.
+@pytest.mark.parametrize(
+    "selection",
+    [
+        "not slow and test_client",
+        "not slow and not test_client",
+        "slow and test_client_programs",
+        "slow and not test_client_programs and not test_client_election",
+    ],
+)
+def test_tests_pass_with_the_oldest_libraries(environment, selection):
     # A missing library feature shows up in the first few examples.
-    options = ["-q", "-x", "-p", "no:cacheprovider", "--hypothesis-profile=quick"]
-    # The slow tests of elections wait for failovers, and use no library that the other ones do not.
-    options += ["-k", "not (slow and test_client_election)"]
+    options = ["-q", "-x", "-p", "no:cacheprovider", "--hypothesis-profile=quick", "-k", selection]
     command = [sys.executable, "-m", "pytest", *options, *markers.files_with("libraries")]
     done = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True, check=False, timeout=400)
     assert done.returncode == 0, done.stdout[-4000:] + done.stderr[-1000:]
