@@ -27,7 +27,7 @@ ROOT = Path(__file__).parents[2]
 TTL_S = 5
 RETRY_S = 2
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.long]
 
 
 @pytest.fixture(scope="module")
