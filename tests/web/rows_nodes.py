@@ -106,14 +106,17 @@ def has_moved(cluster, away_from):
     """A failover would take longer than the operation, so the service must have its new owner already."""
     with service_admin(cluster) as admin:
         view = admin.view()
-    return view.service("app").nodeid not in (None, away_from) and not view.snapshot.policy.drained
+    assert view.service("app").nodeid not in (None, away_from), view.service("app")
+    assert not view.snapshot.policy.drained
+    return True
 
 
 def removed(cluster, values, result):
     # A daemon that was stopped stays in the ring for a moment, without a name.
     names = [node.name for node in ask(cluster, "nodes") if node.name]
     wait_for("the removed node is gone", lambda: len(ask(cluster, "nodes")) == 2, 30)
-    return names == ["hake", "ling"] and result["secrets"] == ["/private/password"]
+    assert names == ["hake", "ling"]
+    return result["secrets"] == ["/private/password"]
 
 
 def stopped(index):

@@ -1,7 +1,9 @@
 """Moves the highly available services off a node that is about to stop or be removed."""
 
+import time
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager, suppress
+from typing import Final
 
 from totemd.admin.errors import CommandError
 from totemd.admin.replica_setup import REPLY_TIMEOUT_S
@@ -10,6 +12,10 @@ from totemd.client.errors import Refused, TotemdClientError
 from totemd.ha.admin import Admin
 from totemd.ha.status import View
 from totemd.ids import NodeId
+
+UNDRAIN_S: Final = 10.0
+"""How long to retry the end of a drain. The files are read-only while the ring re-forms without a removed node."""
+POLL_S: Final = 0.1
 
 
 def move_before_shutdown(session: Session, timeout_s: float) -> None:
@@ -48,7 +54,7 @@ def evacuated(session: Session, node: str | None, timeout_s: float, *, moves: bo
     with ExitStack() as drain:
         try:
             if moves:
-                view = _drain(session, admin, view, nodeid, timeout_s, drain)
+                view = _drain(session, admin, view, nodeid, timeout_s, drain, is_leaving=node is None)
         except Refused as error:
             if node is None:
                 raise CommandError(
@@ -79,19 +85,41 @@ def _inspect(session: Session) -> tuple[Admin, View] | None:
         return None
 
 
-def _drain(session: Session, admin: Admin, view: View, nodeid: NodeId, timeout_s: float, until: ExitStack) -> View:
+def _drain(
+    session: Session,
+    admin: Admin,
+    view: View,
+    nodeid: NodeId,
+    timeout_s: float,
+    until: ExitStack,
+    *,
+    is_leaving: bool = False,
+) -> View:
     """Drain a running node until `until` closes, and return the view after its services have moved."""
     if not (view.owned_by(nodeid) and view.ring.quorate and nodeid in view.present.values()):
         return view
     session.progress(f"moving the highly available services off {view.label(nodeid)}")
     draining = admin.drain(nodeid)
-    if draining.changed:
-        until.callback(_undrain, admin, nodeid)
+    if draining.changed and is_leaving:
+        # This works only if the node is still a member. Otherwise the drain no longer matters.
+        until.callback(_try_undrain, admin, nodeid)
+    elif draining.changed:
+        until.callback(_undrain, session, admin, nodeid)
     return admin.wait(draining, timeout_s)
 
 
-def _undrain(admin: Admin, nodeid: NodeId) -> None:
-    # After the local node has left, its daemon is gone and the drain no longer matters.
+def _undrain(session: Session, admin: Admin, nodeid: NodeId) -> None:
+    deadline = time.monotonic() + UNDRAIN_S
+    while not _try_undrain(admin, nodeid):
+        if time.monotonic() >= deadline:
+            session.warn(f"node {nodeid} may still be drained: run `totemctl node undrain {nodeid}`")
+            return
+        time.sleep(POLL_S)
+
+
+def _try_undrain(admin: Admin, nodeid: NodeId) -> bool:
     with suppress(TotemdClientError):
         if admin.view().ring.quorate:
             admin.undrain(nodeid)
+            return True
+    return False
