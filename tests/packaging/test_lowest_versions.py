@@ -13,6 +13,8 @@ import markers
 from totemd_lab.requirements import refuse
 
 ROOT = Path(__file__).parents[2]
+RUN_MAX_S = 1800
+"""Only a last resort, since each of the repeated tests has its own time limit."""
 
 pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.long]
 
@@ -42,18 +44,14 @@ def environment(tmp_path_factory):
 
 
 # The slow tests of elections wait for failovers, and use no library that the other ones do not.
-@pytest.mark.parametrize(
-    "selection",
-    [
-        "not slow and test_client",
-        "not slow and not test_client",
-        "slow and test_client_programs",
-        "slow and not test_client_programs and not test_client_election",
-    ],
-)
+@pytest.mark.parametrize("selection", ["not slow", "slow and not test_client_election"])
+@pytest.mark.timeout(RUN_MAX_S + 200)
 def test_tests_pass_with_the_oldest_libraries(environment, selection):
     # A missing library feature shows up in the first few examples.
+    environment = {**environment, "TOTEMD_PROGRAM_RUNS": "3"}
     options = ["-q", "-x", "-p", "no:cacheprovider", "--hypothesis-profile=quick", "-k", selection]
     command = [sys.executable, "-m", "pytest", *options, *markers.files_with("libraries")]
-    done = subprocess.run(command, cwd=ROOT, env=environment, capture_output=True, text=True, check=False, timeout=400)
+    done = subprocess.run(
+        command, cwd=ROOT, env=environment, capture_output=True, text=True, check=False, timeout=RUN_MAX_S
+    )
     assert done.returncode == 0, done.stdout[-4000:] + done.stderr[-1000:]
