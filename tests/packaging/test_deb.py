@@ -19,6 +19,7 @@ from totemd_lab.judges import clients
 from totemd_lab.judges.outages import Observer
 from totemd_lab.judges.probes import IPV4
 from totemd_lab.judges.writes import lost_writes, read_reports
+from totemd_lab.places import LabError
 from totemd_lab.released import THIRD_RELEASE, NoHistoryError, extract_source
 from totemd_lab.requirements import refuse, require
 from totemd_lab.waiting import wait_until
@@ -371,6 +372,37 @@ def test_make_install_names_all_units_to_restart_when_totemd_runs_as_corosync(ro
 
 
 @pytest.mark.usefixtures("packages")
+@pytest.mark.parametrize(("by_dpkg", "broken"), [(True, "list"), (True, "maintenance on"), (False, "maintenance on")])
+def test_an_upgrade_restarts_nothing_while_an_old_runner_cannot_be_replaced(packages, room, by_dpkg, broken):
+    machine = boot(room, 1, 0, {"idle.service": "[Service]\nExecStart=sleep infinity\n"}, "hake")
+    machine.add_fuse()
+    machine.must("apt-get", "install", "--yes", put(machine, packages["totemd"]))
+    room.create_cluster(["hake"], failure_timeout_s=5)
+    room.shell("hake", "totemctl files wait --no-mount && totemctl service add idle --unit idle.service")
+    # A runner of 0.2.0 is recognised by the lack of this socket.
+    machine.must("rm", "/run/totemd-services/restart.sock")
+    if not by_dpkg:
+        machine.must("sh", "-c", "mv /opt/totem* /lab/bin && mount --bind /bin/false /usr/bin/dpkg-query")
+    failing = f'#!/bin/sh\ncase "$*" in "service {broken}"*) exit 1 ;; esac\nexec /usr/bin/totemctl "$@"\n'
+    room.shell("hake", "cat >/lab/bin/totemctl && chmod +x /lab/bin/totemctl", failing)
+
+    def pids():
+        units = "idle", "totemd", "totemd-files", "totemd-services"
+        return {unit: machine.must("systemctl", "show", "--value", "--property=MainPID", unit) for unit in units}
+
+    before = pids()
+    with pytest.raises(LabError, match="cannot be replaced") as refusal:
+        machine.must("dpkg", "--install", put(machine, packages["newer"])) if by_dpkg else make_install(machine)
+    assert "systemctl restart totemd " not in str(refusal.value)
+    assert pids() == before
+    machine.must("ln", "-sf", "/usr/bin/totemctl", "/lab/bin/totemctl")
+    if by_dpkg:
+        room.shell("hake", re.findall("Then finish the upgrade: (.*)", str(refusal.value))[0], timeout_s=100)
+    else:
+        room.shell("hake", re.findall("^  (.*)$", make_install(machine), re.MULTILINE)[0])
+    assert [unit for unit, pid in pids().items() if pid == before[unit]] == ["idle"]
+
+
 def test_a_build_without_a_package_index_fails_clearly(tmp_path: Path) -> None:
     done = build(OUTPUT=str(tmp_path), PIP_NO_INDEX="1", PIP_FIND_LINKS=str(tmp_path))
     assert done.returncode == 1
