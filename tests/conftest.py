@@ -3,7 +3,7 @@
 import gc
 import os
 import sys
-from collections.abc import Iterator
+from collections.abc import Generator, Iterator
 from pathlib import Path
 from typing import Any
 
@@ -102,11 +102,13 @@ def pytest_collection_finish() -> None:
     gc.freeze()
 
 
-@pytest.hookimpl(tryfirst=True)
-def pytest_runtest_protocol(item: pytest.Item) -> None:
-    """This hook runs before the test's fixtures, which also start daemons."""
+@pytest.hookimpl(wrapper=True, tryfirst=True)
+def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object]:
+    """This hook runs before the test's time limit starts, and before its fixtures, which also start daemons."""
     lanes.set_priority(item)
     fork_server.enabled = item.get_closest_marker("forked") is not None
+    with lanes.admission(item):
+        return (yield)
 
 
 @pytest.hookimpl(tryfirst=True)

@@ -1,5 +1,6 @@
 """Markers select the suite of a test, and schedule tests with daemons and CPU-bound tests in parallel."""
 
+import threading
 from types import SimpleNamespace
 
 import pytest
@@ -43,8 +44,27 @@ def test_a_fifth_worker_installs_and_computes_but_takes_no_daemon_tests(file):
 
 
 def test_daemon_tests_run_first_then_long_tests(file):
-    files = [file(), file("long"), file("realtime"), file("root", "long"), file("root", "first")]
+    files = [file(), file("long"), file("root", "alone"), file("realtime"), file("root", "long"), file("root", "first")]
     assert sorted(files, key=lambda path: lanes.turn(item(path))) == files[::-1]
+
+
+@pytest.mark.parametrize("running", ["realtime", "alone"])
+@pytest.mark.parametrize("waiting", ["realtime", "alone"])
+def test_a_test_that_runs_alone_excludes_all_others(file, tmp_path, monkeypatch, running, waiting):
+    def admission(marker, worker):
+        config = SimpleNamespace(option=SimpleNamespace(basetemp=tmp_path / worker))
+        return lanes.admission(SimpleNamespace(path=file(marker), config=config))
+
+    def run():
+        with admission(waiting, "gw1"):
+            admitted.set()
+
+    monkeypatch.setenv("PYTEST_XDIST_WORKER", "gw0")
+    admitted, may_share = threading.Event(), "alone" not in (running, waiting)
+    with admission(running, "gw0"):
+        threading.Thread(target=run, daemon=True).start()
+        assert admitted.wait(30 if may_share else 0.2) == may_share
+    assert admitted.wait(30)
 
 
 @pytest.mark.parametrize("needs", [{"root": True}, {"fixtures": tuple(lanes.LABS)}])

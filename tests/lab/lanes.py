@@ -2,11 +2,14 @@
 
 Tests with daemons run in real time and mostly wait; most workers take those. The last worker takes the tests that only
 compute, at the lowest priority, so that daemons do not wait for it. With five or more workers, another one takes the
-tests that build and install software, one at a time and at a priority in between.
+tests that build and install software, one at a time and at a priority in between. A file marked `alone` comes
+last, and waits until no other test runs.
 """
 
+import fcntl
 import os
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
+from contextlib import contextmanager
 from enum import Enum
 from pathlib import Path
 from typing import Any, Final
@@ -45,13 +48,30 @@ def lane_of(file: str | Path) -> Lane:
     return Lane.DAEMONS if markers.is_realtime(marked) else Lane.COMPUTING
 
 
-def turn(item: pytest.Item) -> tuple[bool, bool, bool]:
+def turn(item: pytest.Item) -> tuple[bool, ...]:
     """Return the test's sort key. Raises UsageError if the test starts daemons but its file does not say so."""
     marked = markers.of_file(item.path)
     starts_daemons = item.get_closest_marker("root") or not LABS.isdisjoint(getattr(item, "fixturenames", ()))
     if starts_daemons and not markers.is_realtime(marked):
         raise pytest.UsageError(f"{item.nodeid} starts daemons: add pytest.mark.realtime to its file's pytestmark")
-    return not markers.is_realtime(marked), "first" not in marked, marked.isdisjoint({"long", "installs"})
+    is_short = marked.isdisjoint({"long", "installs"})
+    return not markers.is_realtime(marked), "alone" in marked, "first" not in marked, is_short
+
+
+@contextmanager
+def admission(item: pytest.Item) -> Iterator[None]:
+    """Keep a test that is marked `alone` apart from the tests of the other workers."""
+    if not is_worker():
+        yield
+        return
+    run = os.open(Path(item.config.option.basetemp).parent, os.O_RDONLY)
+    try:
+        fcntl.flock(run, fcntl.LOCK_EX if "alone" in markers.of_file(item.path) else fcntl.LOCK_SH)
+        yield
+    finally:
+        # Closing is not enough: a process that the test has forked may still have the descriptor.
+        fcntl.flock(run, fcntl.LOCK_UN)
+        os.close(run)
 
 
 def set_priority(item: pytest.Item) -> None:

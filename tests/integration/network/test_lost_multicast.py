@@ -13,7 +13,8 @@ from totemd_lab import faults, native
 from totemd_lab.configuration import RingSettings
 from totemd_lab.waiting import wait_until
 
-pytestmark = [pytest.mark.root, pytest.mark.slow, pytest.mark.forked]
+# 16 daemons and their stores keep more than one CPU busy, and need both for a change of membership.
+pytestmark = [pytest.mark.root, pytest.mark.slow, pytest.mark.forked, pytest.mark.alone]
 
 FAILURE_TIMEOUT_S = float(os.environ.get("TOTEMD_FAILURE_TIMEOUT_S", "1"))
 """Raise this on a busy machine, where 16 daemons and 16 stores cannot keep to one second."""
