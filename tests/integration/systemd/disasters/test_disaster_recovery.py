@@ -63,6 +63,9 @@ def roll_back_all(site):
         with faults.paused(site.node(name)):
             disks[name] = site.copy_disk(name)
         time.sleep(4)
+    if site.witness:
+        # It notices a rollback only after it has heard of a later write, which takes up to about 7 s.
+        time.sleep(10)
     for name in site.members:
         site.shell(name, "systemctl stop writer")
     for name, disk in disks.items():
