@@ -4,13 +4,14 @@ import socket
 import ssl
 import time
 from collections.abc import Callable, Iterable, Sequence
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from datetime import UTC, datetime
+from functools import partial
 from typing import Final
 
 from cryptography import x509
 
+from totemd.admin.background import BackgroundCall
 from totemd.admin.errors import CommandError
 from totemd.admin.operation import Declaration, Timeout, operation
 from totemd.admin.session import Session
@@ -315,8 +316,8 @@ def _wait_for(
             state = _probe(node.address, port, context)
         return NodeAccess(node.name or str(node.nodeid), link_to(host, port), state)
 
-    with ThreadPoolExecutor(len(nodes) or 1) as threads:
-        return tuple(threads.map(follow, nodes))
+    calls = [BackgroundCall(partial(follow, node)) for node in nodes]
+    return tuple(call.result() for call in calls)
 
 
 def _probe(address: str, port: int, context: ssl.SSLContext) -> str:

@@ -2,11 +2,12 @@
 
 import time
 from collections.abc import Callable, Iterator
-from concurrent.futures import ThreadPoolExecutor, wait
 from contextlib import contextmanager, suppress
 from dataclasses import fields
+from functools import partial
 from typing import Annotated, Final, TypeAlias, TypeVar
 
+from totemd.admin.background import BackgroundCall
 from totemd.admin.errors import CommandError
 from totemd.admin.operation import Field
 from totemd.admin.session import Session
@@ -172,14 +173,12 @@ def _decide(session: Session, request: requests.Request[ChangeOutcome]) -> Chang
     """Return the reply to `request`, and report meanwhile which nodes have prepared the change."""
     names, last = names_of(session.daemon.nodes()), ""
     # If this thread is interrupted, closing the session ends the other one.
-    pool = ThreadPoolExecutor(1)
-    reply = pool.submit(session.daemon.call, request, timeout_s=DECISION_TIMEOUT_S)
-    pool.shutdown(wait=False)
+    reply = BackgroundCall(partial(session.daemon.call, request, timeout_s=DECISION_TIMEOUT_S))
     with suppress(TotemdClientError), session.connect() as observer:
-        while not reply.done():
+        while not reply.is_done:
             if (pending := observer.config_show().pending) and (line := _progress_line(pending, names)) != last:
                 session.progress(last := line)
-            wait([reply], POLL_S)
+            reply.wait(POLL_S)
     return reply.result()
 
 

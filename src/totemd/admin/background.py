@@ -1,0 +1,46 @@
+"""Runs a call in another thread, such that Ctrl-C may interrupt the caller at any point.
+
+A KeyboardInterrupt inside `threading` or `concurrent.futures` can leave one of their locks in the wrong state. The
+command then ends with a traceback, or hangs at exit. `SimpleQueue` and `_thread` are written in C, and are safe.
+"""
+
+from _thread import start_new_thread
+from collections.abc import Callable
+from contextlib import suppress
+from queue import Empty, SimpleQueue
+from typing import Generic, TypeVar
+
+T = TypeVar("T")
+
+
+class BackgroundCall(Generic[T]):
+    """A call that starts at once. The process does not wait for it at exit."""
+
+    _value: T
+
+    def __init__(self, call: Callable[[], T]) -> None:
+        self.is_done = False
+        self._error: BaseException | None = None
+        self._ended: SimpleQueue[None] = SimpleQueue()
+        start_new_thread(self._run, (call,))
+
+    def _run(self, call: Callable[[], T]) -> None:
+        try:
+            self._value = call()
+        except BaseException as error:
+            self._error = error
+        self.is_done = True
+        self._ended.put(None)
+
+    def wait(self, timeout_s: float | None = None) -> None:
+        """Block until the call has ended, or the time is up."""
+        if not self.is_done:
+            with suppress(Empty):
+                self._ended.get(timeout=timeout_s)
+
+    def result(self) -> T:
+        """Wait for the call, and return its value or raise its exception."""
+        self.wait()
+        if self._error is not None:
+            raise self._error
+        return self._value
