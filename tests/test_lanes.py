@@ -50,16 +50,15 @@ def test_daemon_tests_run_first_then_long_tests(file):
 
 @pytest.mark.parametrize("running", ["realtime", "alone"])
 @pytest.mark.parametrize("waiting", ["realtime", "alone"])
-def test_a_test_that_runs_alone_excludes_all_others(file, tmp_path, monkeypatch, running, waiting):
+def test_a_test_that_runs_alone_excludes_all_others(file, tmp_path, running, waiting):
     def admission(marker, worker):
-        config = SimpleNamespace(option=SimpleNamespace(basetemp=tmp_path / worker))
+        config = SimpleNamespace(workerinput={}, option=SimpleNamespace(basetemp=tmp_path / worker))
         return lanes.admission(SimpleNamespace(path=file(marker), config=config))
 
     def run():
         with admission(waiting, "gw1"):
             admitted.set()
 
-    monkeypatch.setenv("PYTEST_XDIST_WORKER", "gw0")
     admitted, may_share = threading.Event(), "alone" not in (running, waiting)
     with admission(running, "gw0"):
         threading.Thread(target=run, daemon=True).start()

@@ -61,7 +61,8 @@ def turn(item: pytest.Item) -> tuple[bool, ...]:
 @contextmanager
 def admission(item: pytest.Item) -> Iterator[None]:
     """Keep a test that is marked `alone` apart from the tests of the other workers."""
-    if not is_worker():
+    # Not `is_worker`: a pytest that a test starts inherits the worker's environment.
+    if not hasattr(item.config, "workerinput"):
         yield
         return
     run = os.open(Path(item.config.option.basetemp).parent, os.O_RDONLY)
