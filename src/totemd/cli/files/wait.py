@@ -1,14 +1,14 @@
 """`totemctl files wait`: block until the shared files are mounted and this node's replica has caught up."""
 
 import os
-import threading
 import time
 from argparse import Namespace
+from functools import partial
 from math import inf
 from pathlib import Path
-from queue import Empty, SimpleQueue
 from typing import Final
 
+from totemd.admin.background import BackgroundCall
 from totemd.client import open_files
 from totemd.client.errors import CannotConnect, ConnectionLost, Refused, Undecided
 from totemd.files.mount.mountpoint import FILES, mounted_source
@@ -72,21 +72,14 @@ def _caught_up(socket: str | None, answer_s: float) -> int:
 def _check_mount(directory: Path, answer_s: float) -> None:
     if mounted_source(directory) != FILES:
         raise _NotReady(f"the shared files are not mounted at {directory} (see --mount and --no-mount)")
-    answers = SimpleQueue[str]()
-
-    def ask() -> None:
-        try:
-            os.statvfs(directory)
-        except OSError as error:
-            answers.put(error.strerror or str(error))
-        else:
-            answers.put("")
-
     # A system call on a stalled mount has no timeout.
-    threading.Thread(target=ask, daemon=True).start()
-    try:
-        problem = answers.get(timeout=answer_s)
-    except Empty:
-        problem = "no answer"
-    if problem:
-        raise _NotReady(f"the mount at {directory} does not work: {problem}")
+    call = BackgroundCall(partial(os.statvfs, directory))
+    call.wait(answer_s)
+    problem = "no answer"
+    if call.is_done:
+        try:
+            call.result()
+            return
+        except OSError as error:
+            problem = error.strerror or str(error)
+    raise _NotReady(f"the mount at {directory} does not work: {problem}")
