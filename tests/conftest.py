@@ -64,7 +64,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
 def pytest_configure(config: pytest.Config) -> None:
     if count := config.getoption("--file-times"):
         config.pluginmanager.register(FileTimes(count))
-    if config.getoption("--failures-at-once") and not hasattr(config, "workerinput"):
+    if config.getoption("--failures-at-once") and not lanes.is_worker(config):
         config.pluginmanager.register(FailuresAtOnce(config))
     if config.getoption("--quick"):
         settings.load_profile("quick")
@@ -93,7 +93,7 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         config.hook.pytest_deselected(items=left_out)
         gone = set(left_out)
         items[:] = [item for item in items if item not in gone]
-    if lanes.is_worker():
+    if lanes.is_worker(config):
         items.sort(key=lanes.turn)
 
 

@@ -35,9 +35,10 @@ LABS: Final = frozenset({"make_lab", "make_loopback"})
 PRIORITY: Final = os.getpriority(os.PRIO_PROCESS, 0)
 
 
-def is_worker() -> bool:
+def is_worker(config: pytest.Config) -> bool:
     """Return whether this process is a pytest-xdist worker."""
-    return "PYTEST_XDIST_WORKER" in os.environ
+    # Not by the environment, which a pytest that a test starts inherits.
+    return hasattr(config, "workerinput")
 
 
 def lane_of(file: str | Path) -> Lane:
@@ -61,8 +62,7 @@ def turn(item: pytest.Item) -> tuple[bool, ...]:
 @contextmanager
 def admission(item: pytest.Item) -> Iterator[None]:
     """Keep a test that is marked `alone` apart from the tests of the other workers."""
-    # Not `is_worker`: a pytest that a test starts inherits the worker's environment.
-    if not hasattr(item.config, "workerinput"):
+    if not is_worker(item.config):
         yield
         return
     run = os.open(Path(item.config.option.basetemp).parent, os.O_RDONLY)
@@ -80,7 +80,7 @@ def set_priority(item: pytest.Item) -> None:
 
     Done only as root, because other users could not raise the priority again.
     """
-    if is_worker() and os.geteuid() == 0:
+    if is_worker(item.config) and os.geteuid() == 0:
         os.setpriority(os.PRIO_PROCESS, 0, min(19, PRIORITY + lane_of(item.path).value))
 
 
