@@ -155,6 +155,11 @@ def put(machine: BootedNode, package: Path) -> str:
     return f"/lab/out/{package.name}"
 
 
+def hide_the_package(machine: BootedNode) -> None:
+    """Let `make install` work on a host that has the package."""
+    machine.must("sh", "-c", "mv /opt/totem* /lab/bin && mount --bind /bin/false /usr/bin/dpkg-query")
+
+
 def make_install(machine: BootedNode) -> str:
     (machine.out / "python").write_text(PYTHON_WITHOUT_PIP)
     (machine.out / "python").chmod(0o755)
@@ -371,7 +376,6 @@ def test_make_install_names_all_units_to_restart_when_totemd_runs_as_corosync(ro
     assert re.findall("systemctl restart (.*)", make_install(machine)) == ["corosync", "totemd-files"]
 
 
-@pytest.mark.usefixtures("packages")
 @pytest.mark.parametrize(("by_dpkg", "broken"), [(True, "list"), (True, "maintenance on"), (False, "maintenance on")])
 def test_an_upgrade_restarts_nothing_while_an_old_runner_cannot_be_replaced(packages, room, by_dpkg, broken):
     machine = boot(room, 1, 0, {"idle.service": "[Service]\nExecStart=sleep infinity\n"}, "hake")
@@ -382,7 +386,7 @@ def test_an_upgrade_restarts_nothing_while_an_old_runner_cannot_be_replaced(pack
     # A runner of 0.2.0 is recognised by the lack of this socket.
     machine.must("rm", "/run/totemd-services/restart.sock")
     if not by_dpkg:
-        machine.must("sh", "-c", "mv /opt/totem* /lab/bin && mount --bind /bin/false /usr/bin/dpkg-query")
+        hide_the_package(machine)
     failing = f'#!/bin/sh\ncase "$*" in "service {broken}"*) exit 1 ;; esac\nexec /usr/bin/totemctl "$@"\n'
     room.shell("hake", "cat >/lab/bin/totemctl && chmod +x /lab/bin/totemctl", failing)
 
@@ -403,6 +407,7 @@ def test_an_upgrade_restarts_nothing_while_an_old_runner_cannot_be_replaced(pack
     assert [unit for unit, pid in pids().items() if pid == before[unit]] == ["idle"]
 
 
+@pytest.mark.usefixtures("packages")
 def test_a_build_without_a_package_index_fails_clearly(tmp_path: Path) -> None:
     done = build(OUTPUT=str(tmp_path), PIP_NO_INDEX="1", PIP_FIND_LINKS=str(tmp_path))
     assert done.returncode == 1
@@ -429,7 +434,7 @@ def with_apt(machine, packages):
 
 def with_make_install(machine, _):
     """Install over the released files, as if they had come from `make install` too. Return the printed advice."""
-    machine.must("sh", "-c", "mv /opt/totem* /lab/bin && mount --bind /bin/false /usr/bin/dpkg-query")
+    hide_the_package(machine)
     was_owner = machine.run("systemctl", "is-active", "nginx.service")[0] == 0
     (advice,) = re.findall("^  (.*)$", make_install(machine), re.MULTILINE)
     # The released runner must not be the one that moves a service: it would leave parts behind.
