@@ -29,7 +29,8 @@ def check_crash(lab: NamespaceCluster, victim: int, ask: Callable[[], int] = lam
     lab.node(victim).kill()
     others = lab.running()
     lab.wait_formed(others, SOON_S)
-    for node in others:
+    # Unicasts go out in the nodelist's order. A later recipient may hear of the crash from the first one instead.
+    for node in others if lab.settings.transport == "udp" else others[:1]:
         if isinstance(node, TotemdNode):
             assert f"crashed: {victim}" in node.log_text(), lab.describe()
     assert ask() == answer

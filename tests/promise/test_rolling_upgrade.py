@@ -128,7 +128,8 @@ def test_a_ring_is_upgraded_and_downgraded_node_by_node(
         change_votes(lab)
         edit_and_reload(lab, 1000 + node.nodeid)
     restart(lab, replicas, second, released)
-    check_last_will(lab, third, second)
+    # Unicasts go out in the nodelist's order. A later recipient may hear of the crash from an earlier one instead.
+    check_last_will(lab, first, second)
     wait_writable(list(replicas.values()))
     for node in (first, third):
         restart(lab, replicas, node, released)
