@@ -89,6 +89,14 @@ def test_mixed_ring_forms_and_orders_with(make_lab: LabMaker, libcpg_program: Pa
     check_corosync_is_content(lab)
 
 
+def received_leave(survivor: NamespaceNode, leaver: NamespaceNode) -> bool:
+    """Return whether the survivor's log shows that the leave message itself has arrived."""
+    text, nodeid = survivor.log_text(), leaver.nodeid
+    if isinstance(survivor, TotemdNode):
+        return f"left with a goodbye: {nodeid}" in text
+    return f"Members left: {nodeid}" in text and f"Failed to receive the leave message. failed: {nodeid}" not in text
+
+
 @pytest.mark.parametrize("transport", ["udp", "udpu"])
 @again_when_a_real_node_aborts
 def test_members_leave_crash_and_return(make_lab: LabMaker, libcpg_program: Path, transport: str) -> None:
@@ -100,8 +108,9 @@ def test_members_leave_crash_and_return(make_lab: LabMaker, libcpg_program: Path
         assert node.stop() == 0, lab.describe()
         lab.wait_formed()
         # No token timeout is needed. A node that first learns of the leave from a peer may not log it.
-        logs = [other.log_text() for other in lab.of_kind("T") if other.running()]
-        seen = any(f"left with a goodbye: {node.nodeid}" in text for text in logs)
+        # The first recipient of a unicast leave can be a corosync node.
+        first, *_ = others = lab.running()
+        seen = any(received_leave(other, node) for other in others if other is first or isinstance(other, TotemdNode))
         assert seen, f"{node!r} was not seen leaving\n{lab.describe()}"
         lab.start([node])
         lab.wait_formed()
