@@ -84,6 +84,16 @@ def test_a_reused_lock_is_renewed_and_is_not_held_in_between(any_store, files):
     assert tokens[0] < tokens[1]
 
 
+def test_a_client_stays_with_its_store_when_the_environment_changes(lonely, files, tmp_path, monkeypatch):
+    """Two stores can issue the same token, so a release that went astray would free another holder's lock."""
+    with LonelyFiles(tmp_path / "other") as other, open_files(other.socket) as neighbour, neighbour.lock("web"):
+        monkeypatch.setenv(requests.SOCKET_VARIABLE, str(other.socket))
+        with files.lock("web", wait_s=0):
+            files.put("/mine", b"")
+        assert [lock.name for lock in neighbour.locks()] == ["web"]
+        assert not neighbour.list()
+
+
 @pytest.mark.parametrize("name", [None, "", 7])
 def test_a_lock_needs_a_name(files, name):
     with pytest.raises(NotApplied, match="name"), files.lock(name):
