@@ -176,7 +176,16 @@ def test_a_node_with_its_own_options_keeps_its_self_signed_certificate(site):
     site.totemctl("web", "enable", f"--port={site.port}", "--timeout=0")
     trusted(site, 0)
     assert site.ask(0, "/", host="old.example.org", ca=own)[0] == 200
-    assert "--listen" in site.totemctl("web", "disable")["warnings"][0]
+    assert "--listen" in site.totemctl("web", "disable", "--timeout=1")["warnings"][0]
+
+
+def test_disable_waits_for_a_node_with_its_own_certificate(site, tmp_path):
+    issue(tmp_path, "root")
+    issue(tmp_path, "own", "root", host="hake.example.org")
+    site.serve(0, f"--port={site.port}", f"--certificate={tmp_path}/own.crt", f"--key={tmp_path}/own.key")
+    wait_for("the port is open", lambda: site.ask(1, "/", "--insecure")[0] == 200, 30)
+    assert not site.totemctl("web", "disable").get("warnings")
+    assert site.ask(1, "/", "--insecure")[0] == 0
 
 
 def test_a_restore_to_an_earlier_time_keeps_the_new_authority(site):

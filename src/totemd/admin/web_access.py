@@ -204,7 +204,7 @@ def disable_remote_access(session: Session, timeout_s: Timeout = 30.0) -> LocalA
     _change(session, [{"do": "remove", "path": path, "whole": True} for path in (SETTINGS, SESSIONS) if path in files])
     session.progress("waiting for the nodes to close the port")
     pem = files[AUTHORITY].data if AUTHORITY in files else None
-    found = _wait_for(session.daemon.nodes(), port, pem or b"", timeout_s, lambda state: state != "ready")
+    found = _wait_for(session.daemon.nodes(), port, pem or b"", timeout_s, lambda state: state == "closed")
     for node in found if timeout_s else ():
         if node.state == "absent":
             session.warn(f"{node.name} is absent, and may be reachable until it rejoins")
