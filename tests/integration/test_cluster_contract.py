@@ -92,7 +92,7 @@ def test_node_faults(cluster):
             assert cluster.running() == (cluster.nodes if name == "paused" else others)
         wait_whole(cluster)
         assert [member["nodeid"] for member in victim.json("status")["members"]] == [1, 2, 3]
-        assert "formed: members 1, 2, 3" in victim.log_text()
+        victim.wait_logged("formed: members 1, 2, 3")
     with pytest.raises(AssertionError, match="no-such-command"):
         victim.ctl("no-such-command")
 

@@ -32,7 +32,7 @@ def check_crash(lab: NamespaceCluster, victim: int, ask: Callable[[], int] = lam
     # Unicasts go out in the nodelist's order. A later recipient may hear of the crash from the first one instead.
     for node in others if lab.settings.transport == "udp" else others[:1]:
         if isinstance(node, TotemdNode):
-            assert f"crashed: {victim}" in node.log_text(), lab.describe()
+            node.wait_logged(f"crashed: {victim}")
     assert ask() == answer
     lab.start([lab.node(victim)])
     lab.wait_formed(timeout_s=SOON_S)
@@ -51,13 +51,13 @@ def test_as_process_1_of_a_container(make_lab: LabMaker, monkeypatch: pytest.Mon
     os.kill(child_of(child_of(contained.pid)), signal.SIGKILL)
     assert contained.wait_end(SOON_S) == 128 + signal.SIGKILL
     lab.wait_formed([lab.node(1), lab.node(3)], SOON_S)
-    assert "; crashed: 2" in lab.node(1).log_text()
+    lab.node(1).wait_logged("; crashed: 2")
     lab.start([contained])
     lab.wait_formed(timeout_s=SOON_S)
     os.kill(child_of(contained.pid), signal.SIGTERM)
     assert contained.wait_end(SOON_S) == 0
     lab.wait_formed([lab.node(1), lab.node(3)], SOON_S)
-    assert "; left with a goodbye: 2" in lab.node(1).log_text()
+    lab.node(1).wait_logged("; left with a goodbye: 2")
 
 
 @pytest.mark.root
@@ -73,13 +73,12 @@ def test_a_clean_stop_is_not_a_crash_and_leaves_no_process(make_lab: LabMaker) -
     second.ctl("shutdown")
     assert second.wait_end(SOON_S) == 0
     lab.wait_formed(timeout_s=SOON_S)
+    first.wait_logged("; left with a goodbye: 2")
+    first.wait_logged("; left with a goodbye: 3")
     first.kill()
     assert wait_until(lambda: not any(Path(f"/proc/{pid}").exists() for pid in keepers), SOON_S)
-    text = first.log_text()
-    assert "crashed" not in text
+    assert "crashed" not in first.log_text()
     assert "ended without leaving" not in second.log_text() + third.log_text()
-    assert "; left with a goodbye: 2" in text
-    assert "; left with a goodbye: 3" in text
 
 
 @pytest.mark.root

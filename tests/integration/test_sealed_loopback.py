@@ -74,14 +74,14 @@ def test_an_encryption_mismatch_is_logged_in_one_line(make_loopback: LoopbackMak
     before = lab.wait_formed(ring)
     lab.start([other_key])
     assert lab.wait_formed([other_key]).members == (3,)
-    assert wait_until(lambda: "cannot join a ring" in other_key.log_text(), 15)
+    other_key.wait_logged("cannot join a ring")
     (line,) = [line for line in other_key.log_text().splitlines() if "cannot join a ring" in line]
     assert "datagrams used a key that this node does not have" in line
     assert str(tmp_path / "other") in line
     assert sealing(other_key)["unknown key"] > 0
     lab.start([no_seal])
     assert lab.wait_formed([no_seal]).members == (4,)
-    assert wait_until(lambda: "encrypted, but this node has encryption off" in no_seal.log_text(), 10)
+    no_seal.wait_logged("encrypted, but this node has encryption off")
     assert wait_until(lambda: sealing(other_key).get("not sealed", 0) > 0, 10)
     assert lab.wait_formed(ring) == before
 
@@ -91,6 +91,7 @@ def test_only_an_unencrypted_ring_logs_a_warning_once(make_loopback: LoopbackMak
         lab = make_loopback(1, chosen)
         lab.start()
         lab.wait_formed()
+        lab.node(1).wait_logged(" formed: ")
         assert lab.node(1).log_text().count("this ring is unencrypted") == count
 
 
@@ -119,7 +120,7 @@ def test_a_key_that_others_can_read_is_warned_of(make_loopback: LoopbackMaker, t
     (tmp_path / "key").chmod(0o644)
     lab.start()
     lab.wait_formed()
-    assert f"chmod 600 {tmp_path / 'key'}" in lab.node(1).log_text()
+    lab.node(1).wait_logged(f"chmod 600 {tmp_path / 'key'}")
 
 
 REMOVED = "removed {\n node {\n nodeid: 3\n name: n3\n version: 7\n }\n}\n"
@@ -140,7 +141,7 @@ def test_an_unlisted_node_learns_why_and_has_no_effect(
     lab.start(others)
     before = lab.wait_formed(others)
     lab.start([stranger])
-    assert wait_until(lambda: f"refuses this node ({word})" in stranger.log_text(), 10), stranger.log_text()
+    stranger.wait_logged(f"refuses this node ({word})")
     assert lab.wait_formed([stranger]).members == (3,)
     with connect(others[0]) as one, one.join("g") as here, connect(others[1]) as two, two.join("g") as there:
         wait_members(here, 2)
@@ -148,8 +149,8 @@ def test_an_unlisted_node_learns_why_and_has_no_effect(
         assert [message.data for message in deliveries(here, 1, 5.0)] == [b"still here"]
     assert lab.wait_formed(others) == before
     for node in others:
-        (line,) = [line for line in node.log_text().splitlines() if "is refused" in line]
-        assert f"node 3 (n3) is refused ({word})" in line
+        node.wait_logged(f"node 3 (n3) is refused ({word})")
+        assert node.log_text().count("is refused") == 1
         assert sealing(node)[f"refused: {word}"] >= 1
 
 
@@ -162,4 +163,4 @@ def test_a_removed_node_is_ignored(make_loopback: LoopbackMaker, tmp_path: Path)
         os.kill(node.pid, signal.SIGHUP)
     assert lab.wait_formed(lab.nodes[:2]).quorate
     assert lab.wait_formed([lab.node(3)]).members == (3,)
-    assert wait_until(lambda: "refuses this node (unlisted)" in lab.node(3).log_text(), 10)
+    lab.node(3).wait_logged("refuses this node (unlisted)")

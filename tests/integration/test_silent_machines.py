@@ -45,7 +45,7 @@ def test_a_powered_off_host_is_evicted(make_lab: LabMaker, tmp_path: Path, trans
     lab.plug(victim, up=False)
     victim.kill()
     lab.wait_formed([lab.node(1), lab.node(3)], SOON_S)
-    assert "no longer answers: 2" in lab.node(1).log_text()
+    lab.node(1).wait_logged("no longer answers: 2")
 
 
 def test_host_failure_is_detected_over_ipv6(make_lab: LabMaker) -> None:
@@ -66,7 +66,7 @@ def test_an_isolated_node_loses_quorum_and_rejoins(make_lab: LabMaker) -> None:
     time.sleep(LEARNT_S)
     with faults.unplugged(lab, lab.node(1)):
         lab.wait_formed([lab.node(2), lab.node(3)], SOON_S)
-        assert "quorum lost: too few members confirmed" in lab.node(1).log_text()
+        lab.node(1).wait_logged("quorum lost: too few members confirmed")
     lab.wait_formed(timeout_s=SOON_S)
 
 
@@ -80,7 +80,7 @@ def test_a_stalled_daemon_is_waited_for(make_lab: LabMaker) -> None:
     time.sleep(1)
     lab.wait_formed(timeout_s=SOON_S)
     for node in lab.nodes:
-        assert node.log_text().count(" formed: members 1, 2, 3") == 1
+        node.wait_logged(" formed: members 1, 2, 3", times=1)
         assert "no longer answers" not in node.log_text()
 
 

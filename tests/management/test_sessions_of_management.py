@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from totemd_lab.loopback import managed_cluster, retry_until
+from totemd_lab.loopback import managed_cluster
 
 pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.long, pytest.mark.forked]
 
@@ -13,9 +13,9 @@ def test_a_hook_begins_a_new_session_and_the_cluster_goes_on(tmp_path: Path) -> 
     with managed_cluster(tmp_path, 3, token_ms=2000) as cluster:
         first, second, _ = cluster.nodes
         admitted = "node 1 (hake) is admitted"
-        assert second.log_text(whole=True).count(admitted) == 1
+        second.wait_logged(admitted, times=1)
         first.ctl("cluster", "renew-session")
-        retry_until("the new session to be admitted", lambda: second.log_text(whole=True).count(admitted) == 2)
+        second.wait_logged(admitted, times=2)
         cluster.wait_quorate()
         with (
             first.client() as sender,

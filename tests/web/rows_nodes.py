@@ -11,7 +11,7 @@ from totemd.client import blocking, open_files
 from totemd.client.errors import Refused
 from totemd.ha.admin import Admin, Proposal
 from totemd_lab.loopback import settled, ticket
-from totemd_lab.waiting import wait_for
+from totemd_lab.waiting import wait_for, wait_until
 
 _numbers = itertools.count(10)
 
@@ -210,7 +210,7 @@ ROWS = (
     Row("shut_down", "admin", "node shutdown", "POST /shutdown", None, service_on(0, only=True),
         refusal=(1, 409, "cannot shut down before its services have moved"), slow=True),
     Row("pause", "operator", "node pause 1", "POST /pause", {"seconds": 1},
-        effect=lambda cluster, *_: cluster.nodes[1].logged("pause")),
+        effect=lambda cluster, *_: wait_until(lambda: cluster.nodes[1].logged("pause"), 20)),
     Row("reload", "operator", "reload", "POST /reload",
         effect=lambda cluster, values, result: not result["refused"] and result["silent"] == []),
     Row("create_token", "admin", "token create {unused} --role operator", "POST /tokens",

@@ -28,7 +28,7 @@ def check_corosync_is_content(lab: NamespaceCluster) -> None:
     """Check that the corosync nodes have synchronized and logged no complaints."""
     for node in lab.of_kind("C"):
         if node.running():
-            assert SYNCHRONIZED in node.log_text(), lab.describe()
+            node.wait_logged(SYNCHRONIZED)
         complaints = [line for line in node.log_text(whole=True).splitlines() if COMPLAINT.search(line)]
         assert not complaints, complaints
 
@@ -97,6 +97,13 @@ def received_leave(survivor: NamespaceNode, leaver: NamespaceNode) -> bool:
     return f"Members left: {nodeid}" in text and f"Failed to receive the leave message. failed: {nodeid}" not in text
 
 
+def was_seen_leaving(lab: NamespaceCluster, leaver: NamespaceNode) -> bool:
+    # A node that learns of the leave from a peer may not log it, and the first recipient can be a corosync node.
+    first, *others = lab.running()
+    witnesses = [first, *(other for other in others if isinstance(other, TotemdNode))]
+    return wait_until(lambda: any(received_leave(witness, leaver) for witness in witnesses), 10)
+
+
 @pytest.mark.parametrize("transport", ["udp", "udpu"])
 @again_when_a_real_node_aborts
 def test_members_leave_crash_and_return(make_lab: LabMaker, libcpg_program: Path, transport: str) -> None:
@@ -107,11 +114,7 @@ def test_members_leave_crash_and_return(make_lab: LabMaker, libcpg_program: Path
     for node in lab.nodes:
         assert node.stop() == 0, lab.describe()
         lab.wait_formed()
-        # No token timeout is needed. A node that first learns of the leave from a peer may not log it.
-        # The first recipient of a unicast leave can be a corosync node.
-        first, *_ = others = lab.running()
-        seen = any(received_leave(other, node) for other in others if other is first or isinstance(other, TotemdNode))
-        assert seen, f"{node!r} was not seen leaving\n{lab.describe()}"
+        assert was_seen_leaving(lab, node), f"{node!r} was not seen leaving\n{lab.describe()}"
         lab.start([node])
         lab.wait_formed()
         node.kill()

@@ -86,7 +86,7 @@ def test_the_tie_breaker_node_is_removed(make_lab: LabMaker) -> None:
     list_nodes(lab, (2, 3, 4), ring)
     reload(lab, by=2)
     wait_verdicts(lab, "3 Quorate WaitForAll AutoTieBreaker")
-    assert "node 1 is not in the nodelist (2 3 4)" in lab.node(3).log_text()
+    lab.node(3).wait_logged("node 1 is not in the nodelist (2 3 4)")
 
 
 @again_when_a_real_node_aborts

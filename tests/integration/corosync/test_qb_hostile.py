@@ -64,7 +64,7 @@ def test_hostile_clients_harm_nobody_else(make_lab: LabMaker) -> None:
     assert honest.returncode == 0
     assert int(out) > 0
     assert nothing_left(node, before), (shared_memory(node), before, descriptors(node))
-    assert "was disconnected: libqb request is too large: 4294967295 bytes" in node.log_text()
+    node.wait_logged("was disconnected: libqb request is too large: 4294967295 bytes")
 
 
 def test_daemon_cleans_up_shared_memory_of_a_killed_daemon(make_lab: LabMaker) -> None:
@@ -98,7 +98,7 @@ def test_socket_names_in_use_are_left_alone(make_lab: LabMaker) -> None:
         assert holder.stdout.readline() == "bound\n"
         lab.start()
         lab.wait_formed()
-        assert 'the socket "@quorum" is already in use' in node.log_text()
+        node.wait_logged('the socket "@quorum" is already in use')
         sockets = run(node.place, ["cat", "/proc/net/unix"]).stdout
         assert "@cpg" not in sockets
     finally:

@@ -97,8 +97,8 @@ def test_cluster_lifecycle(lab: LoopbackCluster) -> None:
     before = unmoved([hake, ling])
     logged_before = [len(host.log.read_text()) for host in (hake, ling)]
     tope.start()
-    wait_for(tope.log_tail(), lambda: tope.logged("was removed from the cluster"), 15)
-    wait_for(hake.log_tail(), lambda: hake.logged("node 3 (tope) is refused (removed)"), 15)
+    tope.wait_logged("was removed from the cluster")
+    hake.wait_logged("node 3 (tope) is refused (removed)")
     time.sleep(1.0)
     status = tope.status()
     assert (status["quorate"], len(status["members"])) == (False, 1)

@@ -192,7 +192,7 @@ def test_a_manual_edit_is_reported_ignored_and_can_be_proposed(
     edited = token_changed(node.config.read_text())
     node.config.write_text(edited)
     retry_until("the edit to be seen", lambda: node.json("cluster", "config", "show")["edited"])
-    assert node.logged("differs from version")
+    node.wait_logged("differs from version")
     with node.client() as client, pytest.raises(Refused, match="cannot reload a configuration file"):
         client.reload()
     assert node.ctl("cluster", "config", "diff", check=1).stdout.count("token:") == 2
@@ -332,7 +332,7 @@ def test_a_node_that_was_away_catches_up_with_changes_and_keys(
     cluster.wait_quorate()
     cluster.wait_version(rotated)
     assert KeyRing.parse(away.key.read_bytes()).sending == KeyRing.parse(here[0].key.read_bytes()).sending
-    assert away.logged("refuses this node (stale)")
+    away.wait_logged("refuses this node (stale)")
     outcomes = [entry["version"] for entry in away.json("cluster", "config", "history")["entries"]]
     assert outcomes[-2:] == [changed, rotated]
     assert [node.config.read_text() for node in here] == [away.config.read_text()] * 2

@@ -52,6 +52,6 @@ def test_one_node_stays_out_while_a_link_is_cut(
         left_out = lab.node(3).view()
         assert left_out is not None
         assert (left_out.members, left_out.quorate) == ((3,), False)
-        assert "node 3 does not hear node" in lab.node(3).log_text()
+        lab.node(3).wait_logged("node 3 does not hear node")
     assert lab.wait_formed(timeout_s=WAIT_S).members == everybody
     assert [warnings(node) for node in lab.nodes] == [set()] * nodes

@@ -52,12 +52,12 @@ def test_node_without_its_address_is_alone_until_it_is_back(make_lab: LabMaker, 
     for losses, (away, back) in enumerate(LOSSES.values(), 1):
         ip(node, away)
         assert wait_until(lambda: alone(node), WAIT_S), lab.describe()
-        assert node.log_text().count(gone) == losses
+        node.wait_logged(gone, losses)
         assert lab.wait_formed(lab.nodes[1:]).quorate
         assert not bound_to_loopback(node)
         ip(node, back)
         # The ring may have formed before the node looked at its address.
-        assert wait_until(lambda: node.log_text().count(returned) == losses, WAIT_S), lab.describe()  # noqa: B023
+        node.wait_logged(returned, losses, WAIT_S)
         formed(lab)
     assert not bound_to_loopback(node)
     assert node.stop() == 0
@@ -82,7 +82,7 @@ def test_daemon_that_starts_before_its_address(
             ip(node, words)
         ip(node, ["address", "add", address, "dev", "eth0"])
     lab.start()
-    assert wait_until(lambda: f"waiting for this node's address {network.format(1)}" in node.log_text(), 20.0)
+    node.wait_logged(f"waiting for this node's address {network.format(1)}")
     if comes_first:
         lab.plug(node, up=True)
     else:

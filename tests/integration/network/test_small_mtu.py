@@ -48,7 +48,7 @@ def test_a_node_with_a_small_mtu_stays_out(make_lab: LabMaker, kinds: str) -> No
         text = small.ctl("status", check=2).stdout
         assert "eth0 has an MTU of 1500 bytes, but the ring sends packets of up to 8983 bytes" in text
         assert "ip link set eth0 mtu 8983" in text
-        assert "eth0 has an MTU of 1500 bytes" in small.log_text()
+        small.wait_logged("eth0 has an MTU of 1500 bytes")
         assert lab.wait_formed(lab.nodes[:-1], WAIT_S).quorate
         send_and_hear(lab.nodes[1])
     # The node joins without a restart.

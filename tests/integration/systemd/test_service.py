@@ -218,14 +218,14 @@ def test_last_will_is_sent_when_the_daemon_is_killed(power_on: PowerOn) -> None:
         before = machine.run(*keepers)[1].split()
         assert len(before) == 1
         machine.systemctl("kill", *whom.split(), "totemd.service")
-        assert wait_until(lambda times=times: other.journal().count("; crashed: 2") == times, 5), other.journal()  # type: ignore[misc]
+        other.wait_logged("; crashed: 2", times, 5)
         # The unit restarts with a new crash notifier.
         assert wait_until(lambda before=before: len(set(machine.run(*keepers)[1].split()) - set(before)) == 1, 10)  # type: ignore[misc]
-        assert machine.journal().count("ended without leaving its ring; the other nodes were told") == times
+        machine.wait_logged("ended without leaving its ring; the other nodes were told", times)
     assert wait_until(lambda: other.run("/lab/bin/totemctl", "status")[0] == 0, PATIENCE_S), other.journal()
     machine.systemctl("stop", "totemd.service")
     assert machine.run(*keepers) == (1, "")
-    assert "; left with a goodbye: 2" in other.journal()
+    other.wait_logged("; left with a goodbye: 2")
     assert other.journal().count("crashed: 2") == 2
 
 
@@ -320,5 +320,6 @@ def test_a_node_killed_or_removed_by_another_stays_down(power_on: PowerOn) -> No
         assert (second.systemctl("start", "totemd.service")[0] == 0) == (command[0] == "kill"), second.journal()
     assert wait_until(lambda: first.run("totemctl", "status")[0] == 0, PATIENCE_S), first.journal()
     # One node of two has no quorum, which must show in the journal at warning priority.
-    serious = first.must("journalctl", "--no-pager", "--unit=totemd.service", "--priority=warning")
-    assert "[QUORUM] this node is within the non-primary component" in serious
+    serious = ("journalctl", "--no-pager", "--unit=totemd.service", "--priority=warning")
+    said = wait_until(lambda: "[QUORUM] this node is within the non-primary component" in first.must(*serious), 20)
+    assert said, first.journal()

@@ -84,6 +84,15 @@ class Node(ABC):
         """Whether the daemon has logged anything since its last start."""
         return bool(self.log_text())
 
+    def wait_logged(self, words: str, times: int | None = None, timeout_s: float = 20.0) -> None:
+        """Wait for `words` in the log since the last start, exactly `times` times if given.
+
+        A thread writes the log, so a line can lag behind the state that it reports.
+        """
+        wait_until(lambda: self.log_text().count(words) >= (times or 1), timeout_s)
+        found = self.log_text().count(words)
+        assert found == (times or found or 1), f"{words!r} was logged {found} times\n{self.log_tail()}"
+
     def ctl(
         self, *words: str, check: int | None = 0, text_in: str = "", timeout_s: float = 60.0
     ) -> CompletedProcess[str]:

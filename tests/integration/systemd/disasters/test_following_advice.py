@@ -25,7 +25,7 @@ def test_a_node_repairs_its_ring_number_and_its_configuration(make_site):
     site = make_site(3)
     reboot_with(site, "n1", f"truncate -s0 {STATE}/ringid_1 {STATE}/changes/committed {STATE}/changes/history")
     site.assert_healthy()
-    assert "ringid_1 was damaged" in site.node("n1").journal()
+    site.node("n1").wait_logged("ringid_1 was damaged")
 
 
 @pytest.mark.parametrize(
