@@ -186,6 +186,7 @@ def test_disable_waits_for_a_node_with_its_own_certificate(site, tmp_path):
     wait_for("the port is open", lambda: site.ask(1, "/", "--insecure")[0] == 200, 30)
     assert not site.totemctl("web", "disable").get("warnings")
     assert site.ask(1, "/", "--insecure")[0] == 0
+    assert curl(f"https://127.0.0.1:{site.port}/", "--insecure")[0] == 200
 
 
 def test_a_restore_to_an_earlier_time_keeps_the_new_authority(site):

@@ -3,7 +3,7 @@
 import socket
 import ssl
 import time
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 from contextlib import suppress
 from datetime import UTC, datetime
 from functools import partial
@@ -175,7 +175,7 @@ def enable_remote_access(
     changed = _write(session, files, {KEY: authority.encode(), AUTHORITY: pem, SETTINGS: encode(settings)})
 
     session.progress("waiting for the nodes to serve the web UI")
-    found = _wait_for(nodes, settings.port, pem, timeout_s, lambda state: state == "ready")
+    found = _wait_for(nodes, settings.port, pem, timeout_s, "ready")
     for node in found if timeout_s else ():
         if node.state == "closed":
             session.warn(
@@ -204,7 +204,7 @@ def disable_remote_access(session: Session, timeout_s: Timeout = 30.0) -> LocalA
     _change(session, [{"do": "remove", "path": path, "whole": True} for path in (SETTINGS, SESSIONS) if path in files])
     session.progress("waiting for the nodes to close the port")
     pem = files[AUTHORITY].data if AUTHORITY in files else None
-    found = _wait_for(session.daemon.nodes(), port, pem or b"", timeout_s, lambda state: state == "closed")
+    found = _wait_for(session.daemon.nodes(), port, pem or b"", timeout_s, "closed")
     for node in found if timeout_s else ():
         if node.state == "absent":
             session.warn(f"{node.name} is absent, and may be reachable until it rejoins")
@@ -300,9 +300,9 @@ def _change(session: Session, steps: list[dict[str, object]], if_versions: dict[
 
 
 def _wait_for(
-    nodes: Sequence[Node], port: int, authority: bytes, timeout_s: float, is_done: Callable[[str], bool]
+    nodes: Sequence[Node], port: int, authority: bytes, timeout_s: float, wanted: str
 ) -> tuple[NodeAccess, ...]:
-    """Connect to each member as a browser would, until its state `is_done` or the time is up."""
+    """Connect to each member as a browser would, until it is in the `wanted` state or the time is up."""
     deadline = time.monotonic() + timeout_s
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     with suppress(ssl.SSLError, ValueError):
@@ -310,21 +310,24 @@ def _wait_for(
 
     def follow(node: Node) -> NodeAccess:
         host = as_host(node.address) or node.name
-        state = _probe(node.address, port, context) if node.state == "member" else "absent"
-        while state != "absent" and not is_done(state) and time.monotonic() < deadline:
+        # 127.0.0.1 stays open for local access. Another loopback address answers only while all addresses do.
+        address = "127.0.0.2" if (wanted, node.address) == ("closed", "127.0.0.1") else node.address
+        probe = partial(_probe, address, port, as_host(node.address) or node.address, context)
+        state = probe() if node.state == "member" else "absent"
+        while state not in ("absent", wanted) and time.monotonic() < deadline:
             time.sleep(PROBE_INTERVAL_S)
-            state = _probe(node.address, port, context)
+            state = probe()
         return NodeAccess(node.name or str(node.nodeid), link_to(host, port), state)
 
     calls = [BackgroundCall(partial(follow, node)) for node in nodes]
     return tuple(call.result() for call in calls)
 
 
-def _probe(address: str, port: int, context: ssl.SSLContext) -> str:
+def _probe(address: str, port: int, host: str, context: ssl.SSLContext) -> str:
     try:
         with (
             socket.create_connection((address, port), PROBE_TIMEOUT_S) as connection,
-            context.wrap_socket(connection, server_hostname=as_host(address) or address),
+            context.wrap_socket(connection, server_hostname=host),
         ):
             return "ready"
     except ssl.SSLCertVerificationError:
