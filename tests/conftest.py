@@ -2,6 +2,7 @@
 
 import gc
 import os
+import resource
 import sys
 from collections.abc import Generator, Iterator
 from pathlib import Path
@@ -39,6 +40,15 @@ def _ordinary_process(pytestconfig: pytest.Config) -> None:
     inherited.reset()
     if hasattr(pytestconfig, "workerinput"):
         inherited.leave_process_group()
+
+
+@pytest.fixture(autouse=True)
+def _umask_and_file_limit() -> Iterator[None]:
+    """Undo what a server's entry point changes when a test calls it in this process."""
+    umask, limit = os.umask(0o022), resource.getrlimit(resource.RLIMIT_NOFILE)
+    yield
+    os.umask(umask)
+    resource.setrlimit(resource.RLIMIT_NOFILE, limit)
 
 
 @pytest.fixture(scope="module", autouse=True)
