@@ -74,14 +74,14 @@ def test_an_encryption_mismatch_is_logged_in_one_line(make_loopback: LoopbackMak
     before = lab.wait_formed(ring)
     lab.start([other_key])
     assert lab.wait_formed([other_key]).members == (3,)
-    other_key.wait_logged("cannot join a ring")
+    other_key.wait_logged("cannot join a ring", timeout_s=15)
     (line,) = [line for line in other_key.log_text().splitlines() if "cannot join a ring" in line]
     assert "datagrams used a key that this node does not have" in line
     assert str(tmp_path / "other") in line
     assert sealing(other_key)["unknown key"] > 0
     lab.start([no_seal])
     assert lab.wait_formed([no_seal]).members == (4,)
-    no_seal.wait_logged("encrypted, but this node has encryption off")
+    no_seal.wait_logged("encrypted, but this node has encryption off", timeout_s=10)
     assert wait_until(lambda: sealing(other_key).get("not sealed", 0) > 0, 10)
     assert lab.wait_formed(ring) == before
 
@@ -141,7 +141,7 @@ def test_an_unlisted_node_learns_why_and_has_no_effect(
     lab.start(others)
     before = lab.wait_formed(others)
     lab.start([stranger])
-    stranger.wait_logged(f"refuses this node ({word})")
+    stranger.wait_logged(f"refuses this node ({word})", timeout_s=10)
     assert lab.wait_formed([stranger]).members == (3,)
     with connect(others[0]) as one, one.join("g") as here, connect(others[1]) as two, two.join("g") as there:
         wait_members(here, 2)
@@ -163,4 +163,4 @@ def test_a_removed_node_is_ignored(make_loopback: LoopbackMaker, tmp_path: Path)
         os.kill(node.pid, signal.SIGHUP)
     assert lab.wait_formed(lab.nodes[:2]).quorate
     assert lab.wait_formed([lab.node(3)]).members == (3,)
-    lab.node(3).wait_logged("refuses this node (unlisted)")
+    lab.node(3).wait_logged("refuses this node (unlisted)", timeout_s=10)

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from totemd_lab import faults
+from totemd_lab import faults, native
 from totemd_lab.configuration import RingSettings
 from totemd_lab.namespaces import LabMaker
 
@@ -66,6 +66,7 @@ def test_an_isolated_node_loses_quorum_and_rejoins(make_lab: LabMaker) -> None:
     time.sleep(LEARNT_S)
     with faults.unplugged(lab, lab.node(1)):
         lab.wait_formed([lab.node(2), lab.node(3)], SOON_S)
+        assert not native.status(lab.node(1).socket)["quorate"]
         lab.node(1).wait_logged("quorum lost: too few members confirmed")
     lab.wait_formed(timeout_s=SOON_S)
 

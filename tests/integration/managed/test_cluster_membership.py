@@ -97,8 +97,8 @@ def test_cluster_lifecycle(lab: LoopbackCluster) -> None:
     before = unmoved([hake, ling])
     logged_before = [len(host.log.read_text()) for host in (hake, ling)]
     tope.start()
-    tope.wait_logged("was removed from the cluster")
-    hake.wait_logged("node 3 (tope) is refused (removed)")
+    tope.wait_logged("was removed from the cluster", timeout_s=15)
+    hake.wait_logged("node 3 (tope) is refused (removed)", timeout_s=15)
     time.sleep(1.0)
     status = tope.status()
     assert (status["quorate"], len(status["members"])) == (False, 1)
