@@ -11,7 +11,9 @@ from hypothesis.stateful import run_state_machine_as_test
 
 from client_judge import SHORT_S, USERS, Judge, prepared_cluster
 
-pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.libraries]
+# 500 tasks must not cost a holder its short lease. Beside booting hosts, a program can get too little CPU for that:
+# the kernel gives each of their services the same share as all of pytest's processes together (autogroup).
+pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.libraries, pytest.mark.alone]
 
 RUNS = int(os.environ.get("TOTEMD_PROGRAM_RUNS", "8"))
 """The number of generated scenarios."""

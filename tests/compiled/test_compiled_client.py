@@ -12,7 +12,8 @@ import markers
 from totemd_lab.booted.image import INSTALLED
 from totemd_lab.requirements import require_compiled
 
-pytestmark = [pytest.mark.slow, pytest.mark.realtime]
+# This repeats test_client_programs.py, which must run alone.
+pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.alone]
 
 ROOT = Path(__file__).parents[2]
 

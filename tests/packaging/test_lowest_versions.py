@@ -16,7 +16,8 @@ ROOT = Path(__file__).parents[2]
 RUN_MAX_S = 1800
 """Only a last resort, since each of the repeated tests has its own time limit."""
 
-pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.long]
+# This repeats test_client_programs.py, which must run alone.
+pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.long, pytest.mark.alone]
 
 
 @pytest.fixture(scope="module")
