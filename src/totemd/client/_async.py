@@ -29,11 +29,12 @@ import anyio
 from anyio.lowlevel import checkpoint
 
 from totemd.client import api_tokens, requests
+from totemd.client._address import address
 from totemd.client._background import in_background
 from totemd.client._connection import Backlog, Connection, open_connection
 from totemd.client._methods import awaited
 from totemd.client.errors import CannotConnect, ConnectionLost, ProtocolError, Refused, TotemdClientError
-from totemd.client.protocol import EVENT_COST_BYTES, TOTEMD, ServerInfo, events_at_disconnect, inherited, socket_path
+from totemd.client.protocol import EVENT_COST_BYTES, TOTEMD, ServerInfo, events_at_disconnect, inherited
 from totemd.client.records import (
     CmapEvent,
     DaemonRestarted,
@@ -261,7 +262,7 @@ class BaseClient:
 
     end: ServerInfo = TOTEMD
 
-    def __init__(self, path: str, name: str, *, reconnect: bool) -> None:
+    def __init__(self, path: str | os.PathLike[str], name: str, *, reconnect: bool) -> None:
         self._path = path
         self._name = name
         self._reconnect = reconnect
@@ -418,7 +419,7 @@ class BaseClient:
             delay_s = min(2 * delay_s, RECONNECT_DELAY_MAX_S)
             try:
                 connection = await open_connection(
-                    self._path, self._name, self._backlog, self.end, keepalive=self._reconnect
+                    os.fspath(self._path), self._name, self._backlog, self.end, keepalive=self._reconnect
                 )
                 break
             except CannotConnect:
@@ -588,7 +589,7 @@ async def open_client(
     QuorumStatus without nodes. It reports a frozen daemon in the same way after a timeout, and delivers the real
     state when the daemon resumes.
     """
-    async with connected(Client(socket_path(path), name, reconnect=reconnect)) as client:
+    async with connected(Client(address(path), name, reconnect=reconnect)) as client:
         yield client
 
 
@@ -596,7 +597,7 @@ async def open_client(
 async def connected(client: C) -> AsyncIterator[C]:
     """Connect the client, and run its socket IO in a background task until the `async with` block ends."""
     connection = await open_connection(
-        client._path, client._name, client._backlog, client.end, keepalive=client._reconnect
+        os.fspath(client._path), client._name, client._backlog, client.end, keepalive=client._reconnect
     )
     client.welcome = connection.welcome
     client._set_connection(connection)

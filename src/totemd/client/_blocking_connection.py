@@ -17,6 +17,7 @@ from types import TracebackType
 from typing import Any, Generic, Self, TypeAlias, TypeVar
 
 from totemd.client import requests
+from totemd.client._address import address
 from totemd.client.errors import CannotConnect, ConnectionLost, Refused, TotemdClientError, TryAgain
 from totemd.client.protocol import (
     POST,
@@ -28,7 +29,6 @@ from totemd.client.protocol import (
     Reply,
     ServerInfo,
     inherited,
-    socket_path,
     too_many_events,
     why_not_connected,
 )
@@ -166,7 +166,8 @@ class BlockingConnection(Closing):
     @classmethod
     def connected(cls, path: str | os.PathLike[str] | None, protocol: ClientProtocol, timeout_s: float) -> Self:
         """Connect to the server's socket, exchange hellos and return the client. Raises CannotConnect."""
-        where = socket_path(path, protocol.end)
+        kept = address(path, protocol.end)
+        where = os.fspath(kept)
         connection = open_socket(where, protocol.end, timeout_s)
         try:
             client = cls(connection, protocol, timeout_s)
@@ -179,11 +180,11 @@ class BlockingConnection(Closing):
         except BaseException:
             connection.close()
             raise
-        client._path = where
+        client._path = kept
         return client
 
     def __init__(self, connection: socket.socket, protocol: ClientProtocol, timeout_s: float) -> None:
-        self._path = ""
+        self._path: str | os.PathLike[str] = ""
         self._closed = False
         self._is_inherited = False
         self._mutex = threading.RLock()

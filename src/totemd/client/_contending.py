@@ -15,11 +15,11 @@ import anyio
 from anyio.abc import TaskGroup
 
 from totemd.client import requests
+from totemd.client._address import address
 from totemd.client._async import BaseClient, connected, open_client
 from totemd.client._files_async import AsyncFiles
 from totemd.client.errors import ConnectionLost, ProtocolError, Refused, TotemdClientError
 from totemd.client.files import TOTEMD_FILES, FileEntry
-from totemd.client.protocol import socket_path
 from totemd.ha.core.ownership import RETRY_S, Done, LeaseState
 from totemd.host.clock import clock
 
@@ -142,7 +142,7 @@ class Follower:
         """
         self._name = name
         # Only a writable replica is read, since any other may be outdated.
-        self._socket = socket_path(socket, TOTEMD_FILES)
+        self._socket = address(socket, TOTEMD_FILES)
         self._path = path
         self._observe = observe
         self._failed = failed

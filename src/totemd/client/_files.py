@@ -8,6 +8,7 @@ from dataclasses import replace
 from typing import TypeVar
 
 from totemd.client import _plans, files
+from totemd.client._address import address
 from totemd.client._blocking_connection import BlockingConnection, Closing, Open, Subscription
 from totemd.client._locks.acquisition import NEW_NAME
 from totemd.client._locks.blocking import Lock
@@ -16,7 +17,7 @@ from totemd.client._methods import answered
 from totemd.client._plans import ANSWER_S, LEASE_S, RETRY_DELAY_S, Plan, reply_timeout_s
 from totemd.client.errors import CannotConnect, ConnectionLost, Refused, TotemdClientError
 from totemd.client.files import TOTEMD_FILES, FileChange, FileEntry, FileTree, HeldLock, OldVersion
-from totemd.client.protocol import ClientProtocol, socket_path
+from totemd.client.protocol import ClientProtocol
 from totemd.client.requests import Request
 from totemd.client.sockets import reset_after_fork, this_process
 
@@ -47,8 +48,7 @@ def files_at(path: str | os.PathLike[str] | None, name: str, timeout_s: float = 
 
 def connector(path: str | os.PathLike[str] | None, name: str, timeout_s: float = ANSWER_S) -> Open:
     """Return a function that opens a connection to totemd-files."""
-    # Read the environment once: versions and lock tokens mean something else in another store.
-    where = socket_path(path, TOTEMD_FILES)
+    where = address(path, TOTEMD_FILES)
     return lambda within_s=timeout_s: BlockingConnection.connected(where, ClientProtocol(name, TOTEMD_FILES), within_s)
 
 

@@ -8,6 +8,7 @@ from typing import Any, TypeVar
 import anyio
 
 from totemd.client import _plans, files
+from totemd.client._address import address
 from totemd.client._async import BaseClient, Subscription, connected
 from totemd.client._files import connector
 from totemd.client._locks.acquisition import NEW_NAME
@@ -17,7 +18,6 @@ from totemd.client._methods import awaited
 from totemd.client._plans import LEASE_S, Plan, reply_timeout_s
 from totemd.client.errors import NotSent
 from totemd.client.files import TOTEMD_FILES, FileChange, FileEntry, FileTree, HeldLock, OldVersion
-from totemd.client.protocol import socket_path
 from totemd.client.records import DaemonRestarted
 from totemd.client.requests import Request
 from totemd.client.sockets import this_process
@@ -67,7 +67,7 @@ class AsyncFiles(BaseClient):
 
     end = TOTEMD_FILES
 
-    def __init__(self, path: str, name: str, *, reconnect: bool) -> None:
+    def __init__(self, path: str | os.PathLike[str], name: str, *, reconnect: bool) -> None:
         super().__init__(path, name, reconnect=reconnect)
         self._keeper = Keeper(connector(path, name))
 
@@ -203,7 +203,7 @@ async def open_files_async(
     totemd-files. The first connection is attempted once and may raise CannotConnect. After that, the client reconnects
     automatically.
     """
-    client = AsyncFiles(socket_path(path, TOTEMD_FILES), name, reconnect=True)
+    client = AsyncFiles(address(path, TOTEMD_FILES), name, reconnect=True)
     try:
         async with connected(client):
             yield client

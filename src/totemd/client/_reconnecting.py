@@ -4,6 +4,7 @@ Reconnecting has three steps: open the socket, wait for the daemon's handshake, 
 background thread: each call by the application works on these steps until its timeout, and the next call continues.
 """
 
+import os
 import select
 import time
 from collections.abc import Callable
@@ -132,7 +133,7 @@ class ReconnectingConnection(BlockingConnection):
             self._next_attempt = time.monotonic() + self._delay_s
             self._delay_s = min(2 * self._delay_s, DELAY_MAX_S)
             try:
-                self._use(open_socket(self._path, self._protocol.end, 0.0), self._protocol.successor())
+                self._use(open_socket(os.fspath(self._path), self._protocol.end, 0.0), self._protocol.successor())
                 self._reconnect_error = None
             except CannotConnect as error:
                 self._reconnect_error = error

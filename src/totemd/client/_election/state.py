@@ -9,13 +9,13 @@ from zlib import crc32
 import anyio
 
 from totemd.client import requests
+from totemd.client._address import address
 from totemd.client._async import open_client
 from totemd.client._contending import Socket
 from totemd.client._files_async import AsyncFiles, open_files_async
 from totemd.client._plans import ANSWER_S
 from totemd.client.errors import CannotConnect, ConnectionLost, Refused, Rejected
 from totemd.client.files import ELECTION_GROUPS, TOTEMD_FILES
-from totemd.client.protocol import socket_path
 from totemd.ha.core.documents import InvalidDocument, decode
 from totemd.ha.core.ownership import OwnerRecord
 from totemd.ids import NodeId
@@ -32,8 +32,8 @@ class ElectionState:
         self.path = "/" + "/".join(name for name in path.split("/") if name not in ("", "."))
         self.prefix = ELECTION_GROUPS + b"%08x/" % crc32(self.path.encode())
         """The common prefix of the candidates' cpg group names. Each candidate appends its own unique id."""
-        self.socket = socket_path(socket)
-        self.files_socket = socket_path(files_socket, TOTEMD_FILES)
+        self.socket = address(socket)
+        self.files_socket = address(files_socket, TOTEMD_FILES)
 
     async def probe(self) -> tuple[NodeId, OwnerRecord | None, int]:
         """Check that this process can reach totemd and read the shared file that names the election's leader.
