@@ -3,6 +3,7 @@
 Packets cross the network as bytes, so the codecs are always exercised.
 """
 
+from collections.abc import Callable
 from functools import partial
 from random import Random
 from typing import Final
@@ -25,6 +26,7 @@ from totemd.sim.links import Links
 from totemd.sim.network import Network
 from totemd.sim.process import Process
 from totemd.sim.replicated import has_settled
+from totemd.sim.scarcity.streams import Stream
 from totemd.sim.schedules.schedule import LINK_VERBS, SERVICE_VERBS, Schedule
 from totemd.sim.seals import Seals
 from totemd.sim.simulation import CLEAR_S, Simulation, running
@@ -47,6 +49,7 @@ WORKLOAD: Final = frozenset(
     [
         "send",
         "burst",
+        "stream",
         "guest",
         "hold",
         "failover",
@@ -90,13 +93,15 @@ class Cluster(Simulation):
         """The simulation of the knet links between all nodes; None if the cluster does not use knet."""
         if schedule.links:
             strict = verbs <= WORKLOAD | {*LINK_VERBS, "start", "crash"}
-            self.links = Links(self, self.lives, self.network, partial(self.arrivals, unicast=True), strict=strict)
+            self.links = Links(self, self.lives, self.network, partial(self.carry, unicast=True), strict=strict)
         self.health = HealthLog(self, self.lives, self.networks, self.impairments, self.links)
         has_files = schedule.founders or verbs & {"work", "hold", "service_add"}
         self.file_checker = FileChecker(self, self.witness_server) if has_files else None
         """Checks that the replicated file system keeps its guarantees. None if the simulation uses no files or
         locks.
         """
+        self.streams: list[Stream] = []
+        self._has_scarcity = schedule.has_scarcity
         self.guests = 0
         """The number of short-lived clients that have been started so far, used to give each its own pid."""
         self.ring_seq_margin = Random(f"{schedule.seed} margin").choice(MARGINS)
@@ -204,8 +209,8 @@ class Cluster(Simulation):
         self.packets += 1
         if self.seals is not None:
             self.seals.overhear(self.lives[host.nodeid], target, data)
-        for arrival in self.arrivals(self.network, host.nodeid, target, data, unicast=unicast):
-            self.at(arrival, self.arrive, host.nodeid, target, data, self.now, unicast)
+        deliver = partial(self.arrive, host.nodeid, target, data, self.now, unicast)
+        self.carry(self.network, host.nodeid, target, data, deliver, unicast=unicast)
 
     def send_to(self, host: Host, where: str, data: bytes) -> None:
         """Send a packet from `host` to the address `where`."""
@@ -217,6 +222,34 @@ class Cluster(Simulation):
         for nodeid in self.hosts:
             if nodeid != host.nodeid:
                 self.transmit(host, nodeid, data, unicast=False)
+
+    def carry(
+        self,
+        network: Network,
+        source: NodeId,
+        target: NodeId,
+        data: bytes,
+        deliver: Callable[[], None],
+        *,
+        unicast: bool,
+    ) -> None:
+        """Take a packet through the ports and the faults of `network`, and call `deliver` whenever it arrives."""
+        if not self._has_scarcity:
+            for arrival in self.arrivals(network, source, target, data, unicast=unicast):
+                self.at(arrival, deliver)
+            return
+        multicast = not (unicast or self.schedule.one_socket)
+        left_at = network.switch.send(self.hosts[source], target, data, self.now, multicast=multicast)
+        if left_at is not None:
+            for arrival in self.arrivals(network, source, target, data, unicast=unicast):
+                self.at(arrival + left_at - self.now, self._reach_port, network, target, len(data), deliver)
+
+    def _reach_port(self, network: Network, target: NodeId, size: int, deliver: Callable[[], None]) -> None:
+        arrival = network.switch.inbound[target].add(size, self.now)
+        if arrival == self.now:
+            deliver()
+        elif arrival is not None:
+            self.at(arrival, deliver)
 
     def arrivals(
         self, network: Network, source: NodeId, target: NodeId, data: bytes, *, unicast: bool
@@ -262,6 +295,7 @@ class Cluster(Simulation):
         for has_daemon in (True, False) if asks_daemon and refused else (True,):
             delay_s = self.impairments.probe_delay_s(asker.nodeid, target, self.now)
             if delay_s is not None:
+                delay_s += routes[0].switch.round_trip_wait_s(asker.nodeid, target, self.now)
                 back = self.now + 2 * routes[0].path.delay_s + delay_s
                 if not (delay_s and back > self.schedule.calm_s + CLEAR_S):
                     self.at(back, asker.host_probe_answered, target, has_daemon)

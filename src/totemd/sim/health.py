@@ -217,6 +217,7 @@ class HealthLog:
             or nodeid in self._drifting
             or nodeid in self._impairments.nodes
             or host.is_degraded(sim.now)
+            or self._networks[0].switch.is_limited(nodeid)
             or (self._links is not None and self._links.is_unplugged(nodeid))
         )
 

@@ -6,6 +6,7 @@ from typing import Final
 
 from totemd.ids import NodeId
 from totemd.managed.editing.provisional import ProvisionalAddress
+from totemd.sim.scarcity.cpu import Cpu
 from totemd.sim.witness.configuration import identity_of
 
 CLOCK_GRAIN_S: Final = 1e-6
@@ -25,6 +26,8 @@ class Host:
         """The simulation time until which the daemon cannot run, because it is still busy or is not scheduled."""
         self.slowness = 1.0
         """A multiplier for the duration of the daemon's event loop iterations. 1 is normal speed."""
+        self.cpu: Cpu | None = None
+        """The daemon's CPU quota. Without one, an iteration takes a short random time, whatever it handles."""
         # The disk: durable state.
         self.ring_seq: int | None = None
         self.files: dict[str, bytes] = {}
@@ -96,7 +99,7 @@ class Host:
 
     def is_degraded(self, now: float) -> bool:
         """Return whether the host's CPU, disk or interface has a fault."""
-        if self.slowness > 1 or self.disk_delay_s or self.disk_refuses or not self.link_up:
+        if self.slowness > 1 or self.cpu is not None or self.disk_delay_s or self.disk_refuses or not self.link_up:
             return True
         return now < max(self.choke_until, self.full_until, self.rejects_config_until)
 
@@ -104,6 +107,12 @@ class Host:
         """Return the time at which to check again whether this busy or paused host can run its daemon."""
         # Poll a long pause at short intervals, because it may end sooner than planned.
         return min(self.busy_until, now + LOOK_AGAIN_S)
+
+    @property
+    def next_turn_at(self) -> float:
+        """The earliest time for the daemon's next event loop iteration."""
+        # A daemon under a quota may never be idle. Its waiting clients and finished disk writes must still get a turn.
+        return self.busy_until if self.cpu is None else self.busy_until + CLOCK_GRAIN_S
 
     def chokes(self, now: float) -> bool:
         """Decide at random whether to drop an outgoing packet. Always False unless a full send buffer is being
@@ -123,6 +132,7 @@ class Host:
         self._offset += max(0.0, self._stalled_until - now)
         self._stalled_until = 0.0
         self.slowness = 1.0
+        self.cpu = None
         self.disk_delay_s = 0.0
         self.disk_refuses = False
         self.full_until = 0.0

@@ -59,6 +59,8 @@ WILLS_MAX: Final = 4
 
 TURN_MIN_S: Final = 0.00002
 TURN_SPREAD_S: Final = 0.00008
+STALL_QUIET_S: Final = 10.0
+"""The real daemon tells its node of at most one stall in this time (`totemd.daemon.stalls`)."""
 RELOAD_S: Final = 0.005
 TAKEN_OUT: Final = "was taken out of the cluster"
 KILLED: Final = "the schedule wants it"
@@ -129,6 +131,10 @@ class Incarnation(Daemon):
         self._inbox_bytes = 0
         self._reading = ReadOrder()
         self._turn_at = inf
+        self.overflows = 0
+        """The number of datagrams that found their receive buffer full."""
+        self._last_turn_s = 0.0
+        self._stall_told_at = -inf
         stored_seq = stored_at_start(host.ring_seq or 0, env.ring_seq_margin)
         self._held = HeldEffects(self._perform, self._write_ring_seq, stored_seq)
         self._ring_seq_in_flight: int | None = None
@@ -158,7 +164,7 @@ class Incarnation(Daemon):
             ring_seq_margin=env.ring_seq_margin,
             boot="1" if sim.schedule.history else None,
         )
-        if any(action.verb == "nounicast" for action in sim.schedule.actions):
+        if sim.schedule.has_scarcity or any(action.verb == "nounicast" for action in sim.schedule.actions):
             # Elsewhere echoes would change no decision, and only cost time.
             self.node.paths.enable()
         host.ring_seq = stored_seq
@@ -242,6 +248,8 @@ class Incarnation(Daemon):
         if not self.alive:
             return
         self.node.now = self.host.clock(self.sim.now)
+        if self.host.cpu is not None:
+            self.host.cpu.wake(self.sim.now)
         try:
             action()
         except ServiceError:
@@ -271,13 +279,17 @@ class Incarnation(Daemon):
         if unicast and not self.sim.schedule.one_socket:
             if len(self._tokens) < TOKEN_BUFFER_PACKETS:
                 self._tokens.append((data, source))
+            else:
+                self.overflows += 1
         elif self._inbox_bytes + len(data) <= DATA_BUFFER_BYTES:
             self._inbox.append((data, source))
             self._inbox_bytes += len(data)
+        else:
+            self.overflows += 1
         if self.host.busy_until <= self.sim.now:
             self._turn()
         else:
-            self._schedule_turn(self.host.busy_until)
+            self._schedule_turn(self.host.next_turn_at)
 
     def host_probe_answered(self, nodeid: NodeId, has_daemon: bool) -> None:
         """Tell this daemon that the host of node `nodeid` has answered a probe, and whether a daemon listens there."""
@@ -299,7 +311,7 @@ class Incarnation(Daemon):
             return
         self._turn_at = inf
         if self.sim.now < self.host.busy_until:
-            self._schedule_turn(self.host.busy_until)
+            self._schedule_turn(self.host.next_turn_at)
         elif self._inbox or self._tokens or self.host.moment(self.node.next_deadline()) <= self.sim.now:
             self._turn()
         else:
@@ -314,6 +326,9 @@ class Incarnation(Daemon):
             sim.trace.line(sim.now, self.nodeid, f"turn, {waiting} waiting, {state_line(node.ring.core)}")
         sim.steps += 1
         try:
+            if host.cpu is not None:
+                host.cpu.wake(sim.now)
+                self._tell_of_stall(now)
             datagrams, exhausted = self._receive()
             if datagrams:
                 if sim.trace is not None:
@@ -330,11 +345,20 @@ class Incarnation(Daemon):
             self._report_exception(error)
         self.env.health.ran(self.nodeid)
         took_s = (TURN_MIN_S + TURN_SPREAD_S * host.random.random()) * host.slowness
+        if host.cpu is not None:
+            took_s = self._last_turn_s = max(took_s, host.cpu.free_at - sim.now)
         host.busy_until = max(host.busy_until, sim.now + took_s)
-        if host.slowness > 1:
+        if host.slowness > 1 or host.cpu is not None:
             self.env.health.busy(self.nodeid, host.busy_until)
         self._die_if_due()
         self._wake()
+
+    def _tell_of_stall(self, now: float) -> None:
+        """Tell the node if its quota has held up the last iteration, by the rules of the real event loop."""
+        bound_s = self.node.configuration.totem.token_retransmit_timeout_s
+        if self._last_turn_s > bound_s and now >= self._stall_told_at + STALL_QUIET_S:
+            self._stall_told_at = now
+            self.node.stood_still(self._last_turn_s, "the process was not scheduled", {}, now)
 
     def _receive(self) -> tuple[list[Datagram], bool]:
         """Read at most one token and one batch of messages from the simulated sockets.
@@ -344,14 +368,19 @@ class Incarnation(Daemon):
         # The message socket is skipped if the node already has all messages up to the token's sequence number.
         datagrams: list[Datagram] = []
         while self._tokens and (not datagrams or is_copy(datagrams[-1])):
-            self._open(*self._tokens.popleft(), datagrams)
+            self._read(*self._tokens.popleft(), datagrams)
         if self._reading.is_token_enough(datagrams[0] if datagrams else None, self.node.has_all_up_to):
             return datagrams, False
         for _ in range(min(BATCH_MAX, len(self._inbox))):
             data, source = self._inbox.popleft()
             self._inbox_bytes -= len(data)
-            self._open(data, source, datagrams)
+            self._read(data, source, datagrams)
         return datagrams, not self._inbox
+
+    def _read(self, data: bytes, source: str, into: list[Datagram]) -> None:
+        if self.host.cpu is not None:
+            self.host.cpu.receive(len(data), self.sim.now)
+        self._open(data, source, into)
 
     @property
     def _envelope(self) -> OneLink:
@@ -379,7 +408,7 @@ class Incarnation(Daemon):
         if at <= now and busy_until <= now:
             # Never run twice in the same instant: a node that is always due would stop virtual time.
             at = now + CLOCK_GRAIN_S
-        self._schedule_turn(max(at, busy_until))
+        self._schedule_turn(max(at, self.host.next_turn_at))
 
     # Effects
 

@@ -6,6 +6,7 @@ USED_S seconds.
 
 from collections import Counter
 from collections.abc import Callable, Mapping
+from functools import partial
 from hashlib import blake2b
 from math import inf
 from random import Random
@@ -56,19 +57,19 @@ class Links:
         sim: Simulation,
         lives: Mapping[NodeId, Daemon],
         first: Network,
-        arrivals: Callable[[Network, NodeId, NodeId, bytes], tuple[float, ...]],
+        carry: Callable[[Network, NodeId, NodeId, bytes, Callable[[], None]], None],
         *,
         strict: bool,
     ) -> None:
         """Create a simulated network for each knet link. Link 0 reuses the cluster's existing network, `first`.
 
-        `arrivals` is a function that computes when a packet arrives. `strict` enables extra checks, for example for
+        `carry` takes a packet across a network, and delivers it. `strict` enables extra checks, for example for
         duplicate deliveries. Set `strict` only if the injected faults are limited to link faults and crashes.
         """
         schedule = sim.schedule
         self._sim = sim
         self._lives = lives
-        self._arrivals = arrivals
+        self._carry = carry
         self._strict = strict
         self.networks = (
             first,
@@ -123,9 +124,8 @@ class Links:
             return None
         sim.packets += 1
         network, target = self.networks[number], self._endpoints[address][0]
-        for arrival in self._arrivals(network, life.nodeid, target, data):
-            if size <= network.mtu_bytes:
-                sim.at(arrival, self._arrive, life.nodeid, target, number, data, sim.now)
+        deliver = partial(self._arrive, life.nodeid, target, number, data, sim.now)
+        self._carry(network, life.nodeid, target, data, deliver if size <= network.mtu_bytes else lambda: None)
         return None
 
     def _arrive(self, source: NodeId, target: NodeId, number: int, data: bytes, sent: float) -> None:

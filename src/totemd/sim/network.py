@@ -7,6 +7,7 @@ from typing import Final
 
 from totemd.ids import NodeId
 from totemd.limits import DATAGRAM_SIZE_MAX
+from totemd.sim.scarcity.ports import Switch
 from totemd.sim.schedules.schedule import NetworkPath
 
 # This is far above the short ring timeouts that most simulations use.
@@ -36,6 +37,8 @@ class Network:
         self._multicast_returns = True
         self.mtu_bytes = DATAGRAM_SIZE_MAX
         """The size, including headers, above which datagrams are silently dropped."""
+        self.switch = Switch()
+        """The ports' speeds and queues. Packets pass them only in a simulation that has scarcity."""
         self._random: Final = [Random(f"{seed} packets of {source}{name}") for source in range(nodes + 1)]
         self._last: dict[tuple[NodeId, NodeId], float] = {}
 
@@ -80,7 +83,8 @@ class Network:
         self.mtu_bytes = mtu_bytes
 
     def calm(self) -> None:
-        """Repair all cuts, and stop dropping, duplicating and delaying packets."""
+        """Repair all cuts, lift the ports' limits, and stop dropping, duplicating and delaying packets."""
+        self.switch.lift()
         self.blocked = frozenset()
         self.restore_unicast()
         if self._multicast_returns:

@@ -12,6 +12,8 @@ from totemd.sim.knet_incarnation import KnetIncarnation
 from totemd.sim.links import PROTECTIONS
 from totemd.sim.lock_holders import Holder
 from totemd.sim.network import Network
+from totemd.sim.scarcity.cpu import Cpu
+from totemd.sim.scarcity.streams import Stream
 from totemd.sim.wills import send_will
 from totemd.sim.witness.server import SimulatedWitness
 from totemd.totem.causes import Cause, CauseKind
@@ -217,6 +219,20 @@ def _slow(world: Cluster, host: Host, factor: float, seconds: float) -> None:
     world.at(world.now + seconds, over)
 
 
+def _port(world: Cluster, host: Host, in_megabits: float, out_megabits: float, queue_kib: float) -> None:
+    for network in world.networks:
+        network.switch.limit(host.nodeid, world.now, in_megabits, out_megabits, queue_kib)
+
+
+def _cpu(world: Cluster, host: Host, share: float) -> None:
+    host.cpu = Cpu(share, world.now, host.random.random()) if share else None
+
+
+def _budget(world: Cluster, host: Host, factor: float) -> None:
+    if host.cpu is not None and host.cpu.used_s:
+        _cpu(world, host, factor * host.cpu.use(world.now))
+
+
 def _slowdisk(world: Cluster, host: Host, seconds: float) -> None:
     host.disk_delay_s = seconds
 
@@ -247,6 +263,11 @@ def _announce(world: Cluster, life: Incarnation, seconds: float, stall_s: float)
 
 def _burst(world: Cluster, life: Incarnation, count: float, size: float) -> None:
     life.process.send_all(int(count), int(size))
+
+
+def _stream(world: Cluster, life: Incarnation, count: float, size: float, interval_s: float) -> None:
+    world.streams.append(Stream(life, int(count), int(size), interval_s))
+    world.streams[-1].send()
 
 
 def _guest(world: Cluster, life: Incarnation, seconds: float) -> None:
@@ -372,6 +393,9 @@ HOST_ACTIONS: Final[dict[str, Callable[..., None]]] = {
     "jump": _jump,
     "drift": _drift,
     "slow": _slow,
+    "port": _port,
+    "cpu": _cpu,
+    "budget": _budget,
     "slowdisk": _slowdisk,
     "baddisk": _baddisk,
     "fulldisk": _fulldisk,
@@ -384,6 +408,7 @@ HOST_ACTIONS: Final[dict[str, Callable[..., None]]] = {
 LIFE_ACTIONS: Final[dict[str, Callable[..., None]]] = {
     "send": _send,
     "burst": _burst,
+    "stream": _stream,
     "guest": _guest,
     "kill": _kill,
     "work": _work,

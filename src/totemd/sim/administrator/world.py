@@ -21,6 +21,7 @@ The administrator skips an action that makes no sense at its time.
 """
 
 from collections.abc import Callable
+from functools import partial
 from typing import Final
 
 from totemd.ids import NodeId
@@ -166,8 +167,8 @@ class AdministeredWorld(World):
             self.packets += 1
             if self.seals is not None and host is self.hosts[host.nodeid]:
                 self.seals.overhear(sender, receiver.nodeid, data)
-            for arrival in self.arrivals(self.network, host.nodeid, receiver.nodeid, data, unicast=unicast):
-                self.at(arrival, self._deliver, receiver, data, source, self.now, unicast)
+            deliver = partial(self._deliver, receiver, data, source, self.now, unicast)
+            self.carry(self.network, host.nodeid, receiver.nodeid, data, deliver, unicast=unicast)
 
     def _deliver(self, receiver: Incarnation, data: bytes, source: str, sent: float, unicast: bool) -> None:
         if receiver.host is self.hosts[receiver.nodeid]:

@@ -45,6 +45,12 @@ until the action `cure N`, or until fault injection ends:
                                   that host answers with ICMP errors (ANSWERS=1) or is silent (0)
     reject N OUT                  a firewall rejects the ring's port with ICMP, and drops outbound packets (1) or not
 
+These verbs make something scarce for one node, until they are repeated or fault injection ends (see `sim/scarcity`):
+
+    port N IN OUT QUEUE           the speeds towards and from N in Mbit/s (0: no limit), and each queue's size in KiB
+    cpu N SHARE                   the daemon's work costs CPU time, and it gets SHARE of one CPU (0: work is free again)
+    budget N FACTOR               the daemon's share becomes FACTOR times what it has used since the last `cpu`
+
 These faults affect the witness, the tie-breaker of a two-node cluster (see `witness/server.py`):
 
     witness_stop SECONDS WIPED    the witness refuses connections, and comes back with its records (0) or without (1)

@@ -27,6 +27,8 @@ follow. N is a node id, and "the process" is the test client on that node, which
     start N                  the daemon starts unless it is running; its process joins the group as soon as it can
     send N COUNT SIZE SAFE   multicast COUNT messages of SIZE bytes to the group, SAFE (1) or agreed (0)
     burst N COUNT SIZE       the process submits COUNT agreed messages in one batch
+    stream N COUNT SIZE GAP  the process sends COUNT agreed messages at random, GAP seconds apart on average (0: as
+                             fast as it can); it retries those that are refused, until the faults end
     guest N SECONDS          another client on the node joins the group, and is killed after SECONDS
     work N COUNT             clients on the node make COUNT concurrent changes to the shared files
     hold N LEASE SECONDS KEEP  a client on the node takes a lock whenever it is free, and is killed after SECONDS; it
@@ -173,6 +175,11 @@ class Schedule:
         return "witness" in dict(self.quorum)
 
     @property
+    def has_scarcity(self) -> bool:
+        """Whether a port's speed or a daemon's CPU time is ever limited."""
+        return any(action.verb in ("port", "cpu") for action in self.actions)
+
+    @property
     def managed(self) -> bool:
         """Whether totemd itself replicates corosync.conf among the simulated nodes. Setting totem.cluster_id enables
         this.
@@ -232,6 +239,7 @@ ARGUMENTS: Final[dict[str, tuple[bool, int]]] = {
     "start": (True, 0),
     "send": (True, 3),
     "burst": (True, 2),
+    "stream": (True, 3),
     "guest": (True, 1),
     "part": (True, 0),
     "join": (True, 0),
@@ -276,6 +284,9 @@ ARGUMENTS: Final[dict[str, tuple[bool, int]]] = {
     "jump": (True, 1),
     "drift": (True, 1),
     "slow": (True, 2),
+    "port": (True, 3),
+    "cpu": (True, 1),
+    "budget": (True, 1),
     "slowdisk": (True, 1),
     "baddisk": (True, 0),
     "fulldisk": (True, 1),
