@@ -11,8 +11,10 @@
  * dropped (by overflow or error), late_p50, late_p99 and late_max (us beyond the delay), cpu (% of a core). The switch
  * exits when stdin closes.
  *
- * All frames have the same delay, so the receive buffer of one packet socket is the only queue. The kernel stamps a
+ * All frames have the same delay, so the receive buffer of one packet socket is the delay line. The kernel stamps a
  * frame when its host sends it: the time until the switch reads it is part of the delay, and not added to it.
+ *
+ * A port's speed and queue are a qdisc on its interface (totemd_lab.scarcity), which a frame enters after the delay.
  *
  * An IPv4 send with UDP_SEGMENT arrives as one packet (Linux 6.2 or later). Its datagrams are lost independently, and
  * each run of survivors goes on as one packet, as after GRO. Any other offloaded packet counts as one frame.
@@ -91,7 +93,7 @@ static void transmit(int port, struct iovec *pieces, size_t count)
 		.sll_family = AF_PACKET, .sll_protocol = packet.headers.ethernet.h_proto, .sll_ifindex = interfaces[port]};
 	struct msghdr message = {.msg_name = &to, .msg_namelen = sizeof(to), .msg_iov = pieces, .msg_iovlen = count};
 	if (sendmsg(wire, &message, 0) < 0) {
-		counts.dropped += errno != ENETDOWN; /* an unplugged port */
+		counts.dropped += errno != ENETDOWN && errno != ENOBUFS; /* unplugged, or counted by the port's queue */
 		return;
 	}
 	long late_us = labs((long)(clock_ns(CLOCK_REALTIME) - due_ns)) / 1000;

@@ -17,6 +17,7 @@ from totemd_bench.stage import switch_command
 from totemd_bench.switch import Switch
 from totemd_lab.namespaces import NamespaceCluster
 from totemd_lab.places import LabError, Namespace
+from totemd_lab.scarcity import Capacity, slow_port
 
 pytestmark = [pytest.mark.root, pytest.mark.corosync]
 
@@ -111,3 +112,41 @@ def test_a_switch_that_exits_is_an_error(lab: NamespaceCluster) -> None:
         pytest.raises(LabError, match="exited"),
     ):
         switch.set_network(Network(1))
+
+
+@pytest.mark.parametrize("network", [IDEAL, Network(1)], ids=["bridge", "switch"])
+@pytest.mark.parametrize(("capacity", "per_send"), [(Capacity(4, 64), 1), (Capacity(20, 1024), 20)])
+def test_a_slow_port_fills_its_queue_and_drops_the_rest(lab, switch, hosts, network, capacity, per_send) -> None:
+    switch.set_network(network)
+    frame_bytes = 1400 + 42
+    fit = capacity.queue_kib * 1024 // frame_bytes
+    offload = [(socket.SOL_UDP, UDP_SEGMENT, struct.pack("H", 1400))]
+    # A real switch's queue never holds the sender back, however small the socket's buffer is.
+    hosts[0].setblocking(False)
+    sends = range(0, 4 * fit, per_send)
+    with slow_port(lab, lab.node(2), capacity) as port:
+        began = time.monotonic()
+        for _ in sends:
+            hosts[0].sendmsg([bytes(1400)] * per_send, offload, 0, (lab.node(2).address, PORT))
+        for _ in range(fit):
+            hosts[1].recv(65536)
+        took_s = time.monotonic() - began
+        received = fit + len(drain(hosts[1]))
+        traffic = port.inbound.traffic()
+    assert took_s > 0.9 * capacity.queue_kib * 1024 / capacity.bytes_per_s
+    assert received < 3 * fit
+    # The hosts also send a few IGMP and ICMPv6 frames.
+    assert traffic.sent_bytes == pytest.approx(received * frame_bytes, abs=4000)
+    assert traffic.dropped_frames == pytest.approx(len(sends) * per_send - received, abs=20)
+    assert switch.set_network(IDEAL).get("switch_dropped", 0) == 0
+
+
+def test_a_slow_port_also_limits_what_its_node_sends(lab, hosts) -> None:
+    with slow_port(lab, lab.node(1), Capacity(2, 64)) as port:
+        began = time.monotonic()
+        for _ in range(40):
+            hosts[0].sendto(bytes(1400), (GROUP, PORT))
+        for _ in range(40):
+            hosts[2].recv(65536)
+        assert time.monotonic() - began > 0.2
+        assert port.outbound.traffic().sent_bytes >= 40 * 1400

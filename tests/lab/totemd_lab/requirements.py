@@ -48,7 +48,7 @@ def _missing(item: pytest.Item) -> str | None:
     if item.get_closest_marker("root") is not None:
         if os.geteuid() != 0:
             return "needs root for network namespaces"
-        for tool in ("ip", "nft", "nsenter", "unshare", "setpriv"):
+        for tool in ("ip", "tc", "nft", "nsenter", "unshare", "setpriv"):
             if shutil.which(tool) is None:
                 return f"needs {tool} (packages iproute2, nftables, util-linux)"
     if item.get_closest_marker("systemd") is not None:
