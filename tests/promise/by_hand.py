@@ -17,6 +17,7 @@ from totemd_lab.waiting import wait_until
 SETTINGS = {
     "open": RingSettings("udp", token_ms=1000, token_coefficient_ms=0),
     "sealed": RingSettings("udpu", token_ms=1000, token_coefficient_ms=0, totem={"secauth": "on"}),
+    "knet": RingSettings("knet", token_ms=1000, token_coefficient_ms=0, totem={"secauth": "on"}),
 }
 
 

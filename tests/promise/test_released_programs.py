@@ -33,6 +33,7 @@ FREE = (
     "Membership.joined",
     "Membership.reason",
     "Membership.cause",
+    "Membership.summary",
     "warnings",
     "vitals",
     "lease",

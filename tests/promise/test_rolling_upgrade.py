@@ -6,6 +6,7 @@ from dataclasses import replace
 
 import pytest
 from by_hand import check_logs, ordered, ring_settings, wait_quorate
+from recorded import Recorders, recorded
 from traffic import traffic
 
 from managed import check_equal, start_stores
@@ -17,8 +18,13 @@ from totemd_lab.waiting import wait_until
 pytestmark = [
     pytest.mark.parametrize(
         ("released", "settings"),
-        # The managed upgrade covers encrypted rings of the later releases.
-        [(FIRST_RELEASE, "sealed"), *((commit, "open") for commit in RELEASES)],
+        # The managed upgrade covers encrypted rings of the other releases.
+        [
+            (FIRST_RELEASE, "sealed"),
+            *((commit, "open") for commit in RELEASES),
+            (RELEASES[-1], "sealed"),
+            (RELEASES[-1], "knet"),
+        ],
         indirect=["released"],
         ids=lambda value: value[:7],
     ),
@@ -47,7 +53,11 @@ def replicas(lab: LoopbackCluster, released: Installed, first_release: Installed
 
 
 def restart(
-    lab: LoopbackCluster, replicas: dict[LoopbackNode, Store], node: LoopbackNode, installed: Installed
+    lab: LoopbackCluster,
+    recorders: Recorders,
+    replicas: dict[LoopbackNode, Store],
+    node: LoopbackNode,
+    installed: Installed,
 ) -> None:
     """Restart a node with another version, on its own files, while the others carry traffic."""
     others = [other for other in lab.nodes if other is not node]
@@ -55,7 +65,7 @@ def restart(
     with traffic([other.socket for other in others], stores) as running:
         if replicas:
             replicas[node].stop_cleanly()
-        assert node.stop() == 0
+        recorders.stop(node)
         wait_quorate(lab, others)
         running.wait_progress()
         node.python = installed.python
@@ -67,6 +77,7 @@ def restart(
     for replica in replicas.values():
         running.check_stored(replica.socket)
     ordered(lab)
+    recorders.wait_progress()
 
 
 def tell(node: LoopbackNode, words: str) -> None:
@@ -107,10 +118,10 @@ def token_of(node: LoopbackNode) -> object:
         return client.cmap_get("runtime.config.totem.token").value
 
 
-def check_last_will(lab: LoopbackCluster, crashing: LoopbackNode, witness: LoopbackNode) -> None:
+def check_last_will(lab: LoopbackCluster, recorders: Recorders, crashing: LoopbackNode, witness: LoopbackNode) -> None:
     """A released node understands a present node's last will. The first release logs it as a leave."""
     mark = len(witness.log_text())
-    crashing.kill()
+    recorders.kill(crashing)
     notice = re.compile(rf"(left with a goodbye|crashed): {crashing.nodeid}")
     assert wait_until(lambda: bool(notice.search(witness.log_text(), mark)), 10), lab.describe()
     lab.start([crashing])
@@ -123,16 +134,17 @@ def test_a_ring_is_upgraded_and_downgraded_node_by_node(
 ) -> None:
     ordered(lab)
     first, second, third = lab.nodes
-    for node in lab.nodes:
-        restart(lab, replicas, node, PRESENT)
-        change_votes(lab)
-        edit_and_reload(lab, 1000 + node.nodeid)
-    restart(lab, replicas, second, released)
-    # Unicasts go out in the nodelist's order. A later recipient may hear of the crash from an earlier one instead.
-    check_last_will(lab, first, second)
-    wait_writable(list(replicas.values()))
-    for node in (first, third):
-        restart(lab, replicas, node, released)
+    with recorded(lab) as recorders:
+        for node in lab.nodes:
+            restart(lab, recorders, replicas, node, PRESENT)
+            change_votes(lab)
+            edit_and_reload(lab, 1000 + node.nodeid)
+        restart(lab, recorders, replicas, second, released)
+        # Unicasts go out in the nodelist's order. A later recipient may hear of the crash from an earlier one.
+        check_last_will(lab, recorders, first, second)
+        wait_writable(list(replicas.values()))
+        for node in (first, third):
+            restart(lab, recorders, replicas, node, released)
     if replicas:
         check_equal(list(replicas.values()))
     check_logs(lab)

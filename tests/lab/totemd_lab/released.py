@@ -25,8 +25,10 @@ SECOND_RELEASE = "7ea02d03b6fd57cd515e70fd9e9323a81ccbcb1e"
 """Adds the file store, history, metrics and the web UI."""
 THIRD_RELEASE = "e84ac978aed8817412d0be8fd06543770da8a35f"
 """Version 0.2.0. Adds highly available services, the HTTP API and the witness."""
+FOURTH_RELEASE = "67e1f02f85c4f1713c01e680f2c1c5360f52fe7e"
+"""Version 0.3.0. Adds the sequencer, cluster backups, leased files, guests, the firewall and the web authority."""
 
-RELEASES = (FIRST_RELEASE, SECOND_RELEASE, THIRD_RELEASE)
+RELEASES = (FIRST_RELEASE, SECOND_RELEASE, THIRD_RELEASE, FOURTH_RELEASE)
 """The commits that users run. Their clients, stored data and nodes must work with every later commit."""
 
 ROOT = Path(__file__).parents[3]

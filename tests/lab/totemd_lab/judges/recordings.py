@@ -32,6 +32,7 @@ from totemd.sim.history import (
     Synchronized,
 )
 from totemd.totem.api import MembershipKind
+from totemd_lab.loopback import LoopbackNode
 from totemd_lab.namespaces import NamespaceNode, TotemdNode
 from totemd_lab.places import Process
 
@@ -43,11 +44,17 @@ END_SLACK_S = 4.0
 
 
 def start_recorder(
-    node: NamespaceNode, path: Path, first_life: int, rate_per_s: float, seed: str, *more: str, cpg: Path | None = None
+    node: NamespaceNode | LoopbackNode,
+    path: Path,
+    first_life: int,
+    rate_per_s: float,
+    seed: str,
+    *more: str,
+    cpg: Path | None = None,
 ) -> Process:
     """Start recorder.py on a node, writing to `path`. A corosync node needs `cpg`, the compiled recorder_cpg.c."""
     program: list[object] = [cpg]
-    if isinstance(node, TotemdNode):
+    if isinstance(node, TotemdNode | LoopbackNode):
         program = [sys.executable, "-m", "totemd_lab.judges.recorder", node.socket]
     argv = [*map(str, (*program, node.nodeid, first_life, rate_per_s, seed, path)), *more]
     path.touch()
