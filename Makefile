@@ -11,6 +11,8 @@ MIXED ?=
 SEED ?=
 CHAOS_ARGS ?=
 BENCH_ARGS ?=
+# An earlier build for the costs in the main table: its interpreter, or @COMMIT.
+BEFORE ?=
 LOCK_ARGS ?=
 
 INSTALL := -m pip install --disable-pip-version-check --constraint constraints.txt
@@ -31,7 +33,8 @@ help:
 	@echo "make lock    update constraints.txt, the versions of tools and libraries for development (needs uv)"
 	@echo "make fuzz    fuzz all parsers of external input, guided by coverage; SECONDS=60 is the total for all targets"
 	@echo "make chaos   inject faults into five real daemons (root) for SECONDS=60; MIXED=1 includes corosync, SEED= repeats a run"
-	@echo "make bench   benchmark compiled totemd against corosync with delay and loss (root, 17 minutes); BENCH_ARGS=--help lists options"
+	@echo "make bench   benchmark compiled totemd against corosync with delay, loss and scarcity (root, 35 minutes); BENCH_ARGS=--help lists options"
+	@echo "             BEFORE=PYTHON or BEFORE=@COMMIT also compares throughput, idle CPU and memory with an earlier build"
 	@echo "make compiled install a build with compiled hot modules into .venv-compiled (needs a C compiler)"
 	@echo "make install install the daemon, its user and its units on this host, without starting them (root; docs/installation.md)"
 	@echo "             install, deb and image compile the hot modules if possible (a minute or two); COMPILE=0 skips that"
@@ -121,8 +124,9 @@ SHIPPED := pyproject.toml hatch_build.py LICENSE src protocol/totemd_protocol ex
 compiled: .venv-compiled/installed
 	.venv-compiled/bin/totemctl --version | tee /dev/stderr | grep -q "(compiled)"
 
-# The budget is 17 minutes, less the time that a last stalled step can take.
-MAIN_TABLE := --table main --python .venv-compiled/bin/python --budget 980 --json bench/results/main.json --plots bench/results
+# The budget is 35 minutes, less the time that a last stalled step can take.
+MAIN_TABLE := --table main --python .venv-compiled/bin/python --budget 2060 $(if $(BEFORE),--engine before=$(BEFORE)) \
+	--json bench/results/main.json --markdown bench/results/main.md --plots bench/results
 
 bench: $(VENV)/bench-installed $(if $(BENCH_ARGS),,compiled)
 	PYTHONPATH=tests/lab:bench $(BIN)/python -m totemd_bench $(or $(BENCH_ARGS),$(MAIN_TABLE))

@@ -1,6 +1,7 @@
 /*
  * The load generator for totemd's native socket (protocol/, chapter "Native socket"). The first argument is the socket
- * path; see load.h for the rest. It parses only the msgpack subset that the daemon sends, and exits on any error reply.
+ * path, after an optional --safe; see load.h for the rest.
+ * It parses only the msgpack subset that the daemon sends, and exits on any error reply.
  */
 #include "load.h"
 
@@ -12,6 +13,7 @@
 #define HELLO "\x81\xa5hello\x82\xa8protocol\x01\xa6" "client\xa5" "bench"
 #define JOIN "\x83\xa2id\x01\xa2" "do\xa8" "cpg_join\xa4with\x81\xa5group"
 #define MULTICAST "\x83\xa2id\x02\xa2" "do\xad" "cpg_multicast\xa4with\x82\xa5group"
+#define MULTICAST_SAFE "\x83\xa2id\x02\xa2" "do\xad" "cpg_multicast\xa4with\x83\xa9guarantee\xa4safe\xa5group"
 #define DATA_KEY "\xa4" "data"
 #define EVENT "\x83\xa5" "event\xa7"
 #define ID_OFFSET 8  /* of the request id in a frame */
@@ -24,7 +26,7 @@
 #define WINDOW_MESSAGES 4000
 
 static const char *path;
-static int connection;
+static int connection, safe;
 static char *input, *output;
 static size_t held, unsent;
 static long taken_count;
@@ -165,7 +167,10 @@ static int multicast(size_t group, const void *message, size_t length)
 		return 0;
 	taken_count++;
 	size_t start = unsent;
-	PUT("\0\0\0\0" MULTICAST);
+	if (safe)
+		PUT("\0\0\0\0" MULTICAST_SAFE);
+	else
+		PUT("\0\0\0\0" MULTICAST);
 	put_group(groups[group].name);
 	PUT(DATA_KEY);
 	unsigned char head[5] = {0xc6, length >> 24, length >> 16, length >> 8, length};
@@ -177,6 +182,8 @@ static int multicast(size_t group, const void *message, size_t length)
 
 int main(int argc, char **argv)
 {
+	if ((safe = argc > 1 && !strcmp(argv[1], "--safe")))
+		argc--, argv++;
 	if (argc != ARGUMENTS + 2)
 		return 1;
 	path = argv[1];

@@ -1,10 +1,11 @@
 /*
  * A libcpg client that sends heartbeat messages to show whether a ring delivers.
  *
- *   pulse GROUP NODE INTERVAL
+ *   pulse GROUP INTERVAL
  *
- * Joins the group and multicasts NODE every INTERVAL microseconds (0: never); rejected messages are not retried. Prints
- * "TIME NODE" for each delivery: CLOCK_MONOTONIC in nanoseconds, and the sender. Exits when the daemon does.
+ * Joins the group and multicasts every INTERVAL microseconds (0: never). A rejected message is offered again in place of
+ * the next. Prints "TIME NODE OFFERED" for each delivery: its time, the sender, and when the sender first offered the
+ * message. Times are CLOCK_MONOTONIC in nanoseconds. Exits when the daemon does.
  */
 #define _GNU_SOURCE
 #include <corosync/cpg.h>
@@ -34,8 +35,10 @@ static void on_change(cpg_handle_t handle, const struct cpg_name *name, const st
 static void on_deliver(cpg_handle_t handle, const struct cpg_name *name, uint32_t nodeid, uint32_t pid, void *data,
 		       size_t length)
 {
-	(void)handle, (void)name, (void)pid, (void)data, (void)length;
-	printf("%lld %u\n", (long long)now_ns(), nodeid);
+	(void)handle, (void)name, (void)pid, (void)length;
+	int64_t offered;
+	memcpy(&offered, data, sizeof(offered));
+	printf("%lld %u %lld\n", (long long)now_ns(), nodeid, (long long)offered);
 	fflush(stdout);
 }
 
@@ -46,12 +49,11 @@ int main(int argc, char **argv)
 	cpg_handle_t handle;
 	cs_error_t status;
 	struct pollfd wait = {.events = POLLIN};
-	if (argc != 4 || strlen(argv[1]) > CPG_MAX_NAME_LENGTH)
+	if (argc != 3 || strlen(argv[1]) > CPG_MAX_NAME_LENGTH)
 		return 1;
 	group.length = strlen(argv[1]);
 	memcpy(group.value, argv[1], group.length);
-	uint32_t node = atoi(argv[2]);
-	int64_t interval = atoll(argv[3]) * 1000, next = now_ns();
+	int64_t interval = atoll(argv[2]) * 1000, next = now_ns(), offered = 0;
 	while ((status = cpg_initialize(&handle, &callbacks)) == CS_ERR_TRY_AGAIN)
 		usleep(10000);
 	while (status == CS_OK && (status = cpg_join(handle, &group)) == CS_ERR_TRY_AGAIN) {
@@ -63,8 +65,10 @@ int main(int argc, char **argv)
 	for (;;) {
 		int64_t rest = next - now_ns();
 		if (interval && rest <= 0) {
-			struct iovec piece = {&node, sizeof(node)};
-			cpg_mcast_joined(handle, CPG_TYPE_AGREED, &piece, 1);
+			struct iovec piece = {&offered, sizeof(offered)};
+			offered = offered ? offered : now_ns();
+			if (cpg_mcast_joined(handle, CPG_TYPE_AGREED, &piece, 1) == CS_OK)
+				offered = 0;
 			/* Skip missed intervals instead of catching up. */
 			next = now_ns() + interval;
 			rest = interval;

@@ -57,19 +57,23 @@ workloads (each is a group of test cases, called cells, which can also be select
 
 tables (a client sleeps on every node; Poisson arrivals, 32 B to 1 kB, two groups):
   --table main    a managed cluster and totemd on encrypted knet, against corosync on knet (aes256, sha256): latency
-                  with delay and loss, then cost, throughput and failover without; about 15 minutes. A row at 100/s
-                  has 500 messages, so its p99 is rough; --samples raises that
+                  with delay and loss, slow ports, CPU quotas, failover and costs; at most 35 minutes, the most
+                  important rows first. A p99 needs 2000 messages. --engine before=... adds that build to the costs
   --table cost    throughput, idle CPU and memory of the builds given with --engine; 80 s for each build
   --table udp     totemd against corosync, both on unencrypted udp; about 4 minutes
 
 networks:
   CELL/DELAYms or CELL/DELAYms/LOSS% runs a cell with that one-way delay and loss per frame and receiver, as in
   all-100/2ms/0.1%. Segmentation offload needs Linux 6.2 there.
+  port/SPEEDmbit/QUEUEk: one node sends messages of 1 MB at once, and the last node's port has that speed and queue.
+  state/SPEEDmbit/QUEUEk: every node sends 2 MB at once, and all ports are slow.
 
 examples:
   ... --table main --subjects managed --nodes 8 --work all-100/2ms/0.1%
                                                          one cell; --engine, given twice, compares two builds
   ... --table main --subjects managed --nodes 64 --work form,all-100,fail-kill,fail-off
+  ... --table main --nodes 4 --work port/5mbit/1024k,quota
+                                                         a slow port, and a split under CPU quotas
   ... --table cost --engine old=/opt/old/bin/python --engine new=.venv-compiled/bin/python
   make bench BENCH_ARGS=--quick
   ... --nodes 3 --work latency,rate-64 --rounds 5        a few cells, with more rounds
@@ -127,7 +131,11 @@ def _parser() -> argparse.ArgumentParser:
     )
     what.add_argument("--nodes", type=_numbers, metavar="N,N", help=f"default {','.join(map(str, plain.nodes))}")
     what.add_argument(
-        "--work", type=_cells, dest="cells", metavar="WORK,CELL", help="default: all but mixed, detect and files"
+        "--work",
+        type=_cells,
+        dest="cells",
+        metavar="WORK,CELL",
+        help="default: all but mixed, scarce, detect and files",
     )
     what.add_argument(
         "--clients",
@@ -217,7 +225,7 @@ def _parser() -> argparse.ArgumentParser:
         type=Path,
         metavar="FILE",
         help=f'write the tables, between "{report.BEGIN}" and the end marker if the file has them; '
-        'the markers of --table are named "benchmark main" and so on',
+        'the markers of --table are named "benchmark main" and so on, and it is written after each step',
     )
     out.add_argument("--report", type=Path, metavar="FILE", help="show this earlier run instead of measuring")
     return parser
@@ -284,7 +292,10 @@ def options_of(arguments: argparse.Namespace) -> Options:
     if arguments.table:
         if arguments.transport:
             raise ValueError("--table cannot be combined with --transport")
-        values = tables.defaults(arguments.table, quick=arguments.quick, cells_given=arguments.cells is not None)
+        cells_given = arguments.cells is not None
+        values = tables.defaults(
+            arguments.table, quick=arguments.quick, cells_given=cells_given, rounds=arguments.rounds
+        )
     elif arguments.cells and all(cell in choose([DETECT]) for cell in arguments.cells):
         values = dict(DETECTING_QUICK if arguments.quick else DETECTING)
     elif arguments.cells and all(cell.work == FILES for cell in arguments.cells):
@@ -296,6 +307,8 @@ def options_of(arguments: argparse.Namespace) -> Options:
     values.setdefault("client_priority", 1 if arguments.scheduling == "rr" else 0)
     options = Options(**values)
     counts = options.rounds, options.failures, options.tries, options.baseline_tries
+    if options.parts and (unknown := set(options.nodes) - {part.nodes for part in options.parts}):
+        raise ValueError(f"the table has no ring of {min(unknown)} nodes: select cells for it with --work")
     if "python" in options.clients and any(cell.mixed for cell in options.cells):
         raise ValueError("the python client cannot send mixed traffic: use libcpg or native")
     if options.links > 1 and any(cell.network != IDEAL for cell in options.cells):
@@ -312,7 +325,7 @@ def missing(options: Options) -> str | None:
     """Describe the missing prerequisites, or return None."""
     if os.geteuid() != 0:
         return "needs root, for network namespaces"
-    wanted = ("corosync", "gcc", "ip", "nft", "nsenter", "unshare", "setpriv", "chrt")
+    wanted = ("corosync", "gcc", "ip", "tc", "nft", "nsenter", "unshare", "setpriv", "chrt")
     absent = [program for program in wanted if shutil.which(program) is None]
     headers = [name for name in ("cpg", "quorum") if not Path(f"/usr/include/corosync/{name}.h").exists()]
     absent += [f"lib{name}-dev" for name in headers]
@@ -373,8 +386,11 @@ def main(words: Sequence[str] | None = None) -> int:
     asked = record.options_record(options)
 
     def save(results: Results) -> None:
+        run = record.to_json(results, where, asked)
         if arguments.json:
-            record.write(arguments.json, record.to_json(results, where, asked))
+            record.write(arguments.json, run)
+        if arguments.markdown and options.table:
+            tables.write_markdown(arguments.markdown, options.table, tables.markdown(results, run))
 
     # A run that is killed leaves a file that says it is incomplete.
     results = Suite(options, save=lambda partial: save(replace(partial, interrupted=True))).run()

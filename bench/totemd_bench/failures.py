@@ -8,7 +8,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from contextlib import ExitStack, suppress
 from itertools import pairwise
 from pathlib import Path
-from typing import Final, TypeAlias
+from typing import Final, NamedTuple, TypeAlias
 
 from totemd_bench.changes import SETTLE_S, bound_s
 from totemd_bench.figures import Figures
@@ -42,6 +42,14 @@ Delivery: TypeAlias = tuple[int, int]
 """A message's delivery time (CLOCK_MONOTONIC, ns) and sender."""
 
 
+class Pulse(NamedTuple):
+    """A delivered heartbeat message. The last two fields identify it."""
+
+    delivered_ns: int
+    sender: int
+    offered_ns: int
+
+
 class Pulses(ExitStack):
     """A heartbeat client on each node; those on `senders` multicast every `interval_s`."""
 
@@ -50,17 +58,32 @@ class Pulses(ExitStack):
     ) -> None:
         super().__init__()
         tag = time.monotonic_ns()
+        self._senders = {node.nodeid for node in senders}
         self._outputs: dict[int, Path] = {}
         for node in nodes:
             interval_us = round(interval_s * 1e6) if node in senders else 0
-            argv = [*ring.programs.prefix, str(ring.programs.pulse), f"pulse-{tag}", str(node.nodeid), str(interval_us)]
+            argv = [*ring.programs.prefix, str(ring.programs.pulse), f"pulse-{tag}", str(interval_us)]
             output = self._outputs[node.nodeid] = node.directory / f"pulse-{tag}"
             self.callback(output.unlink, missing_ok=True)
             self.callback(Process(node.place, argv, output).close)
 
+    def received(self) -> dict[int, list[Pulse]]:
+        """Return the messages that each node has delivered so far."""
+        return {nodeid: parse_pulses(output.read_text()) for nodeid, output in self._outputs.items()}
+
     def deliveries(self) -> dict[int, list[Delivery]]:
         """Return each node's deliveries so far."""
-        return {nodeid: parse_deliveries(output.read_text()) for nodeid, output in self._outputs.items()}
+        return {nodeid: [(at, sender) for at, sender, _ in ones] for nodeid, ones in self.received().items()}
+
+    def longest_wait_ns(self, begin_ns: int, end_ns: int) -> int:
+        """Wait until all nodes have the messages offered in this period; return the longest delay. Raises RingError."""
+
+        def have_later_ones() -> bool:
+            heard = ({one.sender for one in ones if one.offered_ns > end_ns} for ones in self.received().values())
+            return all(senders == self._senders for senders in heard)
+
+        require(have_later_ones, FLOW_S, lambda: f"a small message has waited for more than {FLOW_S:g} s")
+        return max(at - offered for ones in self.received().values() for at, _, offered in ones if offered > begin_ns)
 
     def wait_after(self, time_ns: int) -> dict[int, list[Delivery]]:
         """Wait until every node has a delivery after `time_ns`; return all deliveries. Raises RingError."""
@@ -72,10 +95,10 @@ class Pulses(ExitStack):
         return self.deliveries()
 
 
-def parse_deliveries(text: str) -> list[Delivery]:
+def parse_pulses(text: str) -> list[Pulse]:
     """Parse the output of pulse.c, ignoring an incomplete last line."""
     lines = [line.split() for line in text.splitlines(keepends=True) if line.endswith("\n")]
-    return [(int(at), int(sender)) for at, sender in lines]
+    return [Pulse(*map(int, words)) for words in lines]
 
 
 def longest_silence_ns(deliveries: Sequence[Delivery], begin_ns: int) -> int:

@@ -32,6 +32,8 @@ KINDS: Final[Mapping[str, Kind]] = {
     "far_max": Kind("longest at the farthest", "us"),
     "worst_p50": Kind("p50 at the worst node", "us"),
     "worst_p99": Kind("p99 at the worst node", "us"),
+    "hops_p99": Kind("p99 at the worst node, in one-way delays", ""),
+    "ring_age": Kind("age of the ring at the start", "s"),
     "send_lag": Kind("mean delay before the client sends", "us"),
     "samples": Kind("messages measured", "", lower_is_better=False),
     "datagrams": Kind("datagrams sent per message, all nodes", ""),
@@ -62,6 +64,12 @@ KINDS: Final[Mapping[str, Kind]] = {
     "rings": Kind("rings while the link was cut", ""),
     "healed": Kind("until all are in one ring after it", "s"),
     "ended": Kind("daemons that ended by it", ""),
+    "transfer": Kind("until all nodes have the burst", "s"),
+    "wire_ratio": Kind("bytes per byte of payload", ""),
+    "port_use": Kind("use of the slowest port", "%", lower_is_better=False),
+    "bystander": Kind("longest wait of a bystander's small message", "s"),
+    "upsets": Kind("changes of ring or quorum", ""),
+    "quota": Kind("largest CPU quota", "%"),
     "write_p50": Kind("p50 of a write", "ms"),
     "write_p99": Kind("p99 of a write", "ms"),
     "writes": Kind("writes", "1/s", lower_is_better=False),
@@ -79,7 +87,7 @@ KINDS: Final[Mapping[str, Kind]] = {
 SHARES: Final = {"p50": 0.5, "p99": 0.99, "p999": 0.999}
 SAMPLES_BEYOND: Final = 1
 """A percentile is reported only if at least this many samples lie above it."""
-P99_SAMPLES: Final = 500
+P99_SAMPLES: Final = 2000
 """Minimum messages for a p99 of mixed traffic."""
 
 

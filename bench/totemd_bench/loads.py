@@ -6,7 +6,7 @@ from array import array
 from pathlib import Path
 
 from totemd_bench.figures import Figures, cost_figures, latency_figures, load_figures, parse_client, worst_node_figures
-from totemd_bench.plan import IDEAL, LIBCPG, Network, Step
+from totemd_bench.plan import HOPS_DELAY_MS, IDEAL, LIBCPG, Network, Step
 from totemd_bench.stage import SOURCES, Ring, RingError
 from totemd_lab.namespaces import NamespaceNode, TotemdNode
 from totemd_lab.places import Process
@@ -14,6 +14,8 @@ from totemd_lab.places import Process
 POLL_S = 0.05
 PATIENCE_S = 20
 """Time allowed in addition to the send phase, for joining the group and draining messages in flight."""
+BURST_RATE_PER_S = 1_000_000
+"""The rate at which the messages of a burst are due."""
 SETTLE_S = 0.5
 """Wait after a client fails, so that other clients can fail too and the daemons can log the cause."""
 REASON = re.compile(r"was disconnected|formed: members|A new membership")
@@ -24,7 +26,7 @@ class LoadRun:
     """One round of one cell."""
 
     def __init__(self, ring: Ring, step: Step, seconds: float, tag: str, sender: int = 0) -> None:
-        """`sender` is the index of the node that sends if only one does."""
+        """`sender` is the index of the node that sends if only one does. A burst is allowed to take `seconds`."""
         self._nodes = ring.nodes[sender:] + ring.nodes[:sender]
         self._ring = ring
         self._cell = step.cell
@@ -92,7 +94,7 @@ class LoadRun:
         program = [str(self._ring.programs.libcpg)]
         if self._client != LIBCPG:
             assert isinstance(node, TotemdNode)
-            native = [str(self._ring.programs.native)]
+            native = [str(self._ring.programs.native), *["--safe"] * cell.safe]
             program = (
                 native if self._client == "native" else [self._ring.engine.python, str(SOURCES / "load_python.py")]
             )
@@ -100,7 +102,11 @@ class LoadRun:
         senders = count if cell.everyone else 1
         size = f"{cell.smallest_bytes}-{cell.size_bytes}" if cell.mixed else cell.size_bytes
         groups = f"bench-{self._tag},second-{self._tag}" if cell.mixed and cell.rate_per_s else f"bench-{self._tag}"
-        numbers = (index, count, senders, size, cell.rate_per_s, self._seconds, self._limit_s, node.pid)
+        rate, seconds = cell.rate_per_s, self._seconds
+        if cell.burst:
+            # The client rounds the number of messages down.
+            rate, seconds = BURST_RATE_PER_S, (cell.burst + 0.5) * senders / BURST_RATE_PER_S
+        numbers = (index, count, senders, size, rate, seconds, self._limit_s, node.pid)
         return [
             *self._ring.programs.prefix,
             *program,
@@ -115,6 +121,8 @@ class LoadRun:
     def _figures(self, outputs: list[str]) -> Figures:
         cell, reports = self._cell, [parse_client(text) for text in outputs]
         found = load_figures(reports, (cell.smallest_bytes + cell.size_bytes) // 2 if cell.mixed else cell.size_bytes)
+        if cell.burst:
+            return {"transfer": reports[0].delivered / found["rate"]}
         if cell.rate_per_s:
             records = [read_records(self._file(node, "records")) for node in self._nodes]
             # A sender's number is its node's index. The rate is fixed, so it is not reported.
@@ -122,6 +130,8 @@ class LoadRun:
             found = latencies | {"cpu_per_message": found["cpu_per_message"]}
             if cell.mixed:
                 found["send_lag"] = sum(report.lag for report in reports) / reports[0].delivered / 1000
+            if "worst_p99" in found and cell.network.delay_ms >= HOPS_DELAY_MS:
+                found["hops_p99"] = found["worst_p99"] / 1000 / cell.network.delay_ms
         return found | cost_figures(reports) if cell.mixed else found
 
 

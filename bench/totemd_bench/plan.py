@@ -1,9 +1,11 @@
 """The benchmark's test cases, their order and their estimated duration. No IO."""
 
 import re
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
+
+from totemd_lab.scarcity import Capacity
 
 BASELINE: Final = "corosync"
 """The engine that the others are compared with, where it takes part."""
@@ -63,6 +65,16 @@ class Network:
 
 IDEAL: Final = Network()
 
+HOPS_DELAY_MS: Final = 8.0
+"""From this delay on, latency is mostly the network's, and is also given in hops."""
+
+SETTLED_S: Final = 120.0
+"""The age from which a ring counts as settled."""
+
+PORT_S: Final = 2.0
+PORT_BURST_MAX: Final = 50
+"""One sender's burst keeps a slow port busy for about PORT_S, but has from one to this many messages."""
+
 
 @dataclass(frozen=True)
 class Cell:
@@ -96,10 +108,18 @@ class Cell:
     smallest_bytes: int = 0
     """If set, sizes are uniform from this to `size_bytes`."""
     network: Network = IDEAL
+    safe: bool = False
+    """Messages ask for safe delivery, which only totemd's native clients can."""
+    age_s: float = 0.0
+    """The ring must be at least this old."""
+    burst: int = 0
+    """If set, each sender sends this many messages at once, and nothing else."""
+    capacity: Capacity | None = None
+    """The capacity of all ports if every node sends, and otherwise of one receiver's."""
 
     @property
     def base_name(self) -> str:
-        """The name without the network."""
+        """The name without the network or the ports."""
         return self.name.partition("/")[0]
 
     def on(self, network: Network) -> "Cell":
@@ -108,7 +128,20 @@ class Cell:
             return self
         loss = f"/{network.loss_percent:g}%" if network.loss_percent else ""
         name = f"{self.name}/{network.delay_ms:g}ms{loss}"
-        return replace(self, name=name, title=f"{self.title}, {network}", network=network)
+        beside = self.beside and self.beside + name.removeprefix(self.name)
+        return replace(self, name=name, title=f"{self.title}, {network}", network=network, beside=beside)
+
+    def behind(self, capacity: Capacity) -> "Cell":
+        """Return the same burst through other ports."""
+        fitting = min(PORT_BURST_MAX, max(1, round(PORT_S * capacity.bytes_per_s / self.size_bytes)))
+        name = f"{self.name}/{capacity.mbit_per_s:g}mbit/{capacity.queue_kib}k"
+        burst = self.burst if self.everyone else fitting
+        return replace(self, name=name, title=f"{self.title}, {capacity}", capacity=capacity, burst=burst)
+
+    def transfer_s(self, nodes: int) -> float:
+        """Return the time that the payload of the burst needs on a slow port."""
+        assert self.capacity is not None
+        return self.burst * self.size_bytes * (nodes - 1 if self.everyone else 1) / self.capacity.bytes_per_s
 
     @property
     def mixed(self) -> bool:
@@ -138,11 +171,16 @@ FILES: Final = "files"
 MIXED: Final = "mixed"
 """The workload of --table."""
 
+SCARCE: Final = "scarce"
+"""The workload with slow ports and CPU quotas."""
+
+QUOTA: Final = "quota"
+
 ETCD: Final = Engine("etcd")
 """The baseline for the shared files workload."""
 
 BEFORE: Final = "before"
-"""The label of an earlier build, whose plain reads and writes are a second baseline for the shared files."""
+"""The label of an earlier build: a second baseline for the shared files, and for the costs in the main table."""
 
 BIG: Final = 1_000_000
 """Bytes. A round number below the 1047552 that cpg_max_atomic_msgsize_get gives, so libcpg does not split it."""
@@ -151,6 +189,17 @@ BIG: Final = 1_000_000
 def _reading(name: str, title: str, reads: str, writers: int = 0, *, written: bool = False) -> Cell:
     return Cell(name, FILES, title, writers=writers, file_bytes=100, reads=reads, reads_written=written)
 
+
+def _settled(name: str, title: str, *, everyone: bool) -> Cell:
+    fresh = Cell(name, MIXED, title, 1024, 100, everyone=everyone, smallest_bytes=32)
+    return replace(fresh, name=f"settled-{name}", title=f"settled ring, {title}", age_s=SETTLED_S, beside=name)
+
+
+BURSTS: Final = {
+    "port": Cell("port", SCARCE, "one slow port", BIG, burst=1),
+    "state": Cell("state", SCARCE, "all send 2 MB at once", BIG, everyone=True, burst=2),
+}
+"""Work that becomes a cell by `Cell.behind`."""
 
 CELLS: Final = {
     cell.name: cell
@@ -161,6 +210,9 @@ CELLS: Final = {
         Cell("all-100", MIXED, "all send 100/s", 1024, 100, everyone=True, smallest_bytes=32),
         Cell("one-1000", MIXED, "one sends 1000/s", 1024, 1000, smallest_bytes=32),
         Cell("all-1000", MIXED, "all send 1000/s", 1024, 1000, everyone=True, smallest_bytes=32),
+        Cell("safe-1000", MIXED, "all send 1000/s, safe", 1024, 1000, everyone=True, smallest_bytes=32, safe=True),
+        _settled("one-100", "one sends 100/s", everyone=False),
+        _settled("all-100", "all send 100/s", everyone=True),
         Cell("bulk", MIXED, "12 to 16 kB", 16384, smallest_bytes=12288),
         Cell("latency-100", "latency", "64 B at 100/s", 64, 100),
         Cell("latency-1000", "latency", "64 B at 1000/s", 64, 1000),
@@ -176,6 +228,9 @@ CELLS: Final = {
         Cell("loss-rate-16k", "loss", "16 kB, one sends, 1 % lost", 16384, loss_percent=1),
         # Peak memory over all preceding cells.
         Cell("memory", "memory", "memory after load"),
+        BURSTS["port"].behind(Capacity(10, 1024)),
+        BURSTS["state"].behind(Capacity(100, 256)),
+        Cell(QUOTA, SCARCE, "3 s split, with 1.3 times the CPU time in use"),
         Cell("leave", "membership", "leave (SIGTERM)"),
         Cell("join", "membership", "join of one node"),
         Cell("kill", "membership", "kill -9"),
@@ -205,7 +260,7 @@ CELLS: Final = {
 }
 """All cells in execution order; `start` uses separate rings."""
 
-USUAL: Final = tuple(cell for cell in CELLS.values() if cell.work not in (DETECT, FILES, MIXED))
+USUAL: Final = tuple(cell for cell in CELLS.values() if cell.work not in (DETECT, FILES, MIXED, SCARCE))
 """The default cells. Failure detection takes much longer than all of these, and the file cells need etcd."""
 
 WORKS: Final = tuple(dict.fromkeys(cell.work for cell in CELLS.values()))
@@ -233,6 +288,9 @@ OWN_CELL: Final = re.compile(r"(all:)?(\d+)@(\d+)")
 NETWORK_CELL: Final = re.compile(r"([\w-]+)/(\d{1,2}(?:\.\d{1,3})?)ms(?:/(\d{1,2}(?:\.\d{1,3})?)%)?")
 """A predefined cell on a network: CELL/DELAYms or CELL/DELAYms/LOSS%."""
 
+PORT_CELL: Final = re.compile(r"(port|state)/([1-9]\d{0,3}|0\.[1-9])mbit/([1-9]\d{1,4})k")
+"""A burst through slow ports: WORK/SPEEDmbit/QUEUEk."""
+
 ON_NETWORK: Final = tuple(
     name for name, cell in CELLS.items() if cell.mixed or cell.work in ("latency", "rate", "throughput", "all")
 )
@@ -243,6 +301,10 @@ def cell_named(name: str) -> Cell:
     """Return a predefined or custom cell ("512@2000", "all:512@0", "all-100/2ms/0.1%"). Raises ValueError."""
     if name in CELLS:
         return CELLS[name]
+    if name.partition("/")[0] in BURSTS:
+        if (found := PORT_CELL.fullmatch(name)) is None:
+            raise ValueError(f"{name} is not like port/10mbit/1024k or state/100mbit/256k")
+        return BURSTS[found[1]].behind(Capacity(float(found[2]), int(found[3])))
     if "/" in name:
         found = NETWORK_CELL.fullmatch(name)
         if found is None or found[1] not in ON_NETWORK:
@@ -272,10 +334,31 @@ def choose(words: Iterable[str]) -> list[Cell]:
 
 def _position(cell: Cell) -> tuple[int, float, float, int]:
     """Order the cells. Loss and overload have after-effects, so they follow the mixed traffic without loss."""
-    names = list(CELLS)
-    own = names.index(cell.base_name) if cell.base_name in CELLS else names.index("idle") + 1
+    names = [one.base_name for one in CELLS.values()]
+    own = names.index(cell.base_name) if cell.base_name in names else names.index("idle") + 1
+    if cell.capacity is not None:
+        return own, cell.capacity.mbit_per_s, cell.capacity.queue_kib, own
     group = names.index("one-100") if cell.mixed and cell.rate_per_s else own
     return group, cell.network.loss_percent, cell.network.delay_ms, own
+
+
+@dataclass(frozen=True)
+class Part:
+    """A ring that a table plans for some of its engines."""
+
+    nodes: int
+    cells: Sequence[str]
+    """In this order. A cell that is named again gets another round."""
+    current: bool = True
+    """Whether the builds under test take part."""
+    baseline: bool = True
+    before: bool = False
+
+    def includes(self, engine: Engine) -> bool:
+        """Whether the engine gets such a ring."""
+        if not engine.python:
+            return self.baseline
+        return self.before if engine.label.endswith(f":{BEFORE}") else self.current
 
 
 @dataclass(frozen=True)
@@ -325,10 +408,8 @@ class Options:
     """Time limit for the run; steps that would exceed it are skipped."""
     table: str = ""
     """The name given to --table."""
-    only_at: Mapping[str, Sequence[int]] = field(default_factory=dict)
-    """The ring sizes of the cells that do not run at every size."""
-    totemd_only: Sequence[str] = ()
-    """The cells that corosync skips."""
+    parts: Sequence[Part] = ()
+    """If given, these rings run, instead of every cell at every size."""
 
     def sending_s(self, step: "Step") -> float:
         """Return how long the step's clients send."""
@@ -398,7 +479,7 @@ def why_skipped(cell: Cell, nodes: int, links: int = 1) -> str | None:
         return "needs two networks (--links 2)"
     if nodes == 1 and cell.work in NEEDS_TWO:
         return "says nothing about one node"
-    if nodes < 3 and cell.work in (DETECT, FILES):
+    if nodes < 3 and cell.work in (DETECT, FILES, SCARCE):
         return "needs three nodes"
     return None
 
@@ -406,7 +487,7 @@ def why_skipped(cell: Cell, nodes: int, links: int = 1) -> str | None:
 def skipped(options: Options) -> list[str]:
     """List the requested cells that are skipped, with the reasons."""
     found = []
-    for nodes in options.nodes:
+    for nodes in () if options.parts else options.nodes:
         reasons: dict[str, list[str]] = {}
         for cell in options.cells:
             if (reason := why_skipped(cell, nodes, options.links)) is not None:
@@ -421,27 +502,31 @@ def takes_part(engine: Engine, cell: Cell) -> bool:
         return cell.work == FILES and not cell.loads and not cell.mounted
     if engine.label == BEFORE and cell.reads not in ("", "plain"):
         return False
-    return cell.work != FILES or bool(engine.python)
+    return bool(engine.python) or not (cell.work == FILES or cell.safe)
 
 
 def steps_of(options: Options, nodes: int, engine: Engine, number: int = 0) -> list[Step]:
     """Return the engine's steps for round `number`, counted from 0."""
     steps: list[Step] = []
     for cell in options.cells:
-        if cell.work == "start" or why_skipped(cell, nodes, options.links) is not None or not takes_part(engine, cell):
-            continue
-        if nodes not in options.only_at.get(cell.name, options.nodes):
-            continue
-        if cell.name in options.totemd_only and not engine.python:
+        if cell.work == "start" or why_skipped(cell, nodes, options.links) is not None:
             continue
         if number and (cell.name in options.once or cell.work in options.once):
             continue
-        clients = [LIBCPG]
-        if cell.loads and (engine.python or not options.table):
-            clients = [c for c in options.clients if c == LIBCPG or (engine.python and has_native(cell))]
         times = options.failures if cell.work == DETECT and not (cell.cuts or cell.disturbs) else 1
-        steps += [Step(cell, client) for client in clients] * times
+        steps += _steps(options, engine, cell) * times
     return steps
+
+
+def _steps(options: Options, engine: Engine, cell: Cell) -> list[Step]:
+    """Return a step for each client with which the engine runs the cell."""
+    if not takes_part(engine, cell):
+        return []
+    if cell.safe:
+        return [Step(cell, "native")]
+    if not cell.loads or (options.table and not engine.python):
+        return [Step(cell)]
+    return [Step(cell, c) for c in options.clients if c == LIBCPG or (engine.python and has_native(cell))]
 
 
 def in_turn(engines: Sequence[Engine], number: int) -> list[Engine]:
@@ -453,12 +538,23 @@ def in_turn(engines: Sequence[Engine], number: int) -> list[Engine]:
 def schedule(options: Options) -> list[Task]:
     """Order all tasks by round, then by ring size, alternating the engines.
 
-    Cold starts follow the first round, so that every cell has a result early.
+    Cold starts follow the first round, so that every cell has a result early. A table's parts keep their own order.
     """
+    if options.parts:
+        return [task for part in options.parts if part.nodes in options.nodes for task in _tasks_of(options, part)]
     tasks = _round(options, 0) + _starts(options)
     for number in range(1, options.rounds):
         tasks += _round(options, number)
     return tasks
+
+
+def _tasks_of(options: Options, part: Part) -> list[Task]:
+    cells = [cell_named(name) for name in part.cells]
+    return [
+        Task(part.nodes, engine, 0, [step for cell in cells for step in _steps(options, engine, cell)])
+        for engine in options.engines
+        if part.includes(engine)
+    ]
 
 
 def _round(options: Options, number: int) -> list[Task]:
@@ -490,9 +586,15 @@ def token_s(options: Options, nodes: int) -> float:
     return 3.0 + 0.65 * max(0, nodes - 2)
 
 
-def expected_step_s(options: Options, nodes: int, step: Step) -> float:
-    """Estimate how long a step takes."""
-    cell = step.cell
+def expected_step_s(options: Options, task: Task, step: Step) -> float:
+    """Estimate how long a step takes, without the wait for a ring's age."""
+    cell, nodes = step.cell, task.nodes
+    if cell.name in ("form", "memory"):
+        return 0.0
+    if cell.name == QUOTA:
+        return 25.0
+    if cell.capacity is not None:
+        return 1.5 * cell.transfer_s(nodes) + 2.0
     if cell.name == "idle":
         return options.idle_s + 1.0
     if cell.work == FILES:
@@ -503,8 +605,8 @@ def expected_step_s(options: Options, nodes: int, step: Step) -> float:
         return options.sending_s(step) + 0.35 + 0.03 * nodes
     if cell.cuts:
         return options.cut_s + token_s(options, nodes) + 3.0
-    if cell.work == DETECT and cell.name in options.totemd_only and options.silence_ms:
-        return 2.2 * options.silence_ms / 1000 + 4.0
+    if cell.work == DETECT and task.engine.python and options.silence_ms:
+        return 2.2 * options.silence_ms / 1000 + 4.0 + 0.1 * nodes
     if cell.work == DETECT:
         return 2.2 * token_s(options, nodes) + 4.0 + 0.1 * nodes
     if cell.name == "kill":
@@ -512,14 +614,19 @@ def expected_step_s(options: Options, nodes: int, step: Step) -> float:
     return 1.0 + 0.05 * nodes
 
 
-def expected_begin_s(nodes: int) -> float:
-    """Estimate how long a ring takes to start, and to stop."""
-    return 1.5 + 0.25 * nodes
+def expected_begin_s(task: Task) -> float:
+    """Estimate how long a ring takes to start, and to stop. The encrypted rings of a table take longer."""
+    if not task.engine.setup:
+        return 1.5 + 0.25 * task.nodes
+    return 2.5 + (0.55 if task.engine.python else 1.4) * task.nodes
 
 
 def expected_s(options: Options, task: Task) -> float:
     """Estimate how long a task takes."""
-    begin = expected_begin_s(task.nodes)
+    begin = expected_begin_s(task)
     if task.cold:
         return begin + (0.0 if task.engine.python else options.bound_s / 2 if task.nodes >= 8 else 3.0)
-    return begin + sum(expected_step_s(options, task.nodes, step) for step in task.steps)
+    age_s = 0.0
+    for step in task.steps:
+        age_s = max(age_s, step.cell.age_s) + expected_step_s(options, task, step)
+    return begin + age_s

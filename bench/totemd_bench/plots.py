@@ -5,7 +5,7 @@ from pathlib import Path
 from typing import Any, Final
 
 from totemd_bench.figures import KINDS, medians
-from totemd_bench.plan import CELLS, IDEAL, LIBCPG, Cell, choose
+from totemd_bench.plan import CELLS, LIBCPG, Cell, choose
 from totemd_bench.suite import Key, Results
 
 LATENCY: Final = (
@@ -56,17 +56,15 @@ def draw(results: Results, directory: Path, caption: str) -> list[Path]:
 
 
 def draw_table(results: Results, directory: Path) -> list[Path]:
-    """Plot a table's latency at 100/s by ring size, with a panel for each work and network. Otherwise like `draw`."""
+    """Plot a table's latency by ring size, with a panel for each row that has all sizes. Otherwise like `draw`."""
     from matplotlib.figure import Figure
 
-    cells = [
-        cell
-        for cell in choose(key.cell for key in results.rounds)
-        if cell.mixed and cell.rate_per_s == 100 and cell.network != IDEAL and len(_sizes(results, cell)) > 1
-    ]
+    paced = [cell for cell in choose(key.cell for key in results.rounds) if cell.mixed and cell.rate_per_s]
+    most = max([2, *(len(_sizes(results, cell)) for cell in paced)])
+    cells = [cell for cell in paced if len(_sizes(results, cell)) == most]
     if not cells:
         return []
-    columns = min(2, len(cells))
+    columns = min(3, len(cells))
     lines = math.ceil(len(cells) / columns)
     canvas = Figure(figsize=(4.5 * columns, 0.6 + 2.5 * lines), layout="constrained")
     for number, cell in enumerate(cells, 1):
@@ -84,7 +82,7 @@ def _sizes(results: Results, cell: Cell) -> list[int]:
 
 def _latency_panel(axis: Any, results: Results, cell: Cell) -> None:
     sizes = _sizes(results, cell)
-    for number, engine in enumerate(dict.fromkeys(key.engine for key in results.rounds)):
+    for number, engine in enumerate(dict.fromkeys(key.engine for key in results.rounds if key.cell == cell.name)):
         found = [medians(results.figures(Key(cell.name, nodes, engine, LIBCPG))) for nodes in sizes]
         for share, style in (("p50", "o-"), ("p99", "^--")):
             values = [one.get(f"worst_{share}", math.nan) / 1000 for one in found]

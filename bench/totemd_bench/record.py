@@ -130,6 +130,8 @@ def about(record: dict[str, Any]) -> list[str]:
     rounds = f"{asked['rounds']} rounds in turns, {asked['seconds']:g} s of sending each; clients: {clients}"
     if asked.get("table"):
         rounds = f"Rounds: {asked['rounds']}; at least {asked['seconds']:g} s of sending per cell"
+        if asked.get("parts"):
+            rounds = f"Costs, and rows with 32 nodes, are medians of {asked['rounds']} rounds; other rows have one"
         if asked["silence_ms"]:
             rounds += f"; totemd has `silence: {asked['silence_ms']}`"
     return [

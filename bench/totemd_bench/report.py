@@ -7,7 +7,20 @@ from pathlib import Path
 from typing import Final
 
 from totemd_bench.figures import KINDS, OVER_ALL, kind_of, medians, ratio
-from totemd_bench.plan import BASELINE, BEFORE, DETECT, ETCD, FILES, LIBCPG, LOSSY, MIXED, cell_named, choose
+from totemd_bench.plan import (
+    BASELINE,
+    BEFORE,
+    DETECT,
+    ETCD,
+    FILES,
+    LIBCPG,
+    LOSSY,
+    MIXED,
+    QUOTA,
+    SCARCE,
+    cell_named,
+    choose,
+)
 from totemd_bench.suite import Key, Results
 
 FORMED: Final = "formed"
@@ -35,6 +48,8 @@ SHOWN: Final = {
     "cut": ("working", "stood_max", "rings", "healed", "all_ended"),
     "disturbed": ("all_disturbances", "all_cost_a_member", "all_cost_quorum", "rings_for_nothing"),
     LOSSY: ("far_p50", "far_p99", "waited_max"),
+    SCARCE: ("transfer", "wire_ratio", "port_use", "bystander", "upsets"),
+    QUOTA: ("healed", "quota"),
     "files": ("write_p50", "write_p99", "writes"),
     "reads": ("read_p50", "read_p99", "reads"),
     "meanwhile": ("far_p50", "far_p99", "slowed"),
@@ -165,8 +180,10 @@ def figures_of(cell_name: str) -> Sequence[str]:
     cell = cell_named(cell_name)
     if cell.work == FILES:
         return SHOWN["meanwhile" if cell.loads else "reads" if cell.reads else FILES]
-    if cell.name == LOSSY:
-        return SHOWN[LOSSY]
+    if cell.name in (LOSSY, QUOTA):
+        return SHOWN[cell.name]
+    if cell.work == SCARCE:
+        return SHOWN[SCARCE]
     if cell.rate_per_s:
         return LATENCIES
     if cell.loads:
@@ -199,8 +216,17 @@ def ratios(results: Results, key: Key) -> dict[str, float]:
         baseline = f"{key.engine.partition(':')[0]}:{baseline.partition(':')[2]}"
     if key.engine == baseline:
         return {}
-    theirs = results.figures(Key(key.cell, key.nodes, baseline, key.client))
-    base = medians(theirs or results.figures(Key(key.cell, key.nodes, baseline, LIBCPG)))
+    candidates = (
+        Key(cell, key.nodes, baseline, client)
+        for cell in (key.cell, cell_named(key.cell).beside)
+        for client in (key.client, LIBCPG)
+    )
+    return ratios_between(results, key, next((one for one in candidates if one in results.rounds), None))
+
+
+def ratios_between(results: Results, key: Key, other: Key | None) -> dict[str, float]:
+    """Divide the medians of one measurement by those of another."""
+    base = medians(results.figures(other)) if other else {}
     return {name: value / base[name] for name, value in medians(results.figures(key)).items() if base.get(name)}
 
 

@@ -11,6 +11,7 @@ from pathlib import Path
 
 from totemd_bench.plan import MANAGED, Engine, Options
 from totemd_bench.switch import PRIORITY, Switch
+from totemd_lab.cluster import View
 from totemd_lab.configuration import RingSettings, corosync_conf, write_key
 from totemd_lab.loads import compile_client
 from totemd_lab.namespaces import STAGGER_S, CorosyncNode, NamespaceCluster, NamespaceNode
@@ -70,6 +71,8 @@ class Ring(NamespaceCluster):
     ) -> None:
         self.engine = engine
         self.programs = programs
+        self._seen: View | None = None
+        self._seen_at = 0.0
         self.nodeids = list(range(1, nodes + 1))
         kinds = "".join("T" if engine.python and nodeid not in real else "C" for nodeid in self.nodeids)
         settings, managed = settings_for(nodes, options), engine.setup == MANAGED
@@ -108,11 +111,32 @@ class Ring(NamespaceCluster):
 
     def yield_to_switch(self) -> None:
         """Lower the daemons' real-time priority by one. They take the highest, so the switch could not preempt them."""
-        for node in self.nodes:
-            for thread in map(int, os.listdir(f"/proc/{node.pid}/task")):
-                with contextlib.suppress(ProcessLookupError):
-                    if os.sched_getparam(thread).sched_priority == PRIORITY:
-                        os.sched_setparam(thread, os.sched_param(PRIORITY - 1))
+        for thread in self._threads():
+            with contextlib.suppress(ProcessLookupError):
+                if os.sched_getparam(thread).sched_priority == PRIORITY:
+                    os.sched_setparam(thread, os.sched_param(PRIORITY - 1))
+
+    def drop_real_time(self) -> None:
+        """Give the daemons normal priority, without which no CPU quota applies."""
+        for thread in self._threads():
+            with contextlib.suppress(ProcessLookupError):
+                os.sched_setscheduler(thread, os.SCHED_OTHER, os.sched_param(0))
+
+    def _threads(self) -> list[int]:
+        return [int(thread) for node in self.nodes for thread in os.listdir(f"/proc/{node.pid}/task")]
+
+    def age_s(self) -> float:
+        """Return the time since a call of this method first saw the current ring."""
+        view = self.nodes[0].view()
+        if view is None or view != self._seen:
+            self._seen, self._seen_at = view, time.monotonic()
+        return time.monotonic() - self._seen_at
+
+    def wait_for_age(self, age_s: float) -> None:
+        """Wait until the ring is that old. Raises RingError if another ring replaces it meanwhile."""
+        time.sleep(max(0.0, age_s - self.age_s()))
+        if self.age_s() < age_s:
+            raise RingError(f"the ring did not last for {age_s:g} s")
 
     def close(self) -> None:
         # Kill all daemons at once, so that none spends time on a new ring.

@@ -11,7 +11,7 @@ from pathlib import Path
 from typing import Final, TypeAlias
 
 from totemd.sim.schedules.disturbances import LOSS_PERCENT
-from totemd_bench import changes, disturbances, failures, files
+from totemd_bench import changes, disturbances, failures, files, scarcity
 from totemd_bench.figures import Figures
 from totemd_bench.loads import LoadRun
 from totemd_bench.plan import (
@@ -21,6 +21,8 @@ from totemd_bench.plan import (
     FILES,
     IDEAL,
     LOSSY,
+    QUOTA,
+    SCARCE,
     Options,
     Step,
     Task,
@@ -123,15 +125,16 @@ class Suite:
 
     def keep(self, task: Task, step: Step, outcome: Outcome) -> None:
         """Record an outcome and print progress."""
-        self.results.add(Key(step.cell.name, task.nodes, task.engine.label, step.client), outcome)
+        key = Key(step.cell.name, task.nodes, task.engine.label, step.client)
+        self.results.add(key, outcome)
         self.results.took_s = time.monotonic() - self._begin
         if self._save is not None:
             self._save(self.results)
         text = outcome if isinstance(outcome, str) else _progress(outcome)
-        if step == task.steps[0]:
-            self._expected_done += expected_begin_s(task.nodes)
-        self._expected_done += expected_step_s(self._options, task.nodes, step)
-        what = f"N={task.nodes} {task.engine.label}/{step.client} {step.cell.name} {task.round + 1}"
+        if step is task.steps[0]:
+            self._expected_done += expected_begin_s(task)
+        self._expected_done += expected_step_s(self._options, task, step)
+        what = f"N={task.nodes} {task.engine.label}/{step.client} {step.cell.name} {len(self.results.rounds[key])}"
         self._say(f"{self._left()} {what}: {'FAILED: ' if isinstance(outcome, str) else ''}{text}")
 
     def note(self, text: str) -> None:
@@ -159,6 +162,11 @@ class Suite:
             return changes.join(ring, options)
         if cell.name == "kill":
             return changes.kill(ring, options)
+        if cell.name == QUOTA:
+            return scarcity.split_under_quota(ring, ring.nodes[: len(ring.nodes) // 2])
+        if cell.burst:
+            slow = ring.nodes if cell.everyone else ring.nodes[-1:]
+            return scarcity.transfer(ring, cell, slow, (len(ring.nodes) - 1) // 2, str(self.serial()))
         if cell.name == CUT_NETWORK:
             return failures.cut_network(ring, options)
         if cell.name == LOSSY:
@@ -182,6 +190,9 @@ class Suite:
 
         if cell.work == FILES:
             return files.delivered_meanwhile(ring, cell, load)
+        if cell.mixed:
+            ring.wait_for_age(cell.age_s)
+            return {"ring_age": ring.age_s()} | load()
         with multicast_lost(*ring.nodes if cell.loss_percent else (), percent=cell.loss_percent):
             return load()
 
@@ -224,7 +235,8 @@ class _Life:
                 outcome = self._outcome(step)
                 self._suite.keep(self._task, step, outcome)
                 failed = failed + 1 if isinstance(outcome, str) else 0
-                if failed == FAILURES_MAX:
+                # What scarcity has done to a ring would count against the next step.
+                if failed == FAILURES_MAX or step.cell.name == QUOTA or (step.cell.work == SCARCE and _upset(outcome)):
                     failed = 0
                     self._stop()
         finally:
@@ -233,9 +245,8 @@ class _Life:
 
     def _late(self, step: Step) -> bool:
         # Include the startup time, to avoid starting a ring that there is no time to measure.
-        options, nodes = self._suite.options, self._task.nodes
-        begin = 0.0 if self._ring is not None else expected_begin_s(nodes)
-        return begin + expected_step_s(options, nodes, step) > self._suite.remaining_s()
+        begin = expected_begin_s(self._task) + step.cell.age_s if self._ring is None else 0.0
+        return begin + expected_step_s(self._suite.options, self._task, step) > self._suite.remaining_s()
 
     def _outcome(self, step: Step) -> Outcome:
         try:
@@ -296,6 +307,10 @@ class _Life:
             self._ring = None
 
 
+def _upset(outcome: Outcome) -> bool:
+    return isinstance(outcome, str) or bool(outcome["upsets"])
+
+
 def _progress(found: Figures) -> str:
     if "samples" not in found:
         return "  ".join(f"{name} {value:.4g}" for name, value in found.items())
@@ -309,7 +324,7 @@ def _progress(found: Figures) -> str:
         ).format_map(found)
     return (
         f"{latencies} ms  CPU {found['cpu_per_message']:.0f} us  datagrams {found['datagrams']:.1f}  "
-        f"wake-ups {found['wakeups']:.1f}  samples {found['samples']:.0f}{switch}"
+        f"wake-ups {found['wakeups']:.1f}  samples {found['samples']:.0f}  ring's age {found['ring_age']:.0f} s{switch}"
     )
 
 

@@ -1,31 +1,71 @@
 """The tables of --table: their subjects, default options and Markdown form."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Sequence
 from dataclasses import replace
 from pathlib import Path
 from typing import Any, Final
 
 from totemd_bench import record, report
 from totemd_bench.figures import KINDS, P99_SAMPLES, medians
-from totemd_bench.plan import BASELINE, CELLS, IDEAL, LIBCPG, MANAGED, Cell, Engine, Network, cell_named, choose
+from totemd_bench.plan import (
+    BASELINE,
+    BEFORE,
+    HOPS_DELAY_MS,
+    IDEAL,
+    LIBCPG,
+    MANAGED,
+    QUOTA,
+    SCARCE,
+    Cell,
+    Engine,
+    Part,
+    cell_named,
+    choose,
+)
 from totemd_bench.suite import Key, Results
 
 SUBJECTS: Final = {"main": (MANAGED, "knet", BASELINE), "cost": (MANAGED, "knet"), "udp": ("udp", BASELINE)}
 """corosync runs last, so that its stalls in the largest ring cannot use up the time of the others."""
 
-NETWORKS: Final = tuple(Network(delay_ms, loss_percent) for loss_percent in (0.0, 0.1) for delay_ms in (0.25, 2.0))
 THROUGHPUT: Final = ("rate-64", "rate-16k", "all-rate-64", "all-rate-16k")
+COSTS: Final = ("idle", *THROUGHPUT, "memory")
 
-MAIN: Final[Mapping[str, Sequence[int]]] = {
-    **{CELLS[name].on(network).name: () for network in NETWORKS for name in ("one-100", "all-100")},
-    # In a ring of 32, these rows would measure two saturated CPUs.
-    **{CELLS["all-1000"].on(network).name: (3, 8) for network in NETWORKS},
-    "all-100/0.25ms/1%": (8,),
-    **dict.fromkeys(THROUGHPUT, (3, 8)),
-    **dict.fromkeys(("form", "idle", "one-1000", "rate-16k", "memory"), ()),
-    "fail-off": (32,),
-}
-"""The cells of the main table, and the ring sizes to which each is limited, if any."""
+MAIN_ROUNDS: Final = 3
+"""The rounds of the main table's costs, and of all its rows with 32 nodes."""
+
+FRESH: Final = ("one-100/0.25ms", "all-100/0.25ms")
+SETTLED: Final = tuple(f"settled-{name}" for name in FRESH)
+FAST: Final = ("one-1000", "all-1000")
+SMALL: Final = ("all-100/0.25ms", *FAST, "all-1000/0.25ms", "all-1000/2ms")
+LOSSES: Final = ("all-1000/0.25ms/0.1%", "all-1000/2ms/0.1%")
+HOPS: Final = ("one-1000/8ms", "all-1000/8ms", "safe-1000/8ms")
+PORTS: Final = ("port/1000mbit/4096k", "port/100mbit/256k", "port/10mbit/1024k", "port/10mbit/64k", "port/1mbit/4096k")
+
+
+def main_parts(rounds: int) -> list[Part]:
+    """Return the rings of the main table, the most important first.
+
+    A row at 100/s takes 20 s, so most of the time goes to those with 32 nodes. Each round on a fresh ring needs a new
+    one. The first ring of each subject has all rounds of the other rows, and settles meanwhile. corosync starts slowly,
+    and does not change with age, so one ring serves it. Costs have rings of their own, so that totemd's builds have the
+    same past.
+    """
+    others = (*FAST, "all-100/2ms")
+    costs = (*("idle",) * rounds, *("rate-16k",) * rounds, "memory")
+    return [
+        Part(32, ("form", *FRESH, *others * rounds, *SETTLED * rounds, *("fail-off",) * rounds), baseline=False),
+        # corosync needs 50 s to notice a failure among 32 nodes, by its formula and every time.
+        Part(32, ("form", *(*FRESH, *others) * rounds, *costs, "fail-off"), current=False),
+        Part(4, (*PORTS, QUOTA)),
+        Part(6, ("state/100mbit/256k",)),
+        Part(10, HOPS),
+        *[Part(32, ("form", *FRESH), baseline=False)] * (rounds - 1),
+        Part(3, ("idle", *THROUGHPUT * rounds, "memory"), before=True),
+        Part(3, (*SMALL, *LOSSES)),
+        Part(8, (*SMALL, *LOSSES)),
+        Part(32, costs, baseline=False, before=True),
+    ]
+
 
 LEGEND: Final = {
     "main": "corosync and the knet column use knet with aes256 and sha256; a managed cluster uses encrypted multicast.",
@@ -34,6 +74,13 @@ LEGEND: Final = {
 }
 
 LATENCY: Final = ("worst_p50", "worst_p99")
+BURST: Final = {
+    "time, s": "transfer",
+    "bytes per byte of payload": "wire_ratio",
+    "use of the slowest port, %": "port_use",
+    "a bystander's longest wait, s": "bystander",
+    "changes of ring or quorum": "upsets",
+}
 OTHER: Final = {
     "form": ("time to form, s", ("from_start",)),
     "idle": ("idle CPU, % / RSS, MiB", ("idle_cpu", "rss")),
@@ -51,18 +98,18 @@ Line = tuple[Cell, str, Sequence[str]]
 """A row for each ring size: its cell, title and metrics."""
 
 
-def defaults(table: str, *, quick: bool, cells_given: bool) -> dict[str, Any]:
+def defaults(table: str, *, quick: bool, cells_given: bool, rounds: int | None) -> dict[str, Any]:
     """Return a table's default options. Cells that the user names run at every size and for every subject."""
     values: dict[str, Any] = {"nodes": (3, 8, 32), "clients": (LIBCPG,), "rounds": 1, "failures": 1, "idle_s": 4.0}
     if table == "main":
-        values |= {"cells": choose(MAIN), "seconds": 2.0, "samples": P99_SAMPLES, "silence_ms": 1000}
-        if not cells_given:
-            only_at = {name: sizes for name, sizes in MAIN.items() if sizes}
-            # corosync needs 50 s to notice a failure among 32 nodes.
-            values |= {"only_at": only_at, "totemd_only": ("fail-off",), "failures": 3}
+        values |= {"cells": choose((*SMALL, *COSTS)), "seconds": 1.5, "samples": P99_SAMPLES, "silence_ms": 1000}
+        if not cells_given and not quick:
+            rounds = MAIN_ROUNDS if rounds is None else rounds
+            parts = main_parts(rounds)
+            values |= {"parts": parts, "rounds": rounds, "nodes": sorted({part.nodes for part in parts})}
+            values["cells"] = choose(name for part in parts for name in part.cells)
     elif table == "cost":
-        cells = choose(["idle", *THROUGHPUT, "memory"])
-        values |= {"nodes": (3,), "cells": cells, "rounds": 2, "seconds": 1.5, "silence_ms": 1000}
+        values |= {"nodes": (3,), "cells": choose(COSTS), "rounds": 2, "seconds": 1.5, "silence_ms": 1000}
     else:
         values |= {"cells": choose(["all-100", "one-1000", "all-1000", "bulk"]), "seconds": 4.0, "samples": 2000}
     if quick:
@@ -83,36 +130,43 @@ def engines(table: str, subjects: Sequence[str], builds: Sequence[Engine]) -> li
             found.append(Engine(BASELINE, setup="knet" if table == "main" else "udp"))
         else:
             for build in builds:
-                label = f"{subject}:{build.label}" if len(builds) > 1 else subject
+                is_only = [build] == [other for other in builds if other.label != BEFORE]
+                label = subject if is_only else f"{subject}:{build.label}"
                 found.append(replace(build, label=label, setup=subject))
     return found
 
 
 def markdown(results: Results, run: dict[str, Any]) -> str:
-    """Format a run: latency on networks with delay, other work on them, and everything without delay."""
+    """Format a run: latency, hops, scarcity, other work, and the comparison with an earlier build."""
     cells = choose(key.cell for key in results.rounds)
-    delayed = [cell for cell in cells if cell.network != IDEAL]
-    paced = [cell for cell in delayed if cell.mixed and cell.rate_per_s]
+    paced = [cell for cell in cells if cell.mixed and cell.rate_per_s]
+    far = [cell for cell in paced if cell.network.delay_ms >= HOPS_DELAY_MS]
+    scarce = [cell for cell in cells if cell.work == SCARCE]
+    rest = [cell for cell in cells if cell not in scarce and (cell not in paced or cell.network == IDEAL)]
     baseline = BASELINE if report.baseline_of(results) == BASELINE else "the first build or column"
     legend = f"{LEGEND[run['options']['table']]}\nRatios to {baseline} are in parentheses. "
     legend += "Clients use libcpg unless marked native. A single sender is the node with the middle id.\n"
-    if any(cell.mixed and cell.rate_per_s for cell in cells):
+    if paced:
         legend += (
             "Latency is taken at the worst node, from the time a message was due. Poisson arrivals, 32 B to 1 kB, "
-            f"two groups; rates are totals. Each row has at least {run['options']['samples']} messages.\n"
+            f"two groups; rates are totals. Each round of a row has at least {run['options']['samples']} messages.\n"
         )
     latency = "Latency, p50 / p99 in ms. Delay is one way; loss is per frame and receiver."
-    ideal = "Without delay or loss."
+    if any(cell.age_s for cell in paced):
+        latency += " A settled ring is older than two minutes; if corosync has no such row, its other one counts."
+    other = "Other work."
     if any((key.cell, key.engine) == ("form", BASELINE) for key in results.rounds):
-        ideal += " corosync's time to form includes a pause between the starts of its daemons."
+        other += " corosync's time to form includes a pause between the starts of its daemons."
     parts = [
         "".join(f"{line}\n" for line in record.about(run)),
         legend,
         _table(results, latency, [(cell, cell.title, LATENCY) for cell in paced]),
         _worst_rows(results, paced),
-        _table(results, "Other work.", [line for cell in delayed if cell not in paced for line in _other_lines(cell)]),
+        _table(results, "Hops: the p99 divided by the delay.", [(cell, cell.title, ("hops_p99",)) for cell in far]),
         _switch_accuracy(results),
-        _table(results, ideal, [line for cell in cells if cell not in delayed for line in _other_lines(cell)]),
+        _table(results, "Slow ports and CPU quotas.", [line for cell in scarce for line in _other_lines(cell)]),
+        _table(results, other, [line for cell in rest for line in _other_lines(cell)]),
+        _against_before(results, rest),
         "".join(f"- {line[:400]}\n" for line in (*report.failures(results), *results.notes)),
     ]
     return "\n".join(part for part in parts if part)
@@ -159,10 +213,12 @@ def _switch_accuracy(results: Results) -> str:
 
 def _other_lines(cell: Cell) -> list[Line]:
     if cell.mixed and cell.rate_per_s:
-        return [
-            (cell, f"{cell.title}: p50 / p99, ms", LATENCY),
-            (cell, f"{cell.title}: CPU per delivery, us", ("cpu_per_message",)),
-        ]
+        return [(cell, f"{cell.title}: CPU per delivery, us", ("cpu_per_message",))]
+    if cell.burst:
+        names = {title: name for title, name in BURST.items() if not (cell.everyone and name == "bystander")}
+        return [(cell, f"{cell.title}: {title}", (name,)) for title, name in names.items()]
+    if cell.name == QUOTA:
+        return [(cell, f"{cell.title}: until one stable ring, s", ("healed",))]
     if cell.name in OTHER:
         return [(cell, *OTHER[cell.name])]
     if cell.name.startswith("fail-"):
@@ -172,6 +228,25 @@ def _other_lines(cell: Cell) -> list[Line]:
         for name in report.figures_of(cell.name)
         if name in KINDS
     ]
+
+
+def _against_before(results: Results, cells: Sequence[Cell]) -> str:
+    """Divide each subject's figures by those of its earlier build."""
+    earlier = [key for key in results.rounds if key.engine.endswith(f":{BEFORE}")]
+    subjects = list(dict.fromkeys(key.engine.partition(":")[0] for key in earlier))
+
+    def field(cell: Cell, nodes: int, subject: str, names: Sequence[str]) -> str:
+        ours, theirs = (Key(cell.name, nodes, engine, LIBCPG) for engine in (subject, f"{subject}:{BEFORE}"))
+        ratios = report.ratios_between(results, ours, theirs)
+        return " / ".join(_ratio_text(ratios[name]) for name in names if name in ratios)
+
+    rows = [
+        [str(nodes), title, *fields]
+        for nodes in sorted({key.nodes for key in earlier})
+        for cell, title, names in (line for cell in cells for line in _other_lines(cell))
+        if any(fields := [field(cell, nodes, subject, names) for subject in subjects])
+    ]
+    return f"Ratios to the earlier build.\n\n{report.aligned([['nodes', 'work', *subjects], *rows])}" if rows else ""
 
 
 def _table(results: Results, caption: str, lines: Sequence[Line]) -> str:
@@ -196,10 +271,12 @@ def _field(results: Results, key: Key, names: Sequence[str]) -> str:
         return "failed" if results.failures(key) else ""
     scale = 1000 if names == LATENCY else 1
     text = " / ".join(report.number(found[name] / scale) if name in found else "-" for name in names)
-    # Times to form are not comparable, because corosync's starts are staggered.
-    ratios = {} if key.cell == "form" else report.ratios(results, key)
+    # corosync's starts are staggered, and its token timeout outlasts the split.
+    ratios = {} if key.cell in ("form", QUOTA) or "upsets" in names else report.ratios(results, key)
     shown = " / ".join(_ratio_text(ratios[name]) for name in names if name in ratios)
-    return f"{text} ({shown})" if shown else text
+    text += f" ({shown})" if shown else ""
+    failed = len(results.failures(key))
+    return f"{text}; {failed} of {len(results.rounds[key])} failed" if failed else text
 
 
 def _ratio_text(ratio: float) -> str:
@@ -212,4 +289,5 @@ def write_markdown(file: Path, table: str, content: str) -> None:
     document = file.read_text() if file.exists() else ""
     if begin not in document or end not in document:
         document += f"\n{begin}\n{end}\n"
+    file.parent.mkdir(parents=True, exist_ok=True)
     file.write_text(report.put_between_marks(document, content, begin, end))

@@ -9,7 +9,7 @@ from test_bench_command import options
 from totemd_bench import report
 from totemd_bench.failures import (
     longest_silence_ns,
-    parse_deliveries,
+    parse_pulses,
     rings_for_nothing,
     threw_out,
     victims_of,
@@ -25,7 +25,7 @@ SECOND = 1_000_000_000
 
 
 def test_deliveries_are_read_up_to_the_last_whole_line() -> None:
-    assert parse_deliveries("5 1\n6 2\n7") == [(5, 1), (6, 2)]
+    assert parse_pulses("5 1 3\n6 2 4\n7") == [(5, 1, 3), (6, 2, 4)]
 
 
 def test_outage_counts_from_the_last_message_before_the_failure() -> None:

@@ -4,6 +4,7 @@ import json
 import statistics
 import sys
 from array import array
+from collections import Counter
 from itertools import pairwise
 from pathlib import Path
 
@@ -12,7 +13,7 @@ import pytest
 from totemd_bench import __main__ as command
 from totemd_bench import changes, loads, record, tables
 from totemd_bench.figures import worst_node_figures
-from totemd_bench.plan import LIBCPG, MANAGED, Engine, Network, Options, cell_named, expected_s, schedule
+from totemd_bench.plan import LIBCPG, MANAGED, Engine, Options, cell_named, expected_s, expected_step_s, schedule
 from totemd_bench.stage import Programs, Ring, RingError
 from totemd_bench.suite import FORM_ATTEMPTS, Key, Results, Suite
 from totemd_lab.namespaces import TotemdNode
@@ -26,19 +27,53 @@ def options(words: str) -> Options:
     return command.options_of(command._parser().parse_args(words.split()))
 
 
-@pytest.mark.parametrize(("table", "minutes"), [("main", 13), ("udp", 5)])
-def test_a_table_starts_each_ring_once_and_fits_its_time(table: str, minutes: int) -> None:
-    chosen = options(f"--table {table}")
-    tasks = schedule(chosen)
-    assert [(t.nodes, t.engine.label) for t in tasks] == [(n, s) for n in (3, 8, 32) for s in tables.SUBJECTS[table]]
-    assert sum(expected_s(chosen, task) for task in tasks) < 60 * minutes
+WITH_BEFORE = "--table main --python /new --engine before=/old"
 
 
-def test_the_main_table_measures_without_loss_first() -> None:
+@pytest.mark.parametrize(("words", "minutes"), [(WITH_BEFORE, 34.5), ("--table main", 32), ("--table udp", 6)])
+def test_a_table_fits_its_time(words: str, minutes: float) -> None:
+    chosen = options(words)
+    assert sum(expected_s(chosen, task) for task in schedule(chosen)) < 60 * minutes
+
+
+def test_the_main_table_has_three_rounds_with_32_nodes_and_enough_messages() -> None:
+    chosen = options(WITH_BEFORE)
+    steps = [(task, step) for task in schedule(chosen) for step in task.steps]
+    rounds = Counter((task.engine.label, step.cell.name) for task, step in steps if task.nodes == 32)
+    once = {key for key, count in rounds.items() if count != 3 and key[1] != "memory"}
+    assert once == {("corosync", "form"), ("corosync", "fail-off")}
+    assert all(chosen.sending_s(step) * step.cell.rate_per_s >= 2000 for _, step in steps if step.cell.rate_per_s)
+
+
+def test_fresh_rows_end_within_a_minute_and_settled_rows_need_no_wait() -> None:
+    chosen = options("--table main --nodes 32 --without-corosync")
+    for task in schedule(chosen):
+        age_s = 0.0
+        for step in task.steps:
+            assert age_s >= step.cell.age_s
+            age_s += expected_step_s(chosen, task, step)
+            assert age_s < 60 or step.cell.name not in tables.FRESH
+
+
+def test_an_earlier_build_runs_only_the_costs_and_after_the_same_steps() -> None:
+    tasks = schedule(options(WITH_BEFORE))
+    earlier = [task for task in tasks if task.engine.python == "/old"]
+    assert {step.cell.name for task in earlier for step in task.steps} == set(tables.COSTS)
+    for task in earlier:
+        twin = tasks[tasks.index(task) - 1]
+        assert (f"{twin.engine.label}:before", twin.steps) == (task.engine.label, task.steps)
+
+
+def test_loss_follows_the_rows_without_it() -> None:
     for task in schedule(options("--table main")):
-        networks = [step.cell.network for step in task.steps if step.cell.base_name == "all-100"]
-        lossiest = [Network(0.25, 1)] if task.nodes == 8 else []
-        assert networks == [Network(0.25), Network(2), Network(0.25, 0.1), Network(2, 0.1), *lossiest]
+        losses = [step.cell.network.loss_percent for step in task.steps]
+        assert losses == sorted(losses)
+
+
+@pytest.mark.parametrize("name", ["port", "port/0mbit/64k", "port/10mbit", "state/10mbit/1k"])
+def test_an_invalid_port_is_rejected(name: str) -> None:
+    with pytest.raises(ValueError, match="not like port/10mbit"):
+        cell_named(name)
 
 
 @pytest.mark.parametrize("name", ["idle/2ms", "all-100/2", "all-100/2ms/101%", "all-100/-1ms"])
@@ -63,6 +98,23 @@ def test_the_worst_and_the_failed_rows_are_named() -> None:
     assert "Worst p50 ratio of managed: 0.90 (3 nodes, all send 100/s, 2 ms)" in shown
     assert "Worst p99 ratio of managed: 1.50 (8 nodes, all send 100/s, 2 ms)" in shown
     assert "Failed rows of managed: 8 nodes, one sends 100/s, 2 ms, 1 % loss" in shown
+
+
+def test_a_settled_row_is_compared_with_the_same_work_on_corosync() -> None:
+    results = Results()
+    results.add(Key("one-100/0.25ms", 32, "corosync", LIBCPG), {"worst_p50": 4000.0, "worst_p99": 8000.0})
+    for outcome in ({"worst_p50": 1000.0, "worst_p99": 4000.0}, "stalled"):
+        results.add(Key("settled-one-100/0.25ms", 32, MANAGED, LIBCPG), outcome)
+    assert "| 1 / 4 (0.25 / 0.50); 1 of 2 failed |" in markdown(results, "main")
+
+
+def test_costs_are_compared_with_corosync_and_with_the_earlier_build() -> None:
+    results = Results()
+    for engine, rate in {"knet": 9.0, "knet:before": 10.0, "corosync": 3.0}.items():
+        results.add(Key("rate-64", 3, engine, LIBCPG), {"rate": rate})
+    beside_corosync, beside_before = markdown(results, "main").split("Ratios to the earlier build")
+    assert "| 3 | 9 (3.00) | 10 (3.33) |" in beside_corosync
+    assert "messages/s | 0.90 |" in beside_before
 
 
 def test_builds_are_compared_within_each_subject() -> None:
@@ -113,6 +165,7 @@ def test_one_cell_can_be_selected_for_two_builds() -> None:
         ("--table udp --subjects managed", "invalid subjects"),
         ("--table main --transport udpu", "cannot be combined"),
         ("--table main --links 2", "need --links 1"),
+        ("--table main --nodes 5", "no ring of 5"),
         ("--table main --clients python", "cannot send mixed"),
         ("--table udp --engine sealed+a=/a", "sets the encryption"),
     ],
@@ -122,7 +175,7 @@ def test_conflicting_options_are_rejected(words: str, message: str) -> None:
         options(words)
 
 
-@pytest.mark.parametrize(("samples", "p99"), [(499, None), (500, 9.0)])
+@pytest.mark.parametrize(("samples", "p99"), [(1999, None), (2000, 9.0)])
 def test_each_percentile_comes_from_its_worst_node(samples: int, p99: float | None) -> None:
     steady = array("q", [value for at in range(samples) for value in (0, at, at + 3000)])
     spiky = array("q", [value for at in range(samples) for value in (0, at, at + (1000 if at % 10 else 9000))])
