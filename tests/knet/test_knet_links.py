@@ -328,7 +328,7 @@ def test_path_mtu_changes_are_detected(first, then):
     network.wait(8)
     network.mtu[0] = then
     node = network.nodes[1]
-    node.link(2).counts.sent["data"] += 1
+    node.link(2).counts.count_data(1, first)
     network.wait(4)
     assert node.link(2).mtu_bytes <= then
     assert node.link(2).counts.downs == 0

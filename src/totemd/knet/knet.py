@@ -156,6 +156,10 @@ class Knet:
         self._select_links()
         self._watch.take(link for peer in self.others() for link in peer.links.values())
 
+    def spread_pings(self, phase: float) -> None:
+        """Shift this node's regular pings by the random share `phase` of their interval."""
+        self._watch.spread(phase, in_groups=True)
+
     def interface_carries(self, number: int, mtu_bytes: int, now: float) -> None:
         """Record that the local network interface used by link `number` has an MTU of `mtu_bytes`."""
         self._interfaces[number] = mtu_bytes
@@ -449,6 +453,10 @@ class Knet:
         size = min(sizes, default=MTU_MIN[False] - IP_UDP_HEADERS[False])
         # An interface's MTU may be set below the minimum of any network. Long packets are then dropped and counted.
         self._fragment_size = max(self._payload_size_for(size), 1)
+
+    def fragment_size(self) -> int:
+        """Return the size of the largest packet that is now sent as one datagram."""
+        return self._fragment_size
 
     def _payload_size_for(self, size: int) -> int:
         """Return how many payload bytes fit into a datagram of `size` bytes, after knet's header and encryption

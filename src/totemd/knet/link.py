@@ -93,6 +93,9 @@ class Link:
         """A persistent reason why the link cannot work, such as this host having no socket for it."""
         self.is_told = False
         """Whether the operator has been told that the link is up, and has not been told since that it is down."""
+        self.phase = 0.0
+        """Where in each interval the regular ping is sent, from 0 to 1."""
+        self.quick_s = QUICK_S
         self.next_at = now
         self._created_at = now
         self.heard_at = now
@@ -140,14 +143,15 @@ class Link:
             if waiting and self.up and now >= self._pinged_at + self.latency_s:
                 self.losses.add(lost=True)
             self._ping(now, wire)
-            if self.up and not self._probe and self.counts.sent["data"] != self._verified:
-                # Data has been sent since the last probe, so verify that the path MTU still holds.
-                self._verified = self.counts.sent["data"]
+            sent_bytes = self.counts.sent_bytes["data"]
+            if self.up and now >= self._search_at:
+                self._start_mtu_discovery(now, wire)
+            elif self.up and not self._probe and not 0 <= sent_bytes - self._verified < self.mtu_bytes // 2:
+                # Verify that the path MTU still holds, if the data since the last probe is worth another.
+                self._verified = sent_bytes
                 self._send_probe(self.mtu_bytes, now, wire)
         if now >= self._probe_until:
             self._unanswered(now, wire)
-        if self.up and now >= self._search_at:
-            self._start_mtu_discovery(now, wire)
         self._reschedule()
 
     def _compensate_stall(self, now: float) -> None:
@@ -193,7 +197,7 @@ class Link:
         self.answered += 1
         self.heard_at = now
         asks = not self.up or (begins and self._pinged_at <= self._ponged_at)
-        if asks and now >= self._pinged_at + QUICK_S / 2:
+        if asks and now >= self._pinged_at + self.quick_s / 2:
             # The peer is up, perhaps again. Its pings may arrive slightly less than QUICK_S apart.
             self._ping(now, wire)
         self._reschedule()
@@ -244,15 +248,16 @@ class Link:
         every_s = min(self.settings.ping_interval_s, self.settings.ping_timeout_s / 2)
         begins = not self.works_both_ways and self._pinged_at < self._created_at + QUICK_FOR_S
         if self.doubted or begins or (not self.up and self._pinged_at < self.heard_at + QUICK_FOR_S):
-            every_s = min(QUICK_S, every_s)
+            every_s = min(self.quick_s, every_s)
         elif self.up and self._pinged_at <= self._ponged_at:
-            # Follow this node's own clock. Nodes that had a common reason to ping would otherwise stay in step, and
-            # all their pings would arrive in one burst.
-            return ((self._pinged_at + 1e-3) // every_s + 1) * every_s
+            # Follow a fixed grid. Nodes that had a common reason to ping would otherwise stay in step, and all their
+            # pings would arrive in one burst.
+            offset_s = self.phase * every_s
+            return ((self._pinged_at - offset_s + 1e-3) // every_s + 1) * every_s + offset_s
         return self._pinged_at + every_s
 
     def _reschedule(self) -> None:
-        at = min(self._ping_at, self._probe_until, self._search_at)
+        at = min(self._ping_at, self._probe_until)
         if self.up:
             at = min(at, self._ponged_at + self.settings.ping_timeout_s + 2 * self.latency_s + 1e-3)
             if self._pinged_at > self._ponged_at and not self.doubted:

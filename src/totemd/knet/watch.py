@@ -20,6 +20,9 @@ DOUBT_S: Final = 0.5
 SUBMISSION_RETRIES: Final = 3
 """How often a submission may be repeated before packet loss is suspected. Its timer is tighter than the token's."""
 
+PINGS_AT_ONCE: Final = 8
+"""How many links are pinged together. That saves wake-ups, but their MTU probes must not block a slow port."""
+
 _TYPE: Final = 3
 _FLAGS: Final = 4
 _TOKENS: Final = (PacketType.ORF_TOKEN, PacketType.COMMIT_TOKEN)
@@ -40,6 +43,8 @@ class LinkMonitor:
         self._wire = wire
         self._choose = choose
         self._links: list[Link] = []
+        self._phase = 0.0
+        self._groups = False
         self._tested: set[Link] = set()
         self._all_until = -inf
         self._last_token = b""
@@ -54,7 +59,15 @@ class LinkMonitor:
     def take(self, links: Iterable[Link]) -> None:
         """Replace the set of monitored links."""
         self._links = list(links)
+        self.spread(self._phase, in_groups=self._groups)
         self.plan()
+
+    def spread(self, phase: float, *, in_groups: bool) -> None:
+        """Give the regular pings a random `phase`, from 0 to 1. Hosts that boot together have similar clocks."""
+        self._phase, self._groups = phase, in_groups
+        groups = -(-len(self._links) // PINGS_AT_ONCE) if in_groups else 1
+        for place, link in enumerate(self._links):
+            link.phase = phase + place % groups / groups
 
     def sends(self, packet: bytes, nodeid: NodeId | None, now: float) -> None:
         """Inspect an outgoing packet for signs of packet loss, such as a retransmitted token.

@@ -525,6 +525,8 @@ class Node:
     def receive_datagrams(self, datagrams: list[Datagram], now: float, *, exhausted: bool = True) -> None:
         """Handle a batch of received datagrams, already decrypted. `exhausted` means that no more are waiting in the
         sockets."""
+        if now > self._expected_wakeup:
+            self.ring.core.budget.note_delay(now, now - self._expected_wakeup)
         if (
             now > self._expected_wakeup
             and now - self._expected_wakeup > self.context.configuration.totem.token_timeout_s / 2
@@ -625,6 +627,7 @@ class Node:
     def handle_timer(self, now: float) -> None:
         """Run expired timers."""
         self.context.now = now
+        self.ring.core.budget.note_delay(now, now - self._expected_wakeup)
         self.ring.handle_timer(now)
         self.timers.run(now)
         if self.context.stopping:

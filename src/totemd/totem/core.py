@@ -12,6 +12,7 @@ from totemd.config.model import TotemParameters
 from totemd.ids import NodeId
 from totemd.limits import MCAST_HEADER_SIZE, SEND_QUEUE_BYTES
 from totemd.totem.api import Upper
+from totemd.totem.budget import Budget
 from totemd.totem.detector.state import Detector
 from totemd.totem.effects import Broadcast, Log, RingEffect, Unicast
 from totemd.totem.membership.state import RING_SEQ_MARGIN, RING_SEQ_MAX, Membership, State
@@ -26,6 +27,9 @@ __all__ = ["RING_SEQ_MARGIN", "RING_SEQ_MAX", "Core", "Random", "State"]
 Random: TypeAlias = Callable[[], float]
 """A source of random numbers in [0, 1). Like time, randomness is injected by the caller."""
 
+FULL_SIZE_MAX: Final = 9000
+"""Maximum size in bytes of the packets that test a link for MTU problems."""
+
 _TYPE_OFFSET: Final = 3
 _MCAST: Final = int(PacketType.MCAST)
 _PROGRESS: Final = int(PacketType.PROGRESS)
@@ -33,6 +37,10 @@ _PROGRESS: Final = int(PacketType.PROGRESS)
 
 def _ignore(_: object) -> None:
     """Do nothing (the default callback)."""
+
+
+def _no_fragments() -> int:
+    return FULL_SIZE_MAX
 
 
 class Core:
@@ -51,6 +59,7 @@ class Core:
         self.me = nodeid
         self.upper = upper
         self.random = random
+        self.budget = Budget(random)
         self.now = 0.0
         self.emit = emit
         # A node processes its own joins and hold cancels like those of its peers. Tokens that it sends to itself bypass
@@ -65,6 +74,8 @@ class Core:
         self.copies_messages = False
         self.on_unanswered: Callable[[NodeId], None] = _ignore
         """Called with a sequencer that does not answer this node."""
+        self.fragment_size: Callable[[], int] = _no_fragments
+        """Returns the size above which the transport splits a packet."""
         self.stats = RingStats()
         self.recorder = Recorder(self.stats)
         self.membership = Membership(nodeid, stored_ring_seq, ring_seq_margin)
@@ -110,6 +121,11 @@ class Core:
             return hold_s
         # A retransmission must not release the token, because the lease is counted from the end of the rest.
         return min(min(self.detector.timing.rest_s, hold_s), self.parameters.token_retransmit_timeout_s)
+
+    @property
+    def full_probe_size(self) -> int:
+        """The size of a packet that tests a path's MTU. It fills one datagram: more would only load a slow link."""
+        return min(self.payload_size + MCAST_HEADER_SIZE, FULL_SIZE_MAX, self.fragment_size())
 
     def log(self, level: str, text: str) -> None:
         """Queue a log line."""

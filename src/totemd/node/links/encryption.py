@@ -137,6 +137,7 @@ class EncryptedEnvelope(Envelope):
 
     def attach(self, ring: Ring, groups: Groups, cfg: Cfg) -> None:
         self._ring = ring
+        self.networks.spread_pings(ring.core.budget.first_s(1.0))
         self.seal.on_resealed = self._renew_last_will
 
     def start(self, now: float) -> None:

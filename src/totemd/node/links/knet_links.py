@@ -107,6 +107,8 @@ class KnetLinks(Envelope):
 
     def attach(self, ring: Ring, groups: Groups, cfg: Cfg) -> None:
         self.rekeying = Rekeying(self._context, ring, groups, self.knet, self._reread_key)
+        self.knet.spread_pings(ring.core.budget.first_s(1.0))
+        ring.core.fragment_size = self.knet.fragment_size
         cfg.on_crypto_reconfig = self.rekeying.ordered
 
     def publish_defaults(self, cmap: Cmap, token_ms: int) -> None:

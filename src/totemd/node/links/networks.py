@@ -12,17 +12,20 @@ from struct import Struct
 from typing import Final
 
 from totemd.config.model import Configuration, LinkMode
+from totemd.config.transport import PING_INTERVAL_S
 from totemd.ids import NodeId
 from totemd.knet.choice import choose_links
-from totemd.knet.link import Link, LinkCounts
+from totemd.knet.link import QUICK_S, Link, LinkCounts
 from totemd.knet.watch import LinkMonitor
 from totemd.node.context import NodeContext
 from totemd.node.effects import SendNow
 from totemd.node.links.link_messages import LinkChanged, down_warnings, link_map, report_link_change
 from totemd.node.nodelist.report import RingWarning
+from totemd.record import replace
 from totemd.seal.datagram import HEADER_SIZE
 from totemd.seal.messages import Body
 from totemd.seal.seal import Seal
+from totemd.totem.budget import LINK_PINGS
 
 PING: Final = 0x50
 """The type byte of a ping that tests one of the redundant networks."""
@@ -73,7 +76,14 @@ class Networks:
     def configure(self, configuration: Configuration) -> None:
         """Apply the configured networks and node addresses."""
         transport, now = configuration.transport, self._context.now
-        settings = {link.number: link for link in transport.links}
+        nodes = len(configuration.nodes)
+        pace = max(1.0, LINK_PINGS.interval_s(nodes, 2 * (nodes - 1) * len(transport.links)) / PING_INTERVAL_S)
+        settings = {
+            link.number: replace(
+                link, ping_interval_s=link.ping_interval_s * pace, ping_timeout_s=link.ping_timeout_s * pace
+            )
+            for link in transport.links
+        }
         self.several = len(settings) > 1
         group = transport.mcast_address
         self._to_all = {}
@@ -90,11 +100,17 @@ class Networks:
                 link = known.get(number)
                 if link is None or link.address != address or before.get(number) != self._own_addresses.get(number):
                     link = Link(node.nodeid, number, address, settings[number], now)
+                link.quick_s = QUICK_S * pace
                 link.configure(settings[number], now, self)
                 links[node.nodeid][number] = link
         self._links = links
         self._choose()
         self._watch.take(link for to_one in links.values() for link in to_one.values())
+
+    def spread_pings(self, phase: float) -> None:
+        """Shift this node's regular pings by the random share `phase` of their interval."""
+        # One multicast ping serves all links of a network.
+        self._watch.spread(phase, in_groups=False)
 
     # Datagrams
 

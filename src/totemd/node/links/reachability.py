@@ -20,6 +20,7 @@ from totemd.node.links.envelope import Envelope
 from totemd.node.nodelist.report import RingWarning
 from totemd.node.reporting.loss_report import Way, loss_warnings
 from totemd.totem.api import RingMembership
+from totemd.totem.budget import BEATS
 from totemd.totem.core import State
 from totemd.totem.effects import Unicast
 from totemd.totem.ring import Ring
@@ -28,10 +29,6 @@ from totemd.wire.routes import UNICAST_ONLY, marked
 
 BEAT_S: Final = 2.0
 """Minimum interval at which each member sends the probe packets that measure loss and latency."""
-# Each member multiplies this by the number of other members to get its own sending interval. That limits the wake-ups
-# of an idle daemon in a large ring.
-HEARD_S: Final = 1.0
-"""Minimum average interval between the link quality probes that a node receives from all members together."""
 
 SAMPLES_MIN: Final = 10
 """Number of link quality probes needed from a peer before its packet loss is estimated."""
@@ -121,8 +118,8 @@ class LinkQuality:
         # Kept when a node leaves the ring: it will return over the same cabling, so the measurements still apply.
         self._peers: dict[NodeId, _Peer] = {}
         """The packet loss and latency measurements for each other node."""
-        self.on_interval: Callable[[bool], None] = lambda is_lossy: None
-        """A callback that runs once per probe interval. Its argument is True if any member's probes are being lost."""
+        self.on_interval: Callable[[bool, float], None] = lambda is_lossy, silent_s: None
+        """Runs once per probe interval, with whether probes are being lost, and a healthy member's longest silence."""
         self._formed_at = self._beating_since = -inf
         self._number = 0
         self._sent: dict[int, float] = {}
@@ -160,12 +157,14 @@ class LinkQuality:
 
     @property
     def _every_s(self) -> float:
-        return max(BEAT_S, HEARD_S * (len(self._members) - 1))
+        return max(BEAT_S, BEATS.interval_s(len(self._members), len(self._members) - 1))
 
     def _beat(self) -> None:
         context = self._context
         context.timers.set("beat", context.now + self._every_s, self._beat)
-        self.on_interval(any(self._misses_beats(peer) for _, peer in self._member_peers()))
+        # The members' first beats take two intervals.
+        silent_s = self._every_s * (2 if context.now - self._formed_at <= 2 * self._every_s else 1)
+        self.on_interval(any(self._misses_beats(peer) for _, peer in self._member_peers()), silent_s)
         core = self._ring.core
         if core.membership.state is not State.OPERATIONAL or context.stopping:
             return

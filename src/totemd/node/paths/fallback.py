@@ -14,6 +14,7 @@ from totemd.node.context import NodeContext
 from totemd.node.nodelist.report import RingWarning
 from totemd.node.paths.reception import Reception
 from totemd.node.reporting.path_report import multicast_warning
+from totemd.totem.budget import INQUIRIES, JITTER
 from totemd.totem.core import Core, State
 from totemd.totem.detector.timing import INTERVAL_MAX_S
 from totemd.totem.membership import gather, last_will, merging
@@ -86,6 +87,10 @@ class UnicastFallback:
     @property
     def _renew_s(self) -> float:
         return min(RENEW_S, RENEW_TIMEOUTS * self._core.detector.timing.timeout_s or RENEW_S)
+
+    def _spread(self, interval_s: float) -> float:
+        """Return a random wait of at most `interval_s`. It is not stretched, because requests expire."""
+        return interval_s - self._core.budget.first_s(JITTER * interval_s)
 
     def _peer(self, nodeid: NodeId) -> _Peer:
         if nodeid not in self._peers:
@@ -186,11 +191,13 @@ class UnicastFallback:
         if now - self._first_question_at >= self._step_s * 0.9:
             self._inquire(gather.candidates(self._core), 2 * self._step_s)
 
-    def check(self, misses_beats: bool) -> None:
-        """Inquire after the members if beats or messages have been lost since the last call."""
+    def check(self, misses_beats: bool, silent_s: float) -> None:
+        """If beats or messages were lost since the last call, inquire after the members silent for over `silent_s`."""
         before, self._retransmits = self._retransmits, self._core.stats.retransmits_requested
         if misses_beats or self._retransmits != before:
-            self._inquire(self._context.members, RENEW_S)
+            members = self._context.members
+            # Each member that is asked answers with a multicast and its copy.
+            self._inquire(members, max(RENEW_S, silent_s + 1.0), INQUIRIES.interval_s(len(members), len(members) + 1))
 
     def ring_formed(self) -> None:
         """Look for the absent nodes, which may be in another ring whose multicasts do not arrive."""
@@ -199,15 +206,19 @@ class UnicastFallback:
             peer = self._peer(node.nodeid)
             if not context.in_ring(node.nodeid):
                 # A node that starts asks at once, so the others can take their time.
-                peer.ask_at = min(peer.ask_at, context.now + (self._renew_s if self._has_formed else 0.0))
+                peer.ask_at = min(peer.ask_at, context.now + (self._spread(self._renew_s) if self._has_formed else 0.0))
             elif not peer.reception.is_lost:
                 peer.ask_at = inf
         self._has_formed = True
         self._update()
 
-    def _inquire(self, nodes: Collection[NodeId], silent_s: float) -> None:
-        """Start to ask those of `nodes` for copies that have been silent for `silent_s`, with growing intervals."""
+    def _inquire(self, nodes: Collection[NodeId], silent_s: float, pause_s: float = 0.0) -> None:
+        """Start to ask those of `nodes` for copies that have been silent for `silent_s`, with growing intervals.
+
+        The first requests to different nodes are about `pause_s` apart.
+        """
         now, started = self._context.now, False
+        ask_at = now
         for nodeid in nodes if self._enabled else ():
             if nodeid == self._context.nodeid:
                 continue
@@ -216,14 +227,15 @@ class UnicastFallback:
             # Requests to a closed port use up the host's ICMP replies, so one silence starts only one inquiry.
             is_running = peer.ask_at < inf and heard_at < peer.inquired_at
             if now - heard_at >= silent_s and not is_running:
-                peer.inquired_at, peer.ask_at, peer.wait_s, started = now, now, 0.0, True
+                peer.inquired_at, peer.ask_at, peer.wait_s, started = now, ask_at, 0.0, True
+                ask_at += pause_s and self._core.budget.next_s(pause_s, now)
         if started:
             self._update()
 
     def _ask(self, nodeid: NodeId, wanted: Wanted) -> None:
         context, peer = self._context, self._peers[nodeid]
         peer.wait_s = min(2 * max(peer.wait_s, self._step_s), self._renew_s)
-        peer.ask_at = context.now + peer.wait_s
+        peer.ask_at = context.now + self._spread(peer.wait_s)
         if peer.supports is False and context.in_ring(nodeid):
             peer.ask_at = inf
         elif not (self._core.membership.silent or self._core.membership.has_left):

@@ -12,8 +12,6 @@ from totemd.totem.causes import Departure
 from totemd.wire.echo import Echo
 from totemd.wire.packets import JOIN_ECHO
 
-GREETINGS: Final = 3
-"""The maximum number of attempts to exchange diagnostic UDP port numbers with a new member."""
 HOST_PROBES: Final = 3
 """The number of consecutive unanswered probes after which a host may be considered down.
 
@@ -35,9 +33,8 @@ class Peer:
         self.rounds = Rounds()
         self.answers_echoes: bool | None = None
         """Whether the node's daemon answers diagnostic pings; None if unknown."""
-        self.greetings = 0
         self.side_port = 0
-        self.probed_at = -inf
+        self.probed_at = self.greeted_at = -inf
         self.host_probes: deque[float] = deque(maxlen=HOST_PROBES)
         self._sightings = sightings
         self._announced = False
@@ -48,6 +45,8 @@ class Peer:
         self._heard_at = self._answered_at = -inf
         self._host_at = self._port_closed_at = self._prohibited_at = self._tcp_at = -inf
         self._instances: deque[int] = deque(maxlen=INSTANCES_MAX)
+        self._replaced_at = -inf
+        """When an echo last came from another instance than the one before."""
         self._stall_ms = 0
         self._requests: deque[tuple[int, float]] = deque(maxlen=VERDICT_ROUNDS)
         """The latest probes received from this peer, as (round number, arrival time)."""
@@ -56,7 +55,7 @@ class Peer:
 
     def joined(self, now: float) -> None:
         """Record that the node has joined the ring, and discard the network test results from while it was away."""
-        self._departure, self._changed_at, self.greetings = None, now, GREETINGS
+        self._departure, self._changed_at = None, now
         self.rounds.clear()
         self.host_probes.clear()
         self.answers_echoes = self._announced
@@ -64,7 +63,7 @@ class Peer:
 
     def left(self, departure: Departure, now: float) -> None:
         """Record that the node has left the ring."""
-        self._departure, self._changed_at, self.greetings = departure, now, 0
+        self._departure, self._changed_at = departure, now
         if departure in (Departure.SILENT, Departure.MACHINE_SILENT):
             self._dropouts.append(now)
         if departure in (Departure.LEFT, Departure.CRASHED):
@@ -77,21 +76,30 @@ class Peer:
         """Handle the `flags` of a join message from this peer, which say whether it supports diagnostic pings."""
         self.answers_echoes = self._announced = bool(flags & JOIN_ECHO)
 
-    def heard(self, echo: Echo, now: float) -> bool:
-        """Record a ping or reply (`echo`) from the node's daemon. Return True if it answers one of our pings."""
+    @property
+    def needs_greeting(self) -> bool:
+        """Whether this member's side port is unknown, or it is unclear which instance of its daemon is running."""
+        return max(self._heard_at, self.greeted_at) < self._changed_at or self.greeted_at < self._replaced_at
+
+    def heard(self, echo: Echo, now: float) -> None:
+        """Record what any ping or reply (`echo`) says about the node's daemon."""
         self._heard_at, self.side_port, self._stall_ms = now, echo.side_port, echo.stall_ms
         self.answers_echoes = self.answers_echoes is not False
         if not self._instances or echo.instance != self._instances[-1]:
             # After a restart, the earlier instance never returns.
             if echo.instance in self._instances:
                 self._sightings.note(self.nodeid, Anomaly.OTHER_DAEMON)
+            if self._instances:
+                self._replaced_at = now
             self._instances.append(echo.instance)
-            self.greetings = GREETINGS
+
+    def heard_in_round(self, echo: Echo, now: float) -> bool:
+        """Record an `echo` that belongs to a round. Return True if it answers one of our pings."""
         if not echo.is_reply and not (self._requests and self._requests[-1][0] == echo.round):
             self._requests.append((echo.round, now))
         if not echo.is_reply or not self.rounds.answered(echo.round, echo.slot, now):
             return False
-        self._answered_at, self.greetings = now, 0
+        self._answered_at = now
         return True
 
     def host_answered(self, now: float, *, port_closed: bool) -> None:

@@ -13,7 +13,6 @@ from zlib import crc32
 
 from totemd.config.model import TransportKind
 from totemd.ids import NodeId
-from totemd.limits import MCAST_HEADER_SIZE
 from totemd.node.context import NodeContext
 from totemd.node.effects import SendToSidePort
 from totemd.node.links.envelope import Envelope
@@ -24,9 +23,10 @@ from totemd.node.paths.rounds import FULL_SIZE, MULTICAST, SIDE_PORT, SLOTS, SMA
 from totemd.node.paths.sightings import Sightings
 from totemd.node.paths.unicast import SINGLE_ROUND, UnicastPaths
 from totemd.totem.api import MembershipKind, RingMembership
+from totemd.totem.budget import GREETINGS, PATH_PROBES
 from totemd.totem.core import Core, State
 from totemd.totem.detector.blame import Cut
-from totemd.totem.detector.heartbeats import FULL_SIZE_MAX, U16_MAX
+from totemd.totem.detector.heartbeats import U16_MAX
 from totemd.totem.effects import Broadcast, ProbeHosts, Unicast
 from totemd.wire.echo import ECHO_SIZE, Echo
 from totemd.wire.packets import HEADER_SIZE, encode_echo
@@ -38,6 +38,7 @@ ROUND_PER_NODE_S: Final = 0.1
 This keeps the rate of pings that one node receives from growing with the cluster's size.
 """
 TARGETS_MAX: Final = 4
+"""The most nodes that get a round of pings within that interval."""
 SLOW_ROUND_S: Final = 5.0
 SLOW_AFTER_S: Final = 120.0
 """Diagnostic pings are sent less often after this many seconds without a membership change or a reply."""
@@ -53,6 +54,7 @@ STALLS_WITHIN_S: Final = 20.0
 
 _NOTABLE: Final = ("rounds", "duplicate", "stall_ms", "dropouts", "reduced_mtu_bytes")
 _TIMER: Final = "path probes"
+_GREETING_TIMER: Final = "greetings"
 
 
 class PathProber:
@@ -66,7 +68,7 @@ class PathProber:
         self._envelope = envelope
         self._sightings = sightings
         self._instance = crc32(incarnation.encode())
-        self._enabled = self._running = self._is_lossy = False
+        self._enabled = self._running = self._greeting = self._is_lossy = False
         self._side_port = 0
         self._peers: dict[NodeId, Peer] = {}
         self._round = 0
@@ -123,9 +125,7 @@ class PathProber:
     # Symptoms
 
     def membership_changed(self, change: RingMembership) -> None:
-        """Start pinging the nodes that have left the ring. Ping new members briefly, to learn their diagnostic UDP
-        ports.
-        """
+        """Start pinging the nodes that have left the ring. Greet new members, to learn their side ports."""
         now = self._news_at = self._context.now
         for nodeid, departure in zip(change.left, change.departures, strict=False):
             self.peer(nodeid).left(departure, now)
@@ -139,6 +139,7 @@ class PathProber:
             )
             self._running = False
             self.check(is_lossy=False)
+            self._start_greeting()
 
     def stalled(self, seconds: float) -> None:
         """Record a stall of this daemon. Repeated stalls are reported to the other nodes."""
@@ -148,10 +149,10 @@ class PathProber:
             self._stalled_at = self._context.now
             self.check(self._is_lossy)
 
-    def beat_is_due(self, is_lossy: bool) -> None:
+    def beat_is_due(self, is_lossy: bool, silent_s: float) -> None:
         """Run the periodic checks. They share the timer of the beats, so that an idle daemon wakes no more often."""
         self.check(is_lossy)
-        self.fallback.check(is_lossy)
+        self.fallback.check(is_lossy, silent_s)
         self.unicast.check()
 
     def check(self, is_lossy: bool) -> None:
@@ -160,8 +161,9 @@ class PathProber:
         `is_lossy` says whether packets are currently being lost between members.
         """
         self._is_lossy = is_lossy
-        if not self._running and self._targets():
-            self._schedule()
+        if not self._running and (targets := self._targets()):
+            # The other nodes have seen the same symptom at the same time.
+            self._schedule(ROUND_S / 2 + self._core.budget.first_s(self._pause_s(len(targets), 2 * SLOTS)))
 
     def _current_stall_ms(self) -> int:
         return self._stall_ms if self._context.now - self._stalled_at <= STALLS_WITHIN_S else 0
@@ -177,17 +179,51 @@ class PathProber:
             peer
             for peer in self._listed()
             if not self._context.in_ring(peer.nodeid)
-            or ((troubled or peer.greetings or peer.rounds.shows_fault(self._context.now)) and peer.answers_echoes)
+            or ((troubled or peer.rounds.shows_fault(self._context.now)) and peer.answers_echoes)
         ]
 
     # Sending
 
-    def _schedule(self) -> None:
-        context = self._context
+    def _rank(self, peer: Peer) -> tuple[bool, NodeId]:
+        """Sort the nodes from this node's successor on, so that the nodes do not all ping the same one."""
+        return peer.nodeid < self._context.nodeid, peer.nodeid
+
+    def _start_greeting(self) -> None:
+        if not self._greeting:
+            self._greet_in(self._core.budget.first_s(self._greeting_s))
+
+    @property
+    def _greeting_s(self) -> float:
+        return GREETINGS.interval_s(len(self._context.members), 2)
+
+    def _greet_in(self, wait_s: float) -> None:
+        self._greeting = True
+        self._context.timers.set(_GREETING_TIMER, self._context.now + wait_s, self._greet)
+
+    def _greet(self) -> None:
+        """Exchange one echo with a member, which tells each end about the other."""
+        context, self._greeting = self._context, False
+        due = [
+            peer
+            for peer in self._listed()
+            if peer.needs_greeting and peer.answers_echoes and context.in_ring(peer.nodeid)
+        ]
+        if due and not context.stopping:
+            peer = min(due, key=lambda peer: (peer.greeted_at, self._rank(peer)))
+            peer.greeted_at = context.now
+            self.unicast.suspect(peer.nodeid)
+            self._greet_in(self._core.budget.next_s(self._greeting_s, context.now))
+
+    def _pause_s(self, targets: int, arrivals: int) -> float:
+        """Return the time from a round that causes `arrivals` to the round for the next of the `targets`."""
+        context, nodes = self._context, len(self._context.configuration.nodes)
         interval_s = SLOW_ROUND_S if context.now - self._news_at > SLOW_AFTER_S else ROUND_S
-        interval_s = max(interval_s, ROUND_PER_NODE_S * len(context.configuration.nodes))
+        interval_s = max(interval_s, ROUND_PER_NODE_S * nodes)
+        return max(interval_s / min(targets, TARGETS_MAX), PATH_PROBES.interval_s(nodes, arrivals))
+
+    def _schedule(self, wait_s: float) -> None:
         self._running = True
-        context.timers.set(_TIMER, context.now + interval_s, self._run_round)
+        self._context.timers.set(_TIMER, self._context.now + wait_s, self._run_round)
 
     def _run_round(self) -> None:
         context, targets = self._context, self._targets()
@@ -196,15 +232,13 @@ class PathProber:
         self._running = False
         if not targets or context.stopping:
             return
-        self._schedule()
-        self._round = (self._round + 1) % SINGLE_ROUND
-        for peer in sorted(targets, key=lambda peer: peer.probed_at)[:TARGETS_MAX]:
-            peer.probed_at = context.now
-            if peer.answers_echoes:
-                self._probe_daemon(peer)
-            # While a ring forms, the failure detector may be waiting for replies to its own probes of that host.
-            if not context.in_ring(peer.nodeid) and self._core.membership.state is State.OPERATIONAL:
-                self._probe_host(peer)
+        peer = min(targets, key=lambda peer: (peer.probed_at, self._rank(peer)))
+        peer.probed_at = context.now
+        arrivals = self._probe_daemon(peer) if peer.answers_echoes else 0
+        # While a ring forms, the failure detector may be waiting for replies to its own probes of that host.
+        if not context.in_ring(peer.nodeid) and self._core.membership.state is State.OPERATIONAL:
+            self._probe_host(peer)
+        self._schedule(self._core.budget.next_s(self._pause_s(len(targets), arrivals), context.now))
 
     def _slots(self, peer: Peer) -> frozenset[int]:
         if not peer.rounds.last_was_answered:
@@ -214,13 +248,16 @@ class PathProber:
             return SMALL | FULL_SIZE | MULTICAST
         return SMALL | FULL_SIZE
 
-    def _probe_daemon(self, peer: Peer) -> None:
+    def _probe_daemon(self, peer: Peer) -> int:
+        """Send a round, and return how many arrivals it causes if it is answered."""
         slots = self._slots(peer)
-        peer.greetings = max(0, peer.greetings - 1)
+        self._round = (self._round + 1) % SINGLE_ROUND
         peer.rounds.begin(self._round, self._context.now, slots)
         for slot in sorted(slots):
             padding = self._full_padding() if slot in FULL_SIZE else 0
             self._send(peer, slot, self._encode(peer, self._round, slot, padding, is_reply=False))
+        others = len(self._context.configuration.nodes) - 1
+        return 2 * sum(others if slot in MULTICAST else 1 for slot in slots)
 
     def _send_single(self, nodeid: NodeId) -> None:
         self._context.emit(Unicast(nodeid, self._encode(self.peer(nodeid), SINGLE_ROUND, 0, 0, is_reply=False)))
@@ -234,7 +271,7 @@ class PathProber:
             self._context.emit(ProbeHosts((peer.nodeid,), data))
 
     def _full_padding(self) -> int:
-        return min(self._core.payload_size + MCAST_HEADER_SIZE, FULL_SIZE_MAX) - HEADER_SIZE - ECHO_SIZE
+        return max(0, self._core.full_probe_size - HEADER_SIZE - ECHO_SIZE)
 
     def _encode(self, peer: Peer, number: int, slot: int, padding: int, *, is_reply: bool) -> bytes:
         about_me = self._instance, self._side_port, self._current_stall_ms()
@@ -258,12 +295,13 @@ class PathProber:
         if not self._enabled or echo.target != context.nodeid or echo.slot >= SLOTS or context.stopping:
             return
         peer = self.peer(echo.sender)
+        peer.heard(echo, context.now)
         if echo.round == SINGLE_ROUND:
             self.unicast.heard(echo)
-        elif peer.heard(echo, context.now):
+        elif peer.heard_in_round(echo, context.now):
             self._news_at = context.now
-        if peer.greetings:
-            self.check(self._is_lossy)
+        if peer.needs_greeting and context.in_ring(peer.nodeid):
+            self._start_greeting()
         if context.now - self._replies_since >= 1.0:
             self._replies, self._replies_since = Counter(), context.now
         if not echo.is_reply and self._replies[echo.sender] < REPLIES_PER_S:

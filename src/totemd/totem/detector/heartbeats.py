@@ -5,7 +5,6 @@ from math import inf
 from typing import Final
 
 from totemd.ids import NodeId
-from totemd.limits import MCAST_HEADER_SIZE
 from totemd.totem.core import Core
 from totemd.totem.detector import admission, evidence, grants
 from totemd.totem.detector.link import HEARTBEAT_NUMBERS, PROBE_NUMBERS, Link
@@ -15,9 +14,6 @@ from totemd.wire.packets import HEADER_SIZE, encode_heartbeat, encode_probe
 
 SENT_MAX: Final = 256
 """How many of its own heartbeats this node remembers the send time of. Replies to older heartbeats are ignored."""
-# knet allows far larger packets, but fragments them, so this size is enough to fill a datagram.
-FULL_SIZE_MAX: Final = 9000
-"""Maximum size in bytes of the packets that test a link for MTU problems."""
 U16_MAX: Final = 0xFFFF
 HEARD_MS: Final = 1000
 """A node counts as running if another node reports having received its heartbeat within this many milliseconds."""
@@ -72,7 +68,7 @@ def _send_probe(core: Core, nodeid: NodeId, link: Link) -> None:
     if core.membership.silent:
         return
     link.probes_sent = (link.probes_sent + 1) % PROBE_NUMBERS
-    full = min(core.payload_size + MCAST_HEADER_SIZE, FULL_SIZE_MAX) - HEADER_SIZE - wire.PROBE_SIZE
+    full = max(0, core.full_probe_size - HEADER_SIZE - wire.PROBE_SIZE)
     core.unicast(nodeid, encode_probe(Probe(core.me, link.probes_sent, 0 if link.probes_sent % 2 else full)))
 
 

@@ -11,6 +11,7 @@ from math import inf
 from typing import Final
 
 from totemd.ids import NodeId
+from totemd.totem.budget import HOST_SURVEY, Budget
 from totemd.totem.causes import Departure
 
 ASK_AGAIN_S: Final = 0.3
@@ -19,12 +20,18 @@ ASK_TIMES: Final = 4
 """Maximum number of ICMP probes sent to the host of an unresponsive node."""
 
 SURVEY_AFTER_S: Final = 0.1
-"""Delay between installing a ring and the first routine ping of the members' hosts."""
+"""The shortest delay between installing a ring and the first routine ping of the members' hosts."""
+SURVEY_AT_ONCE: Final = 2
+"""How many hosts get their routine ping together."""
 SURVEY_AGAIN_S: Final = 0.35
 """Delay before an unanswered routine ping of a member's host is repeated. It doubles with each attempt."""
 SURVEY_TIMES: Final = 5
 SURVEY_EVERY_S: Final = 60.0
 """Interval between routine pings of the members' hosts, which show which hosts normally answer ICMP."""
+
+
+def _survey_pause_s(members: int) -> float:
+    return HOST_SURVEY.interval_s(members, SURVEY_AT_ONCE)
 
 
 class Hosts:
@@ -35,6 +42,8 @@ class Hosts:
         self._usually_answer: set[NodeId] = set()
         self._surveyed: set[NodeId] = set()
         """The nodes that have replied in the latest periodic check of which hosts answer pings."""
+        self._unasked: list[NodeId] = []
+        """The nodes that have yet to be pinged in the current pass of that check."""
         self._survey_times = 0
         self._next_survey_at = -inf
         self._answers: dict[NodeId, bool] = {}
@@ -42,32 +51,38 @@ class Hosts:
         self._asked: dict[NodeId, tuple[float, int]] = {}
         """For each node whose daemon is silent: when its host was last pinged, and how many pings have been sent."""
 
-    def begin_ring(self, stayed: Collection[NodeId], now: float, *, survey: bool) -> None:
+    def begin_ring(self, stayed: Collection[NodeId], members: int, now: float, budget: Budget, *, survey: bool) -> None:
         """Reset the ping results for a newly installed ring.
 
         If `survey` is true, also schedule pings that find out which members' hosts normally answer ICMP.
         """
         self._answers, self._asked = {}, {}
         self._surveyed.intersection_update(stayed)
-        self._survey_times = 0
-        self.survey_deadline = now + SURVEY_AFTER_S if survey else inf
+        self._survey_times, self._unasked = 0, []
+        self.survey_deadline = now + SURVEY_AFTER_S + budget.first_s(_survey_pause_s(members)) if survey else inf
 
-    def survey(self, others: Collection[NodeId], now: float) -> tuple[NodeId, ...]:
+    def survey(self, others: Collection[NodeId], now: float, budget: Budget) -> tuple[NodeId, ...]:
         """Return the nodes whose hosts are due for a routine ping, and schedule the next attempt.
 
         Routine pings show which hosts answer when healthy. Only for those hosts does a missing reply suggest a failure.
         """
-        if now >= self._next_survey_at:
-            self._next_survey_at = now + SURVEY_EVERY_S
-            self._survey_times, self._surveyed = 0, set()
-        missing = tuple([nodeid for nodeid in others if nodeid not in self._surveyed])
-        if missing and self._survey_times < SURVEY_TIMES:
-            self.survey_deadline = now + SURVEY_AGAIN_S * (1 << self._survey_times)
+        if not self._unasked:
+            if now >= self._next_survey_at:
+                self._next_survey_at = now + budget.next_s(SURVEY_EVERY_S, now)
+                self._survey_times, self._surveyed = 0, set()
+            missing = [nodeid for nodeid in others if nodeid not in self._surveyed]
+            if not missing or self._survey_times >= SURVEY_TIMES:
+                self._usually_answer.difference_update(missing)
+                self.survey_deadline = self._next_survey_at
+                return ()
+            self._unasked = missing
             self._survey_times += 1
-            return missing
-        self._usually_answer.difference_update(missing)
-        self.survey_deadline = self._next_survey_at
-        return ()
+        due, self._unasked = self._unasked[:SURVEY_AT_ONCE], self._unasked[SURVEY_AT_ONCE:]
+        pause_s = _survey_pause_s(len(others) + 1)
+        if not self._unasked:
+            pause_s = max(pause_s, SURVEY_AGAIN_S * (1 << (self._survey_times - 1)))
+        self.survey_deadline = now + budget.next_s(pause_s, now)
+        return tuple(due)
 
     def due_for_probe(self, silent: Collection[NodeId], now: float) -> tuple[NodeId, ...]:
         """Return the unresponsive nodes whose hosts should be pinged now."""

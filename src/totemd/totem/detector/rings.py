@@ -132,7 +132,7 @@ def ring_installed(core: Core) -> None:
     detector.progress_at, detector.token_seq = now, 0
     if not detector.active:
         detector.deadline = now + detector.timing.late_s if detector.guards else inf
-    detector.hosts.begin_ring(membership.trans, now, survey=detector.guards)
+    detector.hosts.begin_ring(membership.trans, len(membership.memb), now, core.budget, survey=detector.guards)
     detector.roll_call.begin(membership.memb, now)
     # Force a report: the same set of votes can mean something else in another ring.
     detector.counted = frozenset([0])
@@ -145,6 +145,9 @@ def ring_installed(core: Core) -> None:
 
 def survey_hosts(core: Core) -> None:
     """Ping the other members' hosts while the ring is healthy, to learn which hosts normally answer pings."""
-    hosts = core.detector.hosts.survey([nodeid for nodeid in core.membership.memb if nodeid != core.me], core.now)
+    # Each node starts with its successor, so that the nodes ping different hosts.
+    members = core.membership.memb
+    others = [nodeid for nodeid in members if nodeid > core.me] + [nodeid for nodeid in members if nodeid < core.me]
+    hosts = core.detector.hosts.survey(others, core.now, core.budget)
     if hosts:
         core.emit(ProbeHosts(hosts))

@@ -9,10 +9,11 @@ from math import inf
 from typing import Final
 
 from totemd.ids import NodeId
+from totemd.totem.budget import ROLL_CALLS
 from totemd.totem.detector.blame import Cut
 
 # Because members take turns, the total packet rate does not grow with the ring.
-INTERVAL_PER_MEMBER_S: Final = 10.0
+INTERVAL_PER_MEMBER_S: Final = ROLL_CALLS.interval_s(1, 1)
 """The time between two reachability reports in the ring. Members take turns, so each of N reports every N intervals."""
 
 # Three reports plus a margin: random packet loss is unlikely to hit that many in a row.

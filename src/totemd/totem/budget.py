@@ -1,0 +1,79 @@
+"""The budget for a ring's background packets (protocol/, chapter "Background packets").
+
+Every packet wakes its receiver, whatever it holds. So the budget counts arrivals, and a multicast counts once for each
+receiver. As in RTCP, each kind of packet has a share, from which every node derives its own interval without asking the
+others. Intervals vary at random, because the nodes of a ring start their timers in the same instant.
+
+A daemon that is itself late stretches its intervals: its reaction to a lack of CPU time must not need more of it.
+"""
+
+from collections.abc import Callable
+from math import inf
+from typing import Final
+
+
+class Share:
+    """The arrivals per second that one kind of packet may cause in the whole ring: a constant, plus a rate per node."""
+
+    def __init__(self, *, ring: float = 0.0, node: float = 0.0) -> None:
+        self._ring = ring
+        self._node = node
+
+    def interval_s(self, nodes: int, arrivals: int) -> float:
+        """Return how long each of `nodes` waits after a turn that causes `arrivals`, replies included."""
+        return arrivals / (self._ring / max(1, nodes) + self._node)
+
+
+# In a healthy ring. Receivers expect beats and roll calls on time, so these are staggered by rank, and never stretched.
+BEATS: Final = Share(node=1.0)
+ROLL_CALLS: Final = Share(node=0.1)
+GREETINGS: Final = Share(ring=40.0)
+HOST_SURVEY: Final = Share(ring=60.0)
+LINK_PINGS: Final = Share(ring=500.0)
+"""For the redundant networks of udp and udpu. knet's ping interval is a setting, which grows with the ring."""
+# While a fault is investigated.
+PATH_PROBES: Final = Share(ring=600.0)
+INQUIRIES: Final = Share(ring=200.0)
+
+JITTER: Final = 0.25
+"""The share by which an interval varies either way. Peers still recognize such packets as a steady series."""
+
+LATE_S: Final = 0.05
+"""A daemon whose timers run this late is short of CPU time. Shorter delays are ordinary scheduling."""
+STRETCH_MAX: Final = 8.0
+HALF_LIFE_S: Final = 2.0
+"""The time in which a delay loses half of its weight."""
+
+
+class Budget:
+    """Spreads one node's background packets, and tracks how late the node itself is."""
+
+    def __init__(self, random: Callable[[], float]) -> None:
+        self._random = random
+        self._late_s = 0.0
+        self._late_at = -inf
+
+    def note_delay(self, now: float, delay_s: float) -> None:
+        """Record that the daemon has handled a timer `delay_s` after its deadline."""
+        if delay_s >= LATE_S and delay_s > self.lateness_s(now):
+            # One long pause, as for a snapshot, says little about the time after it.
+            self._late_s, self._late_at = min(delay_s, LATE_S * STRETCH_MAX * 2), now
+
+    def lateness_s(self, now: float) -> float:
+        """Return the daemon's worst recent delay, faded by its age; 0 if it keeps its deadlines."""
+        if not self._late_s:
+            return 0.0
+        late_s: float = self._late_s * 0.5 ** (max(0.0, now - self._late_at) / HALF_LIFE_S)
+        return late_s if late_s >= LATE_S else 0.0
+
+    def stretch(self, now: float) -> float:
+        """Return the factor, from 1 to STRETCH_MAX, for timers that repeat a packet. Never apply it to a lease."""
+        return max(1.0, min(STRETCH_MAX, self.lateness_s(now) / LATE_S))
+
+    def first_s(self, interval_s: float) -> float:
+        """Return the wait for the first packet of a series, which gives the series a random phase."""
+        return interval_s * self._random()
+
+    def next_s(self, interval_s: float, now: float) -> float:
+        """Return the wait for the next packet of a series: about `interval_s`, or more if the daemon is late."""
+        return interval_s * self.stretch(now) * (1 + JITTER * (2 * self._random() - 1))
