@@ -891,6 +891,11 @@ Fault sets for long runs (minutes), with production timeouts:
   overlap              rejecting firewalls, restarts and announced pauses
   paths                multicast stops, or single unicast paths fail; if
                        combined, it is added to the runs of the other sets
+  scarce               slow ports, CPU quotas and lost joins; if combined, it is
+                       added to the runs of the other sets
+  bulk                 bulk through slow ports; measures waste and waiting
+  budgets              one disturbance under CPU quotas; measures the recovery
+                       (these two combine only with the sets on-...)
   admin                nodes join, leave and change; forced quorum, recovery,
                        rolled-back disks, clones; best combined with others
   everything           combines all, wills, cuts, machines, services, lossy,

@@ -50,6 +50,8 @@ WORKLOAD: Final = frozenset(
         "send",
         "burst",
         "stream",
+        "measure",
+        "steady",
         "guest",
         "hold",
         "failover",

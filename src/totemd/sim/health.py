@@ -163,6 +163,12 @@ class HealthLog:
         ongoing = (*self._stalled_since.items(), *self._stopping_since.items())
         return (*self._exemptions, *(Exemption(nodeid, since, inf) for nodeid, since in ongoing))
 
+    @property
+    def is_scarce(self) -> bool:
+        """Whether any node has a slow port or a CPU quota. The whole ring then goes at that node's pace."""
+        switch = self._networks[0].switch
+        return any(host.cpu is not None or switch.is_limited(nodeid) for nodeid, host in self._sim.hosts.items())
+
     def _leases_end(self, now: float) -> float:
         return max(now, self._announced_until) + self._timeouts.lease_s
 
@@ -225,18 +231,25 @@ class HealthLog:
         """Return the nodes that count as unhealthy because of network faults."""
         # The ring may exclude the nodes that cannot reach a majority, and both ends of any cut link between the other
         # nodes. If a fault such as packet loss affects a whole network, it may exclude any node. A broken unicast path
-        # counts as a cut link. Lost multicast excuses nothing, because the nodes can do without it.
+        # and lost joins count as a cut link. Lost multicast excuses nothing, because the nodes can do without it.
         sim = self._sim
         networks, votes = self._networks, sim.schedule.votes
         if any(each.path.loss or each.path.late or each.mtu_bytes < INTERFACE_MTU for each in networks):
             return set(self._lives)
         cuts = frozenset().union(*(network.blocked | network.no_unicast for network in networks))
+        deaf = {
+            nodeid
+            for host in sim.hosts.values()
+            for speaker, until in host.joins_lost_until.items()
+            if sim.now < until
+            for nodeid in (host.nodeid, speaker)
+        }
         if not cuts:
-            return set()
+            return deaf & self._lives.keys()
         total_cuts = cuts.intersection(*(network.blocked | network.no_unicast for network in networks))
 
         def reachable_votes(one: NodeId) -> int:
             return sum(votes[other - 1] for other in sim.hosts if not {(one, other), (other, one)} & total_cuts)
 
         outside = {nodeid for nodeid in sim.hosts if 2 * reachable_votes(nodeid) <= sum(votes)}
-        return outside.union(*(pair for pair in cuts if outside.isdisjoint(pair))) & self._lives.keys()
+        return outside.union(deaf, *(pair for pair in cuts if outside.isdisjoint(pair))) & self._lives.keys()

@@ -58,6 +58,8 @@ class Host:
         self.choke_until = 0.0
         self.choke_share = 0.0
         """The fraction of outgoing packets that are dropped while the host simulates a full send buffer."""
+        self.joins_lost_until: dict[NodeId, float] = {}
+        """The time until which this host loses the joins of each other node, and none of its other packets."""
         # The host's own monotonic clock.
         self._rate = 1.0
         self._offset = 0.0
@@ -138,4 +140,5 @@ class Host:
         self.full_until = 0.0
         self.rejects_config_until = 0.0
         self.choke_until = 0.0
+        self.joins_lost_until.clear()
         self.set_rate(1.0, now)

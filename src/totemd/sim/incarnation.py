@@ -11,7 +11,7 @@ from math import inf
 from random import Random
 from typing import Final, Protocol
 
-from totemd.errors import ServiceError
+from totemd.errors import BadPacket, ServiceError
 from totemd.ids import NodeId
 from totemd.managed.change import Change
 from totemd.node import Node
@@ -47,6 +47,7 @@ from totemd.totem.core import State
 from totemd.totem.effects import Broadcast, LastWill, Log, PersistRingSeq, ProbeHosts, Unicast
 from totemd.totem.membership.last_will import NO_WILL
 from totemd.totem.membership.stored_number import stored_at_start
+from totemd.wire.packets import Join, decode_packet
 from totemd.wire.witness import Action, Request, Result
 
 BATCH_MAX: Final = 256
@@ -380,7 +381,18 @@ class Incarnation(Daemon):
     def _read(self, data: bytes, source: str, into: list[Datagram]) -> None:
         if self.host.cpu is not None:
             self.host.cpu.receive(len(data), self.sim.now)
+        known = len(into)
         self._open(data, source, into)
+        # Only now can a join be told from other packets, because it may have been encrypted.
+        if self.host.joins_lost_until and len(into) > known and self._is_lost_join(into[-1][0]):
+            into.pop()
+
+    def _is_lost_join(self, packet: bytes) -> bool:
+        try:
+            join = decode_packet(packet)
+        except BadPacket:
+            return False
+        return isinstance(join, Join) and self.sim.now < self.host.joins_lost_until.get(join.sender, 0.0)
 
     @property
     def _envelope(self) -> OneLink:

@@ -1,6 +1,7 @@
 """Execution of one simulation from a random seed, followed by checks of the protocol's guarantees on its history."""
 
 from collections import Counter
+from dataclasses import field
 from typing import Final
 
 from totemd.record import record
@@ -10,6 +11,7 @@ from totemd.sim.device import configured_votes
 from totemd.sim.health import GRACE_TIMEOUTS
 from totemd.sim.history import History, Limits, Violation
 from totemd.sim.impairments import IMPAIRMENT_ACTIONS
+from totemd.sim.scarcity.allowances import scarce_delivery_s, slow_port_periods
 from totemd.sim.schedules.faults import Faults
 from totemd.sim.schedules.generate import generate
 from totemd.sim.schedules.schedule import LONG_RUN_S, Schedule
@@ -51,6 +53,8 @@ class Outcome:
     virtual_s: float
     settled_s: float | None
     """How long after the end of all faults the cluster was in one ring and idle; None if that never happened."""
+    figures: dict[str, float] = field(default_factory=dict)
+    """What the schedule's measurements have found, by name."""
 
 
 def run_seed(
@@ -83,6 +87,7 @@ def run_seed(
         packets=world.packets,
         virtual_s=world.now,
         settled_s=world.settled_s,
+        figures=world.figures,
     )
 
 
@@ -108,9 +113,11 @@ def limits_of(world: World) -> Limits:
         # A ring in which the grants cannot be collected ends at the latest when the token and consensus timeouts do.
         quorum_wait_s=timeouts.lease_s + pause_s + timeouts.stalled_s,
         health=tuple(world.health.changes) if detects and not lies else (),
-        delivery_s=(timeouts.slow_delivery_s if delays else timeouts.failure_s) + _sending_s(schedule),
+        delivery_s=(timeouts.slow_delivery_s if delays else timeouts.failure_s)
+        + _sending_s(schedule)
+        + scarce_delivery_s(schedule),
         refusals=tuple(world.health.refusals),
-        impaired=tuple(world.impairments.periods),
+        impaired=(*world.impairments.periods, *slow_port_periods(schedule)),
         oversize_drops=tuple(world.impairments.oversize_drops),
         new_disks=world.new_disks if isinstance(world, AdministeredWorld) else frozenset(),
         grace_s=GRACE_TIMEOUTS * timeouts.failure_s,
@@ -164,6 +171,7 @@ def settle_bound_s(schedule: Schedule) -> float:
     """Return the number of seconds after the last fault within which the cluster must be in one ring and idle."""
     token_s = timeouts_of(schedule).token_s
     long_run = schedule.calm_s >= LONG_RUN_S or any(action.verb in IMPAIRMENT_ACTIONS for action in schedule.actions)
+    long_run = long_run or schedule.has_scarcity
     forced_s = max((float(action.arguments[1]) for action in schedule.actions if action.verb == "force"), default=0.0)
     return (
         SETTLE_TOKENS * token_s

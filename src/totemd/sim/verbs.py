@@ -224,6 +224,10 @@ def _port(world: Cluster, host: Host, in_megabits: float, out_megabits: float, q
         network.switch.limit(host.nodeid, world.now, in_megabits, out_megabits, queue_kib)
 
 
+def _nojoin(world: Cluster, host: Host, speaker: float, seconds: float) -> None:
+    host.joins_lost_until[int(speaker)] = world.now + seconds
+
+
 def _cpu(world: Cluster, host: Host, share: float) -> None:
     host.cpu = Cpu(share, world.now, host.random.random()) if share else None
 
@@ -324,7 +328,7 @@ def _respawn(world: Cluster, life: Incarnation, seconds: float, is_old: float) -
 def _send(world: Cluster, life: Incarnation, count: float, size: float, safe: float) -> None:
     accepted = life.process.accepted
     life.process.send(int(count), int(size), bool(safe))
-    if count and life.process.joined and life.process.accepted == accepted:
+    if count and life.process.joined and life.process.accepted == accepted and not world.health.is_scarce:
         world.health.refusals.append((world.now, life.nodeid))
 
 
@@ -394,6 +398,7 @@ HOST_ACTIONS: Final[dict[str, Callable[..., None]]] = {
     "drift": _drift,
     "slow": _slow,
     "port": _port,
+    "nojoin": _nojoin,
     "cpu": _cpu,
     "budget": _budget,
     "slowdisk": _slowdisk,

@@ -26,6 +26,7 @@ from totemd.sim.links import USED_S
 from totemd.sim.lock_holders import expect_failover
 from totemd.sim.process import GROUP
 from totemd.sim.replicated import taken_out, try_change
+from totemd.sim.scarcity.judges import Comeback, Transfer
 from totemd.sim.schedules.schedule import LINK_VERBS, SERVICE_VERBS, Action, Schedule, Stop
 from totemd.sim.services.cluster import ServiceCluster
 from totemd.sim.trace import NETWORK, Trace
@@ -76,6 +77,9 @@ class World(Cluster):
         self.instability: str | None = None
         """What went wrong, if the cluster recovered from all faults and then became unsettled again. Otherwise None."""
         self.peaks: dict[str, int] = {}
+        self.figures: dict[str, float] = {}
+        """What the schedule's measurements have found, by name."""
+        self._judges: list[Transfer | Comeback] = []
         self._random = Random(f"{schedule.seed} farewells").random
         self.services: ServiceCluster | None = None
         if self.file_checker is not None and any(action.verb == "service_add" for action in schedule.actions):
@@ -251,6 +255,12 @@ class World(Cluster):
                 self.file_checker.expect_write(action.node, float(action.arguments[0]))
         elif action.verb == "watch":
             self.note(Watched(self.now, self.now + float(action.arguments[0])))
+        elif action.verb == "measure":
+            self._judges.append(Transfer(self, self.figures))
+        elif action.verb == "steady":
+            self._judges.append(Comeback(self, self.figures, float(action.arguments[0])))
+        elif action.verb == "relieve":
+            self._relieve(float(action.arguments[0]))
         elif action.verb in NETWORK_ACTIONS:
             for network in self.networks:
                 NETWORK_ACTIONS[action.verb](network, *action.arguments)
@@ -305,7 +315,19 @@ class World(Cluster):
         within_s = NOTICED_TOKENS * self.living[0].node.configuration.totem.token_timeout_s if nodes else 0.0
         self.note(LinksStay(self.now, nodes, cuts, self.now + seconds, within_s))
 
+    def _relieve(self, within_s: float) -> None:
+        """End partitions and loss, and start all daemons. Ports and quotas stay as they are."""
+        for action in (Action(self.now, "heal"), Action(self.now, "loss", 0, ("0",))):
+            self._perform(action, None)
+        for nodeid in self.hosts:
+            self._perform(Action(self.now, "start", nodeid), self.lives.get(nodeid))
+        for judge in self._judges:
+            if isinstance(judge, Comeback):
+                judge.relieved(within_s)
+
     def _end_faults(self) -> None:
+        for judge in self._judges:
+            judge.close()
         self.is_calm = True
         for nodeid in list(self.impairments.nodes):
             self.impairments.apply("cure", nodeid, self.now)

@@ -14,8 +14,9 @@ import time
 from argparse import Namespace
 from collections.abc import Iterator
 from contextlib import suppress
-from dataclasses import asdict
+from dataclasses import asdict, field
 from pathlib import Path
+from statistics import median
 from typing import Any, Final, TextIO
 
 from totemd.errors import OperatorError
@@ -58,6 +59,7 @@ class Verdict:
     virtual_s: float
     steps: int
     packets: int
+    figures: dict[str, float] = field(default_factory=dict)
 
 
 def parse_nodes(text: str) -> tuple[int, int]:
@@ -121,6 +123,8 @@ def _run_one(job: Job, arguments: Namespace, schedule: Schedule | None) -> int:
             f"{outcome.steps} steps, {outcome.packets} packets, trace sha256 {outcome.trace_digest}",
             file=out,
         )
+        if outcome.figures:
+            print(", ".join(f"{name} {value:.3g}" for name, value in outcome.figures.items()), file=out)
     if not outcome.violations:
         if arguments.save is not None:
             _save(Path(arguments.save), encode_schedule(outcome.schedule), out)
@@ -138,6 +142,7 @@ def _outcome_json(outcome: Outcome) -> dict[str, Any]:
         "steps": outcome.steps,
         "packets": outcome.packets,
         "trace_sha256": outcome.trace_digest,
+        "figures": outcome.figures,
         "violations": [asdict(violation) for violation in outcome.violations],
     }
 
@@ -152,7 +157,9 @@ def _run_seeds(work: tuple[Job, range]) -> list[Verdict]:
     verdicts = []
     for seed in seeds:
         outcome = run_seed(seed, nodes=job.nodes, faults=faults)
-        verdicts.append(Verdict(seed, outcome.violations, outcome.virtual_s, outcome.steps, outcome.packets))
+        verdicts.append(
+            Verdict(seed, outcome.violations, outcome.virtual_s, outcome.steps, outcome.packets, outcome.figures)
+        )
         del outcome
         # A simulated world is full of reference cycles, so collect it in one pass after the run.
         gc.collect()
@@ -175,6 +182,8 @@ class _Progress:
         self.virtual_s = 0.0
         self.steps = 0
         self.packets = 0
+        self.figures: dict[str, list[tuple[float, int]]] = {}
+        """The values of each measured figure, with their seeds."""
         self._begin = time.monotonic()
         self._shown = self._begin
         self._terminal = sys.stderr.isatty()
@@ -189,6 +198,8 @@ class _Progress:
         self.virtual_s += verdict.virtual_s
         self.steps += verdict.steps
         self.packets += verdict.packets
+        for name, value in verdict.figures.items():
+            self.figures.setdefault(name, []).append((value, verdict.seed))
         every_s = PROGRESS_S if self._terminal else 10 * PROGRESS_S
         if not self._quiet and time.monotonic() - self._shown >= every_s:
             self._shown = time.monotonic()
@@ -211,6 +222,12 @@ class _Progress:
             "no violation" if not violations else f"violations: {violations} seeds"
         )
         figures = f"{self.wall_s:.1f} s, {self._rates()}, {self.steps} steps, {self.packets} packets"
+        for name, values in self.figures.items():
+            (low, low_seed), (high, high_seed) = min(values), max(values)
+            figures += (
+                f"\n{name} in {len(values)} runs: median {median(value for value, _ in values):.3g}, "
+                f"from {low:.3g} (seed {low_seed}) to {high:.3g} (seed {high_seed})"
+            )
         return f"{'interrupted after ' if interrupted else ''}{what}\n{figures}"
 
 
@@ -284,6 +301,7 @@ def _summary_json(job: Job, progress: _Progress, failed: list[Verdict], interrup
         "virtual_s": round(progress.virtual_s, 3),
         "steps": progress.steps,
         "packets": progress.packets,
+        "figures": {name: {str(seed): value for value, seed in values} for name, values in progress.figures.items()},
         "failed": [
             {"seed": verdict.seed, "violations": [asdict(violation) for violation in verdict.violations]}
             for verdict in failed

@@ -9,6 +9,7 @@ schedule names each fault with one of these verbs:
     nomulticast NODES FOR_GOOD    NODES receive no multicast, until the faults end (0) or even after that (1)
     nounicast 1>2                 unicast from node 1 to node 2 is lost, while multicast passes
     multicast, unicast            multicast reaches all nodes again; all unicast paths work again
+    nojoin N FROM SECONDS         node N loses the joins of node FROM for SECONDS, and none of its other packets
     stay                          nothing else happens for a while, and cut links stay cut
     crash, leave                  the daemon crashes, or shuts down cleanly; the disk keeps its data (see `host.py`)
     will                          like crash, but the others get a crash notice, which may be late or outdated
@@ -147,7 +148,7 @@ class Faults:
     locks: bool = False
     """Whether to run only the scenarios that test how cluster-wide locks are renewed and expire under faults."""
     additions: frozenset[str] = frozenset()
-    """The fault sets that add their actions to the schedule of the others: "paths" and "admin"."""
+    """The fault sets that have a generator of their own, such as "paths", which adds to the schedule of the others."""
     history: bool = False
     """Whether the simulated nodes record and exchange their logs of cluster events."""
     lies: bool = False
@@ -264,6 +265,9 @@ PRESETS: Final[dict[str, Faults]] = {
     "overlap": replace(_LONG, firewalls=2, restarts=4, announcements=3),
     "everything": _EVERYTHING,
     "paths": Faults(additions=frozenset({"paths"})),
+    "scarce": Faults(additions=frozenset({"scarce"})),
+    "bulk": Faults(additions=frozenset({"bulk"})),
+    "budgets": Faults(additions=frozenset({"budgets"})),
     "admin": Faults(additions=frozenset({"admin"}), long_run=True, replicated=True, sealed=True, files=True),
     "on-udp": Faults(long_run=True, transport="udp"),
     "on-udpu": Faults(long_run=True, transport="udpu"),
@@ -305,9 +309,19 @@ def _conflict(union: Faults, chosen: dict[str, Faults]) -> str:
     if union.locks and union != PRESETS["locks"]:
         # It checks the timing of lock renewal and failover, which other faults would upset.
         return "'locks' must be the only fault set in a simulation"
-    if union.witness and "admin" not in chosen and not chosen.keys() <= {"witness", "files", "sealed", "paths"}:
+    judged = min(chosen.keys() & {"bulk", "budgets"}, default="")
+    if judged and not all(name == judged or name.startswith("on-") for name in chosen):
+        # It judges what the cluster's own traffic does, without other faults.
+        return f"'{judged}' can be combined only with the fault sets that fix the kind of ring, such as 'on-knet'"
+    if (
+        union.witness
+        and "admin" not in chosen
+        and not chosen.keys() <= {"witness", "files", "sealed", "paths", "scarce"}
+    ):
         # It generates its own cluster and faults.
-        return "the only fault sets allowed together with 'witness' are 'files', 'sealed', 'paths' and 'admin'"
+        return (
+            "the only fault sets allowed together with 'witness' are 'files', 'sealed', 'paths', 'scarce' and 'admin'"
+        )
     if len(transports) > 1:
         return f"a ring has one transport, not {' and '.join(sorted(transports))}"
     if union.attacks and "knet" in transports:

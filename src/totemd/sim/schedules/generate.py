@@ -9,6 +9,7 @@ from totemd.sim.schedules.generator import Generator
 from totemd.sim.schedules.lock_runs import LockRun
 from totemd.sim.schedules.long_runs import LongRunGenerator
 from totemd.sim.schedules.path_faults import with_path_faults
+from totemd.sim.schedules.scarce_runs import budget_run, bulk_run, with_scarcity
 from totemd.sim.schedules.schedule import Schedule
 from totemd.sim.schedules.sequencer_faults import with_lost_sequencer
 from totemd.sim.schedules.service_runs import ServiceRun, service_run
@@ -18,6 +19,10 @@ from totemd.sim.schedules.witness_runs import WitnessRun
 
 def generate(seed: int, nodes: tuple[int, int], faults: Faults) -> Schedule:
     """Generate the faults and workload of a simulation from `seed`. `nodes` is the (min, max) cluster size."""
+    if faults.additions & {"bulk", "budgets"}:
+        return (bulk_run if "bulk" in faults.additions else budget_run)(seed, nodes, faults)
+    if "scarce" in faults.additions:
+        return with_scarcity(generate(seed, nodes, replace(faults, additions=faults.additions - {"scarce"})), 1.0)
     if "paths" in faults.additions:
         others = (
             PRESETS["on-udp"] if faults == PRESETS["paths"] else replace(faults, additions=faults.additions - {"paths"})

@@ -29,6 +29,9 @@ follow. N is a node id, and "the process" is the test client on that node, which
     burst N COUNT SIZE       the process submits COUNT agreed messages in one batch
     stream N COUNT SIZE GAP  the process sends COUNT agreed messages at random, GAP seconds apart on average (0: as
                              fast as it can); it retries those that are refused, until the faults end
+    measure                  the streams that follow must cost no lease, hold up no bystander and waste little
+    steady SECONDS           if the ring is stable for SECONDS, then the next `relieve` is judged
+    relieve SECONDS          partitions and loss end, and all daemons start; the ring must be back within SECONDS
     guest N SECONDS          another client on the node joins the group, and is killed after SECONDS
     work N COUNT             clients on the node make COUNT concurrent changes to the shared files
     hold N LEASE SECONDS KEEP  a client on the node takes a lock whenever it is free, and is killed after SECONDS; it
@@ -285,6 +288,10 @@ ARGUMENTS: Final[dict[str, tuple[bool, int]]] = {
     "drift": (True, 1),
     "slow": (True, 2),
     "port": (True, 3),
+    "nojoin": (True, 2),
+    "measure": (False, 0),
+    "steady": (False, 1),
+    "relieve": (False, 1),
     "cpu": (True, 1),
     "budget": (True, 1),
     "slowdisk": (True, 1),

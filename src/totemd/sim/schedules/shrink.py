@@ -124,7 +124,7 @@ def without_node(schedule: Schedule, nodeid: int) -> Schedule:
         elif action.verb == "cut":
             pairs = _pairs_without(action.arguments[1], nodeid, moved)
             arguments = pairs and (action.arguments[0], *pairs)
-        elif action.verb in ("vote", "revote", "unlist", "kill", "accuse"):
+        elif action.verb in ("vote", "revote", "unlist", "kill", "accuse", "nojoin"):
             target, *number = action.arguments
             arguments = (moved(target), *number) if float(target) != nodeid else None
         elif action.verb == "list":
