@@ -9,6 +9,7 @@ WORKERS ?=
 SECONDS ?= 60
 MIXED ?=
 SEED ?=
+BUSY ?=
 CHAOS_ARGS ?=
 BENCH_ARGS ?=
 # An earlier build for the costs in the main table: its interpreter, or @COMMIT.
@@ -32,7 +33,8 @@ help:
 	@echo "make lint    run ruff, mypy and import-linter"
 	@echo "make lock    update constraints.txt, the versions of tools and libraries for development (needs uv)"
 	@echo "make fuzz    fuzz all parsers of external input, guided by coverage; SECONDS=60 is the total for all targets"
-	@echo "make chaos   inject faults into five real daemons (root) for SECONDS=60; MIXED=1 includes corosync, SEED= repeats a run"
+	@echo "make chaos   inject faults into five real daemons (root) for SECONDS=60; MIXED=1 includes corosync, SEED= repeats a run,"
+	@echo "             BUSY=20 runs it beside 20 busy processes"
 	@echo "make bench   benchmark compiled totemd against corosync with delay, loss and scarcity (root, 35 minutes); BENCH_ARGS=--help lists options"
 	@echo "             BEFORE=PYTHON or BEFORE=@COMMIT also compares throughput, idle CPU and memory with an earlier build"
 	@echo "make compiled install a build with compiled hot modules into .venv-compiled (needs a C compiler)"
@@ -102,7 +104,7 @@ fuzz: $(VENV)/fuzz-installed
 
 chaos: $(VENV)/installed
 	PYTHONPATH=tests/lab:tests/chaos $(BIN)/python -m totemd_chaos --seconds $(SECONDS) \
-		$(if $(MIXED),--mixed) $(if $(SEED),--seed $(SEED)) $(CHAOS_ARGS)
+		$(if $(MIXED),--mixed) $(if $(SEED),--seed $(SEED)) $(if $(BUSY),--busy $(BUSY)) $(CHAOS_ARGS)
 
 # Everything that goes into the wheel or builds it, except README.md and the manual, which no system test reads there.
 SHIPPED := pyproject.toml hatch_build.py LICENSE src protocol/totemd_protocol examples \

@@ -11,9 +11,13 @@ from typing import Any
 
 import pytest
 
+from totemd_chaos.file_histories import Took
+from totemd_chaos.file_programs import FilePrograms
 from totemd_chaos.file_reads import WEIGHTS
 from totemd_chaos.results import Result, summary
+from totemd_chaos.ring import ChaosRing
 from totemd_chaos.run import MIXED, PURE, Plan, Run
+from totemd_lab.judges.linearizable import Call
 from totemd_lab.released import THIRD_RELEASE, NoHistoryError, install_released
 from totemd_lab.requirements import refuse
 
@@ -46,6 +50,28 @@ def test_totemd_endures_chaos() -> None:
 
 def test_nodes_that_are_cut_off_show_only_committed_writes() -> None:
     endure("TTT", 25.0, **ONLY_CUTS)
+
+
+def test_a_run_that_ends_without_quorum_still_judges_its_histories(monkeypatch: pytest.MonkeyPatch) -> None:
+    calm, end = ChaosRing.calm, FilePrograms.end
+
+    def stay_apart(ring: ChaosRing) -> None:
+        calm(ring)
+        ring.lab.partition(*([node] for node in ring.lab.nodes))
+
+    def end_with_two_holders(programs: FilePrograms) -> list[str]:
+        programs.histories.locks["planted"] = [Call(0.0, 1.0, Took(1)), Call(2.0, 3.0, Took(2))]
+        return end(programs)
+
+    monkeypatch.setattr(ChaosRing, "calm", stay_apart)
+    monkeypatch.setattr(FilePrograms, "end", end_with_two_holders)
+    monkeypatch.setattr(Run, "_formed_at", lambda run, ring: None)
+    result = play("TTT", 5.0, settle_s=4.0, busy=1, **ONLY_CUTS)
+    shutil.rmtree(result.kept)
+    assert result.rounds[0].deliveries
+    assert any(text.startswith("files: after the faults") for text in result.violations)
+    verdicts = [text for text in result.violations if text.startswith(("linearizable", "committed", "one version"))]
+    assert [text.split(":")[1] for text in verdicts] == [" lock planted"]
 
 
 def test_the_checker_finds_the_uncommitted_reads_of_the_third_release() -> None:

@@ -123,14 +123,17 @@ def test_a_violation_is_reported_with_the_preceding_operations():
     assert "Put(data='y'" in text
 
 
-def violated(view, receipt=ABSENT):
+def violated(view, receipt=ABSENT, known=None):
     """Judge a view of a history with the writes 2, 4 and 6, and a doubtful one whose receipt ends up as given."""
     histories = Histories()
     histories.files["/a"] = [Call(0.0, 1.0, Put("x", 2)), Call(4.0, 5.0, Put("z", 6))]
     histories.files["/b"] = [Call(2.0, 3.0, Put("y", 4))]
     histories.doubts.append(Doubt("/b", 6.0, Put("d"), "/receipt"))
     histories.views.append(view)
-    histories.resolve({"/receipt": receipt})
+    if known is None:
+        histories.resolve({"/receipt": receipt})
+    else:
+        histories.resolve_until(known, {"/receipt": receipt})
     return [text.partition(":")[0] for text in histories.judge()]
 
 
@@ -160,3 +163,19 @@ def test_the_receipt_decides_whether_a_doubtful_write_may_be_seen(seen):
     view = View("read", 1, 9.0, {"/b": seen})
     assert violated(view, Read("d", 7)) == []
     assert violated(view, Read("y", 3)) == violated(view) == ["committed reads"]
+
+
+@pytest.mark.parametrize(
+    ("files", "known", "expected"),
+    [
+        ({"/b": Read("d", 8)}, 6, []),
+        ({"/b": Read(None, 8)}, 0, []),
+        ({"/b": Read("d", 8)}, 8, ["committed reads"]),
+        ({"/b": Read(None, 8)}, 10, ["committed reads"]),
+        ({"/b": Read("never written", 8)}, 0, ["committed reads"]),
+        ({"/a": Read(None, 8)}, 0, ["committed reads"]),
+        ({"/a": Read("z", 6), "/b": ABSENT}, 0, ["one version"]),
+    ],
+)
+def test_without_quorum_only_late_doubtful_writes_get_the_benefit_of_the_doubt(files, known, expected):
+    assert violated(View("read", 1, 9.0, files), known=known) == expected

@@ -74,3 +74,16 @@ def test_faults_add_up() -> None:
     assert "< 20" in loss
     assert "10.78.0.2" in second
     assert "10.78.0.3" in third
+
+
+def test_scarcity_covers_its_ranges_and_overlaps_other_faults() -> None:
+    schedule = draw_schedule("long", 5000.0, TERRAIN)
+    ports = [action.capacity for action in schedule if action.fault is Fault.PORT]
+    speeds = sorted(port.mbit_per_s for port in ports)
+    assert speeds[0] == 1
+    assert 500 < speeds[-1] <= 1000
+    assert {64, 4096} <= {port.queue_kib for port in ports}
+    for fault in (Fault.PORT, Fault.QUOTA):
+        spans = [(action.at_s, action.at_s + action.lasts_s) for action in schedule if action.fault is fault]
+        during = {action.fault for action in schedule if any(begin < action.at_s < end for begin, end in spans)}
+        assert during >= {Fault.SPLIT, Fault.KILL, Fault.LOSS}

@@ -26,6 +26,7 @@ def _parser() -> argparse.ArgumentParser:
     parser.add_argument("--round", type=float, default=50.0, help="seconds of faults before each calm (default 50)")
     parser.add_argument("--sealed", action="store_true", help="the ring is sealed")
     parser.add_argument("--only-cuts", action="store_true", help="only cut nodes off as they write; best with --rate 2")
+    parser.add_argument("--busy", type=int, default=0, metavar="N", help="run beside N busy processes")
     parser.add_argument("--json", type=Path, metavar="FILE", help="write the result there")
     parser.add_argument("--keep", action="store_true", help="keep the recordings also without a violation")
     parser.add_argument("--schedule", action="store_true", help="print the first round's faults and end")
@@ -47,6 +48,7 @@ def main() -> int:
         keep=options.keep,
         sealed=options.sealed,
         only_cuts=options.only_cuts,
+        busy=options.busy,
     )
     if options.schedule:
         print(*draw_schedule(f"{seed}/0", plan.seconds, plan.terrain()), sep="\n")

@@ -117,9 +117,44 @@ class Histories:
     def resolve(self, receipts: Mapping[str, Read]) -> None:
         """Add the doubtful writes that were committed, according to the final state of the receipts."""
         for doubt in self.doubts:
-            found = receipts.get(doubt.receipt)
-            if found is not None and found.data == doubt.put.data:
-                self.files[doubt.path].append(Call(doubt.began, inf, replace(doubt.put, version=found.version + 1)))
+            if version := _receipted(doubt, receipts):
+                self._add(doubt, version)
+
+    def resolve_until(self, known: int, receipts: Mapping[str, Read]) -> None:
+        """Like `resolve`, for receipts that are complete only up to the version `known`.
+
+        A doubtful write without a receipt may have been committed later, so a read may show it at a later version.
+        Reads of metadata alone do not tell which write they show, and are left out if it may be such a one.
+        """
+        shown = {
+            (path, read.data): read.version
+            for view in self.views
+            for path, read in view.files.items()
+            if read.version > known
+        }
+        undecided = set()
+        for doubt in self.doubts:
+            version = _receipted(doubt, receipts) or shown.get((doubt.path, doubt.put.data), 0)
+            self._add(doubt, version)
+            if not version:
+                undecided.add(doubt.path)
+        written = {path: set(self._committed(path)) for path in undecided}
+
+        def is_unclear(path: str, read: object) -> bool:
+            if path not in undecided or not isinstance(read, Read):
+                return False
+            return read.data is None and read.version > known and read.version not in written[path]
+
+        self.views = [view for view in self.views if not any(is_unclear(*item) for item in view.files.items())]
+        for path in undecided:
+            self.files[path] = [call for call in self.files[path] if not is_unclear(path, call.action)]
+
+    def _add(self, doubt: Doubt, version: int) -> None:
+        self.files[doubt.path].append(Call(doubt.began, inf, replace(doubt.put, version=version)))
+
+    def _committed(self, path: str) -> dict[int, str]:
+        puts = (call.action for call in self.files[path] if isinstance(call.action, Put))
+        return {put.version: put.data for put in puts if put.version}
 
     def count(self) -> tuple[int, int]:
         """Return the number of answered requests and the number of writes with an unknown outcome."""
@@ -127,16 +162,18 @@ class Histories:
         return sum(call.ended < inf for call in calls), len(self.doubts)
 
     def judge(self) -> Iterator[str]:
-        """Yield a description of each violation. Call `resolve` first."""
-        committed = {
-            path: {call.action.version: call.action.data for call in calls if isinstance(call.action, Put)}
-            for path, calls in self.files.items()
-        }
-        yield from wrong_views(self.views, committed)
+        """Yield a description of each violation. Call `resolve` or `resolve_until` first."""
+        yield from wrong_views(self.views, {path: self._committed(path) for path in self.files})
         for path, calls in self.files.items():
             yield from _judge(f"file {path}", calls, ("", 0), file_after)
         for name, calls in self.locks.items():
             yield from _judge(f"lock {name}", calls, (0, 0), lock_after)
+
+
+def _receipted(doubt: Doubt, receipts: Mapping[str, Read]) -> int:
+    """Return the version of a doubtful write, or 0 if it has no receipt."""
+    found = receipts.get(doubt.receipt)
+    return found.version + 1 if found is not None and found.data == doubt.put.data else 0
 
 
 def _judge(what: str, calls: list[Call], first: tuple[object, int], do: Do) -> Iterator[str]:  # type: ignore[type-arg]

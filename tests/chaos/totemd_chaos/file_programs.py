@@ -328,7 +328,7 @@ class FilePrograms:
                 self._late[node].race(time.monotonic() + RUN_UP_S)
 
     def end(self) -> list[str]:
-        """Stop the clients and return the violations in their histories. Call after the cluster has recovered."""
+        """Stop the clients and return the violations in their histories, whether or not the cluster has recovered."""
         faults: list[str] = []
         try:
             with ExitStack() as stack:
@@ -338,11 +338,26 @@ class FilePrograms:
                 for site, store in zip(self._sites, stores, strict=True):
                     for path in site.reads.paths:
                         read_consistently(site, store, "get", path)
-                receipts = [stores[0].get(entry.path) for entry in stores[0].list(self._receipts)]
+                self.histories.resolve(self._read_receipts(stores[0])[1])
         except TotemdClientError as error:
-            return [*faults, *self._stop(), f"files: after the faults: {error}"]
-        self.histories.resolve({one.path: Read((one.data or b"").decode(), one.version) for one in receipts})
+            faults += [*self._stop(), f"files: after the faults: {error}"]
+            self.histories.resolve_until(*self._newest_receipts())
         return [*faults, *self.histories.judge()]
+
+    def _read_receipts(self, store: Files) -> tuple[int, dict[str, Read]]:
+        """Return a version up to which the replica has all writes, and its receipts."""
+        entries = store.list(self._receipts)
+        receipts = [store.get(entry.path) for entry in entries]
+        version = max((entry.version + 1 for entry in entries), default=0)
+        return version, {one.path: Read((one.data or b"").decode(), one.version) for one in receipts}
+
+    def _newest_receipts(self) -> tuple[int, dict[str, Read]]:
+        """Like `_read_receipts`, for the most advanced replica that answers. This needs no quorum."""
+        found: list[tuple[int, dict[str, Read]]] = [(0, {})]
+        for site in self._sites:
+            with suppress(TotemdClientError), open_files(site.socket, timeout_s=ANSWER_S) as store:
+                found.append(self._read_receipts(store))
+        return max(found, key=lambda one: one[0])
 
     def _stale_reads(self, stores: list[Files]) -> Iterator[str]:
         """While the clients run, check that a write that has returned is readable on each other node at once."""

@@ -5,7 +5,7 @@ import signal
 import subprocess
 import time
 from collections.abc import Callable
-from contextlib import AbstractContextManager, ExitStack, nullcontext, suppress
+from contextlib import AbstractContextManager, ExitStack, closing, nullcontext, suppress
 from pathlib import Path
 
 from totemd.client import TotemdClientError, blocking
@@ -22,10 +22,14 @@ from totemd_lab.judges.recordings import DaemonRun, Sample, start_recorder
 from totemd_lab.loads import compile_client
 from totemd_lab.namespaces import STAGGER_S, NamespaceCluster, NamespaceNode, TotemdNode
 from totemd_lab.places import LabError, Process, run
+from totemd_lab.scarcity import cpu_quota, slow_port
 
 TICK_S = 0.02
 LIVES_PER_NODE = 100_000
 SAMPLE_PERIOD_S = 2.0
+USE_SAMPLES = 5
+SHARE_MIN = 0.02
+"""The least use from which a CPU quota is computed."""
 LEAVE_PATIENCE_S = 20.0
 """Time within which a daemon must exit after a stop request, excluding pauses."""
 
@@ -42,7 +46,8 @@ class ChaosRing:
         self.stores: dict[int, Store] = stores_of(self.lab.nodes)
         self._rate_per_s = rate_per_s
         self._seed = seed
-        self._filters: dict[Action, ExitStack] = {}
+        self._held: dict[Action, ExitStack] = {}
+        self._slowed: set[int] = set()
         self._current: dict[int, DaemonRun] = {}
         self._recorders: list[Process] = []
         self._in_force: list[Action] = []
@@ -197,9 +202,15 @@ class ChaosRing:
         nodes = [self.lab.node(nodeid) for nodeid in action.nodes]
         match action.fault:
             case Fault.SPLIT | Fault.BRIDGE | Fault.DEAF | Fault.LOSS:
-                held = self._filters.setdefault(action, ExitStack())
+                held = self._held.setdefault(action, ExitStack())
                 for one in filters_of(action, self.lab.nodes):
                     held.enter_context(one)
+            case Fault.PORT:
+                self._slow_ports(action)
+            case Fault.QUOTA:
+                held = self._held.setdefault(action, ExitStack())
+                for daemon in filter(None, map(self._current.get, action.nodes)):
+                    held.enter_context(cpu_quota(action.factor * _cpu_share(daemon), daemon.pid))
             case Fault.KILL:
                 for node in nodes:
                     self._kill(node, action.lasts_s)
@@ -227,8 +238,8 @@ class ChaosRing:
         node = self.lab.node(action.nodes[0])
         others = [other for other in self._in_force if other.fault is action.fault and other.nodes == action.nodes]
         match action.fault:
-            case Fault.SPLIT | Fault.BRIDGE | Fault.DEAF | Fault.LOSS:
-                self._filters.pop(action).close()
+            case Fault.SPLIT | Fault.BRIDGE | Fault.DEAF | Fault.LOSS | Fault.PORT | Fault.QUOTA:
+                self._held.pop(action).close()
             case Fault.PAUSE | Fault.STILL | Fault.FROZEN:
                 self._stop_and_go(node)
             case Fault.INTERFACE if not others:
@@ -243,6 +254,15 @@ class ChaosRing:
                 self._guests.pop(action, None)
         if action.readmits:
             self._readmit(action.nodes)
+
+    def _slow_ports(self, action: Action) -> None:
+        """Limit the action's ports, except those that are slow already."""
+        assert action.capacity is not None
+        held = self._held.setdefault(action, ExitStack())
+        for nodeid in set(action.nodes) - self._slowed:
+            held.enter_context(slow_port(self.lab, self.lab.node(nodeid), action.capacity))
+            self._slowed.add(nodeid)
+            held.callback(self._slowed.remove, nodeid)
 
     def _readmit(self, nodeids: tuple[int, ...]) -> None:
         """Ask another node to end the quarantine of these. Other faults may prevent that."""
@@ -301,7 +321,18 @@ class ChaosRing:
         """Kill everything. Idempotent."""
         for process in self._recorders:
             process.close()
-        self.lab.close()
+        with closing(self.lab):
+            # Unlike a namespace, a quota's cgroup would outlive this process.
+            for action in [action for action in self._held if action.fault is Fault.QUOTA]:
+                self._held.pop(action).close()
+
+
+def _cpu_share(daemon: DaemonRun) -> float:
+    """Return the share of a CPU that the daemon has used lately."""
+    samples = daemon.samples[-USE_SAMPLES:]
+    if len(samples) < 2:
+        return SHARE_MIN
+    return max(SHARE_MIN, (samples[-1].cpu_s - samples[0].cpu_s) / (samples[-1].time - samples[0].time))
 
 
 def _view(node: NamespaceNode) -> View | None:

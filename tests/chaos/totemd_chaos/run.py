@@ -2,6 +2,7 @@
 
 import os
 import shutil
+import subprocess
 import tempfile
 import time
 from collections import Counter
@@ -10,6 +11,7 @@ from contextlib import closing
 from dataclasses import dataclass, replace
 from pathlib import Path
 
+from totemd.client import TotemdClientError
 from totemd.ids import NodeId
 from totemd.sim.checkers import ALL, Checker, check
 from totemd.sim.history import Calm, Event, Limits, Stopping, Violation
@@ -21,6 +23,7 @@ from totemd_chaos.ring import ChaosRing
 from totemd_chaos.schedule import CUTS, Terrain, draw_schedule
 from totemd_chaos.stores import differences
 from totemd_lab.configuration import RingSettings, write_key
+from totemd_lab.faults import busy_cpus
 from totemd_lab.judges.recordings import Recordings, read_recordings
 from totemd_lab.namespaces import TotemdNode
 from totemd_lab.places import LabError
@@ -34,6 +37,9 @@ CALM_LOAD_S = 2.0
 
 QUIET_S = 1.5
 """Delivery counts as complete once no recording has grown for this long."""
+
+BUSY_MARGIN_S, BUSY_FACTOR = 900, 10
+"""The busy processes end with the run. This bound on their life is far beyond any run's."""
 
 LIVES_PER_ROUND = 1000
 
@@ -72,6 +78,8 @@ class Plan:
     sealed: bool = False
     only_cuts: bool = False
     """No other faults than clean cuts, and restarts of the stores that are cut off."""
+    busy: int = 0
+    """Processes that compete with the daemons for the CPUs."""
     release: Installed | None = None
     """An earlier release that runs the daemons and stores, to show that the checkers find its faults."""
 
@@ -103,7 +111,7 @@ class Run:
         plan, result = self._plan, self._result
         settings = plan.settings(self._directory)
         ring = ChaosRing(self._directory, plan.kinds, settings, rate_per_s=plan.rate_per_s, seed=plan.seed)
-        with closing(ring):
+        with closing(ring), busy_cpus(plan.busy, round(BUSY_MARGIN_S + BUSY_FACTOR * plan.seconds)):
             try:
                 self._rounds(ring)
             except LabError as error:
@@ -145,9 +153,16 @@ class Run:
         self._progress(f"round {number + 1}: {len(schedule)} faults in {seconds:.0f} s")
         paths = ring.start_recorders(f"-{number}", number * LIVES_PER_ROUND)
         sockets = {nodeid: store.socket for nodeid, store in ring.stores.items()}
-        programs = FilePrograms(sockets, f"{plan.seed}-{number}", released=plan.release is not None)
-        ring.play(schedule, seconds, self._progress, programs.writing_on)
-        ring.calm()
+        try:
+            programs = FilePrograms(sockets, f"{plan.seed}-{number}", released=plan.release is not None)
+        except TotemdClientError as error:
+            raise LabError(f"the files cannot be changed before round {number + 1}: {error}") from None
+        for phase in (lambda: ring.play(schedule, seconds, self._progress, programs.writing_on), ring.calm):
+            try:
+                phase()
+            except (LabError, subprocess.TimeoutExpired) as error:
+                # What the clients have seen so far is still judged.
+                one.violations.append(f"laboratory: {error}")
         calm = Calm(time.monotonic(), tuple(node.nodeid for node in ring.lab.nodes))
         formed_at = self._formed_at(ring)
         one.settled_s = round((formed_at or time.monotonic()) - calm.time, 3)
@@ -205,6 +220,7 @@ class Run:
             yield f"files: they cannot be changed everywhere {self._plan.settle_s:.0f} s after the faults"
         found = programs.end()
         one.asked, one.unanswered = programs.histories.count()
+        self._progress(f"files and locks: judged {one.asked} answers and {len(programs.histories.views)} reads")
         one.views = dict(Counter(view.how for view in programs.histories.views))
         for text in (*found, *differences(ring.stores.values())):
             self._progress(f"VIOLATION: {text}")

@@ -6,8 +6,10 @@ do not, because they are real processes in real time.
 
 import random
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from enum import Enum
+
+from totemd_lab.scarcity import Capacity
 
 
 class Fault(Enum):
@@ -28,6 +30,8 @@ class Fault(Enum):
     STILL = "totemd-files stands still"
     FROZEN = "machine stands still"
     DISK = "the disk of totemd-files full"
+    PORT = "slow port"
+    QUOTA = "CPU quota"
 
 
 WEIGHTS = {
@@ -46,6 +50,8 @@ WEIGHTS = {
     Fault.STILL: 2,
     Fault.FROZEN: 2,
     Fault.DISK: 2,
+    Fault.PORT: 3,
+    Fault.QUOTA: 3,
 }
 
 CUTS = (Fault.SPLIT, Fault.INTERFACE, Fault.CABLE)
@@ -74,9 +80,17 @@ class Action:
     """The packet loss rate, for LOSS."""
     readmits: bool = False
     """Whether the nodes are readmitted afterwards. Otherwise each cut doubles their time in quarantine."""
+    capacity: Capacity | None = None
+    """Of each port, for PORT."""
+    factor: float = 0.0
+    """Each daemon's quota as a multiple of its use so far, for QUOTA. A daemon that restarts is free again."""
 
     def __str__(self) -> str:
-        share = f" {self.percent} %" if self.fault is Fault.LOSS else ""
+        share = {
+            Fault.LOSS: f" {self.percent} %",
+            Fault.PORT: f", {self.capacity}",
+            Fault.QUOTA: f", {self.factor:g} times the use",
+        }.get(self.fault, "")
         nodes = ", ".join(map(str, self.nodes))
         return f"{self.at_s:6.2f} s  {self.fault.value}{share}: {nodes} ({self.lasts_s:.2f} s)"
 
@@ -129,8 +143,17 @@ def _draw(source: random.Random, seconds: float, terrain: Terrain) -> Iterator[A
             yield Action(restart_at_s, 0.0, Fault.STORE, stores)
             lasts_s = restart_at_s - at_s + RESTART_S
         if nodes:
-            yield Action(at_s, min(lasts_s, seconds - at_s), fault, nodes, percent, readmits=is_clean_cut)
+            action = Action(at_s, min(lasts_s, seconds - at_s), fault, nodes, percent, readmits=is_clean_cut)
+            yield _with_scarcity(source, action)
             calm_at_s = max(calm_at_s, at_s + lasts_s)
+
+
+def _with_scarcity(source: random.Random, action: Action) -> Action:
+    if action.fault is Fault.PORT:
+        return replace(action, capacity=Capacity(round(10 ** source.uniform(0, 3)), 2 ** source.randint(6, 12)))
+    if action.fault is Fault.QUOTA:
+        return replace(action, factor=round(source.uniform(0.7, 2.0), 1))
+    return action
 
 
 def _duration(source: random.Random, fault: Fault, token_s: float) -> float:
@@ -138,6 +161,9 @@ def _duration(source: random.Random, fault: Fault, token_s: float) -> float:
         return source.choice((0.0, source.uniform(0.0, token_s), source.uniform(1.0, 3.0) * token_s))
     if fault in (Fault.PAUSE, Fault.STILL, Fault.FROZEN):
         return source.choice((source.uniform(0.2, 1.0), source.uniform(1.1, 4.0))) * token_s
+    if fault in (Fault.PORT, Fault.QUOTA):
+        # Long enough to overlap with other faults.
+        return source.uniform(2.0, 8.0)
     if fault is Fault.STORM:
         return source.randint(3, 6) * STORM_PERIOD_S
     return source.choice((source.uniform(0.1, 1.0), source.uniform(1.0, 5.0))) * token_s
@@ -152,7 +178,7 @@ def _victims(source: random.Random, fault: Fault, terrain: Terrain) -> tuple[int
             return tuple(sorted(source.sample(nodes, source.randint(1, len(nodes) // 2))))
         case Fault.BRIDGE | Fault.DEAF:
             return tuple(source.sample(nodes, 2))
-        case Fault.LOSS:
+        case Fault.LOSS | Fault.PORT | Fault.QUOTA:
             return tuple(sorted(source.sample(nodes, source.randint(1, len(nodes)))))
         case Fault.KILL:
             return tuple(sorted(source.sample(mortal, source.choice((1, 1, 1, 2, len(mortal))))))

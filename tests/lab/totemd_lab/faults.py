@@ -82,11 +82,11 @@ def powered_off(cluster: Cluster[N], node: N) -> Iterator[None]:
 
 
 @contextmanager
-def busy_cpus() -> Iterator[None]:
-    """Keep all CPUs busy, for at most five minutes."""
-    argv = ["bash", "-c", "while ((SECONDS < 300)); do :; done"]
+def busy_cpus(processes: int | None = None, limit_s: int = 300) -> Iterator[None]:
+    """Run busy processes, by default one for each CPU."""
+    argv = ["bash", "-c", f"while ((SECONDS < {limit_s})); do :; done"]
     with ExitStack() as stack:
-        for _ in os.sched_getaffinity(0):
+        for _ in range(len(os.sched_getaffinity(0)) if processes is None else processes):
             stack.enter_context(closing(Process(Machine(), argv, Path(os.devnull))))
         yield
 
