@@ -4,8 +4,9 @@
  *   pulse GROUP INTERVAL
  *
  * Joins the group and multicasts every INTERVAL microseconds (0: never). A rejected message is offered again in place of
- * the next. Prints "TIME NODE OFFERED" for each delivery: its time, the sender, and when the sender first offered the
- * message. Times are CLOCK_MONOTONIC in nanoseconds. Exits when the daemon does.
+ * the next. Prints "TIME NODE OFFERED MEMBERS" for each delivery: its time, the sender, when the sender first offered the
+ * message, and the size of the group. Times are CLOCK_MONOTONIC in nanoseconds.
+ * Exits when the daemon does.
  */
 #define _GNU_SOURCE
 #include <corosync/cpg.h>
@@ -16,6 +17,8 @@
 #include <sys/uio.h>
 #include <time.h>
 #include <unistd.h>
+
+static size_t members;
 
 static int64_t now_ns(void)
 {
@@ -28,8 +31,9 @@ static void on_change(cpg_handle_t handle, const struct cpg_name *name, const st
 		      const struct cpg_address *left, size_t left_count, const struct cpg_address *joined,
 		      size_t joined_count)
 {
-	(void)handle, (void)name, (void)list, (void)count, (void)left, (void)left_count, (void)joined;
+	(void)handle, (void)name, (void)list, (void)left, (void)left_count, (void)joined;
 	(void)joined_count;
+	members = count;
 }
 
 static void on_deliver(cpg_handle_t handle, const struct cpg_name *name, uint32_t nodeid, uint32_t pid, void *data,
@@ -38,7 +42,7 @@ static void on_deliver(cpg_handle_t handle, const struct cpg_name *name, uint32_
 	(void)handle, (void)name, (void)pid, (void)length;
 	int64_t offered;
 	memcpy(&offered, data, sizeof(offered));
-	printf("%lld %u %lld\n", (long long)now_ns(), nodeid, (long long)offered);
+	printf("%lld %u %lld %zu\n", (long long)now_ns(), nodeid, (long long)offered, members);
 	fflush(stdout);
 }
 

@@ -43,11 +43,13 @@ Delivery: TypeAlias = tuple[int, int]
 
 
 class Pulse(NamedTuple):
-    """A delivered heartbeat message. The last two fields identify it."""
+    """A delivered heartbeat message. The sender and the time of its offer identify it."""
 
     delivered_ns: int
     sender: int
     offered_ns: int
+    members: int
+    """The size of the group, as the receiver knew it."""
 
 
 class Pulses(ExitStack):
@@ -73,7 +75,7 @@ class Pulses(ExitStack):
 
     def deliveries(self) -> dict[int, list[Delivery]]:
         """Return each node's deliveries so far."""
-        return {nodeid: [(at, sender) for at, sender, _ in ones] for nodeid, ones in self.received().items()}
+        return {nodeid: [(at, sender) for at, sender, *_ in ones] for nodeid, ones in self.received().items()}
 
     def longest_wait_ns(self, begin_ns: int, end_ns: int) -> int:
         """Wait until all nodes have the messages offered in this period; return the longest delay. Raises RingError."""
@@ -83,7 +85,8 @@ class Pulses(ExitStack):
             return all(senders == self._senders for senders in heard)
 
         require(have_later_ones, FLOW_S, lambda: f"a small message has waited for more than {FLOW_S:g} s")
-        return max(at - offered for ones in self.received().values() for at, _, offered in ones if offered > begin_ns)
+        pulses = (one for ones in self.received().values() for one in ones if one.offered_ns > begin_ns)
+        return max(one.delivered_ns - one.offered_ns for one in pulses)
 
     def wait_after(self, time_ns: int) -> dict[int, list[Delivery]]:
         """Wait until every node has a delivery after `time_ns`; return all deliveries. Raises RingError."""

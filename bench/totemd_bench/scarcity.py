@@ -19,8 +19,8 @@ BYSTANDER_PULSE_S: Final = 0.1
 TRANSFER_PATIENCE: Final = 3.0
 """A transfer may take this many times what its slowest port needs, in addition to the clients' usual patience."""
 
-BUSY_PULSE_S: Final = 0.02
-"""Each node's interval between messages under a CPU quota."""
+QUOTA_PULSE_S: Final = 0.1
+"""Each node's interval between messages under a CPU quota. Less traffic is harder: it leaves less for the merge."""
 
 USE_S: Final = 4.0
 """How long the daemons' CPU time is measured, and how long the ring then runs under its quotas before the split."""
@@ -81,14 +81,14 @@ def upsets(views: Iterable[Sequence[View]], begin_ns: int) -> int:
 
 
 def split_under_quota(
-    ring: Ring, side: Sequence[NamespaceNode], factor: float = QUOTA_FACTOR, split_s: float = SPLIT_S
+    ring: Ring, side: Sequence[NamespaceNode], factor: float = QUOTA_FACTOR, pulse_s: float = QUOTA_PULSE_S
 ) -> Figures:
-    """Limit each daemon of a busy ring to `factor` times the CPU time that it uses, and split `side` off for a while.
+    """Limit each daemon to `factor` times the CPU time that it uses, and split `side` off for a while.
 
     The daemons lose their real-time priority for good. Raises RingError if the ring does not recover.
     """
     ring.drop_real_time()
-    with Watchers(ring, ring.nodes) as watchers, Pulses(ring, ring.nodes, ring.nodes, BUSY_PULSE_S) as pulses:
+    with Watchers(ring, ring.nodes) as watchers, Pulses(ring, ring.nodes, ring.nodes, pulse_s) as pulses:
         watchers.wait(ring.nodeids, FLOW_S)
         pulses.wait_after(0)
         shares = _cpu_shares(ring)
@@ -100,7 +100,7 @@ def split_under_quota(
             if upsets(watchers.views().values(), begin):
                 raise RingError("the ring is not stable under its quotas, even before the split")
             with faults.partitioned(ring, side):
-                time.sleep(split_s)
+                time.sleep(SPLIT_S)
             healed = time.monotonic_ns()
             settled = _settled_ns(ring, watchers, healed)
             pulses.longest_wait_ns(settled, time.monotonic_ns())

@@ -25,7 +25,7 @@ SECOND = 1_000_000_000
 
 
 def test_deliveries_are_read_up_to_the_last_whole_line() -> None:
-    assert parse_pulses("5 1 3\n6 2 4\n7") == [(5, 1, 3), (6, 2, 4)]
+    assert parse_pulses("5 1 3 2\n6 2 4 2\n7") == [(5, 1, 3, 2), (6, 2, 4, 2)]
 
 
 def test_outage_counts_from_the_last_message_before_the_failure() -> None:

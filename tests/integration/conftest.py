@@ -2,16 +2,20 @@
 
 import os
 import tempfile
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from pathlib import Path
 
 import pytest
 
+from totemd_bench import changes
+from totemd_bench.plan import BASELINE, Engine, Options
+from totemd_bench.stage import Programs, Ring
 from totemd_lab.configuration import RingSettings
 from totemd_lab.loads import SOURCE, compile_client
 from totemd_lab.loopback import LoopbackCluster, LoopbackMaker
 from totemd_lab.namespaces import LabMaker, NamespaceCluster
+from totemd_lab.places import PYTHON, SLOWNESS
 from totemd_lab.players import LIBRARIES, compile_players
 
 
@@ -46,6 +50,27 @@ def make_lab(tmp_path_factory: pytest.TempPathFactory) -> Iterator[LabMaker]:
             )
 
         yield make
+
+
+@pytest.fixture(scope="session")
+def bench_programs(tmp_path_factory: pytest.TempPathFactory) -> Programs:
+    """The benchmark's clients."""
+    return Programs(tmp_path_factory.mktemp("bin"), client_priority=0)
+
+
+@pytest.fixture
+def form_ring(tmp_path_factory: pytest.TempPathFactory, bench_programs: Programs) -> Iterator[Callable[..., Ring]]:
+    """Starts rings for the benchmark's clients, with a failure timeout of 1 s: form_ring("knet", 3)."""
+    with ExitStack() as rings:
+
+        def form(setup: str, nodes: int, *, corosync: bool = False, token_ms: int | None = None) -> Ring:
+            engine = Engine(BASELINE, setup=setup) if corosync else Engine(setup, PYTHON, setup=setup)
+            options = Options(real_time=False, silence_ms=1000, token_ms=token_ms)
+            ring = rings.enter_context(Ring(tmp_path_factory.mktemp("lab"), engine, nodes, options, bench_programs))
+            changes.form(ring, 30.0 * SLOWNESS)
+            return ring
+
+        yield form
 
 
 @pytest.fixture
