@@ -38,6 +38,7 @@ from totemd.ipc.native.services import Services
 from totemd.ipc.native.session import Session
 from totemd.node.contenders import Contenders
 from totemd.node.context import NodeContext
+from totemd.node.dismissal import Dismissal
 from totemd.node.effects import NodeEffect
 from totemd.node.files import Files, Load
 from totemd.node.host import ServiceHost
@@ -331,7 +332,7 @@ class Node:
             self.put_in_force,
             stored_changes,
             open_box,
-            self.standing.taken_out,
+            self._taken_out,
         ).changes
         self._registry.add(self.changes)
         self.trials = link_trials.LinkTrials(self.service_host("TRIALS"))
@@ -416,7 +417,8 @@ class Node:
             self.api.tokens = ApiTokens(self.service_host("TOKENS"), cluster, self.api.history.unix_time)
             self._registry.add_internal(ServiceId.API_TOKENS, self.api.tokens)
         self.qb = QbSessions(self.api, self)
-        self._shutdown = NodeShutdown(self.context, self.ring, self.cpg, self.votequorum, self.sessions, self.reporter)
+        clients = Dismissal(self.context, self.cpg, self.quorum, self.votequorum, self.sessions, self.qb.sessions)
+        self._shutdown = NodeShutdown(self.context, self.ring, self.cpg, self.votequorum, clients, self.reporter)
 
     def _fill_cmap(self) -> None:
         """Publish the services, the configuration and the statistics in the cmap, and watch it for changed settings."""
@@ -1016,12 +1018,19 @@ class Node:
         self._retry()
 
     def _quorum_changed(self, view: QuorumView) -> None:
+        if self.context.stopping:
+            return
         self.quorum.provider_changed(view)
         self.nodelists.quorum_changed()
         if self.standing is not None:
             self.standing.quorum_changed(quorate=view.quorate)
         if self.reporter is not None:
             self.reporter.quorum_changed()
+
+    def _taken_out(self) -> None:
+        assert self.standing is not None
+        self.standing.taken_out()
+        self._shutdown.taken_out()
 
     def _failure_timeout_s(self) -> float:
         """Return how long this node can stall before the other members suspect it."""

@@ -104,7 +104,6 @@ class Replication:
 
     def taken_out(self) -> None:
         self._on_taken_out()
-        self._ring.renounce_grants(self._context.now)
 
     def quorate(self) -> bool:
         return self._host.has_quorum

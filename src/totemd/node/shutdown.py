@@ -1,10 +1,10 @@
 """Node shutdown: either clean, with a leave announced to the ring and to clients, or immediate."""
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable
 from typing import TYPE_CHECKING, Final
 
-from totemd.ipc.native.session import Session
 from totemd.node.context import NodeContext
+from totemd.node.dismissal import Dismissal
 from totemd.node.effects import Exit
 from totemd.services.cpg import Cpg
 from totemd.services.votequorum.service import VoteQuorum
@@ -20,7 +20,7 @@ LEAVE_TIMEOUT_S: Final = 0.5
 # Shutdown waits because corosync members exit if they receive a leave message during recovery.
 FORMING_TIMEOUT_S: Final = 0.3
 """Maximum time for which a clean shutdown is postponed while a new ring is forming."""
-POLL_INTERVAL_S: Final = 0.01
+POLL_INTERVAL_S: Final = 0.002
 
 
 class NodeShutdown:
@@ -32,16 +32,18 @@ class NodeShutdown:
         ring: Ring,
         cpg: Cpg,
         votequorum: VoteQuorum | None,
-        sessions: Iterable[Session],
+        clients: Dismissal,
         reporter: "Reporter | None",
     ) -> None:
         self._context = context
         self._ring = ring
         self._cpg = cpg
         self._votequorum = votequorum
-        self._sessions = sessions
+        self._clients = clients
         self._reporter = reporter
         self._forming_until = 0.0
+        self._processes_are_leaving = False
+        self._is_taken_out = False
         # None until shutdown starts waiting for its cpg leave messages to be delivered.
         self._leave_now: Callable[[], None] | None = None
         """A callback that cuts a clean shutdown short by leaving the ring at once.
@@ -58,51 +60,64 @@ class NodeShutdown:
             return
         if at_once:
             self.end(reason, status, leave=False)
-        elif self._waits_for_ring():
-            now = self._context.now
-            self._context.timers.set("leave", now + POLL_INTERVAL_S, lambda: self.shut_down(reason, status=status))
-        elif self._context.stopping or not self._announce_leave(reason, status):
-            self.end(reason, status, leave=True)
+        elif not self._context.stopping:
+            self._when(self._ring_allows_leave, lambda: self._dismiss_clients(reason, status))
 
-    def _waits_for_ring(self) -> bool:
-        if self._context.stopping or not self._ring.corosync_may_be_recovering:
-            return False
+    def taken_out(self) -> None:
+        """Note that the cluster has removed this node, so the others will soon ignore its packets."""
+        self._is_taken_out = True
+        if self._context.stopping and self._clients.is_over():
+            self._ring.renounce_grants(self._context.now)
+
+    def _when(self, is_ready: Callable[[], bool], step: Callable[[], None]) -> None:
+        """Take the shutdown's next step as soon as `is_ready()`, in place of any step that is still waiting."""
+        context = self._context
+        if is_ready():
+            context.timers.cancel("leave")
+            step()
+        else:
+            context.timers.set("leave", context.now + POLL_INTERVAL_S, lambda: self._when(is_ready, step))
+
+    def _ring_allows_leave(self) -> bool:
+        if not self._ring.corosync_may_be_recovering:
+            return True
         if not self._forming_until:
             self._forming_until = self._context.now + FORMING_TIMEOUT_S
-        return self._context.now < self._forming_until
+        return self._context.now >= self._forming_until
 
-    def _announce_leave(self, reason: str, status: int) -> bool:
-        """Begin a clean shutdown: disconnect the local clients, and multicast their cpg leave messages.
+    def _dismiss_clients(self, reason: str, status: int) -> None:
+        """Begin a clean shutdown. The node stays in the ring until its clients know that it has no quorum."""
+        self._clients.begin(reason)
+        # Process groups should see their local processes leave rather than the node fail.
+        self._processes_are_leaving = self._cpg.dismiss(self._processes_left)
+        self._when(
+            lambda: self._clients.is_over() and self._ring_allows_leave(), lambda: self._announce_leave(reason, status)
+        )
 
-        With allow_downscale, also multicast a votequorum leave message.
+    def _processes_left(self) -> None:
+        self._processes_are_leaving = False
+        if self._leave_now is not None:
+            self._context.timers.set("leave", self._context.now, self._leave_now)
 
-        Return True if the node must stay in the ring until these messages are delivered. In that case, this method sets
-        a timer for leaving the ring.
-        """
+    def _announce_leave(self, reason: str, status: int) -> None:
+        """Leave the ring, once it has delivered the cpg leave messages and, with allow_downscale, votequorum's."""
         context = self._context
 
         def leave_now() -> None:
             self.end(reason, status, leave=True)
 
-        def leave_at(time: float) -> None:
-            context.timers.set("leave", time, leave_now)
-
-        self._dismiss_clients(reason)
-        votes = self._votequorum is not None and context.configuration.quorum.allow_downscale
-        # Process groups should see their local processes leave rather than the node fail.
-        processes = self._cpg.dismiss(lambda: None if votes else leave_at(context.now))
-        if context.synchronizing or self._ring.state is not State.OPERATIONAL:
-            # The processes' leaves cannot be multicast now.
-            processes = False
-        if votes:
-            # With allow_downscale, the other voters must be told first so that they can lower the quorum.
-            assert self._votequorum is not None
+        if self._is_taken_out:
+            # The leave may come too late to be heard, and the others would wait for their grants to expire.
+            self._ring.renounce_grants(context.now)
+        if self._votequorum is not None and context.configuration.quorum.allow_downscale:
+            # The other voters must be told first so that they can lower the quorum.
             self._votequorum.leaving()
-        elif processes:
+        elif self._processes_are_leaving and not context.synchronizing and self._ring.state is State.OPERATIONAL:
             self._leave_now = leave_now
-        if votes or processes:
-            leave_at(context.now + LEAVE_TIMEOUT_S)
-        return votes or processes
+        else:
+            leave_now()
+            return
+        context.timers.set("leave", context.now + LEAVE_TIMEOUT_S, leave_now)
 
     def leave_if_ring_changes(self) -> None:
         """Leave the ring at once if a membership change has begun while this node is shutting down.
@@ -112,12 +127,6 @@ class NodeShutdown:
         """
         if self._leave_now is not None and self._ring.state is not State.OPERATIONAL:
             self._leave_now()
-
-    def _dismiss_clients(self, reason: str) -> None:
-        self._context.stopping = True
-        self._context.serving = False
-        for session in self._sessions:
-            session.close(f"the daemon is stopping: {reason}")
 
     def end(self, reason: str, status: int, *, leave: bool) -> None:
         """Take the last step of a shutdown: disconnect the clients, and make the process exit with `status`.
@@ -130,12 +139,13 @@ class NodeShutdown:
         self._context.log("notice" if status == 0 else "err", "MAIN", f"stopping: {reason}")
         if self._reporter is not None:
             self._reporter.stops(reason, status)
-        self._dismiss_clients(reason)
-        if leave:
-            self._ring.leave(self._context.now, lambda: self._exit(status, reason))
-        else:
-            self._ring.abandon()
-            self._exit(status, reason)
+        self._clients.begin(reason)
+        self._ring.abandon()
 
-    def _exit(self, status: int, reason: str) -> None:
-        self._context.emit(Exit(status, reason))
+        def exit_process() -> None:
+            self._context.emit(Exit(status, reason))
+
+        def send_leave() -> None:
+            self._ring.leave(self._context.now, exit_process)
+
+        self._when(self._clients.is_over, send_leave if leave else exit_process)

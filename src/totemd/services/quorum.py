@@ -138,6 +138,14 @@ class Quorum:
             else:
                 text = "this node is within the non-primary component and does not provide service"
                 self._host.log("warning", text)
+        self._publish(view)
+
+    def withdraw(self) -> None:
+        """Report that this node has no quorum, because it is stopping. The provider must report nothing afterwards."""
+        if self._quorate:
+            self._publish(QuorumView(False, self._view.ring, self._view.members))
+
+    def _publish(self, view: QuorumView) -> None:
         self._quorate = view.quorate
         self._view = view
         event = self._notification()

@@ -204,10 +204,10 @@ class Ring:
         """
         core = self._core
         core.now = now
-        if core.membership.state is State.LEFT:
+        if self._farewell is not None:
             return
         others = gather.candidates(core) - {core.me}
-        self._stop()
+        self.abandon()
         self._farewell = Farewell(core, others, gone)
 
     @property
@@ -224,7 +224,7 @@ class Ring:
         return forming and not all(core.membership.features.get(nodeid) for nodeid in core.membership.new_memb)
 
     def abandon(self) -> None:
-        """Stop without notifying the other nodes, as in a crash."""
+        """Stop without notifying the other nodes, as in a crash. `leave` can still notify them later."""
         core = self._core
         if core.membership.state is not State.LEFT:
             self._stop()

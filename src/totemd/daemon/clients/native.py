@@ -243,7 +243,7 @@ class Clients:
 
     def _log_disconnect(self, session: Session) -> None:
         """Log why the daemon disconnected a client, except during shutdown."""
-        if session.closing is None or self._shutting_down:
+        if session.closing is None or self._shutting_down or self._node.stopping:
             return
         who = f"a client of user {session.credentials.uid}"
         if session.greeted:

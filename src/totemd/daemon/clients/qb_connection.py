@@ -189,6 +189,9 @@ class MemoryChannel:
             self.announce()
         return count
 
+    def has_unread_events(self) -> bool:
+        return self._events.unannounced > 0 or self._events.has_unread()
+
     def announce(self) -> None:
         """Notify the client of the new events in its shared-memory buffer.
 

@@ -8,9 +8,11 @@ from the client's user.
 """
 
 import errno
+import fcntl
 import os
 import select
 import socket
+import termios
 from collections.abc import Sequence
 from contextlib import ExitStack, suppress
 from typing import Final
@@ -78,6 +80,10 @@ class Datagrams:
             if not self._send(self._events, message):
                 return count
         return len(messages)
+
+    def has_unread_events(self) -> bool:
+        # A Unix datagram counts against its sender until it is read.
+        return any(fcntl.ioctl(self._events, termios.TIOCOUTQ, bytes(4)))
 
     def _send(self, sock: socket.socket, message: bytes) -> bool:
         try:

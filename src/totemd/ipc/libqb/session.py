@@ -60,6 +60,9 @@ class Channel(Protocol):
     def put_events(self, messages: list[bytes]) -> int:
         """Write as many of the events as fit into the client's buffer, in order, and return their number."""
 
+    def has_unread_events(self) -> bool:
+        """Return whether the client has yet to read an event that was written."""
+
     def set_flow(self, word: int) -> None:
         """Set the flow control value that the libqb client reads to decide whether it may send requests."""
 
@@ -178,6 +181,14 @@ class QbSession:
     def has_queued(self) -> bool:
         """Whether responses or events are queued, waiting for `flush` to write them to the client."""
         return bool(self._responses or self._events)
+
+    @property
+    def has_unread(self) -> bool:
+        """Whether the client has yet to read an event, written or queued. A broken connection has none."""
+        try:
+            return bool(self._events) or self.channel.has_unread_events()
+        except BadRing:
+            return False
 
     @property
     def queued_bytes(self) -> int:

@@ -252,6 +252,9 @@ class Standing:
         """Apply what is known."""
         context = self._context
         self._admission.configuration = context.configuration
+        if context.stopping:
+            # The shutdown has given up quorum, and releases the grants when the clients know that.
+            return
         self._review_held()
         if context.now >= self._asks_until or (self._held is None and self._has_answers()):
             self._asks_until = -inf

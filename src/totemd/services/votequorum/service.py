@@ -173,6 +173,8 @@ class VoteQuorum:
         """
         self._barred = ""
         """Why this node must report no quorum, whatever the votes. It is handled like an expired lease."""
+        self._withdrawn = False
+        """Whether this node is stopping. That is a bar which nothing lifts."""
         self._granted: Collection[NodeId] | None = None
         # Each of these members has promised its vote to that node for a limited time (a lease).
         self._withheld: Collection[NodeId] = ()
@@ -238,8 +240,14 @@ class VoteQuorum:
 
     def bar(self, reason: str) -> None:
         """Report no quorum from now on, even with forced expected votes. An empty `reason` lifts the bar."""
-        self._barred = reason
-        self._review_lease()
+        if not self._withdrawn:
+            self._barred = reason
+            self._review_lease()
+
+    def withdraw(self) -> None:
+        """Report no quorum for good, because this node is stopping. The other members still count its votes."""
+        self.bar("the daemon is stopping")
+        self._withdrawn = True
 
     def _review_lease(self) -> None:
         if self._update_lease_state():
