@@ -30,7 +30,7 @@ HOT: Final = (
     "ids.py",
     "limits.py",
     "packed.py",
-    "wire/{cpg,echo,epochs,groups,hearing,heartbeat,packets,sequencing,service}.py",
+    "wire/{cpg,echo,epochs,groups,hearing,heartbeat,member_records,packets,sequencing,service}.py",
     "totem/*.py",
     "totem/{detector,membership,ordering,sequencing}/*.py",
     "groups/*.py",

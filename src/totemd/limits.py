@@ -48,6 +48,15 @@ Every queued packet counts as a full-sized one.
 DATAGRAM_SIZE_MAX: Final = 65536
 """Largest datagram that is read; UDP cannot carry more."""
 
+MEMBER_RECORD_BYTES_MAX: Final = 4096
+"""Maximum size of a member's record. Those of the largest ring fit into SEQUENCE_WINDOW packets of the smallest MTU."""
+
+CLIENT_ENTRIES_BYTES_MAX: Final = 1024
+"""The part of a member's record that its clients may fill."""
+
+DAEMON_ENTRIES_BYTES_MAX: Final = MEMBER_RECORD_BYTES_MAX - CLIENT_ENTRIES_BYTES_MAX
+"""The part of a member's record that is left for the daemon."""
+
 CPG_NAME_MAX: Final = 128
 """Maximum length of a process group name, in bytes."""
 

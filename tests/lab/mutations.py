@@ -1542,9 +1542,9 @@ MUTATIONS = (
 TESTED_MUTATIONS = (
     Mutation(
         "one member's flag makes a ring capable (SEQ-1)",
-        totem.membership.install.install_ring,
-        "capable = all(",
-        "capable = any(",
+        totem.records.MemberRecords.install,
+        ".intersection(",
+        ".union(",
         ("test_one_member_without_the_flag_keeps_the_ring_plain",),
     ),
     Mutation(

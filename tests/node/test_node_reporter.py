@@ -5,7 +5,7 @@ from types import SimpleNamespace
 import pytest
 
 from totemd.sim.verbs import LIFE_ACTIONS, NETWORK_ACTIONS
-from totemd.wire.packets import FEATURE_HISTORY
+from totemd.totem import capabilities
 from worlds.node_world import World
 from worlds.noting import HistoryWorld
 
@@ -149,4 +149,4 @@ def test_a_node_without_history_does_not_announce_the_feature():
     world.start(1)
     world.run(1.0)
     assert world.lives[1].node.reporter is None
-    assert not world.lives[1].node.ring.core.membership.announced & FEATURE_HISTORY
+    assert capabilities.HISTORY not in world.lives[1].node.ring.records.own

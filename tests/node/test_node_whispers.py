@@ -4,8 +4,8 @@ import pytest
 
 from totemd.errors import ServiceError
 from totemd.services.cpg import CpgDelivered, CpgWhispered
+from totemd.totem import capabilities
 from totemd.wire.cpg import MCAST_OVERHEAD
-from totemd.wire.packets import FEATURE_BEATS
 from worlds.node_world import World
 
 GROUP = b"g"
@@ -39,7 +39,7 @@ def members(*, early=None):
     for nodeid in (1, 2, 3):
         world.start(nodeid)
     if early is not None:
-        world.lives[early].node.ring.core.membership.announced &= ~FEATURE_BEATS
+        world.lives[early].node.ring.records.declare(capabilities.BEATS, supported=False)
     world.run(5)
     found = {nodeid: Member(life) for nodeid, life in world.lives.items()}
     world.run(1)

@@ -121,7 +121,7 @@ def test_a_message_is_deemed_lost_after_enough_time_and_requests(rotation_s: flo
     driver = Driver()
     token = form_with_node_2(driver)
     for visit in range(2 * visits):
-        asks = replace(returned(token), seq=1, aru=0, aru_addr=2, rtr_list=((token.ring, 1),))
+        asks = replace(returned(token), seq=2, aru=1, aru_addr=2, rtr_list=((token.ring, 2),))
         driver.effects.clear()
         driver.ring.receive(asks, NOW + visit * rotation_s)
         if driver.ring.state is not State.OPERATIONAL:

@@ -77,6 +77,7 @@ from totemd.services.pauses import PAUSE_FUNCTION, Pauses
 from totemd.services.quorum import Quorum, QuorumView
 from totemd.services.readmissions import READMIT_FUNCTION, Readmissions
 from totemd.services.votequorum.service import EV_TRACKING_FILE, VoteQuorum, encode_ev_tracking
+from totemd.totem import capabilities
 from totemd.totem.api import MembershipKind, RingMembership
 from totemd.totem.causes import Cause, CauseKind
 from totemd.totem.core import RING_SEQ_MARGIN, Random
@@ -85,8 +86,6 @@ from totemd.wire.cfg import RELOAD_RESULT_FUNCTION
 from totemd.wire.cpg import CpgFunction
 from totemd.wire.groups import SERVICE_GROUP, SYNC_GROUP
 from totemd.wire.packets import (
-    FEATURE_AT_ONCE,
-    FEATURE_GAPS,
     HEADER_SIZE,
     PLAIN_TOKEN_HEAD,
     PLAIN_TOKEN_SIZE,
@@ -240,7 +239,8 @@ class Node:
         context, upcalls = self.context, Upcalls()
         parameters = self.envelope.ring_parameters(context.configuration.totem)
         self.ring: Ring = Ring(self.nodeid, parameters, stored_ring_seq, upcalls, random, context.emit, ring_seq_margin)
-        self.ring.core.membership.announce(FEATURE_AT_ONCE | FEATURE_GAPS)
+        self.ring.records.declare(capabilities.SYNC_AT_ONCE)
+        self.ring.records.provide(capabilities.VERSION, __version__.encode)
         self.groups: Groups = Groups(self.ring, self, self.ring.payload_size)
         upcalls.connect(self.groups)
         self.mtu_exclusion = MtuExclusion(context, self.ring, self.gate, self.envelope)

@@ -3,17 +3,17 @@
 from collections.abc import Callable
 
 from totemd.groups.layer import Groups
-from totemd.ids import NodeId, RingId
+from totemd.ids import RingId
 from totemd.limits import SERVICE_ID_MAX
 from totemd.node.context import NodeContext
 from totemd.node.keys import Traffic
 from totemd.services.base import MessageHandler, Service
 from totemd.sync.api import Synchronizable
 from totemd.sync.engine import SyncEngine
+from totemd.totem import capabilities
 from totemd.totem.api import RingMembership
 from totemd.totem.ring import Ring
 from totemd.wire.groups import SYNC_GROUP
-from totemd.wire.packets import FEATURE_AT_ONCE
 
 
 class ServiceRegistry:
@@ -62,7 +62,7 @@ class ServiceRegistry:
             ring.request_token,
             completed,
             lambda level, text: context.log(level, "SYNC", text),
-            lambda members: _all_sync_at_once(ring, members),
+            lambda _: ring.records.all_have(capabilities.SYNC_AT_ONCE),
         )
         return self.sync
 
@@ -81,7 +81,3 @@ class ServiceRegistry:
             service.retry_pending()
         for handler in self._internal:
             handler.retry_pending()
-
-
-def _all_sync_at_once(ring: Ring, members: tuple[NodeId, ...]) -> bool:
-    return ring.core.membership.all_announced(FEATURE_AT_ONCE, members)

@@ -10,10 +10,11 @@ from totemd.ids import NodeId
 from totemd.limits import IP_UDP_HEADERS
 from totemd.node.context import NodeContext
 from totemd.services.cpg import Cpg
+from totemd.totem import capabilities
 from totemd.totem.core import State
 from totemd.totem.effects import Unicast
 from totemd.totem.ring import Ring
-from totemd.wire.packets import FEATURE_BEATS, UnorderedUnicast, encode_unordered_unicast
+from totemd.wire.packets import UnorderedUnicast, encode_unordered_unicast
 
 
 class UnorderedUnicasts:
@@ -40,10 +41,8 @@ class UnorderedUnicasts:
         if (
             core.membership.state is not State.OPERATIONAL
             or context.synchronizing
-            or nodeid not in core.membership.memb
             or nodeid == context.nodeid
-            # Beats and unordered unicasts were introduced together and share a feature bit.
-            or not core.membership.features.get(nodeid, 0) & FEATURE_BEATS
+            or not core.records.has(nodeid, capabilities.BEATS)
             or not self._carries(nodeid)
         ):
             return False

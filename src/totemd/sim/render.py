@@ -28,6 +28,7 @@ from totemd.totem.core import Core
 from totemd.totem.effects import Broadcast, LastWill, Log, PersistRingSeq, ProbeHosts, Unicast
 from totemd.wire.echo import Echo
 from totemd.wire.heartbeat import Heartbeat, Probe
+from totemd.wire.member_records import GUARANTEE_RECORD
 from totemd.wire.packets import (
     ENCAPSULATED,
     GUARANTEE_APPOINTMENT,
@@ -250,6 +251,8 @@ def _old_message_text(payload: bytes) -> str:
         return f"submission from={inner.sender} stamp={inner.stamp}"
     if not isinstance(inner, Mcast):
         return "no message"
+    if inner.guarantee == GUARANTEE_RECORD:
+        return "member record"
     return f"ring={ring_text(inner.ring)} seq={inner.seq} from={inner.system_from}"
 
 

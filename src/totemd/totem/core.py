@@ -11,6 +11,7 @@ from typing import Final, TypeAlias
 from totemd.config.model import TotemParameters
 from totemd.ids import NodeId
 from totemd.limits import MCAST_HEADER_SIZE, SEND_QUEUE_BYTES
+from totemd.totem import capabilities
 from totemd.totem.api import Upper
 from totemd.totem.budget import Budget
 from totemd.totem.detector.state import Detector
@@ -18,6 +19,7 @@ from totemd.totem.effects import Broadcast, Log, RingEffect, Unicast
 from totemd.totem.membership.state import RING_SEQ_MARGIN, RING_SEQ_MAX, Membership, State
 from totemd.totem.ordering.state import Ordering
 from totemd.totem.recorder import Recorder
+from totemd.totem.records import MemberRecords
 from totemd.totem.sequencing.state import Sequencing
 from totemd.totem.stats import RingStats
 from totemd.wire.packets import PacketType
@@ -65,10 +67,6 @@ class Core:
         # A node processes its own joins and hold cancels like those of its peers. Tokens that it sends to itself bypass
         # the network.
         self.loopback: deque[bytes] = deque()
-        self.answers_echoes = False
-        """Whether this node advertises in its join messages that it answers totemd's diagnostic pings."""
-        self.sends_copies = False
-        """Whether this node advertises in its join messages that it requests and sends unicast copies of broadcasts."""
         self.on_broadcast: Callable[[bytes], None] = _ignore
         """Called after each broadcast other than a message, and after messages too if `copies_messages` is set."""
         self.copies_messages = False
@@ -79,6 +77,10 @@ class Core:
         self.stats = RingStats()
         self.recorder = Recorder(self.stats)
         self.membership = Membership(nodeid, stored_ring_seq, ring_seq_margin)
+        self.records = MemberRecords()
+        self.records.provide(capabilities.NETMTU, lambda: b"%d" % self.parameters.netmtu_bytes)
+        self.records.provide(capabilities.WINDOW_SIZE, lambda: b"%d" % self.parameters.window_size_packets)
+        self.records.provide(capabilities.MAX_MESSAGES, lambda: b"%d" % self.parameters.max_messages_packets)
         self.ordering = Ordering()
         self.sequencing = Sequencing()
         self.detector = Detector(nodeid, parameters.silence_s)
@@ -87,6 +89,7 @@ class Core:
     def set_parameters(self, parameters: TotemParameters) -> None:
         """Apply new timeouts and constants. Running timers keep their deadlines."""
         self.parameters = parameters
+        self.records.declare(capabilities.SEQUENCER, supported=parameters.direct_token)
         self.payload_size = parameters.netmtu_bytes - 2 * MCAST_HEADER_SIZE
         self.queue_max = SEND_QUEUE_BYTES // self.payload_size
         heartbeat = (
@@ -101,6 +104,24 @@ class Core:
     def loan_answer_s(self) -> float:
         """How long 0.2.0 waited for the answer to a token loan. Only kept because it is a released attribute."""
         return min(self.parameters.token_retransmit_timeout_s / 10, 0.05)
+
+    @property
+    def answers_echoes(self) -> bool:
+        """Whether this node has the capability ECHO."""
+        return capabilities.ECHO in self.records.own
+
+    @answers_echoes.setter
+    def answers_echoes(self, value: bool) -> None:
+        self.records.declare(capabilities.ECHO, supported=value)
+
+    @property
+    def sends_copies(self) -> bool:
+        """Whether this node has the capability COPIES."""
+        return capabilities.COPIES in self.records.own
+
+    @sends_copies.setter
+    def sends_copies(self, value: bool) -> None:
+        self.records.declare(capabilities.COPIES, supported=value)
 
     def check(self) -> None:
         """Assert that the ring's protocol state is consistent. The simulator calls this after every input."""

@@ -13,7 +13,8 @@ from totemd.config.model import TotemParameters
 from totemd.errors import BadPacket
 from totemd.ids import NodeId, RingId
 from totemd.totem.api import Upper
-from totemd.totem.causes import Cause
+from totemd.totem.capabilities import TOTEMD
+from totemd.totem.causes import Cause, CauseKind
 from totemd.totem.core import RING_SEQ_MARGIN, Core, Random, State
 from totemd.totem.detector import grants, heartbeats, rings, watch
 from totemd.totem.detector.state import Voting
@@ -23,6 +24,7 @@ from totemd.totem.membership.farewell import Farewell
 from totemd.totem.ordering import circulation, gaps, hold, receiving
 from totemd.totem.ordering.fast_messages import take_in_order
 from totemd.totem.ordering.token import handle_token
+from totemd.totem.records import MemberRecords
 from totemd.totem.sequencing import events
 from totemd.totem.stats import RingStats
 from totemd.wire.heartbeat import Heartbeat, Probe
@@ -86,6 +88,11 @@ class Ring:
     def members(self) -> tuple[NodeId, ...]:
         """Members of the last installed ring, ascending; empty before the first."""
         return self._core.membership.memb
+
+    @property
+    def records(self) -> MemberRecords:
+        """What the members of the installed ring agree on about each other, and what this node tells the next ring."""
+        return self._core.records
 
     @property
     def stats(self) -> RingStats:
@@ -221,7 +228,7 @@ class Ring:
         forming = core.membership.state in (State.COMMIT, State.RECOVERY) or (
             core.membership.state is State.OPERATIONAL and not core.membership.settled
         )
-        return forming and not all(core.membership.features.get(nodeid) for nodeid in core.membership.new_memb)
+        return forming and not all(core.records.seems_to_have(nodeid, TOTEMD) for nodeid in core.membership.new_memb)
 
     def abandon(self) -> None:
         """Stop without notifying the other nodes, as in a crash. `leave` can still notify them later."""
@@ -501,6 +508,9 @@ class Ring:
         elif core.membership.state is State.COMMIT:
             if commit.is_complete(core, token):
                 recovery.enter_recovery(core, token)
+            elif commit.supersedes(core, token):
+                gather.enter_gather(core, Cause(CauseKind.RENEWS, (token.ring.rep,)))
+                commit.handle_commit_token_in_gather(core, token)
         elif core.membership.state is State.RECOVERY:
             recovery.handle_commit_token_in_recovery(core, token)
 

@@ -133,7 +133,7 @@ JOIN_ECHO: Final = 32
 JOIN_COPIES: Final = 64
 """Join flag: the sender requests and sends unicast copies of broadcasts where multicast fails."""
 JOIN_SEQUENCER: Final = 128
-"""Join flag: the sender lets a sequencer order its messages."""
+"""Join flag of 0.3.0: the sender supports the sequencer of that release."""
 JOIN_FLAGS: Final = 255
 
 LEASES_MAGIC: Final = b"tot;"

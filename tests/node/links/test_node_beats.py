@@ -8,7 +8,8 @@ from hypothesis import strategies as st
 
 from totemd.node.links.reachability import SAMPLES_MIN, _Peer
 from totemd.node.reporting.loss_report import EVIDENCE_LOSS, WARNING_LOSS, loss_warnings
-from totemd.wire.packets import FEATURE_BEATS, PacketType
+from totemd.totem import capabilities
+from totemd.wire.packets import PacketType
 from worlds.node_world import World, lose
 
 
@@ -44,7 +45,7 @@ def test_no_heartbeats_are_sent_with_an_older_node_in_the_ring():
     world = World(3)
     for nodeid in (1, 2, 3):
         world.start(nodeid)
-    world.lives[2].node.ring.core.membership.announced &= ~FEATURE_BEATS
+    world.lives[2].node.ring.records.declare(capabilities.BEATS, supported=False)
     world.run(10)
     first = world.lives[1].node
     assert first.ring.members == (1, 2, 3)

@@ -19,12 +19,13 @@ from totemd.node.links.clock_offset import ClockOffset
 from totemd.node.links.envelope import Envelope
 from totemd.node.nodelist.report import RingWarning
 from totemd.node.reporting.loss_report import Way, loss_warnings
+from totemd.totem import capabilities
 from totemd.totem.api import RingMembership
 from totemd.totem.budget import BEATS
 from totemd.totem.core import State
 from totemd.totem.effects import Unicast
 from totemd.totem.ring import Ring
-from totemd.wire.packets import FEATURE_BEATS, NOT_KNOWN, Beat, encode_beat
+from totemd.wire.packets import NOT_KNOWN, Beat, encode_beat
 from totemd.wire.routes import UNICAST_ONLY, marked
 
 BEAT_S: Final = 2.0
@@ -123,14 +124,14 @@ class LinkQuality:
         self._formed_at = self._beating_since = -inf
         self._number = 0
         self._sent: dict[int, float] = {}
-        self._ring.core.membership.announce(FEATURE_BEATS)
+        self._ring.records.declare(capabilities.BEATS)
 
     def ring_formed(self, change: RingMembership) -> None:
         """Start measuring packet loss and latency in a new ring.
 
         Measuring is turned off if this node is alone, or if any member does not support the probes.
         """
-        if len(change.members) > 1 and self._ring.core.membership.all_announced(FEATURE_BEATS, change.members):
+        if len(change.members) > 1 and self._ring.records.all_have(capabilities.BEATS):
             self._begin(change.members, change.joined)
         else:
             self._members = ()
@@ -186,9 +187,11 @@ class LinkQuality:
             core.broadcast(data, to_self=False)
             return
         # Use unicast, because nodes outside the ring may not support beats.
+        if core.sends_copies:
+            data = marked(data, UNICAST_ONLY)
         for nodeid in self._members:
             if nodeid != context.nodeid:
-                context.emit(Unicast(nodeid, marked(data, UNICAST_ONLY) if core.sends_copies else data))
+                context.emit(Unicast(nodeid, data))
 
     def _misses_beats(self, peer: _Peer) -> bool:
         since = self._context.now - OVERDUE_BEATS * self._every_s

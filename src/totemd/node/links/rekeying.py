@@ -17,6 +17,7 @@ from totemd.ids import NodeId
 from totemd.knet import Knet
 from totemd.knet.cipher import Protection
 from totemd.node.context import NodeContext
+from totemd.totem import capabilities
 from totemd.totem.ring import Ring
 from totemd.wire.cfg import CryptoReconfig, encode_crypto_reconfig
 from totemd.wire.groups import SERVICE_GROUP
@@ -85,7 +86,7 @@ class Rekeying:
         If that node is a ring member and runs corosync, this node switches to the new key immediately.
         """
         # corosync stops accepting the old key soon after it switches.
-        is_corosync = not self._ring.core.membership.features.get(nodeid)
+        is_corosync = not self._ring.records.has(nodeid, capabilities.TOTEMD)
         if is_corosync and self._context.in_ring(nodeid):
             self._use_next()
 

@@ -14,6 +14,7 @@ from totemd.node.context import NodeContext
 from totemd.node.nodelist.report import RingWarning
 from totemd.node.paths.reception import Reception
 from totemd.node.reporting.path_report import multicast_warning
+from totemd.totem import capabilities
 from totemd.totem.budget import INQUIRIES, JITTER
 from totemd.totem.core import Core, State
 from totemd.totem.detector.timing import INTERVAL_MAX_S
@@ -256,7 +257,7 @@ class UnicastFallback:
         older = [
             nodeid
             for nodeid in (context.members if self._broken else ())
-            if nodeid in peers and peers[nodeid].supports is False and core.membership.features.get(nodeid)
+            if nodeid in peers and peers[nodeid].supports is False and core.records.has(nodeid, capabilities.TOTEMD)
         ]
         self._samples_to = [nodeid for nodeid, peer in served.items() if peer.wanted is Wanted.CONTROL]
         self._everything_to = [nodeid for nodeid, peer in served.items() if peer.wanted >= Wanted.EVERYTHING] + older

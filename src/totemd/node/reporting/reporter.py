@@ -23,11 +23,11 @@ from totemd.services.history.event_texts import listed, membership_text, quorum_
 from totemd.services.history.repetitions import EventRateLimiter
 from totemd.services.history.service import History
 from totemd.services.votequorum.service import VoteQuorum
+from totemd.totem import capabilities
 from totemd.totem.api import MembershipKind, RingMembership
 from totemd.totem.causes import Cause, Departure
 from totemd.totem.core import State
 from totemd.totem.ring import Ring
-from totemd.wire.packets import FEATURE_HISTORY
 
 if TYPE_CHECKING:
     from totemd.knet.link import Link
@@ -82,7 +82,7 @@ class Reporter:
         self.history = History(host, lambda: context.now + context.clock_ahead_s(), self._supports_history)
         self.history.on_stored = lambda error: self.disk("write", error)
         self._repetitions = EventRateLimiter(host)
-        self._ring.core.membership.announce(FEATURE_HISTORY)
+        self._ring.records.declare(capabilities.HISTORY)
         # Changes accumulated since the last synchronized ring.
         self._cause: Cause | None = None
         self._left: dict[NodeId, Departure] = {}
@@ -114,7 +114,7 @@ class Reporter:
         self.history.watch(self)
 
     def _supports_history(self, nodeid: NodeId) -> bool:
-        return bool(self._ring.core.membership.features.get(nodeid, 0) & FEATURE_HISTORY)
+        return self._ring.records.has(nodeid, capabilities.HISTORY)
 
     def _note(
         self, what: str, kind: EventKind, text: str, nodes: Collection[NodeId], details: Mapping[str, object]

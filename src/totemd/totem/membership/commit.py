@@ -130,6 +130,15 @@ def is_complete(core: Core, token: CommitToken) -> bool:
     )
 
 
+def supersedes(core: Core, token: CommitToken) -> bool:
+    """Return whether `token` shows that the representative has abandoned the ring that this node has committed to."""
+    # The abandoned token can arrive after the join that should have ended the attempt. Beside corosync the node waits
+    # for the token timeout, because its own join might meet a member in recovery.
+    membership = core.membership
+    is_newer = token.ring.seq > membership.ring.seq and membership.is_credible(token.ring.seq)
+    return is_newer and bool(token.leases) and token.members == membership.new_memb
+
+
 def _fill_in_lease(core: Core, token: CommitToken) -> tuple[int, ...]:
     """Return the commit token's list of per-member failure timeouts (in ms), with this node's entry filled in.
 

@@ -6,6 +6,7 @@ from typing import Final
 
 from totemd.ids import NodeId
 from totemd.limits import PROCESSOR_COUNT_MAX
+from totemd.totem import older_nodes
 from totemd.totem.causes import Cause, CauseKind
 from totemd.totem.core import Core, State
 from totemd.totem.detector import admission, evidence, grants, heartbeats, rings
@@ -13,13 +14,9 @@ from totemd.totem.membership import commit, stored_number
 from totemd.totem.membership.last_will import counts, renew_will
 from totemd.totem.ordering import old_ring
 from totemd.wire.packets import (
-    FEATURE_GAPS,
-    JOIN_COPIES,
-    JOIN_ECHO,
     JOIN_FRESH,
     JOIN_LEASE,
     JOIN_QUORATE,
-    JOIN_SEQUENCER,
     JOIN_UNILATERAL,
     JOIN_WAITS,
     Join,
@@ -93,7 +90,7 @@ def send_join(core: Core) -> None:
     core.stats.memb_join_tx += 1
     renew_will(core)
     membership.waiting = grants.waits_until(core, candidates(core)) > core.now
-    features = membership.announced | (FEATURE_GAPS if core.parameters.direct_token else 0)
+    features, flags = older_nodes.join_bits(core.records.own)
     proc, failed = tuple(membership.proc), tuple(membership.failed)
     join = Join(
         core.me,
@@ -105,14 +102,14 @@ def send_join(core: Core) -> None:
         membership.nodelist,
         b"",
         False,
-        _flags(core) | (JOIN_ECHO if core.answers_echoes else 0) | (JOIN_COPIES if core.sends_copies else 0),
+        flags | _flags(core),
     )
     core.broadcast(encode_join(join), to_self=True)
 
 
 def _flags(core: Core) -> int:
     membership = core.membership
-    flags = (JOIN_WAITS if membership.waiting else 0) | (JOIN_SEQUENCER if core.parameters.direct_token else 0)
+    flags = JOIN_WAITS if membership.waiting else 0
     if core.parameters.silence_s:
         flags |= JOIN_LEASE | (JOIN_FRESH if membership.fresh else 0)
         if membership.unilateral:
@@ -221,9 +218,7 @@ def handle_join(core: Core, join: Join) -> None:
     core.stats.memb_join_rx += 1
     if join.is_will and not counts(core, join):
         return
-    if join.system_from in membership.features or len(membership.features) < PROCESSOR_COUNT_MAX:
-        membership.features[join.system_from] = join.features
-        membership.with_sequencer[join.system_from] = bool(join.flags & JOIN_SEQUENCER)
+    core.records.note_join(join, is_forming=membership.state is not State.OPERATIONAL)
     if not membership.is_credible(join.ring_seq) or _is_late_join(core, join):
         return
     membership.token_ring_seq = max(membership.token_ring_seq, join.ring_seq)

@@ -4,10 +4,11 @@ The node delivers the old ring's messages and the configuration changes, and the
 """
 
 from totemd.totem.api import MembershipKind, RingMembership
+from totemd.totem.capabilities import SEQUENCER
 from totemd.totem.causes import Departure, describe
 from totemd.totem.core import Core, State
 from totemd.totem.detector import rings
-from totemd.totem.membership import stored_number
+from totemd.totem.membership import introductions, stored_number
 from totemd.totem.ordering import old_ring
 
 
@@ -48,10 +49,11 @@ def install_ring(core: Core) -> None:
     if membership.has_left:
         return
     upper.switch_reassembly()
+    core.records.install(introductions.agreed_records(core))
     _switch_windows(core, last_recovered)
     membership.change_state(State.OPERATIONAL)
     membership.settled = len(membership.memb) == 1
-    capable = all(membership.with_sequencer.get(nodeid, False) for nodeid in membership.memb)
+    capable = core.records.all_have(SEQUENCER)
     core.sequencing.begin_ring(last_recovered, membership.memb.index(core.me), capable=capable)
     membership.newcomers = {}
     membership.merge_detect_not_before = 0.0

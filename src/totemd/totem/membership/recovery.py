@@ -8,7 +8,7 @@ from collections import deque
 from totemd.ids import NodeId, RingId
 from totemd.totem.core import Core, State
 from totemd.totem.detector import grants, rings
-from totemd.totem.membership import commit
+from totemd.totem.membership import commit, introductions
 from totemd.totem.ordering.circulation import begin_lap, forward_token, start_token_timers
 from totemd.totem.ordering.sequence import MASK, precedes
 from totemd.wire.packets import (
@@ -50,6 +50,7 @@ def enter_recovery(core: Core, token: CommitToken) -> None:
     recovery.withheld = tuple(withheld) if timeouts else ()
     rings.recovery_begins(core)
     _plan(core, dict(zip(token.members, token.entries, strict=True)))
+    recovery.introducing = deque(introductions.introduce(core))
     recovery.install_seq = 0
     # Counters of an earlier attempt would let this node install before the others.
     recovery.retrans_flg_count = recovery.rotation_counter = 0
@@ -107,10 +108,12 @@ def note_recovered(core: Core, message: Mcast) -> None:
 
 
 def next_to_recover(core: Core) -> bytes | None:
-    """Return the next packet of the old ring that no member has resent during recovery yet, or None."""
+    """Return the next part of this node's record, or else an old packet that no member has resent yet, or None."""
     # If every member resent every message, the duplicates could fill the window of a large, busy ring and block
     # recovery.
     recovery = core.membership.recovery
+    if recovery.introducing:
+        return recovery.introducing.popleft()
     while recovery.queue:
         message = recovery.queue.popleft()
         if message.seq not in recovery.resent:

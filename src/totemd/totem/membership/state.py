@@ -1,7 +1,6 @@
 """State of the Totem membership protocol, such as a node's current phase and its saved ring number."""
 
 from collections import deque
-from collections.abc import Iterable
 from enum import Enum
 from math import inf
 from typing import Final
@@ -87,6 +86,11 @@ class Recovery:
         """The largest set of members that come from the same old ring. In a merge, this is the biggest partition."""
         self.deliver_from: frozenset[NodeId] = frozenset()
 
+        # This node's member record
+        self.introduction = b""
+        self.introducing: deque[bytes] = deque()
+        """The packets with `introduction` that this node has yet to multicast."""
+
         # The old ring's messages
         self.submissions: deque[bytes] = deque()
         """This node's pending submissions of the old ring that it has yet to multicast."""
@@ -105,7 +109,7 @@ class Recovery:
 
     @property
     def unsent(self) -> int:
-        return len(self.queue) + len(self.submissions)
+        return len(self.introducing) + len(self.queue) + len(self.submissions)
 
 
 class Membership:
@@ -169,10 +173,6 @@ class Membership:
         self.failed_to_receive = False
         self.failures_to_receive = 0
         # Information received from other nodes
-        self.features: dict[NodeId, int] = {}
-        """For each node, the bit mask of totemd protocol extensions that it announced in its last join message."""
-        self.with_sequencer: dict[NodeId, bool] = {}
-        """For each node in `features`, whether its last join had the flag JOIN_SEQUENCER."""
         self.without_lease: set[NodeId] = set()
         """The nodes that detect failures and count votes as corosync does, without totemd's quorum leases.
 
@@ -196,8 +196,6 @@ class Membership:
         # Information sent by this node
         self.nodelist = b""
         """The encoded nodelist that this node advertises to peers by appending it to its join messages."""
-        self.announced = 0
-        """The feature bits that higher layers have asked to include in this node's join messages."""
         # If peers heard this node, they would keep trying to form a ring with it.
         self.silent = False
         """Whether this node suppresses all its multicasts, to stay out of the ring while its MTU is too small."""
@@ -272,10 +270,6 @@ class Membership:
         # Without this check, one packet with a huge number could use up all remaining ring numbers.
         return ring_seq < max(self.token_ring_seq, RING_SEQ_USUAL) + RING_SEQ_STRIDE
 
-    def all_announced(self, feature: int, nodes: Iterable[NodeId]) -> bool:
-        """Return whether all `nodes` announced the feature bit `feature` in their latest join messages."""
-        return all(self.features.get(nodeid, 0) & feature for nodeid in nodes)
-
     def successor(self, members: tuple[NodeId, ...]) -> NodeId:
         """Return the member to which this node passes the token: the next higher node id, wrapping around to the
         lowest.
@@ -293,10 +287,6 @@ class Membership:
         self.change_state(State.LEFT)
         self.withheld_token = None
         self.join_deadline = self.consensus_deadline = self.merge_deadline = inf
-
-    def announce(self, features: int) -> None:
-        """Add the bits in `features` to the feature flags that this node announces in its joins."""
-        self.announced |= features
 
     def advertise_nodelist(self, nodelist: bytes) -> None:
         """Set the encoded nodelist that is appended to joins and merge detects. If it is empty, nothing is appended."""

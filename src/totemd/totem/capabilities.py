@@ -1,0 +1,36 @@
+"""The names in a member's record: its capabilities and the daemon's entries (protocol/, chapter "Member records").
+
+The names go on the wire, so a released one never changes its meaning.
+"""
+
+from typing import Final
+
+# Capabilities
+
+TOTEMD: Final = "totemd"
+"""The member runs any release of totemd, and so tolerates repeated leaves and joins during recovery."""
+RECORD: Final = "record"
+"""The member sends its own record. For any other member, the record holds only what its joins have shown."""
+SEQUENCER: Final = "sequencer"
+"""The member lets a sequencer order its messages, and accepts gap requests and the wider window."""
+BEATS: Final = "beats"
+"""The member accepts beats and unordered unicasts."""
+HISTORY: Final = "history"
+"""The member keeps a copy of the cluster's events."""
+SYNC_AT_ONCE: Final = "sync-at-once"
+"""The member can synchronize several services behind one barrier."""
+ECHO: Final = "echo"
+"""The member answers path probes."""
+COPIES: Final = "copies"
+"""The member requests and sends unicast copies where multicast fails."""
+
+# Entries. The names of clients' entries contain a dot, and these do not.
+
+CAPABILITIES: Final = "capabilities"
+"""The names of the member's capabilities, separated by spaces."""
+VERSION: Final = "version"
+"""The member's release of totemd, as text."""
+# The member's limits from the section totem, as decimal numbers.
+NETMTU: Final = "netmtu"
+WINDOW_SIZE: Final = "window_size"
+MAX_MESSAGES: Final = "max_messages"

@@ -1,0 +1,92 @@
+"""The exchange of member records while a ring forms (protocol/, chapter "Member records").
+
+Each member sends its record in recovery messages. No node installs a ring before it has all of them, so all derive the
+same records. The inner packets carry the id of the new ring, which is nobody's old ring: corosync and older releases
+pass them on and then discard them, like the messages of another partition.
+"""
+
+from typing import Final
+
+from totemd.errors import BadPacket
+from totemd.ids import NodeId
+from totemd.totem import older_nodes
+from totemd.totem.capabilities import CAPABILITIES, TOTEMD
+from totemd.totem.core import Core
+from totemd.totem.records import MemberRecord
+from totemd.wire.member_records import (
+    GUARANTEE_RECORD,
+    Introduction,
+    Sighting,
+    decode_introduction,
+    encode_introduction,
+)
+from totemd.wire.packets import ENCAPSULATED, ORDINARY, Mcast, encode_mcast, unwrap
+
+# How recent a sighting is. The most recent one counts.
+_NEVER: Final = 0
+_EARLIER: Final = 1
+_SAME_OLD_RING: Final = 2
+_THIS_GATHER: Final = 3
+
+
+def introduce(core: Core) -> list[bytes]:
+    """Fix this node's record for the ring being formed. Return the packets to send as recovery messages."""
+    membership, records = core.membership, core.records
+    sightings = tuple([_sighting(core, nodeid) for nodeid in membership.new_memb])
+    data = encode_introduction(Introduction(records.revision, records.own_entries(), sightings))
+    membership.recovery.introduction = data
+    if len(membership.new_memb) == 1:
+        return []
+    parts = [data[start : start + core.payload_size] for start in range(0, len(data), core.payload_size)]
+    return [encode_mcast(core.me, ORDINARY, 0, 0, membership.ring, GUARANTEE_RECORD, part) for part in parts]
+
+
+def _sighting(core: Core, nodeid: NodeId) -> Sighting:
+    names = core.records.last_known.get(nodeid)
+    if names is None:
+        return _NEVER, 0, 0
+    features, flags = older_nodes.join_bits(names)
+    if nodeid in core.records.heard:
+        return _THIS_GATHER, features, flags
+    return _SAME_OLD_RING if nodeid in core.membership.trans else _EARLIER, features, flags
+
+
+def agreed_records(core: Core) -> dict[NodeId, MemberRecord]:
+    """Return the records of all members, at the end of RECOVERY. They depend only on what all members have received."""
+    members = core.membership.new_memb
+    introductions: dict[NodeId, Introduction] = {}
+    for nodeid, data in _received(core).items():
+        try:
+            introductions[nodeid] = decode_introduction(data, len(members))
+        except BadPacket as error:
+            core.log("warning", f"ignoring the member record of node {nodeid}: {error}")
+    records = {}
+    for index, nodeid in enumerate(members):
+        own = introductions.get(nodeid)
+        if own is None:
+            records[nodeid] = _stand_in(core, [each.sightings[index] for each in introductions.values()])
+        else:
+            names = own.entries.pop(CAPABILITIES, b"").decode("latin-1").split()
+            records[nodeid] = MemberRecord(frozenset(names), own.entries, own.revision)
+    return records
+
+
+def _received(core: Core) -> dict[NodeId, bytes]:
+    membership = core.membership
+    if len(membership.new_memb) == 1:
+        return {core.me: membership.recovery.introduction}
+    parts: dict[NodeId, list[bytes]] = {}
+    for _, message in core.ordering.recovery_window.held(0, core.ordering.aru):
+        inner = unwrap(message) if message.encapsulated == ENCAPSULATED else None
+        if isinstance(inner, Mcast) and inner.guarantee == GUARANTEE_RECORD and inner.ring == membership.ring:
+            parts.setdefault(message.sender, []).append(inner.payload)
+    return {nodeid: b"".join(parts[nodeid]) for nodeid in membership.new_memb if nodeid in parts}
+
+
+def _stand_in(core: Core, sightings: list[Sighting]) -> MemberRecord:
+    """Return the record of a member that has sent none, from what the others have seen of its joins."""
+    recency = max([each[0] for each in sightings], default=_NEVER)
+    seen = [older_nodes.from_join(each[1], each[2]) for each in sightings if each[0] == recency]
+    names: frozenset[str] = seen[0].intersection(*seen) if seen else frozenset()
+    # Only totemd fills in a failure timeout in the commit token.
+    return MemberRecord(names | {TOTEMD} if core.membership.recovery.timeouts else names, {})
