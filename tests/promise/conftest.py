@@ -9,6 +9,7 @@ import pytest
 
 from totemd_lab.released import (
     FIRST_RELEASE,
+    FOURTH_RELEASE,
     RELEASES,
     SECOND_RELEASE,
     THIRD_RELEASE,
@@ -51,6 +52,12 @@ def release_with_files(request: pytest.FixtureRequest) -> Installed:
     return install(request.param)
 
 
+@pytest.fixture(scope="module", params=EACH_RELEASE[2:], ids=lambda commit: commit[:7])
+def release_with_services(request: pytest.FixtureRequest) -> Installed:
+    """Each release that has services, the HTTP API and the witness, in turn."""
+    return install(request.param)
+
+
 @pytest.fixture(scope="session")
 def first_release() -> Installed:
     return install(FIRST_RELEASE)
@@ -64,3 +71,8 @@ def second_release() -> Installed:
 @pytest.fixture(scope="session")
 def third_release() -> Installed:
     return install(THIRD_RELEASE)
+
+
+@pytest.fixture(scope="session")
+def fourth_release() -> Installed:
+    return install(FOURTH_RELEASE)

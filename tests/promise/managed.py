@@ -36,6 +36,12 @@ def stop_all(cluster: LoopbackCluster) -> None:
         node.stop()
 
 
+def start_all(cluster: LoopbackCluster, installed: Installed) -> None:
+    start_daemons(cluster, installed)
+    start_stores(cluster.stores, installed)
+    wait_writable(cluster.stores)
+
+
 @contextmanager
 def cluster_with_files(directory: Path, installed: Installed, *names: str) -> Iterator[LoopbackCluster]:
     """Create a cluster with the commands of `installed`, and wait until its files are writable."""

@@ -13,16 +13,16 @@ from managed import cluster_with_files, left, start_stores
 from totemd.client import blocking
 from totemd_lab.loopback import LoopbackCluster, settled, wait_writable
 from totemd_lab.places import Machine, Process
-from totemd_lab.released import PRESENT, ROOT, THIRD_RELEASE, Ended, Installed, extract_source
+from totemd_lab.released import PRESENT, ROOT, Ended, Installed, extract_source
 from totemd_lab.waiting import wait_for
 
 
 class Site:
     """Daemons, stores and the runners' cores are real; units and addresses exist only in memory."""
 
-    def __init__(self, cluster: LoopbackCluster, directory: Path) -> None:
+    def __init__(self, cluster: LoopbackCluster, directory: Path, release: Installed) -> None:
         self.cluster = cluster
-        self._released_source = extract_source(THIRD_RELEASE, directory, "tests/lab")
+        self._released_source = extract_source(release.commit, directory, "tests/lab")
         self._journal = directory / "journal"
         self._journal.touch()
         self._runners: dict[int, Process] = {}
@@ -98,14 +98,14 @@ class Site:
 
 
 @contextmanager
-def released_site(directory: Path, third_release: Installed) -> Iterator[Site]:
+def released_site(directory: Path, release: Installed) -> Iterator[Site]:
     """Create the nodes hake, ling and tope with the release's code."""
     with (
-        cluster_with_files(directory, third_release, "hake", "ling", "tope") as cluster,
-        closing(Site(cluster, directory)) as site,
+        cluster_with_files(directory, release, "hake", "ling", "tope") as cluster,
+        closing(Site(cluster, directory, release)) as site,
     ):
         with blocking.connect(cluster.nodes[0].socket) as client:
             # A busy test host must not cause evictions.
             assert client.config_propose(re.sub(r"\btoken: \d+", "token: 5000", client.config_show().text)).accepted
-        site.start_runners(third_release)
+        site.start_runners(release)
         yield site

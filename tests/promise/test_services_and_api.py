@@ -1,18 +1,19 @@
-"""Scripts that use `totemctl service`, `totemctl token` or the HTTP API of the third release keep working.
+"""Scripts that use `totemctl service`, `totemctl token` or the HTTP API of a release keep working.
 
 The reference is what the released programs answer on a released cluster, which is then upgraded node by node.
 """
 
 from collections.abc import Callable, Iterator
+from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
-from functools import cache
+from functools import cache, lru_cache, partial
 from typing import Any
 
 import pytest
 from runners import released_site
 
 from kept_answers import MEASURED, Kept, changed_json
-from totemd_lab.released import PRESENT, Ended, Installed
+from totemd_lab.released import PRESENT, RELEASES, Ended, Installed
 from web_service import web_service
 
 pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.long, pytest.mark.forked]
@@ -111,24 +112,23 @@ class Answers:
 Said = Callable[[str], Answers]
 
 
-@pytest.fixture(scope="module")
-def said(third_release: Installed, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Said]:
-    """Get the answers of a pair of programs and cluster, such as "released on present", once."""
-    with released_site(tmp_path_factory.mktemp("h"), third_release) as site:
+@contextmanager
+def asking(release: Installed, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Said]:
+    """Run a cluster of `release`, and get the answers of a pair of programs and cluster: "released on present"."""
+    with released_site(tmp_path_factory.mktemp("h"), release) as site:
         roles = {"viewer": "viewer", "operator": "operator", "admin": "admin", "revoked": "admin"}
-        created = site.ask(third_release, *(f"token create {name} --role {role}" for name, role in roles.items()))
+        created = site.ask(release, *(f"token create {name} --role {role}" for name, role in roles.items()))
         tokens = {name: one["token"] for name, one in zip(roles, created, strict=True)}
-        site.ask(third_release, "token revoke revoked")
+        site.ask(release, "token revoke revoked")
         sockets = site.cluster.nodes[0].socket, site.cluster.stores[0].socket
 
-        @cache
         def ask(pair: str) -> Answers:
             programs, cluster = pair.split(" on ")
             for index, node in enumerate(site.cluster.nodes):
-                wanted = PRESENT if index < UPGRADED[cluster] else third_release
+                wanted = PRESENT if index < UPGRADED[cluster] else release
                 if node.python != wanted.python:
                     site.restart(index, wanted)
-            by = third_release if programs == "released" else PRESENT
+            by = release if programs == "released" else PRESENT
             commands, replies = site.run(by, *(words for _, words in COMMANDS)), []
             with web_service(tmp_path_factory.mktemp("w"), *sockets, by.python) as web:
                 for _, request, body in REQUESTS:
@@ -139,18 +139,41 @@ def said(third_release: Installed, tmp_path_factory: pytest.TempPathFactory) -> 
         yield ask
 
 
-@pytest.fixture(
-    params=[
-        "present on released",
-        "present on mixed",
-        "released on present",
-        pytest.param("present on present", marks=pytest.mark.gate),
-    ]
+@pytest.fixture(scope="module")
+def answers(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Callable[[Installed, str], Answers]]:
+    """Ask once for each release and pair. Only one cluster runs at a time."""
+    with ExitStack() as running:
+
+        @lru_cache(maxsize=1)
+        def cluster_of(release: Installed) -> Said:
+            running.close()
+            return running.enter_context(asking(release, tmp_path_factory))
+
+        yield cache(lambda release, pair: cluster_of(release)(pair))
+
+
+@pytest.fixture
+def said(answers: Callable[[Installed, str], Answers], release_with_services: Installed) -> Said:
+    return partial(answers, release_with_services)
+
+
+each_pair = pytest.mark.parametrize(
+    ("release_with_services", "pair"),
+    [
+        pytest.param(
+            commit,
+            pair,
+            id=f"{commit[:7]}-{pair}",
+            marks=pytest.mark.gate if (commit, pair) == (RELEASES[-1], "present on present") else (),
+        )
+        for commit in RELEASES[2:]
+        for pair in ("present on released", "present on mixed", "released on present", "present on present")
+    ],
+    indirect=["release_with_services"],
 )
-def pair(request: pytest.FixtureRequest) -> str:
-    return request.param
 
 
+@each_pair
 def test_scripts_get_the_same_json_and_exit_statuses(said: Said, pair: str) -> None:
     before, broken = said("released on released").commands, []
     for (status, words), old, new in zip(COMMANDS, before, said(pair).commands, strict=True):
@@ -159,6 +182,7 @@ def test_scripts_get_the_same_json_and_exit_statuses(said: Said, pair: str) -> N
     assert not broken, "\n".join(broken)
 
 
+@each_pair
 def test_released_tokens_and_requests_get_the_same_replies(said: Said, pair: str) -> None:
     before, broken = said("released on released").replies, []
     for request, old, new in zip(REQUESTS, before, said(pair).replies, strict=True):
@@ -219,7 +243,6 @@ def operations(document: dict[str, Any]) -> dict[str, Any]:
     return found
 
 
-@pytest.mark.gate
 def test_every_operation_keeps_its_role_parameters_and_schemas(said: Said) -> None:
     before, now = (operations(said(pair).openapi) for pair in ("released on released", "present on present"))
     assert before["put /api/v1/services/{name}"]["role"] == "admin."

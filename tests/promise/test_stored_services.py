@@ -1,4 +1,4 @@
-"""Services, API tokens and a witness of the third release survive an upgrade and a downgrade."""
+"""Services, API tokens and a witness of a release survive an upgrade and a downgrade."""
 
 import json
 from collections.abc import Iterator
@@ -7,10 +7,10 @@ import pytest
 from runners import Site, released_site
 
 from kept_answers import Kept
-from managed import check_equal, cluster_with_files, start_daemons, start_stores, stop_all
+from managed import check_equal, cluster_with_files, start_all, start_stores, stop_all
 from totemd.client import open_files
-from totemd_lab.loopback import Witness, retry_until, wait_for_state, wait_writable
-from totemd_lab.released import PRESENT, Installed
+from totemd_lab.loopback import Witness, retry_until, wait_for_state
+from totemd_lab.released import PRESENT, RELEASES, THIRD_RELEASE, Installed
 from totemd_lab.waiting import wait_for
 
 pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.long, pytest.mark.forked]
@@ -23,16 +23,20 @@ EVERY_SETTING = (
 
 
 @pytest.fixture
-def site(third_release: Installed, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
-    with released_site(tmp_path_factory.mktemp("v"), third_release) as site:
+def released(release_with_services: Installed) -> Installed:
+    return release_with_services
+
+
+@pytest.fixture
+def site(released: Installed, tmp_path_factory: pytest.TempPathFactory) -> Iterator[Site]:
+    with released_site(tmp_path_factory.mktemp("v"), released) as site:
         yield site
 
 
-@pytest.mark.gate
-def test_services_and_tokens_open_in_the_other_version(site: Site, third_release: Installed) -> None:
+def test_services_and_tokens_open_in_the_other_version(site: Site, released: Installed) -> None:
     """All nodes are stopped before the version changes, so that everything comes from their disks."""
     cluster, listings = site.cluster, ("service list", "token list")
-    for old, new, label in ((third_release, PRESENT, "up"), (PRESENT, third_release, "down")):
+    for old, new, label in ((released, PRESENT, "up"), (PRESENT, released, "down")):
         site.ask(
             old,
             f"token create {label} --role operator --ttl 90d",
@@ -51,12 +55,10 @@ def test_services_and_tokens_open_in_the_other_version(site: Site, third_release
         assert (db["node"], before[0]["drained"], before[0]["maintenance"]) == ("ling", [3], True)
         stop_all(cluster)
 
-        start_daemons(cluster, new)
-        start_stores(cluster.stores, new)
-        wait_writable(cluster.stores)
+        start_all(cluster, new)
         now = site.ask(new, *listings)
-        released, present = (before, now) if new == PRESENT else (now, before)
-        assert Kept(free=("reason", "no_takeover", "problem")).missing(released, present) == []
+        earlier, present = (before, now) if new == PRESENT else (now, before)
+        assert Kept(free=("reason", "no_takeover", "problem")).missing(earlier, present) == []
         assert now[0]["invalid"] == {}
 
         site.start_runners(new)
@@ -68,11 +70,10 @@ def test_services_and_tokens_open_in_the_other_version(site: Site, third_release
         site.ask(new, "cluster undrain tope")
 
 
-@pytest.mark.gate
-def test_a_service_has_one_owner_during_a_rolling_upgrade_and_downgrade(site: Site, third_release: Installed) -> None:
+def test_a_service_has_one_owner_during_a_rolling_upgrade_and_downgrade(site: Site, released: Installed) -> None:
     """Each node is drained, restarted and given the service back, so that owners of both versions follow each other."""
-    site.ask(third_release, "service add web --unit nginx --prefer hake,ling,tope --grace 60")
-    for old, new in ((third_release, PRESENT), (PRESENT, third_release)):
+    site.ask(released, "service add web --unit nginx --prefer hake,ling,tope --grace 60")
+    for old, new in ((released, PRESENT), (PRESENT, released)):
         for index, node in enumerate(site.cluster.nodes):
             site.ask(old, f"service move web {node.name}", f"cluster drain {node.name}")
             before = site.starts("web")
@@ -82,43 +83,41 @@ def test_a_service_has_one_owner_during_a_rolling_upgrade_and_downgrade(site: Si
             assert site.starts("web") == [*before, node.name]
 
 
+@pytest.mark.parametrize("release_with_services", [THIRD_RELEASE], indirect=True, ids=lambda commit: commit[:7])
 def test_an_upgraded_store_guards_owner_records_but_admits_released_runners_and_commands(
-    site: Site, third_release: Installed
+    site: Site, released: Installed
 ) -> None:
     site.restart(0, PRESENT)
     site.kill_runner(0)
-    site.start_runners(third_release, [0])
-    site.ask(third_release, "service add web --unit nginx --prefer hake --grace 60", "service move web hake")
-    (removal,) = site.run(third_release, "files rm /totemd-services/owners/web")
+    site.start_runners(released, [0])
+    site.ask(released, "service add web --unit nginx --prefer hake --grace 60", "service move web hake")
+    (removal,) = site.run(released, "files rm /totemd-services/owners/web")
     assert removal.status == 1
-    site.ask(third_release, "service move web ling", "service move web hake", "service remove web")
+    site.ask(released, "service move web ling", "service move web hake", "service remove web")
     assert site.starts("web")[-3:] == ["hake", "ling", "hake"]
     (verified,) = site.ask(PRESENT, "files verify")
     assert verified["equal"]
 
 
+# Listed again without the gate's marker, because a takeover is slow.
+@pytest.mark.parametrize("release_with_services", RELEASES[2:], indirect=True, ids=lambda commit: commit[:7])
 @pytest.mark.parametrize("owner", ["released", "present"])
-def test_a_runner_takes_over_from_a_dead_one_of_the_other_version(
-    site: Site, third_release: Installed, owner: str
-) -> None:
+def test_a_runner_takes_over_from_a_dead_one_of_the_other_version(site: Site, released: Installed, owner: str) -> None:
     site.restart(1 if owner == "present" else 2, PRESENT)
-    site.ask(third_release, "service add web --unit nginx --allow ling,tope --prefer ling --grace 5")
+    site.ask(released, "service add web --unit nginx --allow ling,tope --prefer ling --grace 5")
     site.kill_runner(1)
     wait_for("the takeover", lambda: site.starts("web") == ["ling", "tope"], 60)
 
 
-@pytest.mark.gate
-def test_a_witness_remembers_which_node_is_stale(
-    third_release: Installed, tmp_path_factory: pytest.TempPathFactory
-) -> None:
+def test_a_witness_remembers_which_node_is_stale(released: Installed, tmp_path_factory: pytest.TempPathFactory) -> None:
     directory = tmp_path_factory.mktemp("w")
     with (
-        cluster_with_files(directory, third_release, "hake", "ling") as cluster,
-        Witness(directory, python=third_release.python) as witness,
+        cluster_with_files(directory, released, "hake", "ling") as cluster,
+        Witness(directory, python=released.python) as witness,
     ):
         hake, ling = cluster.nodes
         witness.enrol(hake.socket, ling.socket)
-        for new, path in ((PRESENT, "/up"), (third_release, "/down")):
+        for new, path in ((PRESENT, "/up"), (released, "/down")):
             retry_until(
                 "the files are covered", lambda: all(one.status()["witness"] == "ready" for one in cluster.stores)
             )
@@ -135,8 +134,8 @@ def test_a_witness_remembers_which_node_is_stale(
             witness.python = hake.python = ling.python = new.python
             witness.start()
             now = json.loads(witness.ctl("status", "--json"))
-            released, present = (before, now) if new == PRESENT else (now, before)
-            assert Kept(free=("version",), optional=("connected_from",)).missing(released, present) == []
+            earlier, present = (before, now) if new == PRESENT else (now, before)
+            assert Kept(free=("version",), optional=("connected_from",)).missing(earlier, present) == []
             ling.start()
             wait_for_state("stale", ling.socket)
             assert not ling.status()["quorate"]

@@ -53,6 +53,8 @@ class Installed:
     """An environment with totemd."""
 
     environment: Path
+    commit: str = ""
+    """Empty for the work tree."""
 
     @property
     def python(self) -> str:
@@ -86,7 +88,7 @@ def install_released(commit: str, *, plain: bool = False) -> Installed:
     `plain` skips the compilation of the hot modules, which takes minutes.
     """
     directory = PRESENT.environment / f"released-{commit[:12]}{'-plain' if plain else ''}"
-    installed = Installed(directory / "environment")
+    installed = Installed(directory / "environment", commit)
     done = directory / "installed"
     directory.mkdir(exist_ok=True)
     # The kernel releases the lock however its holder exits.

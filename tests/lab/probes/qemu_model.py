@@ -1,0 +1,72 @@
+"""Stands in for QEMU: it answers the monitor commands that a save and a resume need. Its guest only has a memory.
+
+    python qemu_model.py -chardev socket,...,fd=N,... [-incoming defer] ... DISK MEMORY
+
+A boot fills the memory with random bytes. Whenever the guest begins to run, its memory is copied to the file MEMORY.
+"""
+
+import json
+import os
+import re
+import socket
+import sys
+from pathlib import Path
+
+MEMORY_BYTES = 3_000_000
+IDLE_MAX_S = 300
+
+
+class Model:
+    def __init__(self, disk: str, shown: Path, *, incoming: bool) -> None:
+        self.disk, self.shown = disk, shown
+        self.memory, self.status, self.stream = b"", "inmigrate", -1
+        if not incoming:
+            self.memory = os.urandom(MEMORY_BYTES)
+            self.execute("cont")
+
+    def serve(self, monitor: socket.socket) -> None:
+        monitor.sendall(b'{"QMP": {}}\n')
+        while (received := socket.recv_fds(monitor, 65536, 1))[0]:
+            command = json.loads(received[0])["execute"]
+            if command == "getfd":
+                (self.stream,) = received[1]
+            monitor.sendall(json.dumps({"return": self.answer(command)}).encode() + b"\n")
+            self.execute(command)
+
+    def answer(self, command: str) -> object:
+        return {
+            "query-status": {"status": self.status},
+            "query-version": {"qemu": {"major": 7, "minor": 2}},
+            "query-named-block-nodes": [{"file": self.disk, "ro": False}],
+            "query-migrate": {"status": "completed"},
+        }.get(command, {})
+
+    def execute(self, command: str) -> None:
+        match command:
+            case "cont":
+                self.status = "running"
+                self.shown.write_bytes(self.memory)
+            case "stop":
+                self.status = "paused"
+            case "migrate":
+                with open(self.stream, "wb") as stream:
+                    stream.write(self.memory)
+            case "migrate-incoming":
+                with open(self.stream, "rb") as stream:
+                    self.memory = stream.read()
+            case "quit" | "system_powerdown":
+                sys.exit()
+
+
+def main() -> None:
+    *options, disk, shown = sys.argv[1:]
+    model = Model(disk, Path(shown), incoming="-incoming" in options)
+    with socket.socket(fileno=int(re.findall(r",fd=(\d+)", " ".join(options))[0])) as listener:
+        listener.settimeout(IDLE_MAX_S)
+        while True:
+            with listener.accept()[0] as monitor:
+                model.serve(monitor)
+
+
+if __name__ == "__main__":
+    main()
