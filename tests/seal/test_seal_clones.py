@@ -7,13 +7,15 @@ from hypothesis import strategies as st
 from totemd.errors import BadPacket
 from totemd.node.standing.clones import yields_to
 from totemd.seal import ADMITTED, CONTROL_SIZE_MAX, Credentials, KeyRing, Reason, new_key, refused
-from totemd.seal.messages import Ruling, Run, decode_message, encode_message
+from totemd.seal.messages import Progress, Ruling, Run, decode_message, encode_message
 from totemd.seal.notice import NODES_MAX, Notice
 from worlds.sealed_nodes import KEY, Air, pair
 
 pytestmark = pytest.mark.libraries
 
-RUNS = st.builds(Run, st.binary(min_size=8, max_size=8), st.integers(0, 2000), st.integers(0, 2000))
+MS = st.integers(0, 2000)
+PROGRESS = st.none() | st.builds(Progress, st.integers(1, 3), MS)
+RUNS = st.builds(Run, st.binary(min_size=8, max_size=8), MS, MS, progress=PROGRESS)
 
 
 def is_heard(receiver, sender, air):

@@ -1,6 +1,7 @@
 """Removed nodes and clones in the simulator (chapter "Identity"). The tests play the hosts that must not serve."""
 
 from functools import partial
+from random import Random
 
 import pytest
 
@@ -21,8 +22,8 @@ TIMEOUT_S = 1.0
 TOTEM = f"cluster_id {1:032x}", "secauth on", "silence 1000", "seqno_unchanged_const 2"
 
 
-def cluster(nodes, *actions, witness=0, votes="", started=None, until=4.0):
-    lines = ["seed 1", f"nodes {nodes}", f"founders {nodes}", f"quorum witness {witness}", "calm 100"]
+def cluster(nodes, *actions, witness=0, votes="", started=None, founders=None, until=4.0):
+    lines = ["seed 1", f"nodes {nodes}", f"founders {founders or nodes}", f"quorum witness {witness}", "calm 100"]
     lines += [f"votes {votes or ' '.join('1' * nodes)}", *(f"totem {setting}" for setting in TOTEM)]
     lines += [f"at 0 start {nodeid + 1}" for nodeid in range(started or nodes)] + [f"at {each}" for each in actions]
     world = AdministeredWorld(decode_schedule("\n".join(lines)))
@@ -155,16 +156,67 @@ def test_clones_are_refused_and_disturb_nothing(nodes, witness, cloned):
 def test_a_cloned_cluster_gives_up_when_it_meets_the_original():
     world = cluster(3)
     began, daemons = world.now, [boot(world, host) for host in clones_of(world, [1, 2, 3])]
+    connect = keep_apart(world)
+    run(world, 4)
+    assert all(daemon.is_quorate for daemon in daemons)
+    connect()
+    run(world, 4)
+    assert not any(daemon.is_quorate for daemon in daemons)
+    assert quorum_events(world, began) == []
+
+
+def keep_apart(world):
+    """Separate the hosts with provisional addresses from the others. Return a function that connects them."""
     carry = world._carry
     world._carry = lambda host, to, data, **how: carry(
         host, [each for each in to if bool(each.host.provisional) == bool(host.provisional)], data, **how
     )
-    run(world, 4)
-    assert all(daemon.is_quorate for daemon in daemons)
-    world._carry = carry
-    run(world, 4)
-    assert not any(daemon.is_quorate for daemon in daemons)
-    assert quorum_events(world, began) == []
+    return lambda: setattr(world, "_carry", carry)
+
+
+@pytest.mark.parametrize("seed", range(16))
+def test_an_old_snapshot_never_displaces_its_original(seed):
+    """[IDENT-10], [IDENT-15]: whatever the cluster has become since, and whichever daemon starts first."""
+    random = Random(seed)
+    founders, grows, snapshot_first, lacks_peers = 1 + 2 * (seed >> 3), seed & 1, seed & 2, seed & 4
+    world = cluster(founders + grows, *[f"5 add {founders + 1} 1"] * grows, founders=founders, started=founders)
+    snapshots = clones_of(world, range(1, founders + 1))
+    run(world, 12)
+    assert len(world.lives[1].node.configuration.votes) == founders + grows
+    connect = keep_apart(world)
+
+    def restart():
+        for life in list(world.living):
+            life.leaving = True
+            life.call(partial(life.node.shut_down, "asked to stop"))
+        run(world, 1)
+        for nodeid in [1] if lacks_peers else list(world.lives):
+            world._site.power_on(nodeid)
+
+    if not snapshot_first:
+        restart()
+        run(world, random.uniform(0, 2))
+    copies = [boot(world, host) for host in snapshots]
+    run(world, random.uniform(2, 4))
+    if snapshot_first:
+        restart()
+    run(world, random.uniform(0, 2))
+    assert all(copy.is_quorate for copy in copies)
+    connect()
+    run(world, 5)
+    assert "clone" not in kinds(world.lives[1])
+    assert ("clone" in kinds(copies[0]), copies[0].is_quorate) == (True, False)
+
+
+def test_a_copy_does_not_become_newer_by_committing_its_address():
+    """[IDENT-15]"""
+    world = cluster(1, "2 move 1", "6 move 1", until=5.9)
+    before = world.lives[1].node
+    version, progress = before.configuration.config_version, before.standing._run().progress
+    run(world, 8)
+    after = world.lives[1].node
+    assert after.configuration.config_version > version
+    assert after.standing._run().progress.version == progress.version
 
 
 @pytest.mark.parametrize("votes", ["1", "3 1 1"])

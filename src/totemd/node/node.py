@@ -1018,12 +1018,12 @@ class Node:
         self._retry()
 
     def _quorum_changed(self, view: QuorumView) -> None:
+        if self.standing is not None:
+            self.standing.quorum_changed(quorate=view.quorate)
         if self.context.stopping:
             return
         self.quorum.provider_changed(view)
         self.nodelists.quorum_changed()
-        if self.standing is not None:
-            self.standing.quorum_changed(quorate=view.quorate)
         if self.reporter is not None:
             self.reporter.quorum_changed()
 
@@ -1059,8 +1059,8 @@ class Node:
         if self.votequorum is not None:
             self.votequorum.reconfigure(configuration.quorum, configuration.votes if self.changes is not None else None)
         self.voting.review_witness()
-        if self.standing is not None:
-            self.standing.review_soon()
+        if self.standing is not None and self.changes is not None:
+            self.standing.configured(self.changes.active().text)
 
     def _use_timing(self, totem: TotemParameters) -> None:
         self.ring.set_parameters(self.ring_parameters(totem))

@@ -25,6 +25,7 @@ It is small enough for any network's MTU.
 
 _CREDENTIALS: Final = Struct("<16s16sIQ16sIB")
 _RUN: Final = Struct("<B8sQQQ")
+_PROGRESS: Final = Struct("<QQ")
 _EXTENDED: Final = 1
 """The first byte of the fields that earlier releases ignore, at the end of credentials and of a ruling."""
 _RULING: Final = Struct("<16s16sBH")
@@ -41,6 +42,16 @@ class MessageType(IntEnum):
 
 
 @record
+class Progress:
+    """How far a node's disk has come. Neither number ever falls, so a snapshot has no more than its original."""
+
+    version: int
+    """The configuration's version, less the changes that only moved nodes to other addresses."""
+    served_ms: int
+    """The time with quorum, over all runs."""
+
+
+@record
 class Run:
     """One run of a daemon: its random id, its age, and for how long it has had quorum without interruption."""
 
@@ -49,6 +60,8 @@ class Run:
     quorate_ms: int
     stored_ring_seq: int = 0
     """The ring number that the daemon found on its disk. All its rings have higher numbers."""
+    progress: Progress | None = None
+    """None from release 0.3.0."""
 
 
 @record
@@ -127,8 +140,21 @@ def encode_credentials(credentials: Credentials) -> bytes:
             credentials.config_digest, credentials.features, len(name),
         )
         + name
-        + (b"" if run is None else _RUN.pack(_EXTENDED, run.daemon, run.uptime_ms, run.quorate_ms, run.stored_ring_seq))
+        + (b"" if run is None else _encode_run(run))
     )  # fmt: skip
+
+
+def _encode_run(run: Run) -> bytes:
+    progress = b"" if run.progress is None else _PROGRESS.pack(run.progress.version, run.progress.served_ms)
+    return _RUN.pack(_EXTENDED, run.daemon, run.uptime_ms, run.quorate_ms, run.stored_ring_seq) + progress
+
+
+def _decode_run(data: bytes) -> Run | None:
+    if len(data) < _RUN.size or data[0] != _EXTENDED:
+        return None
+    _, daemon, uptime_ms, quorate_ms, stored_ring_seq = _RUN.unpack_from(data)
+    progress = Progress(*_PROGRESS.unpack_from(data, _RUN.size)) if len(data) >= _RUN.size + _PROGRESS.size else None
+    return Run(daemon, uptime_ms, quorate_ms, stored_ring_seq, progress)
 
 
 def decode_credentials(data: bytes) -> Credentials:
@@ -140,8 +166,7 @@ def decode_credentials(data: bytes) -> Credentials:
         )
     cluster_id, uuid, nodeid, version, digest, features, length = _CREDENTIALS.unpack_from(data)
     name = _text(data, _CREDENTIALS.size, length)
-    rest = data[_CREDENTIALS.size + length :]
-    run = Run(*_RUN.unpack_from(rest)[1:]) if len(rest) >= _RUN.size and rest[0] == _EXTENDED else None
+    run = _decode_run(data[_CREDENTIALS.size + length :])
     return Credentials(cluster_id, uuid, nodeid, name, version, digest, features, run)
 
 

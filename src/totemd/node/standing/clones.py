@@ -22,7 +22,15 @@ _DOUBT_S: Final = {Result.DUPLICATE: IN_CONTACT_S, Result.MOVED: MOVED_S}
 
 
 def yields_to(own: Run, other: Run) -> bool:
-    """Return whether `own` must give up. The longer quorum wins, then the longer uptime, then the higher id."""
+    """Return whether `own` must give up.
+
+    The disk that has come further wins. Between equal disks: the longer quorum, the longer uptime, the higher id.
+    """
+    if own.progress is not None and other.progress is not None:
+        if own.progress.version != other.progress.version:
+            return own.progress.version < other.progress.version
+        if abs(own.progress.served_ms - other.progress.served_ms) > TIE_MS:
+            return own.progress.served_ms < other.progress.served_ms
     if bool(own.quorate_ms) != bool(other.quorate_ms):
         return not own.quorate_ms
     for mine, theirs in ((own.quorate_ms, other.quorate_ms), (own.uptime_ms, other.uptime_ms)):

@@ -21,9 +21,11 @@ from totemd.node.links.gate import Gate
 from totemd.node.nodelist.report import RingWarning
 from totemd.node.standing.clones import Clones
 from totemd.node.standing.removal import Removal, RemovedPeers
+from totemd.node.standing.seniority import Seniority
 from totemd.node.voting import NodeVoting
 from totemd.node.witness.exchange import Exchange
-from totemd.seal.messages import Credentials, Run, decode_credentials
+from totemd.record import replace
+from totemd.seal.messages import Credentials, Progress, Run, decode_credentials
 from totemd.seal.notice import Notice
 from totemd.seal.verdict import Reason, Verdict
 from totemd.totem.causes import Cause, CauseKind
@@ -70,6 +72,7 @@ class Standing:
         self._shown: dict[NodeId, Credentials] = {}
         """The credentials that each listed node presented last."""
         self._clones = Clones(context)
+        self._seniority = Seniority(context, files, admission.credentials().uuid)
         self._former_address = ""
         """The address that the cluster lists for this node, if this host uses another one provisionally."""
         self._asks_until = self._awaits_witness_until = -inf
@@ -92,6 +95,7 @@ class Standing:
     def start(self, text: str) -> None:
         """Begin to ask the other nodes and the witness, before the ring starts. `text` is the active corosync.conf."""
         context, configuration = self._context, self._context.configuration
+        self._seniority.configured(text)
         until = context.now + self._timeout_s
         if configuration.quorum.witness is not None and configuration.local.quorum_votes:
             self._awaits_witness_until = until
@@ -105,6 +109,11 @@ class Standing:
                 _HELLO, context.now + (0 if self._former_address else self._timeout_s / HELLOS), self._say_hello
             )
         self.review()
+
+    def configured(self, text: str) -> None:
+        """Handle the activation of another corosync.conf."""
+        self._seniority.configured(text)
+        self.review_soon()
 
     def witness_answered(self, exchange: Exchange) -> None:
         """Handle the witness's reply to the latest request, or the failure of that request."""
@@ -126,7 +135,11 @@ class Standing:
     def ring_formed(self) -> None:
         if self._envelope is not None:
             shown = filter(None, map(self._envelope.seal.shown_by, self._context.members))
-            self._member_daemons = {each.nodeid: each.run.daemon for each in shown if each.run is not None}
+            runs = {each.nodeid: each.run for each in shown if each.run is not None}
+            self._member_daemons = {nodeid: run.daemon for nodeid, run in runs.items()}
+            for run in runs.values():
+                if run.progress is not None:
+                    self._seniority.met(run.progress)
         self.review()
 
     def _may_enter(self, shown: Credentials) -> bool:
@@ -141,6 +154,7 @@ class Standing:
 
     def quorum_changed(self, *, quorate: bool) -> None:
         self._quorate_since = min(self._quorate_since, self._context.now) if quorate else inf
+        self._seniority.quorum_changed(quorate=quorate)
 
     def taken_out(self) -> None:
         """Mark this node as removed, because it has seen the change that removes it."""
@@ -184,7 +198,12 @@ class Standing:
 
     def _met_twin(self, shown: Credentials, evidence: str) -> None:
         if shown.run is not None and shown.uuid == self._admission.credentials().uuid:
-            self._clones.compare(self._run(), shown.run, evidence)
+            own, other = self._run(), shown.run
+            if other.progress is None:
+                # An earlier release does not say which of its versions only moved it, so a higher one proves nothing.
+                version = min(shown.config_version, self._seniority.progress(self._now).version)
+                other = replace(other, progress=Progress(version, other.quorate_ms))
+            self._clones.compare(own, other, evidence)
             self.review_soon()
 
     def _judged(self, nodeid: NodeId, shown: Credentials, verdict: Verdict) -> None:
@@ -216,9 +235,8 @@ class Standing:
     def _run(self) -> Run:
         now = self._now
         quorate_s = max(0.001, now - self._quorate_since) if self._quorate_since < inf else 0.0
-        return Run(
-            self.daemon, round((now - self._context.started_at) * 1000), round(quorate_s * 1000), self._stored_ring_seq
-        )
+        uptime_ms, quorate_ms = round((now - self._context.started_at) * 1000), round(quorate_s * 1000)
+        return Run(self.daemon, uptime_ms, quorate_ms, self._stored_ring_seq, self._seniority.progress(now))
 
     def _has_answers(self) -> bool:
         """Return whether every listed node is a member, or one member has finished asking for itself."""
