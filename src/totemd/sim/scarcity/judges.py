@@ -60,7 +60,7 @@ class Transfer:
         self._arrived: dict[MessageId, float] = {}
         """When each message had reached all nodes."""
         self._offered_before = self._offered_bytes()
-        self._is_open = len(world.hosts) > 1 and _is_working(world)
+        self._applies = self._is_open = len(world.hosts) > 1 and _is_working(world)
         world.at(world.now + _LOOK_S, self._look)
 
     @property
@@ -84,7 +84,7 @@ class Transfer:
 
     def _look(self) -> None:
         if self._is_open and self._has_arrived():
-            self.close()
+            self._judge_streams()
         elif self._is_open:
             self._world.at(self._world.now + _LOOK_S, self._look)
 
@@ -103,14 +103,18 @@ class Transfer:
 
     def close(self) -> None:
         """End the measurement, and report what it has found."""
-        if not self._is_open:
-            return
+        # A member may be blamed for the traffic after it has ended, so the membership is watched to the end.
+        if self._applies:
+            self._judge_membership()
+        if self._is_open:
+            self._judge_streams()
+
+    def _judge_streams(self) -> None:
         self._is_open = False
         world, bulk = self._world, self._bulk
         ended_at = world.now
         if self._has_arrived():
             ended_at = max(self._arrived[next(reversed(stream.offered))] for stream in bulk)
-        self._judge_membership()
         self._judge_bystanders()
         if sum(map(_payload_bytes, bulk)) >= BULK_MIN_BYTES:
             self._judge_bytes()
@@ -145,12 +149,9 @@ class Transfer:
 
     def _judge_bytes(self) -> None:
         payload = sum(map(_payload_bytes, self._streams))
+        needed = {"to": payload, "from": payload * self._copies}
         ratio, side, nodeid = max(
-            (
-                (now - self._offered_before[side, nodeid]) / payload / (self._copies if side == "from" else 1),
-                side,
-                nodeid,
-            )
+            ((now - self._offered_before[side, nodeid]) / needed[side], side, nodeid)
             for (side, nodeid), now in self._offered_bytes().items()
         )
         self._figures["bytes_per_byte"] = ratio

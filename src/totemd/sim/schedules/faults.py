@@ -222,6 +222,7 @@ _EVERYTHING: Final = replace(
     restarts=5,
     announcements=4,
     services=True,
+    additions=frozenset({"sometimes scarce"}),
 )
 
 PRESETS: Final[dict[str, Faults]] = {
@@ -234,7 +235,7 @@ PRESETS: Final[dict[str, Faults]] = {
     "crashes": Faults(loss_max=0.01, late_max=0.02, counts=(2, 8), crashes=3, leaves=2, ghosts=2, disks=1),
     "pauses": Faults(loss_max=0.01, counts=(2, 8), pauses=4, clocks=2, slow=2),
     "interfaces": Faults(loss_max=0.01, counts=(2, 8), interfaces=3, chokes=2),
-    "all": _ALL,
+    "all": replace(_ALL, additions=frozenset({"sometimes scarce"})),
     "wills": replace(_ALL, crashes=0, wills=8),
     "wills-sealed": replace(_ALL, crashes=0, wills=8, attacks=4, sealed=True),
     "links": Faults(loss_max=0.01, counts=(2, 8), links=1, knet=True, everyday=True),

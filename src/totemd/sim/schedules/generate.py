@@ -1,6 +1,7 @@
 """Generates a simulation's schedule (its timed faults and client workload) from a random seed."""
 
 from dataclasses import replace
+from typing import Final
 
 from totemd.sim.schedules.admin_runs import AdminRun
 from totemd.sim.schedules.disturbances import disturbed
@@ -16,13 +17,17 @@ from totemd.sim.schedules.service_runs import ServiceRun, service_run
 from totemd.sim.schedules.witness_file_runs import WitnessFileRun
 from totemd.sim.schedules.witness_runs import WitnessRun
 
+_SCARCE_SHARES: Final = {"scarce": 1.0, "sometimes scarce": 0.3}
+"""The fraction of the seeds that get slow ports, CPU quotas or lost joins."""
+
 
 def generate(seed: int, nodes: tuple[int, int], faults: Faults) -> Schedule:
     """Generate the faults and workload of a simulation from `seed`. `nodes` is the (min, max) cluster size."""
     if faults.additions & {"bulk", "budgets"}:
         return (bulk_run if "bulk" in faults.additions else budget_run)(seed, nodes, faults)
-    if "scarce" in faults.additions:
-        return with_scarcity(generate(seed, nodes, replace(faults, additions=faults.additions - {"scarce"})), 1.0)
+    if scarce := faults.additions & _SCARCE_SHARES.keys():
+        plain = generate(seed, nodes, replace(faults, additions=faults.additions - scarce))
+        return with_scarcity(plain, max(_SCARCE_SHARES[name] for name in scarce))
     if "paths" in faults.additions:
         others = (
             PRESETS["on-udp"] if faults == PRESETS["paths"] else replace(faults, additions=faults.additions - {"paths"})
