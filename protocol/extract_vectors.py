@@ -304,6 +304,8 @@ def _sequencer() -> Iterator[tuple[str, str, dict[str, Any]]]:
     yield "progress", "that asks for a report", {**start(1, 1), "aru": 82, "safe_up_to": 80}
 
     own = {**start(1, totem.NOT_ENCAPSULATED), "system_from": 1, "seq": term, "this_seqno": 30, "node_id": 0}
+    burst = [totem.MCAST.build({**own, "seq": term + place, "guarantee": 0, "payload": packed}) for place in (1, 2)]
+    yield "bundle", "of two messages", {"header": start(1, 0)["header"], "messages": burst}
     for sequencer, name in ((1, "appointment of node 1"), (0, "appointment of the token")):
         payload = totem.APPOINTMENT.build({"sequencer": sequencer})
         yield "mcast", name, {**own, "guarantee": totem.GUARANTEE_APPOINTMENT, "payload": payload}

@@ -20,6 +20,8 @@ from construct import (
     Int64ul,
     Optional,
     Padding,
+    Prefixed,
+    PrefixedArray,
     Rebuild,
     Struct,
     len_,
@@ -37,7 +39,7 @@ ORF_TOKEN_TYPE, MCAST_TYPE, MERGE_DETECT_TYPE, JOIN_TYPE, COMMIT_TOKEN_TYPE, HOL
 ECHO_TYPE = 73
 TOKEN_ASK_TYPE, TOKEN_LOAN_TYPE, TOKEN_TAKEN_TYPE, ALIVE_TYPE, BEAT_TYPE, WHISPER_TYPE, GAP_TYPE = range(64, 71)
 HEARTBEAT_TYPE, PROBE_TYPE = 71, 72
-SUBMISSION_TYPE, REFUSAL_TYPE, PROGRESS_TYPE = 74, 75, 76
+SUBMISSION_TYPE, REFUSAL_TYPE, PROGRESS_TYPE, BUNDLE_TYPE = 74, 75, 76, 77
 
 ENCAPSULATED = 1
 NOT_ENCAPSULATED = 2
@@ -193,6 +195,9 @@ REFUSAL = Struct(
 PROGRESS = Struct("header" / header(PROGRESS_TYPE), "ring" / RING_ID, "aru" / Int32ul, "safe_up_to" / Int32ul)
 """Flag 1 in `header.encapsulated` asks for a report in return."""
 
+BUNDLE = Struct("header" / header(BUNDLE_TYPE), "messages" / PrefixedArray(Int16ul, Prefixed(Int16ul, GreedyBytes)))
+"""Several mcasts of a sequencer in one datagram."""
+
 # Only releases up to 0.2.0 send ask, loan and taken.
 TOKEN_ASK = Struct(
     "header" / header(TOKEN_ASK_TYPE), "ring" / RING_ID, "asker" / Int32ul, "token_seq" / Int32ul, "hops" / Int8ub
@@ -301,5 +306,6 @@ PACKETS: dict[int, tuple[str, Construct]] = {
     SUBMISSION_TYPE: ("submission", SUBMISSION),
     REFUSAL_TYPE: ("refusal", REFUSAL),
     PROGRESS_TYPE: ("progress", PROGRESS),
+    BUNDLE_TYPE: ("bundle", BUNDLE),
 }
 """The name and definition of each Totem packet, by the type byte of its header."""

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from totemd.groups.packing import PAYLOAD_SIZE_MAX, PAYLOAD_SIZE_MIN, Packer, Payload
 from totemd.limits import REASSEMBLY_SIZE_MAX
-from totemd.wire.groups import decode_group_packet, encode_group_packet
+from totemd.wire.groups import cut_packet, decode_group_packet, encode_group_packet
 
 DEFAULT_PAYLOAD_SIZE = 1410
 
@@ -203,3 +203,21 @@ def test_invalid_arguments_raise_value_error() -> None:
     for size in (0, PAYLOAD_SIZE_MIN - 1, PAYLOAD_SIZE_MAX + 1):
         with pytest.raises(ValueError, match="payload size"):
             Packer(size)
+
+
+@given(st.lists(st.integers(1, 9000), min_size=1, max_size=12), st.integers(PAYLOAD_SIZE_MIN, 4000), st.randoms())
+def test_packets_that_are_cut_again_and_again_carry_the_same_messages(sizes, payload_size, random):
+    packer, messages = Packer(payload_size), [random.randbytes(1) * size for size in sizes]
+    queue = [payload for message in messages for payload in packer.add(b"", message, False)] + [packer.flush()]
+    queue = [(payload.data, payload.goes_on) for payload in queue if payload is not None]
+    receiver, delivered, limit = CorosyncReceiver(), [], random.randint(PAYLOAD_SIZE_MIN, 2000)
+    while queue:
+        if len(queue[0][0]) > limit:
+            queue[:1] = cut_packet(queue[0][0], limit)
+        data, goes_on = queue.pop(0)
+        packet = decode_group_packet(data)
+        assert len(data) <= limit
+        assert goes_on == bool(packet.fragmented)
+        assert len(packet.pieces) == 1 or not (packet.fragmented or packet.continuation)
+        delivered += receiver.receive(data)
+    assert delivered == messages

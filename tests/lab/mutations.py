@@ -84,7 +84,7 @@ from totemd.node.contenders import Contenders
 from totemd.sim.schedules.faults import PRESETS, Faults
 from totemd.totem.ordering import flow, gaps, old_ring
 from totemd.totem.ordering.state import Ordering
-from totemd.totem.sequencing import fallback, progress, sequencer, submitting, terms
+from totemd.totem.sequencing import fallback, pacing, progress, sequencer, submitting, terms
 
 if TYPE_CHECKING:
     from collections.abc import Iterator
@@ -273,8 +273,8 @@ MUTATIONS = (
     Mutation(
         "SAFE is treated as AGREED",
         totem.ordering.delivery.deliver,
-        "message.guarantee == GUARANTEE_SAFE and",
-        "False and",
+        "message.guarantee == GUARANTEE_SAFE or",
+        "False or",
         ("safe delivery",),
     ),
     Mutation(
@@ -1592,8 +1592,8 @@ TESTED_MUTATIONS = (
     Mutation(
         "any number of submissions may be pending (SEQ-8)",
         submitting.has_room,
-        "< PENDING_MAX",
-        ">= 0",
+        "state.term.pending[-1].submission.has_backlog",
+        "False",
         ("test_pending_submissions_are_limited",),
     ),
     Mutation(
@@ -1627,21 +1627,21 @@ TESTED_MUTATIONS = (
     Mutation(
         "SAFE messages are not acknowledged (SEQ-12)",
         progress.acknowledge,
-        "state.safe_high > known",
+        "state.safe_high > max(state.acknowledged, ordering.safe_up_to)",
         "False",
         ("test_a_safe_message_needs_no_token",),
     ),
     Mutation(
         "the sequencer has no flow control (SEQ-13)",
-        sequencer.has_room,
-        "progress.is_window_full(core)",
-        "False",
+        pacing.fits,
+        " and not is_buffer_full(core)",
+        "",
         ("test_a_silent_member_closes_the_window",),
     ),
     Mutation(
         "a gap is not requested at once (SEQ-14)",
         gaps.ask,
-        "_request(core, witness, first, up_to)",
+        "_request(core, witness, first, min(up_to, first + PACKETS_MAX - 1))",
         "pass",
         ("test_a_gap_is_filled_in_one_round_trip",),
     ),
@@ -1669,8 +1669,8 @@ TESTED_MUTATIONS = (
     Mutation(
         "rotations are never wide (SEQ-22)",
         flow.visit_packets,
-        "if wide else",
-        "if False else",
+        "if wide and",
+        "if False and",
         ("test_two_long_queues_take_wide_turns_with_the_token",),
     ),
 )

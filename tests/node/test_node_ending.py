@@ -11,6 +11,8 @@ from totemd.wire import packets
 @pytest.mark.parametrize(("crash", "reason"), [(False, "procdown"), (True, "nodedown")], ids=["stop", "crash"])
 def test_groups_hear_whether_a_node_was_stopped_or_lost(formed_world, crash, reason):
     world = formed_world(3)
+    for host in world.hosts.values():
+        host.disk_has_spikes = False
     began = world.now
     (world.crash if crash else world.leave)(2)
     assert world.run(5.0, lambda: not world.lives[2].alive and world.settled())

@@ -57,6 +57,7 @@ PACKETS = frozenset({"orf_token", "mcast", "merge_detect", "join", "commit_token
     "submission",
     "refusal",
     "progress",
+    "bundle",
 }
 
 Fields = dict[str, Any]
@@ -191,6 +192,13 @@ def _submission(f: Fields, _: bytes) -> sequencing.Submission:
 
 def _refusal(f: Fields, _: bytes) -> sequencing.Refusal:
     return sequencing.Refusal(f["header"]["nodeid"], _ring(f["ring"]), f["term"], f["index"], f["stamp"])
+
+
+def _read_bundle(data: bytes) -> list[bytes]:
+    messages = packets.unbundled(data)
+    for message in messages:
+        packets.decode_packet(message)
+    return messages
 
 
 def _progress(f: Fields, _: bytes) -> sequencing.Progress:
@@ -333,6 +341,7 @@ CODECS: dict[str, Codec] = {
     "submission": Codec(packets.decode_packet, packets.encode_submission, _submission),
     "refusal": Codec(packets.decode_packet, packets.encode_refusal, _refusal),
     "progress": Codec(packets.decode_packet, packets.encode_progress, _progress),
+    "bundle": Codec(_read_bundle, lambda messages: packets.bundled(1, messages, 1500)[0], lambda f, _: f["messages"]),
     "token_ask": Codec(packets.decode_packet, packets.encode_token_ask, _ask),
     "token_loan": Codec(packets.decode_packet, packets.encode_token_loan, _loan),
     "token_taken": Codec(

@@ -15,7 +15,7 @@ from totemd.totem.api import RingMembership
 from totemd.totem.core import State
 from totemd.totem.effects import Broadcast, PersistRingSeq, RingEffect, Unicast
 from totemd.totem.ring import Ring
-from totemd.wire.packets import decode_packet
+from totemd.wire.packets import decode_packet, unbundled
 
 SHORT = TotemParameters(
     token_timeout_s=1.0,
@@ -112,6 +112,12 @@ class RingNetwork:
         """Carry a node's effects out, in order."""
         effects = member.effects[:]
         member.effects.clear()
+        # A node opens bundles before its ring sees them.
+        effects = [
+            part
+            for effect in effects
+            for part in (map(Broadcast, unbundled(effect.data)) if isinstance(effect, Broadcast) else [effect])
+        ]
         for effect in effects:
             self.on_effect(member.nodeid, effect)
             self._effect(member, effect)

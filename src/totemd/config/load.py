@@ -163,6 +163,12 @@ def _read_totem(
             )
             raise section.error("silence", text)
     parameters = timing.parameters(
-        times, netmtu=netmtu, cancel_hold=cancel, direct_token=direct, silence_s=silence_s, silence_source=source
+        times,
+        netmtu=netmtu,
+        cancel_hold=cancel,
+        direct_token=direct,
+        silence_s=silence_s,
+        silence_source=source,
+        written=raw,
     )
     return parameters, times

@@ -162,6 +162,10 @@ class TotemParameters:
     then apply, as in corosync.
     """
     silence_source: TimeoutSource = TimeoutSource.SILENCE
+    limits_window: bool = False
+    """Whether totem.window_size is written, and so is a maximum. Otherwise totemd may exceed corosync's default."""
+    limits_messages: bool = False
+    """The same for totem.max_messages."""
 
 
 class TransportKind(Enum):

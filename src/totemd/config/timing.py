@@ -144,6 +144,7 @@ def parameters(
     direct_token: bool = True,
     silence_s: float = 0.0,
     silence_source: TimeoutSource = TimeoutSource.SILENCE,
+    written: Mapping[str, int] | None = None,
 ) -> TotemParameters:
     """Build `TotemParameters` from the effective totem settings, converting milliseconds to seconds.
 
@@ -152,6 +153,7 @@ def parameters(
     - `direct_token`: whether a sequencer may order the messages instead of the token.
     - `silence_s`: how long a node may be unreachable before it is declared failed.
     - `silence_source`: whether that timeout comes from totem.silence, totem.token or a built-in default.
+    - `written`: the settings as written, without defaults.
     """
     return TotemParameters(
         token_timeout_s=values["token"] / 1000,
@@ -176,4 +178,6 @@ def parameters(
         direct_token=direct_token,
         silence_s=silence_s,
         silence_source=silence_source,
+        limits_window=bool(_given(written or {}, "window_size")),
+        limits_messages=bool(_given(written or {}, "max_messages")),
     )

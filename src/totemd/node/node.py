@@ -25,7 +25,7 @@ from math import inf
 from typing import TYPE_CHECKING, Final
 
 from totemd import __version__
-from totemd.config.model import Configuration, KnetSettings, TotemParameters
+from totemd.config.model import Configuration, KnetSettings, TotemParameters, TransportKind
 from totemd.config.nodes import address_advice
 from totemd.errors import BadPacket
 from totemd.groups.api import QueueLevel
@@ -241,6 +241,7 @@ class Node:
         self.ring: Ring = Ring(self.nodeid, parameters, stored_ring_seq, upcalls, random, context.emit, ring_seq_margin)
         self.ring.records.declare(capabilities.SYNC_AT_ONCE)
         self.ring.records.provide(capabilities.VERSION, __version__.encode)
+        self.ring.core.traffic.has_multicast = context.configuration.transport.kind is TransportKind.UDP
         self.groups: Groups = Groups(self.ring, self, self.ring.payload_size)
         upcalls.connect(self.groups)
         self.mtu_exclusion = MtuExclusion(context, self.ring, self.gate, self.envelope)

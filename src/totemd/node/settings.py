@@ -124,6 +124,7 @@ class LiveSettings:
             direct_token=before.direct_token,
             silence_s=silence_s,
             silence_source=source,
+            written=raw,
         )
         context.configuration = replace(context.configuration, totem=after)
         self._use_timing(after)

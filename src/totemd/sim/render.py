@@ -50,6 +50,7 @@ from totemd.wire.packets import (
     TokenTaken,
     UnorderedUnicast,
     decode_packet,
+    unbundled,
 )
 from totemd.wire.sequencing import MARK_IDLE, MARK_OBJECTIONS, Progress, Refusal, Submission, marks_of
 
@@ -121,7 +122,7 @@ def packet_line(packet: Packet) -> str:
 def datagram_line(data: bytes) -> str:
     """Format the packet in `data`, or the reason why it is malformed."""
     try:
-        return packet_line(decode_packet(data))
+        return " + ".join(packet_line(decode_packet(packet)) for packet in unbundled(data))
     except BadPacket as error:
         return f"no packet ({error.reason}), {len(data)} bytes"
 

@@ -18,6 +18,7 @@ from totemd.totem.detector.state import Detector
 from totemd.totem.effects import Broadcast, Log, RingEffect, Unicast
 from totemd.totem.membership.state import RING_SEQ_MARGIN, RING_SEQ_MAX, Membership, State
 from totemd.totem.ordering.state import Ordering
+from totemd.totem.ordering.traffic import Traffic
 from totemd.totem.recorder import Recorder
 from totemd.totem.records import MemberRecords
 from totemd.totem.sequencing.state import Sequencing
@@ -33,8 +34,7 @@ FULL_SIZE_MAX: Final = 9000
 """Maximum size in bytes of the packets that test a link for MTU problems."""
 
 _TYPE_OFFSET: Final = 3
-_MCAST: Final = int(PacketType.MCAST)
-_PROGRESS: Final = int(PacketType.PROGRESS)
+_MESSAGE_TYPES: Final = (int(PacketType.MCAST), int(PacketType.BUNDLE), int(PacketType.PROGRESS))
 
 
 def _ignore(_: object) -> None:
@@ -83,6 +83,7 @@ class Core:
         self.records.provide(capabilities.MAX_MESSAGES, lambda: b"%d" % self.parameters.max_messages_packets)
         self.ordering = Ordering()
         self.sequencing = Sequencing()
+        self.traffic = Traffic()
         self.detector = Detector(nodeid, parameters.silence_s)
         self.set_parameters(parameters)
 
@@ -90,6 +91,7 @@ class Core:
         """Apply new timeouts and constants. Running timers keep their deadlines."""
         self.parameters = parameters
         self.records.declare(capabilities.SEQUENCER, supported=parameters.direct_token)
+        self.traffic.set_failure_timeout(parameters.silence_s or parameters.token_timeout_s)
         self.payload_size = parameters.netmtu_bytes - 2 * MCAST_HEADER_SIZE
         self.queue_max = SEND_QUEUE_BYTES // self.payload_size
         heartbeat = (
@@ -156,7 +158,7 @@ class Core:
         """Send a packet to all other nodes. With `to_self`, this node also processes the packet itself."""
         if not self.membership.silent:
             self.emit(Broadcast(data))
-            if self.copies_messages or data[_TYPE_OFFSET] not in (_MCAST, _PROGRESS):
+            if self.copies_messages or data[_TYPE_OFFSET] not in _MESSAGE_TYPES:
                 self.on_broadcast(data)
         if to_self:
             self.loopback.append(data)

@@ -107,6 +107,38 @@ def whole_bodies(payload: bytes, header: bytes) -> list[bytes] | None:
     return bodies if start == size else None
 
 
+def count_pieces(payload: bytes) -> int:
+    """Return the number of pieces that a packet declares; 1 if it is too short for a header."""
+    return payload[6] + 256 * payload[7] if len(payload) >= GROUP_PACKET_HEADER_SIZE else 1
+
+
+def cut_packet(payload: bytes, size: int) -> list[tuple[bytes, bool]]:
+    """Cut a packet of this node into up to three that carry the same messages, the first of at most `size` bytes.
+
+    Return each with whether its last piece continues in the next. A fragment never shares a packet.
+    """
+    packet = decode_group_packet(payload)
+    fragmented, continuation, pieces = packet.fragmented, packet.continuation, packet.pieces
+    used, fitting = GROUP_PACKET_HEADER_SIZE, 0
+    while fitting < len(pieces) and used + PIECE_OVERHEAD + len(pieces[fitting]) <= size:
+        used += PIECE_OVERHEAD + len(pieces[fitting])
+        fitting += 1
+    if fitting:
+        parts = [(0, continuation, pieces[:fitting])]
+        rest, number = pieces[fitting:], 0
+    else:
+        # Receivers only compare the numbers of neighbouring fragments, so a number may repeat.
+        number, room = continuation or 1, size - PART_OVERHEAD
+        parts = [(number, continuation, [pieces[0][:room]])]
+        rest = [pieces[0][room:]]
+        if len(pieces) > 1:
+            parts.append((0, number, rest))
+            rest, number = pieces[1:], 0
+    assert rest, "the packet needs no cutting"
+    parts.append((fragmented, number, rest))
+    return [(encode_group_packet(part[0], part[1], part[2]), part[0] != 0) for part in parts]
+
+
 def continued_as(payload: bytes, continuation: int) -> int:
     """Return the fragment number if packet `payload` simply continues a large message, and 0 otherwise.
 

@@ -55,6 +55,7 @@ class PacketType(IntEnum):
     SUBMISSION = 74
     REFUSAL = 75
     PROGRESS = 76
+    BUNDLE = 77
 
 
 ENCAPSULATED: Final = 1
@@ -490,6 +491,9 @@ def with_retrans_flg(token: bytes, value: int) -> bytes:
 PLAIN_MCAST_HEAD: Final = bytes((0x70, 0xC0, VERSION, PacketType.MCAST, ORDINARY))
 """The bytes with which an ordinary multicast packet starts. Messages encapsulated during recovery start differently."""
 
+_BUNDLE_HEAD: Final = bytes((0x70, 0xC0, VERSION, PacketType.BUNDLE))
+_LENGTH: Final = Struct("<H")
+
 _unpack_mcast_fields: Final = Struct("<5xI4xIIiIQ4xi").unpack_from
 _unpack_clock: Final = Struct("<9xI24xI").unpack_from
 
@@ -536,7 +540,7 @@ def encode_mcast(
 def clock_of(mcast: bytes) -> int:
     """Return the sequencer's clock from an encoded multicast message."""
     halves: tuple[int, int] = _unpack_clock(mcast)
-    return halves[0] | halves[1] << 32
+    return halves[0] | (halves[1] & 0xFFFFFF) << 32
 
 
 def _decode_merge_detect(data: bytes) -> MergeDetect:
@@ -895,6 +899,44 @@ def encode_progress(packet: Progress) -> bytes:
     )
 
 
+def bundled(sender: NodeId, messages: list[bytes], limit: int) -> list[bytes]:
+    """Return datagrams with these mcasts in order. Neighbours that fit into `limit` bytes share a bundle."""
+    datagrams: list[bytes] = []
+    begin = 0
+    while begin < len(messages):
+        end, size = begin + 1, HEADER_SIZE + 2 * _LENGTH.size + len(messages[begin])
+        while end < len(messages) and size + _LENGTH.size + len(messages[end]) <= limit:
+            size += _LENGTH.size + len(messages[end])
+            end += 1
+        if end == begin + 1:
+            datagrams.append(messages[begin])
+        else:
+            head = _HEADER.pack(MAGIC, VERSION, PacketType.BUNDLE, 0, sender, 0) + _LENGTH.pack(end - begin)
+            datagrams.append(head + b"".join([_LENGTH.pack(len(each)) + each for each in messages[begin:end]]))
+        begin = end
+    return datagrams
+
+
+def unbundled(data: bytes) -> list[bytes]:
+    """Return the mcasts in a bundle. Anything else, also a malformed bundle, is returned as it is."""
+    if not data.startswith(_BUNDLE_HEAD):
+        return [data]
+    messages: list[bytes] = []
+    at = HEADER_SIZE + _LENGTH.size
+    while at + _LENGTH.size < len(data):
+        begin = at + _LENGTH.size
+        at = begin + data[at] + 256 * data[at + 1]
+        messages.append(data[begin:at])
+        if not messages[-1].startswith(PLAIN_MCAST_HEAD):
+            return [data]
+    is_whole = bool(messages) and at == len(data) and len(messages) == data[HEADER_SIZE] + 256 * data[HEADER_SIZE + 1]
+    return messages if is_whole else [data]
+
+
+def _decode_bundle(data: bytes) -> Packet:
+    raise BadPacket("malformed bundle", f"{len(data)} bytes that do not divide into messages")
+
+
 _DECODERS: Final[dict[int, Callable[[bytes], Packet]]] = {
     PacketType.ORF_TOKEN: _decode_token,
     PacketType.MCAST: _decode_mcast,
@@ -915,6 +957,7 @@ _DECODERS: Final[dict[int, Callable[[bytes], Packet]]] = {
     PacketType.SUBMISSION: sequencing.decode_submission,
     PacketType.REFUSAL: sequencing.decode_refusal,
     PacketType.PROGRESS: sequencing.decode_progress,
+    PacketType.BUNDLE: _decode_bundle,
 }
 
 

@@ -19,6 +19,13 @@ SAFE: Final = 1
 BACKLOG: Final = 2
 ASKS: Final = 1
 
+# The flags in the top bits of the sequencer's clock in an mcast: who shall acknowledge the message.
+ASKS_WITNESSES: Final = 0x20
+ASKS_ALL: Final = 0x40
+ASKS_OFFSET: Final = 40
+"""The byte of an mcast that has these flags."""
+ASKS_SHIFT: Final = 56
+
 # The token's target_nodeid: a magic number, a countdown of rotations since a member objected to a sequencer, and
 # whether a sequencer orders.
 TOKEN_MARK: Final = 0x0D12EC80

@@ -14,6 +14,7 @@ RANKS = {
     PacketType.HOLD_CANCEL: 0,
     PacketType.TOKEN_TAKEN: 0,
     PacketType.GAP: 0,
+    PacketType.BUNDLE: 0,
     PacketType.ALIVE: 0,
     PacketType.BEAT: 0,
     PacketType.HEARTBEAT: 0,

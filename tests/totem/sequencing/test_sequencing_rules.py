@@ -10,7 +10,8 @@ from totemd.ids import RingId
 from totemd.totem.core import State
 from totemd.totem.ordering import gaps
 from totemd.totem.ordering.flow import BURST_PACKETS
-from totemd.totem.sequencing.progress import WINDOW_BYTES, WINDOW_PACKETS
+from totemd.totem.ordering.traffic import INITIAL_BYTES
+from totemd.totem.sequencing.pacing import WINDOW_PACKETS
 from totemd.totem.sequencing.sequencer import DOMINANT_SCORE
 from totemd.totem.sequencing.state import PENDING_MAX
 from totemd.totem.sequencing.submitting import REFUSALS_MAX
@@ -232,22 +233,23 @@ def test_a_safe_message_needs_no_token(ring):
 
 
 def test_a_silent_member_closes_the_window(ring):
+    # This opens the congestion window.
+    ring.send(1, WINDOW_PACKETS, size=1000)
+    assert ring.run(0.1, ring.all_delivered)
     ring.lose((Progress, OrfToken), source=3)
     ring.send(1, WINDOW_PACKETS + BURST_PACKETS)
     ring.run(4 * HOP_S)
-    assert WINDOW_PACKETS // 2 < len(ring.delivered(1)) <= WINDOW_PACKETS
+    assert WINDOW_PACKETS // 2 < len(ring.delivered(1)) - WINDOW_PACKETS <= WINDOW_PACKETS
     ring.lose()
     assert ring.run(REPAIR_S, ring.all_delivered)
 
 
-def test_large_packets_close_the_window_sooner(ring):
-    size = 60_000
-    ring.configure(1, netmtu_bytes=size + 100)
+@pytest.mark.parametrize("size", [200, 700, 1400])
+def test_large_packets_close_the_window_sooner(ring, size):
     ring.lose((Progress, OrfToken), source=3)
-    for _ in range(2 * WINDOW_BYTES // size):
-        ring.send(1, size=size)
-        ring.run(HOP_S / 10)
-    assert len(ring.delivered(1)) == WINDOW_BYTES // size + 1
+    ring.send(1, WINDOW_PACKETS, size=size)
+    ring.run(4 * HOP_S)
+    assert INITIAL_BYTES - size - 45 < sum(len(message.raw) for message in ring.seen(Mcast)) <= INITIAL_BYTES
 
 
 def lose_one_message(ring):

@@ -19,7 +19,7 @@ from collections.abc import Callable
 from typing import Final
 
 from totemd.node.links.envelope import Datagram
-from totemd.wire.packets import PacketType
+from totemd.wire.packets import PacketType, unbundled
 from totemd.wire.routes import MARKED_TYPES
 
 _TYPE_OFFSET: Final = 3
@@ -28,7 +28,8 @@ _SEQ_END: Final = 17
 """Byte offset at which the `seq` field ends in an encoded token (protocol/, chapter "Packets")."""
 
 _MCAST: Final = int(PacketType.MCAST)
-_NUMEROUS: Final = MARKED_TYPES | {PacketType.MCAST, PacketType.SUBMISSION, PacketType.PROGRESS}
+_BUNDLE: Final = int(PacketType.BUNDLE)
+_NUMEROUS: Final = MARKED_TYPES | {PacketType.MCAST, PacketType.BUNDLE, PacketType.SUBMISSION, PacketType.PROGRESS}
 
 _RANKS: Final[dict[int, int]] = {
     PacketType.ORF_TOKEN: 2,
@@ -40,17 +41,19 @@ _RANKS: Final[dict[int, int]] = {
 
 
 def arrange(datagrams: list[Datagram]) -> list[Datagram]:
-    """Sort received datagrams by packet type, into the order in which they must be handled.
+    """Sort received datagrams by packet type, into the order in which they must be handled, and open bundles.
 
     The order is: messages, progress reports and submissions, ORF tokens, joins, commit tokens. The sort is stable.
     """
-    if len(datagrams) == 1:
-        return datagrams
+    is_mixed = has_bundles = False
     for datagram in datagrams:
         data = datagram[0]
         if len(data) > _TYPE_OFFSET and data[_TYPE_OFFSET] != _MCAST:
-            return sorted(datagrams, key=_rank)
-    return datagrams
+            has_bundles = has_bundles or data[_TYPE_OFFSET] == _BUNDLE
+            is_mixed = is_mixed or data[_TYPE_OFFSET] != _BUNDLE
+    if has_bundles:
+        datagrams = [(message, source) for data, source in datagrams for message in unbundled(data)]
+    return sorted(datagrams, key=_rank) if is_mixed and len(datagrams) > 1 else datagrams
 
 
 def is_copy(datagram: Datagram) -> bool:

@@ -107,7 +107,7 @@ class UnicastFallback:
     def _broadcast(self, packet: bytes) -> None:
         """Send the copies of a packet that was just multicast."""
         core, kind = self._core, packet[_TYPE]
-        if kind in (PacketType.MCAST, PacketType.PROGRESS):
+        if kind in (PacketType.MCAST, PacketType.BUNDLE, PacketType.PROGRESS):
             for nodeid in self._everything_to:
                 if nodeid in core.membership.new_memb:
                     core.unicast(nodeid, packet)

@@ -8,7 +8,7 @@ from typing import Final
 from totemd.sim.schedules.faults import Faults
 from totemd.sim.schedules.generator import parts_text
 from totemd.sim.schedules.schedule import Action, Schedule
-from totemd.totem.sequencing.submitting import PENDING_BYTES_MAX
+from totemd.totem.sequencing.state import BACKLOG_BYTES
 
 SHARE: Final = 0.35
 """The fraction of the eligible schedules that end with this fault."""
@@ -36,7 +36,7 @@ def _actions(schedule: Schedule, faults: Faults, token_s: float, random: Random)
     others = [nodeid for nodeid in nodes if nodeid != sequencer]
     if sequencer != 1:
         # Its backlog gets it appointed.
-        yield Action(at_s, "send", sequencer, ("1", str(PENDING_BYTES_MAX), "0"))
+        yield Action(at_s, "send", sequencer, ("1", str(2 * BACKLOG_BYTES), "0"))
         at_s += random.uniform(1, 12) * hop_s
     # Its paths fail one by one, so that the members know different parts of the order.
     for _ in range(random.randint(6, 16)):

@@ -35,6 +35,7 @@ def enter_recovery(core: Core, token: CommitToken) -> None:
     core.stats.recovery_entered += 1
     membership.change_state(State.RECOVERY)
     core.ordering.begin_recovery(core.now)
+    core.traffic.begin_ring(len(token.members))
     recovery.queue.clear()
     recovery.resent.clear()
     recovery.submissions = deque([encode_submission(each.submission) for each in core.sequencing.term.pending])

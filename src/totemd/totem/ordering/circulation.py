@@ -70,7 +70,8 @@ def _retransmit_backoff_s(core: Core) -> float:
 
 def _rotation_timeout_s(core: Core) -> float:
     """Return the timeout for one token rotation (lap). When it expires, the representative resends the token."""
-    return min(LAP_TIMEOUT_FACTOR * core.ordering.lap_s, core.parameters.token_retransmit_timeout_s)
+    lap_s = max(core.ordering.lap_s, core.traffic.window.queueing_s(core.now))
+    return min(LAP_TIMEOUT_FACTOR * lap_s, core.parameters.token_retransmit_timeout_s)
 
 
 def begin_lap(core: Core) -> None:

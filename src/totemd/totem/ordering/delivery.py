@@ -12,7 +12,7 @@ _LEFT: Final = State.LEFT
 def deliver(core: Core) -> None:
     """Deliver all messages that are next in the total order.
 
-    A SAFE message, and everything after it, waits until every member is known to have it.
+    A SAFE message, and everything after it, waits until every member is known to have it. So does a withheld one.
     """
     ordering = core.ordering
     items = ordering.window.items
@@ -20,7 +20,8 @@ def deliver(core: Core) -> None:
         message = items.get(ordering.high_delivered + 1)
         if message is None:
             return
-        if message.guarantee == GUARANTEE_SAFE and ordering.high_delivered >= ordering.safe_up_to:
+        must_wait = message.guarantee == GUARANTEE_SAFE or message.seq >= ordering.withheld_from
+        if must_wait and ordering.high_delivered >= ordering.safe_up_to:
             return
         ordering.high_delivered += 1
         if message.guarantee == GUARANTEE_APPOINTMENT:

@@ -7,38 +7,18 @@ from totemd.config.model import TotemParameters
 BURST_PACKETS: Final = 44
 """Number of packets sent in one burst: as many Ethernet-sized packets as one system call can send."""
 
-# Members support it if they support the sequencer. WIDE_WINDOW_BYTES reduces the window if packets are large.
 WIDE_WINDOW_PACKETS: Final = 4 * BURST_PACKETS
-"""The size of totemd's enlarged flow control window, in packets per token rotation.
-
-It replaces a smaller totem.window_size if all members support the enlarged window.
-"""
-
-WIDE_WINDOW_BYTES: Final = 1 << 19
-"""totemd enlarges the flow control window beyond totem.window_size only up to this many bytes per token rotation.
-
-The value is half the size of a node's receive buffer.
-"""
+"""Replaces the default of totem.window_size if all members support the sequencer."""
 
 
 def visit_packets(parameters: TotemParameters, *, wide: bool) -> int:
-    """Return how many packets a node may send each time it has the token. This is normally totem.max_messages.
-
-    `wide` means that all members support totemd's higher flow control limits. The result is then the larger of
-    totem.max_messages and BURST_PACKETS, the number that fits into one system call (protocol rule [SEQ-22]).
-    """
-    return max(parameters.max_messages_packets, BURST_PACKETS) if wide else parameters.max_messages_packets
+    """Return how many packets a node may send at once. `wide` means that all members support the sequencer."""
+    return BURST_PACKETS if wide and not parameters.limits_messages else parameters.max_messages_packets
 
 
 def window_packets(parameters: TotemParameters, *, wide: bool) -> int:
-    """Return the flow control window: how many packets all nodes together may send per token rotation.
-
-    `wide` means that all members support totemd's higher limits, so the result may exceed totem.window_size.
-    """
-    if not wide:
-        return parameters.window_size_packets
-    fitting = WIDE_WINDOW_BYTES // parameters.netmtu_bytes
-    return max(parameters.window_size_packets, min(WIDE_WINDOW_PACKETS, fitting))
+    """Return how many packets all nodes together may send per token rotation. The congestion window limits bytes."""
+    return WIDE_WINDOW_PACKETS if wide and not parameters.limits_window else parameters.window_size_packets
 
 
 def allowance(

@@ -3,6 +3,7 @@
 This takes one round trip, whereas requests in the token take several rotations and wake all members.
 """
 
+from math import inf
 from typing import Final
 
 from totemd.ids import NodeId
@@ -18,8 +19,8 @@ PACKETS_MAX: Final = BURST_PACKETS
 def ask(core: Core, witness: NodeId, up_to: int) -> None:
     """Request the messages after `high` and through `up_to`, which a packet of `witness` has revealed."""
     first = core.ordering.high + 1
-    if 0 <= up_to - first < PACKETS_MAX and core.sequencing.capable and core.membership.state is State.OPERATIONAL:
-        _request(core, witness, first, up_to)
+    if first <= up_to and core.sequencing.capable and core.membership.state is State.OPERATIONAL:
+        _request(core, witness, first, min(up_to, first + PACKETS_MAX - 1))
 
 
 def ask_again(core: Core) -> int:
@@ -44,11 +45,38 @@ def _request(core: Core, witness: NodeId, first: int, last: int) -> None:
 
 
 def handle_gap(core: Core, gap: Gap) -> None:
-    """Answer a member's unicast retransmit request with those of the requested messages that this node has."""
+    """Answer a member's unicast retransmit request with those of the requested messages that this node has.
+
+    In each round, all answers together stay within the congestion window, but every member gets one message.
+    """
     membership = core.membership
     if gap.ring != membership.ring or membership.state is not State.OPERATIONAL or gap.sender not in membership.memb:
         return
     core.sequencing.note_loss()
-    for _, message in core.ordering.window.held(gap.first - 1, gap.first - 1 + min(gap.count, PACKETS_MAX)):
+    ordering, traffic, now = core.ordering, core.traffic, core.now
+    round_s = core.sequencing.round_trip.seconds + traffic.window.queueing_s(now)
+    if now >= traffic.repair_round_ends_at:
+        traffic.repair_round_ends_at, traffic.repaired_bytes, traffic.lost_bytes = now + round_s, 0, {}
+        traffic.repaired_at = {key: at for key, at in traffic.repaired_at.items() if now < at + round_s}
+    # An earlier copy may still wait in a queue.
+    wanted = [
+        message
+        for seq, message in ordering.window.held(gap.first - 1, gap.first - 1 + min(gap.count, PACKETS_MAX))
+        if now >= traffic.repaired_at.get((gap.sender, seq), -inf) + round_s
+    ]
+    if not wanted:
+        return
+    is_first = gap.sender not in traffic.lost_bytes
+    lost_bytes = traffic.lost_bytes.get(gap.sender, 0) + sum([len(message.raw) for message in wanted])
+    traffic.lost_bytes[gap.sender] = lost_bytes
+    if traffic.window.is_overflow(lost_bytes):
+        traffic.window.note_overflow(max(ordering.safe_up_to, ordering.last_aru), ordering.high)
+        traffic.overflowed_packets = min(PACKETS_MAX, traffic.overflowed_packets + len(wanted))
+    for message in wanted:
+        if not is_first and traffic.repaired_bytes + len(message.raw) > traffic.window.size_bytes:
+            return
+        is_first = False
+        traffic.repaired_bytes += len(message.raw)
+        traffic.repaired_at[gap.sender, message.seq] = now
         core.stats.mcast_retx += 1
         core.unicast(gap.sender, message.raw)

@@ -1,8 +1,11 @@
 """Multicasting packets from the send queue (protocol/, chapter "Ordering", [ORD-11])."""
 
 from totemd.ids import NodeId
+from totemd.limits import MCAST_HEADER_SIZE
 from totemd.totem.core import Core
 from totemd.totem.membership.recovery import next_to_recover
+from totemd.totem.ordering import rotation
+from totemd.totem.ordering.traffic import payload_limit
 from totemd.totem.ordering.window import Window
 from totemd.wire.packets import (
     ENCAPSULATED,
@@ -23,18 +26,24 @@ def send_queued(core: Core, window: Window, seq: int, allowed: int, *, operation
     ordering = core.ordering
     sent = 0
     queue = ordering.current_queue()
+    limit = payload_limit(core.traffic.window.size_bytes)
+    if operational and queue:
+        rotation.plan_turn(core)
     while sent < allowed:
         if operational:
             if not queue:
+                break
+            if not rotation.take_room(core, MCAST_HEADER_SIZE + ordering.next_size(limit)):
                 break
             outgoing = queue.popleft()
             payload, safe, _ = outgoing
             ordering.note_ordered(outgoing)
             kind, guarantee = ORDINARY, GUARANTEE_SAFE if safe else GUARANTEE_AGREED
         else:
-            old = next_to_recover(core)
+            old = next_to_recover(core) if core.traffic.room_bytes > 0 else None
             if old is None:
                 break
+            rotation.use_room(core, MCAST_HEADER_SIZE + len(old))
             payload, kind, guarantee = old, ENCAPSULATED, GUARANTEE_AGREED
         seq += 1
         number = ordering.take_number()
@@ -49,12 +58,14 @@ def send_queued(core: Core, window: Window, seq: int, allowed: int, *, operation
     return seq, sent
 
 
-def send_next(core: Core, sender: NodeId, this_seqno: int, guarantee: int, payload: bytes, clock_us: int) -> None:
-    """Multicast a packet of `sender` with the number after `aru`. This node must have the right to order."""
+def number_next(core: Core, sender: NodeId, this_seqno: int, guarantee: int, payload: bytes, clock_us: int) -> bytes:
+    """Give a packet of `sender` the number after `aru`, and return it for multicasting. This node must have the right
+    to order.
+    """
     ordering, ring = core.ordering, core.membership.ring
     seq = ordering.aru + 1
     data = encode_mcast(sender, ORDINARY, seq, this_seqno, ring, guarantee, payload, clock_us)
     ordering.window.add(seq, Mcast(sender, ORDINARY, sender, seq, this_seqno, ring, guarantee, data))
     ordering.aru = ordering.window.contiguous_from(ordering.aru)
     ordering.high = max(ordering.high, seq)
-    core.broadcast(data, to_self=False)
+    return data

@@ -5,8 +5,10 @@ from math import inf
 from typing import Final, TypeAlias
 
 from totemd.ids import NodeId
-from totemd.limits import SEQUENCE_WINDOW
+from totemd.limits import MCAST_HEADER_SIZE, SEQUENCE_WINDOW
+from totemd.totem.ordering.congestion import PACKET_BYTES
 from totemd.totem.ordering.window import Window
+from totemd.wire.groups import cut_packet
 
 LAP_ANSWER_S: Final = 0.025
 """Minimum time that the representative waits for the token to return before retransmitting it (protocol rule
@@ -16,6 +18,7 @@ LAP_TIMEOUT_FACTOR: Final = 2
 """Multiple of the expected rotation time that the representative waits before it retransmits the token."""
 
 UNSET_TOKEN_SEQ: Final = 0xFFFFFFFF
+NOTHING_WITHHELD: Final = 1 << 32
 
 Outgoing: TypeAlias = tuple[bytes, bool, bool]
 """A packet in the send queue, as (payload, safe, more).
@@ -39,6 +42,8 @@ class Ordering:
         self.high_delivered = 0
         self.last_aru = 0
         self.safe_up_to = 0
+        self.withheld_from = NOTHING_WITHHELD
+        """This node's first message that must be confirmed before its delivery (`sequencing.pacing`)."""
         # The last installed ring, while another one is being formed
         self.old_aru = 0
         self.old_high = 0
@@ -136,6 +141,29 @@ class Ordering:
         """
         return self.transitional_queue if self.waiting_trans_ack else self.queue
 
+    def queued_bytes(self, limit: int) -> int:
+        """Return the size of the queued packets as messages. Counting stops beyond `limit`."""
+        size_bytes = 0
+        for outgoing in self.current_queue():
+            size_bytes += MCAST_HEADER_SIZE + len(outgoing[0])
+            if size_bytes > limit:
+                break
+        return size_bytes
+
+    def next_size(self, limit: int) -> int:
+        """Return the size of the next packet. One that takes several Ethernet frames is first cut to `limit`."""
+        size_bytes = len(self.current_queue()[0][0])
+        return self.cut_next(limit) if size_bytes > limit and size_bytes > PACKET_BYTES else size_bytes
+
+    def cut_next(self, limit: int) -> int:
+        """Cut the next packet to at most `limit` bytes, and return its size."""
+        queue = self.current_queue()
+        if len(queue[0][0]) > limit:
+            payload, safe, _ = queue.popleft()
+            for part, goes_on in reversed(cut_packet(payload, limit)):
+                queue.appendleft((part, safe, goes_on))
+        return len(queue[0][0])
+
     def take_packet(self) -> Outgoing:
         return self.current_queue().popleft()
 
@@ -158,6 +186,10 @@ class Ordering:
     def note_sent(self, seq: int) -> None:
         """Record that sequence numbers up to `seq` have been assigned."""
         self.high = max(self.high, seq)
+
+    def withhold(self, seq: int) -> None:
+        """Deliver the messages from `seq` on only when all members have them."""
+        self.withheld_from = seq
 
     def release_stable(self) -> None:
         """Discard the delivered messages that all members have."""
@@ -210,6 +242,7 @@ class Ordering:
         self.window, self.recovery_window = self.recovery_window, Window()
         self.window.release(last_recovered)
         self.high_delivered = last_recovered
+        self.withheld_from = NOTHING_WITHHELD
         self.last_aru = self.safe_up_to = self.old_safe_up_to = 0
         self._forget_requests()
 

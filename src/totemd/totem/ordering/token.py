@@ -14,7 +14,7 @@ from totemd.totem.detector import verdicts
 from totemd.totem.membership.gather import enter_gather, fail_to_receive, settle
 from totemd.totem.membership.install import install_ring
 from totemd.totem.membership.recovery import count_rotations
-from totemd.totem.ordering import delivery, gaps, hold
+from totemd.totem.ordering import delivery, gaps, hold, rotation
 from totemd.totem.ordering.circulation import handle_copy
 from totemd.totem.ordering.flow import allowance, visit_packets, window_packets
 from totemd.totem.ordering.sending import send_queued
@@ -67,8 +67,10 @@ def handle_token(core: Core, token: OrfToken) -> None:
         # Senders keep seq within one window of the messages that all members have, and never decrease it.
         core.stats.implausible_tokens += 1
         return
+    # A token that has rested beside a sequencer must go round once, to show that no member has been cut off.
+    has_rested = core.sequencing.token_is_idle
     seq = terms.token_arrived(core, token) if operational else token.seq
-    may_send = not operational or not core.sequencing.is_active
+    may_send = not operational or not (core.sequencing.is_active or has_rested)
     note_idleness(core, seq)
     retrans_flg = note_rotation(core, token.retrans_flg, token.aru, token.seq)
     if not operational and core.now - ordering.progress_at > 2 * core.parameters.token_timeout_s:
@@ -86,6 +88,7 @@ def handle_token(core: Core, token: OrfToken) -> None:
     ordering.cbl = queued if may_send else 0
     ordering.calm_visits = ordering.calm_visits + 1 if ordering.seq_unchanged and not token.rtr_list else 0
     fcc = _mcasts_of_last_rotation(core, token)
+    rotation.token_arrived(core, window, token, seq, fcc)
     allowed = share(core, token.backlog, fcc) if ordering.cbl or token.rtr_list else 0
     rtr_list: list[tuple[RingId, int]] = []
     served = sent = 0
@@ -113,6 +116,7 @@ def handle_token(core: Core, token: OrfToken) -> None:
         target, seq = terms.token_leaves(core, token, seq, token.backlog - ordering.pbl)
         progress.set_timers(core)
 
+    served += rotation.token_leaves(core)
     fcc = (fcc + served + sent - ordering.trc) & MASK
     backlog = (token.backlog + ordering.cbl - ordering.pbl) & MASK
     ordering.trc = served + sent
@@ -248,11 +252,11 @@ def _serve_retransmits(
         if ring != core.membership.ring or not window.released < seq <= token.seq:
             continue
         message = window.get(seq) if served < allowed else None
-        if message is None:
+        if message is None or not rotation.take_room(core, len(message.raw)):
             remaining.append((ring, seq))
         else:
             core.stats.mcast_retx += 1
-            core.broadcast(message.raw, to_self=False)
+            rotation.retransmit(core, message.raw, token.aru_addr)
             ordering.resent.add(seq)
             served += 1
             if seq in before:

@@ -6,6 +6,7 @@ of the total order that one sequencer numbers. See protocol/, chapter "The seque
     terms       who may assign sequence numbers: the token's holder, or which sequencer
     submitting  a member sends its packets to the sequencer
     sequencer   the sequencer orders them
+    pacing      when it may multicast, and deliver its own
     progress    acknowledgements and the repair of lost messages
     fallback    a member asks for plain Totem
     events      the entry points

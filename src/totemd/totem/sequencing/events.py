@@ -3,7 +3,7 @@
 from totemd.totem.core import Core, State
 from totemd.totem.ordering import hold
 from totemd.totem.ordering.delivery import deliver
-from totemd.totem.sequencing import fallback, progress, sequencer, submitting, terms
+from totemd.totem.sequencing import fallback, pacing, progress, sequencer, submitting, terms
 from totemd.wire.packets import Mcast, clock_of
 from totemd.wire.sequencing import Progress, Refusal, Submission
 
@@ -53,7 +53,7 @@ def handle_packet(core: Core, packet: Submission | Refusal | Progress) -> None:
 
 def handle_timer(core: Core) -> None:
     state, now = core.sequencing, core.now
-    if state.wanted or state.term.collect_deadline <= now:
+    if state.wanted or state.term.collect_deadline <= now or state.term.resume_deadline <= now:
         run(core)
     if state.submission_retry.deadline <= now:
         submitting.retry(core)
@@ -70,16 +70,19 @@ def run(core: Core) -> None:
     state, ordering, upper = core.sequencing, core.ordering, core.upper
     orders = state.term.sequencer == core.me
     if orders:
-        sequencer.accept_arrived(core)
         progress.collect(core)
+    pacing.take_acknowledgements(core)
     ordering.release_stable()
-    may_send = sequencer.has_room(core) if orders else state.term.sequencer != 0 and submitting.has_room(core)
+    if orders:
+        # An overdue answer may just have arrived.
+        progress.set_timers(core)
+    may_send = sequencer.begin_burst(core) if orders else state.term.sequencer != 0 and submitting.has_room(core)
     is_awaited = may_send and upper.waits_for_token()
     if is_awaited:
         upper.token_received()
     state.wanted = False
     sent = 0
-    if orders:
+    if orders and may_send:
         sent = sequencer.order(core)
         if sent:
             hold.note_traffic(core)
@@ -90,12 +93,12 @@ def run(core: Core) -> None:
         hold.cancel_hold(core)
     if state.term.sequencer not in (0, core.me):
         progress.acknowledge(core)
-    was_full = orders and progress.is_window_full(core)
+    was_full = orders and pacing.is_buffer_full(core)
     deliver(core)
     if core.membership.state is not State.OPERATIONAL:
         return
     ordering.release_stable()
-    state.wanted = state.wanted or (was_full and not progress.is_window_full(core))
+    state.wanted = state.wanted or (was_full and not pacing.is_buffer_full(core))
     progress.set_timers(core)
     if sent or is_awaited:
         upper.token_sent()

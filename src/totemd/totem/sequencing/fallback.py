@@ -49,5 +49,6 @@ def give_up(core: Core) -> None:
         state.objection_s = min(2 * state.objection_s, OBJECTION_MAX_S) if is_relapse else OBJECTION_MIN_S
         state.objects_until = core.now + state.objection_s
         core.stats.sequencer_timeouts += 1
+        core.traffic.window.note_timeout()
         core.on_unanswered(state.term.sequencer)
     object_once(core)

@@ -11,22 +11,16 @@ from totemd.ids import NodeId
 from totemd.limits import SEQUENCE_WINDOW
 from totemd.totem.core import Core
 from totemd.totem.ordering import delivery, gaps
-from totemd.totem.sequencing import fallback
+from totemd.totem.sequencing import fallback, pacing
 from totemd.totem.sequencing.state import CLEAN_DELIVERIES, SPACING_MAX
 from totemd.wire.packets import encode_progress
 from totemd.wire.sequencing import Progress
 
-# The limits on messages that not all members are known to have, so that no receive buffer overflows.
-WINDOW_PACKETS: Final = 512
-WINDOW_BYTES: Final = 1 << 20
-ACKS_PER_WINDOW: Final = 4
+# Members free their copies of stable messages when they are told, which is at least this often.
+ANNOUNCE_PACKETS: Final = 128
+ANNOUNCE_BYTES: Final = 1 << 18
 
 TAIL_REPEAT_ROUND_TRIPS: Final = 8
-
-
-def is_window_full(core: Core) -> bool:
-    window = core.ordering.window
-    return core.ordering.aru - window.released >= WINDOW_PACKETS or window.held_bytes >= WINDOW_BYTES
 
 
 def _encoded(core: Core, *, asks: bool = False) -> bytes:
@@ -52,15 +46,10 @@ def handle_progress(core: Core, packet: Progress) -> None:
 
 
 def acknowledge(core: Core) -> None:
-    """Report to the sequencer if it waits for that: for a SAFE message, or because its window is filling."""
+    """Report to the sequencer if it waits for that: for a SAFE message, or for one that asks."""
     state, ordering = core.sequencing, core.ordering
-    window, known = ordering.window, max(state.acknowledged, ordering.safe_up_to)
-    if ordering.aru > known and (
-        state.safe_high > known
-        or ordering.aru - known >= WINDOW_PACKETS // ACKS_PER_WINDOW
-        or min(window.held_bytes, window.added_bytes - state.acknowledged_bytes) >= WINDOW_BYTES // ACKS_PER_WINDOW
-    ):
-        state.acknowledged, state.acknowledged_bytes = ordering.aru, window.added_bytes
+    if state.asked_high > state.acknowledged or state.safe_high > max(state.acknowledged, ordering.safe_up_to):
+        state.acknowledged = ordering.aru
         report(core, state.term.sequencer)
 
 
@@ -73,29 +62,51 @@ def collect(core: Core) -> None:
             stable = min(stable, state.arus.get(nodeid, 0))
             if stable <= ordering.safe_up_to:
                 break
-    is_acknowledged = stable > ordering.safe_up_to
     delivery.note_stable(core, stable)
-    is_awaited = state.announced < min(state.safe_high, ordering.safe_up_to)
-    if (is_acknowledged or is_awaited) and len(core.membership.memb) > 1:
+    if len(core.membership.memb) == 1:
+        return
+    if state.announced < min(state.safe_high, ordering.safe_up_to):
         _announce(core)
-        if is_awaited:
-            guard_tail(core, is_urgent=False)
+        guard_tail(core, is_urgent=False)
+    elif ordering.safe_up_to - state.announced >= ANNOUNCE_PACKETS or ordering.window.added_bytes >= state.announce_at:
+        _announce(core)
 
 
 def _announce(core: Core) -> None:
     core.sequencing.announced = core.ordering.safe_up_to
+    core.sequencing.announce_at = core.ordering.window.added_bytes + ANNOUNCE_BYTES
     core.broadcast(_encoded(core), to_self=False)
 
 
+def _needed_by_all(core: Core) -> int:
+    """Return the oldest message for whose stability this node waits as a sequencer; 0 for none."""
+    state, stable = core.sequencing, core.ordering.safe_up_to
+    if state.term.sequencer != core.me:
+        return 0
+    if state.safe_high > stable or pacing.is_buffer_full(core):
+        return stable + 1
+    return state.flight.questions[0].seq if state.flight.questions else 0
+
+
+def _needed_by_majority(core: Core) -> int:
+    """Return the oldest message for whose confirmation this node waits; 0 for none."""
+    flight = core.sequencing.flight
+    if flight.unconfirmed:
+        return flight.unconfirmed[0][0]
+    return flight.own[0][0] if flight.own else 0
+
+
 def retry_stability(core: Core) -> None:
-    """On the sequencer, ask the members whose acknowledgements are overdue."""
+    """Ask the members whose acknowledgements are overdue. From the second time on, any member may replace a witness."""
     state = core.sequencing
     if not state.stability_retry.back_off(core.now):
         fallback.give_up(core)
-    else:
-        for nodeid in core.membership.memb:
-            if nodeid != core.me and state.arus.get(nodeid, 0) <= core.ordering.safe_up_to:
-                core.unicast(nodeid, _encoded(core, asks=True))
+        return
+    by_all, by_majority = _needed_by_all(core), _needed_by_majority(core)
+    for nodeid in core.membership.memb:
+        may_confirm = state.stability_retry.expiries > 1 or pacing.is_witness(core, nodeid, core.me)
+        if nodeid != core.me and state.arus.get(nodeid, 0) < max(by_all, by_majority if may_confirm else 0):
+            core.unicast(nodeid, _encoded(core, asks=True))
 
 
 def set_timers(core: Core) -> None:
@@ -108,9 +119,13 @@ def set_timers(core: Core) -> None:
     else:
         state.requested = 0
         state.gap_retry.stop()
-    sequencer = state.term.sequencer
-    if sequencer and (state.safe_high > ordering.safe_up_to or (sequencer == core.me and is_window_full(core))):
-        state.stability_retry.expect(ordering.safe_up_to, core.now, repeats=sequencer == core.me)
+    if not state.is_active:
+        state.stability_retry.stop()
+    elif _needed_by_all(core) or _needed_by_majority(core):
+        awaited = ordering.safe_up_to + state.flight.confirmed
+        state.stability_retry.expect(awaited, core.now, usual_s=state.flight.usual_s)
+    elif state.term.sequencer and state.safe_high > ordering.safe_up_to:
+        state.stability_retry.expect(ordering.safe_up_to, core.now, repeats=False)
     else:
         state.stability_retry.stop()
 

@@ -5,15 +5,17 @@ from math import inf
 from typing import Final
 
 from totemd.ids import NodeId
+from totemd.limits import MCAST_HEADER_SIZE
 from totemd.totem.core import Core
 from totemd.totem.ordering import hold
-from totemd.totem.ordering.flow import BURST_PACKETS
-from totemd.totem.ordering.sending import send_next
-from totemd.totem.sequencing import fallback, progress, terms
-from totemd.totem.sequencing.state import PENDING_MAX, RANK_BITS, Term
+from totemd.totem.ordering.flow import visit_packets
+from totemd.totem.ordering.sending import number_next
+from totemd.totem.ordering.traffic import payload_limit
+from totemd.totem.sequencing import fallback, pacing, progress, terms
+from totemd.totem.sequencing.state import BACKLOG_BYTES, PENDING_MAX, RANK_BITS, Term
 from totemd.totem.sequencing.timers import PATIENCE_S, US_PER_S
-from totemd.wire.packets import GUARANTEE_AGREED, GUARANTEE_SAFE, encode_refusal
-from totemd.wire.sequencing import Refusal, Submission
+from totemd.wire.packets import GUARANTEE_AGREED, GUARANTEE_SAFE, bundled, encode_refusal
+from totemd.wire.sequencing import ASKS_SHIFT, Refusal, Submission
 
 STAMP_AHEAD_MAX_S: Final = 10.0
 """A stamp further ahead would keep the other members' submissions out."""
@@ -111,21 +113,35 @@ def accept_arrived(core: Core) -> None:
         core.unicast(sender, encode_refusal(refusal))
 
 
-def has_room(core: Core) -> bool:
-    """Return whether the sequencer may order another packet."""
-    return not fallback.is_token_overdue(core) and not progress.is_window_full(core)
+def begin_burst(core: Core) -> bool:
+    """Return whether the sequencer may order packets now, and if so accept the submissions that are due.
+
+    Otherwise they wait unaccepted, so that those that arrive meanwhile are sorted in and need no refusal.
+    """
+    term = core.sequencing.term
+    term.collect_deadline = term.resume_deadline = inf
+    pacing.begin_burst(core)
+    is_bulk = len(core.ordering.queue) > 1 or len(term.accepted) > 0
+    if fallback.is_token_overdue(core) or pacing.members_lag(core, is_bulk=is_bulk) or not pacing.fits(core, 0):
+        return False
+    accept_arrived(core)
+    return True
 
 
 def order(core: Core) -> int:
     """Multicast the accepted submissions and one burst of this node's own packets. Return the number of packets."""
     state, ordering = core.sequencing, core.ordering
-    term, first = state.term, ordering.aru
+    term = state.term
     clock_us = term.clock.microseconds(core.now)
+    burst: list[bytes] = []
+    own_follow = bool(ordering.queue) and not ordering.waiting_trans_ack and not _yields_to_token(core)
     previous, is_contended = 0, False
-    while term.accepted and has_room(core):
+    while term.accepted and pacing.fits(core, len(term.accepted[0].payload)):
         submission = term.accepted.popleft()
-        guarantee = GUARANTEE_SAFE if submission.safe else GUARANTEE_AGREED
-        send_next(core, submission.sender, submission.this_seqno, guarantee, submission.payload, clock_us)
+        payload, guarantee = submission.payload, GUARANTEE_SAFE if submission.safe else GUARANTEE_AGREED
+        asks = pacing.note_packet(core, len(payload), ends_burst=not term.accepted and not own_follow, is_own=False)
+        marks = clock_us | asks << ASKS_SHIFT
+        burst.append(number_next(core, submission.sender, submission.this_seqno, guarantee, payload, marks))
         core.stats.mcast_rx += 1
         if submission.sender != previous:
             previous = submission.sender
@@ -133,37 +149,59 @@ def order(core: Core) -> int:
         if submission.has_backlog:
             is_contended = is_contended or term.backlogged not in (0, previous)
             term.backlogged = previous
-    _order_own(core, clock_us)
-    sent = ordering.aru - first
-    if sent:
-        core.stats.direct_mcast_tx += sent
-        terms.follow(core)
-        progress.note_multicast(core, sent)
-        _pass_on(core, is_contended)
-    return sent
+    if own_follow and not term.accepted:
+        _order_own(core, clock_us, burst)
+    if not burst:
+        return 0
+    limit = MCAST_HEADER_SIZE + min(core.payload_size, payload_limit(core.traffic.window.size_bytes))
+    for data in burst if len(burst) == 1 else bundled(core.me, burst, limit):
+        core.broadcast(data, to_self=False)
+    core.stats.direct_mcast_tx += len(burst)
+    terms.follow(core)
+    progress.note_multicast(core, len(burst))
+    _pass_on(core, is_contended)
+    return len(burst)
 
 
-def _order_own(core: Core, clock_us: int) -> None:
-    state, ordering = core.sequencing, core.ordering
-    if not ordering.queue or ordering.waiting_trans_ack:
-        return
-    if len(ordering.queue) >= BURST_PACKETS:
+def _yields_to_token(core: Core) -> bool:
+    """Return whether bulk traffic pauses for the token, which would otherwise wait behind it at every member."""
+    state, ordering, members = core.sequencing, core.ordering, len(core.membership.memb)
+    queueing_s = core.traffic.window.queueing_s(core.now)
+    has_backlog = ordering.queued_bytes(BACKLOG_BYTES) > BACKLOG_BYTES
+    if has_backlog:
         state.term.own_backlog_at = core.now
-        # The token would wait behind a full window of messages at every member.
-        if not ordering.parked and core.now > state.visited_at + (TURN_S if ordering.hurried_laps else core.rest_s):
-            if ordering.hurried_laps:
-                hold.cancel_hold(core)
-            return
-    _score(state.term, core.me)
-    for _ in range(min(len(ordering.queue), BURST_PACKETS)):
-        if not has_room(core):
-            return
+    if ordering.parked or not has_backlog:
+        return False
+    if core.now > state.visited_at + (TURN_S if ordering.hurried_laps else core.rest_s):
+        if ordering.hurried_laps:
+            hold.cancel_hold(core)
+        return True
+    ahead = members - state.rank - 1
+    resume_at = state.visited_at + queueing_s + core.traffic.lap.seconds * ahead / members
+    if core.now < resume_at and queueing_s * ahead > PATIENCE_S:
+        state.term.resume_deadline = resume_at
+        return True
+    return False
+
+
+def _order_own(core: Core, clock_us: int, burst: list[bytes]) -> None:
+    state, ordering = core.sequencing, core.ordering
+    limit, before = payload_limit(core.traffic.window.size_bytes), len(burst)
+    for left in range(visit_packets(core.parameters, wide=True), 0, -1):
+        if not ordering.queue or not pacing.fits(core, ordering.next_size(limit)):
+            break
         outgoing = ordering.take_packet()
         ordering.note_ordered(outgoing)
-        guarantee = GUARANTEE_SAFE if outgoing[1] else GUARANTEE_AGREED
-        send_next(core, core.me, ordering.take_number(), guarantee, outgoing[0], clock_us)
+        payload, guarantee = outgoing[0], GUARANTEE_SAFE if outgoing[1] else GUARANTEE_AGREED
+        asks = pacing.note_packet(core, len(payload), ends_burst=left == 1 or not ordering.queue, is_own=True)
+        marks = clock_us | asks << ASKS_SHIFT
+        burst.append(number_next(core, core.me, ordering.take_number(), guarantee, payload, marks))
+        pacing.note_own(core, outgoing)
         core.stats.mcast_tx += 1
-    state.wanted = bool(ordering.queue)
+    else:
+        state.wanted = bool(ordering.queue)
+    if len(burst) > before:
+        _score(state.term, core.me)
 
 
 def _score(term: Term, sender: NodeId) -> None:

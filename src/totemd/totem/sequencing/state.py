@@ -6,13 +6,18 @@ from math import inf
 from typing import Final
 
 from totemd.ids import NodeId
+from totemd.totem.ordering.congestion import Baseline
 from totemd.totem.ordering.flow import BURST_PACKETS
 from totemd.totem.ordering.state import Outgoing
+from totemd.totem.sequencing.flight import Flight
 from totemd.totem.sequencing.timers import Retry, RoundTrip, TermClock
 from totemd.wire.sequencing import Submission
 
 PENDING_MAX: Final = BURST_PACKETS
 """How many packets a member may have submitted without having seen them ordered."""
+
+BACKLOG_BYTES: Final = 20_000
+"""A longer send queue is bulk traffic, which its node should multicast itself."""
 
 RANK_BITS: Final = 9
 """A stamp is a time in microseconds, followed by this many bits with the sender's place in the ring."""
@@ -25,10 +30,12 @@ SPACING_MAX: Final = 64
 class Pending:
     """A submitted packet whose place in the order this node does not know yet."""
 
-    def __init__(self, outgoing: Outgoing, submission: Submission, now: float) -> None:
+    def __init__(self, outgoing: Outgoing, submission: Submission, now: float, flight_bytes: int) -> None:
         self.outgoing = outgoing
         self.submission = submission
         self.stamped_at = self.sent_at = now
+        self.flight_bytes = flight_bytes
+        """The size of the pending submissions up to this one, when it was sent."""
 
 
 class Term:
@@ -41,6 +48,8 @@ class Term:
         """0 while the token's holder orders."""
         self.clock = TermClock(now)
         # On a member
+        self.asks_mask = 0
+        """The ASKS_* flags that apply to this node."""
         self.pending: deque[Pending] = deque()
         self.pending_bytes = 0
         self.submitted = 0
@@ -67,6 +76,8 @@ class Term:
         self.backlogged = 0
         """The member that last had more to submit than it was allowed to."""
         self.own_backlog_at = -inf
+        self.resume_deadline = inf
+        """The end of the pause in which the token completes its rotation."""
 
 
 class Sequencing:
@@ -100,9 +111,14 @@ class Sequencing:
         self.arus: dict[NodeId, int] = {}
         self.safe_high = 0
         """The last SAFE message up to `followed`."""
+        self.asked_high = 0
+        """The last message up to `followed` that asks this node for an acknowledgement."""
         self.acknowledged = 0
-        self.acknowledged_bytes = 0
         self.announced = 0
+        self.announce_at = 0
+        """The message window's `added_bytes` at which the sequencer next announces what is stable."""
+        self.flight = Flight(last_recovered)
+        self.submission_baseline = Baseline()
         # Timers
         self.round_trip = RoundTrip()
         self.submission_retry = Retry(self.round_trip)
@@ -135,12 +151,12 @@ class Sequencing:
         if self.wanted:
             return -inf
         retry = min(min(self.submission_retry.deadline, self.gap_retry.deadline), self.stability_retry.deadline)
-        return min(retry, min(self.tail_deadline, self.term.collect_deadline))
+        return min(min(retry, self.tail_deadline), min(self.term.collect_deadline, self.term.resume_deadline))
 
     def suspend(self) -> None:
         """Stop, because the ring has ended. Pending submissions stay for the recovery."""
         self.wanted = self.token_is_idle = False
-        self.tail_deadline = self.term.collect_deadline = inf
+        self.tail_deadline = self.term.collect_deadline = self.term.resume_deadline = inf
         self.term.accepted.clear()
         for retry in (self.submission_retry, self.gap_retry, self.stability_retry):
             retry.stop()

@@ -7,13 +7,15 @@ pending submissions without contradicting whatever it has delivered.
 from typing import Final
 
 from totemd.totem.core import Core
+from totemd.totem.ordering.traffic import payload_limit
 from totemd.totem.sequencing import fallback
-from totemd.totem.sequencing.state import PENDING_MAX, RANK_BITS, Pending
+from totemd.totem.sequencing.state import BACKLOG_BYTES, PENDING_MAX, RANK_BITS, Pending
 from totemd.totem.sequencing.timers import US_PER_S
 from totemd.wire.packets import Mcast, encode_submission
 from totemd.wire.sequencing import STAMP_MAX, Refusal, Submission
 
-PENDING_BYTES_MAX: Final = 1 << 16
+BACKLOG_NOTICE_BYTES: Final = 256
+"""The packet that announces a backlog is cut to this size, because all members may send one at once."""
 REFUSALS_MAX: Final = 5
 """After so many refusals in a row, the token is the better way to take turns."""
 LEAD_DECAY: Final = 32
@@ -23,11 +25,12 @@ def has_room(core: Core) -> bool:
     """Return whether this node may submit another packet."""
     state, ordering = core.sequencing, core.ordering
     return (
-        len(state.term.pending) < PENDING_MAX
-        and state.term.pending_bytes < PENDING_BYTES_MAX
+        state.term.pending_bytes < core.traffic.submissions.refresh(core.now)
+        and not (state.term.pending and state.term.pending[-1].submission.has_backlog)
         # A message sent with the token beyond a gap shows that this term is over, and must not be overtaken.
         and ordering.own_high <= ordering.aru
-        and not state.submission_retry.has_given_up
+        # This node may be cut off, and would have to deliver whatever it has submitted.
+        and not state.submission_retry.is_overdue
         and not fallback.is_token_overdue(core)
     )
 
@@ -37,17 +40,22 @@ def submit_queued(core: Core) -> int:
     state, ordering = core.sequencing, core.ordering
     term = state.term
     first = term.submitted
+    is_bulk = ordering.queued_bytes(BACKLOG_BYTES) > BACKLOG_BYTES
     while ordering.queue and has_room(core):
+        if is_bulk:
+            ordering.cut_next(BACKLOG_NOTICE_BYTES)
+        else:
+            ordering.next_size(payload_limit(core.traffic.submissions.size_bytes))
         outgoing = ordering.take_packet()
         payload, safe, _ = outgoing
         term.pending_bytes += len(payload)
-        has_backlog = len(term.pending) + 1 == PENDING_MAX or term.pending_bytes >= PENDING_BYTES_MAX
+        has_backlog = is_bulk or len(term.pending) + 1 == PENDING_MAX
         submission = Submission(
             core.me, core.membership.ring, term.number, term.submitted, _next_stamp(core), ordering.take_number(),
             safe, has_backlog, payload,
         )  # fmt: skip
         term.submitted += 1
-        term.pending.append(Pending(outgoing, submission, core.now))
+        term.pending.append(Pending(outgoing, submission, core.now, term.pending_bytes))
         _send(core, term.pending[-1])
     _set_timer(core)
     return term.submitted - first
@@ -86,6 +94,9 @@ def confirm(core: Core, message: Mcast) -> None:
     term.refusals = 0
     term.lead_us -= term.lead_us // LEAD_DECAY
     state.round_trip.note_answer(core.now - pending.stamped_at)
+    state.submission_baseline.note(core.now - pending.stamped_at, pending.flight_bytes)
+    baseline_s = state.submission_baseline.seconds or state.round_trip.seconds
+    core.traffic.submissions.note_round(pending.stamped_at, core.now, pending.flight_bytes, baseline_s, may_grow=True)
     core.ordering.note_ordered(pending.outgoing)
     core.stats.mcast_tx += 1
     _set_timer(core)
@@ -142,7 +153,10 @@ def retry(core: Core) -> None:
     """Repeat the oldest and the newest submission. The answer shows whether others are missing."""
     state = core.sequencing
     pending = state.term.pending
-    if not state.submission_retry.back_off(core.now):
+    # Further repetitions stay within the rate that the window stands for.
+    window = core.traffic.submissions
+    paced_s = window.target_s * min(state.term.pending_bytes / window.size_bytes, 1.0) / 2
+    if not state.submission_retry.back_off(core.now, paced_s if state.submission_retry.is_overdue else 0.0):
         fallback.give_up(core)
         return
     _send(core, pending[0])

@@ -5,12 +5,19 @@ from typing import Final
 from totemd.ids import NodeId
 from totemd.totem.core import Core
 from totemd.totem.ordering import hold
-from totemd.totem.ordering.flow import BURST_PACKETS
-from totemd.totem.ordering.sending import send_next
-from totemd.totem.sequencing import fallback, progress, submitting
+from totemd.totem.ordering.sending import number_next
+from totemd.totem.sequencing import fallback, pacing, progress, submitting
 from totemd.totem.sequencing.state import Term
 from totemd.wire.packets import GUARANTEE_APPOINTMENT, GUARANTEE_SAFE, Mcast, OrfToken
-from totemd.wire.sequencing import MARK_IDLE, MARK_OBJECTIONS, TOKEN_MARK, marks_of
+from totemd.wire.sequencing import (
+    ASKS_ALL,
+    ASKS_OFFSET,
+    ASKS_WITNESSES,
+    MARK_IDLE,
+    MARK_OBJECTIONS,
+    TOKEN_MARK,
+    marks_of,
+)
 
 UNHEEDED_VISITS_MAX: Final = 50
 
@@ -27,6 +34,8 @@ def follow(core: Core) -> None:
             continue
         if message.guarantee == GUARANTEE_SAFE:
             state.safe_high = message.seq
+        if message.raw[ASKS_OFFSET] & state.term.asks_mask:
+            state.asked_high = message.seq
         if message.sender == core.me:
             submitting.confirm(core, message)
 
@@ -37,14 +46,18 @@ def _begin_term(core: Core, appointment: Mcast) -> None:
     if sequencer not in core.membership.memb:
         sequencer = 0
     submitting.take_back(core)
+    if state.term.asks_mask and state.asked_high > state.acknowledged:
+        progress.report(core, state.term.sequencer)
     state.term = Term(appointment.seq, sequencer, core.now)
     state.stability_retry.stop()
     state.wanted = True
     # The new sequencer has not seen the earlier acknowledgements.
-    state.acknowledged = state.acknowledged_bytes = 0
+    state.acknowledged = state.asked_high = 0
     if sequencer == core.me:
         core.stats.token_loan_rx += 1
-    elif not sequencer:
+    elif sequencer:
+        state.term.asks_mask = ASKS_ALL | (ASKS_WITNESSES if pacing.is_witness(core, core.me, sequencer) else 0)
+    else:
         core.stats.token_return_rx += 1
         state.objects_once = True
 
@@ -53,7 +66,8 @@ def appoint(core: Core, sequencer: NodeId) -> None:
     """Pass the right to order to a member, or to the token for 0. This node must have that right."""
     core.stats.token_loan_tx += 1
     core.stats.mcast_tx += 1
-    send_next(core, core.me, core.ordering.take_number(), GUARANTEE_APPOINTMENT, sequencer.to_bytes(4, "little"), 0)
+    number, payload = core.ordering.take_number(), sequencer.to_bytes(4, "little")
+    core.broadcast(number_next(core, core.me, number, GUARANTEE_APPOINTMENT, payload, 0), to_self=False)
     follow(core)
     progress.guard_tail(core, is_urgent=True)
 
@@ -87,11 +101,13 @@ def token_leaves(core: Core, token: OrfToken, seq: int, others_backlog: int) -> 
     if not state.capable and not state.is_active and not marks_of(token.target):
         return token.target, seq
     objections = marks_of(token.target) & MARK_OBJECTIONS
-    if fallback.objects(core) or min(ordering.cbl, others_backlog) >= BURST_PACKETS:
+    is_contended = ordering.cbl > 0 and others_backlog > 0 and bool(ordering.current_queue())
+    if fallback.objects(core) or is_contended:
         objections = MARK_OBJECTIONS
     elif membership.is_representative and objections:
         objections -= 1
     state.objects_once = False
+    pacing.take_acknowledgements(core)
     if state.token_is_idle:
         hold.expect_rest(core, not objections)
     elif (

@@ -52,24 +52,34 @@ class Retry:
         self._awaited = -1
         self._interval_s = 0.0
         self._give_up_at = inf
+        self.expiries = 0
 
-    def expect(self, awaited: int, now: float, *, repeats: bool = True) -> None:
-        """Start the timer, unless it was started for the same item. Without `repeats` it expires only to give up."""
+    def expect(self, awaited: int, now: float, *, repeats: bool = True, usual_s: float = 0.0) -> None:
+        """Start the timer, unless it was started for the same item. Without `repeats` it expires only to give up.
+
+        `usual_s` is the time that such an answer has lately taken, if that is known.
+        """
         if awaited != self._awaited:
-            self._awaited = awaited
-            self._interval_s = 1.5 * self._round_trip.seconds
-            self._give_up_at = now + PATIENCE_S + 2 * self._round_trip.lap_s
+            self._awaited, self.expiries = awaited, 0
+            self._interval_s = max(1.5 * self._round_trip.seconds, 2 * usual_s)
+            self._give_up_at = now + PATIENCE_S + 2 * (self._round_trip.lap_s + usual_s)
             self.deadline = now + self._interval_s if repeats else self._give_up_at
 
     @property
     def has_given_up(self) -> bool:
         return self._awaited >= 0 and self.deadline == inf
 
-    def stop(self) -> None:
-        self._awaited, self.deadline = -1, inf
+    @property
+    def is_overdue(self) -> bool:
+        return self.expiries > 0
 
-    def back_off(self, now: float) -> bool:
+    def stop(self) -> None:
+        self._awaited, self.deadline, self.expiries = -1, inf, 0
+
+    def back_off(self, now: float, at_least_s: float = 0.0) -> bool:
         """Handle the timer's expiry. Return whether to try again; otherwise the timer stays off for this item."""
+        self.expiries += 1
+        self._interval_s = max(self._interval_s, at_least_s)
         if self.deadline >= self._give_up_at:
             self.deadline = inf
             return False

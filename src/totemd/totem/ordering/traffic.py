@@ -1,0 +1,71 @@
+"""What one node knows about the load that the ring puts on the network (protocol/, chapter "Congestion control")."""
+
+from math import inf
+from typing import Final
+
+from totemd.ids import NodeId
+from totemd.limits import MCAST_HEADER_SIZE
+from totemd.totem.ordering.congestion import PACKET_BYTES, QUEUEING_S, QUEUEING_SHARE, Baseline, CongestionWindow
+
+WINDOW_BYTES_MAX: Final = 1 << 20
+"""No receive buffer overflows with this much."""
+SUBMISSIONS_BYTES_MAX: Final = 1 << 16
+
+# A ring begins with bursts that a port of 1 Mbit/s carries in 0.1 to 0.2 s.
+INITIAL_BYTES: Final = 12_000
+INITIAL_UPLINK_BYTES: Final = 20_000
+"""All unicast copies together, and all members' submissions together."""
+
+DATAGRAM_BYTES: Final = 1380
+"""What fits into one Ethernet frame with knet's header and any cipher."""
+DATAGRAMS_MAX: Final = 24
+"""A packet that takes more datagrams might never get through a queue of 64 KiB."""
+PACKETS_PER_WINDOW: Final = 4
+
+
+class Traffic:
+    """The congestion windows, and the bookkeeping of the token's rotations and of repairs."""
+
+    def __init__(self) -> None:
+        self.has_multicast = True
+        """False if the transport sends a unicast copy of each broadcast to each node."""
+        self.window = CongestionWindow(WINDOW_BYTES_MAX)
+        """For messages and their retransmissions, whoever orders them."""
+        self.submissions = CongestionWindow(SUBMISSIONS_BYTES_MAX)
+        self.begin_ring(1)
+
+    def begin_ring(self, members: int) -> None:
+        others = max(1, members - 1)
+        self.copies = 1 if self.has_multicast else others
+        self.window.restart(min(INITIAL_BYTES, INITIAL_UPLINK_BYTES // self.copies))
+        self.submissions.restart(max(2 * PACKET_BYTES, INITIAL_UPLINK_BYTES // others))
+        # The token
+        self.lap = Baseline()
+        self.lap_begun_at = inf
+        """When the token last visited; inf if it may have rested since."""
+        self.lap_seq = 0
+        self.lap_added_bytes = 0
+        self.own_bytes = 0
+        """What this node has multicast at its last visit."""
+        self.room_bytes = 0
+        """What it may still multicast at this visit."""
+        self.credit_bytes = 2 * PACKET_BYTES
+        """Its unused fair share, with which a short queue goes out although the window is full."""
+        self.passed_turns = 0
+        # Answers to gap requests
+        self.repaired_at: dict[tuple[NodeId, int], float] = {}
+        self.repair_round_ends_at = -inf
+        self.repaired_bytes = 0
+        self.lost_bytes: dict[NodeId, int] = {}
+        self.overflowed_packets = 0
+        """Repairs after an overflow. The token reports them to the other senders."""
+
+    def set_failure_timeout(self, seconds: float) -> None:
+        target_s = min(QUEUEING_S, seconds / QUEUEING_SHARE)
+        self.window.target_s = self.submissions.target_s = target_s
+
+
+def payload_limit(window_bytes: int) -> int:
+    """Return the size to which larger packets are cut, so that a window holds several."""
+    datagrams = max(1, min(DATAGRAMS_MAX, window_bytes // (PACKETS_PER_WINDOW * DATAGRAM_BYTES)))
+    return datagrams * DATAGRAM_BYTES - MCAST_HEADER_SIZE

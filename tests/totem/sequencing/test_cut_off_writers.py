@@ -1,0 +1,95 @@
+"""What a side without quorum still delivers of its own, judged by the rule with which pmxcfs merges its databases."""
+
+from random import Random
+
+import pytest
+
+from totemd.sim.history import Delivered, GroupChanged, QuorumChanged
+from totemd.sim.schedules.schedule import NetworkPath
+from totemd.totem.sequencing.sequencer import DOMINANT_SCORE
+from worlds.detector_world import events, just_formed, links_of
+
+MAJORITY_WRITES = 2
+
+
+def database(world, nodeid, began):
+    """Return the writes that pmxcfs applies on a node: all that it is delivered while it has quorum."""
+    writes, quorate = [], True
+    for event in events(world, Delivered | QuorumChanged, began):
+        if event.node == nodeid and isinstance(event, QuorumChanged):
+            quorate = event.quorate
+        elif event.node == nodeid and quorate:
+            writes.append(event.message)
+    return writes
+
+
+def write(world, nodeid, seconds, gap_s, size, *, waits):
+    """Write every `gap_s`. A writer that `waits` begins a write only when it has the last one back, as pmxcfs does."""
+    end, back = world.now + seconds, None
+    while world.now < end:
+        since = world.history[back:] if back and waits else None
+        if since is None or any(isinstance(event, Delivered) and event.node == nodeid for event in since):
+            back = len(world.history)
+            world.send(nodeid, size)
+        world.run(gap_s)
+
+
+def split_under_a_writer(nodes, side, writer, *, seed, way="both", delay_s=0.0002, gap_s, size, waits, prelude):
+    """Cut `side` off while `writer` writes, after `prelude` writes. Return the world, and the time of the first."""
+    world = just_formed(nodes, seed)
+    world.network.path = NetworkPath(delay_s=delay_s, jitter=0.1, reordering=0)
+    world.run(2 + Random(seed).random())
+    began = world.now
+    for _ in range(prelude):
+        world.send(writer, size)
+        world.run(max(gap_s, 4 * delay_s))
+    world.network.blocked = links_of(world, side, way)
+    write(world, writer, 0.6, gap_s, size, waits=waits)
+    world.run(6)
+    return world, began
+
+
+@pytest.mark.parametrize("seed", [*range(10), *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(10, 150))])
+def test_a_node_that_is_cut_off_does_not_win_the_merge(seed):
+    random = Random(seed)
+    nodes = random.choice((3, 3, 4, 5))
+    writer = random.choice((1, random.randint(1, nodes)))
+    world, began = split_under_a_writer(
+        nodes,
+        {writer},
+        writer,
+        seed=seed,
+        way=random.choice(("both", "both", "from it")),
+        delay_s=random.choice((0.0001, 0.001, 0.008)),
+        gap_s=random.choice((0.001, 0.005, 0.02)),
+        size=random.choice((40, 900, 5000)),
+        waits=random.random() < 0.5,
+        prelude=random.choice((0, 3, 3 * DOMINANT_SCORE)),
+    )
+    other = writer % nodes + 1
+    assert len(set(database(world, writer, began)) - set(database(world, other, began))) <= 1
+    assert world.send(other, count=MAJORITY_WRITES) == MAJORITY_WRITES
+    world.run(0.5)
+    # The database with the highest version, which counts the writes, replaces all others.
+    assert len(database(world, other, began)) > len(database(world, writer, began))
+    world.check()
+
+
+@pytest.mark.parametrize("prelude", [0, 3, 3 * DOMINANT_SCORE])
+@pytest.mark.parametrize(("nodes", "writer"), [(5, 1), (5, 2), (7, 3)])
+def test_a_minority_with_the_sequencer_stops_within_a_round_trip(nodes, writer, prelude):
+    side = set(range(1, nodes // 2 + 1))
+    world, began = split_under_a_writer(nodes, side, writer, seed=0, gap_s=0.001, size=200, waits=True, prelude=prelude)
+    assert len(set(database(world, writer, began)) - set(database(world, nodes, began))) <= 1
+
+
+@pytest.mark.parametrize("size", [40, 900, 5000])
+@pytest.mark.parametrize(("writer", "prelude"), [(1, 0), (1, 5), (2, 0), (2, 5), (3, 3 * DOMINANT_SCORE)])
+def test_later_messages_wait_for_the_next_configuration(writer, prelude, size):
+    world, began = split_under_a_writer(
+        3, {writer}, writer, seed=0, gap_s=0.005, size=size, waits=False, prelude=prelude
+    )
+    world_events = events(world, Delivered | GroupChanged, began)
+    own = [event for event in world_events if event.node == writer]
+    before_change = own[: next(place for place, event in enumerate(own) if isinstance(event, GroupChanged))]
+    assert len({event.message for event in before_change} - set(world.heard(writer % 3 + 1))) <= 1
