@@ -74,13 +74,7 @@ LEGEND: Final = {
 }
 
 LATENCY: Final = ("worst_p50", "worst_p99")
-BURST: Final = {
-    "time, s": "transfer",
-    "bytes per byte of payload": "wire_ratio",
-    "use of the slowest port, %": "port_use",
-    "a bystander's longest wait, s": "bystander",
-    "changes of ring or quorum": "upsets",
-}
+BURST: Final = ("transfer", "wire_ratio", "port_use", "bystander", "upsets")
 OTHER: Final = {
     "form": ("time to form, s", ("from_start",)),
     "idle": ("idle CPU, % / RSS, MiB", ("idle_cpu", "rss")),
@@ -154,6 +148,10 @@ def markdown(results: Results, run: dict[str, Any]) -> str:
     latency = "Latency, p50 / p99 in ms. Delay is one way; loss is per frame and receiver."
     if any(cell.age_s for cell in paced):
         latency += " A settled ring is older than two minutes; if corosync has no such row, its other one counts."
+    scarcity = (
+        "Slow ports and CPU quotas. Ports: time in s / bytes per byte of payload / use of the slowest port in % /\n"
+        "a bystander's longest wait in s / changes of ring or quorum."
+    )
     other = "Other work."
     if any((key.cell, key.engine) == ("form", BASELINE) for key in results.rounds):
         other += " corosync's time to form includes a pause between the starts of its daemons."
@@ -164,7 +162,7 @@ def markdown(results: Results, run: dict[str, Any]) -> str:
         _worst_rows(results, paced),
         _table(results, "Hops: the p99 divided by the delay.", [(cell, cell.title, ("hops_p99",)) for cell in far]),
         _switch_accuracy(results),
-        _table(results, "Slow ports and CPU quotas.", [line for cell in scarce for line in _other_lines(cell)]),
+        _table(results, scarcity, [line for cell in scarce for line in _other_lines(cell)]),
         _table(results, other, [line for cell in rest for line in _other_lines(cell)]),
         _against_before(results, rest),
         "".join(f"- {line[:400]}\n" for line in (*report.failures(results), *results.notes)),
@@ -215,8 +213,7 @@ def _other_lines(cell: Cell) -> list[Line]:
     if cell.mixed and cell.rate_per_s:
         return [(cell, f"{cell.title}: CPU per delivery, us", ("cpu_per_message",))]
     if cell.burst:
-        names = {title: name for title, name in BURST.items() if not (cell.everyone and name == "bystander")}
-        return [(cell, f"{cell.title}: {title}", (name,)) for title, name in names.items()]
+        return [(cell, cell.title, BURST)]
     if cell.name == QUOTA:
         return [(cell, f"{cell.title}: until one stable ring, s", ("healed",))]
     if cell.name in OTHER:
@@ -271,8 +268,8 @@ def _field(results: Results, key: Key, names: Sequence[str]) -> str:
         return "failed" if results.failures(key) else ""
     scale = 1000 if names == LATENCY else 1
     text = " / ".join(report.number(found[name] / scale) if name in found else "-" for name in names)
-    # corosync's starts are staggered, and its token timeout outlasts the split.
-    ratios = {} if key.cell in ("form", QUOTA) or "upsets" in names else report.ratios(results, key)
+    # Times to form are not comparable, because corosync's starts are staggered. Scarcity is judged in absolute terms.
+    ratios = {} if key.cell == "form" or cell_named(key.cell).work == SCARCE else report.ratios(results, key)
     shown = " / ".join(_ratio_text(ratios[name]) for name in names if name in ratios)
     text += f" ({shown})" if shown else ""
     failed = len(results.failures(key))
