@@ -19,7 +19,7 @@ BYSTANDER_PULSE_S: Final = 0.1
 TRANSFER_PATIENCE: Final = 3.0
 """A transfer may take this many times what its slowest port needs, in addition to the clients' usual patience."""
 
-QUOTA_PULSE_S: Final = 0.1
+QUOTA_PULSE_S: Final = 0.5
 """Each node's interval between messages under a CPU quota. Less traffic is harder: it leaves less for the merge."""
 
 USE_S: Final = 4.0
