@@ -1,5 +1,7 @@
 """The simulator's ports and CPU quotas behave like the real ones."""
 
+from functools import partial
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -60,6 +62,16 @@ def test_only_a_multicast_passes_the_uplink_once(transport, copies):
     switch = world.network.switch
     assert world.lives[1].process.own_heard == 2
     assert switch.outbound[1].sent_bytes / switch.inbound[3].sent_bytes == pytest.approx(copies, rel=0.2)
+
+
+@pytest.mark.parametrize("megabits", [0, 10, 1000])
+def test_ports_keep_the_order_of_packets(megabits):
+    world, arrived = world_of(f"at 0 port 1 {megabits} {megabits} 4096", "link jitter 0.9"), []
+    for number in range(500):
+        deliver = partial(arrived.append, number)
+        world.at(1 + number * 1e-5, partial(world.carry, world.network, 1, 2, bytes(1400), deliver, unicast=True))
+    world.run_until(2)
+    assert arrived == list(range(500))
 
 
 def test_a_slow_port_delays_delivery_until_the_faults_end():

@@ -243,8 +243,13 @@ class Cluster(Simulation):
         multicast = not (unicast or self.schedule.one_socket)
         left_at = network.switch.send(self.hosts[source], target, data, self.now, multicast=multicast)
         if left_at is not None:
-            for arrival in self.arrivals(network, source, target, data, unicast=unicast):
-                self.at(arrival + left_at - self.now, self._reach_port, network, target, len(data), deliver)
+            self.at(left_at, self._leave_uplink, network, source, target, data, deliver, unicast)
+
+    def _leave_uplink(
+        self, network: Network, source: NodeId, target: NodeId, data: bytes, deliver: Callable[[], None], unicast: bool
+    ) -> None:
+        for arrival in self.arrivals(network, source, target, data, unicast=unicast):
+            self.at(arrival, self._reach_port, network, target, len(data), deliver)
 
     def _reach_port(self, network: Network, target: NodeId, size: int, deliver: Callable[[], None]) -> None:
         arrival = network.switch.inbound[target].add(size, self.now)

@@ -165,7 +165,7 @@ class Transfer:
     def _judge_use(self, took_s: float) -> None:
         # One node sends at a time, as fast as the slowest port on its way lets it.
         ideal_s = sum(_payload_bytes(stream) * self._seconds_per_byte(stream.life.nodeid) for stream in self._streams)
-        if not ideal_s:
+        if not any(self._seconds_per_byte(stream.life.nodeid) for stream in self._bulk):
             return
         ideal_s *= FRAME_MAX / _DATAGRAM_MAX
         use = ideal_s / max(ideal_s, took_s - RAMP_ROUND_TRIPS * 2 * self._world.schedule.path.delay_s)
