@@ -15,6 +15,11 @@ from totemd_lab.waiting import wait_for
 
 pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.long, pytest.mark.forked]
 
+outside_the_gate = pytest.mark.parametrize(
+    "release_with_services", RELEASES[2:], indirect=True, ids=lambda commit: commit[:7]
+)
+"""For slow tests: the same releases, without the marker that the fixture gives the last one."""
+
 EVERY_SETTING = (
     "--unit srv-db.mount --unit db@main.service --unit db.socket --unit db.timer --unit db.path "
     "--address 192.0.2.11/24 --address 2001:db8::11/64 --interface eth1 --check tcp://127.0.0.1:5432 "
@@ -33,6 +38,7 @@ def site(released: Installed, tmp_path_factory: pytest.TempPathFactory) -> Itera
         yield site
 
 
+@outside_the_gate
 def test_services_and_tokens_open_in_the_other_version(site: Site, released: Installed) -> None:
     """All nodes are stopped before the version changes, so that everything comes from their disks."""
     cluster, listings = site.cluster, ("service list", "token list")
@@ -99,8 +105,7 @@ def test_an_upgraded_store_guards_owner_records_but_admits_released_runners_and_
     assert verified["equal"]
 
 
-# Listed again without the gate's marker, because a takeover is slow.
-@pytest.mark.parametrize("release_with_services", RELEASES[2:], indirect=True, ids=lambda commit: commit[:7])
+@outside_the_gate
 @pytest.mark.parametrize("owner", ["released", "present"])
 def test_a_runner_takes_over_from_a_dead_one_of_the_other_version(site: Site, released: Installed, owner: str) -> None:
     site.restart(1 if owner == "present" else 2, PRESENT)
