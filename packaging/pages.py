@@ -260,6 +260,7 @@ LIMITS: Final[Sequence[tuple[str, str, str]]] = (
         "beyond that the client with the largest backlog is disconnected",
     ),
     ("Cluster history per node", "HISTORY_BYTES_PER_NODE_MAX", "a few hundred events; the oldest are dropped first"),
+    ("Size of the entries that clients add to a node's member record", "CLIENT_ENTRIES_BYTES_MAX", ""),
     ("Keys in the configuration map (cmap)", "CMAP_KEYS_MAX", ""),
     ("Length of a cmap key", "CMAP_KEY_MAX", "characters"),
     ("Size of a cmap value", "CMAP_VALUE_MAX", ""),
@@ -443,7 +444,6 @@ message was dropped. These are the less obvious ones. In a label, "sealed" means
 | `compressed, and damaged or too long` | A knet packet could not be decompressed. |
 | `contents are not what was announced` | State transferred from a peer does not match its SHA-256 digest. |
 | `cpg old down list truncated` | A list of departed nodes, in the CPG format of corosync before 3.0, is too short. |
-| `loan with an unknown wish` | A token loan, which only releases up to 0.2.0 send, has an invalid rotation mode. |
 | `node does not have this address` | A knet packet came from an address or link not configured for its sender. |
 | `nodelist of an unknown form` | A peer's nodelist is truncated or has an unknown format version. |
 | `ruling for an unknown reason` | A peer rejected this node's handshake with an unknown rejection code. |

@@ -162,6 +162,8 @@ def _packet(data: bytes, *, nested: bool) -> Description:
         described |= fields
         if fields["guarantee"] == totem.GUARANTEE_APPOINTMENT and not described["encapsulated"]:
             return described | _parse(totem.APPOINTMENT, payload, "appointment")
+        if fields["guarantee"] == totem.GUARANTEE_RECORD:
+            return described | {"member_record": payload}
         described |= _payload(payload, encapsulated=described["encapsulated"], nested=nested)
         return described
     return described | fields

@@ -167,6 +167,7 @@ COMMIT_TOKEN = Struct(
 
 HOLD_CANCEL = Struct("header" / header(HOLD_CANCEL_TYPE), "ring" / RING_ID)
 
+GUARANTEE_RECORD = 0x0D12EC03
 GUARANTEE_APPOINTMENT = 0x0D12EC02
 
 APPOINTMENT = Struct("sequencer" / Int32ul)

@@ -65,7 +65,7 @@ def ring_packet(data: bytes) -> None:
         packet = packets.decode_packet(data)
     except BadPacket:
         packet = None
-    if packet is not None and not isinstance(packet, packets.Mcast):
+    if packet is not None and not isinstance(packet, packets.Mcast | packets.Retired):
         assert packets.decode_packet(_ENCODERS[type(packet)](packet)) == packet, packet
     jsonable(describe(data))
 
@@ -76,10 +76,7 @@ _ENCODERS: Final[dict[type, Callable[..., bytes]]] = {
     packets.CommitToken: packets.encode_commit_token,
     packets.MergeDetect: packets.encode_merge_detect,
     packets.HoldCancel: packets.encode_hold_cancel,
-    packets.TokenAsk: packets.encode_token_ask,
-    packets.TokenLoan: packets.encode_token_loan,
     packets.Gap: packets.encode_gap,
-    packets.TokenTaken: packets.encode_token_taken,
     packets.Alive: packets.encode_alive,
     packets.Beat: packets.encode_beat,
     packets.UnorderedUnicast: packets.encode_unordered_unicast,

@@ -21,9 +21,15 @@ def restart(world, nodeid, change):
 
 def test_versions_follow_an_upgrade_and_a_downgrade(formed_world):
     def upgraded(node):
-        node.versions.__init__(node.service_host("MAIN"), "9.1.0")
+        node.versions.__init__(node.service_host("MAIN"), "9.1.0", node.ring.records)
+        node.ring.records.provide("version", lambda: b"9.1.0")
+
+    def without_record(node):
+        node.versions.__init__(node.service_host("MAIN"), "0.2.0", node.ring.records)
+        node.ring.records.provide("version", lambda: None)
 
     def downgraded(node):
+        without_record(node)
         node.versions.retry_pending = lambda: None
 
     world = formed_world(3)
@@ -31,6 +37,8 @@ def test_versions_follow_an_upgrade_and_a_downgrade(formed_world):
     assert versions(world, 1) == dict.fromkeys((1, 2, 3), __version__)
     restart(world, 3, upgraded)
     assert versions(world, 1) == versions(world, 3) == {1: __version__, 2: __version__, 3: "9.1.0"}
+    restart(world, 3, without_record)
+    assert versions(world, 1) == {1: __version__, 2: __version__, 3: "0.2.0"}
     restart(world, 3, downgraded)
     assert versions(world, 1) == {1: __version__, 2: __version__, 3: None}
     world.crash(2)

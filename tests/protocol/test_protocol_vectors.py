@@ -95,7 +95,8 @@ def _load() -> Iterator[Vector]:
 
 
 ALL = list(_load())
-APART = {"native_frame"} | {kind for kind, _ in knet.DATAGRAMS.values()}
+RETIRED = {"token_ask", "token_loan", "token_taken"}
+APART = RETIRED | {"native_frame"} | {kind for kind, _ in knet.DATAGRAMS.values()}
 """Kinds without an entry in CODECS. They are tested below and in test_protocol_knet.py."""
 CODED = [vector for vector in ALL if vector.kind not in APART]
 
@@ -204,16 +205,6 @@ def _read_bundle(data: bytes) -> list[bytes]:
 def _progress(f: Fields, _: bytes) -> sequencing.Progress:
     sender, asks = f["header"]["nodeid"], bool(f["header"]["encapsulated"] & 1)
     return sequencing.Progress(sender, _ring(f["ring"]), f["aru"], f["safe_up_to"], asks)
-
-
-def _ask(f: Fields, _: bytes) -> packets.TokenAsk:
-    return packets.TokenAsk(f["header"]["nodeid"], _ring(f["ring"]), f["asker"], f["token_seq"], f["hops"])
-
-
-def _loan(f: Fields, _: bytes) -> packets.TokenLoan:
-    numbers = f["token_seq"], f["seq"], f["base"], f["age_us"]
-    sender, lap = f["header"]["nodeid"], packets.Lap(f["lap"])
-    return packets.TokenLoan(sender, _ring(f["ring"]), *numbers, lap, tuple(f["waiting"]))
 
 
 def _cmap_values(f: Fields, _: bytes) -> cmap.CmapValues:
@@ -342,13 +333,6 @@ CODECS: dict[str, Codec] = {
     "refusal": Codec(packets.decode_packet, packets.encode_refusal, _refusal),
     "progress": Codec(packets.decode_packet, packets.encode_progress, _progress),
     "bundle": Codec(_read_bundle, lambda messages: packets.bundled(1, messages, 1500)[0], lambda f, _: f["messages"]),
-    "token_ask": Codec(packets.decode_packet, packets.encode_token_ask, _ask),
-    "token_loan": Codec(packets.decode_packet, packets.encode_token_loan, _loan),
-    "token_taken": Codec(
-        packets.decode_packet,
-        packets.encode_token_taken,
-        lambda f, _: packets.TokenTaken(f["header"]["nodeid"], _ring(f["ring"]), f["token_seq"]),
-    ),
     "gap": Codec(
         packets.decode_packet,
         packets.encode_gap,
@@ -574,8 +558,6 @@ def _shortest(vector: Vector) -> int:
     if vector.fields.get("guarantee") == packets.GUARANTEE_APPOINTMENT:
         # It has a place in the order, so it is accepted whatever its payload.
         return len(vector.data) - len(vector.fields["payload"])
-    if vector.kind == "token_loan":
-        return len(vector.data) - 4 * len(vector.fields["waiting"])
     if vector.kind in ("whisper", "probe"):
         # The last field extends to the end of the datagram.
         return len(vector.data) - len(vector.fields["data" if vector.kind == "whisper" else "padding"])
@@ -608,13 +590,10 @@ def test_native_frame_matches_vector(vector: Vector) -> None:
         assert FrameDecoder().feed(vector.data[:size]) == []
 
 
-def test_a_loan_lists_up_to_32_whole_entries() -> None:
-    head = next(vector.data for vector in ALL if vector.kind == "token_loan")
-    for size in range(150):
-        data = head + bytes(range(size))
-        loan = _loan(DEFINITIONS["token_loan"].parse(data), data)
-        assert packets.decode_packet(data) == loan
-        assert packets.encode_token_loan(loan) == data[: 42 + 4 * min(size // 4, 32)]
+@pytest.mark.parametrize("vector", [vector for vector in ALL if vector.kind in RETIRED], ids=_name)
+def test_only_the_header_of_a_retired_packet_is_read(vector: Vector) -> None:
+    for size in range(packets.HEADER_SIZE, len(vector.data) + 1):
+        assert packets.decode_packet(vector.data[:size]) == packets.Retired(vector.fields["header"]["nodeid"])
 
 
 def _named(name: str) -> bytes:

@@ -13,6 +13,7 @@ from totemd.measures import SLOW_COUNT, SLOW_S, SLOW_WINDOW_S, SlowOperations
 from totemd.services.host_reports import REPORT_BYTES_MAX, REUSE_S, HostReports
 from totemd.services.versions import ANNOUNCE_FUNCTION, Versions
 from totemd.totem.api import MembershipKind
+from totemd.totem.records import MemberRecords
 from totemd.wire.service import SERVICE_HEADER_SIZE
 
 
@@ -22,7 +23,9 @@ class Ring:
     def __init__(self):
         self.sent, self.inspections, self.hung = [], [], set()
         self.hosts = {n: SimpleNamespace(nodeid=n, now=0.0, between_rings=False) for n in (1, 2, 3)}
-        self.nodes = {n: (HostReports if n < 3 else Versions)(host, "1") for n, host in self.hosts.items()}
+        self.nodes = {
+            n: (HostReports if n < 3 else Versions)(host, "1", MemberRecords()) for n, host in self.hosts.items()
+        }
         for n, host in self.hosts.items():
             host.multicast = lambda message, safe=False, n=n: not self.sent.append((n, message))
             self.nodes[n].inspect = lambda n=n: self.inspections.append(n)

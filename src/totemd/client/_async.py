@@ -499,6 +499,8 @@ class Client(BaseClient):
     stats = awaited(requests.stats)
     metrics = awaited(requests.metrics)
     link_matrix = awaited(requests.link_matrix)
+    member_records = awaited(requests.member_records)
+    member_entry_set = awaited(requests.member_entry_set)
     hosts = awaited(requests.hosts)
     flight_record = awaited(requests.flight_record)
     renew_session = awaited(requests.renew_session)

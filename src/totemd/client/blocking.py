@@ -159,6 +159,8 @@ class BlockingClient(BlockingConnection):
     stats = answered(requests.stats)
     metrics = answered(requests.metrics)
     link_matrix = answered(requests.link_matrix)
+    member_records = answered(requests.member_records)
+    member_entry_set = answered(requests.member_entry_set)
     hosts = answered(requests.hosts)
     flight_record = answered(requests.flight_record)
     renew_session = answered(requests.renew_session)

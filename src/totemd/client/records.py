@@ -436,6 +436,19 @@ class HostReport:
 
 
 @record
+class MemberRecord:
+    """What all members of the ring agree on about one member.
+
+    Without the capability "record", the member runs corosync or a release up to 0.3.0, and has no entries.
+    """
+
+    nodeid: NodeId
+    capabilities: tuple[str, ...]
+    entries: Mapping[str, bytes]
+    """The daemon's entries, such as "version", and those of the member's clients, whose names contain a dot."""
+
+
+@record
 class LinkMeasurement:
     """The round-trip time between two members, and the loss from `sender` to `receiver`. None means unmeasured."""
 
@@ -845,6 +858,10 @@ def decode_nodes(value: object) -> tuple[Node, ...]:
 
 def decode_hosts(value: object) -> tuple[HostReport, ...]:
     return decode_list(HostReport, value, "hosts")
+
+
+def decode_member_records(value: object) -> tuple[MemberRecord, ...]:
+    return decode_list(MemberRecord, value, "members")
 
 
 def decode_link_matrix(value: object) -> tuple[LinkMeasurement, ...]:

@@ -82,6 +82,20 @@ def link_matrix() -> Request[tuple[records.LinkMeasurement, ...]]:
     return Request("link_matrix", {}, records.decode_link_matrix)
 
 
+def member_records() -> Request[tuple[records.MemberRecord, ...]]:
+    """Return the record of each member of the ring. Daemons up to release 0.3.0 refuse the request."""
+    return Request("member_records", {}, records.decode_member_records)
+
+
+def member_entry_set(name: str, value: bytes | str | None) -> Request[None]:
+    """Set an entry in this node's member record until this connection ends, or remove it if `value` is None.
+
+    `name` has the form "myapp.protocol". Every member has the change before any message that this node sends after the
+    call has returned. A node's clients have 1024 bytes together. Only administrators may set entries.
+    """
+    return Request("member_entry_set", {"name": name, "value": value}, records.nothing)
+
+
 def hosts() -> Request[tuple[records.HostReport, ...]]:
     """Return the members' latest reports on their hosts, and ask for new ones, which a later call returns."""
     return Request("hosts", {}, records.decode_hosts)

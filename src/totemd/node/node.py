@@ -68,6 +68,7 @@ from totemd.services import FURTHER_SERVICES
 from totemd.services.api_tokens import ApiTokens
 from totemd.services.base import Listener, Service, ServiceId
 from totemd.services.cfg import Cfg
+from totemd.services.client_entries import ClientEntries
 from totemd.services.cmap import Cmap
 from totemd.services.cpg import Cpg
 from totemd.services.host_reports import HostReports
@@ -368,7 +369,7 @@ class Node:
             READMIT_FUNCTION: self.readmissions.receive,
         }
         self._registry.add_internal(ServiceId.NODELISTS, NodelistService(self.nodelists, handlers))
-        self.versions = HostReports(self.service_host("MAIN"), __version__)
+        self.versions = HostReports(self.service_host("MAIN"), __version__, self.ring.records)
         self._registry.add_internal(ServiceId.VERSIONS, self.versions)
 
     def _make_history(self, boot: str) -> None:
@@ -410,6 +411,8 @@ class Node:
             history=None if self.reporter is None else self.reporter.history,
         )
         self.api.witness = self.witness
+        self.api.entries = ClientEntries(self.service_host("MAIN"), self.ring.records)
+        self._registry.add_internal(ServiceId.RECORDS, self.api.entries)
         self.api.contenders = Contenders(
             self.context, self.ring.core, self.cpg, self.votequorum, self.presence, self.nodelists, self.incarnation
         )

@@ -31,6 +31,7 @@ class ServiceId(IntEnum):
     VERSIONS = 36
     API_TOKENS = 37
     WITNESS = 38
+    RECORDS = 39
 
 
 class Listener(Protocol):

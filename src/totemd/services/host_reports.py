@@ -17,6 +17,7 @@ from totemd.services.history.event import DEPTH_MAX, is_json_compatible
 from totemd.services.history.node_log import unpacked
 from totemd.services.versions import Versions
 from totemd.totem.api import RingMembership
+from totemd.totem.records import MemberRecords
 
 REUSE_S: Final = 2.0
 """The shortest interval between two questions in the ring. It bounds the work that a reader can cause."""
@@ -26,8 +27,8 @@ REPORT_BYTES_MAX: Final = 16 * 1024
 class HostReports(Versions):
     """The members' versions, and the latest facts about their hosts."""
 
-    def __init__(self, host: Host, version: str) -> None:
-        super().__init__(host, version)
+    def __init__(self, host: Host, version: str, records: MemberRecords) -> None:
+        super().__init__(host, version, records)
         self.inspect: Callable[[], None] | None = None
         """Starts an inspection of this host, which ends with a call of `inspected`. None if there is no host."""
         self._reports: dict[NodeId, tuple[float, Mapping[str, object]] | None] = {}

@@ -1,4 +1,7 @@
-"""Members announce their software version in every ring (protocol/, chapter "Services", section "versions")."""
+"""The members' software versions (protocol/, chapter "Services", section "versions").
+
+They come from the member records. Releases up to 0.3.0 have none, and exchange an announcement in every ring instead.
+"""
 
 import re
 from typing import Final
@@ -7,25 +10,33 @@ from totemd.errors import BadPacket
 from totemd.ids import NodeId
 from totemd.services.base import Host, ServiceId
 from totemd.totem.api import MembershipKind, RingMembership
+from totemd.totem.capabilities import VERSION
+from totemd.totem.records import MemberRecords
 from totemd.wire.service import SERVICE_HEADER_SIZE, encode_service_header
 
 ANNOUNCE_FUNCTION: Final = 0
 
-_VERSION: Final = re.compile(rb"([!-~]{1,64})\0")
+_TEXT: Final = re.compile(rb"[!-~]{1,64}")
+_VERSION: Final = re.compile(rb"(%s)\0" % _TEXT.pattern)
 
 
 class Versions:
     """Tracks which totemd release each member runs. corosync and older totemd nodes do not announce theirs."""
 
-    def __init__(self, host: Host, version: str) -> None:
+    def __init__(self, host: Host, version: str, records: MemberRecords) -> None:
         self._host = host
         self._own = version
+        self._records = records
         self._known: dict[NodeId, str] = {}
         self._unsent = False
 
     def of(self, nodeid: NodeId) -> str | None:
         """Return the totemd release that a node runs; None if the node is not a member or has not announced it."""
-        return self._own if nodeid == self._host.nodeid else self._known.get(nodeid)
+        if nodeid == self._host.nodeid:
+            return self._own
+        member = self._records.members.get(nodeid)
+        text = b"" if member is None else member.entries.get(VERSION, b"")
+        return text.decode() if _TEXT.fullmatch(text) else self._known.get(nodeid)
 
     def membership_changed(self, change: RingMembership) -> None:
         """Forget the software versions of nodes that left, and prepare to announce this node's version to the ring."""

@@ -45,9 +45,7 @@ from totemd.wire.packets import (
     MergeDetect,
     OrfToken,
     Packet,
-    TokenAsk,
-    TokenLoan,
-    TokenTaken,
+    Retired,
     UnorderedUnicast,
     decode_packet,
     unbundled,
@@ -82,15 +80,8 @@ def packet_line(packet: Packet) -> str:
         entries = " ".join(_entry_text(entry) for entry in packet.entries)
         place = f"{packet.memb_index}/{len(packet.members)}"
         return f"commit ring={ring_text(packet.ring)} members={nodes_text(packet.members)} at={place} [{entries}]"
-    if isinstance(packet, TokenAsk):
-        return f"ask ring={ring_text(packet.ring)} asker={packet.asker} visit={packet.token_seq} hops={packet.hops}"
-    if isinstance(packet, TokenLoan):
-        numbers = f"visit={packet.token_seq} seq={packet.seq} base={packet.base} age={packet.age_us}us"
-        if packet.waiting:
-            numbers += f" waiting={','.join(map(str, packet.waiting))}"
-        return f"loan ring={ring_text(packet.ring)} {numbers} lap={packet.lap.name.lower()}"
-    if isinstance(packet, TokenTaken):
-        return f"taken ring={ring_text(packet.ring)} visit={packet.token_seq}"
+    if isinstance(packet, Retired):
+        return f"retired from={packet.sender}"
     if isinstance(packet, Submission):
         place = f"term={packet.term} index={packet.index} stamp={packet.stamp}"
         return f"submission ring={ring_text(packet.ring)} from={packet.sender} {place} {len(packet.payload)} bytes"

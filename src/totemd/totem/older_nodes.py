@@ -42,4 +42,9 @@ def from_join(features: int, flags: int) -> frozenset[str]:
     if not features:
         return frozenset()
     names = [name for name, bit in _FEATURES.items() if features & bit]
-    return frozenset([capabilities.TOTEMD, *names, *[name for name, bit in _FLAGS.items() if flags & bit]])
+    return frozenset([capabilities.TOTEMD, *names, *from_flags(flags)])
+
+
+def from_flags(flags: int) -> list[str]:
+    """Return the capabilities that the header of a join announces."""
+    return [name for name, bit in _FLAGS.items() if flags & bit]

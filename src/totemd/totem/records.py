@@ -108,15 +108,14 @@ class MemberRecords:
         for nodeid, member in members.items():
             self._remember(nodeid, member.capabilities)
 
-    def revise(self, nodeid: NodeId, revision: int, entries: dict[str, bytes]) -> bool:
-        """Replace the entries of a member's clients, unless the record is as new. Return whether they were replaced."""
+    def revise(self, nodeid: NodeId, revision: int, entries: dict[str, bytes]) -> None:
+        """Replace the entries of a member's clients, unless its record is as new."""
         member = self.members.get(nodeid)
         if member is None or revision <= member.revision:
-            return False
+            return
         kept = {name: value for name, value in member.entries.items() if not is_client_entry(name)}
         added = {name: value for name, value in entries.items() if is_client_entry(name)}
         self.members[nodeid] = MemberRecord(member.capabilities, kept | added, revision)
-        return True
 
     # While a ring forms
 

@@ -12,7 +12,7 @@ and sent as zero. Only in a token is it forwarded unchanged.
 from collections.abc import Callable
 from enum import IntEnum
 from itertools import pairwise
-from struct import Struct, pack, unpack_from
+from struct import Struct
 from typing import Final, TypeAlias
 
 from totemd.errors import BadPacket
@@ -76,10 +76,6 @@ _JOIN: Final = Struct("<HbbBIIIIIQ")
 _COMMIT: Final = Struct("<HbbbIIIIQIii")
 _COMMIT_ENTRY: Final = Struct("<IQIII")
 _FEATURES: Final = Struct("<IHH")
-_ASK: Final = Struct("<HbbbIIIQIIB")
-_LOAN: Final = Struct("<HbbbIIIQIIIIB")
-_LOAN_SIZE: Final = _LOAN.size
-_TAKEN: Final = Struct("<HbbbIIIQI")
 _GAP: Final = Struct("<HbbbIIIQIB")
 _ALIVE: Final = Struct("<HbbbIIIQHBH")
 _ALIVE_ENTRY: Final = Struct("<HB")
@@ -92,8 +88,7 @@ _WHISPER: Final = Struct("<HbbbIIIQIB")
 FEATURES_MAGIC: Final = 0x3A746F74
 """The magic number ("tot:") that starts the list of supported features that totemd appends to a join message."""
 FEATURES_VERSION: Final = 1
-FEATURE_DIRECT_TOKEN: Final = 1
-"""Feature bit of releases up to 0.2.0: the sender lends the token."""
+# Bit 1 is never set: with it, releases up to 0.2.0 offer to lend the token.
 # The decoder clears this bit, so decoded packets do not show it.
 FEATURE_NODELIST: Final = 2
 """Feature bit that marks a join or merge detect packet as having the sender's nodelist appended."""
@@ -144,9 +139,6 @@ LEASE_WITHHELD: Final = 1 << 31
 
 A node in another partition may still be counting it.
 """
-
-DIRECT_LAP: Final = 0x0D12EC70
-"""The target_nodeid with which releases up to 0.2.0 announce that they will lend the token."""
 
 
 @record
@@ -278,71 +270,10 @@ class CommitToken:
 
 
 @record
-class TokenAsk:
-    """A request to send the token straight to node `asker`, which has a message to multicast.
-
-    It is used on an idle ring, where the token has stopped rotating. `token_seq` comes from the last token that `asker`
-    saw. `hops` counts how often the request has been forwarded.
-    """
+class Retired:
+    """A packet with which releases up to 0.2.0 lend the token. It is ignored."""
 
     sender: NodeId
-    ring: RingId
-    asker: NodeId
-    token_seq: int
-    hops: int
-
-
-class Lap(IntEnum):
-    """A request to resume the token's rotation: not at all, for one rotation, or continuously.
-
-    On an idle ring, the token stops at the representative. A member that wants to send borrows the token, and returns
-    it together with one of these values.
-    """
-
-    NONE = 0
-    ONE = 1
-    """Send the token around the ring once."""
-    BUSY = 2
-    """Keep the token rotating around the ring, because several nodes want to send."""
-
-
-_LAPS: Final = tuple(Lap)
-
-LOAN_WAITING_MAX: Final = 32
-"""Maximum length of the list of waiting members in a `TokenLoan`."""
-
-
-@record
-class TokenLoan:
-    """A packet that passes the token directly to a member, instead of to the next node in the ring.
-
-    The representative holds the token of an idle ring, and lends it to any member that wants to send. This packet is
-    used both to lend and to return the token.
-
-    `base` is the sequence number up to which all members have every message. `age_us` is the time in microseconds since
-    the token last went around the ring.
-    """
-
-    sender: NodeId
-    ring: RingId
-    token_seq: int
-    seq: int
-    base: int
-    age_us: int
-    lap: Lap
-    waiting: tuple[NodeId, ...] = ()
-    """The members that have asked for the token and are to get it after the receiver, in order."""
-
-
-@record
-class TokenTaken:
-    """The acknowledgement of a token that was passed directly to a node, out of ring order."""
-
-    # Sent only in reply to a retransmission of that token.
-
-    sender: NodeId
-    ring: RingId
-    token_seq: int
 
 
 @record
@@ -418,9 +349,7 @@ Packet: TypeAlias = (
     | Join
     | CommitToken
     | HoldCancel
-    | TokenAsk
-    | TokenLoan
-    | TokenTaken
+    | Retired
     | Gap
     | Alive
     | Beat
@@ -691,64 +620,8 @@ def encode_commit_token(token: CommitToken) -> bytes:
     return head + Struct(f"<{count}I").pack(*token.members) + entries + leases
 
 
-def _decode_ask(data: bytes) -> TokenAsk:
-    if len(data) < _ASK.size:
-        raise BadPacket(
-            "ask truncated", text=f"a token request packet has {len(data)} bytes, expected at least {_ASK.size}"
-        )
-    (_, _, _, _, sender, _, rep, seq, asker, token_seq, hops) = _ASK.unpack_from(data)
-    return TokenAsk(sender, RingId(rep, seq), asker, token_seq, hops)
-
-
-def encode_token_ask(ask: TokenAsk) -> bytes:
-    """Encode a member's request to be sent the token directly, out of ring order."""
-    ring = ask.ring
-    return _ASK.pack(
-        MAGIC, VERSION, PacketType.TOKEN_ASK, 0, ask.sender, 0, ring.rep, ring.seq, ask.asker, ask.token_seq, ask.hops
-    )
-
-
-def _decode_loan(data: bytes) -> TokenLoan:
-    if len(data) < _LOAN_SIZE:
-        raise BadPacket(
-            "loan truncated",
-            text=f"truncated token loan packet: {len(data)} bytes, expected at least {_LOAN.size}",
-        )
-    (_, _, _, _, sender, _, rep, ring_seq, token_seq, seq, base, age_us, lap) = _LOAN.unpack_from(data)
-    if lap > Lap.BUSY:
-        raise BadPacket(
-            "loan with an unknown wish",
-            text=f"malformed token loan packet: the instruction for the token is {lap}, "
-            "expected 0 (hold), 1 (rotate once) or 2 (keep rotating)",
-        )
-    count = min((len(data) - _LOAN_SIZE) // 4, LOAN_WAITING_MAX)
-    waiting = unpack_from(f"<{count}I", data, _LOAN_SIZE) if count else ()
-    return TokenLoan(sender, RingId(rep, ring_seq), token_seq, seq, base, age_us, _LAPS[lap], waiting)
-
-
-def encode_token_loan(loan: TokenLoan) -> bytes:
-    """Encode the packet that passes the token of an idle ring directly to another member, out of ring order."""
-    ring = loan.ring
-    head = _LOAN.pack(
-        MAGIC, VERSION, PacketType.TOKEN_LOAN, 0, loan.sender, 0, ring.rep, ring.seq, loan.token_seq, loan.seq,
-        loan.base, loan.age_us, loan.lap,
-    )  # fmt: skip
-    return head + pack(f"<{len(loan.waiting)}I", *loan.waiting) if loan.waiting else head
-
-
-def _decode_taken(data: bytes) -> TokenTaken:
-    if len(data) < _TAKEN.size:
-        raise BadPacket(
-            "taken truncated", text=f"a token acknowledgement has {len(data)} bytes, expected at least {_TAKEN.size}"
-        )
-    (_, _, _, _, sender, _, rep, seq, token_seq) = _TAKEN.unpack_from(data)
-    return TokenTaken(sender, RingId(rep, seq), token_seq)
-
-
-def encode_token_taken(taken: TokenTaken) -> bytes:
-    """Encode the acknowledgement of a `TokenLoan`, the packet that hands over the token out of ring order."""
-    ring = taken.ring
-    return _TAKEN.pack(MAGIC, VERSION, PacketType.TOKEN_TAKEN, 0, taken.sender, 0, ring.rep, ring.seq, taken.token_seq)
+def _decode_retired(data: bytes) -> Retired:
+    return Retired(_HEADER.unpack_from(data)[4])
 
 
 def _decode_gap(data: bytes) -> Gap:
@@ -944,9 +817,9 @@ _DECODERS: Final[dict[int, Callable[[bytes], Packet]]] = {
     PacketType.JOIN: _decode_join,
     PacketType.COMMIT_TOKEN: _decode_commit_token,
     PacketType.HOLD_CANCEL: _decode_hold_cancel,
-    PacketType.TOKEN_ASK: _decode_ask,
-    PacketType.TOKEN_LOAN: _decode_loan,
-    PacketType.TOKEN_TAKEN: _decode_taken,
+    PacketType.TOKEN_ASK: _decode_retired,
+    PacketType.TOKEN_LOAN: _decode_retired,
+    PacketType.TOKEN_TAKEN: _decode_retired,
     PacketType.GAP: _decode_gap,
     PacketType.ALIVE: _decode_alive,
     PacketType.BEAT: _decode_beat,

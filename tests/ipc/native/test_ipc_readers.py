@@ -14,8 +14,17 @@ from worlds.ipc_world import DAEMON_UID, ROOT, World
 
 READER = Credentials(7, 1234, 1234)
 BY_GROUP = Credentials(8, 1235, 77)
-READING = {"ping", "status", "nodes", "stats", "metrics", "track", "untrack"}
-READING |= {"history", "history_track", "flight_record", "link_matrix", "hosts", "config_show", "config_history"}
+READING = {"ping", "status", "nodes", "member_records", "stats", "metrics", "track", "untrack"}
+READING |= {
+    "history",
+    "history_track",
+    "flight_record",
+    "link_matrix",
+    "member_records",
+    "hosts",
+    "config_show",
+    "config_history",
+}
 """Whoever adds to these says that it changes nothing and tells no secret."""
 
 JOINING = {"cpg_join", "authenticate"}

@@ -12,6 +12,7 @@ from totemd.ipc.native.history_requests import HISTORY_REQUESTS
 from totemd.ipc.native.node_requests import NODE_REQUESTS
 from totemd.ipc.native.presence_requests import PRESENCE_REQUESTS
 from totemd.ipc.native.quorum_requests import QUORUM_REQUESTS
+from totemd.ipc.native.record_requests import RECORD_REQUESTS
 from totemd.ipc.native.table import Request
 from totemd.ipc.native.token_requests import TOKEN_REQUESTS
 
@@ -28,6 +29,7 @@ REQUESTS: Final = {
         *HISTORY_REQUESTS,
         *TOKEN_REQUESTS,
         *PRESENCE_REQUESTS,
+        *RECORD_REQUESTS,
     )
 }
 

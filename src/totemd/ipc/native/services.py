@@ -25,6 +25,7 @@ from totemd.ipc.native.ports import (
 from totemd.limits import READERS_MAX
 from totemd.services.api_tokens import ApiTokens
 from totemd.services.cfg import Cfg
+from totemd.services.client_entries import ClientEntries
 from totemd.services.cmap import Cmap
 from totemd.services.cpg import Cpg
 from totemd.services.history.service import History
@@ -96,6 +97,7 @@ class Services:
         self.keepalives = keepalives
         self.history = history
         self.tokens: ApiTokens | None = None
+        self.entries: ClientEntries | None = None
         self.witness: WitnessPort | None = None
         # This default rejects every file. The daemon replaces it with a real implementation.
         self.shared_buffers: SharedBuffers = NoSharedBuffers()

@@ -14,13 +14,13 @@ from totemd.node.context import NodeContext
 from totemd.node.nodelist.report import RingWarning
 from totemd.node.paths.reception import Reception
 from totemd.node.reporting.path_report import multicast_warning
-from totemd.totem import capabilities
+from totemd.totem import capabilities, older_nodes
 from totemd.totem.budget import INQUIRIES, JITTER
 from totemd.totem.core import Core, State
 from totemd.totem.detector.timing import INTERVAL_MAX_S
 from totemd.totem.membership import gather, last_will, merging
 from totemd.wire import heartbeat
-from totemd.wire.packets import JOIN_COPIES, LEAVE_SENDER, PacketType
+from totemd.wire.packets import LEAVE_SENDER, PacketType
 from totemd.wire.routes import COPY, UNICAST_ONLY, CopyRequest, Wanted, decode_request, encode_request, mark_of, marked
 
 RENEW_S: Final = 5.0
@@ -49,7 +49,7 @@ class _Peer:
     def __init__(self) -> None:
         self.reception = Reception()
         self.supports: bool | None = None
-        """Whether the node's last join announced that it sends and requests copies; None before its first join."""
+        """Whether the node sends and requests copies, according to its last record or join; None before either."""
         # This node's requests
         self.ask_at = inf
         self.wait_s = 0.0
@@ -163,7 +163,7 @@ class UnicastFallback:
         if mark == UNICAST_ONLY or _is_leave(packet):
             return True
         if kind == PacketType.JOIN:
-            peer.supports = bool(packet[_FLAGS] & JOIN_COPIES)
+            peer.supports = capabilities.COPIES in older_nodes.from_flags(packet[_FLAGS])
         reception = peer.reception
         before = reception.wanted
         if mark == COPY:
@@ -203,6 +203,8 @@ class UnicastFallback:
     def ring_formed(self) -> None:
         """Look for the absent nodes, which may be in another ring whose multicasts do not arrive."""
         context = self._context
+        for nodeid in context.members if self._enabled else ():
+            self._peer(nodeid).supports = self._core.records.has(nodeid, capabilities.COPIES)
         for node in context.configuration.nodes if self._enabled else ():
             peer = self._peer(node.nodeid)
             if not context.in_ring(node.nodeid):

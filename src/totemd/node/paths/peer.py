@@ -8,9 +8,9 @@ from typing import Final
 from totemd.ids import NodeId
 from totemd.node.paths.rounds import VERDICT_ROUNDS, Rounds
 from totemd.node.paths.sightings import EXPIRES_S, Anomaly, Sightings
+from totemd.totem import capabilities, older_nodes
 from totemd.totem.causes import Departure
 from totemd.wire.echo import Echo
-from totemd.wire.packets import JOIN_ECHO
 
 HOST_PROBES: Final = 3
 """The number of consecutive unanswered probes after which a host may be considered down.
@@ -37,7 +37,6 @@ class Peer:
         self.probed_at = self.greeted_at = -inf
         self.host_probes: deque[float] = deque(maxlen=HOST_PROBES)
         self._sightings = sightings
-        self._announced = False
         self._dropouts: deque[float] = deque(maxlen=DROPOUTS)
         self._departure: Departure | None = None
         self._changed_at = now
@@ -53,12 +52,12 @@ class Peer:
         self._hardware = ""
         self._hardware_changed_at = -inf
 
-    def joined(self, now: float) -> None:
+    def joined(self, now: float, *, answers_echoes: bool) -> None:
         """Record that the node has joined the ring, and discard the network test results from while it was away."""
         self._departure, self._changed_at = None, now
         self.rounds.clear()
         self.host_probes.clear()
-        self.answers_echoes = self._announced
+        self.answers_echoes = answers_echoes
         self._sightings.forget(self.nodeid)
 
     def left(self, departure: Departure, now: float) -> None:
@@ -74,7 +73,7 @@ class Peer:
 
     def sent_join(self, flags: int) -> None:
         """Handle the `flags` of a join message from this peer, which say whether it supports diagnostic pings."""
-        self.answers_echoes = self._announced = bool(flags & JOIN_ECHO)
+        self.answers_echoes = capabilities.ECHO in older_nodes.from_flags(flags)
 
     @property
     def needs_greeting(self) -> bool:

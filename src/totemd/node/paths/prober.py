@@ -22,6 +22,7 @@ from totemd.node.paths.peer import Peer
 from totemd.node.paths.rounds import FULL_SIZE, MULTICAST, SIDE_PORT, SLOTS, SMALL
 from totemd.node.paths.sightings import Sightings
 from totemd.node.paths.unicast import SINGLE_ROUND, UnicastPaths
+from totemd.totem import capabilities
 from totemd.totem.api import MembershipKind, RingMembership
 from totemd.totem.budget import GREETINGS, PATH_PROBES
 from totemd.totem.core import Core, State
@@ -131,7 +132,7 @@ class PathProber:
             self.peer(nodeid).left(departure, now)
         if change.kind is MembershipKind.REGULAR:
             for nodeid in change.joined:
-                self.peer(nodeid).joined(now)
+                self.peer(nodeid).joined(now, answers_echoes=self._core.records.has(nodeid, capabilities.ECHO))
             self._peers = {peer.nodeid: peer for peer in self._listed()}
             self.fallback.ring_formed()
             self.unicast.use_members(

@@ -9,6 +9,7 @@ from totemd.totem.causes import Departure, describe
 from totemd.totem.core import Core, State
 from totemd.totem.detector import rings
 from totemd.totem.membership import introductions, stored_number
+from totemd.totem.membership.last_will import renew_will
 from totemd.totem.ordering import old_ring
 
 
@@ -59,6 +60,7 @@ def install_ring(core: Core) -> None:
     membership.merge_detect_not_before = 0.0
     rings.ring_installed(core)
     stored_number.renew(core, lost_members=bool(left))
+    renew_will(core)
     core.stats.operational_entered += 1
     core.stats.continuous_gather = 0
     core.log("notice", f"ring {membership.ring} formed: members {', '.join(map(str, membership.memb))}; {reason}")
