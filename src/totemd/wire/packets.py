@@ -284,6 +284,8 @@ class Gap:
     ring: RingId
     first: int
     count: int
+    is_doubtful: bool = False
+    """Whether most messages that the sender has lately requested were only late."""
 
 
 @record
@@ -629,13 +631,14 @@ def _decode_gap(data: bytes) -> Gap:
         raise BadPacket(
             "gap truncated", text=f"a retransmit request has {len(data)} bytes, expected at least {_GAP.size}"
         )
-    (_, _, _, _, sender, _, rep, seq, first, count) = _GAP.unpack_from(data)
-    return Gap(sender, RingId(rep, seq), first, count)
+    (_, _, _, flags, sender, _, rep, seq, first, count) = _GAP.unpack_from(data)
+    return Gap(sender, RingId(rep, seq), first, count, bool(flags & 1))
 
 
 def encode_gap(gap: Gap) -> bytes:
     """Encode a unicast request that a member retransmit missing messages."""
-    return _GAP.pack(MAGIC, VERSION, PacketType.GAP, 0, gap.sender, 0, gap.ring.rep, gap.ring.seq, gap.first, gap.count)
+    ring, flags = gap.ring, int(gap.is_doubtful)
+    return _GAP.pack(MAGIC, VERSION, PacketType.GAP, flags, gap.sender, 0, ring.rep, ring.seq, gap.first, gap.count)
 
 
 def _decode_alive(data: bytes) -> Alive:

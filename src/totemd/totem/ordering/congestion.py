@@ -25,8 +25,8 @@ LOSS_SHARE_MIN: Final = 0.03
 LOSS_FACTOR: Final = 0.7
 FIRST_LOSS_FACTOR: Final = 0.5
 """Until the first loss the window doubles, so it may be twice too large."""
-CEILING_GROWTH: Final = 0.02
-"""The growth per round beyond the size that the last loss has left."""
+CEILING_GROWTH: Final = 0.01
+"""After an overflow the window grows by this share in the first round, by twice as much in the second, and so on."""
 
 USE_PERIOD_S: Final = 1.0
 """A window that is not used for this long shrinks, because the network may have changed."""
@@ -54,6 +54,7 @@ class CongestionWindow:
         self.target_s = QUEUEING_S
         self._largest = largest_bytes
         self._ceiling = float(largest_bytes)
+        self._growth = 0.0
         self.restart(PACKET_BYTES)
 
     def restart(self, initial_bytes: int) -> None:
@@ -95,7 +96,8 @@ class CongestionWindow:
             self._slow_at = inf
             if may_grow:
                 if 2 * size_bytes >= self._ceiling:
-                    self._ceiling = min(float(self._largest), self._ceiling * (1 + CEILING_GROWTH * share))
+                    self._growth = min(1.0, self._growth + CEILING_GROWTH * share)
+                    self._ceiling = min(float(self._largest), self._ceiling * (1 + self._growth * share))
                 fitting = size_bytes * allowed_s / max(seconds, allowed_s / 2)
                 self.size_bytes = max(self.size_bytes, int(min(fitting, self._ceiling)))
         elif size_bytes > PACKET_BYTES:
@@ -111,7 +113,7 @@ class CongestionWindow:
     def note_overflow(self, stable: int, high: int) -> None:
         """Back off, once for all messages up to `high`. All members have those up to `stable`."""
         if stable >= self._loss_seq:
-            self._loss_seq = high
+            self._loss_seq, self._growth = high, 0.0
             factor = FIRST_LOSS_FACTOR if self.size_bytes < LOSS_FACTOR * self._ceiling else LOSS_FACTOR
             self._ceiling = max(float(self._initial), factor * self.size_bytes)
             self.size_bytes = min(self.size_bytes, int(self._ceiling))

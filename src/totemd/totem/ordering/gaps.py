@@ -15,6 +15,9 @@ from totemd.wire.packets import Gap, encode_gap
 PACKETS_MAX: Final = BURST_PACKETS
 """Maximum number of missing messages that a node requests at a time."""
 
+LATE_MEMORY: Final = 4
+"""The number of requested messages from which a node judges whether its network reorders."""
+
 
 def ask(core: Core, witness: NodeId, up_to: int) -> None:
     """Request the messages after `high` and through `up_to`, which a packet of `witness` has revealed."""
@@ -41,7 +44,18 @@ def _request(core: Core, witness: NodeId, first: int, last: int) -> None:
     nodeid = core.sequencing.term.sequencer or witness
     if nodeid != core.me and nodeid in core.membership.memb:
         core.stats.retransmits_requested += last + 1 - first
-        core.unicast(nodeid, encode_gap(Gap(core.me, core.membership.ring, first, last + 1 - first)))
+        for seq in range(first, last + 1):
+            core.traffic.requested_at.setdefault(seq, core.now)
+        gap = Gap(core.me, core.membership.ring, first, last + 1 - first, core.traffic.late_share > 0.5)
+        core.unicast(nodeid, encode_gap(gap))
+
+
+def note_arrival(core: Core, seq: int) -> None:
+    """Note that a missing message is here. If no answer can have come yet, the network has only reordered it."""
+    traffic = core.traffic
+    if seq in traffic.requested_at:
+        was_late = core.now - traffic.requested_at.pop(seq) < core.sequencing.round_trip.seconds / 2
+        traffic.late_share += (float(was_late) - traffic.late_share) / LATE_MEMORY
 
 
 def handle_gap(core: Core, gap: Gap) -> None:
@@ -69,7 +83,7 @@ def handle_gap(core: Core, gap: Gap) -> None:
     is_first = gap.sender not in traffic.lost_bytes
     lost_bytes = traffic.lost_bytes.get(gap.sender, 0) + sum([len(message.raw) for message in wanted])
     traffic.lost_bytes[gap.sender] = lost_bytes
-    if traffic.window.is_overflow(lost_bytes):
+    if not gap.is_doubtful and traffic.window.is_overflow(lost_bytes):
         traffic.window.note_overflow(max(ordering.safe_up_to, ordering.last_aru), ordering.high)
         traffic.overflowed_packets = min(PACKETS_MAX, traffic.overflowed_packets + len(wanted))
     for message in wanted:

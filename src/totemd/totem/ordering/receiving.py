@@ -25,6 +25,7 @@ def handle_message(core: Core, message: Mcast) -> None:
 def _new_message(core: Core, message: Mcast) -> None:
     ordering = core.ordering
     ordering.miss_counts.pop(message.seq, None)
+    gaps.note_arrival(core, message.seq)
     if message.seq > ordering.high:
         gaps.ask(core, message.system_from, message.seq - 1)
         ordering.high = message.seq

@@ -32,6 +32,8 @@ class Traffic:
         self.window = CongestionWindow(WINDOW_BYTES_MAX)
         """For messages and their retransmissions, whoever orders them."""
         self.submissions = CongestionWindow(SUBMISSIONS_BYTES_MAX)
+        self.late_share = 0.0
+        """The smoothed share of this node's gap requests that were needless."""
         self.begin_ring(1)
 
     def begin_ring(self, members: int) -> None:
@@ -52,7 +54,8 @@ class Traffic:
         self.credit_bytes = 2 * PACKET_BYTES
         """Its unused fair share, with which a short queue goes out although the window is full."""
         self.passed_turns = 0
-        # Answers to gap requests
+        # Gap requests and their answers
+        self.requested_at: dict[int, float] = {}
         self.repaired_at: dict[tuple[NodeId, int], float] = {}
         self.repair_round_ends_at = -inf
         self.repaired_bytes = 0
