@@ -25,8 +25,10 @@ LOSS_SHARE_MIN: Final = 0.03
 LOSS_FACTOR: Final = 0.7
 FIRST_LOSS_FACTOR: Final = 0.5
 """Until the first loss the window doubles, so it may be twice too large."""
-CEILING_GROWTH: Final = 0.01
-"""After an overflow the window grows by this share in the first round, by twice as much in the second, and so on."""
+REPAIR_ROUNDS: Final = 4
+"""For so many rounds, retransmissions still belong to the last overflow."""
+CEILING_GROWTH: Final = 0.003
+"""After an overflow the window grows by this share per round, times the number of rounds since."""
 
 USE_PERIOD_S: Final = 1.0
 """A window that is not used for this long shrinks, because the network may have changed."""
@@ -54,14 +56,15 @@ class CongestionWindow:
         self.target_s = QUEUEING_S
         self._largest = largest_bytes
         self._ceiling = float(largest_bytes)
-        self._growth = 0.0
+        self._calm_rounds = inf
+        """The rounds since the last overflow, counting only full ones after the repair."""
         self.restart(PACKET_BYTES)
 
     def restart(self, initial_bytes: int) -> None:
         """Begin again in a new ring. Only the size at which a queue overflowed is remembered."""
         self._initial = self.size_bytes = max(PACKET_BYTES, initial_bytes)
         self._slow_at = inf
-        self._peak_bytes = 0
+        self._peak_bytes = self._recent_bytes = 0
         self._period_ends_at = self._round_ended_at = self._excess_ends_at = -inf
         self._excess_s = 0.0
         self._loss_seq = 0
@@ -92,14 +95,18 @@ class CongestionWindow:
             self._excess_s = max(seconds - baseline_s, self.queueing_s(now) * (1 - share / 4))
             self._excess_ends_at = now + 4 * max(seconds, self._excess_s)
         self._peak_bytes = max(self._peak_bytes, size_bytes)
+        self._recent_bytes = max(size_bytes, int(self._recent_bytes * (1 - share / 4)))
+        if self._calm_rounds < REPAIR_ROUNDS:
+            self._calm_rounds += share
         if seconds <= allowed_s:
             self._slow_at = inf
             if may_grow:
                 if 2 * size_bytes >= self._ceiling:
-                    self._growth = min(1.0, self._growth + CEILING_GROWTH * share)
-                    self._ceiling = min(float(self._largest), self._ceiling * (1 + self._growth * share))
+                    self._calm_rounds += share
+                    growth = min(1.0, CEILING_GROWTH * self._calm_rounds)
+                    self._ceiling = min(float(self._largest), self._ceiling * (1 + growth * share))
                 fitting = size_bytes * allowed_s / max(seconds, allowed_s / 2)
-                self.size_bytes = max(self.size_bytes, int(min(fitting, self._ceiling)))
+                self.size_bytes = max(self.size_bytes, int(min(min(fitting, 2.0 * self.size_bytes), self._ceiling)))
         elif size_bytes > PACKET_BYTES:
             # A single slow round may be a member that waited for a CPU.
             if began_at >= self._slow_at or seconds > SEVERE * allowed_s:
@@ -112,10 +119,11 @@ class CongestionWindow:
 
     def note_overflow(self, stable: int, high: int) -> None:
         """Back off, once for all messages up to `high`. All members have those up to `stable`."""
-        if stable >= self._loss_seq:
-            self._loss_seq, self._growth = high, 0.0
+        if stable >= self._loss_seq and self._calm_rounds >= REPAIR_ROUNDS:
+            self._loss_seq, self._calm_rounds = high, 0.0
             factor = FIRST_LOSS_FACTOR if self.size_bytes < LOSS_FACTOR * self._ceiling else LOSS_FACTOR
-            self._ceiling = max(float(self._initial), factor * self.size_bytes)
+            # Another sender may have a larger window, and it is the load of all that has overflowed.
+            self._ceiling = max(float(self._initial), factor * max(self.size_bytes, self._recent_bytes))
             self.size_bytes = min(self.size_bytes, int(self._ceiling))
 
     def note_timeout(self) -> None:

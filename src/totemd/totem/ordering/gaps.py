@@ -54,7 +54,8 @@ def note_arrival(core: Core, seq: int) -> None:
     """Note that a missing message is here. If no answer can have come yet, the network has only reordered it."""
     traffic = core.traffic
     if seq in traffic.requested_at:
-        was_late = core.now - traffic.requested_at.pop(seq) < core.sequencing.round_trip.seconds / 2
+        hop_s = core.sequencing.round_trip.lap_s / len(core.membership.memb)
+        was_late = core.now - traffic.requested_at.pop(seq) < hop_s
         traffic.late_share += (float(was_late) - traffic.late_share) / LATE_MEMORY
 
 

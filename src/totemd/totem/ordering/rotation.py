@@ -16,6 +16,9 @@ from totemd.wire.packets import OrfToken
 IDLE_LAPS_TIMED: Final = 3
 """After more idle rotations the token may rest, and a corosync node would not report for how long."""
 
+PATIENT_LAPS: Final = 2
+"""A node waits for room during this many rotations per member."""
+
 
 def token_arrived(core: Core, window: Window, token: OrfToken, seq: int, fcc: int) -> None:
     """Adapt the congestion window to the last rotation, and work out this visit's `room_bytes`."""
@@ -27,8 +30,9 @@ def token_arrived(core: Core, window: Window, token: OrfToken, seq: int, fcc: in
         resent_bytes = max(0, fcc - new) * mean_bytes
         carried += resent_bytes + max(0, min(new, seq - ordering.aru)) * mean_bytes
         traffic.lap.note(core.now - traffic.lap_begun_at, carried)
-        is_complete = token.aru >= traffic.lap_seq and ordering.aru >= seq
-        traffic.window.note_round(traffic.lap_begun_at, core.now, carried, traffic.lap.seconds, may_grow=is_complete)
+        # The others' messages say nothing about this node's own uplink.
+        may_grow = token.aru >= traffic.lap_seq and ordering.aru >= seq and 2 * traffic.own_bytes > PACKET_BYTES
+        traffic.window.note_round(traffic.lap_begun_at, core.now, carried, traffic.lap.seconds, may_grow=may_grow)
         if traffic.window.is_overflow(resent_bytes):
             traffic.window.note_overflow(token.aru, seq)
     elif carried <= PACKET_BYTES and ordering.reports_rest:
@@ -57,11 +61,13 @@ def plan_turn(core: Core) -> None:
         # Small messages wait for nobody's bulk traffic.
         traffic.credit_bytes -= queued
         traffic.room_bytes = queued
-    elif traffic.room_bytes < min(half, queued) and traffic.passed_turns < len(core.membership.memb):
+    elif traffic.room_bytes < min(half, queued) and traffic.passed_turns < PATIENT_LAPS * len(core.membership.memb):
         # Each turn leaves the ports idle while its first packet reaches the switch.
         traffic.room_bytes = 0
         traffic.passed_turns += 1
-    elif traffic.room_bytes > 0:
+    else:
+        # Senders with larger windows cannot starve this one.
+        traffic.room_bytes = max(traffic.room_bytes, half)
         traffic.passed_turns = 0
 
 

@@ -34,6 +34,8 @@ class Pending:
         self.outgoing = outgoing
         self.submission = submission
         self.stamped_at = self.sent_at = now
+        self.is_repeated = False
+        """Whether a refusal has made this node send it again."""
         self.flight_bytes = flight_bytes
         """The size of the pending submissions up to this one, when it was sent."""
 

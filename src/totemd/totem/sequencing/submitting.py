@@ -74,6 +74,11 @@ def _send(core: Core, pending: Pending) -> None:
     core.unicast(core.sequencing.term.sequencer, encode_submission(pending.submission))
 
 
+def _paced_s(core: Core) -> float:
+    """Return the wait before a further repetition: several losses in a row are less likely than a queue."""
+    return core.traffic.submissions.target_s / 3
+
+
 def _set_timer(core: Core) -> None:
     state = core.sequencing
     if state.term.pending:
@@ -121,11 +126,12 @@ def handle_refusal(core: Core, refusal: Refusal) -> None:
     first = unordered[0]
     if first.submission.stamp > refusal.stamp:
         # It was lost or overtaken. A copy may still be accepted, so its stamp must stay.
-        if core.now - first.sent_at < state.round_trip.seconds / 2:
+        if core.now - first.sent_at < (_paced_s(core) if first.is_repeated else state.round_trip.seconds / 2):
             return
     else:
         _stamp_again(core, unordered, refusal.stamp)
     for pending in unordered:
+        pending.is_repeated = True
         _send(core, pending)
     _set_timer(core)
 
@@ -153,10 +159,7 @@ def retry(core: Core) -> None:
     """Repeat the oldest and the newest submission. The answer shows whether others are missing."""
     state = core.sequencing
     pending = state.term.pending
-    # Further repetitions stay within the rate that the window stands for.
-    window = core.traffic.submissions
-    paced_s = window.target_s * min(state.term.pending_bytes / window.size_bytes, 1.0) / 2
-    if not state.submission_retry.back_off(core.now, paced_s if state.submission_retry.is_overdue else 0.0):
+    if not state.submission_retry.back_off(core.now, _paced_s(core) if state.submission_retry.is_overdue else 0.0):
         fallback.give_up(core)
         return
     _send(core, pending[0])
