@@ -20,6 +20,7 @@ from totemd_lab.released import NoHistoryError, install_released
 from totemd_lab.waiting import wait_until
 
 SOURCES = Path(__file__).parent.parent
+VIEW_S = 20.0
 KNET_CRYPTO = {"crypto_cipher": "aes256", "crypto_hash": "sha256"}
 
 
@@ -126,9 +127,10 @@ class Ring(NamespaceCluster):
         return [int(thread) for node in self.nodes for thread in os.listdir(f"/proc/{node.pid}/task")]
 
     def age_s(self) -> float:
-        """Return the time since a call of this method first saw the current ring."""
-        view = self.nodes[0].view()
-        if view is None or view != self._seen:
+        """Return the time since a call of this method first saw the current ring. Raises RingError if there is none."""
+        # A daemon that is still busy with the previous step may answer late, which does not make its ring new.
+        require(self.nodes[0].view, VIEW_S, lambda: f"{self.nodes[0].name} reports no ring")
+        if (view := self.nodes[0].view()) != self._seen:
             self._seen, self._seen_at = view, time.monotonic()
         return time.monotonic() - self._seen_at
 

@@ -2,6 +2,7 @@
 
 import math
 import shutil
+import subprocess
 import sys
 import tempfile
 import time
@@ -261,7 +262,7 @@ class _Life:
             if self._task.cold:
                 return changes.cold_start(self._new_ring(), self._suite.options.bound_s)
             return self._suite.measure(self._formed(joining=step.cell.name == "join"), step)
-        except (RingError, LabError, OSError) as error:
+        except (RingError, LabError, OSError, subprocess.TimeoutExpired) as error:
             return str(error)
 
     def _formed(self, *, joining: bool) -> Ring:
