@@ -1626,7 +1626,7 @@ TESTED_MUTATIONS = (
     ),
     Mutation(
         "SAFE messages are not acknowledged (SEQ-12)",
-        progress.acknowledge,
+        progress.owes_report,
         "state.safe_high > max(state.acknowledged, ordering.safe_up_to)",
         "False",
         ("test_a_safe_message_needs_no_token",),

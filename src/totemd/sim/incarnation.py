@@ -165,6 +165,9 @@ class Incarnation(Daemon):
             ring_seq_margin=env.ring_seq_margin,
             boot="1" if sim.schedule.history else None,
         )
+        if sim.schedule.one_socket:
+            # The simulated file names transport udp also for udpu.
+            self.node.ring.core.traffic.has_multicast = False
         if sim.schedule.has_scarcity or any(action.verb == "nounicast" for action in sim.schedule.actions):
             # Elsewhere echoes would change no decision, and only cost time.
             self.node.paths.enable()

@@ -29,6 +29,9 @@ REPAIR_ROUNDS: Final = 4
 """For so many rounds, retransmissions still belong to the last overflow."""
 CEILING_GROWTH: Final = 0.003
 """After an overflow the window grows by this share per round, times the number of rounds since."""
+# An overflow often costs the token, which is last in its burst. So the next attempt waits, also if rounds are short.
+PLATEAU_FACTOR: Final = 1.2
+PLATEAU_S: Final = 0.25
 
 USE_PERIOD_S: Final = 1.0
 """A window that is not used for this long shrinks, because the network may have changed."""
@@ -56,6 +59,7 @@ class CongestionWindow:
         self.target_s = QUEUEING_S
         self._largest = largest_bytes
         self._ceiling = float(largest_bytes)
+        self._plateau = self._plateau_ends_at = 0.0
         self._calm_rounds = inf
         """The rounds since the last overflow, counting only full ones after the repair."""
         self.restart(PACKET_BYTES)
@@ -64,7 +68,7 @@ class CongestionWindow:
         """Begin again in a new ring. Only the size at which a queue overflowed is remembered."""
         self._initial = self.size_bytes = max(PACKET_BYTES, initial_bytes)
         self._slow_at = inf
-        self._peak_bytes = self._recent_bytes = 0
+        self._peak_bytes = 0
         self._period_ends_at = self._round_ended_at = self._excess_ends_at = -inf
         self._excess_s = 0.0
         self._loss_seq = 0
@@ -95,13 +99,12 @@ class CongestionWindow:
             self._excess_s = max(seconds - baseline_s, self.queueing_s(now) * (1 - share / 4))
             self._excess_ends_at = now + 4 * max(seconds, self._excess_s)
         self._peak_bytes = max(self._peak_bytes, size_bytes)
-        self._recent_bytes = max(size_bytes, int(self._recent_bytes * (1 - share / 4)))
         if self._calm_rounds < REPAIR_ROUNDS:
             self._calm_rounds += share
         if seconds <= allowed_s:
             self._slow_at = inf
             if may_grow:
-                if 2 * size_bytes >= self._ceiling:
+                if 2 * size_bytes >= self._ceiling and (self._ceiling < self._plateau or now >= self._plateau_ends_at):
                     self._calm_rounds += share
                     growth = min(1.0, CEILING_GROWTH * self._calm_rounds)
                     self._ceiling = min(float(self._largest), self._ceiling * (1 + growth * share))
@@ -122,9 +125,9 @@ class CongestionWindow:
         if stable >= self._loss_seq and self._calm_rounds >= REPAIR_ROUNDS:
             self._loss_seq, self._calm_rounds = high, 0.0
             factor = FIRST_LOSS_FACTOR if self.size_bytes < LOSS_FACTOR * self._ceiling else LOSS_FACTOR
-            # Another sender may have a larger window, and it is the load of all that has overflowed.
-            self._ceiling = max(float(self._initial), factor * max(self.size_bytes, self._recent_bytes))
+            self._ceiling = max(float(self._initial), factor * self.size_bytes)
             self.size_bytes = min(self.size_bytes, int(self._ceiling))
+            self._plateau, self._plateau_ends_at = PLATEAU_FACTOR * self._ceiling, self._round_ended_at + PLATEAU_S
 
     def note_timeout(self) -> None:
         self.size_bytes = min(self.size_bytes, self._initial)

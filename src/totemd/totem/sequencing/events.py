@@ -18,7 +18,7 @@ def want_to_send(core: Core) -> None:
 
 
 def messages_arrived(core: Core, last: Mcast) -> None:
-    """Acknowledge and deliver new messages. `last` is the one that arrived last."""
+    """Deliver new messages. `last` is the one that arrived last."""
     state = core.sequencing
     if state.term.sequencer == core.me:
         # Another node assigns numbers too, as after a corrupt appointment.
@@ -28,7 +28,8 @@ def messages_arrived(core: Core, last: Mcast) -> None:
     if term.sequencer and term.sequencer != core.me:
         if term.number < last.seq <= state.followed:
             term.clock.note(clock_of(last.raw), core.now)
-        progress.acknowledge(core)
+        # One report answers the whole batch of inputs.
+        state.wanted = state.wanted or progress.owes_report(core)
         hold.note_traffic(core)
     progress.set_timers(core)
     deliver(core)

@@ -45,11 +45,16 @@ def handle_progress(core: Core, packet: Progress) -> None:
 # Stability
 
 
-def acknowledge(core: Core) -> None:
-    """Report to the sequencer if it waits for that: for a SAFE message, or for one that asks."""
+def owes_report(core: Core) -> bool:
+    """Return whether the sequencer waits for this node: for a SAFE message, or for one that asks."""
     state, ordering = core.sequencing, core.ordering
-    if state.asked_high > state.acknowledged or state.safe_high > max(state.acknowledged, ordering.safe_up_to):
-        state.acknowledged = ordering.aru
+    return state.asked_high > state.acknowledged or state.safe_high > max(state.acknowledged, ordering.safe_up_to)
+
+
+def acknowledge(core: Core) -> None:
+    state = core.sequencing
+    if owes_report(core):
+        state.acknowledged = core.ordering.aru
         report(core, state.term.sequencer)
 
 

@@ -7,6 +7,7 @@ pending submissions without contradicting whatever it has delivered.
 from typing import Final
 
 from totemd.totem.core import Core
+from totemd.totem.ordering.congestion import PACKET_BYTES
 from totemd.totem.ordering.traffic import payload_limit
 from totemd.totem.sequencing import fallback
 from totemd.totem.sequencing.state import BACKLOG_BYTES, PENDING_MAX, RANK_BITS, Pending
@@ -156,12 +157,14 @@ def _stamp_again(core: Core, unordered: list[Pending], last_stamp: int) -> None:
 
 
 def retry(core: Core) -> None:
-    """Repeat the oldest and the newest submission. The answer shows whether others are missing."""
+    """Repeat the oldest submission, and at first the newest, whose answer shows whether others are missing."""
     state = core.sequencing
     pending = state.term.pending
-    if not state.submission_retry.back_off(core.now, _paced_s(core) if state.submission_retry.is_overdue else 0.0):
+    is_first = not state.submission_retry.is_overdue
+    is_cheap = is_first and state.term.pending_bytes <= PACKET_BYTES
+    if not state.submission_retry.back_off(core.now, 0.0 if is_cheap else _paced_s(core)):
         fallback.give_up(core)
         return
     _send(core, pending[0])
-    if len(pending) > 1:
+    if is_first and len(pending) > 1:
         _send(core, pending[-1])
