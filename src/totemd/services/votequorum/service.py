@@ -81,6 +81,9 @@ _RETRY_TIMER: Final = "votequorum.retry"
 _RETRY_DELAY_S: Final = 0.1
 _EXPECTED: Final = "expected"
 
+_VERDICTS_MAX: Final = 16
+"""How many answers of `would_be_quorate` are kept."""
+
 
 def encode_ev_tracking(expected_votes: int) -> bytes:
     """Encode `expected_votes` for the ev_tracking file, which keeps the value across restarts."""
@@ -149,6 +152,8 @@ class VoteQuorum:
         stored = host.load(EV_TRACKING_FILE)
         tracked_expected = None if stored is None else decode_ev_tracking(stored)
         self._electorate = recalculate(first_electorate(settings, host.nodeid, tracked_expected or 0))
+        self._verdicts_for = self._electorate
+        self._verdicts: dict[frozenset[NodeId], bool] = {}
         self._most_device_votes = self._electorate.device_votes
         """The highest number of votes that the quorum device has had since corosync.conf was last loaded.
 
@@ -210,6 +215,15 @@ class VoteQuorum:
 
     def would_be_quorate(self, members: Collection[NodeId]) -> bool:
         """Return whether these members would have quorum by themselves."""
+        # The failure detector asks the same few questions with every heartbeat of a stalled ring.
+        if self._verdicts_for is not self._electorate or len(self._verdicts) >= _VERDICTS_MAX:
+            self._verdicts_for, self._verdicts = self._electorate, {}
+        asked = frozenset(members)
+        if asked not in self._verdicts:
+            self._verdicts[asked] = self._would_be_quorate(asked)
+        return self._verdicts[asked]
+
+    def _would_be_quorate(self, members: Collection[NodeId]) -> bool:
         electorate, me = self._electorate, self._host.nodeid
         alone = enter_configuration(electorate, tuple(sorted({me, *members})))
         if me in members:
