@@ -270,6 +270,7 @@ HEARTBEAT = Struct(
     "count" / Rebuild(Int16ul, len_(this.reports)),
     Check(this.count <= PROCESSOR_COUNT_MAX),
     "reports" / Array(this.count, PEER_REPORT),
+    "inbound_kbit" / Optional(Int16ul),
 )
 """The failure detector's heartbeat. `header.encapsulated` holds its flags (chapter "Failure detection")."""
 

@@ -987,6 +987,7 @@ MOVED_NAMES = {
         "totem.ordering.state": "LAP_ANSWER_S LAP_PATIENCE Outgoing",
     },
     "totem.detector.heartbeats": {"totem.core": "FULL_SIZE_MAX"},
+    "totem.detector.quarantine": {"totem.detector.timing": "PROBATION_HEARTBEATS"},
     "totem.membership.gather": {"totem.membership.timeouts": "consensus_expired"},
     "totem.membership.recovery": {"totem.ordering.state": "UNSET_TOKEN_SEQ"},
     "totem.ordering.hold": {"totem.ordering.token": "show_aru update_token_aru"},

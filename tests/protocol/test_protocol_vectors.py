@@ -153,7 +153,8 @@ def _commit(f: Fields, _: bytes) -> packets.CommitToken:
 
 def _heartbeat(f: Fields, _: bytes) -> heartbeat.Heartbeat:
     header, reports = f["header"], tuple(heartbeat.PeerReport(**report) for report in f["reports"])
-    return heartbeat.Heartbeat(header["nodeid"], header["encapsulated"], _ring(f["ring"]), f["number"], reports)
+    flags, kbit = header["encapsulated"] & 0xFF, f.get("inbound_kbit") or 0
+    return heartbeat.Heartbeat(header["nodeid"], flags, _ring(f["ring"]), f["number"], reports, kbit)
 
 
 def _read_pause(data: bytes) -> int:

@@ -473,6 +473,7 @@ The value of "cause" is one of:
   unicast      multicast works between two members, but unicast does not
   nat          a node's packets do not come from its address in the nodelist
   delay        the network is too slow
+  slow_link    a quarantined node's link has too little bandwidth
   flapping     a link keeps failing and recovering
   duplicate_id, duplicate_address
                two daemons use one node id, or two hosts use one IP address

@@ -287,7 +287,8 @@ class QuarantinedNode:
     """The network fault for which the node is temporarily excluded from the ring. More values may be added.
 
     The values are "silent" (unreachable), "flapping", "loss", "delay", "mtu" (large packets are lost), "unicast"
-    (unicast packets are lost) and "cut" (no connectivity to some members).
+    (unicast packets are lost), "cut" (no connectivity to some members), "slow_link" (too little bandwidth) and
+    "overload" (its daemon is short of CPU time).
     """
     evidence: str
     """A description of the network measurements for which the node was excluded from the ring."""

@@ -18,6 +18,8 @@ TOGETHER_S: Final = 3.0
 FAST_ROUND_TRIP_MS: Final = 100.0
 """A network path is blamed for delays only if even its fastest probe takes this long."""
 
+_SCARCE: Final = ("slow_link", "overload")
+"""The reasons for a quarantine that also explain the loss and delay that probes find."""
 _OTHER_KEY: Final = "neighbour"
 _BROKEN_LINK_KINDS: Final = ("deaf", "unheard")
 _MISMATCH_KINDS: Final = ("nodelist", "transport")
@@ -38,7 +40,8 @@ def is_managed(status: Status) -> bool:
 def absences(status: Status, nodes: Sequence[Node], events: Sequence[HistoryEvent]) -> list[Finding]:
     """Return one finding for each group of nodes that are absent for one reason. Unknown causes come last."""
     absent = [absence_of(nodeid, status, events) for nodeid in sorted(absent_nodes(status, nodes))]
-    probed = {each.nodes[0]: path for each in absent if sign_of(path := path_to(each.nodes[0], status))}
+    unexplained = [each for each in absent if each.facts.get("fault_kind") not in _SCARCE]
+    probed = {each.nodes[0]: path for each in unexplained if sign_of(path := path_to(each.nodes[0], status))}
     result = [_kept_out_by(each, status, absent) for each in path_faults(status, [*probed.values()], len(nodes))]
     rest = [each for each in absent if each.nodes[0] not in probed]
     if rest or not result:
@@ -148,8 +151,10 @@ def _with_details(absence: Finding, status: Status) -> Finding:
     elif absence.code == "cut.link":
         case = _quarantine(status, who)
         facts |= {"wait": found("step.wait", who, **case) if case else None, "readmit": case.get("readmit")}
+    elif (fault := facts.get("fault_kind")) in _SCARCE:
+        absence = replace(absence, code=f"quarantined.{fault}", root_cause=fault)
     elif absence.cause in ("quarantined", "excluded"):
-        fault, fastest_ms = facts.get("fault_kind"), path_to(who[0], status).round_trip_ms or 0.0
+        fastest_ms = path_to(who[0], status).round_trip_ms or 0.0
         # The failure detector's round trips include the time for which a daemon stalls. The fastest probe does not.
         if fault == "delay" and fastest_ms < FAST_ROUND_TRIP_MS:
             absence, fault = replace(absence, code="quarantined.slow"), None

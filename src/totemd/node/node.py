@@ -532,7 +532,7 @@ class Node:
         """Handle a batch of received datagrams, already decrypted. `exhausted` means that no more are waiting in the
         sockets."""
         if now > self._expected_wakeup:
-            self.ring.core.budget.note_delay(now, now - self._expected_wakeup)
+            self.ring.note_delay(now - self._expected_wakeup, now)
         if (
             now > self._expected_wakeup
             and now - self._expected_wakeup > self.context.configuration.totem.token_timeout_s / 2
@@ -633,7 +633,7 @@ class Node:
     def handle_timer(self, now: float) -> None:
         """Run expired timers."""
         self.context.now = now
-        self.ring.core.budget.note_delay(now, now - self._expected_wakeup)
+        self.ring.note_delay(now - self._expected_wakeup, now)
         self.ring.handle_timer(now)
         self.timers.run(now)
         if self.context.stopping:

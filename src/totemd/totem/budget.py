@@ -38,11 +38,15 @@ INQUIRIES: Final = Share(ring=200.0)
 JITTER: Final = 0.25
 """The share by which an interval varies either way. Peers still recognize such packets as a steady series."""
 
-LATE_S: Final = 0.05
-"""A daemon whose timers run this late is short of CPU time. Shorter delays are ordinary scheduling."""
-STRETCH_MAX: Final = 8.0
+DELAY_MIN_S: Final = 0.02
+"""A timer that runs less late than this shows ordinary scheduling."""
+DELAY_MAX_S: Final = 0.1
+"""The most that one delay adds to the lateness. One long pause, as for a snapshot, says little about the time after."""
 HALF_LIFE_S: Final = 2.0
 """The time in which a delay loses half of its weight."""
+LATE_S: Final = 0.2
+"""The lateness from which a daemon counts as short of CPU time."""
+STRETCH_MAX: Final = 8.0
 
 
 class Budget:
@@ -54,21 +58,25 @@ class Budget:
         self._late_at = -inf
 
     def note_delay(self, now: float, delay_s: float) -> None:
-        """Record that the daemon has handled a timer `delay_s` after its deadline."""
-        if delay_s >= LATE_S and delay_s > self.lateness_s(now):
-            # One long pause, as for a snapshot, says little about the time after it.
-            self._late_s, self._late_at = min(delay_s, LATE_S * STRETCH_MAX * 2), now
+        """Record that the daemon has got to a timer `delay_s` after its deadline."""
+        delay_s = min(delay_s, now - self._late_at)
+        if delay_s >= DELAY_MIN_S:
+            self._late_s, self._late_at = self.lateness_s(now) + min(delay_s, DELAY_MAX_S), now
 
     def lateness_s(self, now: float) -> float:
-        """Return the daemon's worst recent delay, faded by its age; 0 if it keeps its deadlines."""
+        """Return the sum of the daemon's recent delays, each faded by its age."""
         if not self._late_s:
             return 0.0
         late_s: float = self._late_s * 0.5 ** (max(0.0, now - self._late_at) / HALF_LIFE_S)
-        return late_s if late_s >= LATE_S else 0.0
+        return late_s
+
+    def is_late(self, now: float) -> bool:
+        """Return whether the daemon keeps missing its own deadlines."""
+        return self.lateness_s(now) >= LATE_S
 
     def stretch(self, now: float) -> float:
         """Return the factor, from 1 to STRETCH_MAX, for timers that repeat a packet. Never apply it to a lease."""
-        return max(1.0, min(STRETCH_MAX, self.lateness_s(now) / LATE_S))
+        return max(1.0, min(STRETCH_MAX, self.lateness_s(now) / DELAY_MAX_S))
 
     def first_s(self, interval_s: float) -> float:
         """Return the wait for the first packet of a series, which gives the series a random phase."""

@@ -13,7 +13,7 @@ from totemd.ids import NodeId
 from totemd.limits import MCAST_HEADER_SIZE, SEND_QUEUE_BYTES
 from totemd.totem import capabilities
 from totemd.totem.api import Upper
-from totemd.totem.budget import Budget
+from totemd.totem.budget import STRETCH_MAX, Budget
 from totemd.totem.detector.state import Detector
 from totemd.totem.effects import Broadcast, Log, RingEffect, Unicast
 from totemd.totem.membership.state import RING_SEQ_MARGIN, RING_SEQ_MAX, Membership, State
@@ -144,6 +144,11 @@ class Core:
             return hold_s
         # A retransmission must not release the token, because the lease is counted from the end of the rest.
         return min(min(self.detector.timing.rest_s, hold_s), self.parameters.token_retransmit_timeout_s)
+
+    @property
+    def stretch(self) -> float:
+        """The factor for timers that repeat a packet: above 1 while this daemon or a peer is short of CPU time."""
+        return STRETCH_MAX if self.detector.timing.backs_off else self.budget.stretch(self.now)
 
     @property
     def full_probe_size(self) -> int:

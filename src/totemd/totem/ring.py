@@ -13,6 +13,7 @@ from totemd.config.model import TotemParameters
 from totemd.errors import BadPacket
 from totemd.ids import NodeId, RingId
 from totemd.totem.api import Upper
+from totemd.totem.budget import DELAY_MIN_S
 from totemd.totem.capabilities import TOTEMD
 from totemd.totem.causes import Cause, CauseKind
 from totemd.totem.core import RING_SEQ_MARGIN, Core, Random, State
@@ -400,6 +401,14 @@ class Ring:
     def set_parameters(self, parameters: TotemParameters) -> None:
         """Apply reloaded timeouts. Each takes effect the next time its timer starts."""
         self._core.set_parameters(parameters)
+
+    def note_delay(self, delay_s: float, now: float) -> None:
+        """Record that the caller has got to a timer `delay_s` after its deadline. If it keeps doing so, back off."""
+        if delay_s >= DELAY_MIN_S:
+            core = self._core
+            core.budget.note_delay(now, delay_s)
+            if core.budget.is_late(now):
+                core.detector.back_off(now, for_peer=False)
 
     def next_deadline(self) -> float:
         """Return when `handle_timer` is due: -inf for immediately, inf for never."""

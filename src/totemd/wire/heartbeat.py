@@ -36,6 +36,10 @@ RENOUNCES: Final = 32
 
 The receivers can therefore use their votes in a ring without the sender at once.
 """
+LATE: Final = 64
+"""Heartbeat flag: the sender is short of CPU time, and asks the receivers to back off with it."""
+SPARING: Final = 128
+"""Heartbeat flag: the sender is short of CPU time and has no quorum to keep, so its heartbeats are rare."""
 
 # Flags of a report about a peer
 PROBING: Final = 1
@@ -119,6 +123,8 @@ class Heartbeat:
     """The last ring that the sender has installed."""
     number: int
     reports: tuple[PeerReport, ...]
+    inbound_kbit: int = 0
+    """The speed at which the sender receives, in kbit/s; 0 unless it has measured a slow link."""
 
 
 @record
@@ -136,16 +142,19 @@ class Probe:
 _HEAD: Final = Struct("<IQIH")
 _REPORT: Final = Struct("<IIHIHHBBB")
 _PROBE: Final = Struct("<H")
+_SPEED: Final = Struct("<H")
 
 HEAD_SIZE: Final = _HEAD.size
 REPORT_SIZE: Final = _REPORT.size
+SPEED_SIZE: Final = _SPEED.size
 PROBE_SIZE: Final = _PROBE.size
 
 
 def pack_heartbeat(heartbeat: Heartbeat) -> bytes:
     """Encode the body of a heartbeat, which follows the packet header."""
     head = _HEAD.pack(heartbeat.ring.rep, heartbeat.ring.seq, heartbeat.number, len(heartbeat.reports))
-    return head + b"".join([_REPORT.pack(*report) for report in heartbeat.reports])
+    tail = _SPEED.pack(heartbeat.inbound_kbit) if heartbeat.inbound_kbit else b""
+    return head + b"".join([_REPORT.pack(*report) for report in heartbeat.reports]) + tail
 
 
 def unpack_heartbeat(sender: NodeId, flags: int, body: bytes) -> Heartbeat:
@@ -161,7 +170,8 @@ def unpack_heartbeat(sender: NodeId, flags: int, body: bytes) -> Heartbeat:
             "heartbeat truncated", f"the heartbeat's body of {len(body)} bytes declares too many link reports ({count})"
         )
     reports = map(tuple.__new__, repeat(PeerReport), _REPORT.iter_unpack(body[_HEAD.size : end]))
-    return Heartbeat(sender, flags, RingId(rep, seq), number, tuple(reports))
+    inbound_kbit = _SPEED.unpack_from(body, end)[0] if len(body) >= end + _SPEED.size else 0
+    return Heartbeat(sender, flags, RingId(rep, seq), number, tuple(reports), inbound_kbit)
 
 
 def pack_probe(probe: Probe) -> bytes:

@@ -725,13 +725,13 @@ def encode_unordered_unicast(whisper: UnorderedUnicast) -> bytes:
 
 def _decode_heartbeat(data: bytes) -> Heartbeat:
     (_, _, _, flags, sender, _) = _HEADER.unpack_from(data)
-    return unpack_heartbeat(sender, flags & 0x7F, data[HEADER_SIZE:])
+    return unpack_heartbeat(sender, flags & 0xFF, data[HEADER_SIZE:])
 
 
 def encode_heartbeat(heartbeat: Heartbeat) -> bytes:
-    return _HEADER.pack(MAGIC, VERSION, PacketType.HEARTBEAT, heartbeat.flags, heartbeat.sender, 0) + pack_heartbeat(
-        heartbeat
-    )
+    signed_flags = (heartbeat.flags ^ 0x80) - 0x80
+    head = _HEADER.pack(MAGIC, VERSION, PacketType.HEARTBEAT, signed_flags, heartbeat.sender, 0)
+    return head + pack_heartbeat(heartbeat)
 
 
 def _decode_probe(data: bytes) -> Probe:

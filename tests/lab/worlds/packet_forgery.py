@@ -200,7 +200,7 @@ class Forger:
         )
         ring = self._ring(heartbeat.ring)
         return encode_heartbeat(
-            Heartbeat(heartbeat.sender, random.randrange(128), ring, number(heartbeat.number), reports)
+            Heartbeat(heartbeat.sender, random.randrange(256), ring, number(heartbeat.number), reports)
         )
 
     def _commit(self, token: CommitToken) -> bytes:

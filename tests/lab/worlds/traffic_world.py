@@ -2,12 +2,15 @@
 
 from collections import Counter
 
+from totemd.client.records import decode_nodes, decode_status
+from totemd.diagnosis.explanation import explain
 from totemd.limits import IP_UDP_HEADERS
+from totemd.sim.schedules.schedule import Action, NetworkPath
 from totemd.totem.core import RING_SEQ_MARGIN
-from totemd.wire.packets import PacketType
 from worlds.node_world import World
 
 ETHERNET_BYTES = 38
+SWITCHED = NetworkPath(delay_s=0.0005, jitter=0.6, reordering=0)
 
 
 class TrafficWorld(World):
@@ -15,7 +18,7 @@ class TrafficWorld(World):
 
     def __init__(self, count, seed=0, *, totem=(("silence", "1000"),), links=0):
         self.sent = []
-        super().__init__(count, seed, totem=(("token", "3000"), *totem), links=links)
+        super().__init__(count, seed, totem=(("token", "3000"), *totem), path=SWITCHED, links=links)
         self.ring_seq_margin = RING_SEQ_MARGIN
         for nodeid in self.hosts:
             self.start(nodeid)
@@ -53,6 +56,13 @@ def busiest_port_bits(packets):
     return max(bits.values())
 
 
-def of_type(packets, *types: PacketType):
-    """Return the packets of some types. The transport must be unencrypted udp."""
-    return [each for each in packets if each[2] and each[2][3] in types]
+def apply(world, verb, nodeid, *arguments):
+    """Carry out one of the simulator's actions now."""
+    world._has_scarcity = True
+    world._act(Action(world.now, verb, nodeid, tuple(map(str, arguments))))
+
+
+def why(world, nodeid):
+    """Return what `totemctl why` finds on a node, the most important first."""
+    node = world.lives[nodeid].node
+    return explain(decode_status(node.status()), decode_nodes({"nodes": node.nodes()}), (), world.now)

@@ -6,7 +6,7 @@ from totemd.diagnosis.rules.rule import Outcome, Rule
 from totemd.record import replace
 from totemd.spellings import on_any_node
 
-_NETWORK_FAULTS: Final = ("cut", "nat", "loss", "delay", "firewall", "multicast", "mtu", "flapping")
+_NETWORK_FAULTS: Final = ("cut", "nat", "loss", "delay", "slow_link", "firewall", "multicast", "mtu", "flapping")
 MEASURED: Final = (*_NETWORK_FAULTS, "duplicate_id", "duplicate_address", "overload")
 """The faults that are detected directly. They can cause others, such as a stalled ring."""
 
@@ -130,6 +130,12 @@ RULES: Final = {
     ),
     "quarantined.held": _HELD,
     "quarantined.slow": replace(_HELD, undecided="the network may be slow, or the node's daemon may be stalling"),
+    "quarantined.slow_link": replace(
+        _HELD, remedy="check the speed of that node's link (ethtool), and rate limits on its path{readmit:also}"
+    ),
+    "quarantined.overload": replace(
+        _HELD, remedy="check that host's load, and its daemon's CPU quota and priority: top{readmit:also}"
+    ),
     "quarantined.confirmed": replace(_HELD, remedy="{cause:remedy}{readmit:also}"),
     "quarantined.fault": Rule(
         "{nodes} is quarantined: {cause}; {next_attempt}", "{cause:remedy}{readmit:also}", manual=_QUARANTINE

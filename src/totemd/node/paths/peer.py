@@ -44,8 +44,8 @@ class Peer:
         self._heard_at = self._answered_at = -inf
         self._host_at = self._port_closed_at = self._prohibited_at = self._tcp_at = -inf
         self._instances: deque[int] = deque(maxlen=INSTANCES_MAX)
-        self._replaced_at = -inf
-        """When an echo last came from another instance than the one before."""
+        self._outdated_at = -inf
+        """When the last greeting became outdated, for example by an echo from another instance."""
         self._stall_ms = 0
         self._requests: deque[tuple[int, float]] = deque(maxlen=VERDICT_ROUNDS)
         """The latest probes received from this peer, as (round number, arrival time)."""
@@ -77,8 +77,12 @@ class Peer:
 
     @property
     def needs_greeting(self) -> bool:
-        """Whether this member's side port is unknown, or it is unclear which instance of its daemon is running."""
-        return max(self._heard_at, self.greeted_at) < self._changed_at or self.greeted_at < self._replaced_at
+        """Whether this member's side port is unknown, or the last greeting is outdated."""
+        return max(self._heard_at, self.greeted_at) < self._changed_at or self.greeted_at < self._outdated_at
+
+    def greet_again(self, now: float) -> None:
+        """Note that the node should get an echo, because this daemon has news for it."""
+        self._outdated_at = now
 
     def heard(self, echo: Echo, now: float) -> None:
         """Record what any ping or reply (`echo`) says about the node's daemon."""
@@ -89,7 +93,7 @@ class Peer:
             if echo.instance in self._instances:
                 self._sightings.note(self.nodeid, Anomaly.OTHER_DAEMON)
             if self._instances:
-                self._replaced_at = now
+                self.greet_again(now)
             self._instances.append(echo.instance)
 
     def heard_in_round(self, echo: Echo, now: float) -> bool:

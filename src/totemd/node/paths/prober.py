@@ -18,7 +18,7 @@ from totemd.node.effects import SendToSidePort
 from totemd.node.links.envelope import Envelope
 from totemd.node.nodelist.report import RingWarning
 from totemd.node.paths.fallback import UnicastFallback
-from totemd.node.paths.peer import Peer
+from totemd.node.paths.peer import STALL_VALID_S, Peer
 from totemd.node.paths.rounds import FULL_SIZE, MULTICAST, SIDE_PORT, SLOTS, SMALL
 from totemd.node.paths.sightings import Sightings
 from totemd.node.paths.unicast import SINGLE_ROUND, UnicastPaths
@@ -101,6 +101,8 @@ class PathProber:
         found = [
             peer.evidence(context.now, is_member=context.in_ring(peer.nodeid))
             | {"reduced_mtu_bytes": self._reduced_mtu(peer)}
+            # A late daemon would measure its own delay.
+            | ({"round_trip_ms": None} if self._core.detector.timing.is_late else {})
             for peer in self._listed()
         ]
         return [each for each in found if each["absent_s"] is not None or any(each[key] for key in _NOTABLE)]
@@ -148,13 +150,23 @@ class PathProber:
             repeated = self._context.now - self._stalled_at <= STALLS_WITHIN_S
             self._stall_ms = min(round(seconds * 1000), U16_MAX) if repeated else 0
             self._stalled_at = self._context.now
-            self.check(self._is_lossy)
+            self._tell_of_stalls()
+
+    def _tell_of_stalls(self) -> None:
+        """Greet the members while this daemon keeps stalling. That costs far less than probing them."""
+        now = self._context.now
+        if self._current_stall_ms():
+            for peer in self._listed():
+                if now - peer.greeted_at >= STALL_VALID_S / 2:
+                    peer.greet_again(now)
+            self._start_greeting()
 
     def beat_is_due(self, is_lossy: bool, silent_s: float) -> None:
         """Run the periodic checks. They share the timer of the beats, so that an idle daemon wakes no more often."""
         self.check(is_lossy)
         self.fallback.check(is_lossy, silent_s)
         self.unicast.check()
+        self._tell_of_stalls()
 
     def check(self, is_lossy: bool) -> None:
         """Start diagnostic pings if there is a fault to investigate, such as a missing node or a stalled ring.
@@ -172,9 +184,13 @@ class PathProber:
     def _is_troubled(self) -> bool:
         core = self._core
         has_stalled = core.membership.state is not State.OPERATIONAL or self._context.now < core.detector.measure_until
-        return has_stalled or self._is_lossy or bool(self._current_stall_ms())
+        return has_stalled or self._is_lossy
 
     def _targets(self) -> list[Peer]:
+        if self._core.detector.timing.backs_off:
+            # A lack of CPU time explains the members' trouble, and forming a ring needs all that there is.
+            is_forming = self._core.membership.state is not State.OPERATIONAL
+            return [peer for peer in self._listed() if not (is_forming or self._context.in_ring(peer.nodeid))]
         troubled = self._is_troubled()
         return [
             peer

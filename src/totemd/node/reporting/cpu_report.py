@@ -1,12 +1,17 @@
-"""The status warning for a host that gives the daemon too little CPU time."""
+"""The status warnings for hosts that give their daemons too little CPU time."""
 
 from collections.abc import Iterator
 from typing import Final
 
 from totemd.ids import NodeId
 from totemd.node.nodelist.report import RingWarning
+from totemd.services.history.event_texts import listed
+from totemd.totem.core import Core
+from totemd.totem.detector.state import BACK_OFF_S
 
 PROCESSOR: Final = "processor"
+OVERLOAD: Final = "overload"
+_ADVICE: Final = "reduce other load, or give the host more CPUs"
 
 # At this level, waiting for a CPU is the largest part of message latency.
 STARVED_S: Final = 0.002
@@ -21,6 +26,16 @@ AVERAGE_SAMPLES: Final = 5
 # Two minutes of samples, so that brief episodes are not reported.
 WARN_AFTER_SAMPLES: Final = 60
 """Number of consecutive samples with a high scheduling delay that triggers the CPU shortage warning."""
+
+
+def overload_warnings(core: Core, now: float) -> Iterator[RingWarning]:
+    """Yield a warning if the ring is disturbed or incomplete while daemons keep missing their deadlines."""
+    detector = core.detector
+    late = [nodeid for nodeid, link in detector.links.items() if now - link.late_at <= BACK_OFF_S]
+    nodes = tuple(sorted(late + [core.me] * detector.timing.is_late))
+    if nodes and detector.active:
+        text = f"the ring is delayed by a lack of CPU time on {listed(nodes)}"
+        yield RingWarning(OVERLOAD, nodes, text, "reduce other load there, or raise the daemon's CPU quota or priority")
 
 
 class CpuMonitor:
@@ -46,4 +61,4 @@ class CpuMonitor:
         # The text has no measurements, so that it stays the same while the shortage lasts.
         if self._starved_samples >= WARN_AFTER_SAMPLES:
             text = f"the host of node {me} is short of CPU time, which delays messages"
-            yield RingWarning(PROCESSOR, (me,), text, "reduce other load, or give the host more CPUs", ": ")
+            yield RingWarning(PROCESSOR, (me,), text, _ADVICE, ": ")

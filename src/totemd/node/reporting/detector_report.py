@@ -13,7 +13,7 @@ from totemd.node.nodelist.report import RingWarning
 from totemd.node.reporting.link_report import link_warnings
 from totemd.services.history.event_texts import listed
 from totemd.totem.core import Core
-from totemd.totem.detector import admission
+from totemd.totem.detector import admission, evidence
 from totemd.totem.detector.blame import Cut
 from totemd.totem.detector.quarantine import Case, Reason
 from totemd.totem.detector.timing import failover_s
@@ -108,8 +108,8 @@ def quarantined(core: Core, now: float) -> list[dict[str, object]]:
         found.append(
             {
                 "nodeid": nodeid,
-                "reason": case.reason.value,
-                "evidence": _evidence_text(nodeid, case),
+                "reason": evidence.explained(core, nodeid, case.reason).value,
+                "evidence": _evidence_text(core, nodeid, case),
                 "strikes": case.strikes,
                 "since_s": round(now - case.since, 1),
                 "state": "waiting" if wait_s else "probation",
@@ -140,7 +140,12 @@ def _reported_cases(core: Core, now: float) -> list[tuple[NodeId, Case]]:
     ]
 
 
-def _evidence_text(nodeid: NodeId, case: Case) -> str:
+def _evidence_text(core: Core, nodeid: NodeId, case: Case) -> str:
+    reason = evidence.explained(core, nodeid, case.reason)
+    if reason is Reason.SLOW_LINK:
+        return f"slow link: it carries about {evidence.slow_link_kbit(core, nodeid) / 1000:.2g} Mbit/s"
+    if reason is Reason.OVERLOAD:
+        return "its daemon is short of CPU time, and answers late"
     paths = case.evidence.values()
     peers = ", ".join(map(str, sorted({end for cut in case.evidence for end in cut} - {nodeid})))
     between = f" between it and node {peers}" if peers else ""
@@ -167,7 +172,12 @@ def cuts_of(core: Core, nodes: Collection[NodeId]) -> set[Cut]:
 
     Each path is a pair of node ids, (sender, receiver).
     """
-    return {cut for nodeid, case in core.detector.quarantine.cases.items() if nodeid in nodes for cut in case.cuts}
+    return {
+        cut
+        for nodeid, case in core.detector.quarantine.cases.items()
+        if nodeid in nodes and evidence.explained(core, nodeid, case.reason) is Reason.CUT
+        for cut in case.cuts
+    }
 
 
 def warnings(core: Core, now: float) -> Iterator[RingWarning]:
@@ -179,9 +189,9 @@ def warnings(core: Core, now: float) -> Iterator[RingWarning]:
     here = (len(members), -min(members, default=0)) >= (len(present), -min(present, default=0))
     yield from link_warnings(core.me, members, cuts_of(core, present), here=here or admission.is_strict(core))
     for nodeid, case in _reported_cases(core, now):
-        if case.reason not in (Reason.CUT, Reason.SILENT):
+        if evidence.explained(core, nodeid, case.reason) not in (Reason.CUT, Reason.SILENT):
             text = (
-                f"node {nodeid} is quarantined: {_evidence_text(nodeid, case)}; it rejoins automatically when its "
-                "links are healthy"
+                f"node {nodeid} is quarantined: {_evidence_text(core, nodeid, case)}; it rejoins automatically when "
+                "its links are healthy"
             )
             yield RingWarning(QUARANTINE, (nodeid,), text)

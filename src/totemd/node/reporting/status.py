@@ -14,6 +14,7 @@ from totemd.node.links.reachability import LinkQuality
 from totemd.node.nodelist.report import RingWarning
 from totemd.node.paths.prober import PathProber
 from totemd.node.reporting import detector_report
+from totemd.node.reporting.cpu_report import overload_warnings
 from totemd.node.reporting.link_report import latent_warnings
 from totemd.node.reporting.timeout_report import failure_timeout_warnings
 from totemd.services.quorum import Quorum
@@ -229,6 +230,7 @@ def warnings(node: WarningSources) -> Iterator[RingWarning]:
     yield from node.paths.warnings(node.beats.cuts())
     yield from node.beats.warnings()
     yield from node.cpu_monitor.warnings(node.nodeid)
+    yield from overload_warnings(node.ring.core, node.now)
 
 
 def _link_warnings(node: WarningSources) -> Iterator[RingWarning]:

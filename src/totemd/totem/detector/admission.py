@@ -190,7 +190,7 @@ def judge_probations(core: Core, probed: Collection[NodeId]) -> None:
     whose links are also checked with test packets, which must arrive too.
     """
     detector, now, timing = core.detector, core.now, core.detector.timing
-    strict = is_strict(core)
+    strict, answer_s = is_strict(core), max(timing.lease_s, timing.responsive_s)
     tested = []
     for nodeid, case in detector.quarantine.cases.items():
         if case.admitted or not is_on_probation(core, nodeid, case):
@@ -207,10 +207,10 @@ def judge_probations(core: Core, probed: Collection[NodeId]) -> None:
             clean = condition not in _BROKEN and peer_report.condition not in _BROKEN
         case.clean_since = min(case.clean_since, now) if clean else inf
         reached = nodeid not in probed or link.carries(full_size=False)
-        if peer_report is not None and clean and reached and now - link.answered_at <= timing.lease_s:
+        if peer_report is not None and clean and reached and link.answered_since(now - answer_s):
             proven = nodeid not in probed or (link.carries(full_size=True) and bool(peer_report.flags & PROBED))
             if not strict or (proven and now - case.clean_since >= case.probation_s(timing)):
-                case.passed_until = now + timing.lease_s
+                case.passed_until = now + answer_s
     if tested and now >= detector.judge_evidence_at:
         detector.judge_evidence_at = now + timing.timeout_s
         _update_evidence(core, tested)

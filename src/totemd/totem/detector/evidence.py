@@ -7,7 +7,8 @@ from typing import Final
 from totemd.ids import NodeId
 from totemd.totem.core import Core
 from totemd.totem.detector.blame import Cut, Measurement
-from totemd.totem.detector.quarantine import Reason
+from totemd.totem.detector.quarantine import PRESENT_S, Reason
+from totemd.totem.detector.speed import VALID_S
 from totemd.wire.heartbeat import Condition, PeerReport
 
 _CONDITIONS: Final = {int(condition): condition for condition in Condition if condition is not Condition.UNKNOWN}
@@ -38,7 +39,7 @@ def responsive(core: Core, nodes: Collection[NodeId]) -> list[NodeId]:
     detector = core.detector
     since = core.now - detector.timing.responsive_s
     by_token = core.membership.new_memb if detector.lease.lap_begun_at >= since else ()
-    return [nodeid for nodeid in nodes if nodeid in by_token or detector.link(nodeid, core.now).answered_at >= since]
+    return [nodeid for nodeid in nodes if nodeid in by_token or detector.link(nodeid, core.now).answered_since(since)]
 
 
 def report_of(core: Core, reporter: NodeId, about: NodeId) -> PeerReport | None:
@@ -108,6 +109,31 @@ def paths(core: Core, nodes: Collection[NodeId], ends: Collection[NodeId] = ()) 
 def faults_of(nodeid: NodeId, measured: Mapping[Cut, Measurement]) -> dict[Cut, Measurement]:
     """Filter the `measured` network paths down to the faulty ones that start or end at node `nodeid`."""
     return {cut: path for cut, path in measured.items() if nodeid in cut and path.is_faulty}
+
+
+def inbound_kbit(core: Core) -> int:
+    """Return the speed at which this node receives, if all paths that it has measured are slow; otherwise 0."""
+    speeds = [link.speed for link in core.detector.links.values() if core.now - link.speed.measured_at <= VALID_S]
+    results = [speed.kbit(core.now) for speed in speeds]
+    return max(results) if results and all(results) else 0
+
+
+def slow_link_kbit(core: Core, nodeid: NodeId) -> int:
+    """Return the speed of node `nodeid`'s link, in its slower direction, if that is slow; otherwise 0."""
+    link = core.detector.links.get(nodeid)
+    found = () if link is None else (link.inbound_kbit, link.speed.kbit(core.now))
+    return min([kbit for kbit in found if kbit], default=0)
+
+
+def explained(core: Core, nodeid: NodeId, reason: Reason) -> Reason:
+    """Return the reason to report for node `nodeid`: a slow link or a late daemon looks like other faults."""
+    link = core.detector.links.get(nodeid)
+    if link is None or core.now - link.heard_at > PRESENT_S:
+        return reason
+    if slow_link_kbit(core, nodeid):
+        return Reason.SLOW_LINK
+    was_late = core.now - link.late_at <= core.detector.timing.memory_s
+    return Reason.OVERLOAD if was_late and reason in (Reason.DELAY, Reason.FLAPPING) else reason
 
 
 def reason_for(nodeid: NodeId, measured: Mapping[Cut, Measurement]) -> Reason:

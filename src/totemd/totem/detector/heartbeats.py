@@ -8,6 +8,8 @@ from totemd.ids import NodeId
 from totemd.totem.core import Core
 from totemd.totem.detector import admission, evidence, grants
 from totemd.totem.detector.link import HEARTBEAT_NUMBERS, PROBE_NUMBERS, Link
+from totemd.totem.detector.speed import PAIR_PADDING
+from totemd.totem.detector.timing import Pace
 from totemd.wire import heartbeat as wire
 from totemd.wire.heartbeat import Heartbeat, PeerReport, Probe
 from totemd.wire.packets import HEADER_SIZE, encode_heartbeat, encode_probe
@@ -22,7 +24,7 @@ HEARD_MS: Final = 1000
 def send(core: Core, flags: int, about: Collection[NodeId], probed: Collection[NodeId]) -> None:
     """Multicast a heartbeat that reports how well this node receives packets from each node in `about`.
 
-    A node in `about` also gets a unicast test packet if it is listed in `probed` or has requested a test.
+    A node in `about` also gets unicast test packets if it is listed in `probed` or has requested a test.
     """
     detector, now = core.detector, core.now
     # Start at a random number, so that echoes meant for the previous incarnation do not match.
@@ -32,6 +34,10 @@ def send(core: Core, flags: int, about: Collection[NodeId], probed: Collection[N
         del detector.sent[next(iter(detector.sent))]
     if detector.renounced:
         flags |= wire.RENOUNCES
+    if core.budget.is_late(now):
+        flags |= wire.LATE
+    if detector.timing.pace is Pace.SPARING:
+        flags |= wire.SPARING
     if now < detector.shorten_until:
         flags |= wire.SHORTENS
         detector.lease.truncate(now, detector.timing.lease_s)
@@ -41,12 +47,14 @@ def send(core: Core, flags: int, about: Collection[NodeId], probed: Collection[N
         link = detector.link(nodeid, now)
         peer_report = link.report_on(core.me, now, detector.timing)
         if nodeid in probed or (peer_report is not None and peer_report.flags & wire.PROBING):
-            _send_probe(core, nodeid, link)
+            _send_probes(core, nodeid, link)
         reports.append(_report(core, nodeid, link, wire.PROBING if nodeid in probed else 0))
-    room = (core.payload_size - wire.HEAD_SIZE) // wire.REPORT_SIZE
+    room = (core.payload_size - wire.HEAD_SIZE - wire.SPEED_SIZE) // wire.REPORT_SIZE
+    inbound_kbit = evidence.inbound_kbit(core)
     for first in range(0, max(1, len(reports)), room):
         core.stats.alive_tx += 1
-        heartbeat = Heartbeat(core.me, flags, detector.ring, detector.number, tuple(reports[first : first + room]))
+        part = tuple(reports[first : first + room])
+        heartbeat = Heartbeat(core.me, flags, detector.ring, detector.number, part, inbound_kbit)
         core.broadcast(encode_heartbeat(heartbeat), to_self=False)
 
 
@@ -64,12 +72,18 @@ def renounce_all(core: Core) -> None:
         send(core, 0, (), ())
 
 
-def _send_probe(core: Core, nodeid: NodeId, link: Link) -> None:
+def _send_probes(core: Core, nodeid: NodeId, link: Link) -> None:
+    """Send a small and a full-size probe back to back, if they are due with this heartbeat."""
+    if link.probes_in:
+        link.probes_in -= 1
+        return
     if core.membership.silent:
         return
-    link.probes_sent = (link.probes_sent + 1) % PROBE_NUMBERS
-    full = max(0, core.full_probe_size - HEADER_SIZE - wire.PROBE_SIZE)
-    core.unicast(nodeid, encode_probe(Probe(core.me, link.probes_sent, 0 if link.probes_sent % 2 else full)))
+    # In a large cluster, many members probe one excluded node.
+    link.probes_in = 3 if core.detector.timing.is_crowded and nodeid in core.detector.quarantine.cases else 1
+    for padding in (PAIR_PADDING, max(0, core.full_probe_size - HEADER_SIZE - wire.PROBE_SIZE)):
+        link.probes_sent = (link.probes_sent + 1) % PROBE_NUMBERS
+        core.unicast(nodeid, encode_probe(Probe(core.me, link.probes_sent, padding)))
 
 
 def _report(core: Core, nodeid: NodeId, link: Link, flags: int) -> PeerReport:
@@ -105,13 +119,16 @@ def receive(core: Core, heartbeat: Heartbeat) -> None:
     """
     detector, now, sender = core.detector, core.now, heartbeat.sender
     link = detector.link(sender, now)
-    if now - link.heartbeat_at > detector.timing.lease_s:
+    if now - link.heartbeat_at > detector.timing.lease_s + link.slack_s:
         link.forget()
     note_heard(core, sender)
     if link.heartbeats.note(heartbeat.number, arrived=True):
-        link.heartbeat_at, link.reports = now, {}
+        link.heartbeat_at, link.reports, link.inbound_kbit = now, {}, heartbeat.inbound_kbit
         link.operational = bool(heartbeat.flags & wire.OPERATIONAL)
         link.slack_s = detector.timing.outsider_slack_s if sender in detector.quarantine.cases else 0.0
+        link.is_sparing = bool(heartbeat.flags & wire.SPARING)
+        if link.is_sparing:
+            link.slack_s += detector.timing.sparing_slack_s
         link.wants_grant = not heartbeat.flags & wire.RENOUNCES
         if heartbeat.flags & wire.SHORTENS and heartbeat.ring == detector.ring:
             detector.lease.shorten(sender, heartbeat.ring.seq, now + detector.timing.lease_s)
@@ -130,6 +147,9 @@ def receive(core: Core, heartbeat: Heartbeat) -> None:
         elif report.echo and report.held_ms <= HEARD_MS:
             admission.note_present(core, report.nodeid)
     admission.note_present(core, sender)
+    if heartbeat.flags & wire.LATE:
+        link.late_at = now
+        detector.back_off(now, for_peer=True)
     if heartbeat.flags & wire.ASKS:
         detector.answer_until = now + detector.timing.silent_s
         detector.wake(now)
@@ -152,8 +172,11 @@ def _take_own_report(core: Core, heartbeat: Heartbeat, link: Link, report: PeerR
 
 
 def receive_probe(core: Core, probe: Probe) -> None:
-    """Record the arrival of a peer's link test packet, for measuring packet loss."""
-    core.detector.link(probe.sender, core.now).probes.note(probe.number, arrived=True)
+    """Record the arrival of a peer's link test packet, for measuring packet loss and speed."""
+    link = core.detector.link(probe.sender, core.now)
+    link.probes.note(probe.number, arrived=True)
+    if not core.detector.timing.backs_off:
+        link.speed.probe_arrived(probe.number, probe.padding, core.now)
 
 
 def note_heard(core: Core, sender: NodeId) -> None:

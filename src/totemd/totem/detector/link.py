@@ -7,6 +7,7 @@ from math import inf
 from typing import Final
 
 from totemd.ids import NodeId
+from totemd.totem.detector.speed import Speed
 from totemd.totem.detector.timing import Timing
 from totemd.wire.heartbeat import Condition, PeerReport
 
@@ -101,11 +102,19 @@ class Link:
         """Whether the peer has been alone ever since it started, according to its latest join message."""
         # Another ring may use a longer heartbeat interval.
         self.slack_s = 0.0
-        """Extra seconds for this peer's heartbeat timeout while it is excluded for network faults; otherwise 0."""
+        """Extra seconds for this peer's heartbeat timeout while it is excluded, or sends rare heartbeats."""
+        self.is_sparing = False
+        self.late_at = -inf
+        """When the peer last said that it is short of CPU time."""
         self.round_trip_s = 0.0
         self.heartbeats = Arrivals(HEARTBEAT_NUMBERS)
         self.probes = Arrivals(PROBE_NUMBERS)
         self.probes_sent = 0
+        self.probes_in = 0
+        """The number of heartbeats to send before one comes with a pair of probes again."""
+        self.speed = Speed()
+        self.inbound_kbit = 0
+        """The speed at which the peer receives, according to its newest heartbeat; 0 unless that is slow."""
         self._announced = -1
         """The sequence number of the last link test packet that the peer says it has sent to this node; -1 if
         unknown.
@@ -141,6 +150,10 @@ class Link:
         self.answered_at = sent_at
         self.round_trip_s += (max(round_trip_s, 0.0) - self.round_trip_s) / 2
 
+    def answered_since(self, since: float) -> bool:
+        """Return whether the peer has acknowledged a heartbeat sent from `since` on. A sparing peer gets more time."""
+        return self.answered_at >= since - (self.slack_s if self.is_sparing else 0.0)
+
     def is_silent(self, now: float, timing: Timing) -> bool:
         """Return whether neither a heartbeat nor a join message has come from the peer within the timeout.
 
@@ -174,9 +187,13 @@ class Link:
         if self.round_trip_s > timing.slow_link_s and now - self.answered_at <= timing.responsive_s + self.round_trip_s:
             return Condition.SLOW
         heartbeats, small, full = self.heartbeats.samples(), self.probes.samples(1), self.probes.samples(0)
+        is_lossy = _bursts(heartbeats) + _bursts(small) >= LOSSY_BURSTS and self.loss >= LOSSY_SHARE
+        if timing.is_late:
+            # Probes and answers that are missing may be waiting in this daemon's own sockets.
+            return Condition.LOSSY if is_lossy else Condition.GOOD
         if _all_lost(small) and _all_lost(full) and heartbeats[-2 * PROBES_JUDGED :].count(True) > PROBES_JUDGED:
             return Condition.NO_UNICAST
-        if _bursts(heartbeats) + _bursts(small) >= LOSSY_BURSTS and self.loss >= LOSSY_SHARE:
+        if is_lossy:
             return Condition.LOSSY
         if now - max(self.answered_at, self.asked_since) > timing.responsive_s + self.slack_s:
             return Condition.DEAF

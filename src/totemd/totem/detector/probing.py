@@ -30,3 +30,9 @@ def share(me: NodeId, members: Collection[NodeId], tested: Collection[NodeId]) -
     place = sum([nodeid < me for nodeid in members])
     mine = [nodeid for at, nodeid in enumerate(sorted(tested)) if (place - at) % max(1, len(members)) < FAN_OUT]
     return neighbours(me, mine)
+
+
+def retests(me: NodeId, nodeid: NodeId, faulty: Collection[tuple[NodeId, NodeId]]) -> bool:
+    """Return whether member `me` probes the quarantined `nodeid` because their path is among the `faulty` ones."""
+    # In a large ring, that member may not be among those that share the testing. If many paths fail, a few suffice.
+    return me in sorted({end for path in faulty for end in path if end != nodeid})[:FAN_OUT]

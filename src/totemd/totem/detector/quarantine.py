@@ -23,8 +23,6 @@ WAIT_MAX_S: Final = 300.0
 # Each remembered eviction lengthens the node's next quarantine.
 FORGIVEN_AFTER_S: Final = 300.0
 """Each time a node has stayed in the ring for this long, one of its earlier removals stops counting against it."""
-PROBATION_HEARTBEATS: Final = 10
-"""Normal duration, in heartbeat intervals, of the network test that a removed node must pass to rejoin the ring."""
 LONG_PROBATION_S: Final = 12.0
 """Duration of the network test for a node whose connection flaps, or that was removed from the ring repeatedly.
 
@@ -45,6 +43,9 @@ class Reason(Enum):
     MTU = "mtu"
     UNICAST = "unicast"
     CUT = "cut"
+    # These only explain another reason in reports. No rule depends on them.
+    SLOW_LINK = "slow_link"
+    OVERLOAD = "overload"
 
 
 class Case:
@@ -95,7 +96,7 @@ class Case:
         """Return for how many seconds the node's network must work without faults before the node may rejoin the
         ring.
         """
-        first_s = PROBATION_HEARTBEATS * timing.interval_s
+        first_s = timing.probation_s
         if self.strikes > 1 or (self.strikes and self.reason is Reason.FLAPPING):
             return max(first_s, LONG_PROBATION_S * min(1.0, timing.timeout_s))
         return first_s

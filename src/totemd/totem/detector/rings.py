@@ -17,7 +17,7 @@ from totemd.wire.packets import JOIN_FRESH, JOIN_LEASE, Join
 def node_starts(core: Core) -> None:
     """Set the failure detector's timing at startup, when this node is alone and knows only its own corosync.conf."""
     detector = core.detector
-    detector.timing = Timing(detector.timing.timeout_s, 1, len(detector.voting.votes()))
+    detector.use_timing(detector.timing.timeout_s, 1, len(detector.voting.votes()))
 
 
 def gather_begins(core: Core) -> None:
@@ -67,7 +67,7 @@ def exclude_failed(core: Core) -> dict[NodeId, Departure]:
     accused = [
         nodeid
         for nodeid in membership.failed
-        if (stalled or detector.recent_marks(nodeid, now) or admission.is_kept_out_by_others(core, nodeid))
+        if (stalled or _has_done_harm(core, nodeid))
         and nodeid not in departed
         and nodeid not in membership.without_lease
         and (nodeid not in quarantine.cases or quarantine.cases[nodeid].admitted)
@@ -88,6 +88,18 @@ def exclude_failed(core: Core) -> dict[NodeId, Departure]:
         elif case.admitted:
             case.repeat_probation()
     return departures
+
+
+def _has_done_harm(core: Core, nodeid: NodeId) -> bool:
+    """Return whether there is evidence against a failed node, although the ring is not stalled now."""
+    detector = core.detector
+    if detector.recent_marks(nodeid, core.now) or admission.is_kept_out_by_others(core, nodeid):
+        return True
+    if not detector.active or nodeid == core.me:
+        return False
+    # Another member may have seen the stalls, while the token made just enough progress here.
+    measured = evidence.paths(core, [each for each in core.membership.proc if each != core.me], [nodeid])
+    return evidence.reason_for(nodeid, measured) not in (Reason.SILENT, Reason.CUT)
 
 
 def _start_quarantine(core: Core, nodeid: NodeId, measured: Mapping[Cut, Measurement]) -> Reason:
@@ -121,7 +133,7 @@ def ring_installed(core: Core) -> None:
     detector.timeouts = dict(zip(members, membership.recovery.timeouts, strict=True))
     listed = detector.voting.votes()
     timeout_s = max(membership.recovery.timeouts, default=core.parameters.silence_s)
-    detector.timing = Timing(timeout_s, len(membership.memb), len(listed))
+    detector.use_timing(timeout_s, len(membership.memb), len(listed))
     detector.enabled = bool(members)
     detector.guards = len(members) > 1
     detector.lease.install(members, membership.ring.seq, membership.trans, membership.recovery.withheld)
@@ -139,8 +151,8 @@ def ring_installed(core: Core) -> None:
     grants.report(core)
     for nodeid, case in detector.quarantine.cases.items():
         if case.since == now and admission.is_waiting(core, case):
-            wait_s = case.not_before - now
-            core.log("warning", f"node {nodeid} is quarantined ({case.reason.value}) for at least {wait_s:.0f} s")
+            wait_s, reason = case.not_before - now, evidence.explained(core, nodeid, case.reason)
+            core.log("warning", f"node {nodeid} is quarantined ({reason.value}) for at least {wait_s:.0f} s")
 
 
 def survey_hosts(core: Core) -> None:

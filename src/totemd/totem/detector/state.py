@@ -10,9 +10,11 @@ from totemd.totem.detector.lease import Lease
 from totemd.totem.detector.link import Link
 from totemd.totem.detector.quarantine import Quarantine
 from totemd.totem.detector.roll_call import RollCall
-from totemd.totem.detector.timing import Timing
+from totemd.totem.detector.timing import Pace, Timing
 
 SLOW_LAPS: Final = 3
+BACK_OFF_S: Final = 4.0
+"""How long the detector backs off after the last sign that this daemon or a peer is short of CPU time."""
 
 
 class Voting(Protocol):
@@ -101,7 +103,9 @@ class Detector:
 
         Empty if the ring runs without the failure detector.
         """
+        self._late_until = self._peer_late_until = -inf
         self.timing = Timing(timeout_s, 1)
+        self.use_timing(timeout_s, 1, 0)
         # True during startup, and in rings that use quorum leases.
         self.enabled = timeout_s > 0
         """Whether the failure detector may declare nodes failed."""
@@ -166,6 +170,8 @@ class Detector:
         self.deadline = inf
         self.active = False
         """Whether the failure detector is currently sending heartbeats, as it does when the token is overdue."""
+        self.told_late_at = -inf
+        """When the log last said that this daemon is short of CPU time."""
         self.answer_until = -inf
         self.measure_until = -inf
         """The time until which this node keeps sending heartbeats even if the token is rotating normally.
@@ -197,6 +203,27 @@ class Detector:
         """Set the quorum service that the failure detector reads votes from and reports to."""
         self.voting = voting
 
+    def use_timing(self, timeout_s: float, members: int, listed: int) -> None:
+        """Derive the intervals and timeouts for a ring of `members` out of `listed` nodes."""
+        self._timings = {pace: Timing(timeout_s, members, listed, pace) for pace in Pace}
+        self.timing = self._timings[self.timing.pace]
+
+    def back_off(self, now: float, *, for_peer: bool) -> None:
+        """Send less and accuse more slowly for a while, because this daemon or a peer is short of CPU time."""
+        if for_peer:
+            self._peer_late_until = now + BACK_OFF_S
+        else:
+            self._late_until = now + BACK_OFF_S
+        self.review_pace(now, needs_lease=self.timing.pace is not Pace.SPARING)
+
+    def review_pace(self, now: float, *, needs_lease: bool) -> None:
+        """Choose the timing. `needs_lease` says that heartbeats can keep or gain this node its quorum."""
+        if now < self._late_until:
+            pace = Pace.LATE if needs_lease else Pace.SPARING
+        else:
+            pace = Pace.BESIDE_LATE if now < self._peer_late_until else Pace.USUAL
+        self.timing = self._timings[pace]
+
     def link(self, nodeid: NodeId, now: float) -> Link:
         """Return the measurements of the network path from node `nodeid` to this node, creating the record if
         needed.
@@ -227,6 +254,8 @@ class Detector:
 
         `rested_s`, the time for which the idle token was held on purpose, does not count as rotation time.
         """
+        if self.timing.backs_off and not self.active:
+            self.review_pace(now, needs_lease=True)
         self.visited_at = now
         self.token_seq = seq
         is_slow = now - self.lease.lap_begun_at - rested_s > self.timing.slow_lap_s

@@ -74,7 +74,8 @@ def judge(core: Core, peers: list[NodeId], *, late: bool) -> float:
     if lost and loses_quorum_by(core, now):
         core.log(
             "warning",
-            f"this node is isolated: it has lost quorum because node {_listed(lost)} did not answer in time",
+            f"this node is isolated: it has lost quorum because node {_listed(lost)} did not answer in time"
+            + ("; this daemon is short of CPU time" if detector.timing.is_late else ""),
         )
         gather.give_up(core, Cause(CauseKind.ISOLATED, tuple(lost)), unilateral=True)
         return inf
@@ -234,7 +235,7 @@ def _assess(core: Core, peers: list[NodeId], silent: list[NodeId]) -> None:
     # Nodes without a faulty link receive all reports, so they make the decision if there are any such nodes.
     involved = {nodeid for cut, path in measured.items() if path.is_faulty for nodeid in cut}
     if sick and core.me in rest and (core.me not in involved or involved.issuperset(rest)):
-        reasons = ", ".join([evidence.reason_for(nodeid, measured).value for nodeid in sick])
+        reasons = ", ".join([evidence.explained(core, n, evidence.reason_for(n, measured)).value for n in sick])
         core.log("warning", f"node {_listed(sick)} keeps stalling the ring ({reasons}); continuing without it")
         give_up(core, Cause(CauseKind.SICK, tuple(sick)))
 

@@ -21,10 +21,15 @@ from totemd.wire.packets import encode_probe
 # The actual wait is longer by two network round trips.
 ANSWER_INTERVALS: Final = 3
 """After the failure detector wakes up, it waits this many heartbeat intervals before declaring any node failed."""
+TELL_LATE_S: Final = 60.0
+"""The shortest time between two log lines that say that this daemon is short of CPU time."""
+TEST_DELAY: Final = 0.12
+"""Heartbeats that only test links are delayed by once to twice this share of an interval. One may still be lost."""
 
 
 def run(core: Core) -> None:
     """Handle the failure detector's timer: send due heartbeats, drop failed nodes, and set the next deadline."""
+    core.detector.review_pace(core.now, needs_lease=_needs_lease(core))
     detector, now, timing = core.detector, core.now, core.detector.timing
     was_stalled = now - detector.deadline > timing.interval_s
     if not detector.active or was_stalled:
@@ -56,12 +61,17 @@ def run(core: Core) -> None:
     if not measuring and not any(case.is_present(now) for case in cases.values()):
         _sleep(core)
         return
+    if late and timing.is_late and now - detector.told_late_at >= TELL_LATE_S:
+        detector.told_late_at = now
+        core.log(
+            "warning", "the ring is delayed, and this daemon is short of CPU time; it sends less until it catches up"
+        )
     due = now >= detector.send_at
     if due:
         probed = probing.share(core.me, core.membership.memb, tested)
-        # In a large ring, the member at the other end of a faulty path may not be among those that share the testing.
-        probed += [n for n in tested if n not in probed and any(core.me in cut for cut in cases[n].evidence)][:1]
+        probed += [n for n in tested if n not in probed and probing.retests(core.me, n, cases[n].evidence)][:1]
         admission.judge_probations(core, probed)
+        probed = [nodeid for nodeid in probed if not cases[nodeid].admitted]
         _send(core, peers, probed, asks=asks, late=late)
     again = detector.send_at
     if detector.enabled and measuring:
@@ -74,6 +84,12 @@ def run(core: Core) -> None:
     if not measuring and detector.guards:
         again = min(again, detector.progress_at + timing.late_s)
     detector.deadline = min(detector.deadline, again)
+
+
+def _needs_lease(core: Core) -> bool:
+    """Return whether this node has quorum, or lacks only the members' grants for it."""
+    voting, membership = core.detector.voting, core.membership
+    return voting.claims_quorum() or (membership.state is State.OPERATIONAL and voting.suffice(membership.memb))
 
 
 def _is_late(core: Core) -> bool:
@@ -94,7 +110,7 @@ def _lease_expires_soon(core: Core) -> bool:
     token or by answering a heartbeat.
     """
     detector = core.detector
-    return detector.guards and detector.lease_deadline < core.now + 2 * detector.timing.late_s
+    return detector.guards and detector.lease_deadline < core.now + detector.timing.renew_s
 
 
 def _sleep(core: Core) -> None:
@@ -112,13 +128,15 @@ def _send(core: Core, peers: list[NodeId], probed: list[NodeId], *, asks: bool, 
     if core.membership.state is State.OPERATIONAL:
         flags |= wire.OPERATIONAL
     interval_s = timing.interval_s if asks or now < detector.answer_until else admission.IDLE_S
-    if verdicts.loses_quorum_by(core, now + timing.urgent_s):
+    if not timing.backs_off and verdicts.loses_quorum_by(core, now + timing.urgent_s):
         flags |= wire.URGENT
         interval_s /= 4
+    elif timing.is_crowded and not late and not timing.backs_off:
+        interval_s += timing.interval_s * (TEST_DELAY + core.budget.first_s(TEST_DELAY))
     detector.send_at = now + interval_s
     unheard = [nodeid for nodeid in peers if now - detector.link(nodeid, now).heard_at > 2 * timing.interval_s]
-    # If a peer is silent, that already explains the stall, and probes are not needed.
-    if now < detector.measure_until and not unheard:
+    # If a peer is silent or this daemon is late, that already explains the stall, and probes are not needed.
+    if now < detector.measure_until and not unheard and not timing.is_late:
         probed = [*probed, *probing.neighbours(core.me, peers)]
     heard = [nodeid for nodeid, link in detector.links.items() if now - link.heartbeat_at <= timing.lease_s]
     about = dict.fromkeys([*peers, *detector.gone, *detector.quarantine.cases, *heard])

@@ -110,7 +110,7 @@ def pass_on(core: Core, token: CommitToken) -> None:
     start_token_timers(core)
     membership.commit_answer_s = inf
     if token.leases:
-        membership.commit_answer_s = COPY_S + COPY_PER_MEMBER_S * len(token.members)
+        membership.commit_answer_s = (COPY_S + COPY_PER_MEMBER_S * len(token.members)) * core.stretch
         core.ordering.retransmit_at(min(core.ordering.retransmit_deadline, core.now + membership.commit_answer_s))
 
 

@@ -25,6 +25,8 @@ from totemd.wire.packets import (
 
 NODES_PER_JOIN_TIMEOUT: Final = 8
 """Slows down join messages in large rings: their interval is totem.join * (1 + number of nodes // this value)."""
+JOINS_PER_CONSENSUS: Final = 8
+"""The fewest joins that a node sends within the consensus timeout while it backs off."""
 
 
 def start(core: Core) -> None:
@@ -79,7 +81,10 @@ def join_interval_s(core: Core) -> float:
     """Return the interval between join messages. It grows with the number of nodes, since each must process every
     join.
     """
-    return core.parameters.join_timeout_s * (1 + len(core.membership.proc) // NODES_PER_JOIN_TIMEOUT)
+    parameters = core.parameters
+    interval_s = parameters.join_timeout_s * (1 + len(core.membership.proc) // NODES_PER_JOIN_TIMEOUT)
+    # Peers give up on a node whose joins they miss for the consensus timeout.
+    return max(interval_s, min(core.stretch * interval_s, parameters.consensus_timeout_s / JOINS_PER_CONSENSUS))
 
 
 def send_join(core: Core) -> None:
