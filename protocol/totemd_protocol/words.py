@@ -19,6 +19,7 @@ _NUMBERS: dict[tuple[str, str], dict[int, str]] = {
         3: "cancel wait_for_all",
         4: "forced",
         5: "window over",
+        6: "rule stored",
     },
     ("votequorum_qdevice_reg", "operation"): {0: "unregister", 1: "register"},
 }

@@ -54,6 +54,7 @@ import totemd.services.votequorum.arithmetic
 import totemd.services.votequorum.electorate
 import totemd.services.votequorum.rules
 import totemd.services.votequorum.service
+import totemd.services.votequorum.ties
 import totemd.sync.engine
 import totemd.totem.detector.blame
 import totemd.totem.detector.grants
@@ -977,9 +978,9 @@ MUTATIONS = (
     ),
     Mutation(
         "both halves have the tie breaker",
-        services.votequorum.arithmetic._wins_tie,
-        "return has_tie_breaker(electorate)",
-        "return True",
+        services.votequorum.ties.Rule.is_met,
+        "self.breaker in present",
+        "True",
         ("one quorate",),
         seeds=400,
     ),

@@ -1,4 +1,4 @@
-"""auto_tie_breaker when the configuration files change in one half of a split cluster."""
+"""auto_tie_breaker on complete nodes: successive splits, and configuration files that change in one half."""
 
 import pytest
 
@@ -26,6 +26,27 @@ def halves():
 
 def quorate(world):
     return [life.nodeid for life in world.living if life.node.quorum.get_quorate()]
+
+
+def test_a_restarted_member_learns_the_tie_breaker(halves):
+    halves.crash(2)
+    halves.run(3)
+    halves.start(2)
+    assert halves.run(15, lambda: quorate(halves) == [1, 2])
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_a_node_that_was_cut_off_cannot_win_by_a_former_tie_breaker(formed_world, restarts):
+    world = formed_world(4, totem=TOTEM, quorum=(("auto_tie_breaker", "1"),))
+    for sides, winners in (("1|2,3,4", [2, 3, 4]), ("1|2,3|4", [2, 3]), ("1,4|2,3", [2, 3])):
+        if restarts and sides == "1,4|2,3":
+            world.crash(4)
+            world.start(4)
+        world.network.heal()
+        world.network.split(sides)
+        world.run(12)
+        assert quorate(world) == winners
+    assert world.lives[1].node.ring.members == (1, 4)
 
 
 def edit(world, nodes, listed, version=2):

@@ -288,7 +288,9 @@ class Node:
                 keys_changed=self._publish_runtime_keys,
                 listed=configuration.votes if managed else None,
                 unlisted_votes=lambda members: self.nodelists.unlisted_votes(members),
+                tie_entries=lambda: self.ring.records.values(capabilities.TIE_BREAKER),
             )
+            self.ring.records.provide(capabilities.TIE_BREAKER, self.votequorum.tie_agreement.entry)
             services.append(self.votequorum)
         for service in services:
             self._registry.add(service)

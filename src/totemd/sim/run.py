@@ -209,14 +209,11 @@ def quorum_gives_up(schedule: Schedule) -> str:
     # - `two_node` makes one vote enough, so both halves of a partition are quorate.
     # - `last_man_standing` and `allow_downscale` lower the expected votes of the remaining nodes, which the departed
     #   nodes do not learn.
-    # - `auto_tie_breaker` alone does not stop a node that was cut off earlier from remembering another tie breaker.
     # - Votes and expected votes that were changed at run time are known only where they were set, and are lost at a
     #   restart.
     # - While votes change, a half that wins a tie by the old votes may be partitioned from a majority by the new ones.
     options = [key for key, value in schedule.quorum if value == "1"]
     given_up: list[str] = [key for key in ("two_node", "last_man_standing", "allow_downscale") if key in options]
-    if "auto_tie_breaker" in options and "wait_for_all" not in options:
-        given_up.append("auto_tie_breaker without wait_for_all")
     total = sum(schedule.votes)
     if any(action.verb == "expect" and float(action.arguments[0]) != total for action in schedule.actions):
         given_up.append("an operator changed expected_votes at run time")

@@ -119,7 +119,7 @@ class World(Cluster):
                 if self.file_checker is not None:
                     self.file_checker.check()
                     self.file_checker.check_writable(self.settled)
-                if self.arbiter is None and not {"auto_tie_breaker", "witness"} & dict(self.schedule.quorum).keys():
+                if self.arbiter is None and "witness" not in dict(self.schedule.quorum):
                     self._check_votes()
                 if self.schedule.managed and self.schedule.stops and self.living:
                     # In a schedule without stops, nothing may follow the calm.
@@ -201,8 +201,7 @@ class World(Cluster):
 
     def _check_votes(self) -> None:
         """Check that all running nodes agree on the total votes and on quorum at the end of the simulation."""
-        # The caller skips this check in two cases where nodes may rightly disagree. Each node counts a quorum device's
-        # votes on its own. With auto_tie_breaker, a freshly started node does not know which node breaks the tie.
+        # The caller skips this check where nodes may rightly disagree: each counts a quorum device's votes on its own.
         by_result: dict[tuple[int, int, bool], NodeId] = {}
         for life in self.living:
             if life.node.votequorum is not None:

@@ -46,6 +46,11 @@ RECONFIGURE_WINDOW_OVER: Final = 5
 
 `value` holds the low 32 bits of its ring sequence number at that time. This is a totemd extension.
 """
+RECONFIGURE_RULE_STORED: Final = 6
+"""The RECONFIGURE `param` with which a node reports that it has stored the ring's proposal of a tie breaker.
+
+`nodeid` holds the proposal's checksum, and `value` the low 32 bits of the ring sequence number. A totemd extension.
+"""
 
 # Operations of QDEVICE_REG.
 QDEVICE_UNREGISTER: Final = 0

@@ -21,12 +21,23 @@ class VotingHost(FakeHost):
     def __init__(self, nodeid: NodeId, files: dict[str, bytes]) -> None:
         super().__init__(nodeid)
         self.files = files
+        self.writes: list[tuple[str, bytes, Callable[[str | None], None]]] = []
+        """The writes that somebody waits for, and that `flush` has yet to complete."""
 
     def load(self, name: str) -> bytes | None:
         return self.files.get(name)
 
     def persist(self, name: str, data: bytes, stored: Callable[[str | None], None] | None = None) -> None:
-        self.files[name] = data
+        if stored is None:
+            self.flush()
+            self.files[name] = data
+        else:
+            self.writes.append((name, data, stored))
+
+    def flush(self) -> None:
+        while self.writes:
+            name, self.files[name], stored = self.writes.pop(0)
+            stored(None)
 
     def fire_if_set(self, name: str) -> None:
         if name in self.timers:
@@ -40,11 +51,15 @@ class VotingNode:
         self.nodeid = nodeid
         self.host = VotingHost(nodeid, files)
         self.quorum = Quorum(self.host, has_provider=True)
-        self.votes = VoteQuorum(self.host, settings, quorum_changed=self.quorum.provider_changed)
+        self.entries: dict[NodeId, bytes] = {}
+        self.votes = VoteQuorum(
+            self.host, settings, quorum_changed=self.quorum.provider_changed, tie_entries=lambda: self.entries
+        )
         self.events = Recorder()
         self.quorum.track_start(self.events, MODEL_MEMBERSHIP, current=False, changes=True)
         self.votes.track_start(self.events, current=False, changes=True)
         self.members: tuple[NodeId, ...] = ()
+        self.ring: RingId | None = None
         self.votes.start()
 
     @property
@@ -64,6 +79,10 @@ class VotingCluster:
         self.files: dict[NodeId, dict[str, bytes]] = {nodeid: {} for nodeid in self.node_votes}
         self.nodes: dict[NodeId, VotingNode] = {}
         self._seq = 0
+        self.older: set[NodeId] = set()
+        """The nodes that give no entry to the member record, like corosync."""
+        self.slow_disks: set[NodeId] = set()
+        """The nodes whose writes `settle` does not complete."""
 
     def __getitem__(self, nodeid: NodeId) -> VotingNode:
         return self.nodes[nodeid]
@@ -75,26 +94,36 @@ class VotingCluster:
         for nodeid in set(self.nodes) - alive:
             del self.nodes[nodeid]
         for nodeid in sorted(alive - set(self.nodes)):
-            settings = replace(self.settings, votes=self.node_votes[nodeid])
-            self.nodes[nodeid] = VotingNode(nodeid, settings, self.files[nodeid])
+            self.start(nodeid)
         for component in sets:
             self.begin(component)
             self.finish(component)
+
+    def start(self, nodeid: NodeId) -> None:
+        """Start or restart a node. Its unfinished writes are lost."""
+        settings = replace(self.settings, votes=self.node_votes[nodeid])
+        self.nodes[nodeid] = VotingNode(nodeid, settings, self.files[nodeid])
 
     def begin(self, component: tuple[NodeId, ...]) -> RingId:
         """Install a new ring, and call sync_init of both services on every member."""
         self._seq += 4
         ring = RingId(component[0], self._seq)
+        before = {node.nodeid: node.ring or -node.nodeid for node in self._nodes(component)}
+        given = {node.nodeid: node.votes.tie_agreement.entry() for node in self._nodes(component)}
         for node in self._nodes(component):
-            transitional = tuple(n for n in component if n in node.members) or (node.nodeid,)
+            node.entries = {nodeid: entry for nodeid, entry in given.items() if entry and nodeid not in self.older}
+            transitional = tuple(n for n in component if n in self.nodes and before[n] == before[node.nodeid])
             node.host.syncing = True
             node.quorum.sync_init(transitional, component, ring)
             node.votes.sync_init(transitional, component, ring)
-            node.members = component
+            node.members, node.ring = component, ring
         return ring
 
-    def finish(self, component: tuple[NodeId, ...]) -> None:
-        """Run process, barrier and activation for each service, then deliver the queued messages."""
+    def finish(self, component: tuple[NodeId, ...], activating: Iterable[NodeId] | None = None) -> None:
+        """Run process, barrier and activation for each service, then deliver the queued messages.
+
+        With `activating`, the ring breaks when only these nodes have activated votequorum.
+        """
         nodes = self._nodes(component)
         for node in nodes:
             assert node.quorum.sync_process()
@@ -107,16 +136,26 @@ class VotingCluster:
             if not waiting:
                 break
         assert not waiting, "synchronization does not end"
+        nodes = nodes if activating is None else self._nodes(activating)
         for node in nodes:
             node.votes.sync_activate()
         for node in nodes:
             node.host.syncing = False
+            node.host.queue += node.host.sync_queue
+            node.host.sync_queue.clear()
         self.settle()
 
     def settle(self) -> None:
         """Deliver messages until all queues are empty."""
-        for component in {node.members for node in self.nodes.values()}:
-            self._deliver(self._nodes(component), lambda host: host.queue)
+        while True:
+            for component in {node.members for node in self.nodes.values()}:
+                if not any(node.host.syncing for node in self._nodes(component)):
+                    self._deliver(self._nodes(component), lambda host: host.queue)
+            writing = [node.host for node in self._nodes(set(self.nodes) - self.slow_disks) if node.host.writes]
+            if not writing:
+                return
+            for host in writing:
+                host.flush()
 
     def quorate(self) -> list[NodeId]:
         return [nodeid for nodeid, node in sorted(self.nodes.items()) if node.quorate]

@@ -12,9 +12,9 @@ Other setups can lead to split brain:
   of the change until they merge.
 - two_node: one vote is enough for quorum. After a split both nodes are quorate, and fencing must stop one of them.
   Nodes that start separately stay inquorate only with wait_for_all, which two_node enables by default.
-- auto_tie_breaker without wait_for_all: after several membership changes, two partitions with half of the votes each
-  can disagree on which node breaks the tie. A node that was cut off earlier remembers an older tie breaker, and a
-  restarted node remembers none. If several tie breaker nodes are listed, each partition may rely on a different one.
+- auto_tie_breaker without wait_for_all, with nodes that do not share `ties`: after several membership changes, two
+  halves can disagree on which node breaks the tie. A node that was cut off earlier remembers an older tie breaker, and
+  a restarted node remembers none. If several tie breaker nodes are listed, each half may rely on a different one.
 - last_man_standing, even with wait_for_all: nodes that were cut off before E was lowered still use the old E. They can
   merge with nodes that were lost later, and form a majority of the old E.
 - allow_downscale: the risk is the same as with last_man_standing. When a node shuts down cleanly, E drops to the number
@@ -24,6 +24,7 @@ Other setups can lead to split brain:
 
 These cases are safe:
 
+- auto_tie_breaker among nodes that share `ties`, also with last_man_standing.
 - auto_tie_breaker, if a quorate partition splits once. Only one of two equal halves has the tie breaker. If E is odd,
   the smaller half stays inquorate whenever the absent nodes could be quorate.
 - auto_tie_breaker with wait_for_all, as long as no votes change. A node that has lost quorum waits for all nodes.
@@ -155,9 +156,34 @@ def are_we_quorate(electorate: Electorate) -> Electorate:
         present = electorate.present()
         lowest, highest = (present[0].nodeid, present[-1].nodeid) if present else (0, 0)
         electorate = replace(electorate, lowest=lowest, highest=highest)
+    if electorate.shares_ties:
+        return _with_verdict(electorate, meets_rules(electorate))
     quorate = majority or _wins_tie(electorate, count) or _device_master_is_here(electorate)
     quorate = quorate or _has_won_tie(electorate, count)
     return _with_verdict(electorate, quorate)
+
+
+def meets_rules(electorate: Electorate, *, without: NodeId = 0) -> bool:
+    """Return whether the members, but for node `without`, have quorum by every rule of `ties` that may be in force."""
+    ties, count = electorate.ties, tally(electorate)
+    present = {voter.nodeid: voter.votes for voter in electorate.present() if voter.nodeid != without}
+    votes = sum(present.values())
+    all_votes = max(electorate.settings.expected_votes, count.highest_expected)
+    is_smaller_half = electorate.settings.wait_for_all and 2 * votes + 1 == all_votes
+    if is_smaller_half and (electorate.quorum <= votes or _wins_tie(electorate, count) or _follows(electorate)):
+        # The absent nodes have lost quorum one group after the other, so they wait for all.
+        all_votes -= 1
+    # As with corosync, nodes that have just started need a majority, or half of the votes and a listed tie breaker.
+    enough_at_start = 2 * votes + (electorate.tie_breaker is TieBreaker.LIST) > all_votes
+    rules = (rule if electorate.last_man_standing else replace(rule, voters=()) for rule in ties.rules)
+    return (ties.has_had_majority or enough_at_start) and all(rule.is_met(present, votes, all_votes) for rule in rules)
+
+
+def _follows(electorate: Electorate) -> bool:
+    """Return whether another member has brought quorum into this ring. It knows best which nodes have lost quorum."""
+    others = (voter for voter in electorate.present() if voter.nodeid != electorate.own_nodeid)
+    claims = (voter.flags & (NODE_QUORATE | NODE_WAITING_FOR_ALL) == NODE_QUORATE for voter in others)
+    return not electorate.synchronizing and any(claims)
 
 
 def _with_verdict(electorate: Electorate, quorate: bool) -> Electorate:
@@ -214,6 +240,8 @@ def _left_unsettled(electorate: Electorate) -> frozenset[NodeId]:
 
 def has_tie_breaker(electorate: Electorate) -> bool:
     """Return whether the node that breaks ties (auto_tie_breaker) is in this partition."""
+    if electorate.shares_ties:
+        return all(rule.breaker in electorate.members for rule in electorate.ties.rules)
     # If auto_tie_breaker_node lists several nodes, the first of them that was a member before the split breaks ties.
     # A node that left a ring during its synchronization may have become the tie breaker in the meantime.
     gone = _left_unsettled(electorate)

@@ -11,6 +11,7 @@ from totemd.config.model import QuorumSettings, TieBreaker
 from totemd.ids import NodeId
 from totemd.limits import PROCESSOR_COUNT_MAX
 from totemd.record import record, replace
+from totemd.services.votequorum.ties import Ties
 from totemd.wire.votequorum import NODE_FIRST, NODE_QUORATE, NODE_WAITING_FOR_ALL
 
 
@@ -139,6 +140,22 @@ class Electorate:
     """
     witness_holder: NodeId = 0
     """The member that has the witness's vote, or 0."""
+    ties: Ties = Ties()
+    """What this node and the members that it has met know about the tie breaker."""
+    ties_are_shared: bool = False
+    """Whether every member has given its `ties` to this ring."""
+
+    @property
+    def can_share_ties(self) -> bool:
+        """Whether auto_tie_breaker is on, and neither another option nor an operator changes what quorum takes."""
+        settings = self.settings
+        is_plain = not (settings.allow_downscale or settings.two_node or settings.device_model or settings.witness)
+        return self.tie_breaker is not TieBreaker.NONE and is_plain and self.expected_barrier == settings.expected_votes
+
+    @property
+    def shares_ties(self) -> bool:
+        """Whether `ties` decides a tie, instead of this node's own `lowest`, `highest` and `last_quorate`."""
+        return self.ties_are_shared and self.can_share_ties
 
     @property
     def witness_votes(self) -> int:

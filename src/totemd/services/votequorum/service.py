@@ -15,6 +15,7 @@ from totemd.services.votequorum.arithmetic import (
     may_expect,
     may_give_device,
     may_have_votes,
+    meets_rules,
     recalculate,
     tally,
 )
@@ -42,6 +43,8 @@ from totemd.services.votequorum.rules import (
     tracks_more,
     window_expired,
 )
+from totemd.services.votequorum.tie_agreement import TieAgreement, load_ties
+from totemd.services.votequorum.ties import Ties
 from totemd.totem.api import MembershipKind, RingMembership
 from totemd.wire.votequorum import (
     DEVICE_NODEID,
@@ -58,6 +61,7 @@ from totemd.wire.votequorum import (
     RECONFIGURE_EXPECTED_VOTES,
     RECONFIGURE_FORCED,
     RECONFIGURE_NODE_VOTES,
+    RECONFIGURE_RULE_STORED,
     RECONFIGURE_WINDOW_OVER,
     U32_MAX,
     NodeInfo,
@@ -124,6 +128,7 @@ class VoteQuorum:
         keys_changed: Callable[[], None] = lambda: None,
         listed: Mapping[NodeId, int] | None = None,
         unlisted_votes: Callable[[tuple[NodeId, ...]], int] = lambda members: 0,
+        tie_entries: Callable[[], Mapping[NodeId, bytes]] = dict,
     ) -> None:
         """Create the votequorum service.
 
@@ -132,6 +137,7 @@ class VoteQuorum:
           which override the votes that nodes announce.
         - `unlisted_votes(members)` returns the total votes of the nodes that are missing from the local nodelist. It
           finds those nodes in the nodelists of `members`.
+        - `tie_entries()` returns what the members of the installed ring have given from `tie_agreement.entry`.
         """
         self._host = host
         self._keys_changed = keys_changed
@@ -151,7 +157,8 @@ class VoteQuorum:
         self._quorum_changed = quorum_changed
         stored = host.load(EV_TRACKING_FILE)
         tracked_expected = None if stored is None else decode_ev_tracking(stored)
-        self._electorate = recalculate(first_electorate(settings, host.nodeid, tracked_expected or 0))
+        first = first_electorate(settings, host.nodeid, tracked_expected or 0)
+        self._electorate = recalculate(replace(first, ties=load_ties(host, settings)))
         self._verdicts_for = self._electorate
         self._verdicts: dict[frozenset[NodeId], bool] = {}
         self._most_device_votes = self._electorate.device_votes
@@ -197,6 +204,7 @@ class VoteQuorum:
         """Functions that build the votequorum messages waiting for room in the send queue, one per kind of message."""
         self.device = QuorumDevice(host, self)
         self.forced = ForcedExpectation(host, self)
+        self.tie_agreement = TieAgreement(host, self, tie_entries)
         if settings.expected_votes_tracking and self._electorate.tracked_expected != tracked_expected:
             self._persist()
 
@@ -228,6 +236,8 @@ class VoteQuorum:
         alone = enter_configuration(electorate, tuple(sorted({me, *members})))
         if me in members:
             return alone.quorate
+        if alone.shares_ties:
+            return alone.quorate and meets_rules(alone, without=me)
         own_votes = electorate.own.votes + (alone.witness_votes if electorate.witness_holder == me else 0)
         return alone.quorate and tally(alone).votes - own_votes >= alone.quorum
 
@@ -277,7 +287,7 @@ class VoteQuorum:
         """
         granted, lapsed = self._granted, bool(self._barred)
         if granted is not None and not lapsed and (self._electorate.quorate or self._host.sync_in_progress):
-            if 2 * self._electorate.quorum <= self._expected:
+            if 2 * self._electorate.quorum <= self._expected and not self._electorate.shares_ties:
                 # With two_node or lowered votes, two sides can have quorum anyway: withholding would protect nothing.
                 granted = {*granted, *self._withheld}
             lapsed = not self.would_be_quorate(granted)
@@ -626,7 +636,8 @@ class VoteQuorum:
 
     def sync_init(self, transitional: tuple[NodeId, ...], members: tuple[NodeId, ...], ring: RingId) -> None:
         self._ring = ring
-        self._adopt(enter_configuration(self._electorate, tuple(sorted(members)), transitional))
+        with_ties = self.tie_agreement.enter(self._electorate, members, ring)
+        self._adopt(enter_configuration(with_ties, tuple(sorted(members)), transitional))
         unlisted = self._unlisted_votes(self._electorate.members)
         if self.forced.now is None and (unlisted > self._unlisted or self._electorate.passing):
             # The files' votes may also have increased, with the ring breaking before all members learned of it.
@@ -739,6 +750,10 @@ class VoteQuorum:
         elif not recalculate(self._electorate).quorate or (self._update_lease_state() and self._lease_lapsed):
             self._publish_quorum_loss()
 
+    def adopt_ties(self, ties: Ties) -> None:
+        """Recompute quorum with a new state of the tie breaker."""
+        self._adopt(recalculate(replace(self._electorate, ties=ties)))
+
     def announce(self, *, device: bool = False) -> None:
         """Multicast this node's votes and flags (NODEINFO). With `device`, first multicast the quorum device's votes.
         Retry later if the queue is full."""
@@ -805,6 +820,9 @@ class VoteQuorum:
         if change.param == RECONFIGURE_EXPECTED_VOTES and self.forced.repeats(sender, change.value):
             # Ignore the repeat: another value may have been set in between, and must stay.
             return
+        if change.param == RECONFIGURE_RULE_STORED:
+            self.tie_agreement.report_delivered(sender, change)
+            return
         if change.param == RECONFIGURE_WINDOW_OVER:
             # A message from an earlier ring does not account for nodes that have left since.
             if change.value == self._ring.seq & U32_MAX and not self._electorate.synchronizing:
@@ -844,6 +862,7 @@ class VoteQuorum:
             self._push(ExpectedVotesChanged(after.own.expected_votes))
         if not self._host.sync_in_progress and (self._update_lease_state() or after.quorate != before.quorate):
             self._publish()
+        self.tie_agreement.review()
 
     def _publish(self) -> None:
         electorate = self._electorate

@@ -1,0 +1,132 @@
+"""Exchanges the tie breaker's state when a ring forms, and changes the rule in two steps (see `ties`)."""
+
+from collections.abc import Callable, Mapping
+from contextlib import suppress
+from typing import Final, Protocol
+from zlib import crc32
+
+from totemd.config.model import QuorumSettings, TieBreaker
+from totemd.errors import BadPacket
+from totemd.ids import NodeId, RingId
+from totemd.record import replace
+from totemd.services.base import Host
+from totemd.services.votequorum.arithmetic import tally
+from totemd.services.votequorum.electorate import Electorate
+from totemd.services.votequorum.ties import VOTERS_MAX, Rule, Ties, decode_ties, encode_rule, encode_ties, merge
+from totemd.wire.votequorum import RECONFIGURE_RULE_STORED, U32_MAX, Reconfigure, encode_reconfigure
+
+TIES_FILE: Final = "tie_breaker"
+
+
+class Owner(Protocol):
+    """The votequorum service, as the agreement needs it."""
+
+    @property
+    def electorate(self) -> Electorate: ...
+
+    def adopt_ties(self, ties: Ties) -> None: ...
+
+    def send(self, kind: str, build: Callable[[], bytes]) -> None: ...
+
+
+def load_ties(host: Host, settings: QuorumSettings) -> Ties:
+    """Return the state with which a node starts."""
+    with suppress(BadPacket):
+        return decode_ties(host.load(TIES_FILE) or b"")
+    listed = settings.tie_breaker_nodes if settings.tie_breaker is TieBreaker.LIST else ()
+    return Ties(Rule((0, 0), listed[0])) if listed else Ties()
+
+
+class TieAgreement:
+    """This node's part in the agreement. The state itself is `Electorate.ties`."""
+
+    def __init__(self, host: Host, owner: Owner, records: Callable[[], Mapping[NodeId, bytes]]) -> None:
+        """`records` returns the entries that the members of the installed ring have given."""
+        self._host = host
+        self._owner = owner
+        self._records = records
+        self._epoch = 0, 0
+        """The epoch of the latest proposal in this ring."""
+        self._proposal: Rule | None = None
+        self._stored: dict[NodeId, int] = {}
+        """The checksum of the proposal that each member has reported as stored."""
+
+    def entry(self) -> bytes | None:
+        """Return this node's entry for the member record, or None if it decides ties by itself."""
+        electorate = self._owner.electorate
+        return encode_ties(electorate.ties) if electorate.can_share_ties else None
+
+    def enter(self, electorate: Electorate, members: tuple[NodeId, ...], ring: RingId) -> Electorate:
+        """Return `electorate` with the state on which the members of a new ring agree, if they all have given one."""
+        self._epoch, self._proposal, self._stored = (ring.seq, 0), None, {}
+        records = self._records()
+        with suppress(KeyError, BadPacket):
+            return replace(electorate, ties=merge(decode_ties(records[each]) for each in members), ties_are_shared=True)
+        ties = electorate.ties
+        if electorate.can_share_ties and 2 * len(members) > electorate.own.expected_votes:
+            # Other members may begin to use this tie breaker, even if the ring breaks before this node does.
+            unasked = Rule(self._epoch, _breaker(electorate.settings, members), ties.settled.voters)
+            ties = ties if unasked.says_the_same(ties.settled) else merge((ties, Ties(proposed=(unasked,))))
+        return replace(electorate, ties=ties, ties_are_shared=False)
+
+    def review(self) -> None:
+        """Make the rule follow the ring, if that has a majority."""
+        electorate = self._owner.electorate
+        if electorate.synchronizing or electorate.tie_breaker is TieBreaker.NONE:
+            return
+        if not (self._epoch[0] and electorate.quorate and electorate.quorum <= tally(electorate).votes):
+            return
+        ties, epoch = replace(electorate.ties, has_had_majority=True), (self._epoch[0], self._epoch[1] + 1)
+        rule = Rule(epoch, _breaker(electorate.settings, electorate.members), _voters(electorate))
+        if not ties.proposed and rule.says_the_same(ties.settled):
+            if ties != electorate.ties:
+                self._owner.adopt_ties(ties)
+        elif not electorate.shares_ties:
+            # corosync and earlier releases change the tie breaker at once.
+            self._epoch, self._proposal = epoch, None
+            self._keep(Ties(rule, (), True))
+        elif self._proposal is None:
+            self._epoch, self._proposal = epoch, rule
+            self._keep(merge((ties, Ties(proposed=(rule,)))), lambda error: self._report(rule, error))
+
+    def _keep(self, ties: Ties, stored: Callable[[str | None], None] | None = None) -> None:
+        self._host.persist(TIES_FILE, encode_ties(replace(ties, has_had_majority=False)), stored)
+        self._owner.adopt_ties(ties)
+
+    def _report(self, rule: Rule, error: str | None) -> None:
+        # After an error the rule stays a proposal, so a tie needs both tie breakers.
+        if error is None and rule == self._proposal:
+            report = Reconfigure(crc32(encode_rule(rule)), rule.epoch[0] & U32_MAX, RECONFIGURE_RULE_STORED)
+            self._owner.send("tie breaker", lambda: encode_reconfigure(report))
+
+    def report_delivered(self, sender: NodeId, report: Reconfigure) -> None:
+        """Handle a member's report that it has stored a proposal."""
+        if report.value != self._epoch[0] & U32_MAX:
+            return
+        self._stored[sender], rule = report.nodeid, self._proposal
+        if rule is not None and all(
+            self._stored.get(nodeid) == crc32(encode_rule(rule)) for nodeid in self._owner.electorate.members
+        ):
+            self._proposal = None
+            self._keep(Ties(rule, (), True))
+
+
+def _breaker(settings: QuorumSettings, members: tuple[NodeId, ...]) -> NodeId:
+    if settings.tie_breaker is TieBreaker.LIST:
+        return next((nodeid for nodeid in settings.tie_breaker_nodes if nodeid in members), 0)
+    return min(members) if settings.tie_breaker is TieBreaker.LOWEST else max(members)
+
+
+def _voters(electorate: Electorate) -> tuple[NodeId, ...]:
+    """Return the nodes that last_man_standing still counts; none if that is all of them."""
+    expected, settled = electorate.own.expected_votes, electorate.ties.settled.voters
+    if (
+        not (electorate.last_man_standing and electorate.can_share_ties)
+        or expected >= electorate.settings.expected_votes
+    ):
+        return ()
+    voters = {voter.nodeid for voter in electorate.present() if voter.votes}
+    if len(voters) < expected:
+        # The absent nodes count until the window ends.
+        voters = {*voters, *settled} if settled else set()
+    return tuple(sorted(voters)) if len(voters) <= VOTERS_MAX else ()
