@@ -63,6 +63,11 @@ class Traffic:
         self.overflowed_packets = 0
         """Repairs after an overflow. The token reports them to the other senders."""
 
+    @property
+    def paced_s(self) -> float:
+        """The wait before a further repetition: several losses in a row are less likely than a queue."""
+        return self.window.target_s / 3
+
     def set_failure_timeout(self, seconds: float) -> None:
         target_s = min(QUEUEING_S, seconds / QUEUEING_SHARE)
         self.window.target_s = self.submissions.target_s = target_s

@@ -104,7 +104,7 @@ def _needed_by_majority(core: Core) -> int:
 def retry_stability(core: Core) -> None:
     """Ask the members whose acknowledgements are overdue. From the second time on, any member may replace a witness."""
     state = core.sequencing
-    if not state.stability_retry.back_off(core.now):
+    if not state.stability_retry.back_off(core.now, core.traffic.paced_s if state.stability_retry.is_overdue else 0.0):
         fallback.give_up(core)
         return
     by_all, by_majority = _needed_by_all(core), _needed_by_majority(core)

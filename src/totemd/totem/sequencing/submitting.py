@@ -17,6 +17,8 @@ from totemd.wire.sequencing import STAMP_MAX, Refusal, Submission
 
 BACKLOG_NOTICE_BYTES: Final = 256
 """The packet that announces a backlog is cut to this size, because all members may send one at once."""
+HEADERS_BYTES: Final = 150
+"""About what Ethernet, IP, the transport and the ring add to a submission, which is often small."""
 REFUSALS_MAX: Final = 5
 """After so many refusals in a row, the token is the better way to take turns."""
 LEAD_DECAY: Final = 32
@@ -49,7 +51,7 @@ def submit_queued(core: Core) -> int:
             ordering.next_size(payload_limit(core.traffic.submissions.size_bytes))
         outgoing = ordering.take_packet()
         payload, safe, _ = outgoing
-        term.pending_bytes += len(payload)
+        term.pending_bytes += HEADERS_BYTES + len(payload)
         has_backlog = is_bulk or len(term.pending) + 1 == PENDING_MAX
         submission = Submission(
             core.me, core.membership.ring, term.number, term.submitted, _next_stamp(core), ordering.take_number(),
@@ -75,11 +77,6 @@ def _send(core: Core, pending: Pending) -> None:
     core.unicast(core.sequencing.term.sequencer, encode_submission(pending.submission))
 
 
-def _paced_s(core: Core) -> float:
-    """Return the wait before a further repetition: several losses in a row are less likely than a queue."""
-    return core.traffic.submissions.target_s / 3
-
-
 def _set_timer(core: Core) -> None:
     state = core.sequencing
     if state.term.pending:
@@ -96,7 +93,7 @@ def confirm(core: Core, message: Mcast) -> None:
         return
     state.wanted = state.wanted or bool(core.ordering.queue) or core.upper.waits_for_token()
     pending = term.pending.popleft()
-    term.pending_bytes -= len(pending.outgoing[0])
+    term.pending_bytes -= HEADERS_BYTES + len(pending.outgoing[0])
     term.refusals = 0
     term.lead_us -= term.lead_us // LEAD_DECAY
     state.round_trip.note_answer(core.now - pending.stamped_at)
@@ -127,7 +124,7 @@ def handle_refusal(core: Core, refusal: Refusal) -> None:
     first = unordered[0]
     if first.submission.stamp > refusal.stamp:
         # It was lost or overtaken. A copy may still be accepted, so its stamp must stay.
-        if core.now - first.sent_at < (_paced_s(core) if first.is_repeated else state.round_trip.seconds / 2):
+        if core.now - first.sent_at < (core.traffic.paced_s if first.is_repeated else state.round_trip.seconds / 2):
             return
     else:
         _stamp_again(core, unordered, refusal.stamp)
@@ -162,7 +159,7 @@ def retry(core: Core) -> None:
     pending = state.term.pending
     is_first = not state.submission_retry.is_overdue
     is_cheap = is_first and state.term.pending_bytes <= PACKET_BYTES
-    if not state.submission_retry.back_off(core.now, 0.0 if is_cheap else _paced_s(core)):
+    if not state.submission_retry.back_off(core.now, 0.0 if is_cheap else core.traffic.paced_s):
         fallback.give_up(core)
         return
     _send(core, pending[0])
