@@ -129,7 +129,7 @@ MEANINGS: Final = {
     "cluster without `token` it is 1 s, or 5 s in a virtual machine. A ring uses the longest value of its members. "
     "The minimum is 500. 0 disables the failure detector, the quorum lease and quarantine for the whole ring",
     "totem.direct_token": OWN + "let one member, the [sequencer](concepts.md#the-ring), order the messages, so that "
-    "no sender waits for the token; used only if all members support and enable it",
+    "no sender waits for the token; used only if all members support and enable it, and `silence` is not 0",
     "totem.interface.linknumber": "the link that this section configures; must be 0 except with knet",
     "totem.interface.bindnetaddr": "no effect, except for a warning if it does not match this node's address",
     "totem.interface.mcastaddr": "multicast address of the ring",

@@ -19,7 +19,6 @@ from construct import (
     Int64sl,
     Int64ul,
     Optional,
-    Padding,
     Prefixed,
     PrefixedArray,
     Rebuild,
@@ -179,7 +178,7 @@ SUBMISSION = Struct(
     "this_seqno" / Int32sl,
     "ring" / RING_ID,
     "index" / Int32ul,
-    Padding(4),
+    "seen" / Int32ul,
     "payload" / GreedyBytes,
 )
 """`header.target_nodeid` is the term, and `header.encapsulated` holds flags: 1 SAFE, 2 backlog."""

@@ -162,6 +162,8 @@ def _read_totem(
                 "or 0 to turn heartbeat-based failure detection off"
             )
             raise section.error("silence", text)
+    # Without a quorum lease, a node that is cut off would still be quorate when it delivers its last submissions.
+    direct = direct and silence_s > 0
     parameters = timing.parameters(
         times,
         netmtu=netmtu,

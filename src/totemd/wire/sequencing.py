@@ -8,7 +8,7 @@ from totemd.ids import NodeId, RingId
 from totemd.record import record
 
 # A submission is as long as an mcast and has its ring id in the same place, because recovery encapsulates both.
-SUBMISSION: Final = Struct("<HbbBIIQiIQI4x")
+SUBMISSION: Final = Struct("<HbbBIIQiIQII")
 REFUSAL: Final = Struct("<HbbBI4xIQIIQ")
 PROGRESS: Final = Struct("<HbbBI4xIQII")
 
@@ -47,6 +47,8 @@ class Submission:
     safe: bool
     has_backlog: bool
     payload: bytes
+    seen: int = 0
+    """The sequence number of the last submission that the sender has seen ordered in this term."""
 
 
 @record
@@ -84,9 +86,9 @@ def _require(data: bytes, size: int, name: str) -> None:
 
 def decode_submission(data: bytes) -> Submission:
     _require(data, SUBMISSION.size, "submission")
-    _, _, _, flags, sender, term, stamp, this_seqno, rep, seq, index = SUBMISSION.unpack_from(data)
+    _, _, _, flags, sender, term, stamp, this_seqno, rep, seq, index, seen = SUBMISSION.unpack_from(data)
     safe, has_backlog, payload = bool(flags & SAFE), bool(flags & BACKLOG), data[SUBMISSION.size :]
-    return Submission(sender, RingId(rep, seq), term, index, stamp, this_seqno, safe, has_backlog, payload)
+    return Submission(sender, RingId(rep, seq), term, index, stamp, this_seqno, safe, has_backlog, payload, seen)
 
 
 def decode_refusal(data: bytes) -> Refusal:

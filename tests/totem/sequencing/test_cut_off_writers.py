@@ -34,18 +34,27 @@ def write(world, nodeid, seconds, gap_s, size, *, waits):
         world.run(gap_s)
 
 
-def split_under_a_writer(nodes, side, writer, *, seed, way="both", delay_s=0.0002, gap_s, size, waits, prelude):
-    """Cut `side` off while `writer` writes, after `prelude` writes. Return the world, and the time of the first."""
-    world = just_formed(nodes, seed)
+def split_under_a_writer(
+    nodes, side, writer, *, seed, way="both", delay_s=0.0002, far_s=0.0, silence_ms=1000, gap_s, size, waits, prelude
+):
+    """Cut `side` off while `writer` writes, after `prelude` writes. The other side is `far_s` further away.
+
+    Return the world, and the time of the first write.
+    """
+    world = just_formed(nodes, seed, silence_ms=silence_ms)
+    usual, across = world.network.arrivals, links_of(world, side, "both")
+    world.network.arrivals = lambda source, target, now: [
+        at + far_s * ((source, target) in across) for at in usual(source, target, now)
+    ]
     world.network.path = NetworkPath(delay_s=delay_s, jitter=0.1, reordering=0)
     world.run(2 + Random(seed).random())
     began = world.now
     for _ in range(prelude):
         world.send(writer, size)
-        world.run(max(gap_s, 4 * delay_s))
+        world.run(max(gap_s, 4 * (delay_s + far_s)))
     world.network.blocked = links_of(world, side, way)
     write(world, writer, 0.6, gap_s, size, waits=waits)
-    world.run(6)
+    world.run(8)
     return world, began
 
 
@@ -77,15 +86,18 @@ def test_a_node_that_is_cut_off_does_not_win_the_merge(seed):
 
 @pytest.mark.parametrize("prelude", [0, 3, 3 * DOMINANT_SCORE])
 @pytest.mark.parametrize(("nodes", "writer"), [(5, 1), (5, 2), (7, 3)])
-def test_a_minority_with_the_sequencer_stops_within_a_round_trip(nodes, writer, prelude):
+@pytest.mark.parametrize(("delay_s", "far_s"), [(0.001, 0.0), (0.0002, 0.008)])
+def test_a_writer_in_a_minority_with_the_sequencer_gets_one_write_back(nodes, writer, prelude, delay_s, far_s):
     side = set(range(1, nodes // 2 + 1))
-    world, began = split_under_a_writer(nodes, side, writer, seed=0, gap_s=0.001, size=200, waits=True, prelude=prelude)
+    world, began = split_under_a_writer(
+        nodes, side, writer, seed=0, delay_s=delay_s, far_s=far_s, gap_s=0.0002, size=200, waits=True, prelude=prelude
+    )
     assert len(set(database(world, writer, began)) - set(database(world, nodes, began))) <= 1
 
 
 @pytest.mark.parametrize("size", [40, 900, 5000])
 @pytest.mark.parametrize(("writer", "prelude"), [(1, 0), (1, 5), (2, 0), (2, 5), (3, 3 * DOMINANT_SCORE)])
-def test_later_messages_wait_for_the_next_configuration(writer, prelude, size):
+def test_a_node_that_is_cut_off_sends_only_one_more_message_in_that_ring(writer, prelude, size):
     world, began = split_under_a_writer(
         3, {writer}, writer, seed=0, gap_s=0.005, size=size, waits=False, prelude=prelude
     )
@@ -93,3 +105,12 @@ def test_later_messages_wait_for_the_next_configuration(writer, prelude, size):
     own = [event for event in world_events if event.node == writer]
     before_change = own[: next(place for place, event in enumerate(own) if isinstance(event, GroupChanged))]
     assert len({event.message for event in before_change} - set(world.heard(writer % 3 + 1))) <= 1
+
+
+@pytest.mark.parametrize("writer", [1, 2])
+@pytest.mark.parametrize("silence_ms", [0, 1000])
+def test_a_burst_after_the_cut_is_not_delivered_with_quorum(writer, silence_ms):
+    world, began = split_under_a_writer(
+        3, {writer}, writer, seed=0, silence_ms=silence_ms, gap_s=0.0001, size=40, waits=False, prelude=0
+    )
+    assert len(set(database(world, writer, began)) - set(database(world, 3, began))) <= 1

@@ -30,20 +30,24 @@ def token_arrived(core: Core, window: Window, token: OrfToken, seq: int, fcc: in
         resent_bytes = max(0, fcc - new) * mean_bytes
         carried += resent_bytes + max(0, min(new, seq - ordering.aru)) * mean_bytes
         traffic.lap.note(core.now - traffic.lap_begun_at, carried)
+        may_grow = token.aru >= traffic.lap_seq and ordering.aru >= seq
+        traffic.shared.note_round(traffic.lap_begun_at, core.now, carried, traffic.lap.seconds, may_grow=may_grow)
         # The others' messages say nothing about this node's own uplink.
-        may_grow = token.aru >= traffic.lap_seq and ordering.aru >= seq and 2 * traffic.own_bytes > PACKET_BYTES
+        may_grow = may_grow and 2 * traffic.own_bytes > PACKET_BYTES
         traffic.window.note_round(traffic.lap_begun_at, core.now, carried, traffic.lap.seconds, may_grow=may_grow)
-        if traffic.window.is_overflow(resent_bytes):
+        if traffic.shared.is_overflow(resent_bytes):
+            traffic.shared.note_overflow(token.aru, seq)
             traffic.window.note_overflow(token.aru, seq)
     elif carried <= PACKET_BYTES and ordering.reports_rest:
         traffic.lap.note(core.sequencing.round_trip.lap_s, carried)
     elif fcc < new:
         # A sequencer has sent, and paced, the other messages.
         carried = min(carried, fcc * max(mean_bytes, PACKET_BYTES))
-    size_bytes = traffic.window.refresh(core.now)
+    size_bytes = traffic.shared.refresh(core.now)
     # Counting its own last visit makes a sender yield, so that those who wait take turns.
     others_wait = token.backlog > ordering.pbl or bool(token.rtr_list)
-    traffic.room_bytes = size_bytes - (carried if others_wait else max(0, carried - traffic.own_bytes))
+    room_bytes = size_bytes - (carried if others_wait else max(0, carried - traffic.own_bytes))
+    traffic.room_bytes = min(room_bytes, traffic.window.refresh(core.now))
     traffic.lap_seq, traffic.lap_added_bytes, traffic.own_bytes = seq, window.added_bytes, 0
     share = size_bytes // len(core.membership.new_memb)
     traffic.credit_bytes = min(traffic.credit_bytes + share, max(share, 2 * PACKET_BYTES))
@@ -52,7 +56,7 @@ def token_arrived(core: Core, window: Window, token: OrfToken, seq: int, fcc: in
 def plan_turn(core: Core) -> None:
     """Decide whether the send queue goes out at once, takes the room that is left, or waits for more."""
     traffic = core.traffic
-    half = traffic.window.size_bytes // 2
+    half = min(traffic.window.size_bytes, traffic.shared.size_bytes) // 2
     if traffic.room_bytes >= max(half, traffic.credit_bytes):
         traffic.passed_turns = 0
         return
@@ -78,6 +82,14 @@ def take_room(core: Core, size_bytes: int) -> bool:
         return False
     use_room(core, size_bytes)
     return True
+
+
+def take_room_for_repair(core: Core, size_bytes: int) -> bool:
+    """Like `take_room`, but one retransmission always goes out, because all delivery waits for it."""
+    if not core.traffic.own_bytes:
+        use_room(core, size_bytes)
+        return True
+    return take_room(core, size_bytes)
 
 
 def use_room(core: Core, size_bytes: int) -> None:

@@ -252,7 +252,7 @@ def _serve_retransmits(
         if ring != core.membership.ring or not window.released < seq <= token.seq:
             continue
         message = window.get(seq) if served < allowed else None
-        if message is None or not rotation.take_room(core, len(message.raw)):
+        if message is None or not rotation.take_room_for_repair(core, len(message.raw)):
             remaining.append((ring, seq))
         else:
             core.stats.mcast_retx += 1

@@ -31,6 +31,8 @@ class Traffic:
         """False if the transport sends a unicast copy of each broadcast to each node."""
         self.window = CongestionWindow(WINDOW_BYTES_MAX)
         """For messages and their retransmissions, whoever orders them."""
+        self.shared = CongestionWindow(WINDOW_BYTES_MAX)
+        """For all senders together in a rotation of the token. It also grows with the others' turns."""
         self.submissions = CongestionWindow(SUBMISSIONS_BYTES_MAX)
         self.late_share = 0.0
         """The smoothed share of this node's gap requests that were needless."""
@@ -40,6 +42,7 @@ class Traffic:
         others = max(1, members - 1)
         self.copies = 1 if self.has_multicast else others
         self.window.restart(min(INITIAL_BYTES, INITIAL_UPLINK_BYTES // self.copies))
+        self.shared.restart(self.window.size_bytes)
         self.submissions.restart(max(2 * PACKET_BYTES, INITIAL_UPLINK_BYTES // others))
         # The token
         self.lap = Baseline()
@@ -70,7 +73,7 @@ class Traffic:
 
     def set_failure_timeout(self, seconds: float) -> None:
         target_s = min(QUEUEING_S, seconds / QUEUEING_SHARE)
-        self.window.target_s = self.submissions.target_s = target_s
+        self.window.target_s = self.shared.target_s = self.submissions.target_s = target_s
 
 
 def payload_limit(window_bytes: int) -> int:

@@ -62,6 +62,8 @@ def handle_timer(core: Core) -> None:
         progress.retry_gap(core)
     if state.stability_retry.deadline <= now:
         progress.retry_stability(core)
+    if state.confirmation_retry.deadline <= now:
+        progress.retry_confirmation(core)
     if state.tail_deadline <= now:
         progress.probe_tail(core)
 

@@ -58,6 +58,10 @@ class Flight:
             self.size_bytes = max(0, self.size_bytes - int(bytes_per_s * (now - self.drained_at)))
         self.drained_at = now
 
+    def forget_questions(self) -> None:
+        """End the rounds of a term that is over, because only a sequencer collects the reports of all members."""
+        self.questions.clear()
+
     def forget_old_estimates(self, now: float) -> None:
         if now > self._answered_at + MEMORY_S and not self.unconfirmed and not self.questions:
             self.quickest_s = self.usual_s = self.baseline.seconds = 0.0

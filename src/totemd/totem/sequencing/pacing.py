@@ -13,7 +13,7 @@ from totemd.totem.ordering.state import NOTHING_WITHHELD, Outgoing
 from totemd.totem.ordering.traffic import PACKETS_PER_WINDOW, WINDOW_BYTES_MAX
 from totemd.totem.sequencing.flight import Question
 from totemd.wire.groups import count_pieces
-from totemd.wire.sequencing import ASKS_ALL, ASKS_WITNESSES
+from totemd.wire.sequencing import ASKS_ALL, ASKS_WITNESSES, Submission
 
 WINDOW_PACKETS: Final = 512
 """The limit on messages that are not stable, so that no receive buffer overflows."""
@@ -72,8 +72,18 @@ def members_lag(core: Core, *, is_bulk: bool) -> bool:
     state = core.sequencing
     flight = state.flight
     if not flight.unconfirmed or is_bulk:
-        return bool(flight.unconfirmed or flight.own) and state.stability_retry.is_overdue
+        return bool(flight.unconfirmed) and state.confirmation_retry.is_overdue
     return core.now > flight.unconfirmed[0][1] + LATE_FACTOR * (flight.quickest_s or state.round_trip.seconds)
+
+
+def may_order(core: Core, submission: Submission) -> bool:
+    """Return whether a submission fits, and its sender has got back no earlier one that is still unconfirmed.
+
+    A member delivers its message at once. So in a minority, a program that waits for each gets back only one.
+    """
+    flight = core.sequencing.flight
+    is_ahead = submission.seen > flight.confirmed and bool(flight.unconfirmed) and witnesses_needed(core) > 1
+    return not is_ahead and fits(core, len(submission.payload))
 
 
 def note_packet(core: Core, payload_bytes: int, *, ends_burst: bool, is_own: bool) -> int:
@@ -87,9 +97,11 @@ def note_packet(core: Core, payload_bytes: int, *, ends_burst: bool, is_own: boo
     is_filling = 2 * flight.size_bytes >= window_bytes
     flags = 0
     # The sender of a submission has it too.
-    if ends_burst and (is_own or witnesses_needed(core) > 1):
+    if is_own or witnesses_needed(core) > 1:
+        if flight.unconfirmed and flight.unconfirmed[-1][1] == core.now:
+            flight.unconfirmed.pop()
         flight.unconfirmed.append((seq, core.now))
-        flags = ASKS_WITNESSES
+        flags = ASKS_WITNESSES if ends_burst else 0
     if (
         (is_filling and not flight.questions)
         or (PACKETS_PER_WINDOW * unasked >= window_bytes and (is_filling or unasked >= QUESTION_BYTES))
@@ -126,7 +138,7 @@ def take_acknowledgements(core: Core) -> None:
         traffic.window.note_round(question.sent_at, now, question.flight_bytes, _baseline_s(core), may_grow=True)
         flight.size_bytes = min(flight.size_bytes, flight.sent_bytes - question.sent_bytes)
         flight.drained_at = now
-    if not flight.unconfirmed and not flight.own:
+    if not flight.unconfirmed:
         return
     needed = witnesses_needed(core)
     by_majority = sorted(state.arus.values())[-needed] if len(state.arus) >= needed else 0

@@ -13,6 +13,7 @@ from totemd.totem.core import Core
 from totemd.totem.ordering import delivery, gaps
 from totemd.totem.sequencing import fallback, pacing
 from totemd.totem.sequencing.state import CLEAN_DELIVERIES, SPACING_MAX
+from totemd.totem.sequencing.timers import Retry
 from totemd.wire.packets import encode_progress
 from totemd.wire.sequencing import Progress
 
@@ -34,7 +35,7 @@ def report(core: Core, nodeid: NodeId) -> None:
 
 def handle_progress(core: Core, packet: Progress) -> None:
     state = core.sequencing
-    state.arus[packet.sender] = max(packet.aru, state.arus.get(packet.sender, 0))
+    state.arus[packet.sender] = max(min(packet.aru, core.ordering.aru), state.arus.get(packet.sender, 0))
     delivery.note_stable(core, min(packet.stable, core.ordering.aru))
     note_sent(core, packet.sender, packet.aru)
     if packet.asks:
@@ -95,40 +96,50 @@ def _needed_by_all(core: Core) -> int:
 
 def _needed_by_majority(core: Core) -> int:
     """Return the oldest message for whose confirmation this node waits; 0 for none."""
-    flight = core.sequencing.flight
-    if flight.unconfirmed:
-        return flight.unconfirmed[0][0]
-    return flight.own[0][0] if flight.own else 0
+    unconfirmed = core.sequencing.flight.unconfirmed
+    return unconfirmed[0][0] if unconfirmed else 0
 
 
 def retry_stability(core: Core) -> None:
-    """Ask the members whose acknowledgements are overdue. From the second time on, any member may replace a witness."""
-    state = core.sequencing
-    if not state.stability_retry.back_off(core.now, core.traffic.paced_s if state.stability_retry.is_overdue else 0.0):
+    _ask(core, core.sequencing.stability_retry, _needed_by_all(core), asks_all=True)
+
+
+def retry_confirmation(core: Core) -> None:
+    """Ask the witnesses. From the second time on, any member may take the place of one."""
+    retry = core.sequencing.confirmation_retry
+    _ask(core, retry, _needed_by_majority(core), asks_all=retry.is_overdue)
+
+
+def _ask(core: Core, retry: Retry, seq: int, *, asks_all: bool) -> None:
+    """Ask for the overdue reports of message `seq`."""
+    if not retry.back_off(core.now, core.traffic.paced_s if retry.expiries > 1 else 0.0):
         fallback.give_up(core)
         return
-    by_all, by_majority = _needed_by_all(core), _needed_by_majority(core)
     for nodeid in core.membership.memb:
-        may_confirm = state.stability_retry.expiries > 1 or pacing.is_witness(core, nodeid, core.me)
-        if nodeid != core.me and state.arus.get(nodeid, 0) < max(by_all, by_majority if may_confirm else 0):
+        is_behind = nodeid != core.me and core.sequencing.arus.get(nodeid, 0) < seq
+        if is_behind and (asks_all or pacing.is_witness(core, nodeid, core.me)):
             core.unicast(nodeid, _encoded(core, asks=True))
 
 
 def set_timers(core: Core) -> None:
     """Run a timer for each kind of progress that this node waits for."""
     state, ordering = core.sequencing, core.ordering
+    # A daemon that is late itself repeats less.
+    late_s = core.budget.lateness_s(core.now) / 2
     if state.is_active and ordering.aru < ordering.high:
         if 0 < state.requested <= ordering.aru:
             _request_oldest(core)
-        state.gap_retry.expect(ordering.aru, core.now)
+        state.gap_retry.expect(ordering.aru, core.now, usual_s=late_s)
     else:
         state.requested = 0
         state.gap_retry.stop()
-    if not state.is_active:
-        state.stability_retry.stop()
-    elif _needed_by_all(core) or _needed_by_majority(core):
-        awaited = ordering.safe_up_to + state.flight.confirmed
-        state.stability_retry.expect(awaited, core.now, usual_s=state.flight.usual_s)
+    usual_s = max(state.flight.usual_s, late_s)
+    if state.is_active and _needed_by_majority(core):
+        state.confirmation_retry.expect(state.flight.confirmed, core.now, usual_s=usual_s)
+    else:
+        state.confirmation_retry.stop()
+    if _needed_by_all(core):
+        state.stability_retry.expect(ordering.safe_up_to, core.now, usual_s=usual_s)
     elif state.term.sequencer and state.safe_high > ordering.safe_up_to:
         state.stability_retry.expect(ordering.safe_up_to, core.now, repeats=False)
     else:

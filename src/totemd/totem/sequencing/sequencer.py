@@ -121,7 +121,7 @@ def begin_burst(core: Core) -> bool:
     term = core.sequencing.term
     term.collect_deadline = term.resume_deadline = inf
     pacing.begin_burst(core)
-    is_bulk = len(core.ordering.queue) > 1 or len(term.accepted) > 0
+    is_bulk = len(core.ordering.queue) > 1
     if fallback.is_token_overdue(core) or pacing.members_lag(core, is_bulk=is_bulk) or not pacing.fits(core, 0):
         return False
     accept_arrived(core)
@@ -136,10 +136,11 @@ def order(core: Core) -> int:
     burst: list[bytes] = []
     own_follow = bool(ordering.queue) and not ordering.waiting_trans_ack and not _yields_to_token(core)
     previous, is_contended = 0, False
-    while term.accepted and pacing.fits(core, len(term.accepted[0].payload)):
+    while term.accepted and pacing.may_order(core, term.accepted[0]):
         submission = term.accepted.popleft()
         payload, guarantee = submission.payload, GUARANTEE_SAFE if submission.safe else GUARANTEE_AGREED
-        asks = pacing.note_packet(core, len(payload), ends_burst=not term.accepted and not own_follow, is_own=False)
+        follows = pacing.may_order(core, term.accepted[0]) if term.accepted else own_follow
+        asks = pacing.note_packet(core, len(payload), ends_burst=not follows, is_own=False)
         marks = clock_us | asks << ASKS_SHIFT
         burst.append(number_next(core, submission.sender, submission.this_seqno, guarantee, payload, marks))
         core.stats.mcast_rx += 1

@@ -54,7 +54,7 @@ class Term:
         """The ASKS_* flags that apply to this node."""
         self.pending: deque[Pending] = deque()
         self.pending_bytes = 0
-        self.submitted = 0
+        self.submitted = self.seen = 0
         self.own_stamp = 0
         self.lead_us = 0
         """What this node adds to its stamps, because its packets travel longer than the others'."""
@@ -126,6 +126,7 @@ class Sequencing:
         self.submission_retry = Retry(self.round_trip)
         self.gap_retry = Retry(self.round_trip)
         self.stability_retry = Retry(self.round_trip)
+        self.confirmation_retry = Retry(self.round_trip)
         self.requested = 0
         """The highest number in the last request for the oldest missing messages."""
         self.tail_deadline = inf
@@ -153,6 +154,7 @@ class Sequencing:
         if self.wanted:
             return -inf
         retry = min(min(self.submission_retry.deadline, self.gap_retry.deadline), self.stability_retry.deadline)
+        retry = min(retry, self.confirmation_retry.deadline)
         return min(min(retry, self.tail_deadline), min(self.term.collect_deadline, self.term.resume_deadline))
 
     def suspend(self) -> None:
@@ -160,7 +162,7 @@ class Sequencing:
         self.wanted = self.token_is_idle = False
         self.tail_deadline = self.term.collect_deadline = self.term.resume_deadline = inf
         self.term.accepted.clear()
-        for retry in (self.submission_retry, self.gap_retry, self.stability_retry):
+        for retry in (self.submission_retry, self.gap_retry, self.stability_retry, self.confirmation_retry):
             retry.stop()
 
     def note_loss(self) -> None:

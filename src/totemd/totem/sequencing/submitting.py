@@ -55,7 +55,7 @@ def submit_queued(core: Core) -> int:
         has_backlog = is_bulk or len(term.pending) + 1 == PENDING_MAX
         submission = Submission(
             core.me, core.membership.ring, term.number, term.submitted, _next_stamp(core), ordering.take_number(),
-            safe, has_backlog, payload,
+            safe, has_backlog, payload, term.seen,
         )  # fmt: skip
         term.submitted += 1
         term.pending.append(Pending(outgoing, submission, core.now, term.pending_bytes))
@@ -80,7 +80,8 @@ def _send(core: Core, pending: Pending) -> None:
 def _set_timer(core: Core) -> None:
     state = core.sequencing
     if state.term.pending:
-        state.submission_retry.expect(state.term.pending[0].submission.stamp, core.now)
+        stamp = state.term.pending[0].submission.stamp
+        state.submission_retry.expect(stamp, core.now, usual_s=core.budget.lateness_s(core.now) / 2)
     else:
         state.submission_retry.stop()
 
@@ -94,7 +95,7 @@ def confirm(core: Core, message: Mcast) -> None:
     state.wanted = state.wanted or bool(core.ordering.queue) or core.upper.waits_for_token()
     pending = term.pending.popleft()
     term.pending_bytes -= HEADERS_BYTES + len(pending.outgoing[0])
-    term.refusals = 0
+    term.refusals, term.seen = 0, message.seq
     term.lead_us -= term.lead_us // LEAD_DECAY
     state.round_trip.note_answer(core.now - pending.stamped_at)
     state.submission_baseline.note(core.now - pending.stamped_at, pending.flight_bytes)
@@ -149,7 +150,7 @@ def _stamp_again(core: Core, unordered: list[Pending], last_stamp: int) -> None:
         pending.stamped_at = core.now
         pending.submission = Submission(
             old.sender, old.ring, old.term, old.index, _next_stamp(core), old.this_seqno, old.safe, old.has_backlog,
-            old.payload,
+            old.payload, old.seen,
         )  # fmt: skip
 
 

@@ -50,6 +50,7 @@ def _begin_term(core: Core, appointment: Mcast) -> None:
         progress.report(core, state.term.sequencer)
     state.term = Term(appointment.seq, sequencer, core.now)
     state.stability_retry.stop()
+    state.flight.forget_questions()
     state.wanted = True
     # The new sequencer has not seen the earlier acknowledgements.
     state.acknowledged = state.asked_high = 0

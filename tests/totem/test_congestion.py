@@ -1,0 +1,78 @@
+"""Rules of congestion control that the simulator's runs with bulk traffic do not single out."""
+
+import pytest
+
+from totemd.sim.history import Accepted, Delivered
+from totemd.sim.schedules.schedule import decode_schedule
+from totemd.sim.world import World
+from totemd.wire.packets import PacketType, unbundled
+from worlds.detector_world import events
+
+
+def busy_ring(nodes, senders, totem=(), mbit=10, size=500_000):
+    """Return a ring whose last port is slow, and whose `senders` begin to send bulk traffic now."""
+    lines = [f"nodes {nodes}", "totem silence 1000", "link delay_s 0.00025", "link reordering 0", "calm 60"]
+    lines += [f"totem {line}" for line in totem] + [f"at 0 start {nodeid}" for nodeid in range(1, nodes + 1)]
+    lines += [f"at 2 port {nodes} {mbit} {mbit} 1024"] + [f"at 3 stream {nodeid} 30 {size} 0" for nodeid in senders]
+    world = World(decode_schedule("\n".join(lines)))
+    world.run_until(3)
+    return world
+
+
+def watch(monkeypatch, world, nodeid, is_sent):
+    """Pass the mcasts that a node broadcasts to `is_sent`, and lose their datagram unless it returns True."""
+    core = world.lives[nodeid].node.ring.core
+    usual = type(core).broadcast
+
+    def broadcast(self, data, *, to_self):
+        messages = [each for each in unbundled(data) if each[3] == PacketType.MCAST and self is core]
+        if [is_sent(core, message) for message in messages].count(False) == 0:
+            usual(self, data, to_self=to_self)
+
+    monkeypatch.setattr(type(core), "broadcast", broadcast)
+
+
+def wait_s(world, nodeid, size):
+    """Send a message, and return the time until all nodes have delivered it."""
+    began = world.now
+    world.lives[nodeid].process.send(1, size, False)
+    (message,) = [event.message for event in events(world, Accepted, began - 1e-9) if event.node == nodeid]
+    world.run_until(began + 0.6)
+    times = [event.time for event in events(world, Delivered, began) if event.message == message]
+    assert len(times) == len(world.hosts)
+    return max(times) - began
+
+
+@pytest.mark.parametrize("size", [100, 4000])
+@pytest.mark.parametrize("totem", [[], ["direct_token no"]], ids=["capable", "plain"])
+def test_a_small_message_is_sent_and_repaired_amid_bulk_traffic(monkeypatch, totem, size):
+    world = busy_ring(5, (1, 2), totem)
+    world.run_until(3.6)
+    assert wait_s(world, 3, size) < 0.2
+    sent = []
+    watch(monkeypatch, world, 3, lambda core, message: sent.append(message) or len(sent) > 1)
+    assert wait_s(world, 3, size) < 0.5
+    assert len(sent) > 1
+
+
+@pytest.mark.parametrize("senders", [(1,), (1, 2)], ids=["sequencer", "token"])
+@pytest.mark.parametrize(("window", "messages"), [(1, 1), (10, 3), (50, 17)])
+def test_written_limits_are_maximums(monkeypatch, senders, window, messages):
+    world = busy_ring(3, senders, [f"window_size {window}", f"max_messages {messages}"], mbit=1000, size=20_000)
+    sent, unstable, bursts = [], [], {}
+
+    def note(core, message):
+        if core.sequencing.term.sequencer == core.me:
+            unstable.append(core.ordering.aru - core.ordering.safe_up_to)
+        else:
+            bursts[core.ordering.my_token_seq] = bursts.get(core.ordering.my_token_seq, 0) + 1
+        sent.append(message)
+        return True
+
+    watch(monkeypatch, world, 1, note)
+    world.run_until(3.2)
+    assert len(sent) > 10 * messages
+    # An appointment is a packet too, and waits for no window.
+    assert max(unstable, default=0) <= window + 1
+    assert max(bursts.values(), default=0) <= messages + 1
+    assert unstable if len(senders) == 1 else bursts
