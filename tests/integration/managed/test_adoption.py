@@ -205,7 +205,8 @@ def test_adoption_can_be_undone(lab: LoopbackCluster) -> None:
     wait_for(lab.describe(), lambda: all(is_whole(host) for host in nodes), 20)
     assert [host.config.read_bytes() for host in nodes] == files
     assert [{path.name for path in host.state.iterdir()} for host in nodes] == [
-        {f"ringid_{number}", f"history_{number}", f"history_{number}_others", "lease_bound"} for number in (1, 2, 3)
+        {f"ringid_{number}", f"history_{number}", f"history_{number}_others", "lease_bound", "seniority"}
+        for number in (1, 2, 3)
     ]
     assert not any(host.key.exists() for host in nodes)
 
