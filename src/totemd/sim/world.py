@@ -43,6 +43,8 @@ from totemd.sim.verbs import (
     unplug,
 )
 from totemd.sim.wills import kill_each
+from totemd.totem.ordering.congestion import PACKET_BYTES
+from totemd.totem.ordering.traffic import payload_limit
 
 STEPS_MAX: Final = 5_000_000
 """The number of event loop iterations after which a simulation is considered to be in a livelock."""
@@ -407,13 +409,15 @@ class World(Cluster):
             if not life.alive:
                 continue
             core = life.node.ring.core
+            # Congestion control cuts packets that take several frames.
+            piece_bytes = payload_limit(0) if core.payload_size > PACKET_BYTES else core.payload_size
             unfinished_max = 2 * len(self.hosts) * REASSEMBLY_SIZE_MAX
             for name, value, bound in (
                 ("window", len(core.ordering.window), 16384),
                 ("recovery window", len(core.ordering.recovery_window), 16384),
                 ("recovery queue", len(core.membership.recovery.queue), 16384),
                 # A partly sent message is queued again when the ring changes.
-                ("queue", len(core.ordering.queue), core.queue_max + MESSAGE_SIZE_MAX // core.payload_size + 64),
+                ("queue", len(core.ordering.queue), core.queue_max + MESSAGE_SIZE_MAX // piece_bytes + 64),
                 ("transitional queue", len(core.ordering.transitional_queue), core.queue_max),
                 ("miss counts", len(core.ordering.miss_counts), 16384),
                 ("consensus sets", len(core.membership.proc) + len(core.membership.failed), 2 * len(self.hosts)),
