@@ -742,8 +742,8 @@ MUTATIONS = (
     ),
     Mutation(
         "no probe has the full size",
-        totem.detector.heartbeats._send_probe,
-        "0 if link.probes_sent % 2 else full",
+        totem.detector.heartbeats._send_probes,
+        "max(0, core.full_probe_size - HEADER_SIZE - wire.PROBE_SIZE)",
         "0",
         ("healthy majority",),
         schedule="regressions/mtu-black-hole-repeats-recovery.txt",
