@@ -95,7 +95,6 @@ class Link:
         """Whether the operator has been told that the link is up, and has not been told since that it is down."""
         self.phase = 0.0
         """Where in each interval the regular ping is sent, from 0 to 1."""
-        self.quick_s = QUICK_S
         self.next_at = now
         self._created_at = now
         self.heard_at = now
@@ -197,7 +196,7 @@ class Link:
         self.answered += 1
         self.heard_at = now
         asks = not self.up or (begins and self._pinged_at <= self._ponged_at)
-        if asks and now >= self._pinged_at + self.quick_s / 2:
+        if asks and now >= self._pinged_at + QUICK_S / 2:
             # The peer is up, perhaps again. Its pings may arrive slightly less than QUICK_S apart.
             self._ping(now, wire)
         self._reschedule()
@@ -248,7 +247,7 @@ class Link:
         every_s = min(self.settings.ping_interval_s, self.settings.ping_timeout_s / 2)
         begins = not self.works_both_ways and self._pinged_at < self._created_at + QUICK_FOR_S
         if self.doubted or begins or (not self.up and self._pinged_at < self.heard_at + QUICK_FOR_S):
-            every_s = min(self.quick_s, every_s)
+            every_s = min(QUICK_S, every_s)
         elif self.up and self._pinged_at <= self._ponged_at:
             # Follow a fixed grid. Nodes that had a common reason to ping would otherwise stay in step, and all their
             # pings would arrive in one burst.

@@ -29,8 +29,6 @@ BEATS: Final = Share(node=1.0)
 ROLL_CALLS: Final = Share(node=0.1)
 GREETINGS: Final = Share(ring=40.0)
 HOST_SURVEY: Final = Share(ring=60.0)
-LINK_PINGS: Final = Share(ring=500.0)
-"""For the redundant networks of udp and udpu. knet's ping interval is a setting, which grows with the ring."""
 # While a fault is investigated.
 PATH_PROBES: Final = Share(ring=600.0)
 INQUIRIES: Final = Share(ring=200.0)

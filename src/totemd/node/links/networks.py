@@ -12,20 +12,17 @@ from struct import Struct
 from typing import Final
 
 from totemd.config.model import Configuration, LinkMode
-from totemd.config.transport import PING_INTERVAL_S
 from totemd.ids import NodeId
 from totemd.knet.choice import choose_links
-from totemd.knet.link import QUICK_S, Link, LinkCounts
+from totemd.knet.link import Link, LinkCounts
 from totemd.knet.watch import LinkMonitor
 from totemd.node.context import NodeContext
 from totemd.node.effects import SendNow
 from totemd.node.links.link_messages import LinkChanged, down_warnings, link_map, report_link_change
 from totemd.node.nodelist.report import RingWarning
-from totemd.record import replace
 from totemd.seal.datagram import HEADER_SIZE
 from totemd.seal.messages import Body
 from totemd.seal.seal import Seal
-from totemd.totem.budget import LINK_PINGS
 
 PING: Final = 0x50
 """The type byte of a ping that tests one of the redundant networks."""
@@ -76,14 +73,7 @@ class Networks:
     def configure(self, configuration: Configuration) -> None:
         """Apply the configured networks and node addresses."""
         transport, now = configuration.transport, self._context.now
-        nodes = len(configuration.nodes)
-        pace = max(1.0, LINK_PINGS.interval_s(nodes, 2 * (nodes - 1) * len(transport.links)) / PING_INTERVAL_S)
-        settings = {
-            link.number: replace(
-                link, ping_interval_s=link.ping_interval_s * pace, ping_timeout_s=link.ping_timeout_s * pace
-            )
-            for link in transport.links
-        }
+        settings = {link.number: link for link in transport.links}
         self.several = len(settings) > 1
         group = transport.mcast_address
         self._to_all = {}
@@ -100,7 +90,6 @@ class Networks:
                 link = known.get(number)
                 if link is None or link.address != address or before.get(number) != self._own_addresses.get(number):
                     link = Link(node.nodeid, number, address, settings[number], now)
-                link.quick_s = QUICK_S * pace
                 link.configure(settings[number], now, self)
                 links[node.nodeid][number] = link
         self._links = links
