@@ -96,6 +96,38 @@ def test_a_late_node_loses_quorum_as_soon_as_any_other(count):
     assert 1 in lost_quorum(world, began)
 
 
+@pytest.mark.parametrize("split_s", [3.3, 9])
+def test_one_late_node_passes_its_probation_with_a_healthy_majority(split_s):
+    """[BACK-4] Diagnostic echoes from all members would keep it from reading their probes."""
+    world = under_quota(5, (5,))
+    cut_off(world, 5)
+    world.run(split_s)
+    world.network.heal()
+    assert world.run(15, lambda: is_quorate(world))
+
+
+@pytest.mark.parametrize("split_s", [3.3, 9, 15])
+def test_a_node_that_was_late_once_is_missed_as_soon_as_any_other(split_s):
+    """[BACK-5] Its last heartbeat before the merge may have announced rare ones."""
+    world = under_quota(2, (1, 2), 2.2)
+    cut_off(world, 2)
+    world.run(split_s)
+    world.network.heal()
+    assert world.run(15, lambda: is_quorate(world))
+    world.run(10)
+    cut_off(world, 2)
+    missing = set()
+
+    def both_miss_the_other():
+        for life in world.living:
+            detector = life.node.ring.core.detector
+            if detector.links[3 - life.nodeid].is_silent(life.node.now, detector.timing):
+                missing.add(life.nodeid)
+        return len(missing) == 2
+
+    assert world.run(1.5, both_miss_the_other)
+
+
 @pytest.mark.parametrize("seconds", [0.1, 0.5, 2.0])
 def test_one_stall_does_not_make_a_node_late(seconds):
     """[BACK-3]"""
@@ -136,6 +168,20 @@ def test_a_node_behind_a_slow_link_is_reported_with_its_speed(inbound, outbound,
     assert (first.nodes, first.cause, first.root_cause) == ((3,), "quarantined", "slow_link")
     mbit = float(first.facts["reason"].removeprefix("slow link: it carries about ").removesuffix(" Mbit/s"))
     assert mbit == pytest.approx(inbound or outbound, rel=0.25)
+
+
+@pytest.mark.parametrize("count", [3, 5])
+def test_a_peers_slow_uplink_does_not_count_as_this_nodes_slow_link(count):
+    """[LATE-28] Otherwise it would be given as the reason for any fault of this node in the next minutes."""
+    world = TrafficWorld(count)
+    world.run(3)
+    apply(world, "port", count, 0, 0.05, 64)
+    cut_off(world, count)
+    world.run(3)
+    world.network.heal()
+    world.run(30)
+    assert any(why(world, nodeid)[0].root_cause == "slow_link" for nodeid in range(1, count))
+    assert not any(link.inbound_kbit for life in world.living for link in life.node.ring.core.detector.links.values())
 
 
 @pytest.mark.parametrize("jitter_s", [0.0001, 0.01, 0.3])

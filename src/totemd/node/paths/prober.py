@@ -188,9 +188,11 @@ class PathProber:
 
     def _targets(self) -> list[Peer]:
         if self._core.detector.timing.backs_off:
-            # A lack of CPU time explains the members' trouble, and forming a ring needs all that there is.
-            is_forming = self._core.membership.state is not State.OPERATIONAL
-            return [peer for peer in self._listed() if not (is_forming or self._context.in_ring(peer.nodeid))]
+            # A lack of CPU time explains the trouble of members and late nodes. Forming a ring needs all there is.
+            if self._core.membership.state is not State.OPERATIONAL:
+                return []
+            late = self._core.detector.late_peers(self._context.now)
+            return [peer for peer in self._listed() if not (peer.nodeid in late or self._context.in_ring(peer.nodeid))]
         troubled = self._is_troubled()
         return [
             peer

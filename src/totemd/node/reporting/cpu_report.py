@@ -7,7 +7,6 @@ from totemd.ids import NodeId
 from totemd.node.nodelist.report import RingWarning
 from totemd.services.history.event_texts import listed
 from totemd.totem.core import Core
-from totemd.totem.detector.state import BACK_OFF_S
 
 PROCESSOR: Final = "processor"
 OVERLOAD: Final = "overload"
@@ -31,8 +30,7 @@ WARN_AFTER_SAMPLES: Final = 60
 def overload_warnings(core: Core, now: float) -> Iterator[RingWarning]:
     """Yield a warning if the ring is disturbed or incomplete while daemons keep missing their deadlines."""
     detector = core.detector
-    late = [nodeid for nodeid, link in detector.links.items() if now - link.late_at <= BACK_OFF_S]
-    nodes = tuple(sorted(late + [core.me] * detector.timing.is_late))
+    nodes = tuple(sorted(detector.late_peers(now) + [core.me] * detector.timing.is_late))
     if nodes and detector.active:
         text = f"the ring is delayed by a lack of CPU time on {listed(nodes)}"
         yield RingWarning(OVERLOAD, nodes, text, "reduce other load there, or raise the daemon's CPU quota or priority")

@@ -112,10 +112,11 @@ def faults_of(nodeid: NodeId, measured: Mapping[Cut, Measurement]) -> dict[Cut, 
 
 
 def inbound_kbit(core: Core) -> int:
-    """Return the speed at which this node receives, if all paths that it has measured are slow; otherwise 0."""
+    """Return the speed at which this node receives, if it has measured several paths and all are slow; otherwise 0."""
     speeds = [link.speed for link in core.detector.links.values() if core.now - link.speed.measured_at <= VALID_S]
     results = [speed.kbit(core.now) for speed in speeds]
-    return max(results) if results and all(results) else 0
+    # A single slow path may be slow at its other end.
+    return max(results) if len(results) > 1 and all(results) else 0
 
 
 def slow_link_kbit(core: Core, nodeid: NodeId) -> int:

@@ -130,6 +130,9 @@ class Link:
         if self.asked_since == inf:
             self.asked_since = now
             self.forget()
+            if self.is_sparing and now - self.heartbeat_at > self.slack_s:
+                # That was said in an earlier disturbance. No heartbeat revokes it if the ring recovers first.
+                self.is_sparing, self.slack_s = False, 0.0
 
     def forget(self) -> None:
         """Reset the link's packet loss statistics."""

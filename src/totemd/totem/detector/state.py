@@ -216,6 +216,10 @@ class Detector:
             self._late_until = now + BACK_OFF_S
         self.review_pace(now, needs_lease=self.timing.pace is not Pace.SPARING)
 
+    def late_peers(self, now: float) -> list[NodeId]:
+        """Return the nodes that have recently said that they are short of CPU time."""
+        return [nodeid for nodeid, link in self.links.items() if now - link.late_at <= BACK_OFF_S]
+
     def review_pace(self, now: float, *, needs_lease: bool) -> None:
         """Choose the timing. `needs_lease` says that heartbeats can keep or gain this node its quorum."""
         if now < self._late_until:
