@@ -97,13 +97,14 @@ def test_a_late_node_loses_quorum_as_soon_as_any_other(count):
 
 
 @pytest.mark.parametrize("split_s", [3.3, 9])
-def test_one_late_node_passes_its_probation_with_a_healthy_majority(split_s):
-    """[BACK-4] Diagnostic echoes from all members would keep it from reading their probes."""
-    world = under_quota(5, (5,))
-    cut_off(world, 5)
+@pytest.mark.parametrize(("count", "within_s"), [(4, 15), (5, 15), (7, 30)])
+def test_one_late_node_passes_its_probation_with_a_healthy_majority(count, within_s, split_s):
+    """[BACK-4] [BACK-5] Echoes and probes at the members' own pace would be more than it can read."""
+    world = under_quota(count, (count,))
+    cut_off(world, count)
     world.run(split_s)
     world.network.heal()
-    assert world.run(15, lambda: is_quorate(world))
+    assert world.run(within_s, lambda: is_quorate(world))
 
 
 @pytest.mark.parametrize("split_s", [3.3, 9, 15])

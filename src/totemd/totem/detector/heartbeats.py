@@ -9,7 +9,7 @@ from totemd.totem.core import Core
 from totemd.totem.detector import admission, evidence, grants
 from totemd.totem.detector.link import HEARTBEAT_NUMBERS, PROBE_NUMBERS, Link
 from totemd.totem.detector.speed import PAIR_PADDING
-from totemd.totem.detector.timing import Pace
+from totemd.totem.detector.timing import SPARING_FACTOR, Pace
 from totemd.wire import heartbeat as wire
 from totemd.wire.heartbeat import Heartbeat, PeerReport, Probe
 from totemd.wire.packets import HEADER_SIZE, encode_heartbeat, encode_probe
@@ -81,6 +81,9 @@ def _send_probes(core: Core, nodeid: NodeId, link: Link) -> None:
         return
     # In a large cluster, many members probe one excluded node.
     link.probes_in = 3 if core.detector.timing.is_crowded and nodeid in core.detector.quarantine.cases else 1
+    if link.is_sparing and core.detector.timing.pace is not Pace.SPARING:
+        # The peer has no time to read more probes than it sends.
+        link.probes_in = (link.probes_in + 1) * SPARING_FACTOR - 1
     for padding in (PAIR_PADDING, max(0, core.full_probe_size - HEADER_SIZE - wire.PROBE_SIZE)):
         link.probes_sent = (link.probes_sent + 1) % PROBE_NUMBERS
         core.unicast(nodeid, encode_probe(Probe(core.me, link.probes_sent, padding)))
