@@ -13,6 +13,7 @@ pytestmark = [pytest.mark.root, pytest.mark.forked]
 
 WAIT_S = 60.0
 LARGE = b"x" * 6000
+BULK = b"x" * 500_000
 
 
 def large_ring(make_lab: LabMaker, kinds: str) -> NamespaceCluster:
@@ -25,12 +26,12 @@ def large_ring(make_lab: LabMaker, kinds: str) -> NamespaceCluster:
     return lab
 
 
-def send_and_hear(node: NamespaceNode) -> None:
+def send_and_hear(node: NamespaceNode, data: bytes = LARGE) -> None:
     """Multicast a message larger than the small MTU, and wait for its delivery."""
     assert isinstance(node, TotemdNode)
     with connect(node.socket, timeout_s=WAIT_S) as client, client.join("large", timeout_s=WAIT_S) as group:
-        group.multicast(LARGE, timeout_s=WAIT_S)
-        while getattr(group.next_event(WAIT_S), "data", None) != LARGE:
+        group.multicast(data, timeout_s=WAIT_S)
+        while getattr(group.next_event(WAIT_S), "data", None) != data:
             pass
 
 
@@ -41,7 +42,8 @@ def test_a_node_with_a_small_mtu_stays_out(make_lab: LabMaker, kinds: str) -> No
     with faults.mtu_changed(small, 1500):
         lab.start()
         assert wait_until(lambda: all(node.view() for node in lab.nodes), WAIT_S), lab.describe()
-        send_and_hear(lab.nodes[1])
+        # Packets are cut to fit any Ethernet until the congestion window has grown.
+        send_and_hear(lab.nodes[1], BULK)
         assert wait_until(
             lambda: "This node is excluded from the ring" in small.ctl("status", check=None).stdout, WAIT_S
         ), lab.describe()
