@@ -7,7 +7,8 @@ import pytest
 from totemd import __version__, limits
 from totemd.config.load import NETMTU_MIN
 from totemd.errors import Code, ServiceError
-from totemd.totem import capabilities
+from totemd.node.links import admission
+from totemd.totem import capabilities, older_nodes
 from totemd.totem.api import MembershipKind
 from totemd.totem.membership import introductions
 from totemd.wire.member_records import Introduction, encode_introduction
@@ -118,6 +119,67 @@ def test_a_member_without_a_record_is_known_from_the_joins_that_others_got(chang
     assert member.capabilities >= {capabilities.TOTEMD, capabilities.BEATS, capabilities.SYNC_AT_ONCE}
     assert member.capabilities.isdisjoint({capabilities.RECORD, capabilities.SEQUENCER})
     assert member.entries == {}
+
+
+@pytest.mark.plain
+@pytest.mark.parametrize("was_seen", [True, False])
+def test_a_member_lacks_a_capability_only_if_someone_has_seen_its_join(was_seen, monkeypatch):
+    world = started(3)
+    world.older = {3} if was_seen else {1, 3}
+    send_instead(monkeypatch, world, lambda packets: [])
+    world.hosts[2].joins_lost_until[3] = 1000.0
+    world.lives[3].node.ring.core.sends_copies = False
+    for life in world.living:
+        life.node.paths.enable()
+    world.form()
+    assert world.lives[2].node.paths.fallback._peer(3).supports is (False if was_seen else None)
+
+
+@pytest.mark.plain
+@pytest.mark.parametrize("is_older", [False, True])
+@pytest.mark.parametrize("exchanges", [False, True])
+def test_members_agree_on_who_exchanges_nodelists(exchanges, is_older, monkeypatch):
+    world = Watched(3)
+    world.older = {3} if is_older else set()
+    send_instead(monkeypatch, world, lambda packets: [])
+    world.start(1)
+    world.start(2)
+    # Node 3 replaces a daemon of the other kind, and node 2 gets only the joins of that one.
+    for advertises in (not exchanges, exchanges):
+        world.start(3)
+        lists = world.lives[3].node.nodelists
+        lists._managed = not advertises
+        lists.quorum_changed()
+        world.form()
+        world.run(0.5)
+        known = [world.lives[nodeid].node.nodelists.supports_extensions(3) for nodeid in (1, 2)]
+        assert known == [advertises] * 2
+        world.hosts[2].joins_lost_until[3] = 1000.0
+        world.crash(3)
+        assert world.run(30, lambda: world.lives[2].node.ring.members == (1, 2))
+
+
+@pytest.mark.plain
+@pytest.mark.parametrize(("capability", "bit"), older_nodes.HANDSHAKE.items())
+def test_the_handshake_counts_only_for_a_member_without_a_record(capability, bit, monkeypatch):
+    monkeypatch.setattr(admission, "ANNOUNCED", admission.ANNOUNCED & ~bit)
+    world = started(3, totem=[("crypto_cipher", "aes128")])
+    world.older = {3}
+    send_instead(monkeypatch, world, lambda packets: [])
+    world.form()
+    envelope = world.lives[1].node.encrypted_envelope
+    lacking = {name: envelope.members_lacking(name) for name in older_nodes.HANDSHAKE}
+    assert lacking == {name: [3] if name == capability else [] for name in lacking}
+    assert envelope.members_without(bit) == [3]
+
+
+@pytest.mark.parametrize("mtu_bytes", [576, 1000])
+@pytest.mark.parametrize("narrow", [1, 3])
+def test_a_path_that_drops_large_packets_does_not_keep_the_ring_from_forming(narrow, mtu_bytes):
+    world = started(3)
+    world.put(2, "a.b", Random(0).randbytes(limits.CLIENT_ENTRIES_BYTES_MAX - 6))
+    world.impairments.apply("blackhole", narrow, world.now, mtu_bytes, 0)
+    assert world.run(2, lambda: all(len(life.node.ring.members) == 3 for life in world.living))
 
 
 def test_unknown_capabilities_and_full_records_pass_the_smallest_mtu():

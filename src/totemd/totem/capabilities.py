@@ -23,6 +23,16 @@ ECHO: Final = "echo"
 """The member answers path probes."""
 COPIES: Final = "copies"
 """The member requests and sends unicast copies where multicast fails."""
+NODELISTS: Final = "nodelists"
+"""The member exchanges nodelists: it appends its own to its joins, and answers statements."""
+PROBE_PROOFS: Final = "probe-proofs"
+"""The member puts a secret into its replies to a joining host's test packets."""
+LINKS: Final = "links"
+"""The member supports an encrypted ring with several networks."""
+NODE_MOVES: Final = "node-moves"
+"""The member applies changes of node addresses while it runs."""
+NODE_REPLACEMENT: Final = "node-replacement"
+"""The member supports giving a dead node's id to a new host."""
 
 # Entries. The names of clients' entries contain a dot, and these do not.
 

@@ -14,6 +14,7 @@ from totemd.wire.packets import (
     FEATURE_HISTORY,
     JOIN_COPIES,
     JOIN_ECHO,
+    Join,
 )
 
 _FEATURES: Final = {
@@ -26,6 +27,20 @@ _FEATURES: Final = {
 _FLAGS: Final = {
     capabilities.ECHO: JOIN_ECHO,
     capabilities.COPIES: JOIN_COPIES,
+}
+_SEEN_NODELIST: Final = 1
+"""In the flags of a sighting: the join had a nodelist."""
+
+# The feature bits of the encryption handshake
+PROVES_ANSWERS: Final = 1
+KNOWS_LINKS: Final = 2
+MOVES_NODES: Final = 16
+REPLACES_NODES: Final = 64
+HANDSHAKE: Final = {
+    capabilities.PROBE_PROOFS: PROVES_ANSWERS,
+    capabilities.LINKS: KNOWS_LINKS,
+    capabilities.NODE_MOVES: MOVES_NODES,
+    capabilities.NODE_REPLACEMENT: REPLACES_NODES,
 }
 
 
@@ -48,3 +63,26 @@ def from_join(features: int, flags: int) -> frozenset[str]:
 def from_flags(flags: int) -> list[str]:
     """Return the capabilities that the header of a join announces."""
     return [name for name, bit in _FLAGS.items() if flags & bit]
+
+
+def shown_by(join: Join) -> frozenset[str]:
+    """Return all capabilities that `join` shows."""
+    names = from_join(join.features, join.flags)
+    return names | {capabilities.NODELISTS} if join.nodelist else names
+
+
+def sighting_bits(names: Set[str]) -> tuple[int, int]:
+    """Return the features and flags with which a sighting passes on what `shown_by` has returned."""
+    features, flags = join_bits(names)
+    return features, flags | _SEEN_NODELIST if capabilities.NODELISTS in names else flags
+
+
+def from_sighting(features: int, flags: int) -> frozenset[str]:
+    """Return the capabilities in a sighting."""
+    names = from_join(features, flags)
+    return names | {capabilities.NODELISTS} if flags & _SEEN_NODELIST else names
+
+
+def from_handshake(features: int) -> list[str]:
+    """Return the capabilities that an encryption handshake announces."""
+    return [name for name, bit in HANDSHAKE.items() if features & bit]

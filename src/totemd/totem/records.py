@@ -26,6 +26,8 @@ class MemberRecord:
     entries: dict[str, bytes]
     revision: int = 0
     """The number of changes that the member's clients have made to their entries."""
+    is_known: bool = True
+    """False if the member has sent no record, and no member that sent one has seen its join."""
 
 
 def is_client_entry(name: str) -> bool:
@@ -95,6 +97,11 @@ class MemberRecords:
         member = self.members.get(nodeid)
         return member is not None and capability in member.capabilities
 
+    def lacks(self, nodeid: NodeId, capability: str) -> bool:
+        """Return whether member `nodeid` is known to lack `capability`, which must be one that joins show."""
+        member = self.members.get(nodeid)
+        return member is not None and member.is_known and capability not in member.capabilities
+
     def values(self, name: str) -> dict[NodeId, bytes]:
         """Return the entry `name` of each member that has it, in order of node id. The values are unchecked input."""
         return {nodeid: member.entries[name] for nodeid, member in self.members.items() if name in member.entries}
@@ -106,7 +113,8 @@ class MemberRecords:
         self._common = sets[0].intersection(*sets)
         self.heard = set()
         for nodeid, member in members.items():
-            self._remember(nodeid, member.capabilities)
+            if member.is_known:
+                self._remember(nodeid, member.capabilities)
 
     def revise(self, nodeid: NodeId, revision: int, entries: dict[str, bytes]) -> None:
         """Replace the entries of a member's clients, unless its record is as new."""
@@ -130,7 +138,7 @@ class MemberRecords:
             self.last_known.pop(nodeid, None)
             self.heard.discard(nodeid)
             return
-        self._remember(nodeid, older_nodes.from_join(join.features, join.flags))
+        self._remember(nodeid, older_nodes.shown_by(join))
         if is_forming:
             self.heard.add(nodeid)
 

@@ -53,11 +53,11 @@ from totemd.managed.link_trial import Trial
 from totemd.managed.removal import find_listed
 from totemd.node import Node
 from totemd.node.effects import SendNow
-from totemd.node.links.admission import KNOWS_LINKS, PROVES_ANSWERS, REPLACES_NODES
 from totemd.services.changes.api import Outcome
 from totemd.services.changes.service import ReplicatedConfiguration
 from totemd.services.link_trials import IDENT_SIZE
 from totemd.services.quorum import MODEL_MEMBERSHIP
+from totemd.totem.capabilities import LINKS, NODE_REPLACEMENT, PROBE_PROOFS
 from totemd.wire.replicas import ReplicaSet
 
 LEAVE_PAUSE_S: Final = 0.2
@@ -269,7 +269,7 @@ class ClusterFront:
         """
         assert self._node.encrypted_envelope is not None, "else there is no plan"
         members = self._listed_members()
-        early = [self._name_of(nodeid) for nodeid in self._node.encrypted_envelope.members_without(KNOWS_LINKS)]
+        early = [self._name_of(nodeid) for nodeid in self._node.encrypted_envelope.members_lacking(LINKS)]
         if early:
             raise OperatorError(
                 f"{', '.join(early)}: an earlier version of totemd runs there, which knows one network only; install "
@@ -354,7 +354,7 @@ class ClusterFront:
         """
         envelope, cases = self._node.encrypted_envelope, self._node.ring.core.detector.quarantine.cases
         quarantined = [nodeid for nodeid, case in cases.items() if case.is_present(trio.current_time())]
-        outdated = [] if envelope is None else envelope.members_without(REPLACES_NODES)
+        outdated = [] if envelope is None else envelope.members_lacking(NODE_REPLACEMENT)
         host = plan_replacement(self.configuration, node, {*self._members(), *quarantined}, outdated)
         if self.quorate:
             self._departures.check_replaceable(node.nodeid)
@@ -430,8 +430,7 @@ class ClusterFront:
         The host presents the value as proof that it received the reply. Older totemd releases send no such value.
         """
         assert self._node.encrypted_envelope is not None, "else nobody is probed"
-        shown = self._node.encrypted_envelope.seal.shown_by(nodeid)
-        return nodeid == self._node.nodeid or (shown is not None and bool(shown.features & PROVES_ANSWERS))
+        return nodeid == self._node.nodeid or bool(self._node.encrypted_envelope.supports(nodeid, PROBE_PROOFS))
 
     def _new_sponsor(self, tickets: Tickets, fingerprint: bytes) -> Sponsor:
         return Sponsor(

@@ -38,11 +38,11 @@ from totemd.managed.editing.nodelist import set_votes, setting, with_settings
 from totemd.managed.editing.provisional import ProvisionalAddress, applicable, with_addresses
 from totemd.managed.link_trial import Trial
 from totemd.node import Node
-from totemd.node.links.admission import MOVES_NODES
 from totemd.services.changes.api import Outcome
 from totemd.services.changes.majorities import VotingRights, next_votes, voting_rights, with_votes
 from totemd.services.changes.service import ReplicatedConfiguration
 from totemd.services.link_trials import IDENT_SIZE
+from totemd.totem.capabilities import NODE_MOVES
 
 CONFIRM_TIMEOUT_S: Final = ROLLBACK_AFTER_DEFAULT_S + 10.0
 """How long a request waits for a configuration version to be either confirmed or rolled back."""
@@ -144,7 +144,7 @@ class NodeEditor:
     def _check_releases(self) -> None:
         """Raise OperatorError if any member's totemd is too old to support `totemctl node set`."""
         envelope = self._node.encrypted_envelope
-        older = [] if envelope is None else envelope.members_without(MOVES_NODES)
+        older = [] if envelope is None else envelope.members_lacking(NODE_MOVES)
         if older:
             raise OperatorError(
                 f"nothing was changed because an older release of totemd runs on {', '.join(map(self._name_of, older))}"

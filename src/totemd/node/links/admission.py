@@ -14,6 +14,7 @@ from totemd.config.model import Configuration, RemovedNode
 from totemd.seal.messages import Credentials, Run
 from totemd.seal.notice import Notice
 from totemd.seal.verdict import ADMITTED, Reason, Verdict, refused
+from totemd.totem.older_nodes import KNOWS_LINKS, MOVES_NODES, PROVES_ANSWERS, REPLACES_NODES
 
 UNKNOWN_DIGEST: Final = bytes(16)
 NO_UUID: Final = bytes(16)
@@ -23,27 +24,11 @@ FEATURES: Final = 0
 none.
 """
 
-# See protocol/, chapter "Joining".
-PROVES_ANSWERS: Final = 1
-"""Feature bit: this node lets a host that is joining the cluster prove that this node's packets reach it.
-
-The host sends test packets, and this node puts a secret in its replies. Knowing the secret is the proof.
-"""
-
-KNOWS_LINKS: Final = 2
-"""Feature bit: the node supports rings with several networks (protocol/, chapter "Joining")."""
-
-MOVES_NODES: Final = 16
-"""Feature bit: the node applies changes of node addresses while it runs (protocol/, chapter "Changing a node")."""
-
 ASKS_FOR_ADDRESS: Final = 32
 """Feature bit: the node connects only to ask whether the cluster has changed its address, not to join the ring.
 
 A starting daemon does this when no local interface has its configured address.
 """
-
-REPLACES_NODES: Final = 64
-"""Feature bit: the node supports giving a dead node's id to a new host (protocol/, chapter "Joining")."""
 
 ANNOUNCED: Final = FEATURES | PROVES_ANSWERS | KNOWS_LINKS | MOVES_NODES | REPLACES_NODES
 """Bit mask of the protocol features, both required and optional, that this node announces in the encryption

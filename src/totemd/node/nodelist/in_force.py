@@ -31,6 +31,7 @@ from totemd.node.nodelist.report import (
     transport_warning,
 )
 from totemd.services.votequorum.service import VoteQuorum
+from totemd.totem import capabilities
 from totemd.totem.causes import Cause, CauseKind
 from totemd.totem.core import State
 from totemd.totem.ring import Ring
@@ -149,8 +150,8 @@ class Nodelists:
         self._files: dict[NodeId, Nodelist] = {}
         """The nodelist in each node's corosync.conf, if known."""
         self._unsupported: set[NodeId] = set()
-        """The nodes that do not exchange nodelists, such as those that run corosync. They are recognized by join
-        messages without a nodelist.
+        """The nodes that do not exchange nodelists, such as those that run corosync. For members the record
+        decides, and for other nodes a join without a nodelist.
         """
         self._ring_nodes: tuple[StatedNode, ...] = ()
         """The nodelist that the ring's members have agreed to use, even if their corosync.conf files differ. It also
@@ -218,9 +219,12 @@ class Nodelists:
         corosync.
         """
         if not self._managed:
-            self._unsupported.add(sender)
-            self._forget([sender] if sender in self._announced else [])
+            self._note_unsupported(sender)
             self._update_agreement()
+
+    def _note_unsupported(self, nodeid: NodeId) -> None:
+        self._unsupported.add(nodeid)
+        self._forget([nodeid] if nodeid in self._announced else [])
 
     def receive(self, sender: NodeId, message: bytes) -> None:
         """Record a nodelist that a member has multicast.
@@ -293,6 +297,12 @@ class Nodelists:
             self._confirmed.update(dict.fromkeys(members, self._own.digest))
             self._update_agreement()
             return
+        records = self._ring.records
+        for member in members:
+            if records.has(member, capabilities.NODELISTS):
+                self._unsupported.discard(member)
+            elif member != self._context.nodeid and records.lacks(member, capabilities.NODELISTS):
+                self._note_unsupported(member)
         self._ring_nodes = _stated_nodes(self.in_force.nodes)
         if self._quorate():
             # Forget other quorate rings, which have ended: their list would win as soon as this ring loses quorum.
@@ -659,6 +669,7 @@ class Nodelists:
         data = b"" if self._managed else encode_nodelist(self._statement)
         room = self._configuration.totem.netmtu_bytes - JOIN_OVERHEAD_BYTES - 8 * len(self._statement.nodes)
         self._ring.core.membership.advertise_nodelist(data if len(data) <= room else b"")
+        self._ring.records.declare(capabilities.NODELISTS, supported=0 < len(data) <= room)
 
     def _confirm(self, nodeid: NodeId, nodelist: Nodelist) -> None:
         digest, listed = nodelist.digest, self._configuration.node(nodeid) is not None

@@ -203,8 +203,9 @@ class UnicastFallback:
     def ring_formed(self) -> None:
         """Look for the absent nodes, which may be in another ring whose multicasts do not arrive."""
         context = self._context
-        for nodeid in context.members if self._enabled else ():
-            self._peer(nodeid).supports = self._core.records.has(nodeid, capabilities.COPIES)
+        for nodeid, member in self._core.records.members.items() if self._enabled else ():
+            # The joins of an unknown member may have been lost because its multicasts are.
+            self._peer(nodeid).supports = capabilities.COPIES in member.capabilities if member.is_known else None
         for node in context.configuration.nodes if self._enabled else ():
             peer = self._peer(node.nodeid)
             if not context.in_ring(node.nodeid):

@@ -251,6 +251,9 @@ def handle_join(core: Core, join: Join) -> None:
         (membership.crashed if join.is_will else membership.leavers).add(sender)
         if changed and membership.state is State.GATHER:
             _raise_join_ring_seq(core)
+    if membership.state is State.OPERATIONAL:
+        # The join that ends a ring may be the only one that this node gets from its sender.
+        core.records.note_join(join, is_forming=True)
     if changed or membership.state is not State.GATHER:
         enter_gather(core, _cause(core, join))
     # A sender whose view now equals ours has agreed, even if its own join is what made the views equal.

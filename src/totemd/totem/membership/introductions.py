@@ -22,6 +22,9 @@ from totemd.wire.member_records import (
 )
 from totemd.wire.packets import ENCAPSULATED, ORDINARY, Mcast, encode_mcast, unwrap
 
+PART_BYTES_MAX: Final = 384
+"""A part fits the smallest IPv4 MTU. A path that drops large packets must not keep the whole ring from forming."""
+
 # How recent a sighting is. The most recent one counts.
 _NEVER: Final = 0
 _EARLIER: Final = 1
@@ -37,7 +40,8 @@ def introduce(core: Core) -> list[bytes]:
     membership.recovery.introduction = data
     if len(membership.new_memb) == 1:
         return []
-    parts = [data[start : start + core.payload_size] for start in range(0, len(data), core.payload_size)]
+    size = min(core.payload_size, PART_BYTES_MAX)
+    parts = [data[start : start + size] for start in range(0, len(data), size)]
     return [encode_mcast(core.me, ORDINARY, 0, 0, membership.ring, GUARANTEE_RECORD, part) for part in parts]
 
 
@@ -45,7 +49,7 @@ def _sighting(core: Core, nodeid: NodeId) -> Sighting:
     names = core.records.last_known.get(nodeid)
     if names is None:
         return _NEVER, 0, 0
-    features, flags = older_nodes.join_bits(names)
+    features, flags = older_nodes.sighting_bits(names)
     if nodeid in core.records.heard:
         return _THIS_GATHER, features, flags
     return _SAME_OLD_RING if nodeid in core.membership.trans else _EARLIER, features, flags
@@ -86,7 +90,7 @@ def _received(core: Core) -> dict[NodeId, bytes]:
 def _stand_in(core: Core, sightings: list[Sighting]) -> MemberRecord:
     """Return the record of a member that has sent none, from what the others have seen of its joins."""
     recency = max([each[0] for each in sightings], default=_NEVER)
-    seen = [older_nodes.from_join(each[1], each[2]) for each in sightings if each[0] == recency]
+    seen = [older_nodes.from_sighting(each[1], each[2]) for each in sightings if each[0] == recency]
     names: frozenset[str] = seen[0].intersection(*seen) if seen else frozenset()
     # Only totemd fills in a failure timeout in the commit token.
-    return MemberRecord(names | {TOTEMD} if core.membership.recovery.timeouts else names, {})
+    return MemberRecord(names | {TOTEMD} if core.membership.recovery.timeouts else names, {}, 0, recency > _NEVER)
