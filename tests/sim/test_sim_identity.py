@@ -208,6 +208,46 @@ def test_an_old_snapshot_never_displaces_its_original(seed):
     assert ("clone" in kinds(copies[0]), copies[0].is_quorate) == (True, False)
 
 
+@pytest.mark.parametrize("regains_quorum", [False, True])
+def test_a_snapshot_does_not_displace_an_original_that_has_lost_quorum_since(regains_quorum):
+    """[IDENT-15]: the time with quorum adds up within one run, too."""
+    world = cluster(3, "8 split 1|2|3", until=12)
+    original, (snapshot,) = world.lives[3], clones_of(world, [3])
+    if regains_quorum:
+        world.network.heal()
+        run(world, 3)
+        assert original.node.has_quorum
+    else:
+        world._site.power_off(1)
+        world._site.power_off(2)
+        world.network.heal()
+    copy = boot(world, snapshot)
+    run(world, 3)
+    assert ("clone" in kinds(original), "clone" in kinds(copy)) == (False, True)
+
+
+def test_a_snapshot_does_not_displace_an_original_that_has_reverted_a_change():
+    """[IDENT-15]: a node that loses quorum with a new version goes back to the previous one."""
+    world = cluster(3, "4.1 edit 1 3000 6")
+    original = world.lives[3]
+    changes = original.node.changes
+    version = changes.active().version
+    while changes.active().version == version:
+        assert world.now < 8
+        run(world, 0.001)
+    world.network.split("1,2|3")
+    run(world, 2)
+    (snapshot,) = clones_of(world, [3])
+    run(world, 8)
+    assert changes.active().version == version
+    world._site.power_off(1)
+    world._site.power_off(2)
+    world.network.heal()
+    copy = boot(world, snapshot)
+    run(world, 3)
+    assert ("clone" in kinds(original), "clone" in kinds(copy)) == (False, True)
+
+
 def test_a_copy_does_not_become_newer_by_committing_its_address():
     """[IDENT-15]"""
     world = cluster(1, "2 move 1", "6 move 1", until=5.9)

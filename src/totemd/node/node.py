@@ -525,7 +525,7 @@ class Node:
         if self.votequorum is not None:
             self.votequorum.start()
         if self.standing is not None and self.changes is not None:
-            self.standing.start(self.changes.active().text)
+            self.standing.start(self.changes.active().text, self.changes.current())
         self.voting.start()
         self.envelope.start(now)
         self.envelope.start_ring_when_ready(self.ring.start, now)
@@ -1066,7 +1066,7 @@ class Node:
             self.votequorum.reconfigure(configuration.quorum, configuration.votes if self.changes is not None else None)
         self.voting.review_witness()
         if self.standing is not None and self.changes is not None:
-            self.standing.configured(self.changes.active().text)
+            self.standing.configured(self.changes.current())
 
     def _use_timing(self, totem: TotemParameters) -> None:
         self.ring.set_parameters(self.ring_parameters(totem))

@@ -7,6 +7,7 @@ from math import inf
 from struct import Struct
 from typing import Final
 
+from totemd.managed.change import Change
 from totemd.managed.editing.provisional import written_addresses
 from totemd.node.context import NodeContext
 from totemd.node.files import Files
@@ -34,6 +35,7 @@ class Seniority:
         _, served_ms, moves = _STORED.unpack_from(data) if is_own else (uuid, 0, 0)
         self._served_s: float = min(served_ms, _MAX) / 1000
         self._moves: int = min(moves, _MAX)
+        self._version = context.configuration.config_version
         self._counts_since = inf
         """The time with quorum from here on is not yet in `_served_s`."""
         self._addresses: dict[tuple[int, int], str] = {}
@@ -41,15 +43,16 @@ class Seniority:
     def progress(self, now: float) -> Progress:
         """Return what a twin compares with its own."""
         served_s = self._served_s + max(0.0, now - self._counts_since)
-        return Progress(max(0, self._context.configuration.config_version - self._moves), round(served_s * 1000))
+        return Progress(max(0, self._version - self._moves), round(served_s * 1000))
 
     def quorum_changed(self, *, quorate: bool) -> None:
         if quorate and self._counts_since == inf:
             self._counts_since = self._context.now
             self._context.timers.set(_TIMER, self._context.now + STORE_INTERVAL_S, self._store)
         elif not quorate and self._counts_since < inf:
-            self._store()
+            self._served_s += self._context.now - self._counts_since
             self._counts_since = inf
+            self._store()
             self._context.timers.cancel(_TIMER)
 
     def met(self, member: Progress) -> None:
@@ -57,9 +60,10 @@ class Seniority:
         behind_ms = min(member.served_ms, _MAX) - self.progress(self._context.now).served_ms
         self._served_s += max(0, behind_ms) / 1000
 
-    def configured(self, text: str) -> None:
-        """Note the corosync.conf in force."""
-        before, self._addresses = self._addresses, written_addresses(text)
+    def configured(self, latest: Change) -> None:
+        """Note the latest committed corosync.conf. The one in force would not do: a rollback lowers its version."""
+        self._version = latest.version
+        before, self._addresses = self._addresses, written_addresses(latest.text)
         # A copy that has quorum commits its own address unasked. That must not make it newer than its original.
         if before.keys() == self._addresses.keys() and before != self._addresses:
             self._moves += 1

@@ -12,6 +12,7 @@ from typing import Final
 
 from totemd.errors import BadPacket
 from totemd.ids import NodeId
+from totemd.managed.change import Change
 from totemd.managed.editing.provisional import written_addresses
 from totemd.node.context import NodeContext
 from totemd.node.files import Files
@@ -92,10 +93,10 @@ class Standing:
 
     # Inputs
 
-    def start(self, text: str) -> None:
+    def start(self, text: str, latest: Change) -> None:
         """Begin to ask the other nodes and the witness, before the ring starts. `text` is the active corosync.conf."""
         context, configuration = self._context, self._context.configuration
-        self._seniority.configured(text)
+        self._seniority.configured(latest)
         until = context.now + self._timeout_s
         if configuration.quorum.witness is not None and configuration.local.quorum_votes:
             self._awaits_witness_until = until
@@ -110,9 +111,9 @@ class Standing:
             )
         self.review()
 
-    def configured(self, text: str) -> None:
-        """Handle the activation of another corosync.conf."""
-        self._seniority.configured(text)
+    def configured(self, latest: Change) -> None:
+        """Handle the activation of another corosync.conf. `latest` is the newest committed one."""
+        self._seniority.configured(latest)
         self.review_soon()
 
     def witness_answered(self, exchange: Exchange) -> None:
