@@ -183,6 +183,16 @@ def test_clients_that_read_do_not_delay_the_leave(formed_world):
     assert world.now - began < 0.05
 
 
+def test_the_leave_also_waits_for_a_recovery_that_begins_while_a_client_is_slow(formed_world, monkeypatch):
+    """corosync exits if it receives a leave during recovery."""
+    world = formed_world(3)
+    began, life = world.now, world.lives[2]
+    recovering = property(lambda ring: not 0.05 < world.now - began < 0.4 and world.now - began < 0.7)
+    monkeypatch.setattr(type(life.node.ring), "corosync_may_be_recovering", recovering)
+    stop(world, life, WAYS_OUT["signal"], trackers(life.node), [0.45, 0, 0])
+    assert world.now - began >= 0.7
+
+
 def test_pacemaker_only_loses_its_connection(formed_world):
     """With sbd and no-quorum-policy=suicide the event would reset the host, which corosync's shutdown does not."""
     world = formed_world(3)

@@ -80,6 +80,7 @@ class NodeShutdown:
 
     def _ring_allows_leave(self) -> bool:
         if not self._ring.corosync_may_be_recovering:
+            self._forming_until = 0.0
             return True
         if not self._forming_until:
             self._forming_until = self._context.now + FORMING_TIMEOUT_S
