@@ -125,6 +125,13 @@ def test_no_quorum_with_enough_votes_is_not_blamed_on_a_warning(healthy, fields,
     assert "ring works" not in sentence
 
 
+def test_a_majority_that_last_man_standing_gave_up_is_explained(healthy):
+    votes = replace(healthy.status.votes, expected=4, total=3, quorum=3)
+    status = replace(healthy.status, quorate=False, votes=votes, flags=("LastManStanding", "AutoTieBreaker"))
+    state = replace(healthy, status=status)
+    assert "last_man_standing" in diagnose(state, evaluate(state))[0].sentence
+
+
 @pytest.mark.parametrize(("delivered", "outcome"), [(1, Outcome.FAILED), (2, Outcome.PASSED)])
 def test_pending_messages_are_watched_if_the_probe_is_refused(tmp_path, delivered, outcome):
     pending = replace(VITALS, pending_packets=5)

@@ -157,6 +157,56 @@ def test_an_operator_can_give_quorum_to_the_nodes_that_last_man_standing_gave_up
     assert cluster.quorate() == [3, 4, 5, 6]
 
 
+def test_a_majority_without_the_last_survivors_logs_whom_it_needs():
+    cluster = cluster_of(6, last_man_standing=True)
+    for count in (6, 4, 3, 2):
+        cluster.form(range(1, count + 1))
+        cluster.fire(WINDOW)
+    cluster.form((3, 4, 5, 6))
+    assert any("last_man_standing" in text and "nodes 1 2" in text for _, text in cluster[3].host.logs)
+
+
+@pytest.mark.parametrize("form", FORMS)
+def test_one_side_at_most_has_quorum_after_the_ring_numbers_were_reset(form):
+    """The ringid files were deleted while all nodes were down."""
+    listed = (4, 3, 2, 1) if form is TieBreaker.HIGHEST else (1, 2, 3, 4)
+    first, second, third, fourth = listed
+    cluster = cluster_of(4, form, listed)
+    for _ in range(5):
+        cluster.form(listed[1:])
+        cluster.form(listed)
+    cluster.form()
+    cluster._seq = 0
+    for rings in ([listed], [(first,), listed[1:]], [(first, fourth), (second, third)]):
+        cluster.form(*rings)
+    assert cluster.quorate() == [2, 3]
+
+
+def test_a_failed_write_is_repeated():
+    """Otherwise a disk that was full for a moment would cost the next tie, however much later."""
+    cluster = cluster_of(4)
+    cluster.form((1, 2, 3, 4))
+    cluster.slow_disks = {3}
+    cluster.form((2, 3, 4))
+    _, _, stored = cluster[3].host.writes.pop()
+    stored("no space")
+    cluster.slow_disks = set()
+    cluster.fire("votequorum.tie_breaker")
+    cluster.form((2, 3), (4,))
+    assert cluster.quorate() == [2, 3]
+
+
+@pytest.mark.parametrize("content", [b"", b"\0", b"\xff" * 40])
+def test_a_damaged_file_is_reported_and_replaced(content):
+    cluster = cluster_of(4)
+    cluster.files[1]["tie_breaker"] = content
+    cluster.form((1, 2, 3, 4))
+    cluster.form((1, 2), (3, 4))
+    assert cluster.quorate() == [1, 2]
+    assert decode_ties(cluster.files[1]["tie_breaker"]).settled.breaker == 1
+    assert [nodeid for nodeid in cluster.nodes if "damaged" in str(cluster[nodeid].host.logs)] == [1]
+
+
 NODES = st.integers(1, 6)
 VOTERS = st.sets(NODES).map(lambda nodes: tuple(sorted(nodes)))
 RULES = st.builds(Rule, st.tuples(st.integers(0, 9), st.integers(0, 1)), NODES, VOTERS)

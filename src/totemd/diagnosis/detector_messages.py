@@ -14,6 +14,7 @@ from totemd.services.history.event_texts import listed
 QUARANTINE: Final = "quarantine"
 """The kind of daemon warning that reports a node as quarantined: temporarily excluded because of bad links."""
 WAIT_FOR_ALL: Final = "wait_for_all blocks quorum until all nodes have been present at the same time"
+LAST_SURVIVORS: Final = "last_man_standing has given up these nodes, so quorum needs those that ran last"
 
 
 def quarantine_text(node: QuarantinedNode) -> str:
@@ -61,7 +62,8 @@ def quorum_blocker(status: Status) -> str:
     if status.quorate or not status.votes.total >= status.votes.quorum > 0:
         return ""
     waits = "WaitForAll" in status.flags if status.vitals is None else status.vitals.waiting_for_all
-    return forming_text(status) or (WAIT_FOR_ALL if waits else "")
+    shrinks = {"LastManStanding", "AutoTieBreaker"} <= set(status.flags) and status.votes.total < status.votes.expected
+    return forming_text(status) or (WAIT_FOR_ALL if waits else LAST_SURVIVORS if shrinks else "")
 
 
 def warning_texts(status: Status) -> Iterator[str]:

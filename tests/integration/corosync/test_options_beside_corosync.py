@@ -5,6 +5,7 @@ from collections.abc import Callable, Collection
 
 import pytest
 
+from totemd_lab import faults
 from totemd_lab.configuration import RingSettings, corosync_conf
 from totemd_lab.namespaces import LabMaker, NamespaceCluster, NamespaceNode, TotemdNode
 from totemd_lab.places import run
@@ -87,6 +88,21 @@ def test_the_tie_breaker_node_is_removed(make_lab: LabMaker) -> None:
     reload(lab, by=2)
     wait_verdicts(lab, "3 Quorate WaitForAll AutoTieBreaker")
     lab.node(3).wait_logged("node 1 is not in the nodelist (2 3 4)")
+
+
+@pytest.mark.slow
+@again_when_a_real_node_aborts
+@pytest.mark.parametrize("kinds", ["CTTT", "TTTC", "TCTC"])
+def test_the_half_with_the_tie_breaker_wins(make_lab: LabMaker, kinds: str) -> None:
+    """A half without corosync decides by the stored rule, which it must have followed in the mixed ring."""
+    lab = make_lab(kinds, settings(auto_tie_breaker="1"))
+    lab.start()
+    assert lab.wait_formed().quorate
+    winners, losers = lab.nodes[:2], lab.nodes[2:]
+    with faults.partitioned(lab, winners, losers):
+        lab.wait_formed(winners, quorate=True)
+        assert not lab.wait_formed(losers).quorate
+    lab.wait_formed(quorate=True)
 
 
 @again_when_a_real_node_aborts

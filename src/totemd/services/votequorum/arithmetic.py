@@ -179,6 +179,13 @@ def meets_rules(electorate: Electorate, *, without: NodeId = 0) -> bool:
     return (ties.has_had_majority or enough_at_start) and all(rule.is_met(present, votes, all_votes) for rule in rules)
 
 
+def awaited_survivors(electorate: Electorate) -> list[NodeId]:
+    """Return the nodes that last_man_standing still counts, if a majority lacks quorum without more of them."""
+    if electorate.quorate or not electorate.shares_ties or tally(electorate).votes < electorate.quorum:
+        return []
+    return sorted({nodeid for rule in electorate.ties.rules for nodeid in rule.voters if nodeid})
+
+
 def _follows(electorate: Electorate) -> bool:
     """Return whether another member has brought quorum into this ring. It knows best which nodes have lost quorum."""
     others = (voter for voter in electorate.present() if voter.nodeid != electorate.own_nodeid)

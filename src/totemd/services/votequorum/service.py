@@ -11,6 +11,7 @@ from totemd.record import replace
 from totemd.services.base import Host, Listener, ServiceId
 from totemd.services.quorum import QuorumView
 from totemd.services.votequorum.arithmetic import (
+    awaited_survivors,
     calculate_quorum,
     may_expect,
     may_give_device,
@@ -871,6 +872,12 @@ class VoteQuorum:
             self._host.log(
                 "notice",
                 f"waiting for all cluster members: {info.total_votes} of {info.expected_votes} votes are present",
+            )
+        elif survivors := awaited_survivors(electorate):
+            self._host.log(
+                "warning",
+                f"no quorum despite a majority: last_man_standing counts only nodes {' '.join(map(str, survivors))}, "
+                "which may still have quorum; start them, or force quorum if they are off",
             )
         self._published = QuorumView(self.quorate, self._ring, electorate.members)
         self._quorum_changed(self._published)

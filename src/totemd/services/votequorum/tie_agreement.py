@@ -16,6 +16,8 @@ from totemd.services.votequorum.ties import VOTERS_MAX, Rule, Ties, decode_ties,
 from totemd.wire.votequorum import RECONFIGURE_RULE_STORED, U32_MAX, Reconfigure, encode_reconfigure
 
 TIES_FILE: Final = "tie_breaker"
+_RETRY_TIMER: Final = "votequorum.tie_breaker"
+_RETRY_S: Final = 30.0
 
 
 class Owner(Protocol):
@@ -31,8 +33,11 @@ class Owner(Protocol):
 
 def load_ties(host: Host, settings: QuorumSettings) -> Ties:
     """Return the state with which a node starts."""
-    with suppress(BadPacket):
-        return decode_ties(host.load(TIES_FILE) or b"")
+    if (stored := host.load(TIES_FILE)) is not None:
+        try:
+            return decode_ties(stored)
+        except BadPacket:
+            host.log("warning", f"the state file {TIES_FILE} is damaged; the other nodes will supply the tie breaker")
     listed = settings.tie_breaker_nodes if settings.tie_breaker is TieBreaker.LIST else ()
     return Ties(Rule((0, 0), listed[0])) if listed else Ties()
 
@@ -45,8 +50,9 @@ class TieAgreement:
         self._host = host
         self._owner = owner
         self._records = records
+        self._ring_seq = 0
         self._epoch = 0, 0
-        """The epoch of the latest proposal in this ring."""
+        """The epoch of the latest proposal in this ring. It is later than every rule that the ring began with."""
         self._proposal: Rule | None = None
         self._stored: dict[NodeId, int] = {}
         """The checksum of the proposal that each member has reported as stored."""
@@ -58,25 +64,26 @@ class TieAgreement:
 
     def enter(self, electorate: Electorate, members: tuple[NodeId, ...], ring: RingId) -> Electorate:
         """Return `electorate` with the state on which the members of a new ring agree, if they all have given one."""
-        self._epoch, self._proposal, self._stored = (ring.seq, 0), None, {}
-        records = self._records()
+        self._ring_seq, self._proposal, self._stored = ring.seq, None, {}
+        records, ties, shared = self._records(), electorate.ties, False
         with suppress(KeyError, BadPacket):
-            return replace(electorate, ties=merge(decode_ties(records[each]) for each in members), ties_are_shared=True)
-        ties = electorate.ties
-        if electorate.can_share_ties and 2 * len(members) > electorate.own.expected_votes:
+            ties, shared = merge(decode_ties(records[each]) for each in members), True
+        # Ring numbers begin again if the ringid files are deleted.
+        self._epoch = max((ring.seq, 0), *(_after(rule.epoch) for rule in ties.rules))
+        if not shared and electorate.can_share_ties and 2 * len(members) > electorate.own.expected_votes:
             # Other members may begin to use this tie breaker, even if the ring breaks before this node does.
             unasked = Rule(self._epoch, _breaker(electorate.settings, members), ties.settled.voters)
             ties = ties if unasked.says_the_same(ties.settled) else merge((ties, Ties(proposed=(unasked,))))
-        return replace(electorate, ties=ties, ties_are_shared=False)
+        return replace(electorate, ties=ties, ties_are_shared=shared)
 
     def review(self) -> None:
         """Make the rule follow the ring, if that has a majority."""
         electorate = self._owner.electorate
         if electorate.synchronizing or electorate.tie_breaker is TieBreaker.NONE:
             return
-        if not (self._epoch[0] and electorate.quorate and electorate.quorum <= tally(electorate).votes):
+        if not (self._ring_seq and electorate.quorate and electorate.quorum <= tally(electorate).votes):
             return
-        ties, epoch = replace(electorate.ties, has_had_majority=True), (self._epoch[0], self._epoch[1] + 1)
+        ties, epoch = replace(electorate.ties, has_had_majority=True), _after(self._epoch)
         rule = Rule(epoch, _breaker(electorate.settings, electorate.members), _voters(electorate))
         if not ties.proposed and rule.says_the_same(ties.settled):
             if ties != electorate.ties:
@@ -87,6 +94,10 @@ class TieAgreement:
             self._keep(Ties(rule, (), True))
         elif self._proposal is None:
             self._epoch, self._proposal = epoch, rule
+            self._propose(rule, ties)
+
+    def _propose(self, rule: Rule, ties: Ties) -> None:
+        if rule == self._proposal:
             self._keep(merge((ties, Ties(proposed=(rule,)))), lambda error: self._report(rule, error))
 
     def _keep(self, ties: Ties, stored: Callable[[str | None], None] | None = None) -> None:
@@ -94,14 +105,18 @@ class TieAgreement:
         self._owner.adopt_ties(ties)
 
     def _report(self, rule: Rule, error: str | None) -> None:
-        # After an error the rule stays a proposal, so a tie needs both tie breakers.
-        if error is None and rule == self._proposal:
-            report = Reconfigure(crc32(encode_rule(rule)), rule.epoch[0] & U32_MAX, RECONFIGURE_RULE_STORED)
+        if rule != self._proposal:
+            return
+        if error is None:
+            report = Reconfigure(crc32(encode_rule(rule)), self._ring_seq & U32_MAX, RECONFIGURE_RULE_STORED)
             self._owner.send("tie breaker", lambda: encode_reconfigure(report))
+        else:
+            # Until the write succeeds, the rule stays a proposal, so a tie needs both tie breakers.
+            self._host.set_timer(_RETRY_TIMER, _RETRY_S, lambda: self._propose(rule, self._owner.electorate.ties))
 
     def report_delivered(self, sender: NodeId, report: Reconfigure) -> None:
         """Handle a member's report that it has stored a proposal."""
-        if report.value != self._epoch[0] & U32_MAX:
+        if report.value != self._ring_seq & U32_MAX:
             return
         self._stored[sender], rule = report.nodeid, self._proposal
         if rule is not None and all(
@@ -109,6 +124,10 @@ class TieAgreement:
         ):
             self._proposal = None
             self._keep(Ties(rule, (), True))
+
+
+def _after(epoch: tuple[int, int]) -> tuple[int, int]:
+    return epoch[0], min(epoch[1] + 1, U32_MAX)
 
 
 def _breaker(settings: QuorumSettings, members: tuple[NodeId, ...]) -> NodeId:
