@@ -136,16 +136,23 @@ class Driver:
         Call this after the node has handled a packet, timer or request.
         """
         node = self._node
-        if node.ring.core.sequencing.wanted:
+        sequencing = node.ring.core.sequencing
+        if sequencing.wanted:
+            if sequencing.asked_high > sequencing.acknowledged:
+                # Clients get their messages before the sequencer gets its acknowledgement.
+                self._flush_clients()
             node.use_token(self._clock())
-        self._qb.flush()
-        if self._output or self._resumable:
-            self._clients.flush()
+        self._flush_clients()
         self._transport.flush()
         backlog = node.api.backlog
         if backlog.over_limit:
             backlog.enforce()
             self._qb.flush()
+            self._clients.flush()
+
+    def _flush_clients(self) -> None:
+        self._qb.flush()
+        if self._output or self._resumable:
             self._clients.flush()
 
     def _may_delay_messages(self, now: float) -> bool:
