@@ -230,7 +230,8 @@ def test_a_lapsed_lease_is_the_reason_until_the_minority_forms_a_ring():
     world.run(3.0)
     NETWORK_ACTIONS["split"](world.network, "1,2,3|4,5")
     node = node_of(world, 5)
-    assert world.run(5.0, lambda: not node.quorum.get_quorate())
+    # The minority may have its ring a few milliseconds later.
+    assert any(world.run(0.001, lambda: not node.quorum.get_quorate()) for _ in range(5000))
     assert "count towards quorum" in summary(node)
     world.run(3.0)
     assert summary(node).endswith("votes: 2, needed: 3")
