@@ -1296,7 +1296,7 @@ MUTATIONS = (
     ),
     _witness(
         "the witness's vote counts while the holder's own vote is withheld",
-        services.votequorum.service.VoteQuorum.would_be_quorate,
+        services.votequorum.service.VoteQuorum._would_be_quorate,
         "if me in members:",
         "if me in members or electorate.witness_holder == me:",
         ("no overlap", "one quorate"),

@@ -78,6 +78,9 @@ def test_a_tie_breaker_uses_the_current_nodelist():
 
 
 def test_a_stale_tie_breaker_is_detected(monkeypatch):
+    # The rule that nodes share gives no tie to 2 of 5 votes. So each decides by itself, as in a ring with corosync.
+    monkeypatch.setattr(Electorate, "can_share_ties", False)
+    assert found(TIE_BREAKER) == set()
     monkeypatch.setattr(Electorate, "tie_breaker", TieBreaker.LOWEST)
     assert "one quorate" in found(TIE_BREAKER)
 
