@@ -10,6 +10,7 @@ import json
 import os
 import random
 import re
+import socket
 import subprocess
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -22,6 +23,7 @@ import pytest
 from web_cluster import service_runners, web_cluster
 
 from totemd.client import blocking, open_files
+from totemd.web.serve import IDLE_S
 from totemd_lab.waiting import wait_for
 
 pytestmark = [pytest.mark.realtime, pytest.mark.long, pytest.mark.forked]
@@ -493,3 +495,11 @@ def test_without_quorum_reads_are_marked_and_writes_have_one_code(cluster, ask):
     assert [one for one in refused if one[:2] != (503, "no_quorum")] == []
     # HAProxy's default health check is OPTIONS.
     wait_for("the probe fails", lambda: cluster.web.ask("OPTIONS", "/readyz").status == 503, 30)
+
+
+def test_a_connection_that_the_client_has_closed_frees_its_descriptor(cluster):
+    with closing(HTTPConnection("127.0.0.1", cluster.web.port, timeout=IDLE_S - 1)) as connection:
+        connection.request("GET", f"{V1}/status")
+        connection.getresponse().read()
+        connection.sock.shutdown(socket.SHUT_WR)
+        assert connection.sock.recv(1) == b""

@@ -70,3 +70,8 @@ class Connection(TCPServer):
     async def _initiate_server_close(self) -> None:
         self.is_closing = True
         await super()._initiate_server_close()
+
+    async def _read_data(self) -> None:
+        await super()._read_data()
+        # Otherwise a connection that the client has closed keeps its descriptor until the idle timer expires.
+        await self.idle_task.stop()
