@@ -118,8 +118,10 @@ MEANINGS: Final = {
     "totem.heartbeat_failures_allowed": "declare the token lost after this many retransmissions, if that is sooner "
     "than the token timeout",
     "totem.max_network_delay": "ms added to the timeout that `heartbeat_failures_allowed` sets",
-    "totem.window_size": "maximum number of packets that all nodes together send in one token rotation",
-    "totem.max_messages": "maximum number of packets that one node sends per token visit",
+    "totem.window_size": "maximum number of packets that all nodes together send in one token rotation, "
+    "or that a sequencer has on their way; unless it is written, totemd nodes may exceed the default",
+    "totem.max_messages": "maximum number of packets that one node sends per token visit or burst; unless it is "
+    "written, totemd nodes may exceed the default",
     "totem.miss_count_const": "token visits before a node requests the retransmission of a missing message",
     "totem.token_warning": "log a warning if the token is absent for this percentage of `token`; 0: never",
     "totem.block_unlisted_ips": "`no`: also accept packets from addresses that are not in the nodelist",
