@@ -38,9 +38,10 @@ def failure_detector(data: bytes) -> None:
             if node.next_deadline() <= now:
                 node.handle_timer(now)
         for effect in host.take():
-            sent = packets.decode_packet(effect.data) if isinstance(effect, Broadcast | Unicast) else None
-            if isinstance(sent, heartbeat.Heartbeat):
-                own_number = sent.number
+            datagrams = packets.unbundled(effect.data) if isinstance(effect, Broadcast | Unicast) else []
+            for sent in map(packets.decode_packet, datagrams):
+                if isinstance(sent, heartbeat.Heartbeat):
+                    own_number = sent.number
         if host.exited:
             return
         check_bounds(node)

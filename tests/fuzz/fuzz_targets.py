@@ -261,7 +261,8 @@ def check_effects(host: Host) -> None:
         sent = getattr(effect, "data", None)
         # An empty last will means that there is none.
         if isinstance(sent, bytes) and sent and not hasattr(effect, "name"):
-            packets.decode_packet(sent)
+            for packet in packets.unbundled(sent):
+                packets.decode_packet(packet)
 
 
 def _changed(data: bytes, changes: bytes) -> bytes:

@@ -166,6 +166,9 @@ class Client:
     def put_events(self, messages: Sequence[bytes]) -> int:
         return sum(self._put(message) for message in messages)
 
+    def has_unread_events(self) -> bool:
+        return self.stalled
+
     def set_flow(self, word: int) -> None:
         assert word in (0, 2)
 

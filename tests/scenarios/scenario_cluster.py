@@ -26,7 +26,7 @@ from totemd.totem.api import RingMembership
 from totemd.totem.core import Core, State
 from totemd.totem.effects import Broadcast, PersistRingSeq, Unicast
 from totemd.totem.ring import Ring
-from totemd.wire.packets import Mcast, PacketType, decode_packet
+from totemd.wire.packets import Mcast, PacketType, decode_packet, unbundled
 
 HOP_S = 0.0005
 GROUP = b"scenario"
@@ -149,7 +149,8 @@ class RingMember(Member):
         self.ring.start(self.cluster.now)
 
     def receive(self, data: bytes, source: NodeId) -> None:
-        self.ring.receive(decode_packet(data), self.cluster.now)
+        for packet in unbundled(data):
+            self.ring.receive(decode_packet(packet), self.cluster.now)
 
     def handle_timer(self) -> None:
         self.ring.handle_timer(self.cluster.now)

@@ -59,6 +59,9 @@ class Link:
     def put_events(self, messages: Sequence[bytes]) -> int:
         return sum(map(self.put_event, messages))
 
+    def has_unread_events(self) -> bool:
+        return False
+
     def set_flow(self, word: int) -> None:
         pass
 
