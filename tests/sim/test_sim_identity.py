@@ -15,6 +15,7 @@ from totemd.sim.administrator.outsiders import Outsider
 from totemd.sim.administrator.world import AdministeredWorld
 from totemd.sim.history import End, QuorumChanged
 from totemd.sim.schedules.schedule import decode_schedule
+from totemd.sim.verbs import leave
 
 pytestmark = [pytest.mark.slow, pytest.mark.long, pytest.mark.simulation]
 
@@ -337,3 +338,20 @@ PLANTED = [
 def test_a_planted_fault_fails_its_scenario(fault, scenario):
     with planted(fault), pytest.raises(AssertionError):
         scenario()
+
+
+@pytest.mark.parametrize("deaf_s", [0.6, 0.8, 1.0])
+def test_a_member_that_joins_unheard_by_another_is_not_taken_for_a_successor(deaf_s):
+    """Node 2 installs the ring while it still has the session of node 3's former daemon."""
+    world = cluster(3)
+    world.network.blocked = frozenset({(3, 2)})
+    world.lives[3].end(End.CRASH, "the test has it")
+    world.start_daemon(world.hosts[3])
+    run(world, deaf_s)
+    assert world.lives[2].node.ring.members == (1, 2, 3)
+    world.network.heal()
+    run(world, 3.0)
+    began = world.now
+    leave(world, world.lives[1])
+    run(world, 3.0)
+    assert all(event.quorate for event in quorum_events(world, began) if event.node != 1)

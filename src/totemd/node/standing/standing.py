@@ -151,7 +151,12 @@ class Standing:
         membership, run = self._context.membership, shown.run
         if run is None or membership is None or self._member_daemons.get(shown.nodeid, run.daemon) == run.daemon:
             return True
-        return run.stored_ring_seq >= membership.ring.seq
+        if run.stored_ring_seq >= membership.ring.seq:
+            return True
+        # The ring will not end by itself if this daemon is the member, and had not been heard here when it formed.
+        cause = Cause(CauseKind.NODE_HEARD, (shown.nodeid,), ("handshake",))
+        self._context.timers.set("successor", self._now, lambda: self._ring.gather_again(cause, self._now))
+        return False
 
     def quorum_changed(self, *, quorate: bool) -> None:
         self._quorate_since = min(self._quorate_since, self._context.now) if quorate else inf
