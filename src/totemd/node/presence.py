@@ -91,8 +91,18 @@ class Presence:
             present, total = present + (self._witness_holder in nodes), WITNESS_EXPECTED_VOTES
         self._granted = nodes if 2 * present > total and not self._context.barred else ()
         if not self._granted:
-            self.lapses += 1
-            self._terms = {pid: self._new_term() for pid in self._terms}
+            self._lapse()
+
+    def ring_formed(self, largest_part: Collection[NodeId]) -> None:
+        """Begin new terms if a majority had a ring without this node, which a clock that stood still has hidden."""
+        votes = self._votes()
+        elsewhere = 0 if self._context.nodeid in largest_part else sum(votes.get(nodeid, 0) for nodeid in largest_part)
+        if 2 * elsewhere > sum(votes.values()):
+            self._lapse()
+
+    def _lapse(self) -> None:
+        self.lapses += 1
+        self._terms = {pid: self._new_term() for pid in self._terms}
 
     def holds_lease(self) -> bool:
         """Return whether this node is sure that the other nodes cannot currently form a quorum without it.
