@@ -98,6 +98,10 @@ class Side:
         self.lab.close()
 
 
+def _last_pid() -> int:
+    return int(Path("/proc/loadavg").read_text().split()[-1])
+
+
 class Beside:
     """The two clusters, and the comparison."""
 
@@ -111,9 +115,15 @@ class Beside:
 
     def compare(self, script: Callable[[NamespaceCluster], str], masks: Sequence[Mask] = ()) -> None:
         """Run the script on both clusters. Raises AssertionError with a diff if the outputs differ."""
-        expected = masked(self.real.play(script), masks)
-        got = masked(self.subject.play(script), masks)
-        if found := difference(expected, got):
+        for _ in range(2):
+            first_pid = _last_pid()
+            expected = masked(self.real.play(script), masks)
+            got = masked(self.subject.play(script), masks)
+            found = difference(expected, got)
+            # Members are listed by pid, so their order differs if the kernel's pids wrap around on one side.
+            if not found or _last_pid() >= first_pid:
+                break
+        if found:
             raise AssertionError(f"not the same:\n{found}")
 
     def close(self) -> None:
