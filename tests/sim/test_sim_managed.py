@@ -145,3 +145,10 @@ def test_a_member_that_learns_late_of_a_removal_does_not_bring_the_node_back(lat
     outcome = play("1 unlist 1 3", f"{1.014 + step * 0.002:.3f} pause {late} 0.15", calm_s=1.5)
     formed = [event.time for event in outcome.history if isinstance(event, Configured) and len(event.members) == 2]
     assert min(time for time in formed if time > 1) < 1.6
+
+
+@pytest.mark.parametrize("nodes", [2, 3])
+def test_a_bare_unlisting_need_not_leave_the_files_writable(nodes: int) -> None:
+    """Unlike `node remove`, it does not wait for the replica to stop counting, so a pair loses its majority [FIL-5]."""
+    outcome = play("0.9 work 2 1", "1.5 unlist 2 1", nodes=nodes)
+    assert 2 in versions(outcome, 2)

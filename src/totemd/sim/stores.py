@@ -286,14 +286,17 @@ class FileChecker:
         self._sim.at(self._sim.now + seconds, check)
 
     def check_writable(self, settled: Callable[[], bool]) -> None:
-        """Check that a quorate cluster accepts a write, if it has a majority of its listed nodes' replicas."""
+        """Check that a quorate cluster accepts a write, if it has a majority of the replicas."""
         sim, stores = self._sim, [store for store in self.current_stores() if store.alive]
         if not stores or not all(store.life.node.has_quorum for store in stores):
             return
         store = max(stores, key=lambda each: each.replica.state.version)
         replicas = {one.nodeid for one in store.replica.state.copies.values()}
-        listed = replicas & store.life.node.configuration.votes.keys()
-        if listed and 2 * len(listed & {each.nodeid for each in stores}) <= len(listed):
+        if sim.schedule.founders:
+            # An administrator's commands must not leave the files waiting for a node that is no longer listed. The
+            # actions `unlist` and `list` skip the steps that ensure this.
+            replicas &= store.life.node.configuration.votes.keys()
+        if replicas and 2 * len(replicas & {each.nodeid for each in stores}) <= len(replicas):
             return
         versions: list[int] = []
         end = sim.now + WRITABLE_S
