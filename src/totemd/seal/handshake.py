@@ -88,6 +88,7 @@ class Handshake:
         self.peers = Peers()
         self.on_refused: Callable[[NodeId, Verdict], None] = _ignore_refusal
         self.on_judged: Callable[[NodeId, Credentials, Verdict], None] = _ignore_judgement
+        self.on_admitted: Callable[[], None] = _ignore_admission
         self.may_enter: Callable[[Credentials], bool] = _always
         self._environment = environment
         self._session = session
@@ -298,6 +299,7 @@ class Handshake:
         peer.told = {what: logged_s for what, logged_s in peer.told.items() if not what[1]}
         self._send_verdict(session, nonce)
         self._logger.admitted(session, now)
+        self.on_admitted()
 
     def _refuse(self, peer: Peer, dealings: HandshakeState, session: Session, nonce: bytes, now: float) -> None:
         """Reject a peer daemon, send it the reason, and log the rejection."""
@@ -452,6 +454,10 @@ def _with_configuration(credentials: Credentials, other: Credentials) -> Credent
 
 def _always(credentials: Credentials) -> bool:
     return True
+
+
+def _ignore_admission() -> None:
+    pass
 
 
 def _ignore_refusal(nodeid: NodeId, verdict: Verdict) -> None:

@@ -392,6 +392,10 @@ class Seal:
     def on_judged(self, call: Callable[[NodeId, Credentials, Verdict], None]) -> None:
         self._handshake.on_judged = call
 
+    def after_admission(self, call: Callable[[], None]) -> None:
+        """Have `call` called whenever this node begins to accept the Totem packets of another daemon."""
+        self._handshake.on_admitted = call
+
     def delay_admission(self, may_enter: Callable[[Credentials], bool]) -> None:
         """Admit an acceptable daemon only once `may_enter` agrees. By then its node has no other session."""
         self._handshake.may_enter = may_enter

@@ -440,3 +440,20 @@ def test_a_rejection_is_forgotten_once_its_sender_is_a_member() -> None:
         first.encrypted_envelope.seal.on_refused(nodeid, refused(Reason.STALE, "is outdated", "wait"))
     started(first, second).run(2.0)
     assert list(first.encrypted_envelope.refusals) == [3]
+
+
+@pytest.mark.parametrize("late", range(3))
+@pytest.mark.parametrize("alone_s", [0.1, 0.35, 0.6, 0.85])
+def test_rings_merge_as_soon_as_their_nodes_have_admitted_each_other(late: int, alone_s: float) -> None:
+    """[MEM-17]"""
+    three = nodes()
+    newcomer = three.pop(late)
+    ring, alone = started(*three), started(newcomer)
+    ring.run(2.0)
+    alone.run(2.0)
+    ring.run(alone_s)
+    alone.run(alone_s)
+    # Its joins are long gone when the handshake begins.
+    newcomer.encrypted_envelope.start(newcomer.now)
+    Wire(*three, newcomer).run(0.05)
+    assert [members_of(node) for node in (*three, newcomer)] == [(1, 2, 3)] * 3

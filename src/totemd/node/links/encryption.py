@@ -142,6 +142,7 @@ class EncryptedEnvelope(Envelope):
             ring.records.declare(capability)
         self.networks.spread_pings(ring.core.budget.first_s(1.0))
         self.seal.on_resealed = self._renew_last_will
+        self.seal.after_admission(self._announce_ring)
 
     def start(self, now: float) -> None:
         """Start the encryption handshake by announcing this node to the others."""
@@ -271,6 +272,11 @@ class EncryptedEnvelope(Envelope):
     def _renew_last_will(self) -> None:
         # Defer this, because encryption or decryption of a datagram may be in progress.
         self._context.timers.set("last will", self._context.now, self._ring.reissue_last_will)
+
+    def _announce_ring(self) -> None:
+        # The admitted daemon's joins were dropped, and it may have stopped sending them. The timer lets the ruling go
+        # out first, and makes one packet serve a batch of admissions.
+        self._context.timers.set("admission", self._context.now, self._ring.show)
 
     def _saw_second_session(self, nodeid: NodeId, session: bytes) -> None:
         self._unlisted_peers.sightings.note(nodeid, Anomaly.OTHER_SESSION, session.hex())
