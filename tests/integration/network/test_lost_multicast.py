@@ -36,7 +36,13 @@ def writes(node):
 
 
 def warns(node, kind):
-    return any(warning["kind"] == kind for warning in native.status(node.socket)["warnings"])
+    """Return whether the node has such a warning, or None if it does not answer now."""
+    status = native.status(node.socket)
+    return None if status is None else any(warning["kind"] == kind for warning in status["warnings"])
+
+
+def has_multicast(node):
+    return warns(node, "multicast") is False
 
 
 class Writer(threading.Thread):
@@ -90,7 +96,7 @@ def test_a_node_restarts_after_multicast_has_stopped(make_lab, count):
                 assert wait_until(lambda: writes(victim), WAIT_S), lab.describe()
             assert wait_until(lambda: all(warns(node, "multicast") for node in lab.nodes), WAIT_S), lab.describe()
             ring = lab.wait_formed()
-        assert wait_until(lambda: not any(warns(node, "multicast") for node in lab.nodes), WAIT_S, 1), lab.describe()
+        assert wait_until(lambda: all(map(has_multicast, lab.nodes)), WAIT_S, 1), lab.describe()
         assert lab.wait_formed() == ring
         longest_s = max(writer.finish() for writer in writers)
         print(f"the longest write took {longest_s:.2f} s")
