@@ -71,7 +71,12 @@ def _retransmit_backoff_s(core: Core) -> float:
 def _rotation_timeout_s(core: Core) -> float:
     """Return the timeout for one token rotation (lap). When it expires, the representative resends the token."""
     lap_s = max(core.ordering.lap_s, core.traffic.window.queueing_s(core.now))
-    return min(LAP_TIMEOUT_FACTOR * lap_s, core.parameters.token_retransmit_timeout_s)
+    return min(max(LAP_TIMEOUT_FACTOR * lap_s, _patience_s(core)), core.parameters.token_retransmit_timeout_s)
+
+
+def _patience_s(core: Core) -> float:
+    """Return the least wait between searches. Among late daemons the token is slow, and each copy slows it more."""
+    return core.detector.timing.late_s if core.detector.timing.backs_off else 0.0
 
 
 def begin_lap(core: Core) -> None:
@@ -107,7 +112,7 @@ def handle_copy(core: Core) -> None:
         if core.now - ordering.found_at < retransmit_s / 2:
             ordering.found_at = -inf
             ordering.lap_s = min(ordering.lap_s * LAP_GROWS, retransmit_s)
-    elif ordering.token_copy is not None and core.now - ordering.copied_at > LAP_ANSWER_S / 2:
+    elif ordering.token_copy is not None and core.now - ordering.copied_at > max(LAP_ANSWER_S, _patience_s(core)) / 2:
         # A member that was stalled finds many duplicates; forwarding one is enough.
         ordering.copied_at = core.now
         core.unicast(*ordering.token_copy)
