@@ -29,7 +29,7 @@ from totemd.node.effects import (
     WriteConfiguration,
 )
 from totemd.node.held_effects import HeldEffects
-from totemd.node.links.arrival import ReadOrder, is_copy
+from totemd.node.links.arrival import ReadOrder
 from totemd.node.links.envelope import Datagram, OneLink, Plain
 from totemd.node.links.knet_links import KnetMaker
 from totemd.services.changes.ledger import COMMITTED_FILE
@@ -365,16 +365,18 @@ class Incarnation(Daemon):
             self.node.stood_still(self._last_turn_s, "the process was not scheduled", {}, now)
 
     def _receive(self) -> tuple[list[Datagram], bool]:
-        """Read at most one token and one batch of messages from the simulated sockets.
+        """Read a token, or else one batch of unicasts and messages, from the simulated sockets.
 
         Return the datagrams read, and whether the message socket was drained.
         """
         # The message socket is skipped if the node already has all messages up to the token's sequence number.
         datagrams: list[Datagram] = []
-        while self._tokens and (not datagrams or is_copy(datagrams[-1])):
+        while self._tokens and not datagrams:
             self._read(*self._tokens.popleft(), datagrams)
         if self._reading.is_token_enough(datagrams[0] if datagrams else None, self.node.has_all_up_to):
             return datagrams, False
+        while self._tokens:
+            self._read(*self._tokens.popleft(), datagrams)
         for _ in range(min(BATCH_MAX, len(self._inbox))):
             data, source = self._inbox.popleft()
             self._inbox_bytes -= len(data)

@@ -145,6 +145,17 @@ def test_deferred_messages_are_read_with_the_token(ends: Ends, port: int) -> Non
     assert ends.wait(second)
 
 
+@pytest.mark.parametrize("kind", list(PacketType))
+def test_a_backlog_of_unicasts_is_read_in_one_batch(ends: Ends, port: int, kind: PacketType) -> None:
+    """A daemon that gets few turns would otherwise never reach the token behind them."""
+    first, second, _ = (ends.open(configuration) for configuration in configurations(port, "udp"))
+    sent = [bytes([0x70, 0xC0, 3, kind, number]) for number in range(5)]
+    for data in sent:
+        first.unicast(2, data)
+    assert ends.wait(second)
+    assert [data for data, _ in second.receive(lacks_some)[0]] == sent
+
+
 @pytest.mark.parametrize("kind", ["udp", "udpu"])
 def test_multicast_reaches_all_others_and_unicast_one(ends: Ends, port: int, kind: str) -> None:
     first, second, third = (ends.open(configuration) for configuration in configurations(port, kind))

@@ -19,7 +19,7 @@ from totemd.daemon.net.sender import SendSocket, send_over
 from totemd.daemon.net.sockets import RingSockets
 from totemd.errors import MachineError
 from totemd.ids import NodeId
-from totemd.node.links.arrival import ReadOrder, is_copy
+from totemd.node.links.arrival import ReadOrder
 from totemd.node.links.envelope import Datagram
 
 if TYPE_CHECKING:
@@ -249,7 +249,6 @@ class Transport:
         Pass `tokens=False` if the token socket is known to be empty, and `data=False` if the message socket is empty.
         """
         # Read the token first, so that the multicasts that arrived before it are read next and can be handled in time.
-        # A healthy ring has only one token. If more are waiting, the next iteration reads them at once.
         token = self.receive_token() if tokens else None
         if self._reading.is_token_enough(token, has_all_up_to, messages_wait=data):
             assert token is not None
@@ -257,8 +256,8 @@ class Transport:
         if token is None:
             return self.receive_messages(BATCH_MAX)
         unicasts = [token]
-        # Where multicast fails, the broadcasts queue up in the token socket.
-        while token is not None and is_copy(token) and len(unicasts) < BATCH_MAX // 2:
+        # Other unicasts share this socket. Read one by one, they would keep the token from a daemon that is behind.
+        while token is not None and len(unicasts) < BATCH_MAX // 2:
             token = self.receive_token()
             if token is not None:
                 unicasts.append(token)

@@ -3,8 +3,8 @@
 The token socket is read first, then the message socket. In the reverse order, a message and the token after it could
 both arrive between the two reads, and the message would look lost.
 
-If this node already has all messages sent before the token, it forwards the token at once. Otherwise the order of
-handling is:
+If this node already has all messages sent before the token, it forwards the token at once. Otherwise it reads both
+sockets, and the order of handling is:
 
 1. Messages. If the token came first, they would look missing and be requested again.
 2. Progress reports and submissions, for the same reason, and then tokens.
@@ -20,7 +20,6 @@ from typing import Final
 
 from totemd.node.links.envelope import Datagram
 from totemd.wire.packets import PacketType, unbundled
-from totemd.wire.routes import MARKED_TYPES
 
 _TYPE_OFFSET: Final = 3
 """Byte offset of the packet type in a Totem packet."""
@@ -29,7 +28,6 @@ _SEQ_END: Final = 17
 
 _MCAST: Final = int(PacketType.MCAST)
 _BUNDLE: Final = int(PacketType.BUNDLE)
-_NUMEROUS: Final = MARKED_TYPES | {PacketType.MCAST, PacketType.BUNDLE, PacketType.SUBMISSION, PacketType.PROGRESS}
 
 _RANKS: Final[dict[int, int]] = {
     PacketType.ORF_TOKEN: 2,
@@ -54,12 +52,6 @@ def arrange(datagrams: list[Datagram]) -> list[Datagram]:
     if has_bundles:
         datagrams = [(message, source) for data, source in datagrams for message in unbundled(data)]
     return sorted(datagrams, key=_rank) if is_mixed and len(datagrams) > 1 else datagrams
-
-
-def is_copy(datagram: Datagram) -> bool:
-    """Return whether a datagram from the token socket is of a kind that comes in numbers. Reading goes on behind it."""
-    data = datagram[0]
-    return len(data) > _TYPE_OFFSET and data[_TYPE_OFFSET] in _NUMEROUS
 
 
 def _rank(datagram: Datagram) -> int:
