@@ -5,7 +5,8 @@ from random import Random
 import pytest
 
 from totemd.totem.detector.speed import PAIR_PADDING, Speed
-from worlds.detector_world import cut_off, lost_quorum, power_off, stall, went_on_without
+from totemd.wire.packets import PacketType
+from worlds.detector_world import cut_off, lost_quorum, power_off, rings, stall, went_on_without
 from worlds.traffic_world import TrafficWorld, apply, busiest_port_bits, peak, why
 
 pytestmark = pytest.mark.simulation
@@ -127,6 +128,53 @@ def test_a_node_that_was_late_once_is_missed_as_soon_as_any_other(split_s):
         return len(missing) == 2
 
     assert world.run(1.5, both_miss_the_other)
+
+
+def backing_off(count):
+    """Return an idle ring whose daemons have all been late, and will back off for about three more seconds."""
+    world = TrafficWorld(count, seed=count)
+    world.run(5)
+    for life in world.living:
+        life.node.ring.core.detector.back_off(life.node.now, for_peer=False)
+    world.run(0.5)
+    return world
+
+
+def count_of(kind, packets):
+    return sum(data[3:4] == bytes([kind]) for _, _, data in packets)
+
+
+@pytest.mark.parametrize("seconds", [0.3, 0.6, 0.9, 1.2])
+@pytest.mark.parametrize("count", [3, 4, 7])
+def test_late_daemons_do_not_flood_a_slow_member_with_tokens(count, seconds):
+    """[BACK-4] Waiting must cost them no more than the idle ring's rotations."""
+    world = backing_off(count)
+    stall(world, count, seconds)
+    assert count_of(PacketType.ORF_TOKEN, world.watch(seconds)) <= count * (1 + seconds / 0.25)
+
+
+@pytest.mark.parametrize("count", [3, 4, 7])
+def test_late_daemons_do_not_take_a_slow_member_for_broken_multicast(count):
+    """[BACK-4] Requests for copies are hold cancels, and an idle ring sends no others."""
+    world = backing_off(count)
+    # An idle member multicasts nothing for seconds. This makes it send heartbeats.
+    stall(world, count, 0.9)
+    world.run(1.2)
+    stall(world, count, 1.4)
+    assert not count_of(PacketType.HOLD_CANCEL, world.watch(1.4))
+
+
+@pytest.mark.parametrize("count", [3, 4, 7])
+def test_late_daemons_replace_a_lost_token_before_their_leases_expire(count):
+    """[BACK-4]"""
+    world = backing_off(count)
+    began = world.now
+    cut_off(world, count)
+    world.run(0.3)
+    world.network.heal()
+    world.run(5)
+    assert not lost_quorum(world, began)
+    assert not rings(world, began)
 
 
 @pytest.mark.parametrize("seconds", [0.1, 0.5, 2.0])

@@ -86,6 +86,11 @@ class UnicastFallback:
         return self._core.detector.timing.interval_s or INTERVAL_MAX_S
 
     @property
+    def _silent_s(self) -> float:
+        """The time without a multicast after which a peer that should have answered is asked for copies."""
+        return max(2 * self._step_s, self._core.detector.timing.overload_s)
+
+    @property
     def _renew_s(self) -> float:
         return min(RENEW_S, RENEW_TIMEOUTS * self._core.detector.timing.timeout_s or RENEW_S)
 
@@ -181,7 +186,7 @@ class UnicastFallback:
     # Requesting copies
 
     def _misses(self, peer: _Peer) -> bool:
-        return peer.reception.is_lost or self._context.now - peer.reception.multicast_at > 2 * self._step_s
+        return peer.reception.is_lost or self._context.now - peer.reception.multicast_at > self._silent_s
 
     def _expect_answers(self) -> None:
         """Note a join or heartbeat that the candidates answer with their own, and inquire after the silent ones."""
@@ -190,7 +195,7 @@ class UnicastFallback:
             self._first_question_at = now
         self._last_question_at = now
         if now - self._first_question_at >= self._step_s * 0.9:
-            self._inquire(gather.candidates(self._core), 2 * self._step_s)
+            self._inquire(gather.candidates(self._core), self._silent_s)
 
     def check(self, misses_beats: bool, silent_s: float) -> None:
         """If beats or messages were lost since the last call, inquire after the members silent for over `silent_s`."""

@@ -115,6 +115,7 @@ class UnicastPaths:
     def _probe(self, nodeid: NodeId) -> None:
         path, now = self._paths[nodeid], self._context.now
         wait_s = AVOIDED_S if path.avoided else 2 * (self._core.detector.timing.interval_s or INTERVAL_MAX_S)
+        wait_s = max(wait_s, self._core.detector.timing.overload_s)
         path.sent_at, path.due_at, path.awaited = now, now + wait_s, True
         self._send(nodeid)
 

@@ -102,7 +102,8 @@ def judge(core: Core, peers: list[NodeId], *, late: bool) -> float:
     if silent:
         detector.suspects = silent
     timing = detector.timing
-    if now >= detector.progress_at + timing.stall_s:
+    # A late daemon has an explanation for the stall, and more heartbeats after its end would cause the next.
+    if now >= detector.progress_at + timing.stall_s and not timing.is_late:
         detector.measure_until = now + MEASURE_TIMEOUTS * timing.timeout_s
     # An outage counts against a node only if it outlasts the failure timeout.
     first_at = detector.progress_at + (timing.timeout_s + timing.interval_s / 2 if silent else timing.stall_s)
