@@ -92,18 +92,20 @@ def split_under_quota(
         watchers.wait(ring.nodeids, FLOW_S)
         pulses.wait_after(0)
         shares = _cpu_shares(ring)
-        with ExitStack() as quotas:
-            for node, share in shares.items():
-                quotas.enter_context(cpu_quota(factor * share, node.pid))
+        with ExitStack() as stack:
+            quotas = [stack.enter_context(cpu_quota(factor * share, node.pid)) for node, share in shares.items()]
             begin = time.monotonic_ns()
             time.sleep(USE_S)
             if upsets(watchers.views().values(), begin):
                 raise RingError("the ring is not stable under its quotas, even before the split")
+            throttled = sum(quota.throttled() for quota in quotas)
             with faults.partitioned(ring, side):
                 time.sleep(SPLIT_S)
             healed = time.monotonic_ns()
             settled = _settled_ns(ring, watchers, healed)
             pulses.longest_wait_ns(settled, time.monotonic_ns())
+            if sum(quota.throttled() for quota in quotas) == throttled:
+                raise RingError("no daemon ran out of its quota after the split, so CPU time was not scarce")
     return {"healed": (settled - healed) / 1e9, "quota": 100 * factor * max(shares.values())}
 
 
