@@ -1,0 +1,14 @@
+"""A ring that was stable on a CPU budget is stable on it again after a split."""
+
+import pytest
+
+from totemd_bench.scarcity import split_under_quota
+
+# The quotas follow from the measured use, which changes by more than their margin when other tests share the CPUs.
+pytestmark = [pytest.mark.root, pytest.mark.corosync, pytest.mark.alone]
+
+
+@pytest.mark.parametrize(("setup", "side"), [("managed", 2), ("managed", 1), ("knet", 2)])
+def test_daemons_with_little_spare_cpu_time_are_one_ring_again_after_a_split(form_ring, setup, side):
+    ring = form_ring(setup, 4)
+    assert split_under_quota(ring, ring.nodes[:side])["healed"] < 15
