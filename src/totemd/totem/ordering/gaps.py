@@ -3,7 +3,6 @@
 This takes one round trip, whereas requests in the token take several rotations and wake all members.
 """
 
-from math import inf
 from typing import Final
 
 from totemd.ids import NodeId
@@ -68,30 +67,22 @@ def handle_gap(core: Core, gap: Gap) -> None:
     if gap.ring != membership.ring or membership.state is not State.OPERATIONAL or gap.sender not in membership.memb:
         return
     core.sequencing.note_loss()
-    ordering, traffic, now = core.ordering, core.traffic, core.now
-    round_s = core.sequencing.round_trip.seconds + traffic.window.queueing_s(now)
-    if now >= traffic.repair_round_ends_at:
-        traffic.repair_round_ends_at, traffic.repaired_bytes, traffic.lost_bytes = now + round_s, 0, {}
-        traffic.repaired_at = {key: at for key, at in traffic.repaired_at.items() if now < at + round_s}
-    # An earlier copy may still wait in a queue.
-    wanted = [
-        message
-        for seq, message in ordering.window.held(gap.first - 1, gap.first - 1 + min(gap.count, PACKETS_MAX))
-        if now >= traffic.repaired_at.get((gap.sender, seq), -inf) + round_s
-    ]
+    ordering, traffic, repairs = core.ordering, core.traffic, core.traffic.repairs
+    repairs.advance(core.now, core.sequencing.round_trip.seconds + traffic.window.queueing_s(core.now))
+    held = ordering.window.held(gap.first - 1, gap.first - 1 + min(gap.count, PACKETS_MAX))
+    wanted = [message for seq, message in held if not repairs.is_on_its_way(gap.sender, seq)]
     if not wanted:
         return
-    is_first = gap.sender not in traffic.lost_bytes
-    lost_bytes = traffic.lost_bytes.get(gap.sender, 0) + sum([len(message.raw) for message in wanted])
-    traffic.lost_bytes[gap.sender] = lost_bytes
+    is_first = gap.sender not in repairs.lost_bytes
+    lost_bytes = repairs.lost_bytes.get(gap.sender, 0) + sum([len(message.raw) for message in wanted])
+    repairs.lost_bytes[gap.sender] = lost_bytes
     if not gap.is_doubtful and traffic.window.is_overflow(lost_bytes):
         traffic.window.note_overflow(max(ordering.safe_up_to, ordering.last_aru), ordering.high)
         traffic.overflowed_packets = min(PACKETS_MAX, traffic.overflowed_packets + len(wanted))
     for message in wanted:
-        if not is_first and traffic.repaired_bytes + len(message.raw) > traffic.window.size_bytes:
+        if not is_first and repairs.sent_bytes + len(message.raw) > traffic.window.size_bytes:
             return
         is_first = False
-        traffic.repaired_bytes += len(message.raw)
-        traffic.repaired_at[gap.sender, message.seq] = now
+        repairs.note_sent(gap.sender, message.seq, len(message.raw))
         core.stats.mcast_retx += 1
         core.unicast(gap.sender, message.raw)

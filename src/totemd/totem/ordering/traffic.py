@@ -23,6 +23,32 @@ DATAGRAMS_MAX: Final = 24
 PACKETS_PER_WINDOW: Final = 4
 
 
+class Repairs:
+    """The messages that members have requested and got in the current round."""
+
+    def __init__(self) -> None:
+        self._sent_at: dict[tuple[NodeId, int], float] = {}
+        self._now = self._ends_at = -inf
+        self._round_s = 0.0
+        self.sent_bytes = 0
+        self.lost_bytes: dict[NodeId, int] = {}
+
+    def advance(self, now: float, round_s: float) -> None:
+        """Begin a new round if the last one is over."""
+        self._now, self._round_s = now, round_s
+        if now >= self._ends_at:
+            self._ends_at, self.sent_bytes, self.lost_bytes = now + round_s, 0, {}
+            self._sent_at = {key: at for key, at in self._sent_at.items() if now < at + round_s}
+
+    def is_on_its_way(self, member: NodeId, seq: int) -> bool:
+        """Return whether an earlier copy may still wait in a queue."""
+        return self._now < self._sent_at.get((member, seq), -inf) + self._round_s
+
+    def note_sent(self, member: NodeId, seq: int, size_bytes: int) -> None:
+        self.sent_bytes += size_bytes
+        self._sent_at[member, seq] = self._now
+
+
 class Traffic:
     """The congestion windows, and the bookkeeping of the token's rotations and of repairs."""
 
@@ -59,10 +85,7 @@ class Traffic:
         self.passed_turns = 0
         # Gap requests and their answers
         self.requested_at: dict[int, float] = {}
-        self.repaired_at: dict[tuple[NodeId, int], float] = {}
-        self.repair_round_ends_at = -inf
-        self.repaired_bytes = 0
-        self.lost_bytes: dict[NodeId, int] = {}
+        self.repairs = Repairs()
         self.overflowed_packets = 0
         """Repairs after an overflow. The token reports them to the other senders."""
 

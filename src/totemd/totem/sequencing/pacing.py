@@ -71,8 +71,10 @@ def members_lag(core: Core, *, is_bulk: bool) -> bool:
     """
     state = core.sequencing
     flight = state.flight
-    if not flight.unconfirmed or is_bulk:
-        return bool(flight.unconfirmed) and state.confirmation_retry.is_overdue
+    if not flight.unconfirmed:
+        return False
+    if is_bulk:
+        return state.confirmation_retry.is_overdue
     return core.now > flight.unconfirmed[0][1] + LATE_FACTOR * (flight.quickest_s or state.round_trip.seconds)
 
 
