@@ -65,6 +65,12 @@ def test_hops_do_not_depend_on_size_or_rate(nodes, rate, delay_s):
     world.check()
 
 
+@pytest.mark.parametrize(("delay_s", "sender"), [(0.008, 1), (0.008, 3), (0.02, 1)])
+def test_the_windows_open_within_few_rounds_on_a_distant_network(delay_s, sender):
+    world = ring_with_delay(5, delay_s)
+    assert measure(world, [sender], 1000, 200)[1] < 5
+
+
 @pytest.mark.parametrize("nodes", [4, 12])
 def test_members_that_send_at_the_same_moment_collide_once(nodes):
     world = ring_with_delay(nodes, 0.002, jitter=0.05)

@@ -19,6 +19,12 @@ DISTANT_S: Final = 0.1
 SEVERE: Final = 4
 """A round that takes this many times too long shrinks the window without a second one to confirm it."""
 
+# Doubling takes too long where rounds are long. There the window grows by the baseline over GROWTH_UNIT_S, if the round
+# has met hardly any queue, and as far as the shallowest queue of a switch could take it.
+GROWTH_UNIT_S: Final = 0.003
+GROWTH_MAX: Final = 6.0
+SHALLOW_QUEUE_BYTES: Final = 60_000
+
 # Isolated losses are noise on the wire, and sending less would not prevent them.
 LOSS_BYTES_MIN: Final = 2 * 1300
 LOSS_SHARE_MIN: Final = 0.03
@@ -108,13 +114,20 @@ class CongestionWindow:
                     self._calm_rounds += share
                     growth = min(1.0, CEILING_GROWTH * self._calm_rounds)
                     self._ceiling = min(float(self._largest), self._ceiling * (1 + growth * share))
-                fitting = size_bytes * allowed_s / max(seconds, allowed_s / 2)
-                self.size_bytes = max(self.size_bytes, int(min(min(fitting, 2.0 * self.size_bytes), self._ceiling)))
+                self._grow(size_bytes, seconds, baseline_s)
         elif size_bytes > PACKET_BYTES:
             # A single slow round may be a member that waited for a CPU.
             if began_at >= self._slow_at or seconds > SEVERE * allowed_s:
                 self.size_bytes = max(PACKET_BYTES, min(self.size_bytes, int(size_bytes * allowed_s / seconds)))
             self._slow_at = min(self._slow_at, now)
+
+    def _grow(self, size_bytes: int, seconds: float, baseline_s: float) -> None:
+        allowed_s, tested = self.allowed_s(baseline_s), min(size_bytes, self.size_bytes)
+        fitting = min(size_bytes * allowed_s / max(seconds, allowed_s / 2), 2.0 * self.size_bytes)
+        queueing_s = max(seconds - baseline_s, self.target_s / (2 * GROWTH_MAX))
+        factor = min(baseline_s / GROWTH_UNIT_S, self.target_s / (2 * queueing_s))
+        fitting = max(fitting, min(tested * factor, float(SHALLOW_QUEUE_BYTES)))
+        self.size_bytes = max(self.size_bytes, int(min(fitting, self._ceiling)))
 
     def is_overflow(self, lost_bytes: int) -> bool:
         """Return whether one member's loss in one round is too large for noise."""

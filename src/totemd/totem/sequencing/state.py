@@ -121,6 +121,7 @@ class Sequencing:
         """The message window's `added_bytes` at which the sequencer next announces what is stable."""
         self.flight = Flight(last_recovered)
         self.submission_baseline = Baseline()
+        self.submission_answered_at = -inf
         # Timers
         self.round_trip = RoundTrip()
         self.submission_retry = Retry(self.round_trip)

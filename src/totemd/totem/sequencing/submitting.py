@@ -10,6 +10,7 @@ from totemd.totem.core import Core
 from totemd.totem.ordering.congestion import PACKET_BYTES
 from totemd.totem.ordering.traffic import payload_limit
 from totemd.totem.sequencing import fallback
+from totemd.totem.sequencing.flight import MEMORY_S
 from totemd.totem.sequencing.state import BACKLOG_BYTES, PENDING_MAX, RANK_BITS, Pending
 from totemd.totem.sequencing.timers import US_PER_S
 from totemd.wire.packets import Mcast, encode_submission
@@ -98,6 +99,9 @@ def confirm(core: Core, message: Mcast) -> None:
     term.refusals, term.seen = 0, message.seq
     term.lead_us -= term.lead_us // LEAD_DECAY
     state.round_trip.note_answer(core.now - pending.stamped_at)
+    if pending.stamped_at > state.submission_answered_at + MEMORY_S:
+        state.submission_baseline.seconds = 0.0
+    state.submission_answered_at = core.now
     state.submission_baseline.note(core.now - pending.stamped_at, pending.flight_bytes)
     baseline_s = state.submission_baseline.seconds or state.round_trip.seconds
     core.traffic.submissions.note_round(pending.stamped_at, core.now, pending.flight_bytes, baseline_s, may_grow=True)
