@@ -20,6 +20,7 @@ BACKLOG_NOTICE_BYTES: Final = 256
 """The packet that announces a backlog is cut to this size, because all members may send one at once."""
 HEADERS_BYTES: Final = 150
 """About what Ethernet, IP, the transport and the ring add to a submission, which is often small."""
+REPEAT_BYTES: Final = 2 * PACKET_BYTES
 REFUSALS_MAX: Final = 5
 """After so many refusals in a row, the token is the better way to take turns."""
 LEAD_DECAY: Final = 32
@@ -131,6 +132,8 @@ def handle_refusal(core: Core, refusal: Refusal) -> None:
         # It was lost or overtaken. A copy may still be accepted, so its stamp must stay.
         if core.now - first.sent_at < (core.traffic.paced_s if first.is_repeated else state.round_trip.seconds / 2):
             return
+        # The sequencer keeps those that have overtaken it, and the others may still wait in a queue.
+        unordered = unordered[: max(1, REPEAT_BYTES * len(term.pending) // term.pending_bytes)]
     else:
         _stamp_again(core, unordered, refusal.stamp)
     for pending in unordered:
