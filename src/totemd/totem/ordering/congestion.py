@@ -19,8 +19,8 @@ DISTANT_S: Final = 0.1
 SEVERE: Final = 4
 """A round that takes this many times too long shrinks the window without a second one to confirm it."""
 
-# Doubling takes too long where rounds are long. There the window grows by the baseline over GROWTH_UNIT_S, if the round
-# has met hardly any queue, and as far as the shallowest queue of a switch could take it.
+# Doubling takes too long where rounds are long. Until the first slow round, the window there grows by the baseline over
+# GROWTH_UNIT_S, if the round has met hardly any queue, and as far as the shallowest queue of a switch could take it.
 GROWTH_UNIT_S: Final = 0.003
 GROWTH_MAX: Final = 6.0
 SHALLOW_QUEUE_BYTES: Final = 60_000
@@ -74,6 +74,7 @@ class CongestionWindow:
         """Begin again in a new ring. Only the size at which a queue overflowed is remembered."""
         self._initial = self.size_bytes = max(PACKET_BYTES, initial_bytes)
         self._slow_at = inf
+        self._is_starting = True
         self._peak_bytes = 0
         self._period_ends_at = self._round_ended_at = self._excess_ends_at = -inf
         self._excess_s = 0.0
@@ -84,6 +85,7 @@ class CongestionWindow:
         if now >= self._period_ends_at:
             used = self._peak_bytes if now < self._period_ends_at + USE_PERIOD_S else 0
             self.size_bytes = min(self.size_bytes, max(self._initial, 2 * used))
+            self._is_starting = self._is_starting or used <= PACKET_BYTES
             self._peak_bytes, self._period_ends_at = 0, now + USE_PERIOD_S
         return self.size_bytes
 
@@ -119,14 +121,15 @@ class CongestionWindow:
             # A single slow round may be a member that waited for a CPU.
             if began_at >= self._slow_at or seconds > SEVERE * allowed_s:
                 self.size_bytes = max(PACKET_BYTES, min(self.size_bytes, int(size_bytes * allowed_s / seconds)))
-            self._slow_at = min(self._slow_at, now)
+            self._slow_at, self._is_starting = min(self._slow_at, now), False
 
     def _grow(self, size_bytes: int, seconds: float, baseline_s: float) -> None:
         allowed_s, tested = self.allowed_s(baseline_s), min(size_bytes, self.size_bytes)
         fitting = min(size_bytes * allowed_s / max(seconds, allowed_s / 2), 2.0 * self.size_bytes)
-        queueing_s = max(seconds - baseline_s, self.target_s / (2 * GROWTH_MAX))
-        factor = min(baseline_s / GROWTH_UNIT_S, self.target_s / (2 * queueing_s))
-        fitting = max(fitting, min(tested * factor, float(SHALLOW_QUEUE_BYTES)))
+        if self._is_starting:
+            queueing_s = max(seconds - baseline_s, self.target_s / (2 * GROWTH_MAX))
+            factor = min(baseline_s / GROWTH_UNIT_S, self.target_s / (2 * queueing_s))
+            fitting = max(fitting, min(tested * factor, float(SHALLOW_QUEUE_BYTES)))
         self.size_bytes = max(self.size_bytes, int(min(fitting, self._ceiling)))
 
     def is_overflow(self, lost_bytes: int) -> bool:

@@ -4,6 +4,7 @@ A message is *confirmed* once a majority of the members has it, and *stable* onc
 """
 
 from collections import deque
+from math import inf
 from typing import Final
 
 from totemd.record import record
@@ -41,6 +42,8 @@ class Flight:
         self.asked_bytes = 0
         """`sent_bytes` at the last question."""
         self.baseline = Baseline()
+        self.unloaded_s = inf
+        """The token's shortest round trip since the last silence. It stands in until `baseline` is known."""
         # Confirmation
         self.confirmed = last_recovered
         self.unconfirmed: deque[tuple[int, float]] = deque()
@@ -62,9 +65,11 @@ class Flight:
         """End the rounds of a term that is over, because only a sequencer collects the reports of all members."""
         self.questions.clear()
 
-    def forget_old_estimates(self, now: float) -> None:
+    def update_estimates(self, now: float, round_trip_s: float) -> None:
         if now > self._answered_at + MEMORY_S and not self.unconfirmed and not self.questions:
             self.quickest_s = self.usual_s = self.baseline.seconds = 0.0
+            self.unloaded_s = inf
+        self.unloaded_s = min(self.unloaded_s, round_trip_s)
 
     def note_confirmation(self, sent_at: float, now: float) -> None:
         growth = QUICKEST_GROWTH_ALONE if sent_at >= self._confirmed_at else QUICKEST_GROWTH

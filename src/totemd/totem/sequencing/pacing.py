@@ -42,13 +42,13 @@ def _window_packets(core: Core) -> int:
 
 
 def _baseline_s(core: Core) -> float:
-    return core.sequencing.flight.baseline.seconds or core.sequencing.round_trip.seconds
+    return core.sequencing.flight.baseline.seconds or core.sequencing.flight.unloaded_s
 
 
 def begin_burst(core: Core) -> None:
     """Bring the window and the bytes in flight up to date."""
     window, flight = core.traffic.window, core.sequencing.flight
-    flight.forget_old_estimates(core.now)
+    flight.update_estimates(core.now, core.sequencing.round_trip.seconds)
     flight.drain(core.now, window.refresh(core.now) / window.allowed_s(_baseline_s(core)))
 
 
