@@ -98,9 +98,14 @@ class TermClock:
         self._earliest_in_period = inf
         self._period_ends_at = -inf
         self._readings = 0
+        self._last_us = -1
 
     def note(self, clock_us: int, now: float) -> None:
         """Take a reading from a message. The least delayed recent one counts."""
+        # The messages of a burst are one reading, however they are handed over.
+        if clock_us == self._last_us:
+            return
+        self._last_us = clock_us
         self._readings += 1
         if self._readings >= PERIOD_READINGS or now >= self._period_ends_at:
             self._began_at = self._earliest_in_period if now < self._period_ends_at + PERIOD_S else inf
