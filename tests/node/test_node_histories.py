@@ -6,6 +6,7 @@ from totemd.sim.history import Configured, Delivered, Ended
 from totemd.totem.api import MembershipKind
 from totemd.totem.causes import Cause, CauseKind
 from totemd.totem.core import RING_SEQ_MARGIN, State
+from totemd.totem.ordering import traffic
 from totemd.wire.packets import PacketType
 from worlds.node_world import World
 
@@ -17,7 +18,7 @@ def make_deaf(world: World, nodes):
     transmit = world.transmit
 
     def filtered(host, target, data, *, unicast):
-        if target not in nodes or data[3] != PacketType.MCAST:
+        if target not in nodes or data[3] not in (PacketType.MCAST, PacketType.BUNDLE):
             transmit(host, target, data, unicast=unicast)
 
     world.transmit = filtered
@@ -60,8 +61,11 @@ def test_a_kill_among_the_last_messages_of_a_ring_stops_the_node(formed_world):
     assert world.run(5.0, world.whole)
 
 
-def test_a_node_that_missed_a_busy_ring_recovers_all_messages(formed_world):
+def test_a_node_that_missed_a_busy_ring_recovers_all_messages(formed_world, monkeypatch):
     """Each of the three other nodes has thousands of messages to resend; together they exceed the window."""
+    # Otherwise the ring slows down for a member that receives nothing.
+    for name in ("INITIAL_BYTES", "INITIAL_UPLINK_BYTES"):
+        monkeypatch.setattr(traffic, name, traffic.WINDOW_BYTES_MAX)
     world = formed_world(4)
     deaf = {4}
     make_deaf(world, deaf)
@@ -69,6 +73,7 @@ def test_a_node_that_missed_a_busy_ring_recovers_all_messages(formed_world):
     while world.lives[1].node.ring.core.ordering.high < 7000:
         sent += sum(world.send(nodeid, 1200, count=40) for nodeid in (1, 2, 3))
         world.run(0.02)
+        assert world.now < 5.0
     deaf.clear()
     # Form a new ring that includes node 4, which has missed the old ring's messages.
     one = world.lives[1]
