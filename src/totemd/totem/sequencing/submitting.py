@@ -24,6 +24,8 @@ REPEAT_BYTES: Final = 2 * PACKET_BYTES
 REFUSALS_MAX: Final = 5
 """After so many refusals in a row, the token is the better way to take turns."""
 LEAD_DECAY: Final = 32
+LEAD_MEMORY_S: Final = 0.5
+"""A lead that outlasts the sequencer's wait for it gets the other members refused."""
 
 
 def has_room(core: Core) -> bool:
@@ -68,6 +70,9 @@ def submit_queued(core: Core) -> int:
 
 def _next_stamp(core: Core) -> int:
     term = core.sequencing.term
+    if term.lead_us:
+        unused_us = max(0, term.clock.microseconds(core.now) - (term.own_stamp >> RANK_BITS))
+        term.lead_us = int(term.lead_us / (1 + unused_us / (LEAD_MEMORY_S * US_PER_S)))
     time_us = min(term.clock.microseconds(core.now) + term.lead_us, STAMP_MAX >> RANK_BITS)
     term.own_stamp = max(time_us, (term.own_stamp >> RANK_BITS) + 1) << RANK_BITS | core.sequencing.rank
     return term.own_stamp
