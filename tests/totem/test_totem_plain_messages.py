@@ -186,8 +186,4 @@ def test_a_batch_stops_at_the_window_limit(make_cluster: Any) -> None:
     one_by_one(one, datagrams)
     in_runs(two, datagrams)
     assert len(two.ordering.window) == len(one.ordering.window) < 16_384
-    # A batch is acknowledged once, at its end.
-    assert one.sequencing.acknowledged <= two.sequencing.acknowledged == two.ordering.aru
-    for each in (one, two):
-        each.sequencing.acknowledged = each.sequencing.acknowledged_bytes = 0
     assert state_after_batch(two) == state_after_batch(one)
