@@ -2,7 +2,7 @@
 
 import pytest
 
-from totemd_bench.scarcity import split_under_quota
+from totemd_bench.scarcity import RECOVERY_MAX_S, split_under_quota
 
 # The quotas follow from the measured use, which changes by more than their margin when other tests share the CPUs.
 pytestmark = [pytest.mark.root, pytest.mark.corosync, pytest.mark.alone]
@@ -11,4 +11,5 @@ pytestmark = [pytest.mark.root, pytest.mark.corosync, pytest.mark.alone]
 @pytest.mark.parametrize(("setup", "side"), [("managed", 2), ("managed", 1), ("knet", 2)])
 def test_daemons_with_little_spare_cpu_time_are_one_ring_again_after_a_split(form_ring, setup, side):
     ring = form_ring(setup, 4)
-    assert split_under_quota(ring, ring.nodes[:side])["healed"] < 15
+    # How soon is the benchmark's question.
+    assert split_under_quota(ring, ring.nodes[:side])["healed"] < RECOVERY_MAX_S
