@@ -154,17 +154,6 @@ def test_late_daemons_do_not_flood_a_slow_member_with_tokens(count, seconds):
 
 
 @pytest.mark.parametrize("count", [3, 4, 7])
-def test_late_daemons_do_not_take_a_slow_member_for_broken_multicast(count):
-    """[BACK-4] Requests for copies are hold cancels, and an idle ring sends no others."""
-    world = backing_off(count)
-    # An idle member multicasts nothing for seconds. This makes it send heartbeats.
-    stall(world, count, 0.9)
-    world.run(1.2)
-    stall(world, count, 1.4)
-    assert not count_of(PacketType.HOLD_CANCEL, world.watch(1.4))
-
-
-@pytest.mark.parametrize("count", [3, 4, 7])
 def test_late_daemons_replace_a_lost_token_before_their_leases_expire(count):
     """[BACK-4]"""
     world = backing_off(count)

@@ -95,6 +95,23 @@ def test_a_restart_without_multicast_costs_no_quorum(count, how, noticed_s):
     ring.check()
 
 
+@pytest.mark.parametrize("lost_s", [0, 0.3])
+@pytest.mark.parametrize("count", [3, 5, pytest.param(16, marks=pytest.mark.slow)])
+def test_late_daemons_without_multicast_keep_quorum_when_a_node_leaves(count, lost_s):
+    """[BACK-4] They have just heard each other, and must not put the silence down to their lateness."""
+    ring = Ring(count, ("crypto_cipher", "aes128")).form()
+    for life in ring.living:
+        life.node.ring.core.detector.back_off(life.node.now, for_peer=False)
+    ring.run(0.3)
+    ring.stop_multicast()
+    since = ring.now
+    ring.run(lost_s)
+    ring.leave(1)
+    ring.run(4)
+    assert ring.lost_quorum(since) <= {1}
+    assert ring.delivery_s(2, set(ring.hosts) - {1}) < 0.1
+
+
 def test_a_healthy_ring_sends_no_copies_and_a_repaired_one_ends_them():
     """[CUT-34]"""
     ring = Ring(3).form()

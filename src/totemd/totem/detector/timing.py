@@ -107,8 +107,8 @@ class Timing:
             self.renew_s = min(self.renew_s, self.lease_s / 3)
             self.slow_lap_s = max(self.slow_lap_s, self.lease_s / 2)
             self.stall_s = max(self.stall_s, timeout_s)
-        self.overload_s = self.silent_s + self.sparing_slack_s if self.backs_off else 0.0
-        """A peer's silence of up to this length needs no other explanation than the lack of CPU time."""
+        self.overload_s = self.silent_s + self.sparing_slack_s if pace is Pace.SPARING else 0.0
+        """A peer's silence of up to this length is put down to the lack of CPU time. It is longer than a lease."""
         self.slow_link_s = inf if self.is_late else 0.75 * self.slow_lap_s
         """The highest round-trip time at which the failure detector still considers a link healthy."""
         self.memory_s = 15 * timeout_s
