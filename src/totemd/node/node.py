@@ -982,7 +982,7 @@ class Node:
             self.envelope.ring_formed()
             self.mtu_exclusion.ring_formed()
             self.beats.ring_formed(change)
-            self.presence.ring_formed(change.largest_part)
+            self.presence.ring_formed(change.members, change.joined)
             self.membership_at = self.context.now
             if self.standing is not None:
                 self.standing.ring_formed()

@@ -56,6 +56,7 @@ class Presence:
         self.lapses = 0
         """A counter that increases whenever this node cannot rule out that the others form a quorum without it."""
         self._witness_holder: NodeId = 0
+        self._members: Collection[NodeId] = ()
         self._last_term = 0
         self._terms: dict[int, int] = {}
         """A generation number (term) for each local file system daemon (totemd-files), by pid.
@@ -83,22 +84,27 @@ class Presence:
         # gets a new term number, from which it learns of that risk.
         leased = self._ring.core.detector.lease.members
         nodes = tuple(nodeid for nodeid in leased if granted is None or nodeid in granted)
+        self._granted = nodes if self._is_majority(nodes, self._witness_holder) and not self._context.barred else ()
+        if not self._granted:
+            self._lapse()
+
+    def ring_formed(self, members: Collection[NodeId], joined: Collection[NodeId]) -> None:
+        """Begin new terms unless a majority has stayed with this node. A clock that stood still hides a lapse."""
+        # A member that has had a ring without this node may have taken the witness's vote there.
+        has_returned = any(nodeid in self._members for nodeid in joined)
+        self._members = members
+        stayed = [nodeid for nodeid in members if nodeid not in joined]
+        if not self._is_majority(stayed, 0 if has_returned else self._witness_holder):
+            self._lapse()
+
+    def _is_majority(self, nodes: Collection[NodeId], witness_holder: NodeId) -> bool:
         votes = self._votes()
         # The vote of a quorum device has no lease, so it may count for the other side.
         total = sum(votes.values()) + configured_device_votes(self._context.configuration.quorum)
         present = sum(votes.get(nodeid, 0) for nodeid in nodes)
         if self._context.configuration.quorum.witness is not None:
-            present, total = present + (self._witness_holder in nodes), WITNESS_EXPECTED_VOTES
-        self._granted = nodes if 2 * present > total and not self._context.barred else ()
-        if not self._granted:
-            self._lapse()
-
-    def ring_formed(self, largest_part: Collection[NodeId]) -> None:
-        """Begin new terms if a majority had a ring without this node, which a clock that stood still has hidden."""
-        votes = self._votes()
-        elsewhere = 0 if self._context.nodeid in largest_part else sum(votes.get(nodeid, 0) for nodeid in largest_part)
-        if 2 * elsewhere > sum(votes.values()):
-            self._lapse()
+            present, total = present + (witness_holder in nodes), WITNESS_EXPECTED_VOTES
+        return 2 * present > total
 
     def _lapse(self) -> None:
         self.lapses += 1
