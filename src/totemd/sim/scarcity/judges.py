@@ -113,12 +113,17 @@ class Transfer:
         self._is_open = False
         world, bulk = self._world, self._bulk
         ended_at = world.now
-        if self._has_arrived():
+        has_arrived = self._has_arrived()
+        if has_arrived:
             ended_at = max(self._arrived[next(reversed(stream.offered))] for stream in bulk)
         self._judge_bystanders()
         if sum(map(_payload_bytes, bulk)) >= BULK_MIN_BYTES:
             self._judge_bytes()
             self._judge_use(ended_at - min(stream.began_at for stream in bulk))
+            if not has_arrived:
+                # Of an unfinished transfer these are only bounds, which can show a violation but no success.
+                self._figures.pop("bytes_per_byte")
+                self._figures.pop("port_use", None)
 
     def _judge_membership(self) -> None:
         upsets = [event for event in self._world.history[self._first_event :] if _is_upset(event)]
