@@ -1,5 +1,6 @@
 """Background packets stay within the ring's budget, and come in no bursts (protocol/, "Background packets")."""
 
+from dataclasses import replace
 from random import Random
 
 import pytest
@@ -130,10 +131,12 @@ def test_a_node_that_was_late_once_is_missed_as_soon_as_any_other(split_s):
     assert world.run(1.5, both_miss_the_other)
 
 
-def backing_off(count):
+def backing_off(count, absent=0):
     """Return an idle ring whose daemons have all been late, and will back off for about three more seconds."""
-    world = TrafficWorld(count, seed=count)
-    world.run(5)
+    world = TrafficWorld(count + absent, seed=count)
+    for nodeid in range(count, count + absent):
+        world.crash(nodeid + 1)
+    world.run(15 if absent else 5)
     for life in world.living:
         life.node.ring.core.detector.back_off(life.node.now, for_peer=False)
     world.run(0.5)
@@ -146,9 +149,9 @@ def count_of(kind, packets):
 
 @pytest.mark.parametrize("seconds", [0.3, 0.6, 0.9, 1.2])
 @pytest.mark.parametrize("count", [3, 4, 7])
-def test_late_daemons_do_not_flood_a_slow_member_with_tokens(count, seconds):
+def test_late_daemons_without_quorum_do_not_flood_a_slow_member_with_tokens(count, seconds):
     """[BACK-4] Waiting must cost them no more than the idle ring's rotations."""
-    world = backing_off(count)
+    world = backing_off(count, absent=count)
     stall(world, count, seconds)
     assert count_of(PacketType.ORF_TOKEN, world.watch(seconds)) <= count * (1 + seconds / 0.25)
 
@@ -164,6 +167,20 @@ def test_late_daemons_replace_a_lost_token_before_their_leases_expire(count):
     world.run(5)
     assert not lost_quorum(world, began)
     assert not rings(world, began)
+
+
+@pytest.mark.parametrize("seed", range(6))
+def test_a_late_daemon_on_a_lossy_network_costs_nobody_quorum(seed):
+    """[BACK-4]"""
+    world = TrafficWorld(5, seed=seed)
+    world.run(3)
+    began = world.now
+    world.network.path = replace(world.network.path, loss=0.1)
+    for _ in range(15):
+        for life in world.living:
+            life.node.ring.core.detector.back_off(life.node.now, for_peer=life.nodeid != 2)
+        world.run(2)
+    assert not lost_quorum(world, began)
 
 
 @pytest.mark.parametrize("seconds", [0.1, 0.5, 2.0])

@@ -75,8 +75,12 @@ def _rotation_timeout_s(core: Core) -> float:
 
 
 def _patience_s(core: Core) -> float:
-    """Return the least wait between searches. Among late daemons the token is slow, and each copy slows it more."""
-    return core.detector.timing.late_s if core.detector.timing.backs_off else 0.0
+    """Return the least wait between searches. Among late daemons the token is slow, and each copy slows it more.
+
+    A node with quorum cannot afford to wait: on a lossy network its lease would end first.
+    """
+    detector = core.detector
+    return detector.timing.late_s if detector.timing.backs_off and not detector.voting.claims_quorum() else 0.0
 
 
 def begin_lap(core: Core) -> None:
