@@ -5,7 +5,6 @@ import pytest
 from totemd.sim.schedules.schedule import decode_schedule
 from totemd.sim.world import World
 
-
 WITNESS = ["quorum witness 1", f"totem cluster_id {1:032x}", "totem secauth on"]
 
 
