@@ -41,6 +41,7 @@ from totemd.host.service_manager import (
     notify_when_ready,
     send_watchdog_and_status,
 )
+from totemd.host.shortage.threads import in_thread, reserve_threads
 from totemd.host.state import StateDirectory
 from totemd.host.usage import CpuUsage
 from totemd.ids import NodeId
@@ -353,6 +354,7 @@ class Daemon:
         # token. Collecting the little garbage first would add a tenth to the startup time.
         gc.freeze()
         keep_memory()
+        reserve_threads()
         hindrance = raise_priority(self._configuration.system)
         if hindrance is not None:
             self._logger.log("info", "MAIN", hindrance)
@@ -517,7 +519,7 @@ class Daemon:
     async def _persist_ring_seq(self, seq: int) -> None:
         try:
             store = at_this_priority(self._state.store_ring_seq)
-            await trio.to_thread.run_sync(store, seq, abandon_on_cancel=True)
+            await in_thread(store, seq, abandon_on_cancel=True, essential=True)
         except MachineError as error:
             self._held.refuse()
             self._node.persist_failed(str(error), trio.current_time())
@@ -532,7 +534,7 @@ class Daemon:
         while self._files:
             file, failure = next(iter(self._files.values())), None
             try:
-                await trio.to_thread.run_sync(self._state.store, file.name, file.data, abandon_on_cancel=True)
+                await in_thread(self._state.store, file.name, file.data, abandon_on_cancel=True)
             except MachineError as error:
                 failure = str(error)
                 self._logger.log("err", "MAIN", failure)
@@ -548,9 +550,7 @@ class Daemon:
 
     async def _reload(self) -> None:
         try:
-            configuration: Configuration | str = await trio.to_thread.run_sync(
-                self._read_configuration, abandon_on_cancel=True
-            )
+            configuration: Configuration | str = await in_thread(self._read_configuration, abandon_on_cancel=True)
         except (TotemdError, OSError) as error:
             # The node keeps its current configuration, even if the file is missing at the moment.
             configuration = str(error)
@@ -564,7 +564,7 @@ class Daemon:
     async def _reread_key(self) -> None:
         # Ignore read errors here; an explicit reload reports them.
         with suppress(TotemdError, OSError):
-            found = await trio.to_thread.run_sync(self._read_configuration, abandon_on_cancel=True)
+            found = await in_thread(self._read_configuration, abandon_on_cancel=True)
             if found.transport.knet is not None:
                 self._node.key_found(found.transport.knet, trio.current_time())
                 self._pump()
@@ -636,7 +636,7 @@ class Daemon:
         while True:
             await trio.sleep(DISK_CHECK_S)
             self._cpu.sample()
-            problem = await trio.to_thread.run_sync(disk_problem, self._state.path, abandon_on_cancel=True)
+            problem = await in_thread(disk_problem, self._state.path, abandon_on_cancel=True)
             self._node.disk_looked_at(problem, trio.current_time())
             self._pump()
 
@@ -647,7 +647,7 @@ class Daemon:
             self._inspection_due, envelope = trio.Event(), self._node.encrypted_envelope
             running = Running(self._configuration, self._last_read, () if envelope is None else envelope.keys.secrets())
             try:
-                facts = await trio.to_thread.run_sync(self._inspection.facts, running, abandon_on_cancel=True)
+                facts = await in_thread(self._inspection.facts, running, abandon_on_cancel=True)
             except Exception as error:
                 # Whatever the files hold, a health check must not end the daemon.
                 self._log_rate_limited("err", "MAIN", f"cannot inspect this host: {error!r}")

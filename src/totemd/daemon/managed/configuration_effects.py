@@ -18,6 +18,7 @@ from totemd.daemon.witness.client import WitnessClient
 from totemd.daemon.witness.objections import witness_objection
 from totemd.errors import MachineError, TotemdError
 from totemd.host.logs import Logger
+from totemd.host.shortage.threads import in_thread
 from totemd.node import Node
 from totemd.node.effects import CheckConfiguration, StoreChange, WriteConfiguration
 
@@ -126,7 +127,7 @@ class ConfigurationWriter:
             self._pending -= effect is not None
 
     async def _check(self, effect: CheckConfiguration) -> None:
-        found = await trio.to_thread.run_sync(self._checked, effect.text, abandon_on_cancel=True)
+        found = await in_thread(self._checked, effect.text, abandon_on_cancel=True)
         if isinstance(found, Configuration) and self._witness is not None:
             found = replace(found, witness_objection=await witness_objection(self._node, self._witness, found))
         self._node.configuration_checked(effect.ident, found, trio.current_time())
@@ -151,7 +152,7 @@ class ConfigurationWriter:
         error = "" if self._failed_write is None else await self._write(None)
         try:
             if not error:
-                await trio.to_thread.run_sync(self._files.store, effect.name, effect.data)
+                await in_thread(self._files.store, effect.name, effect.data)
         except (TotemdError, OSError) as problem:
             error = str(problem)
         self._node.change_stored(effect.ident, error or None, trio.current_time())
@@ -173,7 +174,7 @@ class ConfigurationWriter:
         if failed is not None and wanted.key_ring is None:
             wanted = replace(wanted, key_ring=failed.key_ring)
         try:
-            backup = await trio.to_thread.run_sync(self._files.write, wanted.text, wanted.key_ring)
+            backup = await in_thread(self._files.write, wanted.text, wanted.key_ring)
         except (MachineError, OSError) as error:
             if failed is None:
                 self._log("err", f"saving the configuration failed: {error}; retrying until the write succeeds")
@@ -197,7 +198,7 @@ class ConfigurationWriter:
         while True:
             async with self._disk_lock:
                 with suppress(MachineError, OSError):
-                    self._compare(await trio.to_thread.run_sync(self._files.check_file, abandon_on_cancel=True))
+                    self._compare(await in_thread(self._files.check_file, abandon_on_cancel=True))
             await trio.sleep(FILE_CHECK_S)
 
     def _compare(self, found: FileState) -> None:

@@ -11,6 +11,7 @@ from totemd.daemon.managed.configuration_files import FileState
 from totemd.daemon.managed.proposals import Compose, Proposer
 from totemd.daemon.managed.slow_requests import answer
 from totemd.errors import Code, ConfigError, OperatorError, ServiceError, TotemdError
+from totemd.host.shortage.threads import in_thread
 from totemd.ids import NodeId
 from totemd.ipc.native.cluster_requests import Done
 from totemd.managed.change import Change, HistoryEntry
@@ -228,7 +229,7 @@ class ConfigurationFront:
     async def _after_restart(self, text: str) -> list[str]:
         """Return the configuration keys that `text` changes and that take effect only after a restart of the daemon."""
         try:
-            parsed = await trio.to_thread.run_sync(self._parse, text, abandon_on_cancel=True, limiter=self._parsers)
+            parsed = await in_thread(self._parse, text, abandon_on_cancel=True, limiter=self._parsers)
         except (TotemdError, OSError):
             # Every node will report the error when it validates the text.
             return []
@@ -250,7 +251,7 @@ class ConfigurationFront:
         # Only `totemctl node remove` may drop a node from the nodelist. It adds an entry to the "removed" section,
         # which keeps the node out and must stay.
         # Parse in a thread, so that a slow text does not hold up the ring.
-        await trio.to_thread.run_sync(
+        await in_thread(
             _check, self._changes.current().text, text, remedy, abandon_on_cancel=True, limiter=self._parsers
         )
 

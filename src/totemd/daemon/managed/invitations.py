@@ -17,6 +17,7 @@ from totemd.config.addresses import needs_zone
 from totemd.daemon.managed.join_server import EnrolWitness, JoinServer, ProposeJoinChange
 from totemd.errors import MachineError, OperatorError
 from totemd.host.certificates import open_certificate
+from totemd.host.shortage.threads import in_thread
 from totemd.host.state import read_file, replace_file
 from totemd.managed.join.issued_tickets import ALL, TICKETS_FILE, IssuedTicket, Tickets, TooManyTickets
 from totemd.managed.join.joiner import SponsorAction
@@ -165,7 +166,7 @@ class Invitations:
         """Write this node's join tickets to disk. Raise MachineError on failure."""
         async with self._storing:
             data = self.tickets.to_bytes()
-            await trio.to_thread.run_sync(replace_file, self._state_dir / TICKETS_FILE, data)
+            await in_thread(replace_file, self._state_dir / TICKETS_FILE, data)
 
     async def run(self) -> None:
         """Listen for joining nodes whenever a join ticket issued by this node is valid, until cancelled."""
@@ -242,7 +243,7 @@ class Invitations:
     async def _certificate(self) -> tuple[ssl.SSLContext, bytes]:
         async with self._opening:
             if self._tls is None:
-                self._tls = await trio.to_thread.run_sync(open_certificate, self._state_dir)
+                self._tls = await in_thread(open_certificate, self._state_dir)
             return self._tls
 
     async def _listen(self) -> trio.SocketListener:

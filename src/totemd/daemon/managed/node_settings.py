@@ -20,6 +20,7 @@ from totemd.daemon.managed.proposals import Compose, Proposer
 from totemd.daemon.managed.provisional_files import delete_provisional, load_provisional
 from totemd.daemon.managed.replicas import KnownReplicas
 from totemd.errors import MachineError, OperatorError, ServiceError
+from totemd.host.shortage.threads import in_thread
 from totemd.ids import NodeId
 from totemd.ipc.native.ports import NodeChange
 from totemd.managed.change import ROLLBACK_AFTER_DEFAULT_S, Change
@@ -227,7 +228,7 @@ class NodeEditor:
         while self._entry(nodeid).quorum_votes != target:
             rights = self._check_vote_change(nodeid, target)
             # With thousands of votes, this takes too long for the token to wait.
-            votes = await trio.to_thread.run_sync(next_votes, rights, nodeid, target)
+            votes = await in_thread(next_votes, rights, nodeid, target)
             what = f"node {nodeid} ({self._name_of(nodeid)}) has quorum_votes {votes}"
             await self._commit(partial(compose, votes, rights), who, what)
 
@@ -277,7 +278,7 @@ class NodeEditor:
             changed = next_event()
             pending = []
             try:
-                pending = await trio.to_thread.run_sync(_prune, self._state_dir, self._changes.current().text)
+                pending = await in_thread(_prune, self._state_dir, self._changes.current().text)
                 if pending and trio.current_time() >= propose_at and not self._changes.obstacle():
                     await self._commit_addresses(pending)
             except (MachineError, OperatorError, ServiceError) as error:
@@ -293,9 +294,9 @@ class NodeEditor:
 
     async def _drop_provisional(self, nodeid: NodeId, link: int) -> None:
         """Discard a node address set only on this host (--without-quorum), and use the one in corosync.conf."""
-        for each in await trio.to_thread.run_sync(load_provisional, self._state_dir):
+        for each in await in_thread(load_provisional, self._state_dir):
             if (each.nodeid, each.link) == (nodeid, link):
-                await trio.to_thread.run_sync(delete_provisional, self._state_dir, each)
+                await in_thread(delete_provisional, self._state_dir, each)
                 await self._reload()
 
     async def _reload(self) -> None:

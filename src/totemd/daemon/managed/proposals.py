@@ -10,6 +10,7 @@ import trio
 
 from totemd.daemon.managed.slow_requests import CLIENT
 from totemd.errors import BadPacket, OperatorError
+from totemd.host.shortage.threads import in_thread
 from totemd.ids import NodeId
 from totemd.managed.boxes import seal_boxes
 from totemd.managed.change import ROLLBACK_AFTER_DEFAULT_S, Change, Kind, box_context, clipped
@@ -126,9 +127,7 @@ class Proposer:
         context = box_context(configuration.cluster_id, change)
         # Encrypt in a thread: half a millisecond per node is too long for the token to wait.
         try:
-            boxes = await trio.to_thread.run_sync(
-                seal_boxes, self._identity, recipients, keys.to_bytes(), context, os.urandom
-            )
+            boxes = await in_thread(seal_boxes, self._identity, recipients, keys.to_bytes(), context, os.urandom)
         except BadPacket as error:
             raise OperatorError(
                 f"cannot send a new key to a node whose public_key in the nodelist is invalid: {error}"

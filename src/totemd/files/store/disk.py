@@ -26,6 +26,7 @@ from totemd.files.store.journal import Batch, Journal
 from totemd.files.store.readiness import Readiness
 from totemd.files.store.reads.restart import CommitPointFile
 from totemd.files.store.unwritten import Unwritten
+from totemd.host.shortage.threads import in_thread
 from totemd.wire.epochs import epoch_of
 
 T = TypeVar("T")
@@ -302,7 +303,7 @@ class Disk:
         """
         async with self._database_lock:
             await self._checkpoint()
-            return await trio.to_thread.run_sync(question, self._database, *arguments)
+            return await in_thread(question, self._database, *arguments)
 
     async def run(
         self, readiness: Readiness, written: Callable[[Unwritten], None], log: Callable[[str, str], None]
@@ -400,7 +401,7 @@ class Disk:
             return
         self._add_overlay(journaled)
         try:
-            await trio.to_thread.run_sync(self._database.write, journaled, time.time_ns())
+            await in_thread(self._database.write, journaled, time.time_ns(), essential=True)
         except BaseException:
             journaled.follow(self._journaled)
             self._journaled = journaled

@@ -14,6 +14,8 @@ from zlib import crc32
 
 import trio
 
+from totemd.host.shortage.threads import in_thread
+
 SAVE_EVERY_S: Final = 2.0
 
 _MARK: Final = Struct(">16sQ")
@@ -66,6 +68,6 @@ class MarksFile:
             while True:
                 await trio.sleep(SAVE_EVERY_S)
                 if current() != self.saved:
-                    await trio.to_thread.run_sync(self.save, current())
+                    await in_thread(self.save, current())
         finally:
             self.save(current())

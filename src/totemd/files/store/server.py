@@ -30,6 +30,7 @@ from totemd.files.store.verification import Verification
 from totemd.files.store.watching import RecentEvents, follow_with_stamps
 from totemd.host.connection_holders import SPARE_CONNECTIONS, Holders
 from totemd.host.listener import Listener
+from totemd.host.shortage.threads import in_thread
 from totemd.host.web.settings import FEATURE as WEB_FEATURE
 from totemd.ipc.native.arguments import BadRequest, shown
 from totemd.ipc.native.frames import Frame, FrameBounds, FrameDecoder, encode_frame
@@ -143,7 +144,7 @@ class Server:
                 client, self._store.readiness, self._waits, None if is_privileged(uid) else self._read_lock
             )
             # Name lookups may go over the network, so they run in a thread.
-            caller = await trio.to_thread.run_sync(caller_with, uid, gid, abandon_on_cancel=True)
+            caller = await in_thread(caller_with, uid, gid, abandon_on_cancel=True)
             if await connection.handshake(self._welcome(caller, session)):
                 self._holders.greeted(pid, uid, connection.client)
                 limiter: AbstractAsyncContextManager[object] = nullcontext() if caller.is_root else self._changes

@@ -6,8 +6,6 @@ API tokens can neither read that key nor change the settings of remote access or
 from datetime import UTC, datetime
 from typing import Final
 
-import trio
-
 from totemd.config.uidgid import WEB_USER
 from totemd.files.core.entry import split
 from totemd.files.core.errors import FileError
@@ -16,6 +14,7 @@ from totemd.files.core.steps import CheckVersion, Remove, Step
 from totemd.files.core.tree import Tree
 from totemd.files.store.requests import Answer, Handler, Request
 from totemd.firewall.shared import ROOT as FIREWALL
+from totemd.host.shortage.threads import in_thread
 from totemd.host.web.settings import HOSTS_MAX, KEY, ROOT, as_host
 from totemd.ipc.native.arguments import BYTES, Argument, Arguments, Kind
 
@@ -42,7 +41,7 @@ class WebRequests(Handler):
         if entry is None:
             raise FileError("not_found", f"{KEY} is missing: run totemctl web enable")
         # Loading the library would stall the other clients.
-        return {"certificate": await trio.to_thread.run_sync(_issue, entry.data, given["key"], given["hosts"])}
+        return {"certificate": await in_thread(_issue, entry.data, given["key"], given["hosts"])}
 
 
 def _issue(key_file: bytes, public_key: bytes, hosts: list[str]) -> bytes:

@@ -13,6 +13,7 @@ from totemd.ha.runner import cgroups
 from totemd.ha.runner.systemd import Systemd
 from totemd.ha.runner.units import Unit
 from totemd.host.processes import cgroup_processes
+from totemd.host.shortage.threads import in_thread
 
 SCRIPT_BYTES_MAX: Final = 65536
 READ_TIMEOUT_S: Final = 1.0
@@ -55,7 +56,7 @@ async def examine(units: Iterable[Unit]) -> None:
         for unit in new:
             unit.handover = predict(unit, unit.commands)
         with trio.move_on_after(READ_TIMEOUT_S):
-            causes = await trio.to_thread.run_sync(
+            causes = await in_thread(
                 lambda: [predict(unit, _lines(unit)) for unit in new], limiter=_READERS, abandon_on_cancel=True
             )
             for unit, cause in zip(new, causes, strict=True):
@@ -102,7 +103,7 @@ async def observe(systemd: Systemd, unit: Unit, known: Collection[int] = ()) -> 
         return {}
     with suppress(OSError):
         known = [*known, await systemd.get(unit.name, "Service", "MainPID")]
-    return await trio.to_thread.run_sync(_find, unit.name, known, limiter=_ONE_THREAD, abandon_on_cancel=True)
+    return await in_thread(_find, unit.name, known, limiter=_ONE_THREAD, abandon_on_cancel=True)
 
 
 def _find(name: str, known: Collection[int]) -> dict[int, int]:

@@ -18,6 +18,7 @@ from totemd.ha.runner.latent.audit import audit
 from totemd.ha.runner.scope import Request, Role, Scope, resolve
 from totemd.ha.runner.systemd import Systemd
 from totemd.ha.runner.units import Unit, is_manageable, template_of
+from totemd.host.shortage.threads import in_thread
 
 AUDIT_S: Final = 5.0
 """How often to look for unit files that have changed without a `systemctl daemon-reload`, and to run `audit`."""
@@ -157,7 +158,7 @@ class Inventory:
         """Map each Alias= to its unit. systemd knows these names only while the unit is enabled."""
         if self._aliases is None:
             self._directories = await self.systemd.get("", "Manager", "UnitPath")
-            self._aliases = await trio.to_thread.run_sync(_read_aliases, self._directories)
+            self._aliases = await in_thread(_read_aliases, self._directories)
         return self._aliases
 
     # Events
@@ -191,13 +192,13 @@ class Inventory:
     async def _audit_units(self) -> None:
         while True:
             await trio.sleep(AUDIT_S)
-            found = await trio.to_thread.run_sync(audit, self._scopes, abandon_on_cancel=True)
+            found = await in_thread(audit, self._scopes, abandon_on_cancel=True)
             for name in found.keys() & self._subscribers.keys():
                 self._subscribers[name].audited(found[name])
 
     async def _compare_files(self) -> None:
         before = self._stamps
-        now = await trio.to_thread.run_sync(_modification_times, before)
+        now = await in_thread(_modification_times, before)
         if before is self._stamps and now != before:
             self._stamps, self._may_reload = now, True
             self._forget_all()
@@ -206,7 +207,7 @@ class Inventory:
 
     async def _installed(self) -> dict[str, str]:
         if self._guards is None:
-            self._guards = await trio.to_thread.run_sync(host_files.read_guards)
+            self._guards = await in_thread(host_files.read_guards)
         return self._guards
 
     async def _guarded(self) -> dict[str, set[str]]:
@@ -276,14 +277,14 @@ class Inventory:
         for unit, (name, text) in wanted.items():
             if installed.get(unit) != text:
                 try:
-                    await trio.to_thread.run_sync(_install, unit, text)
+                    await in_thread(_install, unit, text)
                     changed.append(unit)
                 except OSError as error:
                     scopes[name].problems.append(f"cannot install the systemd drop-in of {unit}: {error}")
         for unit in installed.keys() - wanted.keys():
             if host_files.guarded_service(installed[unit]) not in kept:
                 try:
-                    await trio.to_thread.run_sync(host_files.remove_guard, unit)
+                    await in_thread(host_files.remove_guard, unit)
                     changed.append(unit)
                     self._must_reload = True
                 except OSError as error:
@@ -300,7 +301,7 @@ class Inventory:
         paths = {*files, *map(os.path.dirname, files), *self._directories}
         paths = {path for path in paths if not path.startswith(("/run/systemd/transient", "/run/systemd/generator"))}
         if paths != self._stamps.keys():
-            now = await trio.to_thread.run_sync(_modification_times, paths)
+            now = await in_thread(_modification_times, paths)
             self._stamps = {path: self._stamps.get(path, stamp) for path, stamp in now.items()}
 
 

@@ -40,6 +40,7 @@ from totemd.ha.runner.workload import Facilities, SystemdWorkload
 from totemd.ha.trust import root_only
 from totemd.host.clock import clock, sleep_s
 from totemd.host.service_manager import notify_service_manager, one_line
+from totemd.host.shortage.threads import in_thread
 from totemd.record import replace
 
 HOST_ID: Final = Path("/var/lib/totemd-services/host-id")
@@ -246,7 +247,7 @@ class RunnerProcess:
             began, workloads = clock(), dict(self._workloads)
             subjects = {name: self._subject(name) for name in self._runner.services}
             try:
-                results = await trio.to_thread.run_sync(survey.examine, subjects, abandon_on_cancel=True)
+                results = await in_thread(survey.examine, subjects, abandon_on_cancel=True)
             except OSError as error:
                 self._log_rate_limited(f"cannot examine the services' ports and routes: {error}")
                 continue

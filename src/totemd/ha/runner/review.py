@@ -14,6 +14,7 @@ from totemd.ha.runner.guests.review import faults
 from totemd.ha.runner.inventory import Inventory
 from totemd.ha.runner.scope import Scope
 from totemd.ha.runner.units import Unit
+from totemd.host.shortage.threads import in_thread
 
 TRIAL_S: Final = 5.0
 """The longest timeout of a followed check during an inquiry."""
@@ -73,7 +74,7 @@ async def assess(inventory: Inventory, name: str, definition: Definition) -> Ass
     is_hollow = not (workers or any(unit.has_stop_command for unit in members))
     unsafe = (ESCAPES, "unmanaged-mount", *(("unmanaged-service", "unmanaged-target") if is_hollow else ()))
     wrappers = [unit.name for unit in members if unit.kind == "service"]
-    guests = await trio.to_thread.run_sync(lambda: [text for _, text in faults(scope.members)], abandon_on_cancel=True)
+    guests = await in_thread(lambda: [text for _, text in faults(scope.members)], abandon_on_cancel=True)
     return Assessment(
         problem=next(iter((*scope.problems, *guests)), ""),
         objections=(*scope.conflicts, *objections),

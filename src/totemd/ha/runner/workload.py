@@ -26,6 +26,7 @@ from totemd.ha.runner.unit_group import KILL_WAIT_S, RECHECK_S, UnitGroup
 from totemd.ha.runner.watchdog import Watchdog
 from totemd.host.clock import clock
 from totemd.host.processes import process_name
+from totemd.host.shortage.threads import in_thread
 from totemd.ids import NodeId
 from totemd.record import record, replace
 
@@ -301,7 +302,7 @@ class SystemdWorkload:
 
     async def _name_mount_users(self) -> str:
         for path in self._recorded.mounted():
-            if pids := await trio.to_thread.run_sync(mounts.users, path, abandon_on_cancel=True):
+            if pids := await in_thread(mounts.users, path, abandon_on_cancel=True):
                 return f"; {path} is used by " + ", ".join(f"{process_name(pid)} (pid {pid})" for pid in pids[:3])
         return ""
 

@@ -13,10 +13,9 @@ from struct import Struct
 from typing import Final
 from zlib import crc32
 
-import trio
-
 from totemd.files.core.entry import Entry, entry_from
 from totemd.files.core.reads.committed import Overlay
+from totemd.host.shortage.threads import in_thread
 
 # An entry that did not exist has only its ident.
 _TABLES: Final = (
@@ -108,7 +107,7 @@ class CommitPointFile:
         if self._synced != self.version and self._file >= 0:
             self._synced = self.version
             with suppress(OSError):
-                await trio.to_thread.run_sync(os.fdatasync, self._file, abandon_on_cancel=True)
+                await in_thread(os.fdatasync, self._file, abandon_on_cancel=True)
 
     def close(self) -> None:
         """Sync and close the file."""

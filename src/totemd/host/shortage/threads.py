@@ -1,0 +1,143 @@
+"""Runs blocking work in threads that were started in advance.
+
+trio's own threads exit when they are idle, and a host that is out of tasks does not give them back.
+"""
+
+import mmap
+import os
+import threading
+from collections.abc import Callable
+from contextlib import suppress
+from queue import Empty, SimpleQueue
+from typing import Final, TypeAlias, TypeVar, TypeVarTuple
+
+import trio
+
+from totemd.host.shortage.failures import RETRY_S, SHORTAGES
+
+RESERVED: Final = 3
+"""The number of idle threads that never exit."""
+
+IDLE_S: Final = 10.0
+"""How long any further thread waits for work."""
+
+_START_BYTES: Final = 12 << 20
+"""More than a new thread needs, with the usual stack of 8 MiB."""
+
+T = TypeVar("T")
+Arguments = TypeVarTuple("Arguments")
+_Inbox: TypeAlias = SimpleQueue[tuple[Callable[[], None], Callable[[], None]]]
+"""A thread's next job, and the function that announces its end."""
+
+
+def start_thread(target: Callable[[], object], name: str) -> bool:
+    """Start a daemon thread. If a shortage prevents that, report it and return False."""
+    try:
+        # `Thread.start` never returns if the new thread gets a stack, but no memory for its first frame.
+        mmap.mmap(-1, _START_BYTES, mmap.MAP_PRIVATE).close()
+        threading.Thread(target=target, name=name, daemon=True).start()
+    except Exception as error:
+        if not SHORTAGES.explain(error):
+            raise
+        return False
+    return True
+
+
+class _Pool:
+    def __init__(self) -> None:
+        self._reset()
+        os.register_at_fork(after_in_child=self._reset)
+
+    def _reset(self) -> None:
+        self._lock = threading.RLock()
+        self._idle: list[_Inbox] = []
+
+    def fill(self, count: int) -> None:
+        with self._lock:
+            while len(self._idle) < count and self._add():
+                pass
+
+    def take(self, *, essential: bool) -> _Inbox | None:
+        with self._lock:
+            left = 0 if essential else 1
+            self.fill(left + 1)
+            return self._idle.pop() if len(self._idle) > left else None
+
+    def _add(self) -> bool:
+        inbox: _Inbox = SimpleQueue()
+        if started := start_thread(lambda: self._work(inbox), "worker"):
+            self._idle.append(inbox)
+        return started
+
+    def _work(self, inbox: _Inbox) -> None:
+        timeout_s = None
+        while True:
+            try:
+                job, announce = inbox.get(timeout=timeout_s)
+            except Empty:
+                with self._lock:
+                    if len(self._idle) > RESERVED and inbox in self._idle:
+                        self._idle.remove(inbox)
+                        return
+                timeout_s = None
+                continue
+            job()
+            with self._lock:
+                self._idle.append(inbox)
+                timeout_s = IDLE_S if len(self._idle) > RESERVED else None
+            announce()
+            del job, announce
+
+
+_POOL: Final = _Pool()
+
+
+def reserve_threads() -> None:
+    """Start the threads that `in_thread` will use during a shortage."""
+    _POOL.fill(RESERVED)
+
+
+async def in_thread(
+    function: Callable[[*Arguments], T],
+    *arguments: *Arguments,
+    abandon_on_cancel: bool = False,
+    limiter: trio.CapacityLimiter | None = None,
+    essential: bool = False,
+) -> T:
+    """Like `trio.to_thread.run_sync`, but wait if no thread is to be had. The function runs at most once.
+
+    Only `essential` work gets the last idle thread, so that other work cannot block it by hanging.
+    """
+    slots = limiter or trio.to_thread.current_default_thread_limiter()
+    token, done = trio.lowlevel.current_trio_token(), trio.Event()
+    results: list[T] = []
+    errors: list[BaseException] = []
+
+    def job() -> None:
+        try:
+            results.append(function(*arguments))
+        except BaseException as error:
+            errors.append(error)
+
+    def finish() -> None:
+        if not essential:
+            slots.release_on_behalf_of(done)
+        done.set()
+
+    def announce() -> None:
+        with suppress(trio.RunFinishedError):
+            token.run_sync_soon(finish)
+
+    await (trio.lowlevel.checkpoint() if essential else slots.acquire_on_behalf_of(done))
+    try:
+        while (inbox := _POOL.take(essential=essential)) is None:
+            await trio.sleep(RETRY_S)
+    except BaseException:
+        finish()
+        raise
+    inbox.put((job, announce))
+    with trio.CancelScope(shield=not abandon_on_cancel):
+        await done.wait()
+    if errors:
+        raise errors.pop()
+    return results.pop()
