@@ -163,6 +163,7 @@ MOVED_MODULES = {
     "files.steps": "files.core.steps",
     "files.store.lock_requests": "files.store.locks.requests",
     "files.store.presence": "files.store.locks.presence",
+    "files.store.service_guard": "ha.file_guard",
     "files.tree": "files.core.tree",
     "filestore.arguments": "files.store.arguments",
     "filestore.callers": "files.store.callers",
@@ -944,6 +945,8 @@ MOVED_NAMES = {
     "files.core.round": {"_retired": "LOST_EPOCHS"},
     "files.core.state": {"_retired": "EPOCH_BITS EPOCH_MAX first_version"},
     "files.mount.files": {"files.mount.snapshots": "HELD_BYTES_MAX"},
+    "files.store.web_access": {"files.store.admission": "check_token_step"},
+    "ha.file_guard": {"files.store.admission": "RUNNER_CLIENTS"},
     "files.store.interface": {
         "files.store.history_requests": "OLD_MAX OLD_PATHS",
         "files.store.locks.requests": "GIVE_UP_AGAIN_S USER_LOCKS_MAX",

@@ -5,13 +5,14 @@ import threading
 from contextlib import ExitStack
 
 import trio
-
-# A released version runs this module too, so it uses the import paths that both versions have.
 from totemd.filestore.disk import Disk
 from totemd.filestore.server import SOCKET_NAME, Server
 from totemd.filestore.store import FileStore
 
 from fake_daemon import NODES, STATUS, FakeDaemon
+
+# A released version runs this module too, so it uses the import paths that both versions have.
+from totemd.cli.files.store_hooks import HOOKS
 
 RING = {"rep": 1, "seq": 9, "id": "1.9"}
 
@@ -94,7 +95,7 @@ class LonelyFiles:
         self._token = trio.lowlevel.current_trio_token()
         disk = Disk(self.directory / "state" / "files.sqlite", os.urandom(16))
         self.store = FileStore(disk, str(self.daemon.path), lambda *words: self.said.append(words), founds=True)
-        server = Server(self.store, self.socket.parent, "1")
+        server = Server(self.store, self.socket.parent, "1", HOOKS)
         async with trio.open_nursery() as nursery:
             self._scope = nursery.cancel_scope
             nursery.start_soon(self.store.run)

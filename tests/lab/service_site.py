@@ -15,6 +15,7 @@ from anyio.from_thread import start_blocking_portal
 
 from totemd.cli import ctl
 from totemd.client._contending import Follower, poll_lease
+from totemd.files.reserved import RUNNER_ROLE
 from totemd.ha.core.model import ROOT, RUNNER_LEVEL, RUNNERS, Assessment, Caveat, Exposure, LogAnswer, ManagedUnit
 from totemd.ha.core.ownership import Contender
 from totemd.ha.core.ports import Condition
@@ -114,7 +115,7 @@ class FakeHost:
                 snapshot.reports[me.nodeid] = replace(report, level=RUNNER_LEVEL)
             runner.observe(snapshot, *times)
 
-        self.files = Follower(self.store.socket, ROOT, observe, trusted=root_only)
+        self.files = Follower(self.store.socket, ROOT, observe, trusted=root_only, role=RUNNER_ROLE)
         self.inquiries = Inquiries(self.store.socket, me.nodeid, self._assess, self._log, lambda: None, lambda _: None)
         poll = partial(poll_lease, signals=runner.signals)
         async with anyio.create_task_group() as tasks:

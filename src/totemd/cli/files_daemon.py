@@ -177,6 +177,7 @@ def main() -> int:
 def _serve(arguments: argparse.Namespace) -> int:
     import trio
 
+    from totemd.cli.files.store_hooks import HOOKS
     from totemd.daemon.clock import Clock
     from totemd.files.store.disk import REPLACED_BYTES, Disk
     from totemd.files.store.server import Server
@@ -204,7 +205,7 @@ def _serve(arguments: argparse.Namespace) -> int:
     clear_start_error(arguments.run_dir)
     disk.preallocate_journal()
     store = FileStore(disk, arguments.socket, _log, founds=arguments.init)
-    server = Server(store, arguments.run_dir, __version__)
+    server = Server(store, arguments.run_dir, __version__, HOOKS)
     store.commit_followers.append(ServicesFlag(store.view, arguments.run_dir).update)
     store.commit_followers.append(ChangeFlag(store.view, arguments.run_dir).update)
     view = store.view

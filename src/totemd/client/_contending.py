@@ -128,6 +128,7 @@ class Follower:
         failed: Failed = lambda error: None,
         trusted: Callable[[Sequence[FileEntry]], Sequence[FileEntry]] = lambda entries: entries,
         name: str = "contender",
+        role: str = "",
     ) -> None:
         """Prepare to watch the shared files at or below `path`, and to reread them whenever they may have changed.
 
@@ -138,9 +139,10 @@ class Follower:
 
         `trusted(entries)` filters the directory listing. Files that the filter omits are reported with empty content.
 
-        `name` identifies the client. With the default, the store takes root for a runner, which may write live state.
+        `name` and `role` go into the hello. Stores up to 0.3.0 know a runner only by the default name.
         """
         self._name = name
+        self._role = role
         # Only a writable replica is read, since any other may be outdated.
         self._socket = address(socket, TOTEMD_FILES)
         self._path = path
@@ -158,7 +160,8 @@ class Follower:
         async with anyio.create_task_group() as self._tasks:
             while True:
                 try:
-                    async with connected(AsyncFiles(self._socket, self._name, reconnect=False)) as self._store:
+                    client = AsyncFiles(self._socket, self._name, reconnect=False, role=self._role)
+                    async with connected(client) as self._store:
                         await self._follow(self._store)
                 except TotemdClientError as error:
                     self._failed(error)

@@ -46,10 +46,10 @@ def files_at(path: str | os.PathLike[str] | None, name: str, timeout_s: float = 
     return Files(connector(path, name, timeout_s), timeout_s)
 
 
-def connector(path: str | os.PathLike[str] | None, name: str, timeout_s: float = ANSWER_S) -> Open:
+def connector(path: str | os.PathLike[str] | None, name: str, timeout_s: float = ANSWER_S, role: str = "") -> Open:
     """Return a function that opens a connection to totemd-files."""
-    where = address(path, TOTEMD_FILES)
-    return lambda within_s=timeout_s: BlockingConnection.connected(where, ClientProtocol(name, TOTEMD_FILES), within_s)
+    where, end = address(path, TOTEMD_FILES), replace(TOTEMD_FILES, role=role)
+    return lambda within_s=timeout_s: BlockingConnection.connected(where, ClientProtocol(name, end), within_s)
 
 
 class Files(Closing):

@@ -53,6 +53,8 @@ class ServerInfo:
     """The event decoder, called with an event's name and data. It returns None for an unknown name."""
     buffer_bytes: int = 0
     """The socket's send buffer size; 0 keeps the system default."""
+    role: str = ""
+    """The role that the client declares to this server."""
 
 
 TOTEMD: Final = ServerInfo(
@@ -149,7 +151,8 @@ class ClientProtocol:
 
     def hello(self) -> bytes:
         """Return the encoded handshake message that a client sends first, with its protocol version and name."""
-        return encode_frame({"hello": {"protocol": PROTOCOL_VERSION, "client": self._name}})
+        role = {"role": self.end.role} if self.end.role else {}
+        return encode_frame({"hello": {"protocol": PROTOCOL_VERSION, "client": self._name, **role}})
 
     def request(self, request: Request[Any]) -> tuple[int, bytes]:
         """Assign an id to a request and encode it; return (id, bytes). Raise Refused (too_big) if the request is too

@@ -3,10 +3,11 @@
 from pathlib import Path
 from typing import Final
 
+from totemd.files import reserved
 from totemd.files.core.reads.committed import CommittedView
 from totemd.files.core.state import State
 
-ROOT: Final = "/totemd-firewall"
+ROOT: Final = reserved.FIREWALL
 RULESET: Final = f"{ROOT}/ruleset.nft"
 ENABLED: Final = f"{ROOT}/enabled"
 REPORTS: Final = f"{ROOT}/nodes"

@@ -7,11 +7,13 @@ from math import inf
 from threading import Lock
 from typing import Final, TypeVar
 
-from totemd.client import Files, files, open_files
+from totemd.client import Files, files
+from totemd.client._files import connector
 from totemd.client.errors import CannotConnect, Refused, TotemdClientError
 from totemd.client.requests import Request
 from totemd.files.core.errors import ERRNOS
 from totemd.files.core.reads.waiting import PLAIN_WAIT_S
+from totemd.files.reserved import MOUNT_ROLE
 
 T = TypeVar("T")
 
@@ -176,7 +178,8 @@ class StoreCalls:
         try:
             store = self._idle.pop()
         except IndexError:
-            store = open_files(self.socket, name="mount", timeout_s=READ_S)
+            store = Files(connector(self.socket, "mount", READ_S, MOUNT_ROLE), READ_S)
+            store.open()
         try:
             if store.has_ended():
                 raise CannotConnect(self.socket, "totemd-files has exited")

@@ -22,7 +22,9 @@ from totemd.files.core.round import REASONS
 from totemd.files.core.state import OUTCOMES_MAX, Outcome
 from totemd.files.core.steps import MakeDirectory, Put, SetRights, Step
 from totemd.files.core.survey import ERROR_CHARS_MAX, MOUNT_PATH_MAX, MOUNT_STATES, Mount
+from totemd.files.reserved import MOUNT_ROLE, RUNNER_ROLE
 from totemd.files.store import verification
+from totemd.files.store.admission import Hooks, check_token_step
 from totemd.files.store.arguments import (
     CALLER,
     NUMBER,
@@ -41,10 +43,9 @@ from totemd.files.store.reads.requests import READ_REQUESTS, ReadRequests, subtr
 from totemd.files.store.reads.requests import entry_map as entry_map
 from totemd.files.store.receipts import LostWrite, Receipts, lost_write
 from totemd.files.store.requests import PART_BYTES, Answer, Later, Request, optional
-from totemd.files.store.service_guard import RUNNER_CLIENTS, guarded
 from totemd.files.store.store import FileStore
 from totemd.files.store.watching import RecentEvents, Watcher, event_map
-from totemd.files.store.web_access import WEB_CERTIFICATE, WebRequests, check_token_step
+from totemd.files.store.web_access import WEB_CERTIFICATE, WebRequests
 from totemd.ipc.native.arguments import (
     BOOLEAN,
     BYTES,
@@ -92,17 +93,19 @@ class Interface(LockRequests, HistoryRequests, ReadRequests, WebRequests):
         share: AbstractAsyncContextManager[object],
         waits: LockWaits,
         receipts: Receipts,
-        client: str,
+        hooks: Hooks,
+        role: str,
     ) -> None:
         """Set up the request handler for one client connection.
 
         - `session` is the connection's number, unique on this node.
         - `later` is a function that starts a background task. The task may outlive the connection.
         - `share` is a semaphore that limits how many writes are in flight.
-        - `client` is the name in the client's hello.
+        - `role` is the one in the client's hello.
         """
         super().__init__(store, caller, session, later, share, waits)
-        self._client = client
+        self._hooks = hooks
+        self._role = role
         self._receipts = receipts
         self._outbox = outbox
         self._recent = recent
@@ -318,8 +321,8 @@ class Interface(LockRequests, HistoryRequests, ReadRequests, WebRequests):
                 check_token_step(self._store.state.tree, step)
             if isinstance(step, Put) and step.lock and not self._may_use(step.lock):
                 raise FileError("access", f"{caller.user} may bind files only to locks that begin with {caller.user}/")
-        if self._token is not None or not (caller.is_root and self._client in RUNNER_CLIENTS):
-            steps = guarded(self._store.state, steps, is_token=self._token is not None)
+        if self._token is not None or not (caller.is_root and self._role == RUNNER_ROLE):
+            steps = self._hooks.admit(self._store.state, steps, is_token=self._token is not None)
         if self._store.replica is not None and not self._store.replica.behind:
             # Check locally first, so that a caller without permission cannot put load on the other replicas.
             try:
@@ -333,7 +336,7 @@ class Interface(LockRequests, HistoryRequests, ReadRequests, WebRequests):
         who = caller.user
         if self._token is not None:
             who = f"token {self._token.name}"
-        elif self._client == "mount" and caller is self._caller:
+        elif self._role == MOUNT_ROLE and caller is self._caller:
             # The mount checks permissions itself when it saves a file, which several users may have written.
             who = "the mount"
         nodeid = self._store.nodeid

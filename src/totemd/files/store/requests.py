@@ -14,12 +14,12 @@ from totemd.files.core.reads.committed import Scope
 from totemd.files.core.rights import Caller, targets_of
 from totemd.files.core.state import Outcome
 from totemd.files.core.steps import CheckLock, CheckVersion, Put, Remove, Rename, SetRights
+from totemd.files.reserved import SECRET_LABEL
+from totemd.files.store.admission import Hooks
 from totemd.files.store.arguments import (
     TEXT,
 )
-from totemd.files.store.service_guard import split_service_operation
 from totemd.files.store.store import FileStore
-from totemd.host.web.settings import KEY_MARK
 from totemd.ipc.native.arguments import Argument, Arguments
 from totemd.record import record
 from totemd.services.history.event import EventKind
@@ -65,7 +65,7 @@ NOTE_MAX: Final = 500
 _VERBS: Final = {Put: "write", Remove: "delete", Rename: "rename", SetRights: "set the metadata of"}
 
 
-def _describe(operation: Operation) -> str:
+def _describe(operation: Operation, hooks: Hooks) -> str:
     """Describe a file or lock operation in one line, for the audit record in the cluster's event history.
 
     Return "" for operations that are not recorded, such as lock renewals and empty transactions.
@@ -74,7 +74,7 @@ def _describe(operation: Operation) -> str:
         return f"{'request' if isinstance(operation, Acquire) else 'release'} lock {operation.name}"
     steps = operation.steps if isinstance(operation, Change) else ()
     steps = tuple(step for step in steps if not isinstance(step, CheckVersion | CheckLock))
-    subjects, steps = split_service_operation(steps)
+    subjects, steps = hooks.summarize(steps)
     texts = (f"{_VERBS.get(type(step), 'create')} {' to '.join(map(_public_path, targets_of(step)))}" for step in steps)
     return ", ".join([*(f"an operation on {subject}" for subject in subjects), *texts])
 
@@ -88,6 +88,8 @@ def _public_path(target: str | int) -> str:
 
 class Handler:
     """Base class for the request handlers of totemd-files. An instance serves one client connection."""
+
+    _hooks: Hooks
 
     def __init__(
         self, store: FileStore, caller: Caller, session: int, spawn: Later, limiter: AbstractAsyncContextManager[object]
@@ -105,8 +107,8 @@ class Handler:
         return self._caller.is_root or self._token is not None or name.startswith(f"{self._caller.user}/")
 
     def _is_withheld(self, data: bytes | None) -> bool:
-        """Return whether `data` is the key of the web UI's authority, and the client has an API token."""
-        return self._token is not None and data is not None and data.startswith(KEY_MARK)
+        """Return whether `data` is labelled as secret, and the client has an API token."""
+        return self._token is not None and data is not None and data.startswith(SECRET_LABEL)
 
     def _check_content(self, data: bytes) -> None:
         """Raise FileError if `data` is withheld from the client."""
@@ -128,7 +130,7 @@ class Handler:
         """
         async with limiter or self._limiter:
             self._check_quota(operation)
-            if self._token is None or not (what := _describe(operation)):
+            if self._token is None or not (what := _describe(operation, self._hooks)):
                 return await self._store.do(operation, timeout_s, numbered)
             # A change can be committed even though the request times out or the client disconnects.
             verb = "may have committed"

@@ -17,6 +17,8 @@ from totemd.errors import BadFrame
 from totemd.files.core.errors import FileError, OutcomeUnknown
 from totemd.files.core.operations import STEPS_MAX
 from totemd.files.core.rights import Caller
+from totemd.files.reserved import WEB_FEATURE
+from totemd.files.store.admission import Hooks, role_in
 from totemd.files.store.callers import caller_with, is_privileged, peer_credentials, peer_pid
 from totemd.files.store.interface import CHANGE, READ_FEATURES, Interface, find_request
 from totemd.files.store.locks.requests import ACQUIRE, LOCK_FEATURES, LOCK_REQUESTS
@@ -31,7 +33,6 @@ from totemd.files.store.watching import RecentEvents, follow_with_stamps
 from totemd.host.connection_holders import SPARE_CONNECTIONS, Holders
 from totemd.host.listener import Listener
 from totemd.host.shortage.threads import in_thread
-from totemd.host.web.settings import FEATURE as WEB_FEATURE
 from totemd.ipc.native.arguments import BadRequest, shown
 from totemd.ipc.native.frames import Frame, FrameBounds, FrameDecoder, encode_frame
 from totemd.limits import FILES_BUFFER_BYTES
@@ -89,11 +90,12 @@ Job = Callable[[], Awaitable[None]]
 class Server:
     """The Unix socket server of totemd-files, which accepts local clients and answers their requests."""
 
-    def __init__(self, store: FileStore, directory: Path, version: str) -> None:
+    def __init__(self, store: FileStore, directory: Path, version: str, hooks: Hooks) -> None:
         """Bind the socket. Raise MachineError if it is already in use."""
         self._store = store
         self._listener = Listener(directory / SOCKET_NAME)
         self._version = version
+        self._hooks = hooks
         self._incarnation = os.urandom(8).hex()
         self._recent = RecentEvents(store)
         follow_with_stamps(store, directory)
@@ -158,7 +160,8 @@ class Server:
                     limiter,
                     self._waits,
                     self._receipts,
-                    connection.client,
+                    self._hooks,
+                    connection.role,
                 )
                 await self._serve_requests(connection, interface, caller)
         except OSError:
@@ -239,6 +242,7 @@ class _Connection:
         self.outbox = Outbox()
         self.client = ""
         """The name in the client's hello."""
+        self.role = ""
         self._socket = client
         self._readiness = readiness
         self._waits = waits
@@ -295,7 +299,7 @@ class _Connection:
             while (frame := await self._receive()) is not None:
                 hello = frame.get("hello")
                 if isinstance(hello, dict) and hello.get("protocol") == PROTOCOL:
-                    self.client = str(hello.get("client"))
+                    self.client, self.role = str(hello.get("client")), role_in(hello)
                     await self.send_frame(welcome)
                     return True
                 refusal = {

@@ -25,6 +25,7 @@ from ipaddress import ip_address, ip_interface
 from typing import Final
 from urllib.parse import urlsplit
 
+from totemd.files import reserved
 from totemd.ha.core import RUNNERS as RUNNERS
 from totemd.ha.core.documents import InvalidDocument
 from totemd.ha.core.ownership import Terms
@@ -32,10 +33,10 @@ from totemd.ids import NodeId
 from totemd.limits import SERVICE_ACKNOWLEDGED_MAX, SERVICE_COMMAND_MAX, SERVICE_PARTS_MAX, SERVICES_MAX
 from totemd.record import record
 
-ROOT: Final = "/totemd-services"
+ROOT: Final = reserved.SERVICES
 DEFINITIONS: Final = f"{ROOT}/definitions"
-OWNERS: Final = f"{ROOT}/owners"
-NODES: Final = f"{ROOT}/nodes"
+OWNERS: Final = reserved.OWNERS
+NODES: Final = reserved.NODES
 POLICY: Final = f"{ROOT}/policy"
 # Below NODES, which release 0.2.0 does not restore either.
 LOGS: Final = f"{NODES}/logs"
@@ -43,7 +44,7 @@ LOGS: Final = f"{NODES}/logs"
 INQUIRIES: Final = "/totemd-inquiries"
 QUESTION: Final = "question"
 LOG_QUESTION: Final = "log-question"
-GUESTS: Final = "/guests"
+GUESTS: Final = reserved.GUESTS
 """The definitions of containers and virtual machines."""
 
 RUNNER_LEVEL: Final = 1

@@ -14,6 +14,7 @@ from totemd.client._files_async import AsyncFiles
 from totemd.client.errors import Refused, TotemdClientError
 from totemd.client.files import TOTEMD_FILES
 from totemd.client.protocol import socket_path
+from totemd.files.reserved import RUNNER_ROLE
 from totemd.ha.core.documents import InvalidDocument, decode, encode
 from totemd.ha.core.model import (
     DEFINITIONS,
@@ -81,7 +82,7 @@ class Inquiries:
         while True:
             with self._reporting():
                 async with (
-                    connected(AsyncFiles(self._socket, "inquiries", reconnect=False)) as store,
+                    connected(AsyncFiles(self._socket, "inquiries", reconnect=False, role=RUNNER_ROLE)) as store,
                     store.watch(INQUIRIES) as changes,
                     anyio.create_task_group() as tasks,
                 ):

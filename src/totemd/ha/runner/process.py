@@ -19,6 +19,7 @@ from totemd.client._contending import Follower, poll_lease
 from totemd.client.errors import TotemdClientError
 from totemd.client.files import DEFAULT_SOCKET
 from totemd.errors import printable
+from totemd.files.reserved import RUNNER_ROLE
 from totemd.ha import host_files
 from totemd.ha.core.model import DEFINITIONS, ROOT, RUNNERS, Assessment, Definition, LogAnswer, LogInquiry
 from totemd.ha.core.ownership import Contender, Done, LeaseState
@@ -137,7 +138,7 @@ class RunnerProcess:
             self._workload_changed,
             self._inquiries.publish_log,
         )
-        self._files = Follower(DEFAULT_SOCKET, ROOT, self._observe, self._log_rate_limited, root_only)
+        self._files = Follower(DEFAULT_SOCKET, ROOT, self._observe, self._log_rate_limited, root_only, role=RUNNER_ROLE)
         self._workloads: dict[str, SystemdWorkload] = {}
         self._snapshot: Snapshot | None = None
         self._members: tuple[int, ...] = ()

@@ -8,22 +8,21 @@ from collections.abc import Iterable
 from ipaddress import ip_address, ip_network
 from typing import Final
 
+from totemd.files import reserved
 from totemd.ha.core.documents import InvalidDocument
 from totemd.record import record
 
-ROOT: Final = "/totemd-web"
+ROOT: Final = reserved.WEB
 SETTINGS: Final = f"{ROOT}/settings"
 """Exists while remote access is enabled."""
 AUTHORITY: Final = f"{ROOT}/authority.crt"
 SESSIONS: Final = f"{ROOT}/sessions"
-KEY: Final = "/private/totemd-web-authority.pem"
+KEY: Final = reserved.WEB_KEY
 """The authority's key, and the first certificate that was made for it."""
 
-KEY_MARK: Final = b"# The web authority of a totemd cluster. Not for API tokens.\n"
-"""The first line of KEY. The store recognizes the key by it, also in renamed files, copies and older versions."""
-
-FEATURE: Final = "web_certificates"
-"""The store's feature of signing certificates and guarding the key."""
+KEY_MARK: Final = reserved.SECRET_LABEL
+"""The first line of KEY."""
+FEATURE: Final = reserved.WEB_FEATURE
 
 FLAG: Final = "web-enabled"
 """The file in the store's runtime directory that makes systemd start the web service."""

@@ -10,10 +10,10 @@ from totemd.files.core.errors import FileError
 from totemd.files.core.locks import Lock
 from totemd.files.core.reads.committed import ANY_DEPTH, LOCKS, Scope, scope_of
 from totemd.files.core.rights import READ, SEARCH, Caller, check, may, reach
+from totemd.files.reserved import SECRET_LABEL
 from totemd.files.store.arguments import NUMBER, TARGET, TEXT, TIMEOUT
 from totemd.files.store.reads.subtrees import subtree_rows
 from totemd.files.store.requests import AFTER, KINDS, PART_BYTES, PART_ENTRIES, Answer, Handler, Request, optional
-from totemd.host.web.settings import KEY_MARK
 from totemd.ipc.native.arguments import BOOLEAN, Argument, Arguments, BadRequest, shown
 
 
@@ -144,7 +144,7 @@ class ReadRequests(Handler):
             raise _link_error(top, path)
         check(caller, view.tree, top, READ | SEARCH if top.kind == DIRECTORY else READ)
         self._check_content(top.data)
-        rows = subtree_rows(view, ctimes, caller, top, path, None if self._token is None else KEY_MARK)
+        rows = subtree_rows(view, ctimes, caller, top, path, None if self._token is None else SECRET_LABEL)
         return subtrees.first_page(owner, view.version, rows, is_limited=not caller.is_root)
 
     def copy(self, given: Arguments, ident: int) -> Answer:

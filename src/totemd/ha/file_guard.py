@@ -1,12 +1,10 @@
 """Protects the files of highly available services from changes that would harm a service or a host.
 
-The checks run when a store admits a client's change, not when the replicas apply it, so older replicas cannot diverge.
-They cover totemctl, the HTTP API, the Python client and the mount alike.
+The store runs these checks through its `Hooks`, so they cover totemctl, the HTTP API, the Python client and the mount.
 
 - Live state (owner records, node reports and failure logs) belongs to the runners. Any other change to an owner
   record, even a chmod, makes the owner stop its service (OWN-9), and can start it on two nodes.
 - An admin token is root in the shared files, but a check command runs as root on the hosts, so no token may set one.
-  The same goes for the definitions of guests.
 """
 
 import json
@@ -17,19 +15,16 @@ from totemd.files.core.entry import DIRECTORY, Entry, split
 from totemd.files.core.errors import FileError
 from totemd.files.core.rights import targets_of
 from totemd.files.core.state import State
-from totemd.files.core.steps import CheckVersion, MakeDirectory, MakeLink, Put, Remove, Rename, SetRights, Step
+from totemd.files.core.steps import MakeDirectory, MakeLink, Put, Remove, Rename, SetRights, Step
 from totemd.files.core.tree import Tree
+from totemd.files.reserved import Writers, reserved_for
 from totemd.ha.core.documents import InvalidDocument, decode
-from totemd.ha.core.model import DEFINITIONS, GUESTS, INQUIRIES, LOGS, NODES, OWNERS, POLICY, ROOT
+from totemd.ha.core.model import DEFINITIONS, INQUIRIES, LOGS, OWNERS, POLICY
 from totemd.ha.core.ownership import RESERVED, OwnerRecord
 from totemd.record import replace
 
-RUNNER_CLIENTS: Final = "contender", "inquiries"
-"""The names that the runners of all releases give in their hello."""
-
-_ROOT: Final = split(ROOT)
-_GUESTS: Final = split(GUESTS)
-_LIVE: Final = split(OWNERS), split(NODES)
+(_ROOT,) = reserved_for(Writers.REVIEWED)
+_LIVE: Final = reserved_for(Writers.RUNNERS)
 _NO_CHANGE: Final = MakeDirectory("/", may_exist=True)
 
 Names = tuple[str, ...]
@@ -40,8 +35,6 @@ def guarded(state: State, steps: Sequence[Step], *, is_token: bool) -> tuple[Ste
     admitted: list[Step] = []
     for step in steps:
         places = [_names(state, target) for target in targets_of(step)]
-        if is_token and not isinstance(step, CheckVersion) and any(names[:1] == _GUESTS for names in places):
-            raise FileError("access", f"only root on a node may change {GUESTS}, because guests are started as root")
         if any(names[:1] == _ROOT for names in places):
             step = _for_client(state, admitted, step, places, is_token=is_token)
         admitted.append(_for_token(state.tree, step) if is_token else step)

@@ -1,0 +1,9 @@
+"""Connects the store to the features that keep files in its reserved subtrees."""
+
+from typing import Final
+
+from totemd.files.store.admission import Hooks
+from totemd.ha.file_guard import guarded, split_service_operation
+from totemd.host.web.signing import sign
+
+HOOKS: Final = Hooks(guarded, split_service_operation, sign)

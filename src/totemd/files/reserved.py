@@ -1,0 +1,63 @@
+"""The subtrees of the shared files that totemd itself uses, and who may change them.
+
+The store that admits a change applies these rules, on top of the permissions. The replicas do not, so replicas of
+different releases cannot diverge.
+"""
+
+from enum import Enum, auto
+from typing import Final
+
+from totemd.record import record
+
+SERVICES: Final = "/totemd-services"
+OWNERS: Final = f"{SERVICES}/owners"
+NODES: Final = f"{SERVICES}/nodes"
+GUESTS: Final = "/guests"
+FIREWALL: Final = "/totemd-firewall"
+WEB: Final = "/totemd-web"
+WEB_KEY: Final = "/private/totemd-web-authority.pem"
+WEB_FEATURE: Final = "web_certificates"
+"""The store's feature of signing certificates with WEB_KEY, and guarding it."""
+
+SECRET_LABEL: Final = b"# The web authority of a totemd cluster. Not for API tokens.\n"
+"""No API token may read content that begins with this. A rule by path would miss copies and renamed files."""
+
+# The roles that a client can declare in its hello. They prevent accidents, and are no credentials.
+RUNNER_ROLE: Final = "runner"
+MOUNT_ROLE: Final = "mount"
+
+
+class Writers(Enum):
+    """Who may change a reserved subtree."""
+
+    LOCAL = auto()
+    """Users on a node. An admin token is root in the shared files, but must not become root on the hosts."""
+    RUNNERS = auto()
+    """Root with RUNNER_ROLE. For others, `Hooks.admit` allows only the exceptions that service operations need."""
+    REVIEWED = auto()
+    """Anyone whose change `Hooks.admit` accepts."""
+
+
+@record
+class Subtree:
+    """A row of RESERVED. `command` is the way to change it."""
+
+    path: str
+    writers: Writers
+    command: str
+
+
+RESERVED: Final = (
+    Subtree(SERVICES, Writers.REVIEWED, "totemctl service"),
+    Subtree(OWNERS, Writers.RUNNERS, "totemctl service"),
+    Subtree(NODES, Writers.RUNNERS, "totemctl service"),
+    Subtree(GUESTS, Writers.LOCAL, "totemctl files"),
+    Subtree(FIREWALL, Writers.LOCAL, "totemctl firewall"),
+    Subtree(WEB, Writers.LOCAL, "totemctl web enable"),
+    Subtree(WEB_KEY, Writers.LOCAL, "totemctl web enable"),
+)
+
+
+def reserved_for(writers: Writers) -> dict[tuple[str, ...], Subtree]:
+    """Return the subtrees that have these writers, by the names in their paths."""
+    return {tuple(row.path.split("/")[1:]): row for row in RESERVED if row.writers is writers}

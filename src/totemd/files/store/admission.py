@@ -1,0 +1,51 @@
+"""Applies the table of reserved subtrees to the changes that clients ask for."""
+
+from collections.abc import Callable, Mapping, Sequence
+from typing import Final, Protocol
+
+from totemd.files.core.entry import split
+from totemd.files.core.errors import FileError
+from totemd.files.core.rights import targets_of
+from totemd.files.core.state import State
+from totemd.files.core.steps import CheckVersion, Remove, Step
+from totemd.files.core.tree import Tree
+from totemd.files.reserved import MOUNT_ROLE, RUNNER_ROLE, Writers, reserved_for
+from totemd.record import record
+
+RUNNER_CLIENTS: Final = "contender", "inquiries"
+_FORMER_ROLES: Final = {**dict.fromkeys(RUNNER_CLIENTS, RUNNER_ROLE), "mount": MOUNT_ROLE}
+"""Releases up to 0.3.0 have no role in their hello, and use these client names instead."""
+
+_LOCAL: Final = reserved_for(Writers.LOCAL)
+
+
+class Admit(Protocol):
+    """Returns a change's steps in a form that is safe for the reserved subtrees, or raises FileError."""
+
+    def __call__(self, state: State, steps: Sequence[Step], *, is_token: bool) -> tuple[Step, ...]: ...
+
+
+@record
+class Hooks:
+    """What depends on the content of reserved files. The features that own those files supply it."""
+
+    admit: Admit
+    summarize: Callable[[Sequence[Step]], tuple[list[str], tuple[Step, ...]]]
+    """For the audit record, returns the subjects of the operation that a change carries out, and its other steps."""
+    sign: Callable[[bytes, bytes, list[object]], bytes]
+    """Makes a certificate from the authority's key file, a public key and hosts. It runs in a thread."""
+
+
+def role_in(hello: Mapping[str, object]) -> str:
+    """Return the role that a client has declared; empty if none."""
+    return str(hello.get("role", _FORMER_ROLES.get(str(hello.get("client")), "")))
+
+
+def check_token_step(tree: Tree, step: Step) -> None:
+    """Raise FileError if an API token's step would change a subtree that is reserved for local users."""
+    for target in () if isinstance(step, CheckVersion) else targets_of(step):
+        names = tree.names_of(tree.at(target)) if isinstance(target, int) else split(target)
+        for top, row in _LOCAL.items():
+            removes_it = isinstance(step, Remove) and names == top[: len(names)] and tree.find(row.path) is not None
+            if removes_it or names[: len(top)] == top:
+                raise FileError("access", f"only root on a node may change {row.path}: see {row.command}")

@@ -1,0 +1,55 @@
+"""The store applies the table of reserved subtrees."""
+
+from contextlib import nullcontext
+
+import pytest
+
+from lonely_files import LonelyFiles
+from totemd.client._files import Files, connector
+from totemd.client.errors import Refused
+from totemd.files.core.errors import FileError
+from totemd.files.core.state import State
+from totemd.files.core.steps import CheckVersion, MakeDirectory, MakeLink, Put, Remove, Rename, SetRights
+from totemd.files.store.admission import check_token_step
+from totemd.host.web.signing import sign
+from totemd.ipc.native.arguments import BadRequest
+
+pytestmark = pytest.mark.realtime
+
+
+@pytest.fixture
+def lonely(tmp_path):
+    with LonelyFiles(tmp_path) as lonely:
+        yield lonely
+
+
+def changes_of(path):
+    created = Put(path, b""), MakeDirectory(path), MakeLink(path, "/x"), Rename("/x", path)
+    return *created, Remove(path), Rename(path, "/x"), SetRights(path, 0o777)
+
+
+@pytest.mark.parametrize("top", ["/guests", "/totemd-firewall", "/totemd-web", "/private/totemd-web-authority.pem"])
+def test_a_token_changes_nothing_that_is_reserved_for_local_users(top):
+    tree = State().tree
+    for step in (*changes_of(top), *changes_of(f"/{top}/a/b")):
+        with pytest.raises(FileError, match=f"only root on a node may change {top}:"):
+            check_token_step(tree, step)
+    for step in (CheckVersion(top, 0), *changes_of(f"{top}2"), *changes_of(f"/a{top}")):
+        check_token_step(tree, step)
+
+
+def test_the_role_decides_who_is_a_runner_and_released_runners_need_none(lonely):
+    runners = [("any", "runner"), ("contender", ""), ("inquiries", "")]
+    for name, role in [*runners, ("runner", ""), ("contender", "mount"), ("inquiries", "unknown")]:
+        with Files(connector(lonely.socket, name, role=role), 30.0) as files:
+            files.make_directory("/totemd-services", may_exist=True)
+            for directory in ("/totemd-services/owners", "/totemd-services/nodes"):
+                files.make_directory(directory, may_exist=True)
+                with nullcontext() if (name, role) in runners else pytest.raises(Refused, match="totemctl service"):
+                    files.put(f"{directory}/1", b"")
+
+
+@pytest.mark.parametrize("hosts", [[], [1], ["a", "b c"], ["A"], ["a"] * 1001])
+def test_no_certificate_is_signed_for_invalid_hosts(hosts):
+    with pytest.raises(BadRequest):
+        sign(b"", b"", hosts)
