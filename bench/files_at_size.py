@@ -34,7 +34,7 @@ PATIENCE_S = 300.0
 
 
 @contextmanager
-def three_nodes(python: str) -> Iterator[list[TotemdNode]]:
+def three_stores(python: str) -> Iterator[NamespaceCluster]:
     """Run three new nodes with empty, writable stores."""
     with (
         tempfile.TemporaryDirectory(prefix="bench-files") as directory,
@@ -44,6 +44,13 @@ def three_nodes(python: str) -> Iterator[list[TotemdNode]]:
             node.python = installed(Engine("totemd", python, "")).python
         lab.start()
         start_stores(lab, PATIENCE_S)
+        yield lab
+
+
+@contextmanager
+def three_nodes(python: str) -> Iterator[list[TotemdNode]]:
+    """Like `three_stores`, for measurements without faults."""
+    with three_stores(python) as lab:
         yield lab.totemds
 
 
@@ -56,7 +63,7 @@ def stop_store(node: TotemdNode) -> None:
 def written_bytes(node: TotemdNode) -> int:
     """Flush the store's database and return the bytes that it has written to disk so far."""
     assert node.store is not None
-    with open_files(node.store_socket) as there:
+    with open_files(node.store_socket, timeout_s=PATIENCE_S) as there:
         there.old_at("/nothing", 0)
     return proc.written_bytes(node.store.pid)
 
@@ -77,13 +84,14 @@ def write_pages(path: Path, data: bytes) -> None:
             file.write(data[place : place + PAGE_BYTES])
 
 
-def fill(there: Files, entries: int, total_bytes: int) -> None:
+def fill(there: Files, entries: int, total_bytes: int, below: str = "") -> None:
     """Create directories and files with this number of entries and total size."""
     size = total_bytes // entries
-    for first in range(0, entries, STEPS):
-        names = range(first + 1, min(first + STEPS, entries))
-        steps = [{"do": "put", "path": f"/d{first}/f{name}", "data": os.urandom(size)} for name in names]
-        there.call(files.change([{"do": "directory", "path": f"/d{first}"}, *steps]))
+    batch = max(2, min(STEPS, MIB // (size + 200)))
+    for first in range(0, entries, batch):
+        names = range(first + 1, min(first + batch, entries))
+        steps = [{"do": "put", "path": f"{below}/d{first}/f{name}", "data": os.urandom(size)} for name in names]
+        there.call(files.change([{"do": "directory", "path": f"{below}/d{first}"}, *steps], timeout_s=PATIENCE_S))
 
 
 def pulse(socket: Path, told: Connection) -> None:
