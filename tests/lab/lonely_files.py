@@ -79,7 +79,7 @@ class LonelyFiles:
         self._opened.close()
 
     def start(self):
-        """Start the store and wait until it is writable."""
+        """Start the store and wait until it is writable and has committed its first version."""
         begun = threading.Event()
         self._thread = threading.Thread(target=trio.run, args=(self._run, begun))
         self._thread.start()
@@ -91,6 +91,10 @@ class LonelyFiles:
             trio.from_thread.run_sync(self._scope.cancel, trio_token=self._token)
             self._thread.join()
 
+    def _is_settled(self):
+        replica = self.store.replica
+        return replica is not None and not replica.reason and replica.committed >= self.store.state.version
+
     async def _run(self, begun):
         self._token = trio.lowlevel.current_trio_token()
         disk = Disk(self.directory / "state" / "files.sqlite", os.urandom(16))
@@ -100,7 +104,7 @@ class LonelyFiles:
             self._scope = nursery.cancel_scope
             nursery.start_soon(self.store.run)
             nursery.start_soon(server.run)
-            while self.store.replica is None or self.store.replica.reason:
+            while not self._is_settled():
                 await trio.sleep(0.002)
             begun.set()
         disk.close()
