@@ -38,7 +38,7 @@ from totemd.files.core.replica import Identity, Replica
 from totemd.files.core.rights import targets_of
 from totemd.files.core.state import State, Stored
 from totemd.files.core.steps import CheckLock, MakeDirectory, Put, Remove, Rename, SetRights, Step
-from totemd.files.core.tree import bucket_of
+from totemd.files.core.tree import SLICE_ENTRIES, bucket_of
 from totemd.files.core.witness import PEER_STUCK_S, WITNESS_KEYS, WitnessVote
 from totemd.ids import NodeId
 from totemd.ipc.native.access import FILES, LOCKS
@@ -108,7 +108,7 @@ class Disk:
                 self.promised, self.store = effect.epoch, effect.store
                 continue
             self.version = effect.changes.version
-            for ident, entry in effect.changes.entries.items():
+            for ident, entry in effect.changes.expanded().entries.items():
                 self.entries.pop(ident, None)
                 if entry is not None:
                     self.entries[ident] = entry.encode()
@@ -439,6 +439,8 @@ class SimulatedStore:
         self._known_tokens: set[int] = set()
         """The fencing tokens already issued to this store's clients, kept so that each acquisition is handled once."""
         state = self._disk.state()
+        # The simulated trees are tiny. Replicas must agree however each one slices its work.
+        state.tree.slice_entries = Random(f"{life.sim.schedule.seed} slices {number}").choice((1, 2, SLICE_ENTRIES))
         view = CommittedView(state, self._disk.overlay)
         view.restore(self._disk.committed)
         self._writing_overlay: Overlay | None = None

@@ -591,6 +591,7 @@ class Replica:
             self.witness.deadline,
             self.reads.deadline,
             self.leases.next_deadline(),
+            inf if self.state.tree.is_swept else self.now,
         )
 
     def handle_timer(self, now: float) -> None:
@@ -600,6 +601,10 @@ class Replica:
         if deadline + STALL_S < now and self._stall_grace_until < deadline:
             self._stall_grace_until = now + STALL_GRACE_S
             return
+        if not self.state.tree.is_swept:
+            self.state.tree.sweep(self.state.tree.slice_entries)
+            if self._source is not None:
+                self._source.advance()
         if self._multicast_ack_deadline <= now:
             self._multicast_progress()
         elif self._unicast_ack_deadline <= now:
@@ -1025,6 +1030,8 @@ class Replica:
         """Write applied changes to disk, and keep them from readers until they are committed."""
         self.reads.view.applied(changes, is_own=cause is not None and cause.life == self.identity.life)
         self._emit(Store(changes, cause))
+        if self._source is not None:
+            self._source.advance()
 
     def _on_transfer_message(self, sender: Member, message: Message) -> None:
         """Handle a message of a state transfer."""

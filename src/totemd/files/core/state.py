@@ -42,7 +42,8 @@ from totemd.files.core.steps import (
     Step,
 )
 from totemd.files.core.tree import Limits, Tree
-from totemd.record import record
+from totemd.files.core.writes.removal import Removal
+from totemd.record import record, replace
 from totemd.wire.epochs import BLOCK, epoch_end, epoch_of, is_narrow
 
 OUTCOMES_MAX: Final = 4096
@@ -123,6 +124,18 @@ class Stored:
     undone: tuple[int, int] = (0, 0)
     """A state transfer has discarded the versions above the first, up to the second."""
     author: str = ""
+    removal: Removal | None = None
+    """Further removed entries, too many to be listed in `entries`, `replaced` and `previous`."""
+
+    def expanded(self) -> "Stored":
+        """Return the same changes with the entries of `removal` listed like any others."""
+        if self.removal is None:
+            return self
+        removed = tuple(self.removal.with_paths())
+        entries = dict(self.entries)
+        entries.update({entry.ident: None for _, entry in removed})
+        previous = self.previous + tuple([(entry.ident, entry) for _, entry in removed])
+        return replace(self, entries=entries, replaced=self.replaced + removed, previous=previous, removal=None)
 
 
 def whole_digest(version: int, items_digest: int, tree_digest: int) -> bytes:
@@ -393,8 +406,12 @@ class State:
             lock = self.locks.get(name)
             items[STORED + name] = None if lock is None else lock.encode()
         self.locks.changed.clear()
-        replaced, previous, entries = self.tree.replaced(), self.tree.previous(), self.tree.settle()
-        leased = self._update_leases(entries, items) if self._bindings or self.leased.tokens else ()
+        tree = self.tree
+        replaced, previous, removal = tree.replaced(), tree.previous(), tree.take_removal()
+        entries = affected = tree.settle()
+        if removal is not None:
+            affected = entries | {ident: None for ident in self.leased.tokens if tree.get(ident) is None}
+        leased = self._update_leases(affected, items) if self._bindings or self.leased.tokens else ()
         previous_items = tuple([(name, self._items.get(name)) for name in items])
         if outcome is not None:
             slot = self._record_outcome(incarnation, number, outcome)
@@ -405,7 +422,18 @@ class State:
             self._set_item(name, value)
         events, self._events = tuple(self._events), []
         return Stored(
-            self.version, entries, items, events, replaced, previous, False, previous_items, leased, (0, 0), author
+            self.version,
+            entries,
+            items,
+            events,
+            replaced,
+            previous,
+            False,
+            previous_items,
+            leased,
+            (0, 0),
+            author,
+            removal,
         )
 
     def _update_leases(self, entries: Mapping[int, Entry | None], items: dict[str, bytes | None]) -> Collection[int]:

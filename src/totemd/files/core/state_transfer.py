@@ -41,7 +41,15 @@ class Source:
         self._in_flight = False
         """Whether a state transfer message has been sent that the ring has not yet delivered back to this node."""
         state.tree.freeze()
-        send(Digests(round_, b"".join(digest.to_bytes(8, "big") for digest in state.tree.digests)))
+        self._has_begun = False
+        self.advance()
+
+    def advance(self) -> None:
+        """Send the snapshot's digests as soon as they are known."""
+        digests = self._tree.frozen_digests()
+        if digests is not None and not self._has_begun:
+            self._has_begun = True
+            self._send(Digests(self._round, b"".join(digest.to_bytes(8, "big") for digest in digests)))
 
     def needed(self, buckets: bytes) -> None:
         """Start sending the files that an outdated replica has requested.
@@ -129,6 +137,8 @@ class Receiver:
 
         `digests` holds that replica's checksum for each part (hash bucket).
         """
+        while not self._state.tree.is_swept:
+            self._state.tree.sweep(BUCKETS)
         own = self._state.tree.digests
         self._digests = [int.from_bytes(digests[offset : offset + 8], "big") for offset in range(0, 8 * BUCKETS, 8)]
         differ = {bucket for bucket, digest in enumerate(self._digests) if own[bucket] != digest}

@@ -1,16 +1,21 @@
 """The in-memory tree of the replicated file system, with operations that can be rolled back as one transaction."""
 
+from collections import deque
 from collections.abc import Iterable, Iterator, Mapping
 from heapq import nsmallest
+from itertools import islice
 from math import inf
 from typing import Final
 
 from totemd.errors import BadPacket
 from totemd.files.core.entry import (
+    DEPTH_MAX,
     DIRECTORY,
     FILE,
     LINK,
     MODE_MAX,
+    NAME_BYTES_MAX,
+    PATH_BYTES_MAX,
     PRIVATE,
     ROOT,
     Entry,
@@ -21,6 +26,7 @@ from totemd.files.core.entry import (
     split,
 )
 from totemd.files.core.errors import FileError
+from totemd.files.core.writes.removal import Listing, Removal
 from totemd.record import record
 
 BUCKETS: Final = 4096
@@ -28,6 +34,9 @@ BUCKETS: Final = 4096
 
 LARGE_BYTES: Final = 4096
 """The file size in bytes from which a file's checksum is cached, because recomputing it would be slow."""
+
+SLICE_ENTRIES: Final = 1000
+"""How many entries a large job visits before other work gets a turn."""
 
 _HASH_MULTIPLIER: Final = 0x9E3779B97F4A7C15
 """An odd 64-bit multiplier for hashing entry ids into buckets."""
@@ -80,8 +89,8 @@ class TreeQueries:
         """Return the ident of a directory's entry; 0 if there is none."""
         raise NotImplementedError
 
-    def names_in(self, directory: int) -> Mapping[str, int]:
-        """Return the idents of a directory's entries, by name."""
+    def names_in(self, directory: int) -> Mapping[str, Entry]:
+        """Return a directory's entries, by name."""
         raise NotImplementedError
 
     def find(self, path: str) -> Entry | None:
@@ -122,8 +131,7 @@ class TreeQueries:
     def children(self, directory: Entry) -> list[Entry]:
         """Return a directory's entries, sorted by name."""
         names = self.names_in(directory.ident)
-        found = [self.get(names[name]) for name in sorted(names)]
-        return [entry for entry in found if entry is not None]
+        return [names[name] for name in sorted(names)]
 
     def has_children(self, entry: Entry) -> bool:
         """Return whether `entry` is a non-empty directory."""
@@ -132,8 +140,7 @@ class TreeQueries:
     def some_children(self, directory: Entry, after: str, count: int) -> list[Entry]:
         """Return up to `count` of a directory's entries, sorted by name and starting after the name `after`."""
         existing = self.names_in(directory.ident)
-        found = (self.get(existing[name]) for name in nsmallest(count, (name for name in existing if name > after)))
-        return [entry for entry in found if entry is not None]
+        return [existing[name] for name in nsmallest(count, (name for name in existing if name > after))]
 
     def names_of(self, entry: Entry) -> tuple[str, ...]:
         """Return the components of an entry's path."""
@@ -155,19 +162,23 @@ class TreeQueries:
         waiting = [entry]
         while waiting:
             if len(waiting) + len(self.names_in(waiting[-1].ident)) > most:
-                text = f"{self.path_of(entry)} has too many entries to move or remove at once: use smaller batches"
-                raise FileError("too_big", text)
+                raise self._too_many(entry)
             most -= 1
             found = waiting.pop()
             yield found
             if found.kind == DIRECTORY:
                 waiting += reversed(self.children(found))
 
+    def _too_many(self, top: Entry) -> FileError:
+        text = f"{self.path_of(top)} has too many entries to move or remove at once: use smaller batches"
+        return FileError("too_big", text)
+
 
 class Tree(TreeQueries):
     """The in-memory tree of the replicated file system.
 
-    Modifications form a transaction, which `settle` completes and `undo` rolls back.
+    Modifications form a transaction, which `settle` completes and `undo` rolls back. After a large removal,
+    `buckets` and `digests` include the removed entries until `sweep` has taken them out.
     """
 
     def __init__(self, limits: Limits | None = None) -> None:
@@ -184,10 +195,18 @@ class Tree(TreeQueries):
 
         The limit keeps one user's huge operation from blocking all replicas. It is infinite for root.
         """
+        self.slice_entries = SLICE_ENTRIES
         self._links = 0
         self._cached_digests: dict[int, int] = {}
-        """Cached digests of large entries, by entry id."""
-        self._children: dict[int, dict[str, int]] = {}
+        """Cached digests of large files, and of directories, which change with each new entry."""
+        self._children: dict[int, Listing] = {}
+        self._removal: Removal | None = None
+        """What the current transaction has unlinked."""
+        self._unlinked: set[int] = set()
+        """The removed directories whose entries may still be in the buckets."""
+        self._unswept: deque[tuple[Removal, Iterator[Entry]]] = deque()
+        self._unswept_at_freeze = 0
+        self._frozen_digests: list[int] = []
         self._touched: dict[int, Entry | None] = {}
         self._frozen: dict[int, dict[int, Entry | None]] | None = None
         """The snapshot of the tree that outdated replicas download, or None.
@@ -202,21 +221,29 @@ class Tree(TreeQueries):
 
     def get(self, ident: int) -> Entry | None:
         """Return the entry whose permanent id is `ident`, or None."""
-        return self.buckets[bucket_of(ident)].get(ident)
+        entry = self.buckets[bucket_of(ident)].get(ident)
+        return None if self._unlinked and entry is not None and entry.parent in self._unlinked else entry
+
+    def removed_by(self, removal: Removal, ident: int) -> Entry | None:
+        """Return the entry with this ident if it is part of `removal`."""
+        entry = removal.swept.get(ident) or self.buckets[bucket_of(ident)].get(ident)
+        return entry if entry is not None and entry.parent in removal.listings else None
 
     def child(self, directory: int, name: str) -> int:
         """Return the ident of a directory's entry; 0 if there is none."""
-        names = self._children.get(directory)
-        return 0 if names is None else names.get(name, 0)
+        listing = self._children.get(directory)
+        entry = None if listing is None else listing.entries.get(name)
+        return 0 if entry is None else entry.ident
 
-    def names_in(self, directory: int) -> Mapping[str, int]:
-        """Return the idents of a directory's entries, by name."""
-        return self._children.get(directory) or {}
+    def names_in(self, directory: int) -> Mapping[str, Entry]:
+        """Return a directory's entries, by name."""
+        listing = self._children.get(directory)
+        return {} if listing is None else listing.entries
 
     def entries(self) -> Iterator[Entry]:
         """Yield all files, directories and symbolic links, in arbitrary order."""
         for bucket in self.buckets:
-            yield from bucket.values()
+            yield from [entry for entry in bucket.values() if entry.parent not in self._unlinked]
 
     # Primitives for all changes
 
@@ -226,7 +253,7 @@ class Tree(TreeQueries):
         bucket = bucket_of(entry.ident)
         self.buckets[bucket][entry.ident] = entry
         digest = entry.digest()
-        if len(entry.data) >= LARGE_BYTES:
+        if len(entry.data) >= LARGE_BYTES or entry.kind == DIRECTORY:
             self._cached_digests[entry.ident] = digest
         self.digests[bucket] ^= digest
         self.digest ^= digest
@@ -234,7 +261,11 @@ class Tree(TreeQueries):
         self.bytes += len(entry.data)
         self._links += entry.kind == LINK
         if entry.ident != ROOT:
-            self._children.setdefault(entry.parent, {})[entry.name] = entry.ident
+            listing = self._children.get(entry.parent)
+            if listing is None:
+                listing = self._children[entry.parent] = Listing()
+            listing.entries[entry.name] = entry
+            listing.account(entry, digest, 1)
 
     def _delete(self, ident: int) -> None:
         """Remove the entry whose permanent id is `ident`, if there is one."""
@@ -252,16 +283,26 @@ class Tree(TreeQueries):
         self.bytes -= len(before.data)
         self._links -= before.kind == LINK
         siblings = self._children.get(before.parent)
-        if siblings is not None and siblings.get(before.name) == ident:
-            del siblings[before.name]
-            if not siblings:
+        named = None if siblings is None else siblings.entries.get(before.name)
+        if siblings is not None and named is not None and named.ident == ident:
+            del siblings.entries[before.name]
+            siblings.account(before, digest, -1)
+            if not siblings.entries:
                 del self._children[before.parent]
 
     def settle(self) -> dict[int, Entry | None]:
         """Commit the current transaction in memory. Return the changed entries by id, with None for each removed
         entry.
         """
-        changed = {ident: self.get(ident) for ident, before in self._touched.items() if self.get(ident) is not before}
+        assert self._removal is None
+        changed: dict[int, Entry | None] = {}
+        for ident, before in self._touched.items():
+            now = self.get(ident)
+            if now is not before:
+                changed[ident] = now
+        if self._unswept:
+            # However busy the store is, it frees entries as fast as it creates them.
+            self.sweep(len(changed))
         self._touched.clear()
         assert self.count > 0
         assert self.bytes >= 0
@@ -299,7 +340,7 @@ class Tree(TreeQueries):
         names: list[str] = []
         while entry.ident != ROOT:
             names.append(entry.name)
-            directory = self._touched.get(entry.parent) or self.get(entry.parent)
+            directory = self._touched.get(entry.parent) or self.buckets[bucket_of(entry.parent)].get(entry.parent)
             if directory is None:
                 break
             entry = directory
@@ -307,6 +348,12 @@ class Tree(TreeQueries):
 
     def undo(self) -> None:
         """Roll back all modifications that the current transaction has made to the tree."""
+        if self._removal is not None:
+            for directory, listing in self._removal.listings.items():
+                self._unlinked.remove(directory)
+                self._children[directory] = listing
+                self._account(listing, 1)
+            self._removal = None
         before, self._touched = self._touched, {}
         for ident in before:
             self._delete(ident)
@@ -315,21 +362,114 @@ class Tree(TreeQueries):
                 self._put(entry)
         self._touched.clear()
 
+    # Large removals
+
+    def _listings_below(self, top: Entry) -> tuple[list[int], int]:
+        """Return the non-empty directories of a subtree, parents first, and the number of its entries."""
+        found, count = [top.ident] if top.ident in self._children else [], 1
+        for directory in found:
+            listing = self._children[directory]
+            count += len(listing.entries)
+            if listing.directories:
+                found.extend([one.ident for one in listing.subdirectories() if one.ident in self._children])
+        return found, count
+
+    def _account(self, listing: Listing, sign: int) -> None:
+        self.digest ^= listing.digest
+        self.count += sign * len(listing.entries)
+        self.bytes += sign * listing.bytes
+        self._links += sign * listing.links
+
+    def _delete_subtree(self, top: Entry) -> None:
+        directories, count = self._listings_below(top)
+        if count > self.entry_budget:
+            raise self._too_many(top)
+        self.entry_budget -= count
+        if not directories or len(self._touched) + count <= self.slice_entries:
+            for entry in list(self.below(top)):
+                self._delete(entry.ident)
+            return
+        self._delete(top.ident)
+        removal = self._removal = self._removal or Removal()
+        self._unlinked.update(directories)
+        for directory in directories:
+            listing = removal.listings[directory] = self._children.pop(directory)
+            self._account(listing, -1)
+
+    def take_removal(self) -> Removal | None:
+        """Return what the transaction has unlinked, which `previous`, `replaced` and `settle` leave out.
+
+        Call this before `settle`. The transaction can then no longer be undone.
+        """
+        removal, self._removal = self._removal, None
+        if removal is None:
+            return None
+        for ident, before in self._touched.items():
+            if before is not None and ident in removal.listings:
+                removal.tops[ident] = self._former_path(before)
+            entry = self.removed_by(removal, ident)
+            if entry is not None:
+                listing = removal.listings[entry.parent]
+                del listing.entries[entry.name]
+                listing.account(entry, self._drop(entry), -1)
+        for listing in removal.listings.values():
+            removal.count += len(listing.entries)
+            removal.bytes += listing.bytes
+        self._unswept.append((removal, removal.entries()))
+        return removal
+
+    def _drop(self, entry: Entry) -> int:
+        """Take an unlinked entry out of its bucket, and return its digest."""
+        bucket = bucket_of(entry.ident)
+        entries = self.buckets[bucket]
+        del entries[entry.ident]
+        if not entries:
+            # A dict keeps its table until it is cleared.
+            entries.clear()
+        digest = self._cached_digests.pop(entry.ident, None) or entry.digest()
+        self.digests[bucket] ^= digest
+        return digest
+
+    @property
+    def is_swept(self) -> bool:
+        """Whether `buckets` and `digests` are free of removed entries."""
+        return not self._unswept
+
+    def sweep(self, most: int) -> None:
+        """Take up to `most` entries of the oldest large removal out of the buckets."""
+        removal, entries = self._unswept[0]
+        for entry in islice(entries, most):
+            removal.swept[entry.ident] = entry
+            digest = self._drop(entry)
+            if self._unswept_at_freeze:
+                self._frozen_digests[bucket_of(entry.ident)] ^= digest
+            elif self._frozen is not None:
+                self._frozen.setdefault(bucket_of(entry.ident), {}).setdefault(entry.ident, entry)
+        if len(removal.swept) == removal.count:
+            self._unswept.popleft()
+            self._unlinked.difference_update(removal.listings)
+            self._unswept_at_freeze = max(0, self._unswept_at_freeze - 1)
+
     # State transfer
 
     def freeze(self) -> None:
         """Take a copy-on-write snapshot of the tree."""
-        self._frozen = {}
+        self._frozen, self._frozen_digests, self._unswept_at_freeze = {}, list(self.digests), len(self._unswept)
 
     def thaw(self) -> None:
         """Drop the copy-on-write snapshot that `freeze` took for a state transfer."""
-        self._frozen = None
+        self._frozen, self._frozen_digests, self._unswept_at_freeze = None, [], 0
+
+    def frozen_digests(self) -> list[int] | None:
+        """Return the digests of the snapshot's buckets; None until the removals before it are swept."""
+        return None if self._unswept_at_freeze else self._frozen_digests
 
     def frozen(self, bucket: int) -> list[Entry]:
         """Return the files and directories in one hash bucket of the tree's snapshot, sorted by id.
 
         `freeze` takes the snapshot, and outdated replicas download it bucket by bucket.
         """
+        assert not self._unswept_at_freeze
         found: dict[int, Entry | None] = {**self.buckets[bucket], **(self._frozen or {}).get(bucket, {})}
         return [entry for _, entry in sorted(found.items()) if entry is not None]
 
@@ -339,16 +479,21 @@ class Tree(TreeQueries):
         The tree's entries are divided by id into numbered buckets. `buckets` maps each bucket to be replaced to its new
         entries. Raise BadPacket if the result is not a valid tree; the caller must then call `undo`.
         """
+        while self._unswept:
+            self.sweep(self.slice_entries)
         gone = {ident for bucket in buckets for ident in self.buckets[bucket]}
         for ident in gone:
             self._delete(ident)
+        if any(self.digests[bucket] for bucket in buckets):
+            for listing in self._children.values():
+                listing.digest = digest_of(listing.entries.values())
         for bucket in buckets:
             # If the bucket was corrupt, removing its entries has not brought its digest back to zero.
             self.digest ^= self.digests[bucket]
             self.digests[bucket] = 0
         new = [entry for entries in buckets.values() for entry in entries]
         for entry in new:
-            if entry.ident != ROOT and entry.name in self._children.get(entry.parent, ()):
+            if entry.ident != ROOT and entry.name in self.names_in(entry.parent):
                 raise BadPacket(
                     "files tree",
                     text=f"entry {entry.ident} has the same name as another entry in directory {entry.parent}",
@@ -397,7 +542,13 @@ class Tree(TreeQueries):
         }
         if digest_of({**existing, **repaired}.values()) != self.digests[bucket]:
             return 0
-        self.bytes += sum(len(entry.data) - len(existing[ident].data) for ident, entry in repaired.items())
+        for ident, entry in repaired.items():
+            listing = self._children.get(entry.parent)
+            if listing is not None:
+                growth = len(entry.data) - len(existing[ident].data)
+                listing.entries[entry.name] = entry
+                listing.bytes += growth
+                self.bytes += growth
         existing.update(repaired)
         return len(repaired)
 
@@ -453,8 +604,7 @@ class Tree(TreeQueries):
         self.check_version(found, target, if_version)
         if self.has_children(found) and not whole:
             raise FileError("not_empty", f"{self.path_of(found)} is not empty")
-        for entry in list(self._walk_within_budget(found)):
-            self._delete(entry.ident)
+        self._delete_subtree(found)
         self._touch(found.parent, version, time_ns)
         return found
 
@@ -499,21 +649,32 @@ class Tree(TreeQueries):
             entry = self.get(entry.parent) or entry
         return found
 
-    def _walk_within_budget(self, entry: Entry) -> Iterator[Entry]:
-        """Yield an entry and its descendants for a recursive move or removal.
-
-        Raise FileError if the current transaction would move or remove more entries than it is allowed to.
-        """
-        for found in self.below(entry, self.entry_budget):
-            self.entry_budget -= 1
-            yield found
+    def _surely_fits(self, moved: Entry, names: tuple[str, ...], directories: Iterable[int]) -> bool:
+        """Return True if a look at its directories and links shows that a moved directory passes `_check_moved`."""
+        places = {moved.ident: names}
+        for directory in directories:
+            listing, place = self._children[directory], places.pop(directory)
+            if len(place) >= DEPTH_MAX or size_of(place) + NAME_BYTES_MAX >= PATH_BYTES_MAX:
+                return False
+            if listing.links or listing.directories:
+                for entry in listing.entries.values():
+                    if entry.ident in self._children:
+                        places[entry.ident] = (*place, entry.name)
+                    elif entry.kind == LINK and not is_safe_link((*place, entry.name), entry.data.decode()):
+                        return False
+        return True
 
     def _check_moved(self, moved: Entry, names: tuple[str, ...]) -> None:
         """Check a moved subtree: raise FileError if a path is now too long, or a link now leads out of the file
         system.
         """
+        directories, count = self._listings_below(moved)
+        budget, self.entry_budget = self.entry_budget, self.entry_budget - count
+        if directories and count <= budget and self._surely_fits(moved, names, directories):
+            return
+        # All releases must find the same fault first.
         lengths = {moved.parent: (len(names) - 1, size_of(names[:-1]))}
-        for entry in self._walk_within_budget(moved):
+        for entry in self.below(moved, budget):
             depth, size = lengths[entry.parent]
             length = depth + 1, size + size_of((entry.name,))
             check_length(*length)

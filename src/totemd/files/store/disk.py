@@ -137,6 +137,7 @@ class Disk:
                 for cause in batch.causes:
                     operation = decode_operation(cause.operation)
                     _, changes = state.apply(cause.life, cause.number, cause.time_ns, operation)
+                    changes = changes.expanded()
                     replayed.add(Store(changes, cause), batch.time_ns, loaded.ctimes)
                     self.view.applied(changes)
                     self.view.restore(state.version if loaded.overlay is None else self._commit_point.version)

@@ -299,6 +299,8 @@ class FileStore:
     # The replica
 
     def _emit(self, effect: Effect) -> None:
+        if isinstance(effect, Store | Committed) and effect.changes.removal is not None:
+            effect = replace(effect, changes=effect.changes.expanded())
         if isinstance(effect, Send):
             if self._outbox or self._holds_back or not self._post(effect.data):
                 self._outbox.append(effect)

@@ -11,8 +11,10 @@ from typing import Final
 from totemd.files.core.entry import ROOT, Entry, split
 from totemd.files.core.leased_files import LEASED, token_from
 from totemd.files.core.locks import STORED, Lock, lock_from
+from totemd.files.core.reads.hidden import HiddenEntries
 from totemd.files.core.state import State, Stored
 from totemd.files.core.tree import Tree, TreeQueries
+from totemd.files.core.writes.removal import Removal
 from totemd.record import record
 from totemd.wire.epochs import epoch_of
 
@@ -66,40 +68,58 @@ class CommittedTree(TreeQueries):
 
     def __init__(self, applied: Tree) -> None:
         self.overlay: dict[int, Entry | None] = {}
+        self.removals: list[Removal] = []
+        """The large removals that are not committed. Their entries lie beneath the overlay."""
         self._applied = applied
-        self._overlaid_names: dict[int, dict[str, int]] = {}
+        self._overlaid_names: dict[int, dict[str, Entry]] = {}
 
     def get(self, ident: int) -> Entry | None:
         """Return the entry with this ident, or None."""
-        return self.overlay[ident] if ident in self.overlay else self._applied.get(ident)
+        return self.overlay[ident] if ident in self.overlay else self._beneath(ident)
+
+    def _beneath(self, ident: int) -> Entry | None:
+        entry = self._applied.get(ident)
+        for removal in self.removals:
+            entry = entry or self._applied.removed_by(removal, ident)
+        return entry
+
+    def _names_beneath(self, directory: int) -> Mapping[str, Entry]:
+        for removal in self.removals:
+            if directory in removal.listings:
+                return removal.listings[directory].entries
+        return self._applied.names_in(directory)
 
     def child(self, directory: int, name: str) -> int:
         """Return the ident of a directory's entry; 0 if there is none."""
         names = self._overlaid_names.get(directory)
         if names is not None and name in names:
-            return names[name]
-        ident = self._applied.child(directory, name)
-        return 0 if ident in self.overlay else ident
+            return names[name].ident
+        entry = self._names_beneath(directory).get(name)
+        return 0 if entry is None or entry.ident in self.overlay else entry.ident
 
-    def names_in(self, directory: int) -> Mapping[str, int]:
-        """Return the idents of a directory's entries, by name."""
-        names = self._applied.names_in(directory)
+    def names_in(self, directory: int) -> Mapping[str, Entry]:
+        """Return a directory's entries, by name."""
+        names = self._names_beneath(directory)
         if not self.overlay:
             return names
-        kept = {name: ident for name, ident in names.items() if ident not in self.overlay}
+        kept = {name: entry for name, entry in names.items() if entry.ident not in self.overlay}
         kept.update(self._overlaid_names.get(directory, {}))
         return kept
 
     def entries(self) -> Iterator[Entry]:
         """Yield all entries, in arbitrary order."""
         yield from (entry for entry in self._applied.entries() if entry.ident not in self.overlay)
+        for removal in self.removals:
+            yield from [one for one in removal.entries() if one.ident not in self.overlay]
         yield from (entry for entry in self.overlay.values() if entry is not None)
 
     def usage(self) -> tuple[int, int]:
         """Return the number of entries, and the size of their contents."""
         count, size_bytes = self._applied.count, self._applied.bytes
+        for removal in self.removals:
+            count, size_bytes = count + removal.count, size_bytes + removal.bytes
         for ident, shown in self.overlay.items():
-            for entry, sign in ((shown, 1), (self._applied.get(ident), -1)):
+            for entry, sign in ((shown, 1), (self._beneath(ident), -1)):
                 if entry is not None:
                     count, size_bytes = count + sign, size_bytes + sign * len(entry.data)
         return count, size_bytes
@@ -109,14 +129,14 @@ class CommittedTree(TreeQueries):
         self.reveal(ident)
         self.overlay[ident] = entry
         if entry is not None and ident != ROOT:
-            self._overlaid_names.setdefault(entry.parent, {})[entry.name] = ident
+            self._overlaid_names.setdefault(entry.parent, {})[entry.name] = entry
 
     def reveal(self, ident: int) -> None:
         """Show the applied entry again."""
         entry = self.overlay.pop(ident, None)
         names = None if entry is None else self._overlaid_names.get(entry.parent)
         # Within one change, another entry may already have taken the name.
-        if entry is not None and names is not None and names.get(entry.name) == ident:
+        if entry is not None and names is not None and names.get(entry.name) is entry:
             del names[entry.name]
             if not names:
                 del self._overlaid_names[entry.parent]
@@ -173,7 +193,8 @@ class CommittedView:
         """Return what must be stored with the state at `version`. No state transfer may have been committed since."""
         if version <= self.version:
             return Overlay(version, {}, {})
-        return Overlay(self.version, dict(self.tree.overlay), dict(self._items))
+        changed, removals = dict(self.tree.overlay), tuple(self.tree.removals)
+        return Overlay(self.version, HiddenEntries(changed, removals) if removals else changed, dict(self._items))
 
     def newest_change(self, scope: Scope, upto: int, *, with_own: bool) -> int:
         """Return the version of the last uncommitted change up to `upto` that may affect `scope`, or 0.
@@ -215,6 +236,11 @@ class CommittedView:
     def applied(self, changes: Stored, *, is_own: bool = False) -> None:
         """Hide changes that were just applied to the state, until they are committed."""
         assert changes.version == self._state.version
+        if changes.removal is not None:
+            self.tree.removals.append(changes.removal)
+        elif changes.is_transfer:
+            # The transfer may have brought these entries back.
+            self._overlay_removals()
         for ident, entry in changes.previous:
             if ident not in self._entry_versions:
                 self.tree.show(ident, entry)
@@ -233,7 +259,15 @@ class CommittedView:
         if changes.is_transfer or self._queued_bytes > QUEUED_BYTES_MAX:
             self._merge()
 
+    def _overlay_removals(self) -> None:
+        while self.tree.removals:
+            for entry in self.tree.removals.pop().entries():
+                if entry.ident not in self._entry_versions:
+                    self.tree.show(entry.ident, entry)
+                self._entry_versions[entry.ident] = self._state.version
+
     def _merge(self) -> None:
+        self._overlay_removals()
         state = self._state
         entries = {ident: state.tree.get(ident) for ident in self._entry_versions}
         items = {key: state.item(key) for key in self._item_versions}
@@ -253,10 +287,15 @@ class CommittedView:
                 else:
                     self._entry_versions.pop(ident, None)
                     self.tree.reveal(ident)
+            if changes.removal is not None:
+                self.tree.removals.remove(changes.removal)
+            elif changes.is_transfer:
+                # A dict keeps its table when entries leave it.
+                self.tree.overlay, self._entry_versions = dict(self.tree.overlay), dict(self._entry_versions)
             if self._items:
                 self._commit_items(changes)
             publish(changes)
-        assert self._queue or not (self.tree.overlay or self._items or self._queued_bytes)
+        assert self._queue or not (self.tree.overlay or self.tree.removals or self._items or self._queued_bytes)
 
     def _commit_items(self, changes: Stored) -> None:
         for key, value in changes.items.items():
