@@ -73,7 +73,8 @@ def test_security(units: Path, unit: str, most: float) -> None:
     listed = json.loads(analyze("security", "--offline=yes", "--json=short", units / unit).stdout)
     capabilities = [entry for entry in listed if str(entry["json_field"]).startswith("CapabilityBoundingSet")]
     assert capabilities
-    assert all(entry["set"] for entry in capabilities), "no capability is needed"
+    needed = ["CapabilityBoundingSet_CAP_IPC_LOCK"] if setting(unit, "LimitMEMLOCK") else []
+    assert [entry["json_field"] for entry in capabilities if not entry["set"]] == needed
 
 
 def setting(unit: str, name: str) -> list[str]:
@@ -123,10 +124,17 @@ def test_a_daemon_restart_does_not_restart_other_units() -> None:
 
 def test_the_files_unit_is_as_hardened_as_the_daemon_unit() -> None:
     daemon, store = service_settings("totemd.service"), service_settings("totemd-files.service")
-    assert (store["User"], store["CapabilityBoundingSet"]) == (["totemd"], [""])
+    assert (store["User"], store["CapabilityBoundingSet"]) == (["totemd"], ["CAP_IPC_LOCK"])
     protecting = [name for name, value in daemon.items() if name.startswith(("Protect", "Private")) and value != ["no"]]
     assert len(protecting) > 10
     assert {name: store.get(name) for name in protecting} == {name: daemon[name] for name in protecting}
+
+
+def test_the_slice_covers_the_protected_memory_of_its_units() -> None:
+    shares = [
+        int(size.removesuffix("M")) for unit in {*UNITS} - {REPLACING.name} for size in setting(unit, "MemoryMin")
+    ]
+    assert setting("system.slice.d/10-totemd.conf", "MemoryMin") == [f"{sum(shares)}M"]
 
 
 def run_in(root: Path, command: str, file: Path) -> subprocess.CompletedProcess[str]:

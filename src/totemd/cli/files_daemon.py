@@ -187,12 +187,15 @@ def _serve(arguments: argparse.Namespace) -> int:
     from totemd.host.allocator import keep_memory, reserve_huge_pages
     from totemd.host.core_files import disable_core_dumps, enable_fatal_traceback
     from totemd.host.service_manager import notify_service_manager, send_watchdog_and_status
+    from totemd.host.shortage.preparation import prepare_for_shortage
     from totemd.host.start_error import clear_start_error, note_start_error
     from totemd.host.web.settings import FLAG, SETTINGS
 
     disable_core_dumps()
     enable_fatal_traceback()
     os.umask(0o077)
+    # The files' contents are not locked: they may take gigabytes, and the unit forbids swapping.
+    prepare_for_shortage(partial(_log, "warning"), arguments.run_dir, future=False)
     try:
         disk = Disk(arguments.state_dir / "files.sqlite", os.urandom(16))
     except MachineError as error:

@@ -41,7 +41,9 @@ from totemd.host.service_manager import (
     notify_when_ready,
     send_watchdog_and_status,
 )
-from totemd.host.shortage.threads import in_thread, reserve_threads
+from totemd.host.shortage.failures import SHORTAGES
+from totemd.host.shortage.preparation import prepare_for_shortage
+from totemd.host.shortage.threads import in_thread
 from totemd.host.state import StateDirectory
 from totemd.host.usage import CpuUsage
 from totemd.ids import NodeId
@@ -354,7 +356,9 @@ class Daemon:
         # token. Collecting the little garbage first would add a tenth to the startup time.
         gc.freeze()
         keep_memory()
-        reserve_threads()
+        prepare_for_shortage(lambda text: self._logger.log("warning", "MAIN", text))
+        if SHORTAGES.lock_refusal:
+            self._logger.log("info", "MAIN", SHORTAGES.lock_refusal)
         hindrance = raise_priority(self._configuration.system)
         if hindrance is not None:
             self._logger.log("info", "MAIN", hindrance)

@@ -68,7 +68,7 @@ def test_the_daemon_is_unprivileged_and_serves_permitted_users(power_on: PowerOn
     # The status is refreshed every two seconds.
     assert wait_until(lambda: machine.property("totemd.service", "StatusText").startswith("quorate: 1 of 1"), 5)
     process = machine.run("cat", f"/proc/{daemon_pid(machine)}/status")[1]
-    assert re.findall(r"^Cap(Inh|Prm|Eff|Bnd|Amb):\s*0*$", process, re.MULTILINE) == ["Inh", "Prm", "Eff", "Bnd", "Amb"]
+    assert re.findall(r"^Cap\w+:\s*0*(\w+)$", process, re.MULTILINE) == 5 * ["4000"], "only CAP_IPC_LOCK"
     assert "NoNewPrivs:\t1" in process
     user = machine.run("id", "-u", "totemd")[1].strip()
     assert re.search(rf"^Uid:\t{user}\t{user}\t{user}\t{user}$", process, re.MULTILINE)

@@ -1,15 +1,22 @@
 """Recognizes failures that a shortage causes, and remembers them for the log and for `totemctl health`."""
 
 import errno
+import json
+import os
 import time
 from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
 from typing import Final
 
 RETRY_S: Final = 0.1
 """The pause before another attempt to get a resource."""
 
 PRESENT_S: Final = 60.0
-"""How long after its last failure a shortage counts as present. It is logged once in that time."""
+"""How long after its last failure a shortage counts as present. Only its beginning is logged."""
+
+_FILE: Final = "shortages"
+_FILE_BYTES: Final = 512
 
 _RESOURCES: Final[dict[int | None, str]] = {
     errno.EAGAIN: "tasks",
@@ -43,21 +50,50 @@ class Shortages:
 
     def __init__(self) -> None:
         self.log: Callable[[str], None] = lambda text: None
+        self.lock_refusal = ""
+        """Why this process could not lock its memory."""
         self._failed_at: dict[str, float] = {}
+        self._file: int | None = None
 
     def explain(self, error: BaseException) -> bool:
         """Return whether a shortage caused `error`, and if so, report it."""
-        resource = lacking(error)
-        if resource:
+        if resource := lacking(error):
+            self.note(resource, str(error) or "an allocation failed")
+        return bool(resource)
+
+    def note(self, resource: str, evidence: str) -> None:
+        """Report that `resource` is short."""
+        with suppress(OSError, MemoryError):
             is_new = resource not in self.present()
             self._failed_at[resource] = time.monotonic()
             if is_new:
-                self.log(f"short of {resource} ({str(error) or 'an allocation failed'}); retrying")
-        return bool(resource)
+                self.log(f"short of {resource} ({evidence}); retrying")
+            self._publish()
 
     def present(self) -> list[str]:
         """Return the resources that are short."""
         return sorted(name for name, at in self._failed_at.copy().items() if time.monotonic() < at + PRESENT_S)
+
+    def publish_in(self, run_dir: Path) -> None:
+        """Keep a copy in a file for the daemon. The file stays open and has a fixed size, so updates need nothing."""
+        with suppress(OSError):
+            self._file = os.open(run_dir / _FILE, os.O_WRONLY | os.O_CREAT | os.O_NOFOLLOW)
+            os.fchmod(self._file, 0o644)
+            self._publish()
+
+    def _publish(self) -> None:
+        if self._file is not None:
+            os.pwrite(self._file, json.dumps([self.lock_refusal, self._failed_at]).encode().ljust(_FILE_BYTES), 0)
+
+    @classmethod
+    def published_in(cls, run_dir: Path) -> "Shortages":
+        """Return what another process has published, or no shortages."""
+        found = cls()
+        with suppress(OSError, ValueError, TypeError), (run_dir / _FILE).open("rb") as file:
+            refusal, times = json.loads(file.read(_FILE_BYTES))
+            found._failed_at = {name: float(times[name]) for name in _RESOURCES.values() if name in times}
+            found.lock_refusal = str(refusal)
+        return found
 
 
 SHORTAGES: Final = Shortages()
