@@ -1,8 +1,11 @@
 """Read a process's CPU time, memory, children and packet count from /proc."""
 
 import re
+from collections.abc import Iterable
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
+from typing import NamedTuple
 
 
 def cpu_ns(pid: int) -> int:
@@ -37,6 +40,25 @@ def memory(pid: int) -> Memory:
         proportional=kilobytes(Path(f"/proc/{pid}/smaps_rollup").read_text(), "Pss"),
         peak=kilobytes(status, "VmHWM"),
     )
+
+
+class Locked(NamedTuple):
+    """Locked memory in bytes."""
+
+    mapped: int
+    """VmLck, which includes pages that were never touched, and counts shared ones for each process."""
+    resident: int
+    """Locked, in which each process has its share of a page."""
+
+
+def locked(pids: Iterable[int]) -> Locked:
+    """Return the sum for those of the processes that still exist."""
+    mapped = resident = 0
+    for pid in pids:
+        with suppress(FileNotFoundError, ProcessLookupError):
+            mapped += kilobytes(Path(f"/proc/{pid}/status").read_text(), "VmLck")
+            resident += kilobytes(Path(f"/proc/{pid}/smaps_rollup").read_text(), "Locked")
+    return Locked(mapped, resident)
 
 
 def kilobytes(text: str, key: str) -> int:

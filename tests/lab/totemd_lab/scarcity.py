@@ -98,6 +98,20 @@ def slow_port(cluster: WiredCluster[N], node: N, capacity: Capacity) -> Iterator
         yield Port(inbound, outbound)
 
 
+def find_controller(controller: str, proc: Path = Path("/proc/self")) -> tuple[Path, Path, int]:
+    """Return the root of a controller's hierarchy, this process's cgroup in it, and its version."""
+    own = [line.split(":", 2)[1:] for line in (proc / "cgroup").read_text().splitlines()]
+    homes = {name: path.lstrip("/") for names, path in own for name in names.split(",")}
+    for line in (proc / "mounts").read_text().splitlines():
+        _, mounted, kind, options, *_ = line.split()
+        root = Path(mounted)
+        if kind == "cgroup" and controller in options.split(","):
+            return root, root / homes[controller], 1
+        if kind == "cgroup2" and controller in (root / "cgroup.controllers").read_text().split():
+            return root, root / homes[""], 2
+    raise LabError(f"no cgroup hierarchy has the {controller} controller")
+
+
 @dataclass(frozen=True)
 class CpuController:
     """The cgroup hierarchy that has the cpu controller."""
@@ -110,16 +124,7 @@ class CpuController:
     @classmethod
     def find(cls, proc: Path = Path("/proc/self")) -> Self:
         """Raises LabError if no hierarchy has the controller."""
-        own = [line.split(":", 2)[1:] for line in (proc / "cgroup").read_text().splitlines()]
-        homes = {name: path.lstrip("/") for names, path in own for name in names.split(",")}
-        for line in (proc / "mounts").read_text().splitlines():
-            _, mounted, kind, options, *_ = line.split()
-            root = Path(mounted)
-            if kind == "cgroup" and "cpu" in options.split(","):
-                return cls(root, root / homes["cpu"], 1)
-            if kind == "cgroup2" and "cpu" in (root / "cgroup.controllers").read_text().split():
-                return cls(root, root / homes[""], 2)
-        raise LabError("no cgroup hierarchy has the cpu controller")
+        return cls(*find_controller("cpu", proc))
 
     def create(self, share: float) -> Path:
         """Create a cgroup that may use `share` of one CPU."""
@@ -166,10 +171,12 @@ def cpu_quota(share: float, *pids: int) -> Iterator[Quota]:
             quota.add(pid)
         yield quota
     finally:
-        _dissolve(quota.cgroup, controller.home)
+        dissolve(quota.cgroup, controller.home)
 
 
-def _dissolve(cgroup: Path, home: Path) -> None:
+def dissolve(cgroup: Path, home: Path) -> None:
+    """Move a cgroup's processes to `home`, and remove it."""
+
     # A process may fork while the others are moved, and one that is exiting cannot be moved.
     def removed() -> bool:
         for pid in (cgroup / "cgroup.procs").read_text().split():

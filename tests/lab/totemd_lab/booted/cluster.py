@@ -58,6 +58,8 @@ class BootedCluster(cluster.WiredCluster[BootedNode]):
         node = BootedNode(number, name or f"n{number}", NETWORK.format(number), self.bridge, self._image)
         self._opened.callback(node.close)
         write_given(node.given, conf, units or {})
+        if node.hardware:
+            node.hardware.install(self._image)
         if disk is not None:
             node.restore_disk(disk)
         node.start(enabled=enabled)

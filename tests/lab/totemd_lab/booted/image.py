@@ -36,10 +36,10 @@ cd "$WORK/root"
 mkdir -p lab
 mount -t tmpfs -o mode=755 lab lab
 mkdir lab/python lab/source lab/installed lab/packages lab/bin lab/out lab/units
-mount --rbind "$PYTHON" lab/python
-mount --rbind "$SOURCE" lab/source
-mount --rbind "$INSTALLED" lab/installed
-mount --rbind "$PACKAGES" lab/packages
+mount --rbind "$SOFTWARE$PYTHON" lab/python
+mount --rbind "$SOFTWARE$SOURCE" lab/source
+mount --rbind "$SOFTWARE$INSTALLED" lab/installed
+mount --rbind "$SOFTWARE$PACKAGES" lab/packages
 mount --rbind "$OUT" lab/out
 [ -z "$SHARED" ] || mount --bind --mkdir "$SHARED" lab/shared
 cp -r "$GIVEN/." lab/
@@ -121,6 +121,8 @@ class Image:
     """Shell commands that run inside the host at each boot, just before systemd. $NODEID is its number."""
     shared: Path | None = None
     """A directory that all hosts have as /lab/shared, like a shared disk."""
+    own_hardware: bool = False
+    """Whether each host has `Hardware`: it can then run short, and a power cut loses what was not flushed."""
 
 
 WORK_TREE = Image()

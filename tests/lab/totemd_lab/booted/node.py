@@ -1,5 +1,6 @@
 """A booted host."""
 
+import fnmatch
 import hashlib
 import json
 import os
@@ -15,6 +16,7 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any
 
+from totemd_lab.booted.hardware import Hardware
 from totemd_lab.booted.image import BOOT, ROOT, Image
 from totemd_lab.cluster import Node, View
 from totemd_lab.places import BOUND_TO_US, SLOWNESS, Bridge, LabError, Machine, Namespace, run
@@ -51,6 +53,8 @@ class BootedNode(Node):
         self.given = self._directory / "given"
         # Holds the disk from one boot to the next.
         self._disk = Namespace(mounts=[str(self._directory / "disk")])
+        self.hardware = Hardware(self.cgroup.name, self._disk, self._directory / "disk") if image.own_hardware else None
+        self._layers = self.hardware.root if self.hardware else self._directory / "disk"
 
     def add_fuse(self) -> None:
         """Create /dev/fuse, now and at later boots."""
@@ -68,7 +72,7 @@ class BootedNode(Node):
         (self.cgroup / "cgroup.freeze").write_text("0")
 
     def copy_disk(self, archive: Path) -> None:
-        """Save the disk as a power cut would leave it. A running host is frozen meanwhile."""
+        """Save the disk with all that was written, flushed or not. A running host is frozen meanwhile."""
         with ExitStack() as thaw:
             if self.running():
                 self.pause()
@@ -80,12 +84,12 @@ class BootedNode(Node):
     def restore_disk(self, archive: Path) -> None:
         """Replace the disk of a host that is off with one from `copy_disk`."""
         assert not self.running()
-        run(self._disk, ["find", str(self._directory / "disk"), "-mindepth", "1", "-delete"])
+        run(self._disk, ["find", str(self._layers), "-mindepth", "1", "-delete"])
         self._tar("--extract", f"--file={archive}")
 
     def _tar(self, *words: str) -> None:
         # The overlay marks replaced directories with extended attributes.
-        options = ["--xattrs", "--xattrs-include=*", "--numeric-owner", f"--directory={self._directory / 'disk'}"]
+        options = ["--xattrs", "--xattrs-include=*", "--numeric-owner", f"--directory={self._layers}"]
         run(self._disk, ["tar", *options, *words])
 
     def start(self, *, enabled: Sequence[str] = (), with_address: bool = True, address: str = "") -> None:
@@ -95,9 +99,11 @@ class BootedNode(Node):
         """
         self.address = address or self.address
         self.cgroup.mkdir(exist_ok=True)
+        if self.hardware:
+            self.hardware.remount()
         namespaces = ["--mount", "--net", "--pid", "--uts", "--ipc", "--fork", "--kill-child"]
         self._popen = subprocess.Popen(
-            self._disk.command(["unshare", *namespaces, "sh", "-c", BOOT]),
+            self._charged(self._disk.command(["unshare", *namespaces, "sh", "-c", BOOT])),
             stdin=subprocess.DEVNULL,
             stdout=(self.out / "console").open("ab"),
             stderr=subprocess.STDOUT,
@@ -107,7 +113,8 @@ class BootedNode(Node):
                 "NODEID": str(self.nodeid),
                 "ENABLED": " ".join(enabled),
                 "CGROUP": str(self.cgroup),
-                "WORK": str(self._directory / "disk"),
+                "WORK": str(self._layers),
+                "SOFTWARE": str(self._layers / "root") if self.hardware else "",
                 "GIVEN": str(self.given),
                 "OUT": str(self.out),
                 "PYTHON": sys.base_prefix,
@@ -142,7 +149,33 @@ class BootedNode(Node):
 
     def command(self, argv: Sequence[str]) -> list[str]:
         namespaces = ["--mount", "--net", "--pid", "--uts", "--ipc"]
-        return [*BOUND_TO_US, "nsenter", f"--target={self.pid}", *namespaces, "--", *argv]
+        return self._charged([*BOUND_TO_US, "nsenter", f"--target={self.pid}", *namespaces, "--", *argv])
+
+    def _charged(self, argv: list[str]) -> list[str]:
+        return self.hardware.charged(argv) if self.hardware else argv
+
+    def flush(self) -> None:
+        """Make all that was written so far outlast a power cut."""
+        if self.hardware:
+            self.hardware.flush()
+
+    def pids(self, units: str) -> list[int]:
+        """Return the processes of the units that match a glob pattern, as seen from outside."""
+        found: list[int] = []
+        for directory, _, _ in os.walk(self.cgroup):
+            if fnmatch.filter(Path(directory).relative_to(self.cgroup).parts, units):
+                with suppress(OSError):
+                    found += map(int, Path(directory, "cgroup.procs").read_text().split())
+        return found
+
+    def main_pid(self, unit: str) -> int:
+        """Return a unit's main process, as seen from outside."""
+        inside = self.property(unit, "MainPID")
+        for pid in self.pids(unit):
+            with suppress(OSError):
+                if re.search(rf"NSpid:.*\t{inside}\n", Path(f"/proc/{pid}/status").read_text()):
+                    return pid
+        raise LabError(f"{unit} has no main process on {self.name}")
 
     def connect(self, master: str) -> None:
         """Move the host's port to this bridge of the switch, or to none. The carrier stays up."""
@@ -231,11 +264,15 @@ class BootedNode(Node):
     def stop(self) -> None:
         """Stop the host's units in the order of a clean shutdown, then pull its cable and kill it."""
         self.must("systemctl", "start", "--job-mode=replace-irreversibly", "stop-all.target")
+        self.flush()
         self.connect("")
         self.kill()
 
     def kill(self) -> None:
         """Kill the host without a shutdown. Idempotent."""
+        if self.hardware and self.running():
+            # First, because the end of the host's mounts would flush the disk.
+            self.hardware.cut_power()
         if self._popen is not None:
             self._popen.kill()
             self._popen.wait()
@@ -250,6 +287,8 @@ class BootedNode(Node):
         """Power off the host and delete its files. Idempotent."""
         self.kill()
         self._disk.close()
+        if self.hardware:
+            self.hardware.close()
         shutil.rmtree(self._directory, ignore_errors=True)
 
 

@@ -128,6 +128,7 @@ class DebianServers(BootedCluster):
             for name, text in files.items():
                 self.node(node).write(f"/usr/lib/systemd/system/{name}", text)
             self.shell(node, "systemctl daemon-reload")
+            self.node(node).flush()
 
     def upgrade(self, node: str, image: Image) -> None:
         """Replace totemd on a running host with a plain build, and run the package's postinst."""

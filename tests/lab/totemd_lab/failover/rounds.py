@@ -4,13 +4,13 @@ import tempfile
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from math import inf
 from pathlib import Path
 from random import Random
 
 from totemd_lab.booted import Image
-from totemd_lab.failover import graphs, steps
+from totemd_lab.failover import graphs, pressure, steps
 from totemd_lab.failover.debian import MANAGERS, DebianServers
 from totemd_lab.judges.services import Judge
 
@@ -26,14 +26,26 @@ class Round:
     events: list[tuple[str, graphs.Service]]
 
 
-def draw(seed: int, shapes: Sequence[str] = (), events: Sequence[str] = (), crowd: int | None = None) -> Round:
+def draw(
+    seed: int,
+    shapes: Sequence[str] = (),
+    events: Sequence[str] = (),
+    crowd: int | None = None,
+    *,
+    starved: bool = False,
+) -> Round:
     """Draw a round. The other arguments replace what the seed would choose.
 
     An even seed and its successor share all kinds of event between them. Every fifth seed has a crowd of slow services.
+    A round that is `starved` has mostly pressure events instead, a power cut, and always a mount.
     """
     random = Random(seed)
     managers = random.sample([*MANAGERS, random.choice(MANAGERS)], 3)
     drawn_shapes = random.sample(list(graphs.SHAPES), 6)
+    if starved:
+        drawn_shapes = list(dict.fromkeys([random.choice(("mount", "listed-mount")), *drawn_shapes]))
+        mixed = [*pressure.draw_events(random), "power-off", random.choice(list(steps.STEPS))]
+        events = events or random.sample(mixed, len(mixed))
     chosen = list(dict.fromkeys(shapes)) or drawn_shapes
     services = [graphs.draw_service(random, index, chosen[index::SERVICES]) for index in range(len(chosen[:SERVICES]))]
     slow = graphs.crowd((CROWD if seed % 5 == 4 else 0) if crowd is None else crowd)
@@ -63,16 +75,28 @@ def judged(
             raise
 
 
-def play(drawn: Round, image: Image, deadline: float = inf, evidence: Path | None = None) -> int:
+def play(
+    drawn: Round,
+    image: Image,
+    deadline: float = inf,
+    evidence: Path | None = None,
+    figures: pressure.Figures | None = None,
+) -> int:
     """Play a round, and return the number of its events that began before `deadline`. Raises Violation."""
     print(f"[{time.monotonic():.1f}] seed {drawn.seed}: {len(drawn.services)} services, {drawn.managers}", flush=True)
     for service in drawn.services[:SERVICES]:
         print(f"  {service.add_command}  # enabled: {service.enabled}, running on: {service.running_on}", flush=True)
+    if any(event in pressure.EVENTS for event, _ in drawn.events):
+        image = replace(image, own_hardware=True)
     with judged(image, drawn.managers, evidence) as judge:
         judge.add(drawn.services)
         judge.settle()
         for index, (event, service) in enumerate(drawn.events):
             if time.monotonic() > deadline:
                 return index
-            steps.apply(judge, event, service, Random(f"{drawn.seed}/{index}"))
+            random = Random(f"{drawn.seed}/{index}")
+            if event in pressure.EVENTS:
+                pressure.apply(judge, event, service, random, figures or pressure.Figures())
+            else:
+                steps.apply(judge, event, service, random)
     return len(drawn.events)

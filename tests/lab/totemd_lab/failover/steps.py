@@ -164,6 +164,7 @@ class Step:
         time.sleep(RELOAD_LAG_S)
         self.move()
         self.cluster.shell(self.owner, f"systemctl enable {units}")
+        self.cluster.node(self.owner).flush()
 
     def change_units(self) -> None:
         self.cluster.install_units(graphs.extend(self.random, self.service))
@@ -218,7 +219,7 @@ def applies(event: str, service: graphs.Service) -> bool:
     """Return whether a service has the units that an event needs."""
     if event == "disable":
         return bool(service.enabled)
-    return bool(service.workers) or STEPS[event] not in _NEED_WORKERS
+    return bool(service.workers) or STEPS.get(event) not in _NEED_WORKERS
 
 
 def apply(judge: Judge, event: str, service: graphs.Service, random: Random) -> None:

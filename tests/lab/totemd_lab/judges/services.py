@@ -9,6 +9,7 @@ import socket
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
+from itertools import pairwise
 from typing import Any, Literal
 
 from totemd_lab.booted import NAMES, others
@@ -60,6 +61,7 @@ class Judge:
         if enabled := [unit for service in services for unit in service.enabled]:
             for node in NAMES:
                 self.cluster.shell(node, f"systemctl enable {' '.join(enabled)}")
+                self.cluster.node(node).flush()
         for service in services:
             for node in service.running_on:
                 self.cluster.shell(node, f"systemctl start {' '.join(set(service.listed) - set(service.jobs))}")
@@ -116,6 +118,19 @@ class Judge:
 
         if not wait_until(is_over, timeout_s, 0.25):
             raise Violation(kind, latest)
+
+    def watch(self, seconds: float) -> None:
+        """Keep judging for a while."""
+        end = time.monotonic() + seconds
+        while (left_s := end - time.monotonic()) > 0:
+            time.sleep(min(left_s, 0.25))
+            self.check()
+
+    def interrupted(self, first: int) -> list[str]:
+        """Return the services that have lost a steady part on some host since the sample with the index `first`."""
+        pairs = pairwise(self.holders.samples()[first:])
+        lost = {part for before, after in pairs for node in NAMES for part in before.held[node] - after.held[node]}
+        return [service.name for service in self.services if service.steady_parts & lost]
 
     @contextmanager
     def excused(self, node: str, *, boots: bool) -> Iterator[None]:
