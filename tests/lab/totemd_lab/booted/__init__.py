@@ -2,7 +2,8 @@
 
 The root file system is an in-memory overlay on the real host's, so all installed software (except pcs and sbd) is
 available and the real host is not modified. systemd gets only the units it needs, not the real host's. The daemon's
-interpreter and packages are under /lab, where an unprivileged user can read them.
+interpreter and packages are under /lab, where an unprivileged user can read them. With
+`Image.own_hardware`, the overlay's upper layer is a disk instead; see `hardware`.
 """
 
 from totemd_lab.booted.cluster import NAMES, NETWORK, BootedCluster, others

@@ -37,8 +37,10 @@ def out_of_memory(node: BootedNode, mib_per_s: float, spare_mib: float) -> Itera
         if not wait_until(lambda: not process.running() or leak.available_mib(cgroup) < spare_mib + 4, 60):
             raise LabError(f"the leak leaves {leak.available_mib(cgroup):.0f} MiB on {node.name}")
         yield
-        if not process.running() and process.wait(1) != -signal.SIGKILL:
-            raise LabError(f"the leak has failed: {process.output.read_text()}")
+        if not process.running():
+            if process.wait(1) != -signal.SIGKILL:
+                raise LabError(f"the leak has failed: {process.output.read_text()}")
+            print("  the kernel killed the leak early", flush=True)
 
 
 def out_of_tasks(node: BootedNode, spare: int | None) -> AbstractContextManager[None]:

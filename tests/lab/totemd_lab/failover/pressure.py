@@ -5,10 +5,12 @@ shortage alone costs is only measured, because it depends on the load of the mac
 """
 
 import os
+import tempfile
 import time
 from collections import Counter
 from contextlib import ExitStack, suppress
 from dataclasses import dataclass, field
+from pathlib import Path
 from random import Random
 from signal import SIGCONT, SIGKILL, SIGSTOP, Signals
 from typing import NamedTuple
@@ -30,6 +32,7 @@ class Fault(NamedTuple):
     freezes_init: bool = False
 
 
+WRITE_TARGET_S = 1.0
 SHORTAGES = ("memory", "tasks", "descriptors")
 FAULTS = {
     "cut": Fault(cut=True),
@@ -124,6 +127,9 @@ def apply(judge: Judge, event: str, service: Service, random: Random, figures: F
         cost = Cost(judge.interrupted(first), max(waits_s))
         figures.costs.setdefault(event, []).append(cost)
         print(f"  interrupted: {cost.interrupted}; longest write: {cost.longest_write_s:.2f} s", flush=True)
+        if cost.interrupted or cost.longest_write_s > WRITE_TARGET_S:
+            cluster.save_journals(evidence := Path(tempfile.mkdtemp(prefix="totemd-failover-")))
+            print(f"  The journals are in {evidence}", flush=True)
 
 
 def _begin(stack: ExitStack, shortage: str, host: BootedNode, random: Random) -> str:
