@@ -3,6 +3,7 @@
 import os
 import threading
 from contextlib import ExitStack
+from functools import partial
 
 import trio
 from totemd.filestore.disk import Disk
@@ -11,8 +12,13 @@ from totemd.filestore.store import FileStore
 
 from fake_daemon import NODES, STATUS, FakeDaemon
 
-# A released version runs this module too, so it uses the import paths that both versions have.
-from totemd.cli.files.store_hooks import HOOKS
+# A released version runs this module too, so it uses the former import paths above. Its server takes no hooks.
+try:
+    from totemd.cli.files.store_hooks import HOOKS
+
+    Server = partial(Server, hooks=HOOKS)
+except ModuleNotFoundError:
+    pass
 
 RING = {"rep": 1, "seq": 9, "id": "1.9"}
 
@@ -99,7 +105,7 @@ class LonelyFiles:
         self._token = trio.lowlevel.current_trio_token()
         disk = Disk(self.directory / "state" / "files.sqlite", os.urandom(16))
         self.store = FileStore(disk, str(self.daemon.path), lambda *words: self.said.append(words), founds=True)
-        server = Server(self.store, self.socket.parent, "1", HOOKS)
+        server = Server(self.store, self.socket.parent, "1")
         async with trio.open_nursery() as nursery:
             self._scope = nursery.cancel_scope
             nursery.start_soon(self.store.run)
