@@ -1,10 +1,10 @@
 """The sans-IO client protocol of the native socket: chunks, replies, events, and invalid daemon output."""
 
-from contextlib import suppress
 from typing import Any
 
+import msgpack
 import pytest
-from hypothesis import given
+from hypothesis import assume, given
 from hypothesis import strategies as st
 
 from fake_daemon import STATUS
@@ -191,11 +191,23 @@ def test_bad_answers_to_hello(answer: dict[str, Any], expected: type[TotemdClien
         protocol.take()
 
 
-@given(st.binary(max_size=200))
+no_frames = st.one_of(
+    st.binary(max_size=200).map(lambda body: b"\xc1" + body),
+    st.binary(min_size=1, max_size=200).map(lambda rest: msgpack.packb({"id": 1}) + rest),
+    st.integers(0, 8).map(lambda size: msgpack.packb({"id": 1, "ok": 2})[:size]),
+    (st.none() | st.integers(0, 1000) | st.text() | st.lists(st.booleans())).map(msgpack.packb),
+)
+"""An unused type, trailing bytes, a truncated map, and values that are no map."""
+
+
+@given(
+    no_frames.map(lambda body: len(body).to_bytes(4) + body)
+    | st.integers(FRAME_SIZE_MAX + 1, 2**32 - 1).map(lambda length: length.to_bytes(4))
+)
 def test_garbage_is_a_protocol_error(data: bytes) -> None:
     protocol = greeted()
     protocol.append(data)
-    with suppress(ProtocolError, CutOff):
+    with pytest.raises(ProtocolError):
         take_all(protocol)
 
 
@@ -206,10 +218,12 @@ values = st.recursive(
 )
 
 
-@given(st.dictionaries(st.sampled_from(sorted(STATUS)), values))
-def test_malformed_status_is_a_protocol_error(damage: dict[str, Any]) -> None:
-    with suppress(ProtocolError):
-        decode_status({**STATUS, **damage})
+@given(st.sampled_from(sorted(STATUS)), values)
+def test_malformed_status_is_a_protocol_error(key: str, value: object) -> None:
+    # An empty value can stand for an absent field.
+    assume(value and type(value) is not type(STATUS[key]))
+    with pytest.raises(ProtocolError):
+        decode_status({**STATUS, key: value})
 
 
 def test_status_is_a_record() -> None:

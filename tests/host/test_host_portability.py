@@ -84,10 +84,20 @@ def test_an_anonymous_file_is_empty_and_has_no_name(
 def test_a_durable_write_is_synchronized(features: bool, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     path, synchronized = tmp_path / "file", []
     monkeypatch.setattr(os, "fdatasync", lambda descriptor: synchronized.append(path.read_bytes()))
+    if pwritev := getattr(os, "pwritev", None):
+
+        def observed(descriptor: int, buffers: list[memoryview], offset: int, flags: int = 0) -> int:
+            written: int = pwritev(descriptor, buffers, offset, flags)
+            # The kernel's RWF_DSYNC.
+            if flags & 2:
+                synchronized.append(path.read_bytes())
+            return written
+
+        monkeypatch.setattr(os, "pwritev", observed)
     with path.open("wb") as file:
         assert write_durably(file.fileno(), memoryview(b"text"), 2) == 4
     assert path.read_bytes() == b"\0\0text"
-    assert features or synchronized == [b"\0\0text"]
+    assert synchronized == [b"\0\0text"]
 
 
 def test_a_failed_write_is_not_repeated(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
