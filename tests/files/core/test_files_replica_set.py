@@ -7,6 +7,7 @@ from replica_group import Group
 
 from totemd.files.core import replica as replica_module
 from totemd.files.core.messages import FEATURE_FOLLOWS_VOTES, FEATURES
+from totemd.files.core.operations import RemoveReplica
 
 
 def started(count):
@@ -89,3 +90,32 @@ def test_the_last_replicas_stay_until_a_voting_node_has_one():
 def test_older_stores_are_reported(monkeypatch):
     monkeypatch.setattr(replica_module, "FEATURES", FEATURES & ~FEATURE_FOLLOWS_VOTES)
     assert started(2)[1].replica.replica_set().outdated == (1, 2)
+
+
+@pytest.mark.parametrize("count", [3, 4, 5])
+@pytest.mark.parametrize("stuck_from", ["the start of the round", "the first change"])
+def test_the_replicas_change_only_when_their_last_change_and_the_round_are_committed(count, stuck_from):
+    """Otherwise a majority of the new set need not overlap one of the set that the other disks have."""
+    group = started(count)
+    group.end(count)
+    if stuck_from == "the first change":
+        group.settle(1)
+    else:
+        while group.step() and group.writable:
+            pass
+        while group.step() and not group.writable:
+            pass
+    for nodeid in range(2, count):
+        group[nodeid].disk_stands = True
+    if stuck_from == "the first change":
+        # An operator's request on another node, so the leader has nothing pending.
+        group[2].replica.submit(RemoveReplica(count.to_bytes(16, "big")), group.now, 60)
+    group.settle(0.1)
+    before = counted(group, 1)
+    assert (count in before) == (stuck_from == "the start of the round")
+    take_votes(group, range(2, count + 1), known_to=[1])
+    assert counted(group, 1) == before
+    for member in group.members.values():
+        member.disk_stands = False
+    group.settle(3)
+    assert counted(group, 1) == {1}
