@@ -440,7 +440,8 @@ class SimulatedStore:
         """The fencing tokens already issued to this store's clients, kept so that each acquisition is handled once."""
         state = self._disk.state()
         # The simulated trees are tiny. Replicas must agree however each one slices its work.
-        state.tree.slice_entries = Random(f"{life.sim.schedule.seed} slices {number}").choice((1, 2, SLICE_ENTRIES))
+        self._manners = Random(f"{life.sim.schedule.seed} slices {number}")
+        state.tree.slice_entries = self._manners.choice((1, 2, SLICE_ENTRIES))
         view = CommittedView(state, self._disk.overlay)
         view.restore(self._disk.committed)
         self._writing_overlay: Overlay | None = None
@@ -639,6 +640,8 @@ class SimulatedStore:
         elif isinstance(event, CpgWhispered):
             self.replica.whispered((event.nodeid, event.pid), event.data, now)
         elif isinstance(event, CpgMembershipChanged):
+            is_capable = not self._is_old and self._manners.random() < 0.8
+            self.replica.transfers.capable_nodes = frozenset(self._sim.hosts if is_capable else ())
             self.replica.view(self._me, [(member.nodeid, member.pid) for member in event.members], now)
         elif isinstance(event, CmapChanged):
             self.replica.ask_about_witness(now)

@@ -139,7 +139,7 @@ def test_a_full_epoch_is_followed_by_the_next_and_no_write_notices(is_catching_u
         group.end(3)
         done(group, 1, Change((Put("/missed", b""),)))
         group.start(3)
-        while not group[1].replica._source:
+        while not group[1].replica.transfers.source:
             group.step()
     epoch = epoch_of(group[1].replica.state.version)
     # Rejected changes take their versions too, and are quick.

@@ -42,6 +42,9 @@ FEATURES: Final = (
     | FEATURE_FOLLOWS_VOTES
 )
 
+DIFFERENCES: Final = "files.differences"
+"""The entry in the member record of a node whose store understands `DifferenceRequest` and its answers."""
+
 ROUND_BYTES: Final = 8
 INCARNATION_BYTES: Final = 8
 MEMBERS_MAX: Final = 384
@@ -236,6 +239,31 @@ class TransferChunk:
 
 
 @record
+class DifferenceRequest:
+    """Asks for `NewerEntries` of the buckets in the bitmap, or with `idents` for `BucketIdents`."""
+
+    round: bytes
+    buckets: bytes
+    idents: bool
+
+
+@record
+class NewerEntries:
+    """Like `TransferChunk`, with only the entries that have changed since the outdated replicas fell behind."""
+
+    round: bytes
+    buckets: tuple[tuple[int, tuple[Entry, ...]], ...]
+
+
+@record
+class BucketIdents:
+    """The idents in some buckets, from which an outdated replica learns what was removed."""
+
+    round: bytes
+    buckets: tuple[tuple[int, tuple[int, ...]], ...]
+
+
+@record
 class TransferEnd:
     """The message that completes the update of an outdated replica.
 
@@ -335,6 +363,9 @@ _KINDS: Final[tuple[type[Any], ...]] = (
     CommitPoint,
     Poll,
     Position,
+    DifferenceRequest,
+    NewerEntries,
+    BucketIdents,
 )
 
 Note = LogEntries | LogDigest | Values
@@ -351,6 +382,9 @@ Message = (
     | Digests
     | BucketRequest
     | TransferChunk
+    | DifferenceRequest
+    | NewerEntries
+    | BucketIdents
     | TransferEnd
     | CaughtUp
     | RoundRequest
@@ -361,7 +395,7 @@ Message = (
 def encode_message(message: Message) -> bytes:
     """Encode a file replication message as a msgpack list: its type number, followed by its fields."""
     fields: list[object]
-    if isinstance(message, TransferChunk):
+    if isinstance(message, (TransferChunk, NewerEntries)):
         fields = [message.round, [[bucket, [one.encode() for one in entries]] for bucket, entries in message.buckets]]
     elif isinstance(message, LogEntries):
         fields = [encode_log(message.entries)]
@@ -481,6 +515,12 @@ def decode_message(data: bytes) -> Message:
             isinstance(name, str) and isinstance(value, bytes) for name, value in items.items()
         ):
             return TransferEnd(_check_round_id(round_), version, digest, items)
+        case [18, bytes(round_), bytes(buckets), bool(idents)] if len(buckets) == BUCKETS // 8:
+            return DifferenceRequest(_check_round_id(round_), buckets, idents)
+        case [19, bytes(round_), list(buckets)]:
+            return NewerEntries(_check_round_id(round_), tuple(map(_decode_bucket, buckets)))
+        case [20, bytes(round_), list(buckets)]:
+            return BucketIdents(_check_round_id(round_), tuple(map(_decode_idents, buckets)))
         case [10, bytes(round_)]:
             return CaughtUp(_check_round_id(round_))
         case [11]:
@@ -605,6 +645,13 @@ def _decode_log_entry(value: object) -> LogEntry:
             return LogEntry(turn, nodeid, time_ns, severity, text)
         case _:
             raise BadPacket("files message", text="a cluster log entry has invalid fields, severity or text")
+
+
+def _decode_idents(value: object) -> tuple[int, tuple[int, ...]]:
+    match value:
+        case [int(bucket), list(idents)] if 0 <= bucket < BUCKETS and all(type(one) is int for one in idents):
+            return bucket, tuple(idents)
+    raise BadPacket("files message", text="the list of idents sent to update an outdated replica is malformed")
 
 
 def _decode_bucket(value: object) -> tuple[int, tuple[Entry, ...]]:

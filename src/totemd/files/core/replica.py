@@ -12,6 +12,7 @@ majorities overlap, so no acknowledged write is lost, and there is no split brai
 """
 
 from collections.abc import Callable, Collection, Sequence
+from contextlib import suppress
 from math import inf
 from typing import Final
 
@@ -41,10 +42,8 @@ from totemd.files.core.messages import (
     PROTOCOL,
     ROUND_BYTES,
     Begin,
-    BucketRequest,
     CaughtUp,
     CommitPoint,
-    Digests,
     Hello,
     LogDigest,
     LogEntries,
@@ -57,8 +56,6 @@ from totemd.files.core.messages import (
     RoundRequest,
     Slow,
     Submitted,
-    TransferChunk,
-    TransferEnd,
     Values,
     decode_message,
     encode_message,
@@ -73,7 +70,7 @@ from totemd.files.core.reads.waiting import Reads
 from totemd.files.core.replica_set import counted_nodes, describe, next_change
 from totemd.files.core.round import OVERRIDABLE, REASONS, WITNESSED_REPLICAS, Decision, Peer, decide, explain
 from totemd.files.core.state import OUTCOMES_MAX, Outcome, State, Stored
-from totemd.files.core.state_transfer import Buckets, DeliveredOperation, Receiver, Source
+from totemd.files.core.state_transfer import DeliveredOperation, Transfers
 from totemd.files.core.steps import CheckLock, CheckVersion, MakeDirectory, Put, SetRights, Step
 from totemd.files.core.witness import VOTE_WAIT_S, WitnessVote
 from totemd.record import record
@@ -202,10 +199,7 @@ class Replica:
         """The reported state of each totemd-files process that takes part in replication, including this one."""
         self._decision: Decision | None = None
         self._is_replicating = False
-        self._source: Source | None = None
-        self._receiver: Receiver | None = None
-        self._partial_transfer: Buckets = {}
-        """The file data received before the last state transfer was interrupted, kept for reuse in the next one."""
+        self.transfers = Transfers(state, self._send)
         self._pending = PendingOperations(lambda number, outcome: emit(Answer(number, outcome)))
         self.leases = Leases(identity.life, emit)
         self.reads = Reads(state, committed_view or CommittedView(state), emit, self._may_use_vote)
@@ -591,7 +585,7 @@ class Replica:
             self.witness.deadline,
             self.reads.deadline,
             self.leases.next_deadline(),
-            inf if self.state.tree.is_swept else self.now,
+            inf if self.state.tree.is_swept and not self.transfers.has_work else self.now,
         )
 
     def handle_timer(self, now: float) -> None:
@@ -603,8 +597,10 @@ class Replica:
             return
         if not self.state.tree.is_swept:
             self.state.tree.sweep(self.state.tree.slice_entries)
-            if self._source is not None:
-                self._source.advance()
+        if self.transfers.has_work:
+            # Damage has been logged, and the transfer's timeout asks for another round.
+            with suppress(BadPacket):
+                self._continue_transfer(None)
         if self._multicast_ack_deadline <= now:
             self._multicast_progress()
         elif self._unicast_ack_deadline <= now:
@@ -641,10 +637,7 @@ class Replica:
         self._awaited = frozenset()
         self._peers = {}
         self._decision = None
-        if self._receiver is not None:
-            self._partial_transfer = self._receiver.buckets
-        self._source = self._receiver = None
-        self.state.tree.thaw()
+        self.transfers.stop()
         self._round_deadline = self._unicast_ack_deadline = self._multicast_ack_deadline = self._transfer_deadline = inf
         self.leases.round_ended()
         self.witness.round_ended()
@@ -769,8 +762,10 @@ class Replica:
                 self._multicast_progress()
         elif isinstance(message, CaughtUp):
             self._on_caught_up(sender, peer)
+        elif self._decision is not None and sender == self._decision.source:
+            self._continue_transfer(message)
         else:
-            self._on_transfer_message(sender, message)
+            self.transfers.receive(message, is_from_source=False)
 
     def _on_progress(self, sender: Member, peer: Peer, message: Progress) -> None:
         if sender != self._me:
@@ -882,17 +877,18 @@ class Replica:
         if self._me == decision.source and self.state.version:
             self._warn(range_warning(self.state.version, decision.epoch, self._wall_ns()))
         if self._me in decision.synced:
-            self._partial_transfer = {}
+            self.transfers.discard()
             incarnations = {peer.hello.life for peer in self._peers.values()}
             self._save(self.state.begin_epoch(decision.epoch, incarnations, decision.left))
             if self._me == decision.source and len(decision.synced) < len(self._peers):
-                self._source = Source(self.state, self._round, self._send)
+                behind = [peer.hello.version for peer in self._peers.values() if not peer.synced]
+                self.transfers.begin_sending(self._round, behind)
             self._begin_leases()
             self._send_pending()
             self._begin_reads()
         else:
             self.leases.fell_behind()
-            self._receiver = Receiver(self.state, self._round, self._send, self._partial_transfer)
+            self.transfers.begin_receiving(self._round, [nodeid for nodeid, _ in self._members])
             self._transfer_deadline = self.now + TRANSFER_TIMEOUT_S
 
     def _begin_leases(self) -> None:
@@ -957,8 +953,8 @@ class Replica:
             )
             for number, encoded in message.operations
         ]
-        if self._receiver is not None:
-            if not all(map(self._receiver.keep, found)):
+        if self.transfers.receiver is not None:
+            if not all(map(self.transfers.receiver.keep, found)):
                 text = "too many changes arrived while this replica was catching up: restarting the state transfer"
                 self._emit(LogMessage("warning", text))
                 self._end_round("comparing")
@@ -1016,7 +1012,7 @@ class Replica:
 
     def _apply(self, wanted: DeliveredOperation) -> Outcome:
         assert self._is_replicating
-        assert self._receiver is None
+        assert self.transfers.receiver is None
         cause = wanted.cause
         outcome, changes = self.state.apply(cause.life, cause.number, cause.time_ns, wanted.operation)
         if outcome.code == "fault":
@@ -1030,45 +1026,30 @@ class Replica:
         """Write applied changes to disk, and keep them from readers until they are committed."""
         self.reads.view.applied(changes, is_own=cause is not None and cause.life == self.identity.life)
         self._emit(Store(changes, cause))
-        if self._source is not None:
-            self._source.advance()
 
-    def _on_transfer_message(self, sender: Member, message: Message) -> None:
-        """Handle a message of a state transfer."""
-        source = self._decision.source if self._decision is not None else None
-        if isinstance(message, BucketRequest):
-            if self._source is not None:
-                self._source.needed(message.buckets)
-        elif sender != source:
-            return
-        elif isinstance(message, TransferChunk) and self._source is not None:
-            self._source.came_back()
-        elif self._receiver is not None:
-            try:
-                self._receive(self._receiver, message)
-            except BadPacket as error:
-                self._emit(LogMessage("error", f"node {sender[0]} sent damaged file data: {error}"))
-                raise
+    def _continue_transfer(self, message: Message | None) -> None:
+        """Handle a message of the transfer's source, if any, and do a slice of the transfer's work."""
+        assert self._decision is not None
+        try:
+            if message is not None:
+                self.transfers.receive(message, is_from_source=True)
+            finished = self.transfers.advance()
+        except BadPacket as error:
+            self._emit(LogMessage("error", f"node {self._decision.source[0]} sent damaged file data: {error}"))
+            raise
+        if self.transfers.receiver is not None:
             self._transfer_deadline = self.now + TRANSFER_TIMEOUT_S
-
-    def _receive(self, receiver: Receiver, message: Message) -> None:
-        if isinstance(message, Digests):
-            receiver.compare(message.digests)
-        elif isinstance(message, TransferChunk):
-            receiver.take(message)
-        elif isinstance(message, TransferEnd):
-            finished = receiver.finish(message)
-            if finished is None:
-                return
-            if finished.alone:
-                self._emit(SaveConflictCopies(finished.alone))
-            self._save(finished.changes)
-            self._receiver, self._partial_transfer = None, {}
-            self._begin_leases()
-            for kept in finished.kept:
-                if self._has_room_for(1):
-                    self._apply(kept)
-            self._send(CaughtUp(self._round))
+        if finished is None:
+            return
+        if finished.alone:
+            self._emit(SaveConflictCopies(finished.alone))
+        self._save(finished.changes)
+        self.transfers.discard()
+        self._begin_leases()
+        for kept in finished.kept:
+            if self._has_room_for(1):
+                self._apply(kept)
+        self._send(CaughtUp(self._round))
 
     def _on_caught_up(self, sender: Member, peer: Peer) -> None:
         peer.synced, self._replica_set_checked = True, -1
@@ -1082,9 +1063,8 @@ class Replica:
             self._multicast_progress()
             self._send_pending()
             self._begin_reads()
-        if self._source is not None and all(one.synced for one in self._peers.values()):
-            self._source = None
-            self.state.tree.thaw()
+        if self.transfers.source is not None and all(one.synced for one in self._peers.values()):
+            self.transfers.stop()
 
     def _multicast_progress(self) -> None:
         self._unicast_ack_deadline = self._multicast_ack_deadline = inf

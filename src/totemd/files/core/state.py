@@ -43,6 +43,7 @@ from totemd.files.core.steps import (
 )
 from totemd.files.core.tree import Limits, Tree
 from totemd.files.core.writes.removal import Removal
+from totemd.files.core.writes.replacement import Replacement
 from totemd.record import record, replace
 from totemd.wire.epochs import BLOCK, epoch_end, epoch_of, is_narrow
 
@@ -483,6 +484,13 @@ class State:
 
         If the snapshot is inconsistent, raise BadPacket and change nothing.
         """
+        files = Replacement(self.tree)
+        for _ in files.build(buckets):
+            pass
+        return self.switch(version, items, files)
+
+    def switch(self, version: int, items: Mapping[str, bytes], files: Replacement) -> Stored:
+        """Like `load`, with files that are built already."""
         copies_since, copies, epochs, limits, locks, outcomes = 0, dict[bytes, VotingReplica](), {}, Limits(), {}, {}
         tokens: dict[int, int] = {}
         for name, value in items.items():
@@ -503,11 +511,7 @@ class State:
                     "files item",
                     text=f"the file system snapshot has a record {name[:80]!r} that this release does not recognize",
                 )
-        try:
-            self.tree.replace(buckets)
-        except BadPacket:
-            self.tree.undo()
-            raise
+        self.tree.adopt(files.tree)
         changed: dict[str, bytes | None] = dict.fromkeys(name for name in self._items if name not in items)
         changed |= {name: value for name, value in items.items() if self._items.get(name) != value}
         previous_items = tuple((name, self._items.get(name)) for name in changed if name.startswith((STORED, LEASED)))
@@ -521,11 +525,9 @@ class State:
             self.count = max(self.count, count)
         for name, after in changed.items():
             self._set_item(name, after)
-        replaced, previous = self.tree.replaced(), self.tree.previous()
+        replaced, previous = tuple(files.replaced), tuple(files.previous)
         undone = self.common_with(before), before
-        return Stored(
-            version, self.tree.settle(), changed, (), replaced, previous, True, previous_items, leased, undone
-        )
+        return Stored(version, files.entries, changed, (), replaced, previous, True, previous_items, leased, undone)
 
 
 def _packed(value: object) -> bytes:

@@ -207,7 +207,8 @@ class Tree(TreeQueries):
         self._unswept: deque[tuple[Removal, Iterator[Entry]]] = deque()
         self._unswept_at_freeze = 0
         self._frozen_digests: list[int] = []
-        self._touched: dict[int, Entry | None] = {}
+        self.touched: dict[int, Entry | None] = {}
+        """What each entry that the current transaction has changed was before."""
         self._frozen: dict[int, dict[int, Entry | None]] | None = None
         """The snapshot of the tree that outdated replicas download, or None.
 
@@ -215,7 +216,7 @@ class Tree(TreeQueries):
         id.
         """
         self._put(Entry(ROOT, 0, "", DIRECTORY, ROOT, 0, 0o755, "root", "root"))
-        self._touched.clear()
+        self.touched.clear()
 
     # Queries
 
@@ -271,7 +272,7 @@ class Tree(TreeQueries):
         """Remove the entry whose permanent id is `ident`, if there is one."""
         bucket = bucket_of(ident)
         before = self.buckets[bucket].pop(ident, None)
-        self._touched.setdefault(ident, before)
+        self.touched.setdefault(ident, before)
         if self._frozen is not None:
             self._frozen.setdefault(bucket, {}).setdefault(ident, before)
         if before is None:
@@ -296,38 +297,38 @@ class Tree(TreeQueries):
         """
         assert self._removal is None
         changed: dict[int, Entry | None] = {}
-        for ident, before in self._touched.items():
+        for ident, before in self.touched.items():
             now = self.get(ident)
             if now is not before:
                 changed[ident] = now
         if self._unswept:
             # However busy the store is, it frees entries as fast as it creates them.
             self.sweep(len(changed))
-        self._touched.clear()
+        self.touched.clear()
         assert self.count > 0
         assert self.bytes >= 0
         return changed
 
-    def previous(self) -> tuple[tuple[int, Entry | None], ...]:
+    def previous(self, part: dict[int, Entry | None] | None = None) -> tuple[tuple[int, Entry | None], ...]:
         """Return (id, old entry) for each entry that the current transaction has changed.
 
-        The old entry is None if the transaction created the entry.
+        The old entry is None if the transaction created the entry. `part` selects a part of `touched`.
         """
         found = []
-        for ident, before in self._touched.items():
+        for ident, before in (part or self.touched).items():
             now = self.get(ident)
             if (0 if now is None else now.version) != (0 if before is None else before.version):
                 found.append((ident, before))
         return tuple(found)
 
-    def replaced(self) -> tuple[tuple[str, Entry], ...]:
+    def replaced(self, part: dict[int, Entry | None] | None = None) -> tuple[tuple[str, Entry], ...]:
         """Return (old path, old entry) for everything that the current transaction has deleted or overwritten.
 
         A moved file counts as deleted from its old path. A moved directory or symbolic link does not.
         """
         # The file history keeps these as older versions.
         found = []
-        for ident, before in self._touched.items():
+        for ident, before in (part or self.touched).items():
             if before is None:
                 continue
             now = self.get(ident)
@@ -340,7 +341,7 @@ class Tree(TreeQueries):
         names: list[str] = []
         while entry.ident != ROOT:
             names.append(entry.name)
-            directory = self._touched.get(entry.parent) or self.buckets[bucket_of(entry.parent)].get(entry.parent)
+            directory = self.touched.get(entry.parent) or self.buckets[bucket_of(entry.parent)].get(entry.parent)
             if directory is None:
                 break
             entry = directory
@@ -354,13 +355,13 @@ class Tree(TreeQueries):
                 self._children[directory] = listing
                 self._account(listing, 1)
             self._removal = None
-        before, self._touched = self._touched, {}
+        before, self.touched = self.touched, {}
         for ident in before:
             self._delete(ident)
         for entry in before.values():
             if entry is not None:
                 self._put(entry)
-        self._touched.clear()
+        self.touched.clear()
 
     # Large removals
 
@@ -385,7 +386,7 @@ class Tree(TreeQueries):
         if count > self.entry_budget:
             raise self._too_many(top)
         self.entry_budget -= count
-        if not directories or len(self._touched) + count <= self.slice_entries:
+        if not directories or len(self.touched) + count <= self.slice_entries:
             for entry in list(self.below(top)):
                 self._delete(entry.ident)
             return
@@ -404,7 +405,7 @@ class Tree(TreeQueries):
         removal, self._removal = self._removal, None
         if removal is None:
             return None
-        for ident, before in self._touched.items():
+        for ident, before in self.touched.items():
             if before is not None and ident in removal.listings:
                 removal.tops[ident] = self._former_path(before)
             entry = self.removed_by(removal, ident)
@@ -473,25 +474,51 @@ class Tree(TreeQueries):
         found: dict[int, Entry | None] = {**self.buckets[bucket], **(self._frozen or {}).get(bucket, {})}
         return [entry for _, entry in sorted(found.items()) if entry is not None]
 
-    def replace(self, buckets: Mapping[int, Iterable[Entry]]) -> None:
-        """Replace part of the file tree with entries from disk or from another replica.
-
-        The tree's entries are divided by id into numbered buckets. `buckets` maps each bucket to be replaced to its new
-        entries. Raise BadPacket if the result is not a valid tree; the caller must then call `undo`.
-        """
+    def copy(self) -> "Tree":
+        """Return a tree with the same entries."""
         while self._unswept:
             self.sweep(self.slice_entries)
-        gone = {ident for bucket in buckets for ident in self.buckets[bucket]}
-        for ident in gone:
-            self._delete(ident)
-        if any(self.digests[bucket] for bucket in buckets):
+        other = Tree(self.limits)
+        other.adopt(self)
+        other.buckets, other.digests = [bucket.copy() for bucket in self.buckets], self.digests.copy()
+        other._children = {ident: listing.copy() for ident, listing in self._children.items()}
+        other._cached_digests, other.slice_entries = self._cached_digests.copy(), self.slice_entries
+        return other
+
+    def adopt(self, other: "Tree") -> None:
+        """Take over the entries of another tree, without copying them."""
+        assert not any((self.touched, self._unswept, other._unswept))
+        self.buckets, self.digests, self._children = other.buckets, other.digests, other._children
+        self.digest, self.count, self.bytes = other.digest, other.count, other.bytes
+        self._links, self._cached_digests = other._links, other._cached_digests
+
+    def replacing(self, buckets: Mapping[int, Iterable[Entry]]) -> Iterator[None]:
+        """Give these buckets the entries from disk or from another replica. Yield after each visit of an entry.
+
+        Raise BadPacket if the result is not a valid tree.
+        """
+        gone: list[int] = []
+        new: list[Entry] = []
+        was_corrupt = False
+        for bucket, entries in buckets.items():
+            own, kept_digest = self.buckets[bucket].copy(), 0
+            for entry in entries:
+                if entry.ident in own and own[entry.ident] == entry:
+                    kept_digest ^= own.pop(entry.ident).digest()
+                else:
+                    new.append(entry)
+                yield
+            for ident in own:
+                self._delete(ident)
+                gone.append(ident)
+                yield
+            # Deleting a corrupt entry does not take its digest out of the totals.
+            was_corrupt = was_corrupt or self.digests[bucket] != kept_digest
+            self.digest ^= self.digests[bucket] ^ kept_digest
+            self.digests[bucket] = kept_digest
+        if was_corrupt:
             for listing in self._children.values():
                 listing.digest = digest_of(listing.entries.values())
-        for bucket in buckets:
-            # If the bucket was corrupt, removing its entries has not brought its digest back to zero.
-            self.digest ^= self.digests[bucket]
-            self.digests[bucket] = 0
-        new = [entry for entries in buckets.values() for entry in entries]
         for entry in new:
             if entry.ident != ROOT and entry.name in self.names_in(entry.parent):
                 raise BadPacket(
@@ -499,15 +526,17 @@ class Tree(TreeQueries):
                     text=f"entry {entry.ident} has the same name as another entry in directory {entry.parent}",
                 )
             self._put(entry)
-        self._check(new, gone)
+            yield
+        yield from self._check(new, gone)
 
-    def _check(self, new: Iterable[Entry], gone: Iterable[int]) -> None:
+    def _check(self, new: Iterable[Entry], gone: Iterable[int]) -> Iterator[None]:
         """Check that every entry is still reachable from the root, after loading data from disk or another replica.
 
         `new` are the entries just added, and `gone` the ids just removed. Raise BadPacket if the data has broken the
         tree.
         """
         for ident in (*gone, ROOT):
+            yield
             found = self.get(ident)
             if (found is None or found.kind != DIRECTORY) and (ident in self._children or ident == ROOT):
                 raise BadPacket(
@@ -516,6 +545,7 @@ class Tree(TreeQueries):
                 )
         reachable = {ROOT}
         for entry in new:
+            yield
             if entry.kind != DIRECTORY and entry.parent in reachable:
                 # This is the common case, and such entries need not be remembered.
                 continue

@@ -15,7 +15,7 @@ import trio
 
 from totemd.client import MembersChanged, Membership, QuorumStatus, requests
 from totemd.client.errors import Refused, TotemdClientError
-from totemd.client.records import CmapChanged, Event
+from totemd.client.records import CmapChanged, Event, MemberRecord
 from totemd.config.model import HASH_ONLY_SUFFIX
 from totemd.errors import BadPacket
 from totemd.files.core.effects import (
@@ -35,7 +35,7 @@ from totemd.files.core.effects import (
 from totemd.files.core.errors import FileError, OutcomeUnknown
 from totemd.files.core.extensions import TIMEOUT_S, Extensions
 from totemd.files.core.fragments import has_more_fragments
-from totemd.files.core.messages import FEATURE_COMMITS, INCARNATION_BYTES, NODE_NAME_MAX
+from totemd.files.core.messages import DIFFERENCES, FEATURE_COMMITS, INCARNATION_BYTES, NODE_NAME_MAX
 from totemd.files.core.notes import Notes
 from totemd.files.core.operations import REPLICA_ID_BYTES, Change, Operation, Withdraw
 from totemd.files.core.reads.committed import Scope
@@ -122,6 +122,8 @@ class FileStore:
         # Unlike `_daemon`, this is set before the process group is joined.
         self._witness_daemon: Daemon | None = None
         """The connection to totemd for requests about the witness. None if totemd is disconnected or too old."""
+        self._records_daemon: Daemon | None = None
+        """The same for requests about member records."""
         self._nodes_changed = trio.Event()
         self._activity = trio.Event()
         """Set whenever the replica has handled an event."""
@@ -419,7 +421,7 @@ class FileStore:
                 except TotemdClientError as error:
                     failure = error
                 finally:
-                    self._daemon = self._witness_daemon = self.presence = self._survey = None
+                    self._daemon = self._witness_daemon = self._records_daemon = self.presence = self._survey = None
                 self._has_tried_to_join.set()
                 if self.replica is not None:
                     self.replica.apart(self._clock())
@@ -443,6 +445,9 @@ class FileStore:
         # Learn the quorum state before joining, or the other members would have to wait for this one.
         self.replica.set_quorate((await daemon.ask(requests.status())).quorate, self._clock())
         self._survey = Survey((self.nodeid, os.getpid()), self._own_report, daemon.report)
+        with suppress(Refused):
+            await daemon.ask(requests.member_entry_set(DIFFERENCES, b"1"))
+            self._records_daemon = daemon
         await daemon.ask(requests.cpg_join(SURVEY))
         if daemon.confirms_presence:
             await daemon.ask(requests.presence_watch(TIMEOUT_S[1]))
@@ -541,7 +546,9 @@ class FileStore:
         for event in events:
             self._on_event(event)
 
-    def _on_event(self, event: Event | GroupMessage | Countdowns | SurveyMessage | StoreView) -> None:
+    def _on_event(
+        self, event: Event | GroupMessage | Countdowns | SurveyMessage | StoreView | tuple[MemberRecord, ...]
+    ) -> None:
         assert self.replica is not None
         now = self._clock()
         if isinstance(event, GroupMessage):
@@ -562,6 +569,10 @@ class FileStore:
                 self._survey.set_members(members)
             else:
                 self._writes.reset()
+                self.replica.transfers.capable_nodes = frozenset()
+                if self._records_daemon is not None:
+                    # The answer precedes the delivery of this store's next hello.
+                    self._records_daemon.tell(requests.member_records())
                 self.replica.view((self.nodeid, os.getpid()), members, now)
                 self._has_tried_to_join.set()
         elif isinstance(event, Countdowns):
@@ -583,6 +594,8 @@ class FileStore:
             self._nodes_changed.set()
         elif isinstance(event, StoreView):
             self.replica.witness_replied(event, now)
+        elif isinstance(event, tuple):
+            self.replica.transfers.capable_nodes = frozenset(one.nodeid for one in event if DIFFERENCES in one.entries)
         elif isinstance(event, CmapChanged):
             self.replica.ask_about_witness(now)
             self._nodes_changed.set()

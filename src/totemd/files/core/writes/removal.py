@@ -31,6 +31,12 @@ class Listing:
         elif entry.kind == LINK:
             self.links += sign
 
+    def copy(self) -> "Listing":
+        other = Listing()
+        other.entries, other.digest, other.bytes = self.entries.copy(), self.digest, self.bytes
+        other.directories, other.links = self.directories, self.links
+        return other
+
     def subdirectories(self) -> list[Entry]:
         """Return the entries that are directories."""
         return [entry for entry in self.entries.values() if entry.kind == DIRECTORY] if self.directories else []

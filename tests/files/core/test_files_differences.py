@@ -1,0 +1,86 @@
+"""A replica that catches up gets what has changed, and builds its new tree in slices."""
+
+from random import Random
+
+import pytest
+from replica_group import Group
+
+from totemd.files.core.messages import BucketIdents, DifferenceRequest, NewerEntries, TransferChunk
+from totemd.files.core.operations import Change
+from totemd.files.core.steps import MakeDirectory, Put, Remove
+
+
+def change(group, steps, nodeid=1):
+    group[nodeid].replica.submit(Change(tuple(steps)), group.now, 10)
+    group.settle()
+
+
+def filled(count):
+    group = Group()
+    group.settle()
+    change(group, [MakeDirectory("/d")])
+    for first in range(0, count, 1000):
+        change(group, [Put(f"/d/{n}", b"old") for n in range(first, min(count, first + 1000))])
+    return group
+
+
+def restart(group, capable=(1, 2, 3)):
+    group.start(3)
+    group[3].replica.transfers.capable_nodes = frozenset(capable)
+
+
+def contents_sent(group):
+    pieces = group.said(TransferChunk | NewerEntries)
+    return [one.data for piece in pieces for _, entries in piece.buckets for one in entries if one.data]
+
+
+@pytest.mark.parametrize("seed", [0, *(pytest.param(n, marks=pytest.mark.slow) for n in range(1, 6))])
+def test_only_changed_files_are_sent(seed):
+    random = Random(seed)
+    count = 5000 + 1000 * seed
+    group, chosen = filled(count), random.sample(range(count), random.randint(300, 900))
+    group.end(3)
+    group.settle()
+    change(group, [Put(f"/d/{n}", b"new") if n % 2 else Remove(f"/d/{n}") for n in chosen])
+    restart(group)
+    group.settle()
+    group.check_alike(1, 2, 3)
+    assert contents_sent(group) == [b"new"] * sum(n % 2 for n in chosen)
+    assert group.said(BucketIdents)
+    assert group[3].disk.state().digest() == group[1].replica.state.digest()
+
+
+@pytest.mark.parametrize("capable", [(1, 2, 3), (1, 3)])
+def test_a_large_removal_that_one_replica_made_alone_is_undone(capable):
+    group = filled(30)
+    alone = group[3].replica
+    alone.state.tree.slice_entries, alone.transfers.capable_nodes = 2, frozenset(capable)
+    group.cut({1, 2}, {3})
+    change(group, [Remove("/d", whole=True)], 3)
+    assert (alone.state.tree.count, alone.reads.view.tree.usage()[0]) == (1, 32)
+    group.part({1, 2}, {3})
+    group.settle()
+    group.part({1, 2, 3})
+    while group.step():
+        assert alone.reads.view.tree.at("/d/7").data == b"old"
+    group.check_alike(1, 2, 3)
+    assert bool(group.said(DifferenceRequest)) == (2 in capable)
+
+
+@pytest.mark.parametrize("slices", [2, 20, 35])
+def test_a_round_begins_while_the_new_tree_is_being_built(slices):
+    group = filled(0)
+    group.end(3)
+    group.settle()
+    change(group, [Put(f"/d/{n}", b"new") for n in range(100)])
+    restart(group)
+    replica = group[3].replica
+    replica.state.tree.slice_entries, before = 10, replica.state.digest()
+    while slices:
+        assert group.step()
+        slices -= replica.transfers.has_work
+    assert replica.state.digest() == before
+    group.end(2)
+    group.settle()
+    group.check_alike(1, 3)
+    assert len(contents_sent(group)) == 100
