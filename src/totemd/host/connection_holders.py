@@ -55,8 +55,11 @@ class Holders:
         """Return the use of a further `limit`, for the uids that `includes` selects and `users` describes."""
         counts = [(held, pid, uid) for (pid, uid), held in self._held.items() if includes(uid)]
         held, pid, uid = max(counts, default=(0, 0, 0))
-        program = _program(pid) or self._names.get((pid, uid)) or "unnamed"
-        return ConnectionUsage(sum(count for count, _, _ in counts), limit, pid, program, held, users)
+        return ConnectionUsage(sum(count for count, _, _ in counts), limit, pid, self.name_of(pid, uid), held, users)
+
+    def name_of(self, pid: int, uid: int) -> str:
+        """Return the program of a connected process."""
+        return _program(pid) or self._names.get((pid, uid)) or "unnamed"
 
 
 def _program(pid: int) -> str:

@@ -32,6 +32,7 @@ from totemd.files.core.extensions import TIMEOUT_S as PRESENCE_S
 from totemd.files.core.locks import Locks
 from totemd.files.core.operation_bytes import unpack
 from totemd.files.core.operations import Acquire, Change, Operation, Release, Renew
+from totemd.files.core.pending import Writer
 from totemd.files.core.reads.committed import CommittedView, Overlay, Scope
 from totemd.files.core.reads.waiting import PLAIN_WAIT_S
 from totemd.files.core.replica import Identity, Replica
@@ -84,6 +85,7 @@ CLOCK_FAULTS: Final = frozenset({"stall", "jump", "drift"})
 _DIRECTORIES: Final = ("", "a", "b", "a/c", "b/c")
 _LOCKS: Final = "lm"
 _NAMES: Final = ("x", "y", "z", "c")
+_WRITERS: Final = Writer(1), Writer(2), Writer(3), Writer(4, is_urgent=True)
 _SIZES: Final = (*(0, 10, 10, 10, 100, 100, 3000) * 10, 300_000)
 
 
@@ -276,10 +278,11 @@ class FileChecker:
         store = self.stores.get(nodeid)
         if store is None or not store.alive:
             return
-        name = store.identity.life, store.submit(Change((Put("/timed", b""),)), timeout_s=seconds)
+        versions: list[int] = []
+        store.change(Change((Put("/timed", b""),)), versions.append, seconds)
 
         def check() -> None:
-            if name not in self._answered:
+            if not any(versions):
                 text = f"node {nodeid} did not acknowledge a write within {seconds:g} s"
                 self._sim.violated("the survivor takes writes", "FIL-22", text)
 
@@ -456,6 +459,7 @@ class SimulatedStore:
             now=life.sim.now,
             committed_view=view,
         )
+        self.replica.pending.is_backlogged = lambda: life.host.full_until > life.sim.now
         self.readers = SimulatedReaders(self, witness, Random(f"{life.sim.schedule.seed} readers {number}"))
         self._votes: Mapping[NodeId, int] = {}
         if life.sim.schedule.founders:
@@ -819,7 +823,7 @@ class SimulatedStore:
         if not self.alive:
             return
         for _ in range(count):
-            self.submit(self._random_operation())
+            self.submit(self._random_operation(), writer=self._manners.choice(_WRITERS))
         self.readers.work(self._random_path, self._locks)
         notes, random = self.replica.notes, self._random
         if random.random() < 0.1:
@@ -829,7 +833,11 @@ class SimulatedStore:
         self._set_timer()
 
     def submit(
-        self, operation: Operation, granted: Callable[[int], None] | None = None, timeout_s: float = TIMEOUT_S
+        self,
+        operation: Operation,
+        granted: Callable[[int], None] | None = None,
+        timeout_s: float = TIMEOUT_S,
+        writer: Writer = _WRITERS[0],
     ) -> int:
         """Submit a client's file or lock operation to the replica. Return its number, or 0 if it is rejected.
 
@@ -838,7 +846,7 @@ class SimulatedStore:
         if isinstance(operation, Release):
             self._file_checker.lock_released(operation.name, operation.token)
         try:
-            number = self.replica.submit(operation, self._sim.now, timeout_s)
+            number = self.replica.submit(operation, self._sim.now, timeout_s, writer)
         except FileError:
             return 0
         self._pending[number] = self._sim.now, operation
@@ -856,7 +864,7 @@ class SimulatedStore:
         self.replica.continue_above(0, 0, self._sim.now)
         self._set_timer()
 
-    def change(self, change: Change, done: Callable[[int], None]) -> None:
+    def change(self, change: Change, done: Callable[[int], None], timeout_s: float = TIMEOUT_S) -> None:
         """Submit a simulated client's file transaction.
 
         The callback `done` gets the new file system version, or 0 if the write was not acknowledged. There is no
@@ -864,7 +872,7 @@ class SimulatedStore:
         """
 
         def arrive() -> None:
-            if number := self.submit(change):
+            if number := self.submit(change, timeout_s=timeout_s):
                 self._written_callbacks[number] = done
             else:
                 done(0)
@@ -910,7 +918,7 @@ class SimulatedStore:
     def _answered(self, answer: Answer) -> None:
         since, operation = self._pending.pop(answer.number)
         outcome = answer.outcome
-        self._file_checker.answered(self, answer.number, outcome.version, outcome.code)
+        self._file_checker.answered(self, answer.sent_as, outcome.version, outcome.code)
         if outcome.version:
             self.readers.returned(operation, outcome.version)
         if answer.number in self._written_callbacks:

@@ -414,7 +414,7 @@ def test_readers_are_served_while_writers_wait(lonely, files, monkeypatch):
         for writer in writers:
             writer.start()
         # One change is in flight, and the other is queued behind it.
-        while not held or len(list(lonely.store.replica._pending)) < 2:
+        while not held or len(list(lonely.store.replica.pending)) < 2:
             pass
         assert refused(lambda: program.mount.mkdir(program.top, "third", 0o755)) == errno.EAGAIN
         assert program.read() == b"there"

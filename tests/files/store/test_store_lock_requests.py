@@ -42,7 +42,7 @@ class Store:
         self.tell(changes)
         return outcome
 
-    async def do(self, operation, timeout_s, numbered):
+    async def do(self, operation, timeout_s, numbered, writer):
         self.before(operation)
         outcome = self.apply(operation, LIFE)
         if outcome.code:

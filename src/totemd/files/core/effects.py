@@ -113,13 +113,15 @@ class Promise:
 
 @record
 class Answer:
-    """A request to send a local client the result of the file or lock operation with sequence number `number`.
+    """A request to send a local client the result of the file or lock operation with the ticket `number`.
 
     The error code "open" in `outcome` means that the operation may or may not have taken effect.
     """
 
     number: int
     outcome: Outcome
+    sent_as: int = 0
+    """The number by which the replicas know the operation; 0 if it was never sent."""
 
 
 @record

@@ -1,14 +1,23 @@
 """Tracks the file and lock operations that this node has submitted for replication, until their results are known."""
 
 from collections import deque
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterator
 from math import inf
 from typing import Final
 
+from totemd.files.core.effects import Answer
 from totemd.files.core.errors import FileError
 from totemd.files.core.operation_bytes import decode_operation
-from totemd.files.core.operations import Operation
-from totemd.files.core.state import Outcome
+from totemd.files.core.operations import Change, Operation, Renew
+from totemd.files.core.state import OUTCOMES_MAX, Outcome, State
+from totemd.files.core.writes.turns import (
+    BATCH_BYTES,
+    BATCH_OPERATIONS_MAX,
+    BULK_OPERATION_BYTES,
+    STEP_COST_BYTES,
+    Turns,
+)
+from totemd.record import record
 
 PENDING_MAX: Final = 10_000
 PENDING_BYTES_MAX: Final = 64 * 1024 * 1024
@@ -16,19 +25,55 @@ PENDING_BYTES_MAX: Final = 64 * 1024 * 1024
 SLOW_S: Final = 1.0
 """How long a write waits for all replicas to apply it. A replica that takes longer is no longer waited for."""
 
+WINDOW_BYTES: Final = 2 * 1024 * 1024
+"""No bulk is sent while the unanswered operations cost this much. It bounds the queues at other stores and on disks."""
 
-BATCH_OPERATIONS_MAX: Final = 64
-"""Maximum number of file or lock operations that are multicast in one message."""
-BATCH_BYTES: Final = 256 * 1024
-"""The size in bytes at which a batch of file or lock operations is full and is multicast as one message."""
+BACKLOG_PAUSE_S: Final = 0.5
+"""The pause between batches of bulk while this node's disk is backlogged. A broken disk must not stop them for good."""
+
+
+@record
+class Writer:
+    """A client, as far as the order of sending depends on it."""
+
+    session: int
+    is_urgent: bool = False
+
+
+ANYONE: Final = Writer(0)
 
 
 class Pending:
     """A file or lock operation that this node has submitted for replication, and that awaits its result."""
 
-    __slots__ = ("count", "deadline", "encoded", "is_own", "operation", "outcome", "sent_at", "was_sent")
+    __slots__ = (
+        "cost_bytes",
+        "count",
+        "deadline",
+        "encoded",
+        "is_own",
+        "is_urgent",
+        "number",
+        "numbered",
+        "operation",
+        "outcome",
+        "sent_at",
+        "session",
+        "ticket",
+    )
 
-    def __init__(self, encoded: bytes, operation: Operation, deadline: float, *, is_own: bool) -> None:
+    def __init__(
+        self, encoded: bytes, operation: Operation, deadline: float, writer: Writer = ANYONE, *, is_own: bool
+    ) -> None:
+        self.ticket = 0
+        self.number = 0
+        """0 until the operation is first sent."""
+        self.numbered: Callable[[int], None] | None = None
+        self.session = writer.session
+        self.is_urgent = is_own or writer.is_urgent or isinstance(operation, Renew)
+        self.cost_bytes = len(encoded) + STEP_COST_BYTES * (
+            len(operation.steps) if isinstance(operation, Change) else 1
+        )
         self.encoded = encoded
         self.operation = operation
         self.deadline = deadline
@@ -39,7 +84,6 @@ class Pending:
         Having a result does not mean that a majority of the replicas has stored the operation.
         """
         self.sent_at = inf
-        self.was_sent = False
         self.count = 0
         """The total number of file and lock operations that this node had applied when it last multicast this one.
 
@@ -47,19 +91,34 @@ class Pending:
         might have been applied so long ago that its result is forgotten.
         """
 
+    @property
+    def was_sent(self) -> bool:
+        """Whether the operation has left this store, and so may take effect."""
+        return self.number != 0
+
 
 class PendingOperations:
     """The queue of file and lock operations that this node has submitted for replication and that await their results.
 
-    Each operation gets a sequence number, and they are multicast in that order. The callback `answer` is called with an
-    operation's number and result when it completes.
+    An operation gets a ticket when it arrives, and a number when its turn comes. Replicas see only the numbers, and
+    `files_outcome` relies on their being applied in order.
     """
 
-    def __init__(self, answer: Callable[[int, Outcome], None]) -> None:
+    def __init__(self, answer: Callable[[Answer], None]) -> None:
+        self.bytes_max = PENDING_BYTES_MAX
+        self.is_backlogged: Callable[[], bool] = lambda: False
+        """Tells whether this node's disk asks for less bulk."""
+        self.turns: Final = Turns()
         self._answer = answer
         self._pending: dict[int, Pending] = {}
-        self._unsent: deque[int] = deque()
+        """By ticket."""
+        self._sent: dict[int, Pending] = {}
+        """By number."""
+        self._to_repeat: deque[int] = deque()
         self._bytes = 0
+        self._sent_cost_bytes = 0
+        self._bulk_sent_at = -inf
+        self._last_ticket = 0
         self._last_number = 0
         self._internal_count = 0
         self.deadline = inf
@@ -75,58 +134,116 @@ class PendingOperations:
         """
         return self._internal_count > 0
 
-    def add(self, encoded: bytes, operation: Operation, deadline: float, *, is_own: bool = False) -> int:
-        """Queue an operation for replication, and return its sequence number. Raise FileError if the queue is full.
+    @property
+    def has_unsent(self) -> bool:
+        """Whether an operation waits to be sent, or sent again."""
+        return len(self._pending) > len(self._sent) or bool(self._to_repeat)
 
-        Set `is_own` for internal operations, such as a lock expiry. Internal operations are exempt from the queue's
-        limit.
+    def add(
+        self,
+        encoded: bytes,
+        operation: Operation,
+        deadline: float,
+        writer: Writer = ANYONE,
+        numbered: Callable[[int], None] | None = None,
+        *,
+        is_own: bool = False,
+    ) -> int:
+        """Queue an operation for replication, and return its ticket. Raise FileError if the queue is full.
+
+        `numbered` gets the number just before the operation is sent. Set `is_own` for internal operations, such as a
+        lock expiry, which are exempt from the limits.
         """
-        if not is_own and (len(self._pending) >= PENDING_MAX or self._bytes + len(encoded) > PENDING_BYTES_MAX):
-            raise FileError("busy", "too many changes are pending on this node: try again later")
-        self._last_number += 1
-        self._pending[self._last_number] = Pending(encoded, operation, deadline, is_own=is_own)
-        self._unsent.append(self._last_number)
+        pending = Pending(encoded, operation, deadline, writer, is_own=is_own)
+        if not is_own and self._exceeds(len(encoded), 1):
+            # Those who have filled the queue must not shut out the others.
+            is_modest = self.turns.cost_of(writer.session) + pending.cost_bytes <= BULK_OPERATION_BYTES
+            if self._exceeds(len(encoded), 3 if pending.is_urgent else 2 if is_modest else 1):
+                raise FileError("busy", "too many changes are pending on this node: try again later")
+        self._last_ticket += 1
+        pending.ticket, pending.numbered = self._last_ticket, numbered
+        self._pending[pending.ticket] = pending
+        self.turns.add(pending.ticket, pending.cost_bytes, pending.session, pending.is_urgent)
         self._bytes += len(encoded)
         self._internal_count += is_own
-        self.deadline = min(self.deadline, deadline)
-        return self._last_number
+        if deadline < self.deadline:
+            self.deadline = deadline
+        return pending.ticket
+
+    def _exceeds(self, more_bytes: int, times: int) -> bool:
+        return len(self._pending) >= times * PENDING_MAX or self._bytes + more_bytes > times * self.bytes_max
 
     def send(self, now: float, count: int) -> tuple[tuple[int, bytes], ...]:
-        """Return the next batch of file operations to multicast, and mark them as sent.
+        """Return the next batch to multicast, as pairs of number and encoded operation, and mark it as sent.
 
-        Each item is a (sequence number, encoded operation) pair. Pass the total number of operations applied so far as
-        `count`. It is used later to tell whether an operation is too old to be resent safely.
+        Pass the total number of operations applied so far as `count`. It is used later to tell whether an operation is
+        too old to be resent safely.
         """
         found: list[tuple[int, bytes]] = []
-        size = 0
-        while self._unsent and len(found) < BATCH_OPERATIONS_MAX and size < BATCH_BYTES:
-            number = self._unsent.popleft()
-            pending = self._pending.get(number)
-            if pending is not None:
-                pending.sent_at, pending.was_sent, pending.count = now, True, count
-                found.append((number, pending.encoded))
-                size += len(pending.encoded)
-        self.deadline = min(self.deadline, now + SLOW_S)
+        for pending in self._take_repeated() or self._take_new(now):
+            pending.sent_at, pending.count = now, count
+            found.append((pending.number, pending.encoded))
+        if now + SLOW_S < self.deadline:
+            self.deadline = now + SLOW_S
         return tuple(found)
+
+    def _take_repeated(self) -> list[Pending]:
+        batch: list[Pending] = []
+        cost_bytes = 0
+        while self._to_repeat and len(batch) < BATCH_OPERATIONS_MAX and cost_bytes < BATCH_BYTES:
+            pending = self._sent.get(self._to_repeat.popleft())
+            if pending is not None:
+                batch.append(pending)
+                cost_bytes += pending.cost_bytes
+        return batch
+
+    def _take_new(self, now: float) -> list[Pending]:
+        bulk = self.turns.is_turn_of_bulk and self._sent_cost_bytes < WINDOW_BYTES
+        if bulk and now < self._bulk_sent_at + BACKLOG_PAUSE_S and self.is_backlogged():
+            bulk, self.deadline = False, min(self.deadline, self._bulk_sent_at + BACKLOG_PAUSE_S)
+        elif bulk:
+            self._bulk_sent_at = now
+        batch = []
+        for ticket in self.turns.take(bulk=bulk):
+            pending = self._pending[ticket]
+            pending.number = self._last_number = self._last_number + 1
+            self._sent[pending.number] = pending
+            self._sent_cost_bytes += pending.cost_bytes
+            if pending.numbered is not None:
+                pending.numbered(pending.number)
+            batch.append(pending)
+        return batch
 
     def decode(self, number: int, encoded: bytes) -> Operation:
         """Decode this node's own operation `number` when the ring delivers it. Raise BadPacket if it is malformed."""
-        pending = self._pending.get(number)
+        pending = self._sent.get(number)
         # The sender still has the original, so it can skip decoding, which is slower than encoding.
         return pending.operation if pending is not None and pending.encoded == encoded else decode_operation(encoded)
 
-    def send_again(self, numbers: Iterable[int]) -> None:
-        """Queue the file or lock operations with the sequence numbers `numbers` to be multicast again."""
-        # Replication was suspended before they were applied.
-        self._unsent = deque(numbers)
+    def send_again(self, state: State, life: bytes, now: float) -> None:
+        """When replication resumes from `state`, queue the sent operations that are not part of it."""
+        self._to_repeat.clear()
+        forgotten = []
+        for number, pending in self._sent.items():
+            pending.outcome = state.outcome(life, number)
+            if pending.outcome is not None:
+                pending.sent_at = now
+                self.deadline = min(self.deadline, now + SLOW_S)
+            elif state.count - pending.count > OUTCOMES_MAX:
+                forgotten.append(pending.ticket)
+            else:
+                self._to_repeat.append(number)
+        for ticket in forgotten:
+            text = "the change may or may not have been applied: its outcome is no longer recorded"
+            self.end(ticket, Outcome(0, "open", text))
 
     def done(self, number: int, outcome: Outcome) -> None:
         """Record the result of the file operation `number`, which this node has just applied to its replica.
 
         The client gets no reply yet. The reply must wait until a majority of the replicas has stored the operation.
         """
-        if number in self._pending:
-            self._pending[number].outcome = outcome
+        if number in self._sent:
+            self._sent[number].outcome = outcome
 
     def answer_up_to(self, version: int) -> None:
         """Send clients the results of their operations, up to and including file system version `version`.
@@ -136,21 +253,26 @@ class PendingOperations:
         - A majority of the replicas has that version on disk.
         - All replicas have applied that version, except those that are marked slow or are catching up.
         """
-        while self._pending:
+        while self._sent:
             # Operations are applied in order, so the first one has the lowest version.
-            number, pending = next(iter(self._pending.items()))
+            pending = next(iter(self._sent.values()))
             if pending.outcome is None or pending.outcome.version > version:
                 break
-            self.end(number, pending.outcome)
+            self.end(pending.ticket, pending.outcome)
 
-    def end(self, number: int, outcome: Outcome) -> None:
+    def end(self, ticket: int, outcome: Outcome) -> None:
         """Remove an operation from the queue, and send its result to the client that requested it."""
-        pending = self._pending.pop(number)
+        pending = self._pending.pop(ticket)
+        if pending.number:
+            del self._sent[pending.number]
+            self._sent_cost_bytes -= pending.cost_bytes
+        else:
+            self.turns.remove(ticket, pending.cost_bytes, pending.session, pending.is_urgent)
         self._bytes -= len(pending.encoded)
         self._internal_count -= pending.is_own
-        assert self._pending or self._bytes == self._internal_count == 0
+        assert self._pending or self._bytes == self._sent_cost_bytes == self._internal_count == 0
         if not pending.is_own:
-            self._answer(number, outcome)
+            self._answer(Answer(ticket, outcome, pending.number))
 
     def fail(self, code: str, text: str) -> None:
         """Fail all pending operations with the given error.
@@ -158,11 +280,11 @@ class PendingOperations:
         Operations that were already multicast may still take effect, so their clients are told "outcome unknown"
         instead.
         """
-        for number, pending in self:
+        for ticket, pending in self:
             if pending.was_sent:
-                self.end(number, Outcome(0, "open", f"{text}: the outcome of the change is not known yet"))
+                self.end(ticket, Outcome(0, "open", f"{text}: the outcome of the change is not known yet"))
             else:
-                self.end(number, Outcome(0, code, text))
+                self.end(ticket, Outcome(0, code, text))
 
     def round_ended(self) -> None:
         """Drop internal operations, such as lock expiries, when a membership or quorum change interrupts replication.
@@ -170,10 +292,10 @@ class PendingOperations:
         Operations that clients requested stay queued.
         """
         # The detection of slow replicas pauses. Dropped operations are submitted again later if still needed.
-        for number, pending in self:
+        for ticket, pending in self:
             pending.sent_at = inf
             if pending.is_own:
-                self.end(number, Outcome(0))
+                self.end(ticket, Outcome(0))
 
     def check_timeouts(self, now: float) -> int:
         """Fail the operations that have timed out. Also check whether other replicas are slow to acknowledge writes.
@@ -182,12 +304,12 @@ class PendingOperations:
         """
         # The caller declares a replica slow if the replica has not applied the returned version.
         late = 0
-        for number, pending in self:
+        for ticket, pending in self:
             if pending.deadline <= now:
-                self.end(number, _timeout_outcome(pending))
+                self.end(ticket, _timeout_outcome(pending))
             elif pending.outcome is not None and pending.sent_at + SLOW_S <= now:
                 pending.sent_at = now
-                late = pending.outcome.version
+                late = max(late, pending.outcome.version)
         self.deadline = min((min(one.deadline, _late_at(one, now)) for one in self._pending.values()), default=inf)
         return late
 

@@ -19,7 +19,6 @@ from typing import Final
 from totemd.errors import BadPacket
 from totemd.files.core.effects import (
     Announce,
-    Answer,
     Effect,
     LogMessage,
     OperationRecord,
@@ -64,12 +63,12 @@ from totemd.files.core.messages import (
 from totemd.files.core.notes import Notes
 from totemd.files.core.operation_bytes import checked_operation, decode_operation
 from totemd.files.core.operations import STEPS_MAX, Change, Operation, RemoveReplica
-from totemd.files.core.pending import PendingOperations
+from totemd.files.core.pending import ANYONE, PendingOperations, Writer
 from totemd.files.core.reads.committed import CommittedView, Scope
 from totemd.files.core.reads.waiting import Reads
 from totemd.files.core.replica_set import counted_nodes, describe, next_change
 from totemd.files.core.round import OVERRIDABLE, REASONS, WITNESSED_REPLICAS, Decision, Peer, decide, explain
-from totemd.files.core.state import OUTCOMES_MAX, Outcome, State, Stored
+from totemd.files.core.state import Outcome, State, Stored
 from totemd.files.core.state_transfer import DeliveredOperation, Transfers
 from totemd.files.core.steps import CheckLock, CheckVersion, MakeDirectory, Put, SetRights, Step
 from totemd.files.core.witness import VOTE_WAIT_S, WitnessVote
@@ -200,7 +199,7 @@ class Replica:
         self._decision: Decision | None = None
         self._is_replicating = False
         self.transfers = Transfers(state, self._send)
-        self._pending = PendingOperations(lambda number, outcome: emit(Answer(number, outcome)))
+        self.pending = PendingOperations(emit)
         self.leases = Leases(identity.life, emit)
         self.reads = Reads(state, committed_view or CommittedView(state), emit, self._may_use_vote)
         self._round_deadline = inf
@@ -474,12 +473,20 @@ class Replica:
             raise FileError("no_quorum", self.reason_text)
         return self.reads.add_consistent(scope, now, timeout_s)
 
-    def submit(self, operation: Operation, now: float, timeout_s: float, *, is_good: bool = False) -> int:
-        """Submit a file or lock operation for replication, and return the sequence number that will identify its
-        result.
+    def submit(
+        self,
+        operation: Operation,
+        now: float,
+        timeout_s: float,
+        writer: Writer = ANYONE,
+        numbered: Callable[[int], None] | None = None,
+        *,
+        is_good: bool = False,
+    ) -> int:
+        """Submit a file or lock operation for replication, and return the ticket that its `Answer` will have.
 
         Raise FileError if it cannot be submitted now, for example without quorum. Pass `is_good` if the operation's
-        fields were already validated.
+        fields were already validated. `numbered` gets its number before it is sent.
         """
         self.now = now
         if self.reason not in ("", "comparing"):
@@ -499,9 +506,10 @@ class Replica:
                     "busy", "cannot remove the replica while another replica is being added or removed: try again"
                 )
             operation = RemoveReplica(operation.copy, self.state.copies_since)
-        number = self._pending.add(*checked_operation(operation, is_good=is_good), now + timeout_s)
+        encoded, operation = checked_operation(operation, is_good=is_good)
+        ticket = self.pending.add(encoded, operation, now + timeout_s, writer, numbered)
         self._send_operations()
-        return number
+        return ticket
 
     def force_writable(self, now: float, version: int = 0) -> None:
         """Resume writes with only the connected replicas, even without a majority, on the operator's request.
@@ -560,6 +568,11 @@ class Replica:
             self._report_progress()
             self._commit()
 
+    def backlog_ended(self, now: float) -> None:
+        """Send the bulk that has waited for this node's disk."""
+        self.now = now
+        self._send_operations()
+
     def promised(self, epoch: int, now: float) -> None:
         """Tell the other replicas that this one rejects all ballot numbers below `epoch`, as in a Paxos promise.
 
@@ -577,7 +590,7 @@ class Replica:
 
     def _first_deadline(self) -> float:
         return min(
-            self._pending.deadline,
+            self.pending.deadline,
             self._round_deadline,
             self._unicast_ack_deadline,
             self._multicast_ack_deadline,
@@ -618,11 +631,12 @@ class Replica:
             self.reads.handle_timer(now)
         for expired in self.leases.take_expired(now):
             self._submit_internal(expired)
-        if self._pending.deadline <= now:
-            late = self._pending.check_timeouts(now)
+        if self.pending.deadline <= now:
+            late = self.pending.check_timeouts(now)
             for member, peer in self._peers.items():
                 if self.awaits(member) and peer.applied < late and member != self._me:
                     self._send(Slow(self._round, member))
+            self._send_operations()
 
     # Rounds
 
@@ -642,12 +656,12 @@ class Replica:
         self.leases.round_ended()
         self.witness.round_ended()
         self._batch_in_flight = False
-        self._pending.round_ended()
+        self.pending.round_ended()
         self.reads.round_ended()
 
     def _fail(self, text: str) -> None:
         """End the operations and reads that wait for a round, because none can begin."""
-        self._pending.fail("no_quorum", text)
+        self.pending.fail("no_quorum", text)
         self.reads.fail(text)
 
     def _coordinator(self) -> Member:
@@ -904,8 +918,8 @@ class Replica:
     def _send_operations(self) -> None:
         """Multicast the next batch of pending operations, unless a batch is in flight. Batching saves multicasts under
         load."""
-        if self._is_up_to_date and not self._batch_in_flight:
-            operations = self._pending.send(self.now, self.state.count)
+        if not self._batch_in_flight and self.pending.has_unsent and self._is_up_to_date:
+            operations = self.pending.send(self.now, self.state.count)
             if operations:
                 self._batch_in_flight = True
                 message = Submitted(self._round, self._wall_ns(), operations)
@@ -924,23 +938,10 @@ class Replica:
         Skip those that were already applied. Fail an operation if some node's release does not support it, or if it is
         too old to tell whether it was applied.
         """
-        unsent = []
-        for number, pending in self._pending:
-            pending.outcome = self.state.outcome(self.identity.life, number)
-            if pending.outcome is not None:
-                pending.sent_at = self.now
-            elif pending.was_sent and self.state.count - pending.count > OUTCOMES_MAX:
-                self._pending.end(
-                    number,
-                    Outcome(
-                        0, "open", "the change may or may not have been applied: its outcome is no longer recorded"
-                    ),
-                )
-            elif self._lacks_feature(pending.operation):
-                self._pending.end(number, Outcome(0, "not_supported", REASONS["upgrade"]))
-            else:
-                unsent.append(number)
-        self._pending.send_again(unsent)
+        self.pending.send_again(self.state, self.identity.life, self.now)
+        for ticket, pending in self.pending:
+            if pending.outcome is None and self._lacks_feature(pending.operation):
+                self.pending.end(ticket, Outcome(0, "not_supported", REASONS["upgrade"]))
         if self.wants_private and self.state.tree.find(PRIVATE) is None:
             self._submit_internal(Change((MakeDirectory(PRIVATE, may_exist=True),)))
         self._send_operations()
@@ -949,12 +950,13 @@ class Replica:
         found = [
             DeliveredOperation(
                 OperationRecord(peer.hello.life, number, message.time_ns, encoded),
-                self._pending.decode(number, encoded) if sender == self._me else decode_operation(encoded),
+                self.pending.decode(number, encoded) if sender == self._me else decode_operation(encoded),
             )
             for number, encoded in message.operations
         ]
-        if self.transfers.receiver is not None:
-            if not all(map(self.transfers.receiver.keep, found)):
+        receiver = self.transfers.receiver
+        if receiver is not None:
+            if not all(receiver.keep(one, self.transfers.buffered_bytes_max) for one in found):
                 text = "too many changes arrived while this replica was catching up: restarting the state transfer"
                 self._emit(LogMessage("warning", text))
                 self._end_round("comparing")
@@ -970,7 +972,7 @@ class Replica:
                 break
             outcome = self._apply(one)
             if sender == self._me:
-                self._pending.done(one.cause.number, outcome)
+                self.pending.done(one.cause.number, outcome)
         self._peers[self._me].applied = self.state.version
         if sender == self._me:
             self._batch_in_flight = False
@@ -1146,13 +1148,14 @@ class Replica:
         if self._is_up_to_date:
             applied = min((peer.applied for member, peer in self._peers.items() if self.awaits(member)), default=0)
             assert self.committed <= self.state.version
-            self._pending.answer_up_to(min(applied, self.committed, self.reads.view.version))
+            self.pending.answer_up_to(min(applied, self.committed, self.reads.view.version))
+            self._send_operations()
 
     def _update_replica_set(self) -> None:
         """Update the list of replicas that count towards a write majority. Each call adds or removes at most one."""
         since = self.state.copies_since
         # The previous change and the start of the round must be committed, or two majorities might not overlap.
-        if since == self._replica_set_checked or self._pending.has_own or self.committed < since:
+        if since == self._replica_set_checked or self.pending.has_own or self.committed < since:
             return
         if not self._is_leader:
             return
@@ -1163,7 +1166,7 @@ class Replica:
             self._submit_internal(change)
 
     def _submit_internal(self, operation: Operation) -> None:
-        self._pending.add(*checked_operation(operation), inf, is_own=True)
+        self.pending.add(*checked_operation(operation), inf, is_own=True)
         self._send_operations()
 
     def _send(self, message: Message) -> None:

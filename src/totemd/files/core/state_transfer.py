@@ -187,11 +187,11 @@ class Receiver:
         self._buffered: list[DeliveredOperation] = []
         self._buffered_bytes = 0
 
-    def keep(self, kept: DeliveredOperation) -> bool:
+    def keep(self, kept: DeliveredOperation, bytes_max: int = BUFFERED_BYTES_MAX) -> bool:
         """Buffer an operation that arrived during the state transfer. Return False if the buffer has overflowed."""
         self._buffered.append(kept)
         self._buffered_bytes += len(kept.cause.operation) + 100
-        return self._buffered_bytes <= BUFFERED_BYTES_MAX
+        return self._buffered_bytes <= bytes_max
 
     def receive(self, message: Message) -> None:
         """Handle a message of the source, and then call `advance`. Raise BadPacket on a bad checksum."""
@@ -323,6 +323,7 @@ class Transfers:
     def __init__(self, state: State, send: Callable[[Message], None]) -> None:
         self.capable_nodes: frozenset[int] = frozenset()
         """The nodes whose member records have `DIFFERENCES`."""
+        self.buffered_bytes_max = BUFFERED_BYTES_MAX
         self.source: Source | None = None
         self.receiver: Receiver | None = None
         self._state = state

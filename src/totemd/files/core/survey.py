@@ -70,6 +70,15 @@ class Mounts:
 
 
 @record
+class Flood:
+    """A process that submits changes faster than they are replicated, and the cost of those that wait."""
+
+    pid: int
+    program: str
+    waiting_bytes: int
+
+
+@record
 class Report:
     """A node's health report on its replica of the shared files: saved version, disk errors, latency and free space."""
 
@@ -88,6 +97,7 @@ class Report:
     mounts: tuple[Mount, ...] = ()
     connections: ConnectionUsage | None = None
     """The use of the limit on clients that is closest to being reached."""
+    flood: Flood | None = None
 
 
 def encode_report(report: Report, *, asks: bool) -> bytes:
@@ -97,6 +107,7 @@ def encode_report(report: Report, *, asks: bool) -> bytes:
     mounts = [[one.path, one.state, one.is_unit, one.error] for one in report.mounts]
     fields += [report.disk_fault, report.directory, report.slow_writes_us, mounts]
     fields.append(report.connections and astuple(report.connections))
+    fields.append(report.flood and astuple(report.flood))
     return bytes(msgpack.packb(fields, unicode_errors="replace"))
 
 
@@ -109,7 +120,9 @@ def decode_report(data: bytes) -> tuple[Report, bool]:
         case [bool(asks), int(stored), bool(behind), str(error), int(write_us), int(free), *more] if (
             min(stored, write_us, free) >= 0 and len(error) <= ERROR_CHARS_MAX
         ):
-            return Report(int(stored), behind, error, int(write_us), int(free), *_decode_more(more)), asks
+            return Report(
+                int(stored), behind, error, int(write_us), int(free), *_decode_more(more), _decode_flood(more[5:])
+            ), asks
     raise _malformed()
 
 
@@ -127,6 +140,13 @@ def _decode_connections(fields: list[object]) -> ConnectionUsage | None:
     match fields:
         case [[int(count), int(limit), int(pid), str(program), int(held), str(users), *_], *_]:
             return ConnectionUsage(int(count), int(limit), int(pid), program, int(held), users)
+    return None
+
+
+def _decode_flood(fields: list[object]) -> Flood | None:
+    match fields:
+        case [[int(pid), str(program), int(waiting_bytes), *_], *_]:
+            return Flood(int(pid), program[:ERROR_CHARS_MAX], int(waiting_bytes))
     return None
 
 
@@ -225,4 +245,5 @@ class Survey:
             "slow_writes_s": report.slow_writes_us / 1e6,
             "mounts": [asdict(mount) for mount in report.mounts],
             "connections": report.connections and asdict(report.connections),
+            "flood": report.flood and asdict(report.flood),
         }

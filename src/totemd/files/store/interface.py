@@ -17,6 +17,7 @@ from totemd.files.core.entry import PRIVATE, split
 from totemd.files.core.errors import FileError
 from totemd.files.core.messages import FEATURE_PRIVATE_RIGHTS, INCARNATION_BYTES
 from totemd.files.core.operations import GROUPS_MAX, NAME_MAX, Acquire, Change, RemoveReplica, SetLimits, Withdraw
+from totemd.files.core.pending import Writer
 from totemd.files.core.rights import AUTHOR_PREFIX, Caller, allowed, targets_of
 from totemd.files.core.round import REASONS
 from totemd.files.core.state import OUTCOMES_MAX, Outcome
@@ -106,6 +107,7 @@ class Interface(LockRequests, HistoryRequests, ReadRequests, WebRequests):
         super().__init__(store, caller, session, later, share, waits)
         self._hooks = hooks
         self._role = role
+        self._writer = Writer(session, is_urgent=caller.is_root and role == RUNNER_ROLE)
         self._receipts = receipts
         self._outbox = outbox
         self._recent = recent
@@ -200,6 +202,7 @@ class Interface(LockRequests, HistoryRequests, ReadRequests, WebRequests):
         )
         assert isinstance(token, ApiToken)
         self._token, self._caller = token, token_caller(token)
+        self._writer = Writer(self._session)
         return asdict(token)
 
     # Status
@@ -283,7 +286,7 @@ class Interface(LockRequests, HistoryRequests, ReadRequests, WebRequests):
         if not self._caller.is_root or self._token is not None:
             return False
 
-        def tell(outcome: Outcome) -> None:
+        def tell(number: int, outcome: Outcome) -> None:
             try:
                 self._store.check(number, outcome)
             except FileError as error:
@@ -293,8 +296,12 @@ class Interface(LockRequests, HistoryRequests, ReadRequests, WebRequests):
 
         try:
             arguments = check_arguments(CHANGE, REQUESTS[CHANGE].arguments, given)
-            number = self._store.begin(
-                self._parse_change(arguments), arguments["timeout_s"], tell, partial(self._add_receipt, ident)
+            self._store.begin(
+                self._parse_change(arguments),
+                arguments["timeout_s"],
+                tell,
+                partial(self._add_receipt, ident),
+                self._writer,
             )
         except (FileError, BadRequest):
             return False
@@ -408,9 +415,15 @@ class Interface(LockRequests, HistoryRequests, ReadRequests, WebRequests):
         with trio.move_on_after(min(given["timeout_s"], CLOSING_S)):
             while write.connection in self._receipts.open_connections and self._receipts.find(write) is None:
                 await trio.sleep(CLOSING_S / 50)
+        # The write may still wait for its turn, and gets its receipt only then.
+        with trio.move_on_after(given["timeout_s"]):
+            while self._has_queue(write.connection) and self._receipts.find(write) is None:
+                await trio.sleep(CLOSING_S / 50)
         receipt = self._receipts.find(write)
         if receipt is None:
-            return _missing_outcome(is_certain=self._receipts.is_complete_for(write))
+            return _missing_outcome(
+                is_certain=self._receipts.is_complete_for(write) and not self._has_queue(write.connection)
+            )
         # This node sent the operation before the barrier, so it is applied by then or never.
         await self.barrier(given, ident)
         state = self._store.state
@@ -418,6 +431,9 @@ class Interface(LockRequests, HistoryRequests, ReadRequests, WebRequests):
         if found is not None:
             return _known_outcome(found)
         return _missing_outcome(is_certain=state.count - receipt.count < OUTCOMES_MAX)
+
+    def _has_queue(self, session: int) -> bool:
+        return self._store.replica is not None and self._store.replica.pending.turns.has(session)
 
     # Watching
 

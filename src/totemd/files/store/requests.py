@@ -10,6 +10,7 @@ from totemd.errors import printable
 from totemd.files.core.entry import DIRECTORY, FILE, LINK, PRIVATE, split
 from totemd.files.core.errors import FileError
 from totemd.files.core.operations import Acquire, Change, Operation, Release
+from totemd.files.core.pending import Writer
 from totemd.files.core.reads.committed import Scope
 from totemd.files.core.rights import Caller, targets_of
 from totemd.files.core.state import Outcome
@@ -97,6 +98,7 @@ class Handler:
         self._store = store
         self._caller = caller
         self._session = session
+        self._writer = Writer(session)
         self._spawn = spawn
         self._limiter = limiter
         self._token: ApiToken | None = None
@@ -131,11 +133,11 @@ class Handler:
         async with limiter or self._limiter:
             self._check_quota(operation)
             if self._token is None or not (what := _describe(operation, self._hooks)):
-                return await self._store.do(operation, timeout_s, numbered)
+                return await self._store.do(operation, timeout_s, numbered, self._writer)
             # A change can be committed even though the request times out or the client disconnects.
             verb = "may have committed"
             try:
-                result = await self._store.do(operation, timeout_s, numbered)
+                result = await self._store.do(operation, timeout_s, numbered, self._writer)
                 verb = "committed"
                 return result
             except FileError as error:

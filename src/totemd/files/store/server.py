@@ -9,6 +9,7 @@ from collections.abc import Awaitable, Callable, Mapping
 from contextlib import AbstractAsyncContextManager, nullcontext, suppress
 from functools import partial
 from pathlib import Path
+from time import monotonic
 from typing import Final, cast
 
 import trio
@@ -17,6 +18,7 @@ from totemd.errors import BadFrame
 from totemd.files.core.errors import FileError, OutcomeUnknown
 from totemd.files.core.operations import STEPS_MAX
 from totemd.files.core.rights import Caller
+from totemd.files.core.survey import Flood
 from totemd.files.reserved import WEB_FEATURE
 from totemd.files.store.admission import Hooks, role_in
 from totemd.files.store.callers import caller_with, is_privileged, peer_credentials, peer_pid
@@ -66,6 +68,9 @@ To limit memory use, nothing more is read from the client until its large reques
 REQUEST_BURST_MAX: Final = 16
 """Maximum number of one client's requests that are answered in a row before other clients get a turn."""
 
+BURST_S: Final = 0.005
+"""Ends such a row early, if the requests are expensive."""
+
 HELLO_S: Final = 10.0
 """Seconds that a newly connected client has to send its handshake message."""
 
@@ -77,6 +82,12 @@ CHANGES_MAX: Final = 16
 
 The limit is shared by all unprivileged users.
 """
+
+LARGE_CHANGES_MAX: Final = 8
+"""How many of those may be large, so that small ones find a place."""
+
+FLOOD_BYTES: Final = 4 * 1024 * 1024
+"""A process floods the store if its changes that wait for their turn cost this much."""
 
 BOUNDS: Final = FrameBounds(array_entries_max=STEPS_MAX, map_entries_max=16)
 
@@ -110,6 +121,10 @@ class Server:
         self._read_lock = trio.Lock()
         """Shared by all unprivileged clients, so that only one of their read requests runs at a time."""
         self._changes = trio.Semaphore(CHANGES_MAX)
+        self._large_changes = trio.Semaphore(LARGE_CHANGES_MAX)
+        self._processes: dict[int, tuple[int, int]] = {}
+        """The pid and uid of each session."""
+        store.flood = self._flood
 
     async def run(self) -> None:
         """Accept connections until cancelled."""
@@ -141,9 +156,14 @@ class Server:
         # Receipts outlive this process, so the number is random. It stays below the tickets.
         session = int.from_bytes(os.urandom(8)) >> 3 | 1
         self._receipts.open_connections.add(session)
+        self._processes[session] = pid, uid
         try:
             connection = _Connection(
-                client, self._store.readiness, self._waits, None if is_privileged(uid) else self._read_lock
+                client,
+                self._store.readiness,
+                self._waits,
+                None if is_privileged(uid) else self._read_lock,
+                self._large_changes,
             )
             # Name lookups may go over the network, so they run in a thread.
             caller = await in_thread(caller_with, uid, gid, abandon_on_cancel=True)
@@ -169,6 +189,7 @@ class Server:
             pass
         finally:
             self._receipts.open_connections.discard(session)
+            del self._processes[session]
             self._holders.closed(pid, uid)
             self._connections[uid] -= 1
             if not self._connections[uid]:
@@ -181,6 +202,14 @@ class Server:
             usages.append(self._holders.usage_by(f"uid {users[0]}", users[0].__eq__, USER_CONNECTIONS_MAX))
             usages.append(self._holders.usage_by("unprivileged users", set(users).__contains__, CONNECTIONS_MAX))
         return max(usages, key=lambda usage: usage.open / usage.limit)
+
+    def _flood(self) -> Flood | None:
+        waiting: Counter[tuple[int, int]] = Counter()
+        if self._store.replica is not None:
+            for session, process in self._processes.items():
+                waiting[process] += self._store.replica.pending.turns.cost_of(session)
+        (pid, uid), cost_bytes = max(waiting.items(), key=lambda pair: pair[1], default=((0, 0), 0))
+        return Flood(pid, self._holders.name_of(pid, uid), cost_bytes) if cost_bytes >= FLOOD_BYTES else None
 
     def _is_at_user_limit(self, uid: int) -> bool:
         unprivileged = sum(number for user, number in self._connections.items() if not is_privileged(user))
@@ -234,6 +263,7 @@ class _Connection:
         readiness: Readiness,
         waits: LockWaits,
         read_lock: AbstractAsyncContextManager[object] | None,
+        large_changes: trio.Semaphore,
     ) -> None:
         """Set up a client connection on the socket `client`.
 
@@ -246,6 +276,7 @@ class _Connection:
         self._socket = client
         self._readiness = readiness
         self._waits = waits
+        self._large_changes = large_changes
         self._is_trusted = read_lock is None
         self._read_lock = read_lock or nullcontext()
         self._frame_bytes = 0
@@ -367,10 +398,11 @@ class _Connection:
         self._decoder.append(data)
         if self._interface is None:
             return not self._decoder.has_frame
+        ends_at = monotonic() + BURST_S
         for _ in range(REQUEST_BURST_MAX):
             if not self._decoder.has_frame:
                 return True
-            if not self._unanswered.value or not self.outbox.has_room:
+            if not self._unanswered.value or not self.outbox.has_room or monotonic() > ends_at:
                 return False
             try:
                 frame = self._take()
@@ -493,7 +525,8 @@ class _Connection:
             self._begin_lock_request(interface, ident, request, given, nursery)
         elif not self._answer_now(interface, ident, request, given):
             if self._frame_bytes > LARGE_BYTES and not self._is_trusted:
-                await self._answer_later(interface, ident, request, given)
+                async with self._large_changes if request.name == CHANGE else nullcontext():
+                    await self._answer_later(interface, ident, request, given)
             else:
                 nursery.start_soon(self._answer_later, interface, ident, request, given)
 

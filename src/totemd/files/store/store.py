@@ -38,11 +38,12 @@ from totemd.files.core.fragments import has_more_fragments
 from totemd.files.core.messages import DIFFERENCES, FEATURE_COMMITS, INCARNATION_BYTES, NODE_NAME_MAX
 from totemd.files.core.notes import Notes
 from totemd.files.core.operations import REPLICA_ID_BYTES, Change, Operation, Withdraw
+from totemd.files.core.pending import ANYONE, PENDING_BYTES_MAX, Writer
 from totemd.files.core.reads.committed import Scope
 from totemd.files.core.replica import UNICAST_ACK_S, Identity, Replica
 from totemd.files.core.round import REASONS
 from totemd.files.core.state import Outcome, State, Stored
-from totemd.files.core.survey import Mounts, Report, Survey
+from totemd.files.core.survey import Flood, Mounts, Report, Survey
 from totemd.files.core.witness import WITNESS_KEYS
 from totemd.files.store.daemon import Countdowns, Daemon, GroupMessage, SurveyMessage
 from totemd.files.store.disk import Disk
@@ -51,6 +52,7 @@ from totemd.files.store.marks_file import MarkItems, MarksFile
 from totemd.files.store.readiness import Readiness
 from totemd.files.store.reads.subtrees import Subtrees
 from totemd.files.store.unwritten import Unwritten
+from totemd.host.shortage.memory import memory_bytes
 from totemd.host.state import sync_directory
 from totemd.ipc.native.access import FILES, LOCKS, SURVEY
 from totemd.measures import ConnectionUsage, SlowOperations
@@ -66,6 +68,10 @@ AGAIN_S: Final = 0.5
 
 BARRIERS_MAX: Final = 1000
 """Maximum number of consistent reads that wait for a write, as they must beside older stores."""
+
+BUFFER_SHARE: Final = 16
+"""No buffer takes more than one in so many bytes of the host's memory."""
+BUFFER_BYTES_MIN: Final = 8 * 1024 * 1024
 
 JOIN_WAIT_S: Final = 2.0
 
@@ -91,7 +97,10 @@ class FileStore:
         self.state: State = disk.loaded.state
         self.view: Final = disk.view
         """The committed part of `state`. Clients may see nothing else."""
-        self.subtrees = Subtrees()
+        self.buffer_bytes: Final = max(BUFFER_BYTES_MIN, memory_bytes() // BUFFER_SHARE)
+        """The most that one of the large buffers may hold on this host."""
+        self.view.queued_bytes_max = min(self.view.queued_bytes_max, self.buffer_bytes)
+        self.subtrees = Subtrees(self.buffer_bytes)
         self.sealed = False
         """Whether the ring is encrypted, not just authenticated. Writes to the root-only directory /private require
         this.
@@ -116,7 +125,6 @@ class FileStore:
         self._initializes = founds
         self._marks_file = MarksFile(disk.path)
         self._outbox: deque[Send] = deque()
-        self._holds_back = False
         self._daemon: Daemon | None = None
         """The connection to the totemd daemon; None while disconnected, and until the process group is joined."""
         # Unlike `_daemon`, this is set before the process group is joined.
@@ -136,8 +144,8 @@ class FileStore:
 
         While replication is active, the task polls at short intervals. That is cheaper than waking it for every write.
         """
-        self._waiting: dict[int, Callable[[Outcome], None]] = {}
-        """The callbacks that await the results of submitted operations, by the operation's sequence number."""
+        self._waiting: dict[int, Callable[[int, Outcome], None]] = {}
+        """The callbacks that await the results of submitted operations, by ticket."""
         self._waiting_reads: dict[int, tuple[int, Ready]] = {}
         """The connection and the callback of each waiting read, by number."""
         self._barriers = 0
@@ -154,6 +162,7 @@ class FileStore:
         """Collects health reports from the file replicas on all nodes; None while totemd is disconnected."""
         self.mounts = Mounts()
         self.connection_usage: Callable[[], ConnectionUsage | None] = lambda: None
+        self.flood: Callable[[], Flood | None] = lambda: None
         self._writes = SlowOperations()
 
     # Clients
@@ -177,58 +186,58 @@ class FileStore:
     def _own_report(self) -> Report:
         report, now = self.disk.report(behind=self.replica is not None and self.replica.behind), self._clock()
         slow_us, mounts = round(self._writes.slow_s(now) * 1e6), self.mounts.current(now)
-        return replace(report, slow_writes_us=slow_us, mounts=mounts, connections=self.connection_usage())
+        return replace(
+            report, slow_writes_us=slow_us, mounts=mounts, connections=self.connection_usage(), flood=self.flood()
+        )
 
     async def do(
-        self, operation: Operation, timeout_s: float, numbered: Callable[[int], None] | None = None
+        self,
+        operation: Operation,
+        timeout_s: float,
+        numbered: Callable[[int], None] | None = None,
+        writer: Writer = ANYONE,
     ) -> tuple[int, Outcome]:
         """Replicate a file or lock operation, wait until it is committed, and return its sequence number and result.
 
         Raise FileError if it is rejected, or if its result is still unknown after `timeout_s`.
         """
-        is_answered, found = trio.Event(), list[Outcome]()
+        is_answered, found = trio.Event(), list[tuple[int, Outcome]]()
 
-        def answer(outcome: Outcome) -> None:
-            found.append(outcome)
+        def answer(number: int, outcome: Outcome) -> None:
+            found.append((number, outcome))
             is_answered.set()
 
-        number = self.begin(operation, timeout_s, answer, numbered)
+        ticket = self.begin(operation, timeout_s, answer, numbered, writer)
         try:
             await is_answered.wait()
         finally:
-            self._waiting.pop(number, None)
-        self.check(number, found[0])
-        return number, found[0]
+            self._waiting.pop(ticket, None)
+        self.check(*found[0])
+        return found[0]
 
     def begin(
         self,
         operation: Operation,
         timeout_s: float,
-        answer: Callable[[Outcome], None],
+        answer: Callable[[int, Outcome], None],
         numbered: Callable[[int], None] | None = None,
+        writer: Writer = ANYONE,
     ) -> int:
-        """Submit a file or lock operation for replication without waiting, and return its sequence number.
+        """Submit a file or lock operation for replication without waiting, and return its ticket.
 
-        The callback `answer` receives the result later. Raise FileError if the operation cannot be submitted.
+        `answer` later receives its sequence number and result. Raise FileError if the operation cannot be submitted.
         `numbered` receives the sequence number before the operation leaves this process.
         """
         if self.replica is None:
             raise FileError("no_quorum", REASONS["apart"])
         # The steps of a change were already validated in `arguments`.
-        was_blocked, self._holds_back = bool(self._outbox), True
-        try:
-            number = self.replica.submit(operation, self._clock(), timeout_s, is_good=isinstance(operation, Change))
-        finally:
-            self._holds_back = False
-        self._waiting[number] = answer
+        now = self._clock()
+        ticket = self.replica.submit(operation, now, timeout_s, writer, numbered, is_good=isinstance(operation, Change))
+        self._waiting[ticket] = answer
         if not self._writes.timed and not self.replica.reason:
-            self._writes.begin(number, self._clock())
-        if numbered is not None:
-            numbered(number)
-        if not was_blocked:
-            self._flush_outbox()
+            self._writes.begin(ticket, now)
         self._schedule()
-        return number
+        return ticket
 
     def delay_read(self, session: int, scope: Scope, timeout_s: float | None, ready: Ready) -> bool:
         """Return False if a read can be answered from `view` now. Otherwise call `ready` later, with its error if any.
@@ -241,7 +250,7 @@ class FileStore:
             if self._barriers >= BARRIERS_MAX:
                 raise FileError("busy", "too many consistent reads are pending on this node: try again later")
 
-            def written(outcome: Outcome) -> None:
+            def written(number: int, outcome: Outcome) -> None:
                 self._barriers -= 1
                 code = "no_quorum" if outcome.code == "no_quorum" or (replica and replica.reason) else "busy"
                 ready(FileError(code, "a majority of the replicas did not confirm the read") if outcome.code else None)
@@ -304,7 +313,7 @@ class FileStore:
         if isinstance(effect, Store | Committed) and effect.changes.removal is not None:
             effect = replace(effect, changes=effect.changes.expanded())
         if isinstance(effect, Send):
-            if self._outbox or self._holds_back or not self._post(effect.data):
+            if self._outbox or not self._post(effect.data):
                 self._outbox.append(effect)
         elif isinstance(effect, SendUnicast):
             if self._outbox or not self._post(effect.data, effect.member[0]):
@@ -327,7 +336,7 @@ class FileStore:
                 self._writes.end(self._clock())
             answer = self._waiting.pop(effect.number, None)
             if answer is not None:
-                answer(effect.outcome)
+                answer(effect.sent_as, effect.outcome)
         elif isinstance(effect, SaveConflictCopies):
             self._save_conflict_copies(effect)
         elif isinstance(effect, ShareCountdowns) and self._daemon is not None:
@@ -531,6 +540,9 @@ class FileStore:
             committed_view=self.view,
         )
         replica.founds = self._initializes
+        # A waiting operation is held twice: decoded and encoded.
+        replica.pending.bytes_max = min(PENDING_BYTES_MAX, self.buffer_bytes // 2)
+        replica.transfers.buffered_bytes_max = min(replica.transfers.buffered_bytes_max, self.buffer_bytes // 2)
         replica.marks.merge(self._marks_file.saved)
         replica.marks.raise_to(replica_id, self.disk.lost_up_to)
         if self.disk.lost_up_to:

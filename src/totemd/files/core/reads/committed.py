@@ -149,6 +149,7 @@ class CommittedView:
         """`saved` is the overlay that was stored with `state`. Without one, all of `state` counts as committed."""
         self.version = state.version
         self.tree = CommittedTree(state.tree)
+        self.queued_bytes_max = QUEUED_BYTES_MAX
         self._state = state
         self._items: dict[str, bytes | None] = {}
         self._queue: deque[Uncommitted] = deque()
@@ -256,7 +257,7 @@ class CommittedView:
         self._queue.append(Uncommitted(changes, is_own, cost_bytes))
         self._queued_bytes += cost_bytes
         # A transfer may have undone the changes before it, which must then never be shown.
-        if changes.is_transfer or self._queued_bytes > QUEUED_BYTES_MAX:
+        if changes.is_transfer or self._queued_bytes > self.queued_bytes_max:
             self._merge()
 
     def _overlay_removals(self) -> None:

@@ -74,7 +74,8 @@ class _Unfinished:
 class Subtrees:
     """The unfinished subtree reads of all clients, by cursor."""
 
-    def __init__(self) -> None:
+    def __init__(self, buffer_bytes: int = USER_BYTES_MAX) -> None:
+        self._bytes_max = min(USER_BYTES_MAX, buffer_bytes)
         self._reads: dict[int, _Unfinished] = {}
         self._last_cursor = 0
 
@@ -85,7 +86,11 @@ class Subtrees:
             since = time.monotonic() - IDLE_S
             self._reads = {cursor: one for cursor, one in self._reads.items() if one.used_at > since}
             sizes = [one.size_bytes for one in self._reads.values() if one.owner[0] == owner[0]]
-            if is_limited and sizes and (len(sizes) >= USER_READS_MAX or sum(sizes) + read.size_bytes > USER_BYTES_MAX):
+            if (
+                is_limited
+                and sizes
+                and (len(sizes) >= USER_READS_MAX or sum(sizes) + read.size_bytes > self._bytes_max)
+            ):
                 raise FileError("busy", f"user {owner[0]} has too many unfinished reads of large subtrees: try again")
         return self._page(read)
 

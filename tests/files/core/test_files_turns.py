@@ -1,0 +1,89 @@
+"""Clients take turns, and nothing small or urgent waits for more than the bulk that is on its way."""
+
+from random import Random
+
+import pytest
+from replica_group import Group
+
+from totemd.files.core.errors import FileError
+from totemd.files.core.operations import Change, Renew
+from totemd.files.core.pending import BACKLOG_PAUSE_S, WINDOW_BYTES, PendingOperations, Writer
+from totemd.files.core.state import Outcome
+from totemd.files.core.steps import Put
+from totemd.files.core.writes.turns import BATCH_BYTES, PASSED_OVER_MAX
+
+WRITE = Change((Put("/a", b""),))
+LARGE = bytes(BATCH_BYTES)
+
+
+def turn(pending, now=0.0):
+    """Send and answer one batch, and return its operations."""
+    batch = pending.send(now, 0)
+    for number, _ in batch:
+        pending.done(number, Outcome(1))
+    pending.answer_up_to(1)
+    return [encoded for _, encoded in batch]
+
+
+@pytest.mark.parametrize("seed", range(20))
+def test_a_flood_delays_others_by_one_batch_and_each_client_keeps_its_order(seed):
+    random, answers, tickets = Random(seed), [], {}
+    pending, data = PendingOperations(answers.append), bytes(random.randint(2**15, 2**20))
+    for _ in range(60):
+        session = random.randint(10, 10 + seed**2)
+        tickets.setdefault(session, []).append(pending.add(random.choice((data, data, b"")), WRITE, 9, Writer(session)))
+    while pending.has_unsent:
+        pending.add(b"small", WRITE, 9, Writer(1))
+        pending.add(b"owner", WRITE, 9, Writer(2, is_urgent=True))
+        pending.add(b"renew", Renew("l", 1), 9, Writer(10))
+        assert set(turn(pending)) - {b""} == {b"small", b"owner", b"renew"}
+        pending.add(b"small", WRITE, 9, Writer(1))
+        assert b"small" in turn(pending) + turn(pending)
+    assert [one.sent_as for one in answers] == list(range(1, len(answers) + 1))
+    assert all([one.number for one in answers if one.number in own] == own for own in tickets.values())
+
+
+def test_endless_renewals_starve_nobody():
+    pending = PendingOperations(lambda _: None)
+    for _ in range(2000):
+        pending.add(b"renew", Renew("l", 1), 9, Writer(1))
+    pending.add(LARGE, WRITE, 9, Writer(2))
+    pending.add(b"small", WRITE, 9, Writer(3))
+    pending.add(b"owner", WRITE, 9, Writer(4, is_urgent=True))
+    assert set(turn(pending)) == {b"renew", b"small", b"owner"}
+    assert [LARGE] in [turn(pending) for _ in range(PASSED_OVER_MAX)]
+
+
+def test_a_full_queue_refuses_only_those_who_filled_it():
+    pending = PendingOperations(lambda _: None)
+    pending.bytes_max = len(LARGE)
+    pending.add(LARGE, WRITE, 9, Writer(1))
+    with pytest.raises(FileError, match="too many changes"):
+        pending.add(b"more", WRITE, 9, Writer(1))
+    pending.add(b"small", WRITE, 9, Writer(2))
+    pending.add(b"renew", Renew("l", 1), 9, Writer(1))
+    assert turn(pending) == [b"renew", b"small"]
+
+
+def test_a_backlogged_disk_slows_only_bulk():
+    pending = PendingOperations(lambda _: None)
+    pending.is_backlogged = lambda: True
+    for _ in range(2):
+        pending.add(LARGE, WRITE, 9, Writer(1))
+    assert [turn(pending), turn(pending)] == [[LARGE], []]
+    pending.add(b"small", WRITE, 9, Writer(2))
+    assert (turn(pending), pending.deadline) == ([b"small"], BACKLOG_PAUSE_S)
+    assert turn(pending, pending.deadline) == [LARGE]
+
+
+def test_bulk_waits_for_the_disks_and_what_times_out_unsent_is_never_applied():
+    group = Group()
+    group.settle()
+    group[2].disk_stands = group[3].disk_stands = True
+    tickets = [group[1].put(f"/{n}", LARGE, timeout_s=0.1 if n == 10 else 10) for n in range(12)]
+    group.settle(0.2)
+    assert group[2].replica.state.tree.bytes == WINDOW_BYTES
+    group[2].disk_stands = group[3].disk_stands = False
+    group.settle(1)
+    assert [group[1].answers[one].code for one in tickets] == [""] * 10 + ["busy", ""]
+    assert group[2].replica.state.tree.find("/10") is None
