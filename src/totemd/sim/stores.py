@@ -41,6 +41,7 @@ from totemd.files.core.state import State, Stored
 from totemd.files.core.steps import CheckLock, MakeDirectory, Put, Remove, Rename, SetRights, Step
 from totemd.files.core.tree import SLICE_ENTRIES, bucket_of
 from totemd.files.core.witness import PEER_STUCK_S, WITNESS_KEYS, WitnessVote
+from totemd.files.core.writes.portions import PORTION_BYTES_MAX, PORTION_BYTES_MIN
 from totemd.ids import NodeId
 from totemd.ipc.native.access import FILES, LOCKS
 from totemd.services.cmap.tracking import CmapChanged
@@ -460,6 +461,7 @@ class SimulatedStore:
             committed_view=view,
         )
         self.replica.pending.is_backlogged = lambda: life.host.full_until > life.sim.now
+        self.replica.pending.pace.portion_bytes = self._manners.choice((PORTION_BYTES_MIN, PORTION_BYTES_MAX))
         self.readers = SimulatedReaders(self, witness, Random(f"{life.sim.schedule.seed} readers {number}"))
         self._votes: Mapping[NodeId, int] = {}
         if life.sim.schedule.founders:
@@ -645,7 +647,7 @@ class SimulatedStore:
             self.replica.whispered((event.nodeid, event.pid), event.data, now)
         elif isinstance(event, CpgMembershipChanged):
             is_capable = not self._is_old and self._manners.random() < 0.8
-            self.replica.transfers.capable_nodes = frozenset(self._sim.hosts if is_capable else ())
+            self.replica.capable_nodes = frozenset(self._sim.hosts if is_capable else ())
             self.replica.view(self._me, [(member.nodeid, member.pid) for member in event.members], now)
         elif isinstance(event, CmapChanged):
             self.replica.ask_about_witness(now)

@@ -395,8 +395,8 @@ def test_a_damaged_transfer_changes_nothing_and_is_repeated(group, monkeypatch, 
     assert content(group, 3, "f29") == bytes([29]) * 50_000
 
 
-def test_a_write_that_overflows_the_buffer_of_a_lagging_replica_is_not_lost(group, monkeypatch):
-    monkeypatch.setattr(state_transfer, "BUFFERED_BYTES_MAX", 0)
+def test_a_write_that_overflows_the_buffer_of_a_lagging_replica_is_not_lost(group):
+    group[3].replica.transfers.buffered_bytes_max = 0
     behind(group)
     while not group.said(TransferChunk):
         assert group.step()
@@ -410,7 +410,7 @@ def test_a_write_that_overflows_the_buffer_of_a_lagging_replica_is_not_lost(grou
 
 
 def test_a_write_whose_outcome_is_forgotten_is_not_applied_again(group, monkeypatch):
-    for module in ("state", "replica"):
+    for module in ("state", "pending"):
         monkeypatch.setattr(f"totemd.files.core.{module}.OUTCOMES_MAX", 4)
     number = group[3].put("a", b"old", timeout_s=60.0)
     while not group[2].heard:

@@ -6,6 +6,8 @@ import pytest
 from replica_group import Group
 
 from totemd.files.core.errors import FileError
+from totemd.files.core.messages import Portion
+from totemd.files.core.writes.portions import PORTION_BYTES_MIN, PORTION_S, Pace
 from totemd.files.core.operations import Change, Renew
 from totemd.files.core.pending import BACKLOG_PAUSE_S, WINDOW_BYTES, PendingOperations, Writer
 from totemd.files.core.state import Outcome
@@ -19,6 +21,7 @@ LARGE = bytes(BATCH_BYTES)
 def turn(pending, now=0.0):
     """Send and answer one batch, and return its operations."""
     batch = pending.send(now, 0)
+    pending.pace.delivered(now)
     for number, _ in batch:
         pending.done(number, Outcome(1))
     pending.answer_up_to(1)
@@ -87,3 +90,41 @@ def test_bulk_waits_for_the_disks_and_what_times_out_unsent_is_never_applied():
     group.settle(1)
     assert [group[1].answers[one].code for one in tickets] == [""] * 10 + ["busy", ""]
     assert group[2].replica.state.tree.find("/10") is None
+
+
+@pytest.mark.parametrize("meanwhile", ["nothing", "round", "older store", "timeout"])
+def test_a_small_write_goes_between_the_portions_of_a_large_one(meanwhile):
+    group, data = Group(), Random(0).randbytes(2**20)
+    group.settle()
+    replica = group[1].replica
+    replica.capable_nodes, replica.pending.pace.portion_bytes = frozenset(group.listed), PORTION_BYTES_MIN
+    large, _ = group[1].put("/large", data, timeout_s=0.1), group[1].put("/next", data[::-1])
+    replica.submit(WRITE, group.now, 10, Writer(1))
+    while group[2].replica.state.tree.find("/a") is None:
+        assert group.step()
+    assert 1 <= len(group.said(Portion)) <= 2
+    if meanwhile == "timeout":
+        group.now += 0.1
+        replica.handle_timer(group.now)
+    elif meanwhile != "nothing":
+        replica.capable_nodes -= {2} if meanwhile == "older store" else set()
+        group.end(3)
+    group.settle()
+    group.settle(0.5)
+    group.check_alike(1, 2)
+    tree = group[2].replica.state.tree
+    found = group[1].answers[large].code, tree.find("/large") and tree.at("/large").data == data
+    assert found == (("busy", None) if meanwhile == "timeout" else ("", True))
+    assert tree.at("/next").data == data[::-1]
+    assert (len(group.said(Portion)) <= 2) == (meanwhile == "older store")
+
+
+@pytest.mark.parametrize("latency_s", [0.0001, 0.01, 0.05])
+@pytest.mark.parametrize("bytes_per_s", [3e6, 12e6, 50e6])
+def test_portions_are_brief_and_still_use_most_of_the_link(latency_s, bytes_per_s):
+    pace, size_bytes = Pace(), 0
+    for _ in range(10):
+        pace.sent(size_bytes, 0.0)
+        pace.delivered(latency_s + size_bytes / bytes_per_s)
+        size_bytes = pace.portion_bytes
+    assert size_bytes / bytes_per_s == pytest.approx(PORTION_S + latency_s, rel=0.01)

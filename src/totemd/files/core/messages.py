@@ -42,8 +42,8 @@ FEATURES: Final = (
     | FEATURE_FOLLOWS_VOTES
 )
 
-DIFFERENCES: Final = "files.differences"
-"""The entry in the member record of a node whose store understands `DifferenceRequest` and its answers."""
+SLICES: Final = "files.slices"
+"""The entry in the member record of a node whose store understands messages 18 to 21."""
 
 ROUND_BYTES: Final = 8
 INCARNATION_BYTES: Final = 8
@@ -153,6 +153,15 @@ class Submitted:
     round: bytes
     time_ns: int
     operations: tuple[tuple[int, bytes], ...]
+
+
+@record
+class Portion:
+    """A part of a large operation, whose end follows in a `Submitted`."""
+
+    round: bytes
+    offset: int
+    data: bytes
 
 
 @record
@@ -366,6 +375,7 @@ _KINDS: Final[tuple[type[Any], ...]] = (
     DifferenceRequest,
     NewerEntries,
     BucketIdents,
+    Portion,
 )
 
 Note = LogEntries | LogDigest | Values
@@ -374,6 +384,7 @@ Message = (
     | Hello
     | Promised
     | Submitted
+    | Portion
     | Progress
     | CommitPoint
     | Poll
@@ -521,6 +532,8 @@ def decode_message(data: bytes) -> Message:
             return NewerEntries(_check_round_id(round_), tuple(map(_decode_bucket, buckets)))
         case [20, bytes(round_), list(buckets)]:
             return BucketIdents(_check_round_id(round_), tuple(map(_decode_idents, buckets)))
+        case [21, bytes(round_), int(offset), bytes(portion)] if _are_numbers(offset):
+            return Portion(_check_round_id(round_), offset, portion)
         case [10, bytes(round_)]:
             return CaughtUp(_check_round_id(round_))
         case [11]:

@@ -17,6 +17,7 @@ from totemd.files.core.writes.turns import (
     STEP_COST_BYTES,
     Turns,
 )
+from totemd.files.core.writes.portions import CONTINUES, Pace
 from totemd.record import record
 
 PENDING_MAX: Final = 10_000
@@ -54,6 +55,7 @@ class Pending:
         "is_own",
         "is_urgent",
         "number",
+        "offset",
         "numbered",
         "operation",
         "outcome",
@@ -68,6 +70,8 @@ class Pending:
         self.ticket = 0
         self.number = 0
         """0 until the operation is first sent."""
+        self.offset = 0
+        """How much has been sent in portions in this round."""
         self.numbered: Callable[[int], None] | None = None
         self.session = writer.session
         self.is_urgent = is_own or writer.is_urgent or isinstance(operation, Renew)
@@ -109,6 +113,7 @@ class PendingOperations:
         self.is_backlogged: Callable[[], bool] = lambda: False
         """Tells whether this node's disk asks for less bulk."""
         self.turns: Final = Turns()
+        self.pace: Final = Pace()
         self._answer = answer
         self._pending: dict[int, Pending] = {}
         """By ticket."""
@@ -173,6 +178,27 @@ class PendingOperations:
     def _exceeds(self, more_bytes: int, times: int) -> bool:
         return len(self._pending) >= times * PENDING_MAX or self._bytes + more_bytes > times * self.bytes_max
 
+    def send_portion(self, now: float) -> tuple[int, bytes] | None:
+        """If it is the turn of an operation that is too large for the link, return its next offset and portion."""
+        if self._to_repeat or not self._is_turn_of_bulk(now):
+            return None
+        pending, size_bytes = self._pending[self.turns.next_bulk], self.pace.portion_bytes
+        offset = pending.offset
+        if len(pending.encoded) - offset <= size_bytes:
+            return None
+        pending.offset += size_bytes
+        self.turns.portion_sent()
+        self.pace.sent(size_bytes, now)
+        return offset, pending.encoded[offset : pending.offset]
+
+    def _is_turn_of_bulk(self, now: float) -> bool:
+        if not self.turns.is_turn_of_bulk or self._sent_cost_bytes >= WINDOW_BYTES:
+            return False
+        if now < self._bulk_sent_at + BACKLOG_PAUSE_S and self.is_backlogged():
+            self.deadline = min(self.deadline, self._bulk_sent_at + BACKLOG_PAUSE_S)
+            return False
+        return True
+
     def send(self, now: float, count: int) -> tuple[tuple[int, bytes], ...]:
         """Return the next batch to multicast, as pairs of number and encoded operation, and mark it as sent.
 
@@ -180,9 +206,14 @@ class PendingOperations:
         too old to be resent safely.
         """
         found: list[tuple[int, bytes]] = []
+        size_bytes = 0
         for pending in self._take_repeated() or self._take_new(now):
             pending.sent_at, pending.count = now, count
-            found.append((pending.number, pending.encoded))
+            rest = CONTINUES + pending.encoded[pending.offset :] if pending.offset else pending.encoded
+            found.append((pending.number, rest))
+            size_bytes += len(rest)
+        if found:
+            self.pace.sent(size_bytes, now)
         if now + SLOW_S < self.deadline:
             self.deadline = now + SLOW_S
         return tuple(found)
@@ -198,13 +229,11 @@ class PendingOperations:
         return batch
 
     def _take_new(self, now: float) -> list[Pending]:
-        bulk = self.turns.is_turn_of_bulk and self._sent_cost_bytes < WINDOW_BYTES
-        if bulk and now < self._bulk_sent_at + BACKLOG_PAUSE_S and self.is_backlogged():
-            bulk, self.deadline = False, min(self.deadline, self._bulk_sent_at + BACKLOG_PAUSE_S)
-        elif bulk:
-            self._bulk_sent_at = now
+        bulk_bytes = 0
+        if self._is_turn_of_bulk(now):
+            self._bulk_sent_at, bulk_bytes = now, self.pace.portion_bytes
         batch = []
-        for ticket in self.turns.take(bulk=bulk):
+        for ticket in self.turns.take(bulk_bytes):
             pending = self._pending[ticket]
             pending.number = self._last_number = self._last_number + 1
             self._sent[pending.number] = pending
@@ -292,8 +321,9 @@ class PendingOperations:
         Operations that clients requested stay queued.
         """
         # The detection of slow replicas pauses. Dropped operations are submitted again later if still needed.
+        self.pace.round_ended()
         for ticket, pending in self:
-            pending.sent_at = inf
+            pending.sent_at, pending.offset = inf, 0
             if pending.is_own:
                 self.end(ticket, Outcome(0))
 

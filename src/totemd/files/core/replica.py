@@ -49,6 +49,7 @@ from totemd.files.core.messages import (
     Member,
     Message,
     Poll,
+    Portion,
     Position,
     Progress,
     Promised,
@@ -72,6 +73,7 @@ from totemd.files.core.state import Outcome, State, Stored
 from totemd.files.core.state_transfer import DeliveredOperation, Transfers
 from totemd.files.core.steps import CheckLock, CheckVersion, MakeDirectory, Put, SetRights, Step
 from totemd.files.core.witness import VOTE_WAIT_S, WitnessVote
+from totemd.files.core.writes.portions import Portions
 from totemd.record import record
 from totemd.wire.epochs import EXACT_MAX, beyond_lost, clock_problem, epoch_end, is_narrow, range_warning
 from totemd.wire.replicas import ReplicaSet
@@ -242,8 +244,9 @@ class Replica:
 
         `Begin` asks all replicas to compare their states, so that replication can resume from the newest.
         """
-        self._batch_in_flight = False
-        """Whether this node has multicast a batch of operations that the ring has not delivered back to it yet."""
+        self._portions = Portions()
+        self.capable_nodes: frozenset[int] = frozenset()
+        """The nodes whose member records have `SLICES`."""
 
     # Queries
 
@@ -282,6 +285,9 @@ class Replica:
             # A new disk cannot get the witness's vote, which is needed to remove its predecessor.
             eligible = [member for member in eligible if self._peers[member].hello.copy in self.state.copies]
         return self._is_up_to_date and self._me == min(eligible, default=None)
+
+    def _all_take_slices(self) -> bool:
+        return all(nodeid in self.capable_nodes for nodeid, _ in self._members)
 
     def awaits(self, member: Member) -> bool:
         """Return whether the replica `member` must apply a file write before the writing client gets its reply.
@@ -655,7 +661,7 @@ class Replica:
         self._round_deadline = self._unicast_ack_deadline = self._multicast_ack_deadline = self._transfer_deadline = inf
         self.leases.round_ended()
         self.witness.round_ended()
-        self._batch_in_flight = False
+        self._portions = Portions()
         self.pending.round_ended()
         self.reads.round_ended()
 
@@ -711,6 +717,8 @@ class Replica:
         self._round = message.round
         self._awaited = frozenset(self._members) - self._excluded
         self._arm_round_timer()
+        # The hello shows how long a small message takes.
+        self.pending.pace.sent(0, self.now)
         state, identity = self.state, self.identity
         self._send(
             Hello(
@@ -741,6 +749,8 @@ class Replica:
     def _on_round_message(self, sender: Member, message: Message) -> None:
         if isinstance(message, Hello):
             if self._decision is None:
+                if sender == self._me:
+                    self.pending.pace.delivered(self.now)
                 self._peers[sender] = Peer(message)
                 self.leases.note_incarnation(sender, message.life)
                 if len(self._peers) == len(self._awaited):
@@ -768,6 +778,11 @@ class Replica:
             self.reads.polled(sender, message, self.committed, by_multicast=True)
         elif isinstance(message, Position):
             self._on_position(sender, peer, message)
+        elif isinstance(message, Portion):
+            self._portions.add(sender, message)
+            if sender == self._me:
+                self.pending.pace.delivered(self.now)
+                self._send_operations()
         elif isinstance(message, Slow):
             if message.member in self._peers:
                 self._peers[message.member].slow = True
@@ -902,7 +917,7 @@ class Replica:
             self._begin_reads()
         else:
             self.leases.fell_behind()
-            self.transfers.begin_receiving(self._round, [nodeid for nodeid, _ in self._members])
+            self.transfers.begin_receiving(self._round, in_part=self._all_take_slices())
             self._transfer_deadline = self.now + TRANSFER_TIMEOUT_S
 
     def _begin_leases(self) -> None:
@@ -918,13 +933,15 @@ class Replica:
     def _send_operations(self) -> None:
         """Multicast the next batch of pending operations, unless a batch is in flight. Batching saves multicasts under
         load."""
-        if not self._batch_in_flight and self.pending.has_unsent and self._is_up_to_date:
-            operations = self.pending.send(self.now, self.state.count)
-            if operations:
-                self._batch_in_flight = True
-                message = Submitted(self._round, self._wall_ns(), operations)
-                for part in split(*encode_submitted(message)):
-                    self._emit(Send(part, message.round))
+        pending = self.pending
+        if pending.pace.is_in_flight or not pending.has_unsent or not self._is_up_to_date:
+            return
+        portion = pending.send_portion(self.now) if pending.turns.is_turn_of_bulk and self._all_take_slices() else None
+        if portion is not None:
+            self._send(Portion(self._round, *portion))
+        elif operations := pending.send(self.now, self.state.count):
+            for part in split(*encode_submitted(Submitted(self._round, self._wall_ns(), operations))):
+                self._emit(Send(part, self._round))
 
     def _lacks_feature(self, operation: Operation) -> bool:
         """Return whether some member runs a version of totemd-files that is too old to apply `operation`."""
@@ -947,13 +964,11 @@ class Replica:
         self._send_operations()
 
     def _on_operations(self, sender: Member, peer: Peer, message: Submitted) -> None:
-        found = [
-            DeliveredOperation(
-                OperationRecord(peer.hello.life, number, message.time_ns, encoded),
-                self.pending.decode(number, encoded) if sender == self._me else decode_operation(encoded),
-            )
-            for number, encoded in message.operations
-        ]
+        found = []
+        for number, sent in message.operations:
+            encoded = self._portions.complete(sender, sent)
+            operation = self.pending.decode(number, encoded) if sender == self._me else decode_operation(encoded)
+            found.append(DeliveredOperation(OperationRecord(peer.hello.life, number, message.time_ns, encoded), operation))
         receiver = self.transfers.receiver
         if receiver is not None:
             if not all(receiver.keep(one, self.transfers.buffered_bytes_max) for one in found):
@@ -975,7 +990,7 @@ class Replica:
                 self.pending.done(one.cause.number, outcome)
         self._peers[self._me].applied = self.state.version
         if sender == self._me:
-            self._batch_in_flight = False
+            self.pending.pace.delivered(self.now)
             self._send_operations()
         elif self._is_in_write_majority_of(sender):
             self._awaiting_ack.add(sender)

@@ -321,8 +321,6 @@ class Transfers:
     """One replica's part in the state transfer of the current round: as its source, as a receiver, or none."""
 
     def __init__(self, state: State, send: Callable[[Message], None]) -> None:
-        self.capable_nodes: frozenset[int] = frozenset()
-        """The nodes whose member records have `DIFFERENCES`."""
         self.buffered_bytes_max = BUFFERED_BYTES_MAX
         self.source: Source | None = None
         self.receiver: Receiver | None = None
@@ -335,9 +333,8 @@ class Transfers:
         """Offer the current state to replicas that have the versions `behind`."""
         self.source = Source(self._state, round_, self._send, behind)
 
-    def begin_receiving(self, round_: bytes, nodeids: Iterable[int]) -> None:
-        """Wait for the source's digests. `nodeids` are those of the group's members."""
-        in_part = self.capable_nodes.issuperset(nodeids)
+    def begin_receiving(self, round_: bytes, *, in_part: bool) -> None:
+        """Wait for the source's digests."""
         self.receiver = Receiver(self._state, round_, self._send, self._received, in_part=in_part)
 
     def stop(self) -> None:

@@ -91,11 +91,21 @@ class Turns:
         passes = PASSED_OVER_MAX if self._urgent else 1 if self._ordinary else 0
         return bool(self._bulk) and self._passed_over >= passes
 
-    def take(self, *, bulk: bool) -> list[int]:
-        """Return the tickets of a batch from the bulk lane, or from the two others."""
+    @property
+    def next_bulk(self) -> int:
+        """The ticket that comes next in the bulk lane."""
+        return self._bulk[0].waiting[0][0]
+
+    def portion_sent(self) -> None:
+        """Count a part of `next_bulk` as the bulk lane's turn."""
+        self._passed_over = 0
+
+    def take(self, bulk_bytes: int) -> list[int]:
+        """Return the tickets of a batch from the bulk lane of about this cost, or with 0 from the two others."""
+        bulk = bulk_bytes > 0
         batch: list[int] = []
         if bulk:
-            self._fill(batch, self._bulk, BATCH_OPERATIONS_MAX)
+            self._fill(batch, self._bulk, BATCH_OPERATIONS_MAX, min(bulk_bytes, BATCH_BYTES))
         else:
             if self._urgent:
                 self._fill(batch, self._urgent, URGENT_OPERATIONS_MAX)
@@ -103,9 +113,10 @@ class Turns:
         self._passed_over = 0 if bulk or not self._bulk else self._passed_over + bool(batch)
         return batch
 
-    def _fill(self, batch: list[int], lane: deque[_Queue], most: int) -> None:
-        room_bytes = BATCH_BYTES
+    def _fill(self, batch: list[int], lane: deque[_Queue], most: int, room_bytes: int = BATCH_BYTES) -> None:
         while lane and len(batch) < most and room_bytes > 0:
+            if batch and lane is self._bulk and lane[0].waiting[0][1] > room_bytes:
+                break
             queue = lane.popleft()
             ticket, cost_bytes = queue.waiting.popleft()
             queue.cost_bytes -= cost_bytes
