@@ -646,8 +646,9 @@ class SimulatedStore:
         elif isinstance(event, CpgWhispered):
             self.replica.whispered((event.nodeid, event.pid), event.data, now)
         elif isinstance(event, CpgMembershipChanged):
-            is_capable = not self._is_old and self._manners.random() < 0.8
-            self.replica.capable_nodes = frozenset(self._sim.hosts if is_capable else ())
+            is_capable = self._manners.random() < 0.8
+            stores = self._file_checker.stores.values() if is_capable else ()
+            self.replica.capable_lives = frozenset(one.identity.life for one in stores if not one._is_old)
             self.replica.view(self._me, [(member.nodeid, member.pid) for member in event.members], now)
         elif isinstance(event, CmapChanged):
             self.replica.ask_about_witness(now)

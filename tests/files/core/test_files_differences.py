@@ -26,7 +26,7 @@ def filled(count):
 
 def restart(group, capable=(1, 2, 3)):
     group.start(3)
-    group[3].replica.capable_nodes = frozenset(capable)
+    group[3].replica.capable_lives = frozenset(group[n].replica.identity.life for n in capable)
 
 
 def contents_sent(group):
@@ -54,7 +54,7 @@ def test_only_changed_files_are_sent(seed):
 def test_a_large_removal_that_one_replica_made_alone_is_undone(capable):
     group = filled(30)
     alone = group[3].replica
-    alone.state.tree.slice_entries, alone.capable_nodes = 2, frozenset(capable)
+    alone.state.tree.slice_entries, alone.capable_lives = 2, frozenset(group[n].replica.identity.life for n in capable)
     group.cut({1, 2}, {3})
     change(group, [Remove("/d", whole=True)], 3)
     assert (alone.state.tree.count, alone.reads.view.tree.usage()[0]) == (1, 32)

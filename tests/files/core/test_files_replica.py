@@ -5,7 +5,6 @@ from dataclasses import replace
 import pytest
 from replica_group import Group
 
-from totemd.files.core import state_transfer
 from totemd.files.core.errors import FileError
 from totemd.files.core.messages import Begin, CaughtUp, Progress, Submitted, TransferChunk
 from totemd.files.core.operations import Acquire, Release, RemoveReplica

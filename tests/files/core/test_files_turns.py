@@ -7,11 +7,11 @@ from replica_group import Group
 
 from totemd.files.core.errors import FileError
 from totemd.files.core.messages import Portion
-from totemd.files.core.writes.portions import PORTION_BYTES_MIN, PORTION_S, Pace
 from totemd.files.core.operations import Change, Renew
 from totemd.files.core.pending import BACKLOG_PAUSE_S, WINDOW_BYTES, PendingOperations, Writer
 from totemd.files.core.state import Outcome
 from totemd.files.core.steps import Put
+from totemd.files.core.writes.portions import PORTION_BYTES_MIN, PORTION_S, Pace
 from totemd.files.core.writes.turns import BATCH_BYTES, PASSED_OVER_MAX
 
 WRITE = Change((Put("/a", b""),))
@@ -97,7 +97,8 @@ def test_a_small_write_goes_between_the_portions_of_a_large_one(meanwhile):
     group, data = Group(), Random(0).randbytes(2**20)
     group.settle()
     replica = group[1].replica
-    replica.capable_nodes, replica.pending.pace.portion_bytes = frozenset(group.listed), PORTION_BYTES_MIN
+    replica.capable_lives = frozenset(one.replica.identity.life for one in group.members.values())
+    replica.pending.pace.portion_bytes = PORTION_BYTES_MIN
     large, _ = group[1].put("/large", data, timeout_s=0.1), group[1].put("/next", data[::-1])
     replica.submit(WRITE, group.now, 10, Writer(1))
     while group[2].replica.state.tree.find("/a") is None:
@@ -107,7 +108,7 @@ def test_a_small_write_goes_between_the_portions_of_a_large_one(meanwhile):
         group.now += 0.1
         replica.handle_timer(group.now)
     elif meanwhile != "nothing":
-        replica.capable_nodes -= {2} if meanwhile == "older store" else set()
+        replica.capable_lives -= {group[2].replica.identity.life} if meanwhile == "older store" else set()
         group.end(3)
     group.settle()
     group.settle(0.5)

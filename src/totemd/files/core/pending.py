@@ -10,6 +10,7 @@ from totemd.files.core.errors import FileError
 from totemd.files.core.operation_bytes import decode_operation
 from totemd.files.core.operations import Change, Operation, Renew
 from totemd.files.core.state import OUTCOMES_MAX, Outcome, State
+from totemd.files.core.writes.portions import CONTINUES, Pace
 from totemd.files.core.writes.turns import (
     BATCH_BYTES,
     BATCH_OPERATIONS_MAX,
@@ -17,7 +18,6 @@ from totemd.files.core.writes.turns import (
     STEP_COST_BYTES,
     Turns,
 )
-from totemd.files.core.writes.portions import CONTINUES, Pace
 from totemd.record import record
 
 PENDING_MAX: Final = 10_000
@@ -55,8 +55,8 @@ class Pending:
         "is_own",
         "is_urgent",
         "number",
-        "offset",
         "numbered",
+        "offset",
         "operation",
         "outcome",
         "sent_at",

@@ -245,8 +245,8 @@ class Replica:
         `Begin` asks all replicas to compare their states, so that replication can resume from the newest.
         """
         self._portions = Portions()
-        self.capable_nodes: frozenset[int] = frozenset()
-        """The nodes whose member records have `SLICES`."""
+        self.capable_lives: frozenset[bytes] = frozenset()
+        """The stores that have announced `SLICES` in the member records."""
 
     # Queries
 
@@ -287,7 +287,7 @@ class Replica:
         return self._is_up_to_date and self._me == min(eligible, default=None)
 
     def _all_take_slices(self) -> bool:
-        return all(nodeid in self.capable_nodes for nodeid, _ in self._members)
+        return all(peer.hello.life in self.capable_lives for peer in self._peers.values())
 
     def awaits(self, member: Member) -> bool:
         """Return whether the replica `member` must apply a file write before the writing client gets its reply.
@@ -968,7 +968,9 @@ class Replica:
         for number, sent in message.operations:
             encoded = self._portions.complete(sender, sent)
             operation = self.pending.decode(number, encoded) if sender == self._me else decode_operation(encoded)
-            found.append(DeliveredOperation(OperationRecord(peer.hello.life, number, message.time_ns, encoded), operation))
+            found.append(
+                DeliveredOperation(OperationRecord(peer.hello.life, number, message.time_ns, encoded), operation)
+            )
         receiver = self.transfers.receiver
         if receiver is not None:
             if not all(receiver.keep(one, self.transfers.buffered_bytes_max) for one in found):

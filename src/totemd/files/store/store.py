@@ -35,7 +35,7 @@ from totemd.files.core.effects import (
 from totemd.files.core.errors import FileError, OutcomeUnknown
 from totemd.files.core.extensions import TIMEOUT_S, Extensions
 from totemd.files.core.fragments import has_more_fragments
-from totemd.files.core.messages import SLICES, FEATURE_COMMITS, INCARNATION_BYTES, NODE_NAME_MAX
+from totemd.files.core.messages import FEATURE_COMMITS, INCARNATION_BYTES, NODE_NAME_MAX, SLICES
 from totemd.files.core.notes import Notes
 from totemd.files.core.operations import REPLICA_ID_BYTES, Change, Operation, Withdraw
 from totemd.files.core.pending import ANYONE, PENDING_BYTES_MAX, Writer
@@ -455,7 +455,7 @@ class FileStore:
         self.replica.set_quorate((await daemon.ask(requests.status())).quorate, self._clock())
         self._survey = Survey((self.nodeid, os.getpid()), self._own_report, daemon.report)
         with suppress(Refused):
-            await daemon.ask(requests.member_entry_set(SLICES, b"1"))
+            await daemon.ask(requests.member_entry_set(SLICES, self.replica.identity.life))
             self._records_daemon = daemon
         await daemon.ask(requests.cpg_join(SURVEY))
         if daemon.confirms_presence:
@@ -581,7 +581,6 @@ class FileStore:
                 self._survey.set_members(members)
             else:
                 self._writes.reset()
-                self.replica.capable_nodes = frozenset()
                 if self._records_daemon is not None:
                     # The answer precedes the delivery of this store's next hello.
                     self._records_daemon.tell(requests.member_records())
@@ -607,7 +606,7 @@ class FileStore:
         elif isinstance(event, StoreView):
             self.replica.witness_replied(event, now)
         elif isinstance(event, tuple):
-            self.replica.capable_nodes = frozenset(one.nodeid for one in event if SLICES in one.entries)
+            self.replica.capable_lives = frozenset(one.entries[SLICES] for one in event if SLICES in one.entries)
         elif isinstance(event, CmapChanged):
             self.replica.ask_about_witness(now)
             self._nodes_changed.set()
