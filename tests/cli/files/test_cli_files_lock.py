@@ -1,6 +1,7 @@
 """`totemctl lock`: the command dies with it, and before another node can acquire the lock."""
 
 import os
+import resource
 import signal
 import subprocess
 import sys
@@ -147,10 +148,18 @@ def has_exited(pid):
         return True
 
 
-def test_a_frozen_job_is_killed_before_its_lease_ends(lonely):
-    with Running(lonely, "web", "--lease", "2", "--", children=True) as running:
+@pytest.mark.parametrize("starved", [False, True])
+def test_a_frozen_job_is_killed_before_its_lease_ends(lonely, starved):
+    with Running(lonely, "web", "--lease", "2", "--", children=True, cgroup=not starved) as running:
         running.said.read(1)
         pids = running.pids()
+        if starved:
+            status = Path(f"/proc/{pids['supervisor']}/status").read_text()
+            assert int(status.partition("VmLck:")[2].split()[0]) > 0
+            used = set(map(int, os.listdir(f"/proc/{pids['supervisor']}/fd")))
+            resource.prlimit(pids["supervisor"], resource.RLIMIT_NOFILE, (min(set(range(999)) - used),) * 2)
+            resource.prlimit(pids["supervisor"], resource.RLIMIT_AS, (0, 0))
+            os.kill(pids["supervisor"], signal.SIGSTOP)
         os.kill(pids["holder"], signal.SIGSTOP)
         frozen_at = time.clock_gettime(time.CLOCK_BOOTTIME)
         assert wait_until(lambda: has_exited(pids["supervisor"]), 30)

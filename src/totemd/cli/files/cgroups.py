@@ -32,6 +32,9 @@ class Cgroup:
         except OSError:
             os.close(self._descriptor)
             raise
+        self._kill = -1
+        with suppress(OSError):
+            self._kill = os.open("cgroup.kill", os.O_WRONLY, dir_fd=self._descriptor)
 
     def enter(self) -> None:
         """Move this process into the cgroup, if the kernel allows it."""
@@ -41,9 +44,12 @@ class Cgroup:
     def destroy(self) -> None:
         """Kill all processes in the cgroup, and remove it."""
         with suppress(OSError):
-            (self._path / "cgroup.kill").write_text("1")
+            try:
+                os.write(self._kill, b"1")
+            finally:
+                os.close(self._kill)
             deadline = time.monotonic() + EMPTY_S
-            while "populated 1" in (self._path / "cgroup.events").read_text() and time.monotonic() < deadline:
+            while b"populated 1" in (self._path / "cgroup.events").read_bytes() and time.monotonic() < deadline:
                 time.sleep(0.005)
         for directory, _, _ in os.walk(self._path, topdown=False):
             with suppress(OSError):

@@ -5,8 +5,10 @@ import os
 import signal
 import time
 from contextlib import suppress
+from math import inf
 from typing import Final
 
+from totemd.host.clock import clock
 from totemd.host.portability import system_call
 
 _SET_CHILD_SUBREAPER: Final = 36
@@ -56,11 +58,11 @@ def mount_own_proc() -> None:
     system_call("mount", b"proc", b"/proc", b"proc", ctypes.c_ulong(_MS_NOSUID_NODEV_NOEXEC), None)
 
 
-def find() -> list[int]:
-    """Return the pids of all running descendants of this process."""
+def find(until: float = inf) -> list[int]:
+    """Return the pids of all running descendants of this process, or those that are found by the time `until`."""
     children: dict[int, list[int]] = {}
     for name in os.listdir("/proc"):
-        if name.isdecimal():
+        if name.isdecimal() and clock() < until:
             # The process may have exited by now.
             with suppress(OSError, ValueError), open(f"/proc/{name}/stat", "rb") as file:
                 # The program name is in parentheses and may itself contain parentheses.
@@ -76,10 +78,10 @@ def find() -> list[int]:
     return found
 
 
-def signal_all(number: int) -> list[int]:
-    """Send signal `number` to all descendants of this process, and return the pids that were signalled."""
+def signal_all(number: int, pids: list[int] | None = None) -> list[int]:
+    """Send signal `number` to these or all descendants of this process, and return the pids that were signalled."""
     reached = []
-    for pid in find():
+    for pid in find() if pids is None else pids:
         with suppress(ProcessLookupError, PermissionError):
             os.kill(pid, number)
             reached.append(pid)

@@ -19,7 +19,8 @@ from math import inf
 from typing import Final, TypedDict
 
 from totemd.cli.files import cgroups, descendants
-from totemd.host.clock import clock, sleep_s
+from totemd.host.clock import clock
+from totemd.host.shortage.deadline import Reserve, lock_used_code
 
 TERM_SHARE: Final = 0.25
 """How long before its cluster lock expires `totemctl lock` sends SIGTERM to the command that it runs.
@@ -40,10 +41,6 @@ GRACE_S: Final = 5.0
 POLL_S: Final = 0.03
 """The polling interval while waiting for processes to exit."""
 
-# Sleep timers stand still while the host is suspended, so a long sleep could end well after the lock has expired.
-SLEEP_MAX_S: Final = 1.0
-"""The longest time that `totemctl lock` sleeps between checks of whether its lock is about to expire."""
-
 PASSED_ON: Final = (signal.SIGTERM, signal.SIGHUP)
 """The signals that `totemctl lock` forwards to the command that it runs."""
 
@@ -51,7 +48,7 @@ PASSED_ON: Final = (signal.SIGTERM, signal.SIGHUP)
 TERMINALS: Final = (signal.SIGINT, signal.SIGQUIT, signal.SIGTSTP, signal.SIGTTIN, signal.SIGTTOU)
 """The signals that a terminal sends to its foreground processes, such as SIGINT for Ctrl-C."""
 
-WAITED: Final = frozenset({signal.SIGCHLD, signal.SIGIO, *PASSED_ON})
+WAITED: Final = frozenset({signal.SIGCHLD, signal.SIGIO, signal.SIGCONT, *PASSED_ON})
 BLOCKED: Final = WAITED.union(TERMINALS)
 """The signals that are blocked in the supervisor process of `totemctl lock` from its start."""
 
@@ -97,6 +94,9 @@ class Supervisor:
         It is infinity until there is a request to stop the command.
         """
         self._init = 0
+        self._reserve = Reserve()
+        self._known: list[int] = []
+        """The command's processes at the last look. A search of a crowded host can take longer than the time left."""
 
     def run(self) -> int:
         """Receive the user's command from `totemctl lock`, run it, and return its exit status.
@@ -104,6 +104,12 @@ class Supervisor:
         Any processes that the command leaves behind are killed.
         """
         descendants.become_subreaper()
+        if self._reserve.fill():
+            # Use the code that the deadline needs.
+            descendants.signal_all(0, [os.getpid(), *descendants.find(clock() + POLL_S)])
+            time.sleep(0.001)
+            signal.sigtimedwait((), 0)
+            lock_used_code()
         while self._job is None and self._stop_by == inf:
             self._read()
         job = self._job
@@ -118,6 +124,8 @@ class Supervisor:
             self._terminate(job)
             return status
         finally:
+            self._reserve.open_up()
+            descendants.signal_all(signal.SIGKILL, self._known)
             if cgroup is not None:
                 cgroup.destroy()
             descendants.kill_all()
@@ -161,7 +169,7 @@ class Supervisor:
             if self._stop_by != inf:
                 return 1
             command = command or self._start(job, cgroup)
-            received = signal.sigtimedwait(WAITED, min(sleep_s(left_s), SLEEP_MAX_S))
+            received = signal.sigtimedwait(WAITED, self._reserve.timeout_s(left_s))
             if received is not None and received.si_signo in PASSED_ON:
                 with suppress(PermissionError):
                     os.kill(command, received.si_signo)
@@ -209,15 +217,19 @@ class Supervisor:
             self._stop_by = min(self._stop_by, clock() + GRACE_S)
         else:
             self._stop_by = min(self._stop_by, self._until)
-        descendants.signal_all(signal.SIGTERM)
+        self._reserve.open_up()
+        self._known = descendants.find(clock() + self._time_to_exit_s(job))
+        descendants.signal_all(signal.SIGTERM, self._known)
         # A stopped process handles SIGTERM only after it is continued.
-        descendants.signal_all(signal.SIGCONT)
-        while (
-            self._remaining_s(job, KILL_SHARE) > 0
-            and clock() < self._stop_by
-            and set(descendants.find()) - {self._init}
-        ):
-            time.sleep(POLL_S)
+        descendants.signal_all(signal.SIGCONT, self._known)
+        while set(self._known) - {self._init} and (left_s := self._time_to_exit_s(job)) > 0:
+            until = clock() + left_s
+            time.sleep(self._reserve.timeout_s(min(POLL_S, left_s)))
+            found = descendants.find(until)
+            self._known = found if clock() < until else self._known
+
+    def _time_to_exit_s(self, job: Job) -> float:
+        return min(self._remaining_s(job, KILL_SHARE), self._stop_by - clock())
 
 
 def main() -> int:
