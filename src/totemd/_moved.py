@@ -910,6 +910,7 @@ MOVED_NAMES = {
     "cli.files.paths": {"admin.files.paths": "below parent"},
     "cli.files.reading": {"cli.files.watch": "watch"},
     "cli.files.restoring": {"admin.files.restoring": "Problem"},
+    "cli.files.supervisor": {"host.shortage.deadline": "SLEEP_MAX_S"},
     "cli.files.trees": {"admin.files.paths": "unreadable_directories"},
     "cli.monitoring.doctor": {
         "config.transport": "PORT_MAX",
@@ -957,6 +958,10 @@ MOVED_NAMES = {
     "ha.core.runner": {"ha.core.reporter": "INVALID_REPORT_S"},
     "ha.core.service": {"ha.core.incidents": "FAILURES_MAX FAILURE_EXPIRY_S LAST_RESORT_S"},
     "ha.runner.addresses": {"ha.runner.floating": "EXPIRY_DELAY_S"},
+    "ha.runner.deadman": {
+        "ha.runner.enforcer": "KILL_ROUNDS KILL_ROUND_S WATCHDOG_LATE_S",
+        "host.shortage.deadline": "SLEEP_MAX_S",
+    },
     "ha.runner.process": {"ha.runner.deadman": "HANG_S"},
     "ha.runner.workload": {"ha.runner.monitor": "RETRY_S"},
     "host.addresses": {

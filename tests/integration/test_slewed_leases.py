@@ -50,13 +50,15 @@ while True:
     time.sleep(0.02)
 """
 DEADMAN = f"""
-import os, time
-from totemd.ha.runner import deadman, process
-deadman.cgroups.kill_processes = lambda pids: None
-deadman.kill_services = lambda: (print(time.clock_gettime(4), flush=True), os._exit(0))
+import os, pathlib, sys, time
+from totemd.ha import deadlines, host_files
+from totemd.ha.runner import deadman, footprint
+host_files.RUN = pathlib.Path(sys.argv[1])
+footprint.Killer.kill = lambda *_: (print(time.clock_gettime(4), flush=True), os._exit(0))
 switch = deadman.Deadman()
 print(time.clock_gettime(4), flush=True)
-switch.set(process.clock() + {LEASE_S})
+deadlines.Deadline(host_files.ServiceFiles("web").deadline).at = deadlines.clock() + {LEASE_S}
+switch.watch(footprint.Footprint("web"))
 time.sleep(60)
 """
 """The runner's dead man's switch, which prints the time instead of killing anything."""
@@ -131,7 +133,7 @@ def test_a_slow_supervisor_kills_its_command_in_time(node, library):
             assert float(job.stdout.read().split()[-1]) < frozen_at + 2 * LEASE_S
 
 
-def test_a_slow_dead_mans_switch_fires_in_time(library):
-    with slow_python(library, "-c", DEADMAN) as runner:
+def test_a_slow_dead_mans_switch_fires_in_time(library, tmp_path):
+    with slow_python(library, "-c", DEADMAN, str(tmp_path)) as runner:
         set_at = float(runner.stdout.readline())
         assert LEASE_S <= float(runner.stdout.readline()) - set_at < LEASE_S + LATE_S

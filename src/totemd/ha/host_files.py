@@ -4,6 +4,7 @@
 /run/totemd-services/NAME.owner                     exists while this node may start the service NAME
 /run/totemd-services/NAME.env                       the environment of the service's units
 /run/totemd-services/NAME.resources                 what may be active, and is killed if the runner dies
+/run/totemd-services/NAME.deadline                  when it is killed, and by how much it was late (`deadlines`)
 /run/totemd-services/NAME.kill.frozen               the service has no deadline, and so outlives the runner
 /run/totemd-services/IP.address                     totemd-services added this address, and so may remove it
 """
@@ -32,11 +33,13 @@ class ServiceFiles:
         self.owner = RUN / f"{name}.owner"
         self.environment = RUN / f"{name}.env"
         self.resources = RUN / f"{name}.resources"
+        self.deadline = RUN / f"{name}.deadline"
         self.frozen = RUN / f"{name}.kill.frozen"
 
     def remove(self) -> None:
         """Delete them all, and the kill script that release 0.2.0 may have left."""
-        for file in (self.owner, self.environment, self.resources, self.frozen, self.frozen.with_suffix("")):
+        script = self.frozen.with_suffix("")
+        for file in (self.owner, self.environment, self.resources, self.deadline, self.frozen, script):
             file.unlink(missing_ok=True)
 
 

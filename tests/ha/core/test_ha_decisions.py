@@ -41,7 +41,7 @@ class Workload:
     abandoned = is_slow = killed = False
     condition = Condition.STOPPED
     deadline = inf
-    token = 0
+    token = overdue_s = 0
 
     def __init__(self, node, name):
         self.node, self.name = node, name
@@ -357,6 +357,25 @@ def test_an_abandoned_service_returns_if_no_candidate_takes_it():
     cluster, owner = running(allow=(1, 2))
     owner.abandoned, owner.condition, cluster.nodes[2].has_store = True, Condition.FAILED, False
     assert (cluster.run(LAST_RESORT_S - 1), cluster.run(5)) == ([], [1])
+
+
+@pytest.mark.parametrize(
+    ("terms", "overdue_s", "twice"),
+    [(Terms(), 0.55, ""), (Terms(), 0.62, "0.1"), (Terms(), 18.95, "18.4"), (Terms(60, 38), 2.4, ""),
+     (Terms(60, 38), 3, "0.6"), (Terms(watchdog_s=5), 9, "")],
+)  # fmt: skip
+def test_a_stop_after_the_earliest_takeover_is_reported_once_the_daemon_is_back(terms, overdue_s, twice):
+    cluster = RunnerWorld(terms=terms)
+    assert cluster.run() == [1]
+    owner = cluster.nodes[1]
+    owner.term, owner.overdue_s = "", overdue_s
+    cluster.run(4 * terms.takeover_s)
+    assert [event for event, _ in owner.notes] == ["started", "stopped"]
+    owner.term = "next"
+    cluster.run()
+    told = [text for event, text in owner.notes if event == "failed"]
+    assert [f"two nodes for up to {twice} s" in text for text in told] == [True] * bool(twice)
+    assert [one.text for one in cluster.placement.fitness[1].warnings] == told
 
 
 @pytest.mark.parametrize("after_reboot", [False, True])

@@ -15,14 +15,18 @@ STRAY_WARNING_S: Final = 3600.0
 
 
 class Incidents:
-    """Recent failures, an abandoned unit, and a copy that was found here. An administrator's request resets them."""
+    """Recent failures, an abandoned unit, a stray copy and a late stop. An administrator's request resets them."""
 
     def __init__(self, timer: Timer) -> None:
         self._timer = timer
         self.failures: list[tuple[float, str]] = []
-        self.warnings: tuple[Caveat, ...] = ()
+        self._warnings: dict[str, tuple[float, Caveat]] = {}
         self._abandoned = ""
-        self._warned_at = self._stopped_at = inf
+        self._stopped_at = inf
+
+    @property
+    def warnings(self) -> tuple[Caveat, ...]:
+        return tuple(warning for _, warning in self._warnings.values())
 
     @property
     def problem(self) -> str:
@@ -40,14 +44,13 @@ class Incidents:
         self._abandoned, self._stopped_at = cause, inf
 
     def warn(self, warning: Caveat) -> None:
-        """Show `warning` for STRAY_WARNING_S."""
-        self.warnings, self._warned_at = (warning,), self._timer.now
+        """Show `warning` for STRAY_WARNING_S, in place of an earlier one of its kind."""
+        self._warnings[warning.id.partition(":")[0]] = self._timer.now + STRAY_WARNING_S, warning
 
     def expire(self, *, stopped: bool, moved: bool, can_move: bool) -> None:
         """Forget what is over. `moved` and `can_move` say whether another node owns the service, or could."""
         timer = self._timer
-        if timer.reached(self._warned_at + STRAY_WARNING_S):
-            self.warnings = ()
+        self._warnings = {kind: one for kind, one in self._warnings.items() if not timer.reached(one[0])}
         if stopped:
             self._stopped_at = min(self._stopped_at, timer.now)
         if self._abandoned and (moved or not can_move or timer.reached(self._stopped_at + LAST_RESORT_S)):

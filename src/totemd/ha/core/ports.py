@@ -57,6 +57,10 @@ class Workload(Protocol):
         """Whether the service is FAILED because a unit that someone had stopped was not started again in time."""
 
     @property
+    def overdue_s(self) -> float:
+        """For how long after its deadline the service may have been active, before it last became STOPPED."""
+
+    @property
     def unconfirmed(self) -> str:
         """Why the host cannot confirm `condition` now; empty if it can."""
 
@@ -106,7 +110,8 @@ class Workload(Protocol):
     def expire_at(self, deadline: float) -> None:
         """Have the host stop the service at `deadline`, even if totemd-services hangs or dies.
 
-        A deadline of `inf` cancels the stop. This is called after every poll, so it must be cheap.
+        A deadline of `inf` cancels the stop. This is called after every poll, so it must be cheap. A running
+        service whose previous deadline has already passed is killed, and becomes FAILED.
         """
 
     def close(self) -> None:

@@ -1,7 +1,7 @@
 """Decides when this node takes over, starts, restarts, stops and gives up a highly available service."""
 
 from collections.abc import Callable
-from math import inf
+from math import ceil, inf
 from typing import Final
 
 from totemd.ha.core.documents import encode
@@ -99,6 +99,8 @@ class Service:
         self._examination = Examination(self._me.nodeid, self._timer)
         self._followed = FollowedCheck(self._timer)
         self._noted = Condition.UNKNOWN
+        self._overdue_s = 0.0
+        """By how much a stop has missed its deadline, until that is reported."""
         self._was_stopped = False
         """Whether the current workload has been seen stopped."""
         self._stop_reason = self._placed_reason = ""
@@ -266,6 +268,7 @@ class Service:
         self._followed.update(self.workload.check_result)
         if situation.lease.quorate:
             self._quorate_since = min(self._quorate_since, now)
+            self._report_late_stop(now)
         self._examination.step(self.definition, found, self.placement, situation.lease)
         self._incidents.expire(
             stopped=self.stopped,
@@ -313,12 +316,28 @@ class Service:
         self._noted = condition
         if condition is before:
             return
+        if condition is Condition.STOPPED:
+            self._overdue_s = max(self._overdue_s, self.workload.overdue_s)
         if condition is Condition.RUNNING and before is not Condition.PAUSED:
             self._host.note(self.name, "started", self._placed_reason)
         elif condition is Condition.BLOCKED:
             self._host.note(self.name, "blocked", self.workload.detail)
         elif condition is Condition.STOPPED and before is not Condition.UNKNOWN:
             self._host.note(self.name, "stopped", self._stop_reason)
+
+    def _report_late_stop(self, now: float) -> None:
+        """Say for how long another node may have run the service too. The history needs a daemon, hence the delay."""
+        if not self._overdue_s:
+            return
+        terms, overdue_s, self._overdue_s = self.definition.terms, self._overdue_s, 0.0
+        if (twice_s := terms.grace_s + terms.stop_s + overdue_s - terms.takeover_s) > 0:
+            text = (
+                f"the service stopped {overdue_s:.1f} s after its deadline, and may have run on two nodes "
+                f"for up to {ceil(10 * twice_s) / 10:.1f} s; check its data"
+            )
+            # The time is in the id, so that an acknowledgement does not hide the next one.
+            self._incidents.warn(Caveat(f"late-stop:{now:.0f}", text))
+            self._host.note(self.name, "failed", text)
 
     def _stop(self, reason: str, *, moving: bool = False) -> None:
         if self.workload.condition in _ACTIVE:

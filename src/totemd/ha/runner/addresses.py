@@ -1,7 +1,7 @@
 """Keeps the floating addresses of all services: follows the host's network, renews, announces and finds conflicts."""
 
 from collections.abc import Callable, Collection, Sequence
-from contextlib import suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
 from ipaddress import ip_address, ip_interface
 from math import inf
 from typing import Final
@@ -38,7 +38,8 @@ BATCH_S: Final = 0.05
 class Network:
     """The floating addresses of one runner."""
 
-    def __init__(self) -> None:
+    def __init__(self, acting: Callable[[], AbstractContextManager[None]] = nullcontext) -> None:
+        self._acting = acting
         self._groups: list[AddressGroup] = []
         self._monitor = AddressMonitor(routing=True)
         self._view: Interfaces | None = None
@@ -76,7 +77,9 @@ class Network:
                     nursery.start_soon(_read, protocol.socket.fileno(), self._read_claims)
                 while True:
                     with trio.CancelScope() as self._sleep:
-                        await trio.sleep(max(0, self._step() - clock()))
+                        with self._acting():
+                            next_at = self._step()
+                        await trio.sleep(max(0, next_at - clock()))
         finally:
             self._monitor.close()
             for protocol in self._protocols.values():
@@ -278,7 +281,10 @@ class AddressGroup:
             self._network._reconcile_by(now)
         if not (before < deadline < inf or all(address.lifetime.fits(deadline, now) for address in self._addresses)):
             self._network._read_changes()
-            self._network._renew([self])
+            with self._network._acting():
+                # The dead man's switch may have removed the addresses, and a renewal would bring them back.
+                if clock() < deadline:
+                    self._network._renew([self])
             self._network._wake()
 
     def remove(self) -> None:

@@ -11,6 +11,7 @@ from typing import Final
 
 from totemd.ha.runner.units import template_of
 from totemd.host.processes import cgroup_processes
+from totemd.host.shortage.failures import lacking
 
 KILL_ROUNDS_MAX: Final = 100
 """Without cgroup.kill, how often to look for processes that were forked during the previous round."""
@@ -46,13 +47,13 @@ def find(units: Collection[str]) -> dict[str, str]:
 
 
 def populated(units: Collection[str]) -> Iterator[str]:
-    """Yield those of the units that have a process."""
+    """Yield those of the units that have a process, or that a shortage keeps from being examined."""
     for cgroup, name in find(units).items():
         try:
             # Unlike cgroup.procs, this also counts a process that is exiting but still has its files open.
             is_populated = b"populated 1" in Path(cgroup, "cgroup.events").read_bytes()
-        except OSError:
-            is_populated = bool(cgroup_processes(cgroup))
+        except OSError as error:
+            is_populated = bool(lacking(error) or cgroup_processes(cgroup))
         if is_populated:
             yield name
 
@@ -100,6 +101,6 @@ def start_time(pid: int) -> int:
     """Return when a live process started, which tells it from a later one with its pid; 0 if it has exited."""
     try:
         fields = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()
-    except OSError:
+    except (FileNotFoundError, ProcessLookupError):
         return 0
     return 0 if fields[0] == b"Z" else int(fields[19])

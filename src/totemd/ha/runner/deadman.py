@@ -1,121 +1,211 @@
-"""Ends this node's services if the runner dies, or hangs past a deadline [OWN-3].
+"""The runner's end of the dead man's switch, a child process that ends the services in time [OWN-3].
 
-A small child process waits for either. If it is killed together with the runner, the unit's ExecStopPost= does the
-same. If both are suspended, systemd's watchdog ends the runner and resumes the child.
+`enforcer` is that process. If it is killed together with the runner, the unit's ExecStopPost= does its work. trio is
+imported late here, so that the child and that command stay small.
 """
 
+import gc
+import json
 import os
-import select
 import signal
-import struct
-import time
+import socket
+import sys
+from collections.abc import Callable, Collection
 from contextlib import suppress
 from math import inf
 from typing import Final, NoReturn
 
 from totemd.admin.service_units import RUNNER_UNIT
-from totemd.ha.host_files import ServiceFiles, active_services
+from totemd.ha.deadlines import Pulse
 from totemd.ha.runner import cgroups
-from totemd.ha.runner.footprint import Killer, load
-from totemd.host.clock import clock, sleep_s
-from totemd.host.service_manager import notify_service_manager
+from totemd.ha.runner.enforcer import PACKET_BYTES, Enforcer, Status, feed_systemd
+from totemd.ha.runner.footprint import Footprint, Killer
+from totemd.host.clock import clock
 
 HANG_S: Final = 30.0
 """A runner without a deadline is restarted if it hangs this long."""
+LAST_CHANCE_S: Final = 1.0
+"""Any other is restarted this long after its last deadline."""
 RENEW_S: Final = 0.7
 DISTANT_S: Final = 4.0
-SLEEP_MAX_S: Final = 1.0
-WATCHDOG_LATE_S: Final = 0.2
-"""How late a slew may make systemd's watchdog. Without this tolerance it would come before the runner's own kill."""
-KILL_ROUNDS: Final = 30
-KILL_ROUND_S: Final = 0.1
-
-_TIME: Final = struct.Struct("d")
+FORK_AGAIN_S: Final = 1.0
+ANSWER_S: Final = 10.0
+"""A child that leaves a request unanswered for this long is replaced."""
 
 
 def kill_services() -> None:
     """End all services that are active on this host, except those in maintenance."""
-    left = [load(name) for name in active_services() if not ServiceFiles(name).frozen.exists()]
-    killer, stopper = Killer(), 0
-    killer.kill(left)
-    # Timers, sockets and stop commands need systemd. The request also cancels starts that are under way.
-    if units := [name.replace("@.", "@*.") for footprint in left for name in footprint.units]:
-        with suppress(OSError):
-            stopper = os.posix_spawnp("systemctl", ["systemctl", "stop", "--no-block", "--quiet", "--", *units], {})
-    for _ in range(KILL_ROUNDS):
-        if stopper and os.waitpid(stopper, os.WNOHANG)[0]:
-            stopper = 0
-        if not (stopper or any(killer.is_busy(one.name) or one.remains() for one in left)):
-            return
-        killer.kill(left)
-        time.sleep(KILL_ROUND_S)
+    Enforcer().end_all()
 
 
 class Deadman:
-    """The runner's end of the dead man's switch. Create it early, while the process is small."""
+    """Starts the child, and talks to it. Create it early, while the process is small."""
 
     def __init__(self) -> None:
+        self.pulse = Pulse()
         self._deadline, self._sent_at = inf, -inf
+        self._footprints: dict[str, Footprint] = {}
+        self._unreleased: dict[str, int] = {}
+        """The services that the child may act on, each with the number of the last request about it."""
+        self._number = 0
+        self._waiting: list[Callable[[], None]] = []
+        self._channel: int | None = None
+        """A bare descriptor: a socket object would be closed before this process has exited."""
         self._fork()
 
-    def _fork(self) -> None:
-        runner = os.getpid()
-        reader, self._writer = os.pipe2(os.O_NONBLOCK | os.O_CLOEXEC)
-        self._child = os.fork()
-        if not self._child:
-            _stand_by(reader, runner)
-        os.close(reader)
+    @property
+    def failure(self) -> str:
+        """Why the deadlines of running services are not sure to hold; empty if they are."""
+        return self._status.failure and self.problem
 
-    def set(self, deadline: float) -> None:
-        """Have this process and all its services killed at `deadline`, unless this method is called again."""
-        now = clock()
-        # Each message wakes two processes, so a distant deadline is not moved at every poll.
+    @property
+    def problem(self) -> str:
+        """Why no service may start on this host; empty if one may."""
+        cause = self._status.failure or self._status.shortage
+        return cause and f"the dead man's switch is not ready: {cause}"
+
+    def set(self, *deadlines: float) -> None:
+        """Show a sign of life. `deadlines` are those of the services that the runner has not killed."""
+        now, finite = clock(), [deadline for deadline in deadlines if deadline < inf]
+        self.pulse.hangs_at = max(now, *finite) + LAST_CHANCE_S if finite else now + HANG_S
+        self.pulse.seen_at, deadline = now, min(finite, default=inf)
+        if deadline < self._deadline:
+            self._send("wake", None)
+        self._flush()
+        # Each message wakes systemd, so a distant deadline is not moved at every poll.
         can_wait = deadline == self._deadline or deadline > self._deadline > now + DISTANT_S
-        if can_wait and now < self._sent_at + RENEW_S:
+        if not (can_wait and now < self._sent_at + RENEW_S):
+            self._deadline, self._sent_at = deadline, now
+            feed_systemd(min(deadline, self.pulse.hangs_at))
+
+    def watch(self, footprint: Footprint) -> None:
+        """Have a service killed at the time in its `Deadline`."""
+        if footprint != self._footprints.get(footprint.name):
+            self._footprints[footprint.name] = footprint
+            self._unreleased[footprint.name] = self._send("watch", footprint)
+
+    async def confirm(self) -> None:
+        """Wait until the child has all that it needs for the watched services. Raise OSError if it has not."""
+        await self._answered(self._send("wake", None))
+        if self.problem:
+            raise OSError(self.problem)
+
+    def kill(self, footprints: Collection[Footprint]) -> None:
+        """Have these services killed now."""
+        if self._channel is None:
+            Killer().kill(footprints)
+        else:
+            self._unreleased |= dict.fromkeys([one.name for one in footprints], self._send("kill", footprints))
+
+    async def release(self, name: str) -> bool:
+        """Withdraw a service of which nothing is left. Return False if the child still works on it."""
+        self._footprints.pop(name, None)
+        if name in self._unreleased:
+            await self._answered(self._send("release", name))
+        return name not in self._unreleased or self._channel is None
+
+    async def run(self, changed: Callable[[], None]) -> None:
+        """Read the child's answers, and replace it if it dies. Call `changed` when `problem` has changed."""
+        import trio
+
+        problem = ""
+        while True:
+            if self.problem != problem:
+                problem = self.problem
+                changed()
+            if self._channel is None:
+                await trio.sleep(FORK_AGAIN_S)
+                self._fork()
+            else:
+                await trio.lowlevel.wait_readable(self._channel)
+                self._receive(self._channel)
+            while self._waiting:
+                self._waiting.pop()()
+
+    async def _answered(self, number: int) -> None:
+        import trio
+
+        while self._channel is not None and self._status.number < number:
+            news, child = trio.Event(), self._child
+            self._waiting.append(news.set)
+            # In steps, so that a pause of this process does not count against the child.
+            for _ in range(int(ANSWER_S)):
+                with trio.move_on_after(1):
+                    await news.wait()
+                    break
+            if not news.is_set():
+                cgroups.kill_processes([child])
+
+    def _receive(self, channel: int) -> None:
+        data = b""
+        with suppress(ConnectionError):
+            data = os.read(channel, PACKET_BYTES)
+        if data:
+            status = self._status = Status(*json.loads(data))
+            known = self._unreleased.items()
+            self._unreleased = {name: last for name, last in known if last > status.number or name in status.names}
+            self._flush()
             return
-        self._deadline, self._sent_at = deadline, now
-        at = now + HANG_S if deadline == inf else deadline
-        try:
-            os.write(self._writer, _TIME.pack(at))
-        except OSError:
-            # The child has died, or has stopped reading.
-            os.kill(self._child, signal.SIGKILL)
-            os.waitpid(self._child, 0)
-            os.close(self._writer)
+        # The channel closes only when all of the child's threads have ended.
+        os.close(channel)
+        os.waitpid(self._child, 0)
+        self._channel = None
+        if self._status.number:
             self._fork()
-            os.write(self._writer, _TIME.pack(at))
-        timeout_s = sleep_s(at - now, WATCHDOG_LATE_S)
-        notify_service_manager(f"WATCHDOG_USEC={max(int(timeout_s * 1e6), 1)}", "WATCHDOG=1", wait_s=0)
+        else:
+            self._status = Status(failure="its process has ended right after its start")
+
+    def _send(self, verb: str, argument: object) -> int:
+        self._number += 1
+        self._unsent += f"{json.dumps([self._number, verb, argument])}\n".encode()
+        self._flush()
+        return self._number
+
+    def _flush(self) -> None:
+        # `run` notices a dead child, and the next answer of a slow one leads here again.
+        with suppress(OSError):
+            while self._unsent and self._channel is not None:
+                del self._unsent[: os.write(self._channel, self._unsent[:PACKET_BYTES])]
+
+    def _fork(self) -> None:
+        runner, self._unsent = os.getpid(), bytearray()
+        try:
+            ours, theirs = socket.socketpair(type=socket.SOCK_SEQPACKET)
+            with ours, theirs:
+                self._child = os.fork()
+                if not self._child:
+                    _stand_by(theirs.fileno(), runner, self.pulse)
+                ours.setblocking(False)
+                self._channel, self._status = ours.detach(), Status()
+        except OSError as error:
+            self._status = Status(failure=f"cannot start its process ({error.strerror})")
+            return
+        for footprint in self._footprints.values():
+            self._unreleased[footprint.name] = self._send("watch", footprint)
+        self._send("wake", None)
 
 
-def _stand_by(reader: int, runner: int) -> NoReturn:
+def _stand_by(channel: int, runner: int, pulse: Pulse) -> NoReturn:
     try:
+        # The runner's garbage would close descriptors whose numbers are in use again.
+        gc.freeze()
         signal.set_wakeup_fd(-1)
         # systemd sends these to all of the unit's processes.
         for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP, signal.SIGALRM):
             signal.signal(number, lambda *_: None)
-        os.dup2(reader, 0)
-        os.closerange(3, max(map(int, os.listdir("/proc/self/fd"))) + 1)
-        _wait_for_deadline()
-        if os.getppid() == runner:
-            cgroups.kill_processes([runner])
-        kill_services()
+        os.closerange(3, channel)
+        os.closerange(channel + 1, max(map(int, os.listdir("/proc/self/fd"))) + 1)
+        enforcer, requests = Enforcer(), socket.socket(fileno=channel)
+        try:
+            enforcer.serve(requests, pulse)
+        finally:
+            if os.getppid() == runner:
+                cgroups.kill_processes([runner])
+            enforcer.end_all()
         # A check command that ignores SIGTERM would keep systemd from starting a new runner.
         for cgroup in cgroups.find([RUNNER_UNIT]):
             cgroups.kill_each(cgroup)
+    except Exception as error:
+        sys.excepthook(type(error), error, error.__traceback__)
     finally:
         os._exit(0)
-
-
-def _wait_for_deadline() -> None:
-    """Return when the last time that was read from standard input has passed, or at the end of the input."""
-    deadline = inf
-    while True:
-        # The wait is short because its timer, unlike the clock, stops while the host is suspended.
-        left_s = deadline - clock()
-        if select.select([0], [], [], min(max(sleep_s(left_s), 0), SLEEP_MAX_S))[0]:
-            if not (data := os.read(0, 1024 * _TIME.size)):
-                return
-            (deadline,) = _TIME.unpack(data[-_TIME.size :])
-        elif left_s <= 0:
-            return

@@ -3,20 +3,25 @@
 Nothing here needs systemd or the runner's memory. The imports are few, because `totemd-services kill` must start fast.
 """
 
+import _thread
 import json
-import threading
 import time
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from contextlib import suppress
+from functools import partial
 from ipaddress import ip_interface
+from queue import SimpleQueue
 from typing import Final, NamedTuple
 
 from totemd.ha.host_files import ServiceFiles
 from totemd.ha.runner import cgroups, mounts
 from totemd.ha.runner.address_removal import remove_floating
 from totemd.ha.runner.units import mount_point
+from totemd.host import netlink
 
 UNMOUNT_RETRIES_S: Final = (0.01, 0.02, 0.04, 0.08, 0.15, 0.3, 0.6, 1.0)
+_HURRIED_S: Final = (0.0, 0.0, 0.01, 0.0)
+_FAILURES: Final = (OSError, MemoryError)
 
 
 class Footprint(NamedTuple):
@@ -34,6 +39,11 @@ class Footprint(NamedTuple):
     @property
     def mounts(self) -> list[str]:
         return [mount_point(name) for name in self.units if name.endswith(".mount")]
+
+    @property
+    def can_block(self) -> bool:
+        """Whether it takes a thread to end the service."""
+        return bool(self.spared or self.escaped or any(name.endswith(".mount") for name in self.units))
 
     def mounted(self) -> list[str]:
         """Return where the service's file systems are mounted now."""
@@ -69,38 +79,81 @@ def load(name: str) -> Footprint:
 
 
 class Killer:
-    """Ends services at once. It takes a few system calls for each, and does whatever can block in threads."""
+    """Ends services at once. It takes a few system calls for each, and does whatever can block in reserved threads."""
 
     def __init__(self) -> None:
-        self._threads: dict[str, threading.Thread] = {}
+        self.jobs: set[str] = set()
+        """The names of the jobs that threads have yet to finish."""
+        self._queue: SimpleQueue[tuple[str, Callable[[], None]]] = SimpleQueue()
+        self._threads = 0
+
+    def reserve(self, threads: int) -> str:
+        """Have at least this many threads. Return "", or why that has failed."""
+        while self._threads < threads:
+            try:
+                # `Thread.start` would wait for the new thread, which a lack of memory can hold up.
+                _thread.start_new_thread(self._work, ())
+            except (RuntimeError, MemoryError):
+                return "cannot start a thread, because the host is out of tasks or memory"
+            self._threads += 1
+        return ""
 
     def kill(self, footprints: Collection[Footprint]) -> None:
-        """Kill the services' processes, remove their addresses, and begin to unmount their file systems."""
+        """Kill the services' processes, remove their addresses, and begin to unmount their file systems.
+
+        A step that fails does not hold up the others. Call this again for as long as something remains.
+        """
         for footprint in footprints:
-            ServiceFiles(footprint.name).owner.unlink(missing_ok=True)
-        for cgroup in cgroups.find({name for one in footprints for name in one.units if name not in one.spared}):
-            cgroups.kill(cgroup)
-        remove_floating([ip for footprint in footprints for ip in footprint.ips])
-        self._threads = {name: thread for name, thread in self._threads.items() if thread.is_alive()}
-        left = {*cgroups.populated({name for one in footprints for name in one.spared})}
-        left.update(mounts.mounted({path for one in footprints for path in one.mounts}))
-        for one in footprints:
-            if one.name not in self._threads and (
-                not left.isdisjoint((*one.spared, *one.mounts)) or one.escaped_pids() or mounts.of_disks(one.disks)
-            ):
-                self._threads[one.name] = threading.Thread(target=_finish, args=(one,), daemon=True)
-                self._threads[one.name].start()
+            with suppress(*_FAILURES):
+                ServiceFiles(footprint.name).owner.unlink()
+        with suppress(*_FAILURES):
+            for cgroup in cgroups.find({name for one in footprints for name in one.units if name not in one.spared}):
+                cgroups.kill(cgroup)
+        with suppress(*_FAILURES):
+            remove_floating([ip for footprint in footprints for ip in footprint.ips])
+        with suppress(*_FAILURES):
+            left = {*cgroups.populated({name for one in footprints for name in one.spared})}
+            left.update(mounts.mounted({path for one in footprints for path in one.mounts}))
+            for one in footprints:
+                if not left.isdisjoint((*one.spared, *one.mounts)) or one.escaped_pids() or mounts.of_disks(one.disks):
+                    self.begin(one.name, partial(_finish, one, UNMOUNT_RETRIES_S if self._threads else _HURRIED_S))
+
+    def begin(self, name: str, job: Callable[[], None]) -> None:
+        """Hand a job to a thread, unless one of this name is under way. Without threads, do it now."""
+        if not self._threads:
+            with suppress(*_FAILURES):
+                job()
+        elif name not in self.jobs:
+            self.jobs.add(name)
+            self._queue.put((name, job))
 
     def is_busy(self, name: str) -> bool:
         """Return whether a thread still works on this service. An unmount outlasts the entry in the mount table."""
-        return name in self._threads and self._threads[name].is_alive()
+        return name in self.jobs
+
+    def _work(self) -> None:
+        while True:
+            name, job = self._queue.get()
+            with suppress(*_FAILURES):
+                job()
+            self.jobs.remove(name)
 
 
-def _finish(footprint: Footprint) -> None:
+def rehearse() -> str:
+    """Do the lookups of a kill, so that none has a first use at a deadline. Return why one has failed, or ""."""
+    try:
+        Footprint("", ["totemd-rehearsal.mount"]).remains()
+        netlink.assignments()
+    except _FAILURES as error:
+        return f"cannot list the host's cgroups, mounts or addresses ({error})"
+    return ""
+
+
+def _finish(footprint: Footprint, pauses_s: Collection[float]) -> None:
     cgroups.kill_processes(footprint.escaped_pids())
     for cgroup in cgroups.find(footprint.spared):
         cgroups.kill_each(cgroup, spare_stop_commands=True)
-    for attempt, pause_s in enumerate(UNMOUNT_RETRIES_S):
+    for attempt, pause_s in enumerate(pauses_s):
         for path in footprint.mounted():
             mounts.unmount(path)
         if not (busy := footprint.mounted()):

@@ -40,7 +40,7 @@ def disks(paths: Collection[str]) -> set[str]:
 
 def _identify(device: str) -> str:
     # The kernel reuses the numbers of loop and device-mapper devices, but not their sequence numbers.
-    with suppress(OSError):
+    with suppress(FileNotFoundError):
         return f"{device}/{int(Path(f'/sys/dev/block/{device}/diskseq').read_text())}"
     return device
 

@@ -31,7 +31,7 @@ from totemd.ha.logs import bounded
 from totemd.ha.runner import review
 from totemd.ha.runner.addresses import Network
 from totemd.ha.runner.deadman import Deadman
-from totemd.ha.runner.footprint import Footprint, Killer
+from totemd.ha.runner.footprint import Footprint
 from totemd.ha.runner.inquiries import Inquiries
 from totemd.ha.runner.inventory import Inventory
 from totemd.ha.runner.latent.survey import SURVEY_S, Subject, Survey
@@ -41,6 +41,7 @@ from totemd.ha.runner.workload import Facilities, SystemdWorkload
 from totemd.ha.trust import root_only
 from totemd.host.clock import clock, sleep_s
 from totemd.host.service_manager import notify_service_manager, one_line
+from totemd.host.shortage.preparation import prepare_for_shortage
 from totemd.host.shortage.threads import in_thread
 from totemd.record import replace
 
@@ -74,6 +75,7 @@ async def serve(watchdog: Watchdog, deadman: Deadman) -> None:
 
     Return when the cluster has no services left, or when this node has given up its services after a SIGTERM.
     """
+    prepare_for_shortage(_log, host_files.RUN)
     if not (HOST_ID.exists() and HOST_ID.read_text()):
         with HOST_ID.open("w") as file:
             print(os.urandom(16).hex(), file=file, flush=True)
@@ -89,7 +91,7 @@ async def serve(watchdog: Watchdog, deadman: Deadman) -> None:
 
 async def _wait_for_nodeid(deadman: Deadman) -> int:
     while True:
-        deadman.set(inf)
+        deadman.set()
         with suppress(TotemdClientError):
             async with open_client(name="services") as client:
                 return client.welcome.nodeid
@@ -122,11 +124,10 @@ class RunnerProcess:
         self._deadman = deadman
         self._runner = Runner(me, self, _boot_id())
         self._inventory = Inventory(self._wake, self._log_rate_limited)
-        self._network = Network()
+        self._network = Network(deadman.pulse.acting)
         self._inquiries = Inquiries(
             DEFAULT_SOCKET, me.nodeid, self._assess, self._read_log, self._wake, self._log_rate_limited
         )
-        self._killer = Killer()
         self._to_kill: list[Footprint] = []
         self._facilities = Facilities(
             me.nodeid,
@@ -134,7 +135,7 @@ class RunnerProcess:
             self._network,
             watchdog,
             self._kill,
-            self._killer.is_busy,
+            deadman,
             self._workload_changed,
             self._inquiries.publish_log,
         )
@@ -155,14 +156,15 @@ class RunnerProcess:
             self._tasks.start_soon(part.run)
         for task in (self._poll, self._wait_for_signal, self._serve_restart_notices, self._survey):
             self._tasks.start_soon(task)
+        self._tasks.start_soon(self._deadman.run, self._deadman_changed)
         while True:
             self._due = trio.Event()
             next_at = self._runner.step(clock())
             if self._to_kill:
-                self._killer.kill(self._to_kill)
+                self._deadman.kill(self._to_kill)
                 self._to_kill = []
             # This precedes the starts and writes that the step has begun, because they run in other tasks (OWN-3).
-            self._deadman.set(min([one.deadline for one in self._workloads.values()], default=inf))
+            self._deadman.set(*[one.deadline for one in self._workloads.values()])
             if self._has_news or len(self._workloads) != len(self._runner.services):
                 self._has_news = False
                 self._workloads = {name: one for name, one in self._workloads.items() if not one.closed}
@@ -277,6 +279,11 @@ class RunnerProcess:
         self._runner.workload_changed(name)
         self._wake()
 
+    def _deadman_changed(self) -> None:
+        self._log_rate_limited(self._deadman.problem or "the dead man's switch is ready")
+        for workload in self._workloads.values():
+            workload.wake()
+
     def _kill(self, footprint: Footprint) -> None:
         self._to_kill.append(footprint)
         self._wake()
@@ -299,7 +306,7 @@ class RunnerProcess:
             objections += (objection,) if objection else ()
         return replace(
             units,
-            problem=units.problem or addresses.problem or watchdog,
+            problem=units.problem or addresses.problem or watchdog or self._deadman.problem,
             objections=objections,
             check_failure=check_failure,
             warnings=units.warnings + addresses.warnings,

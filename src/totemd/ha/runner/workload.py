@@ -13,10 +13,12 @@ from totemd.ha.core.documents import InvalidDocument, decode
 from totemd.ha.core.model import PORT_TAKEN, Caveat, Definition, Exposure, ManagedUnit, Resources
 from totemd.ha.core.ports import Condition
 from totemd.ha.core.service import REASON_LENGTH_MAX
+from totemd.ha.deadlines import Deadline
 from totemd.ha.host_files import ServiceFiles, update
 from totemd.ha.runner import checks, escapes, footprint, mounts
 from totemd.ha.runner.addresses import Network
 from totemd.ha.runner.bus import SILENT
+from totemd.ha.runner.deadman import Deadman
 from totemd.ha.runner.footprint import Footprint
 from totemd.ha.runner.inventory import Inventory
 from totemd.ha.runner.monitor import CheckFollower, Findings, HealthCheck
@@ -37,6 +39,8 @@ BIND_WAIT_S: Final = 10.0
 ESCAPE_CHECK_S: Final = 1.0, 300.0
 """The first and the longest interval between searches for processes that have left their unit."""
 
+_EXPIRED: Final = "the service was killed at its deadline, which totemd-services did not renew in time"
+
 
 @record
 class Facilities:
@@ -48,7 +52,7 @@ class Facilities:
     watchdog: Watchdog
     kill: Callable[[Footprint], object]
     """Kills a service at the end of the runner's current or next step, together with all others that are due."""
-    is_being_killed: Callable[[str], bool]
+    deadman: Deadman
     changed: Callable[[str], object]
     publish_log: Callable[[str, Sequence[str]], object]
 
@@ -86,12 +90,25 @@ class SystemdWorkload:
         self._activity = trio.CancelScope()
         self._environment: dict[str, str] = {}
         self._deadline = inf
+        self._shared = self._inherit_deadline()
+        """The deadline as the dead man's switch sees it; None while the service is stopped."""
+        self.overdue_s = 0.0
         self._is_killed = False
         self._broken: Sequence[str] = ()
         self._audited: tuple[Caveat, ...] = ()
         self._surveyed: tuple[Caveat, ...] = ()
         self._taken_port = ""
         host.inventory.subscribe(name, self)
+
+    def _inherit_deadline(self) -> Deadline | None:
+        with suppress(OSError):
+            if self._files.resources.exists() and not self._files.frozen.exists():
+                return Deadline(self._files.deadline)
+        return None
+
+    def wake(self) -> None:
+        """Look at the host again."""
+        self._group.wake()
 
     @property
     def deadline(self) -> float:
@@ -124,7 +141,11 @@ class SystemdWorkload:
             # systemd reads the file again for each stop command.
             with suppress(OSError):
                 update(self._files.environment, f"{self._files.environment.read_text()}TOTEMD_MOVING=1\n")
-        self._files.owner.unlink(missing_ok=True)
+        with suppress(FileNotFoundError):
+            self._files.owner.unlink()
+            # So the dead man's switch has not acted. It may be as late as this process.
+            if self._shared:
+                self._shared.note_active()
         self._activity.cancel()
 
     def kill(self) -> None:
@@ -134,8 +155,13 @@ class SystemdWorkload:
             self._activity.cancel()
 
     def expire_at(self, deadline: float) -> None:
-        toggles, self._deadline = (deadline == inf) != (self._deadline == inf), deadline
-        self._addresses.expire_at(deadline)
+        if deadline == self._deadline:
+            return
+        toggles, self._deadline = inf in (deadline, self._deadline), deadline
+        if self._shared and not self._shared.move(deadline):
+            self.kill()
+        if not self._is_killed:
+            self._addresses.expire_at(deadline)
         if toggles and self.condition is not Condition.STOPPED:
             self._mark_frozen()
 
@@ -198,21 +224,29 @@ class SystemdWorkload:
 
     def _footprint(self) -> Footprint:
         group = self._group
-        escaped = {(pid, started) for pid, started in self._recorded.escaped if pid in self._recorded.escaped_pids()}
+        escaped = {(pid, started) for pid, started in self._recorded.escaped}
+        with suppress(OSError):
+            alive = self._recorded.escaped_pids()
+            escaped = {process for process in escaped if process[0] in alive}
         escaped.update(process for found in group.escaped.values() for process in found.items())
         units, ips = list(group.scope.members), list(self._addresses.ips)
         return Footprint(self._name, units, ips, group.needing_stop_command(), sorted(escaped), self._recorded.disks)
 
     def _record(self) -> None:
         """Tell the dead man's switch and any later runner what may be active."""
+        if self._shared is None:
+            self._files.deadline.unlink(missing_ok=True)
+            self._shared = Deadline(self._files.deadline)
+            self._shared.at = self._deadline
         self._mark_frozen()
         current = self._footprint()
         current = current._replace(disks=sorted({*current.disks, *mounts.disks(current.mounts)}))
+        self._host.deadman.watch(current)
         update(self._files.resources, json.dumps(asdict(self.resources) | {"footprint": current._asdict()}))
         self._recorded = current
 
     def _mark_frozen(self) -> None:
-        if self._deadline < inf:
+        if (self._shared.at if self._shared else self._deadline) < inf:
             self._files.frozen.unlink(missing_ok=True)
         else:
             with suppress(OSError):
@@ -221,7 +255,8 @@ class SystemdWorkload:
     def _update_attributes(self, error: str = "") -> None:
         scope, has_watchdog = self._group.scope, bool(self._definition.terms.watchdog_s)
         watchdog = self._host.watchdog.problem() if has_watchdog else ""
-        self.problem = _first([*scope.problems, *scope.conflicts, self._addresses.problem, watchdog, error])
+        of_host = watchdog or self._host.deadman.problem
+        self.problem = _first([*scope.problems, *scope.conflicts, self._addresses.problem, of_host, error])
         self.unconfirmed = SILENT if self._systemd.silent_s and scope.members else error
         # During maintenance, a new runner goes on publishing the state in which the previous one left the service.
         if self.condition is Condition.STRAY and self._files.owner.exists():
@@ -245,6 +280,7 @@ class SystemdWorkload:
         if condition is Condition.STOPPED and self.condition is not condition:
             self._addresses.remove()
             self._files.remove()
+            self.overdue_s, self._shared = self._shared.overdue_s if self._shared else 0.0, None
             self._is_killed, self._broken, self._recorded = False, (), Footprint(self._name)
             self._group.escaped.clear()
             self.exposure = replace(self.exposure, listeners=())
@@ -283,7 +319,7 @@ class SystemdWorkload:
         """Describe a part of the service that is still active, or return ""."""
         if found := await self._group.remains() or self._footprint().remains() or self._addresses.remains():
             return found
-        return "an unmount or kill has not finished" if self._host.is_being_killed(self._name) else ""
+        return "" if await self._host.deadman.release(self._name) else "an unmount or kill has not finished"
 
     async def _stand_by(self) -> None:
         """Watch a service that this process has not started, or could not stop."""
@@ -316,8 +352,13 @@ class SystemdWorkload:
                 raise OSError(conflict)
             self._record()
             update(self._files.environment, "".join(f"{key}={value}\n" for key, value in self._environment.items()))
-            update(self._files.owner, "")
-            self._addresses.add(self._deadline)
+            await self._host.deadman.confirm()
+            await trio.lowlevel.checkpoint_if_cancelled()
+            with self._host.deadman.pulse.acting():
+                if self._is_killed or clock() >= self._deadline:
+                    raise OSError(_EXPIRED)
+                update(self._files.owner, "")
+                self._addresses.add(self._deadline)
             await self._group.start()
             self._record()
         except OSError as error:
@@ -354,8 +395,11 @@ class SystemdWorkload:
     async def _judge(self, findings: Findings, check: HealthCheck, *, responds: bool, is_overdue: bool) -> None:
         group, limit_s = self._group, self._definition.supervision.restart_wait_s
         self._broken = findings.broken
-        failure = _first([*group.scope.conflicts, self._addresses.failure, check.failure])
-        if culprits := findings.failed if responds else group.without_processes():
+        failure = _first([*group.scope.conflicts, self._addresses.failure, check.failure, self._host.deadman.failure])
+        culprits = findings.failed if responds else group.without_processes()
+        if self._is_killed:
+            failure = _EXPIRED
+        elif culprits:
             failure = await group.describe_failure(culprits[0])
         elif findings.stopped and responds and not failure:
             failure = await group.lost_binding(findings)

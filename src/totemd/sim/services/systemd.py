@@ -28,7 +28,7 @@ class Units:
         """The fencing token of the running processes; 0 if none is running."""
         self.killed = False
         self.deadline = inf
-        """The time at which systemd kills both this service and totemd-services, which supervises it; inf if never."""
+        """The time at which the dead man's switch kills this service; inf if never."""
 
 
 class Systemd:
@@ -134,6 +134,7 @@ class SimulatedWorkload:
     problem = unconfirmed = ""
     check_result: str | None = ""
     abandoned = False
+    overdue_s = 0.0
     units = ()
 
     def __init__(
@@ -147,7 +148,7 @@ class SimulatedWorkload:
         """Begin managing the service `name` on behalf of a simulated totemd-services process.
 
         `later(seconds, action)` sets a timer in totemd-services, which then looks at this workload. If the service has
-        not stopped by its deadline, `expired()` is called to kill totemd-services.
+        not stopped by its deadline, it is killed. If it was the last one, `expired()` kills totemd-services.
         """
         self.resources = definition.resources
         self.exposure = Exposure()
@@ -245,8 +246,15 @@ class SimulatedWorkload:
 
         def check() -> None:
             if units.token and not units.killed and units.deadline == deadline:
-                self._expired()
+                if units.token != UNMANAGED and not systemd.escapes:
+                    systemd.kill(self._name)
+                if not any(other.token and systemd.now < other.deadline < inf for other in systemd.units.values()):
+                    self._expired()
 
+        is_active = self.condition in (Condition.STARTING, Condition.RUNNING, Condition.PAUSED)
+        if is_active and deadline > units.deadline and systemd.now >= units.deadline:
+            self.condition = Condition.FAILED
+            self._later(0.0, lambda: None)
         if deadline not in (inf, units.deadline):
             systemd.after(deadline - systemd.now, check)
         units.deadline = deadline

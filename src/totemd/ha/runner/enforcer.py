@@ -1,0 +1,261 @@
+"""The process of the dead man's switch, which ends each service at its own deadline [OWN-3].
+
+Before it confirms that it watches a service, it has all that it needs to end it: see `Reserve` and `Killer`.
+
+The runner sends JSON lines of the form [number, verb, argument], and gets a `Status` after each change:
+
+    watch FOOTPRINT    end this service at the time in its `Deadline`, or when the runner dies
+    kill FOOTPRINTS    end these now
+    release NAME       forget this service, unless work on it is still under way
+    wake               a deadline has come closer
+"""
+
+import ctypes
+import json
+import os
+import select
+import socket
+import time
+from collections.abc import Collection
+from contextlib import suppress
+from functools import partial
+from itertools import count
+from math import inf
+from typing import Final, NamedTuple
+
+from totemd.ha.deadlines import Deadline, Pulse
+from totemd.ha.host_files import ServiceFiles, active_services
+from totemd.ha.runner import cgroups
+from totemd.ha.runner.footprint import Footprint, Killer, load, rehearse
+from totemd.host.clock import SLOWEST_RATE, clock
+from totemd.host.portability import system_call
+from totemd.host.service_manager import notify_service_manager
+from totemd.host.shortage.deadline import SLEEP_MAX_S, Reserve
+
+KILL_ROUNDS: Final = 30
+"""How often a kill is repeated in quick succession, because systemd goes on to run a unit's further commands."""
+KILL_ROUND_S: Final = 0.1
+SILENT_S: Final = 0.5
+"""A working runner shows a sign of life more often than this."""
+WATCHDOG_LATE_S: Final = 0.4
+"""How long after a deadline systemd steps in at the latest, if neither the runner nor this process has acted."""
+PACKET_BYTES: Final = 32 * 1024
+
+_STOP_JOB: Final = "systemctl stop"
+
+
+class Status(NamedTuple):
+    number: int = 0
+    """The last request that was carried out."""
+    failure: str = ""
+    """Why no deadline is sure to hold."""
+    shortage: str = ""
+    """Why no further service can be watched."""
+    names: Collection[str] = ()
+    """The services that are watched, or being killed."""
+
+
+def feed_systemd(deadline: float) -> None:
+    """Have systemd kill the runner just after `deadline`, unless this is called again."""
+    timeout_s = (max(deadline - clock(), 0) + WATCHDOG_LATE_S) * SLOWEST_RATE
+    notify_service_manager(f"WATCHDOG_USEC={int(timeout_s * 1e6)}", "WATCHDOG=1", wait_s=0)
+
+
+class _Watched:
+    def __init__(self, footprint: Footprint) -> None:
+        self.footprint = footprint
+        self.deadline: Deadline | None = None
+        """None while its file cannot be opened."""
+        self.ending: _Ending | None = None
+
+    @property
+    def due_at(self) -> float:
+        return self.deadline.at if self.deadline else inf
+
+
+class _Ending:
+    """The progress of a kill that the runner has not asked for."""
+
+    def __init__(self, now: float) -> None:
+        self.began_at = self.next_round_at = now
+        self.is_active = False
+        """Whether the last look has found a part of the service."""
+        self.systemd_knows = False
+
+    def is_recent(self, now: float) -> bool:
+        return now < self.began_at + KILL_ROUNDS * KILL_ROUND_S
+
+
+class Enforcer:
+    """Ends services for the runner, and in its place."""
+
+    def __init__(self) -> None:
+        self._reserve = Reserve()
+        self._killer = Killer()
+        self._stopper = _Stopper(self._killer)
+        self._watched: dict[str, _Watched] = {}
+        self._number = 0
+        self._is_prepared = False
+        self._unread = b""
+
+    def serve(self, channel: socket.socket, pulse: Pulse) -> None:
+        """Return when the runner has died, or must be killed."""
+        poller, reported = select.poll(), None
+        poller.register(channel, select.POLLIN)
+        while True:
+            now = clock()
+            for one in self._watched.values():
+                one.ending = (one.ending or _Ending(now)) if now >= one.due_at else None
+            is_alone = now > pulse.seen_at + SILENT_S
+            endings = self._end(now, is_alone=is_alone)
+            if now >= pulse.hangs_at or any(pulse.acting_since < one.began_at < now - KILL_ROUND_S for one in endings):
+                return
+            if (status := self._prepare(is_idle=not endings)) != reported:
+                with suppress(OSError):
+                    channel.send(json.dumps(status).encode(), socket.MSG_DONTWAIT)
+                    reported = status
+            next_at = min([pulse.hangs_at, *(one.due_at for one in self._watched.values() if not one.ending)])
+            if is_alone:
+                feed_systemd(next_at)
+            next_at = min([next_at, *(one.next_round_at for one in endings)])
+            if poller.poll(1000 * self._reserve.timeout_s(next_at - clock())) and not self._read(channel):
+                return
+
+    def end_all(self) -> None:
+        """End all services except those in maintenance, now that the runner is gone."""
+        self._reserve.open_up()
+        with suppress(OSError):
+            for name in active_services():
+                if (footprint := load(name)) != Footprint(name):
+                    self._watch(footprint)
+        for name, one in self._watched.items():
+            if not ServiceFiles(name).frozen.exists():
+                one.ending = one.ending or _Ending(clock())
+        self._reserve_threads()
+        self._open_deadlines()
+        for rounds in count():
+            endings = self._end(clock(), is_alone=True)
+            is_over = not (any(one.is_active for one in endings) or self._killer.jobs - {_STOP_JOB})
+            # Once systemctl has run, the host can also start a new runner, which reports a stop that has failed.
+            has_successor = all(one.systemd_knows for one in endings)
+            if (is_over and has_successor) or (rounds >= KILL_ROUNDS and (is_over or has_successor)):
+                return
+            time.sleep(self._reserve.timeout_s(KILL_ROUND_S))
+
+    # Requests
+
+    def _read(self, channel: socket.socket) -> bool:
+        try:
+            data = channel.recv(PACKET_BYTES)
+        except ConnectionError:
+            return False
+        *lines, self._unread = (self._unread + data).split(b"\n")
+        for number, verb, argument in map(json.loads, lines):
+            self._number = number
+            if verb == "watch":
+                self._watch(Footprint(*argument))
+            elif verb == "kill":
+                self._reserve.open_up()
+                self._killer.kill([Footprint(*one) for one in argument])
+            elif verb == "release":
+                self._release(argument)
+        return bool(data)
+
+    def _release(self, name: str) -> None:
+        if self._killer.is_busy(name) or self._stopper.cancel():
+            return
+        if (watched := self._watched.pop(name, None)) and watched.ending:
+            self._look(watched, watched.ending)
+
+    def _watch(self, footprint: Footprint) -> None:
+        self._watched.setdefault(footprint.name, _Watched(footprint)).footprint = footprint
+
+    def _prepare(self, *, is_idle: bool) -> Status:
+        failure = shortage = ""
+        if not self._is_prepared:
+            failure = self._reserve.fill() or self._reserve_threads() or rehearse()
+            self._is_prepared = not failure
+        elif is_idle and not self._killer.jobs:
+            shortage = self._reserve.fill()
+        shortage = self._open_deadlines() or self._reserve_threads() or shortage
+        return Status(self._number, failure, shortage, sorted(self._killer.jobs.union(self._watched)))
+
+    def _reserve_threads(self) -> str:
+        # One is for systemctl, and one for the services whose footprint is yet to grow.
+        return self._killer.reserve(2 + sum(one.footprint.can_block for one in self._watched.values()))
+
+    def _open_deadlines(self) -> str:
+        try:
+            for name, one in self._watched.items():
+                one.deadline = one.deadline or Deadline(ServiceFiles(name).deadline)
+        except OSError as error:
+            return f"cannot open a service's deadline ({error})"
+        return ""
+
+    # At the deadline
+
+    def _end(self, now: float, *, is_alone: bool) -> list[_Ending]:
+        """Do the next round of each ending that is due, and return all endings."""
+        endings = {one: one.ending for one in self._watched.values() if one.ending}
+        if due := {one: ending for one, ending in endings.items() if now >= ending.next_round_at}:
+            self._reserve.open_up()
+            # A look would delay a kill that is in time. For a late one, it is the only evidence.
+            for one, ending in due.items():
+                if ending.next_round_at == ending.began_at and now > one.due_at + KILL_ROUND_S:
+                    self._look(one, ending)
+            self._killer.kill([one.footprint for one in due])
+            for one, ending in due.items():
+                self._look(one, ending)
+                ending.next_round_at = clock() + (KILL_ROUND_S if ending.is_recent(now) else SLEEP_MAX_S)
+        if is_alone:
+            self._stopper.stop({ending: one.footprint for one, ending in endings.items()})
+        else:
+            self._stopper.cancel()
+        return list(endings.values())
+
+    def _look(self, watched: _Watched, ending: _Ending) -> None:
+        was_active, ending.is_active = ending.is_active, True
+        with suppress(OSError):
+            ending.is_active = bool(watched.footprint.remains())
+        if watched.deadline and (was_active or ending.is_active):
+            watched.deadline.note_active()
+
+
+class _Stopper:
+    """Asks systemd to stop killed units, for the sake of timers, sockets and stop commands. No kill waits for this."""
+
+    def __init__(self, killer: Killer) -> None:
+        self._killer = killer
+        self._pid = ctypes.c_int()
+        self._endings: list[_Ending] = []
+
+    def stop(self, footprints: dict[_Ending, Footprint]) -> None:
+        if self._is_running():
+            return
+        for ending, footprint in footprints.items():
+            ending.systemd_knows |= not footprint.units
+        self._endings = [ending for ending in footprints if not ending.systemd_knows]
+        if units := [name.replace("@.", "@*.") for ending in self._endings for name in footprints[ending].units]:
+            self._killer.begin(_STOP_JOB, partial(self._spawn, units))
+
+    def cancel(self) -> bool:
+        """Keep a slow systemctl from stopping what the runner starts next. Return whether it still might."""
+        if self._pid.value:
+            cgroups.kill_processes([self._pid.value])
+        return self._is_running()
+
+    def _spawn(self, units: list[str]) -> None:
+        words = ["systemctl", "stop", "--no-block", "--quiet", "--", *units]
+        arguments = (ctypes.c_char_p * (len(words) + 1))(*map(os.fsencode, words))
+        # os.posix_spawnp would hold the GIL while the kernel reads the program from the disk.
+        pid, environment = ctypes.byref(self._pid), (ctypes.c_char_p * 1)()
+        system_call("posix_spawnp", pid, b"systemctl", None, None, arguments, environment)
+
+    def _is_running(self) -> bool:
+        if self._killer.is_busy(_STOP_JOB):
+            return True
+        if self._pid.value and (ended := os.waitpid(self._pid.value, os.WNOHANG))[0]:
+            self._pid.value = 0
+            for ending in self._endings:
+                ending.systemd_knows = os.WIFEXITED(ended[1])
+        return bool(self._pid.value)
