@@ -38,6 +38,12 @@ def keep_memory(kept_bytes: int = KEPT_BYTES) -> None:
         choose(_TRIM_THRESHOLD, kept_bytes)
 
 
+def trim_heap() -> None:
+    """Return the heap's free pages to the kernel, unless they are locked or the C library has no malloc_trim."""
+    with suppress(AttributeError):
+        ctypes.CDLL(None).malloc_trim(ctypes.c_size_t(0))
+
+
 def share_one_heap() -> None:
     """Make all threads allocate from one heap, which saves memory, if the C library supports mallopt."""
     with suppress(AttributeError):

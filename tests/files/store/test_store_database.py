@@ -180,7 +180,7 @@ def test_older_versions_are_kept_for_a_time(tmp_path, monkeypatch):
     database.tidy(2 * DAY_NS + OLD_S * 10**9 + 1)
     assert [one.version for one in database.old_versions("/a", 10)] == [second]
     assert database.old_content("/a", first) is None
-    # Over the size limit, the oldest versions are pruned first.
+    # Over the size limit, the busy file loses its oldest versions.
     monkeypatch.setattr(module, "OLD_BYTES_MAX", 300_000)
     changes = (Change((Put("b", b"%d" % number),)) for number in range(3000))
     stored = [Store(state.apply(b"12345678", state.count + 1, 0, change)[1]) for change in changes]
@@ -188,7 +188,7 @@ def test_older_versions_are_kept_for_a_time(tmp_path, monkeypatch):
     kept = database.old_versions("/b", 10_000)
     assert 0 < len(kept) < 3000
     assert database.old_content("/b", kept[0].version) == b"2998"
-    assert database.old_content("/a", second) is None
+    assert database.old_content("/a", second) == b"2"
     database.close()
 
 
@@ -216,8 +216,7 @@ def test_an_intermediate_version_is_kept_on_a_slow_disk(tmp_path):
     database.close()
 
 
-def test_pruning_computes_the_total_size_once(tmp_path, monkeypatch):
-    """All replicas prune at the same time, and pruning blocks writes."""
+def test_pruning_takes_no_statement_per_version(tmp_path, monkeypatch):
     database = Database(tmp_path / "files.sqlite")
     database.load(COPY)
     state = begin(database)
@@ -229,7 +228,7 @@ def test_pruning_computes_the_total_size_once(tmp_path, monkeypatch):
     database._connection.set_trace_callback(asked.append)
     database.tidy(0)
     database._connection.set_trace_callback(None)
-    assert sum("sum(" in statement for statement in asked) == 1
+    assert len(asked) < 30
     assert 0 < len(database.old_versions("/b", 10_000)) <= 100_000 * 3 // 4 // 200
     database.close()
 

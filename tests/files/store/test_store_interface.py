@@ -457,8 +457,7 @@ def test_one_user_cannot_take_all_watches(lonely, as_user, monkeypatch):
         ask(client, "files_watch")
     assert refused(as_user, "files_watch").code == "busy"
     others[0].close()
-    while len(lonely.store.commit_followers[0].__self__.watchers) > 1:
-        pass
+    wait_for("a watch to end", lambda: len(lonely.store.commit_followers[0].__self__.watchers) == 1)
     assert ask(as_user, "files_watch")["version"]
 
 

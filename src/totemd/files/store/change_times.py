@@ -1,9 +1,11 @@
 """Tracks the ctime (time of last change) of each shared file and directory. Users cannot set a ctime."""
 
+from collections.abc import Callable, Iterator
 from typing import Final
 
 from totemd.files.core.entry import Entry
 from totemd.files.core.state import Stored
+from totemd.files.core.tree import SLICE_ENTRIES
 
 REPLACED_MAX: Final = 100_000
 
@@ -52,3 +54,14 @@ class ChangeTimes:
         for ident, before in changes.previous:
             if before is not None:
                 self._replaced.pop((ident, before.version), None)
+
+    def sweep(self, exists: Callable[[int], object]) -> Iterator[None]:
+        """Forget the entries that large removals have left here. Yield after each slice of the work."""
+        idents = list(self._by_ident)
+        for start in range(0, len(idents), SLICE_ENTRIES):
+            for ident in idents[start : start + SLICE_ENTRIES]:
+                if not exists(ident):
+                    self._by_ident.pop(ident, None)
+            yield None
+        # A dict keeps its table when entries leave it.
+        self._by_ident = dict(self._by_ident)

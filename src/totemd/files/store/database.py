@@ -7,9 +7,10 @@ stays in place, so older versions are kept without being copied.
 import shutil
 import sqlite3
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from hashlib import blake2b
+from operator import attrgetter
 from pathlib import Path
 from typing import Final
 
@@ -25,7 +26,10 @@ from totemd.files.core.tree import LARGE_BYTES, bucket_of
 from totemd.files.store.change_times import ChangeTimes
 from totemd.files.store.history import History, Page
 from totemd.files.store.reads.restart import create_overlay_tables, read_overlay, write_overlay
+from totemd.files.store.tables.shares import MOVED_TABLE, shrink, used_bytes
+from totemd.files.store.tables.slices import insert_contents, run_for, slices
 from totemd.files.store.unwritten import OLD_COST_BYTES, Unwritten
+from totemd.host.state import sync_directory
 from totemd.record import record
 from totemd.wire.epochs import BLOCK
 
@@ -52,7 +56,7 @@ HISTORY_RECORD_BYTES: Final = 512
 The log's maximum number of records is the space allowed for older file versions divided by this value.
 """
 
-_OLD_BYTES: Final = f"SELECT coalesce(sum(bytes + {OLD_COST_BYTES}), 0) FROM old"
+_FACTS: Final = attrgetter("kind", "version", "mtime_ns", "mode", "owner", "group")
 
 _PAGE_BYTES: Final = 16 * 1024
 """The SQLite page size. With the default of 4 KiB, writing a large file takes twice as long."""
@@ -137,8 +141,6 @@ class Database:
         self._unkept_bytes = 0
         try:
             path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-            # A file larger than one page once had tables, so it is corrupt if it has none now.
-            may_be_new = not path.exists() or path.stat().st_size <= _PAGE_BYTES
             self._connection = sqlite3.connect(path, check_same_thread=False, isolation_level=None, timeout=1.0)
             path.chmod(0o600)
             self._disk_bytes = shutil.disk_usage(path).total
@@ -152,10 +154,16 @@ class Database:
             # A rollback journal writes contents only once, because new pages need no backup.
             run("PRAGMA journal_mode = TRUNCATE")
             run("PRAGMA synchronous = FULL")
-            if may_be_new and not self._query_int("SELECT count(*) FROM sqlite_master"):
+            # A file larger than one page once had tables, so it is corrupt if it has none now. The query comes first,
+            # because it rolls back a creation that a crash has interrupted.
+            if not self._query_int("SELECT count(*) FROM sqlite_master") and path.stat().st_size <= _PAGE_BYTES:
+                # The state directory may be new as well. Of those above it, some are unreadable or read-only.
+                for above in path.resolve().parents[1:]:
+                    with suppress(OSError):
+                        sync_directory(above)
                 self._connection.executescript(_TABLES)
             found = self._fact("format")
-            self._old_bytes = self._query_int(_OLD_BYTES)
+            self._old_bytes = used_bytes(self._connection)
         except (OSError, *_CORRUPTION_ERRORS) as error:
             raise self.failure(error) from error
         self.has_digests = found == str(FORMAT).encode()
@@ -244,13 +252,14 @@ class Database:
                     self._history.prepare()
                 create_overlay_tables(self._connection)
                 run(_AUTHORS)
+                run(MOVED_TABLE)
                 yield
                 run("COMMIT")
                 self._history.is_prepared = True
             except BaseException:
                 if self._connection.in_transaction:
                     run("ROLLBACK")
-                self._old_bytes = self._query_int(_OLD_BYTES)
+                self._old_bytes = used_bytes(self._connection)
                 raise
         except sqlite3.Error as error:
             raise OSError(f"{self.path}: {error}") from error
@@ -265,7 +274,7 @@ class Database:
                 self._set_fact("promised_epoch", str(new.promise.epoch).encode())
                 self._set_fact("store", new.promise.store)
             if new.version is not None:
-                self._write_changes(new)
+                self._write_changes(new, new.version)
                 self._set_fact("version", str(new.version).encode())
             if new.digest:
                 self._set_fact("digest", new.digest)
@@ -284,51 +293,66 @@ class Database:
             return blake2b(content, digest_size=16).digest()
         return self._gmac.encrypt(bytes(12), b"", content)
 
-    def _write_changes(self, new: Unwritten) -> None:
-        run_all = self._connection.executemany
-        contents: dict[bytes, bytes] = {}
-        digests: dict[int, bytes] = {}
+    def _store_contents(self, entries: Sequence[Entry]) -> list[bytes]:
+        """Save the entries' contents, and return their keys."""
+        contents = [one.data for one in entries]
+        digests = list(map(self._digest_of, contents))
+        insert_contents(self._connection, zip(digests, contents, strict=True))
+        return digests
 
-        def digest_of(data: bytes) -> bytes:
-            # Successive versions of an entry share the object, which `new` keeps alive.
-            return digests.get(id(data)) or digests.setdefault(id(data), self._digest_of(data))
+    def _rows_of(self, entries: Sequence[Entry]) -> list[tuple[object, ...]]:
+        pairs = zip(entries, self._store_contents(entries), strict=True)
+        return [(one.ident, one.parent, one.name, *_FACTS(one), digest) for one, digest in pairs]
 
-        def facts(entry: Entry) -> tuple[object, ...]:
-            return entry.kind, entry.version, entry.mtime_ns, entry.mode, entry.owner, entry.group
+    def _write_entries(self, entries: Mapping[int, Entry | None], ctimes: Mapping[int, int]) -> None:
+        # Write in key order, to avoid rewriting the same pages repeatedly.
+        for idents in slices(sorted(entries)):
+            self._delete_entries(ident for ident in idents if not entries[ident])
+            present = [one for ident in idents if (one := entries[ident])]
+            run_for(self._connection, "INSERT OR REPLACE INTO entries {}", self._rows_of(present))
+            times = [(one.ident, one.version, ctimes[one.ident]) for one in present if one.ident in ctimes]
+            run_for(self._connection, "INSERT OR REPLACE INTO change_times {}", times)
 
-        def content(data: bytes) -> bytes:
-            """Queue `data` for insertion into the `contents` table, and return the hash that is its key."""
-            digest = digest_of(data)
-            contents[digest] = data
-            return digest
+    def _delete_entries(self, idents: Iterable[int]) -> None:
+        for rows in slices(zip(idents)):
+            run_for(self._connection, "DELETE FROM entries WHERE ident IN ({})", rows)
+            run_for(self._connection, "DELETE FROM change_times WHERE ident IN ({})", rows)
 
-        # Contents that were replaced within this batch have not been written yet.
-        old = [
-            (path, *facts(entry), change.time_ns, len(entry.data), content(entry.data))
-            for change in new.changes
-            for path, entry in change.replaced
-        ]
-        # Insert in key order, to avoid rewriting the same pages repeatedly.
-        entries = [one for ident in sorted(new.entries) if (one := new.entries[ident])]
-        rows = [(one.ident, one.parent, one.name, *facts(one), content(one.data)) for one in entries]
-        if new.version is not None and new.overlay is not None:
-            write_overlay(self._connection, new.overlay, new.version, content)
-        run_all("INSERT OR IGNORE INTO contents VALUES (?, ?)", ((key, contents[key]) for key in sorted(contents)))
-        run_all(f"INSERT INTO old ({_OLD}, content) VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)", old)
-        self._old_bytes += sum(len(one.data) + OLD_COST_BYTES for change in new.changes for _, one in change.replaced)
-        authors = [(version, change.author) for change in new.changes if change.author for version in change.written]
-        run_all("INSERT OR REPLACE INTO authors VALUES (?, ?)", authors)
-        run_all("DELETE FROM entries WHERE ident = ?", [(ident,) for ident, one in new.entries.items() if not one])
-        run_all("INSERT OR REPLACE INTO entries VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)", rows)
-        run_all("DELETE FROM items WHERE name = ?", [(name,) for name, value in new.items.items() if value is None])
-        items = [(name, value) for name, value in new.items.items() if value is not None]
-        run_all("INSERT OR REPLACE INTO items VALUES (?, ?)", items)
-        if new.version is not None:
-            self._history.write(new, new.version, digest_of)
+    def _write_older_versions(self, new: Unwritten) -> None:
+        connection = self._connection
+        for some in slices((*pair, change.time_ns) for change in new.changes for pair in change.older_versions()):
+            # Contents that were replaced within this batch have not been written yet.
+            pairs = zip(some, self._store_contents([one for _, one, _ in some]), strict=True)
+            rows = [(path, *_FACTS(one), until_ns, len(one.data), digest) for (path, one, until_ns), digest in pairs]
+            run_for(connection, f"INSERT INTO old ({_OLD}, content) {{}}", rows)
+            self._old_bytes += sum(len(one.data) + OLD_COST_BYTES for _, one, _ in some)
+        authors = ((version, change.author) for change in new.changes for version in change.written)
+        run_for(connection, "INSERT OR REPLACE INTO authors {}", authors)
+        moved = ((version,) for change in new.changes for version in change.moved)
+        run_for(connection, "INSERT OR IGNORE INTO moved {}", moved)
+
+    def _write_changes(self, new: Unwritten, version: int) -> None:
+        connection = self._connection
+        if new.overlay is not None:
+            write_overlay(connection, new.overlay, version, self._rows_of)
+        self._write_older_versions(new)
+        for entries, removal in new.removals:
+            self._write_entries(entries, new.ctimes)
+            self._delete_entries(one.ident for one in removal.entries())
+        self._write_entries(new.entries, new.ctimes)
+        gone = ((name,) for name, value in new.items.items() if value is None)
+        run_for(connection, "DELETE FROM items WHERE name IN ({})", gone)
+        run_for(connection, "INSERT OR REPLACE INTO items {}", (row for row in new.items.items() if row[1] is not None))
+        self._history.write(new, version, self._digest_of)
         if new.undone:
-            run_all("DELETE FROM old WHERE version > ? AND version <= ?", new.undone)
-            run_all("DELETE FROM history WHERE version > ? AND version <= ?", new.undone)
-            self._old_bytes = self._query_int(_OLD_BYTES)
+            connection.executemany("DELETE FROM old WHERE version > ? AND version <= ?", new.undone)
+            connection.executemany("DELETE FROM history WHERE version > ? AND version <= ?", new.undone)
+            self._old_bytes = used_bytes(connection)
+
+    def release_memory(self) -> None:
+        """Empty the page cache."""
+        with suppress(sqlite3.Error):
+            self._connection.execute("PRAGMA shrink_memory")
 
     def tidy(self, now_ns: int) -> None:
         """Delete the older file versions whose retention period has ended. Raise OSError if the disk fails."""
@@ -339,16 +363,7 @@ class Database:
     def _prune(self, now_ns: int) -> None:
         run = self._connection.execute
         run("DELETE FROM old WHERE until_ns < ?", (now_ns - OLD_S * 10**9,))
-        self._old_bytes = self._query_int(_OLD_BYTES)
-        last = 0
-        if self._old_bytes > self._old_bytes_max * 3 // 4:
-            # Use a single pass, however many rows there are, because writes wait for this.
-            for number, size in run("SELECT number, bytes FROM old ORDER BY number"):
-                last = number
-                self._old_bytes -= size + OLD_COST_BYTES
-                if self._old_bytes <= self._old_bytes_max * 3 // 4:
-                    break
-        run("DELETE FROM old WHERE number <= ?", (last,))
+        self._old_bytes = shrink(self._connection, self._old_bytes_max * 3 // 4)
         run(
             "DELETE FROM contents WHERE digest NOT IN (SELECT content FROM entries)"
             " AND digest NOT IN (SELECT content FROM old)"
@@ -384,11 +399,9 @@ class Database:
         fails.
         """
         lost = [(self._digest_of(one.data),) for one in entries]
-        batch = Unwritten()
-        batch.entries.update({one.ident: one for one in entries})
         with self._transaction():
             self._connection.executemany("DELETE FROM contents WHERE digest = ?", lost)
-            self._write_changes(batch)
+            self._write_entries({one.ident: one for one in entries}, {})
 
     def history(self, time_ns: int, after: int, limit: int, now_ns: int) -> Page:
         """Return one page of undo log records for the changes made after `time_ns`.

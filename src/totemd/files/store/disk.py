@@ -1,4 +1,8 @@
-"""Saves this node's replica of the shared files: at once to a write-ahead journal, and later to a database."""
+"""Saves this node's replica of the shared files: at once to a write-ahead journal, and later to a database.
+
+A checkpoint moves the journal's changes to the database, in a thread. Operations, promises and the start of an epoch
+need only the journal, so they do not wait for a large one. A state transfer, and all that follows it, does.
+"""
 
 import os
 import sqlite3
@@ -8,6 +12,7 @@ from collections import deque
 from collections.abc import Callable, Sequence
 from concurrent.futures import Future
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from threading import Thread
 from typing import Final, TypeVar
@@ -18,15 +23,17 @@ from totemd.errors import BadPacket
 from totemd.files.core.effects import OperationRecord, Promise, Store
 from totemd.files.core.operation_bytes import decode_operation
 from totemd.files.core.reads.committed import CommittedView
-from totemd.files.core.state import Stored
+from totemd.files.core.state import State, Stored
 from totemd.files.core.survey import Report
 from totemd.files.store.database import Database, Loaded
 from totemd.files.store.disk_worker import DiskWorker
-from totemd.files.store.journal import Batch, Journal
+from totemd.files.store.journal import Batch, EpochStart, Journal
 from totemd.files.store.readiness import Readiness
 from totemd.files.store.reads.restart import CommitPointFile
 from totemd.files.store.unwritten import Unwritten
+from totemd.host.allocator import trim_heap
 from totemd.host.shortage.threads import in_thread
+from totemd.record import replace
 from totemd.wire.epochs import epoch_of
 
 T = TypeVar("T")
@@ -54,6 +61,18 @@ REPLACED_BYTES: Final = 16 * 1024 * 1024
 These contents are kept so that users can restore older versions of files.
 """
 
+BACKLOG_BYTES: Final = 8 * 1024 * 1024
+"""If this much collects while the database is busy, bulk data should leave the journal's room to small writes."""
+
+QUICK_BYTES: Final = 128 * 1024
+"""A round may wait for a checkpoint below this size."""
+
+QUIET_S: Final = 5.0
+"""Memory goes back to the system once little has changed for this long."""
+
+COMMIT_WAIT_S: Final = 1.0
+"""How long a checkpoint waits for a large removal to be committed, which saves writing it to the overlay."""
+
 
 class Disk:
     """Persists a replica's changes in the background: first to a write-ahead journal, later to the SQLite database."""
@@ -68,12 +87,13 @@ class Disk:
         """The error message of the failing disk writes; empty while the disk works."""
         self._is_io_error = False
         self._database = Database(path)
-        self.loaded: Final = _run_at_low_priority(self._database.load, new_copy)
+        self.loaded = _run_at_low_priority(self._database.load, new_copy)
         self.view: Final = CommittedView(self.loaded.state, self.loaded.overlay)
         """The committed part of the loaded state. The replica advances it."""
         self._commit_point = CommitPointFile(path, self.loaded.copy)
         self._overlay_version = self.view.version
         """The committed version to which the database's overlay leads."""
+        self._has_overlay = self.loaded.overlay is not None
         self._sync_wanted = trio.Event()
         self._undone: deque[tuple[int, int]] = deque(maxlen=UNDONE_MAX)
         self._worker = DiskWorker()
@@ -109,6 +129,11 @@ class Disk:
         self._checkpoint_wanted = trio.Event()
         self._database_lock = trio.Lock()
         """Serializes access to the database."""
+        self._is_database_busy = False
+        self._replaced_bytes = 0
+        """The sum of `replaced_bytes` over all batches."""
+        self.on_relief: Callable[[], None] = lambda: None
+        """Called when `is_backlogged` has become false."""
         self.lost_up_to = 0
         """The file system version that this replica must reach again after losing writes; 0 if none were lost.
 
@@ -126,7 +151,11 @@ class Disk:
         state, replayed = loaded.state, Unwritten()
         self.view.restore(self._commit_point.version)
         try:
-            batches = self._journal.batches()
+            batches = self._journal.batches(state.version, loaded.promised)
+            for batch in batches:
+                if batch.promise is not None and batch.promise.epoch > self.loaded.promised:
+                    self.loaded = replace(loaded, promised=batch.promise.epoch, store=batch.promise.store)
+                    replayed.promise = batch.promise
             for batch in batches:
                 if batch.before < state.version:
                     continue
@@ -135,10 +164,9 @@ class Disk:
                     self.lost_up_to = batches[-1].before + 1
                     break
                 for cause in batch.causes:
-                    operation = decode_operation(cause.operation)
-                    _, changes = state.apply(cause.life, cause.number, cause.time_ns, operation)
-                    changes = changes.expanded()
-                    replayed.add(Store(changes, cause), batch.time_ns, loaded.ctimes)
+                    effect = _repeat(state, cause)
+                    changes = effect.changes
+                    replayed.add(effect, batch.time_ns, loaded.ctimes)
                     self.view.applied(changes)
                     self.view.restore(state.version if loaded.overlay is None else self._commit_point.version)
                     if self.view.is_current:
@@ -156,7 +184,13 @@ class Disk:
                 self._journaled = replayed
                 self._checkpoint_wanted.set()
                 return
+        self._journal.settle(self._journal.written)
         self._checkpointed, self._overlay_version = state.version, self.view.version
+
+    @property
+    def is_backlogged(self) -> bool:
+        """Whether the database lags so far behind the journal that bulk data should wait."""
+        return self._is_database_busy and self._journaled.size_bytes > BACKLOG_BYTES
 
     @property
     def write_s(self) -> float:
@@ -294,7 +328,7 @@ class Disk:
             batch, self._next = self._next, Unwritten()
             batch.digest = self.loaded.state.digest()
             self._in_flight, self._write_began_at = batch, time.monotonic()
-            if not batch.causes or not self._append(batch.causes):
+            if batch.causes is None or not self._append(batch.causes, batch.promise):
                 self._journal_refused.set()
 
     async def ask(self, question: Callable[..., T], *arguments: object) -> T:
@@ -304,7 +338,16 @@ class Disk:
         """
         async with self._database_lock:
             await self._checkpoint()
-            return await in_thread(question, self._database, *arguments)
+            return await self._use_database(partial(question, self._database, *arguments), essential=False)
+
+    async def _use_database(self, work: Callable[[], T], *, essential: bool) -> T:
+        self._is_database_busy = True
+        try:
+            return await in_thread(work, essential=essential)
+        finally:
+            was_backlogged, self._is_database_busy = self.is_backlogged, False
+            if was_backlogged:
+                self.on_relief()
 
     async def run(
         self, readiness: Readiness, written: Callable[[Unwritten], None], log: Callable[[str, str], None]
@@ -321,6 +364,7 @@ class Disk:
                 nursery.start_soon(self._checkpoint_in_background)
                 nursery.start_soon(self._prune_periodically)
                 nursery.start_soon(self._keep_commit_point)
+                nursery.start_soon(self._release_memory)
                 while True:
                     await self._journal_refused.wait()
                     self._journal_refused = trio.Event()
@@ -330,13 +374,21 @@ class Disk:
         finally:
             readiness.unregister(self._worker.bell)
 
-    def _append(self, causes: Sequence[OperationRecord]) -> bool:
-        """Start appending a batch of operations to the journal. Return False if the journal is full."""
-        data = Batch(self._version, time.time_ns(), self._digest, tuple(causes)).encode()
-        if not self._journal.has_room(len(data[0]) + len(data[1]), self._checkpointed):
+    def _append(self, causes: Sequence[OperationRecord | EpochStart], promise: Promise | None = None) -> bool:
+        """Start appending a batch to the journal. Return False if it has to go to the database instead."""
+        batch = Batch(self._version, time.time_ns(), self._digest, tuple(causes), promise)
+        # A replay would stop at the gap.
+        if self._version < self.lost_up_to:
             return False
-        self._journal.begin(data, self._version)
-        return True
+        if batch.is_of_a_round:
+            # An older release finds a round only in the database, so it goes there if that is quick. It also brings the
+            # first overlay, without which a replay takes all for committed.
+            assert self._in_flight is not None
+            size_bytes = self._journaled.size_bytes + self._in_flight.size_bytes
+            is_quick = size_bytes < QUICK_BYTES and not self._database_lock.locked()
+            if is_quick or not self._has_overlay:
+                return False
+        return self._journal.begin(batch)
 
     def _on_journal_write(self) -> None:
         """Handle the completion or failure of a journal write."""
@@ -345,11 +397,14 @@ class Disk:
         except OSError:
             self._journal_refused.set()
             return
-        assert self._in_flight is not None
-        assert self._in_flight.version is not None
-        self._version = self._in_flight.version
-        self._journaled.follow(self._in_flight)
-        if self._journal.needs(self._checkpointed) or self._journaled.replaced_bytes > REPLACED_BYTES:
+        batch = self._in_flight
+        assert batch is not None
+        before = self._version
+        if batch.version is not None:
+            self._version = batch.version
+        self._journaled.follow(batch)
+        is_round = batch.promise is not None or epoch_of(self._version) > before
+        if is_round or self._journal.needs_checkpoint or self._journaled.replaced_bytes > REPLACED_BYTES:
             self._checkpoint_wanted.set()
         self._finish()
 
@@ -360,6 +415,7 @@ class Disk:
         self._write_ended_at = time.monotonic()
         self._last_write_s = self._write_ended_at - self._write_began_at
         self._digest = batch.digest
+        self._replaced_bytes += batch.replaced_bytes
         self._on_written(batch)
         self.save_commit_point()
         self.begin()
@@ -401,20 +457,30 @@ class Disk:
         if not journaled:
             return
         self._add_overlay(journaled)
+        written = self._journal.written
         try:
-            await in_thread(self._database.write, journaled, time.time_ns(), essential=True)
+            await self._use_database(partial(self._move, journaled, self._journal.overgrown()), essential=True)
         except BaseException:
             journaled.follow(self._journaled)
             self._journaled = journaled
             raise
+        self._journal.settle(written)
         if journaled.version is not None:
             assert journaled.overlay is not None
+            self._has_overlay = True
             self._checkpointed, self._overlay_version = journaled.version, journaled.overlay.version
+
+    def _move(self, journaled: Unwritten, overgrown: list[int]) -> None:
+        self._database.write(journaled, time.time_ns())
+        self._journal.shorten(overgrown)
 
     async def _checkpoint_in_background(self) -> None:
         """Update the database in the background, before the journal fills up."""
         while True:
             await self._checkpoint_wanted.wait()
+            with trio.move_on_after(COMMIT_WAIT_S):
+                while self.view.tree.removals:
+                    await trio.sleep(COMMIT_WAIT_S / 50)
             self._checkpoint_wanted = trio.Event()
             try:
                 async with self._database_lock:
@@ -424,11 +490,39 @@ class Disk:
                 await trio.sleep(AGAIN_S)
                 self._checkpoint_wanted.set()
 
+    async def _release_memory(self) -> None:
+        """Free what large changes have left in memory."""
+        seen = swept = released = 0
+        while True:
+            await trio.sleep(QUIET_S)
+            before, seen = seen, self._replaced_bytes
+            if seen - swept > BACKLOG_BYTES:
+                swept = seen
+                for _ in self.loaded.ctimes.sweep(self._exists):
+                    await trio.lowlevel.checkpoint()
+            if seen - released > BACKLOG_BYTES > seen - before and not self._is_database_busy:
+                released = seen
+                with suppress(OSError):
+                    await self.ask(Database.release_memory)
+                await in_thread(trim_heap)
+
+    def _exists(self, ident: int) -> bool:
+        return self.loaded.state.tree.get(ident) is not None or self.view.tree.get(ident) is not None
+
     async def _prune_periodically(self) -> None:
         while True:
             with suppress(OSError):
                 await self.ask(Database.tidy, time.time_ns())
             await trio.sleep(PRUNE_INTERVAL_S)
+
+
+def _repeat(state: State, cause: OperationRecord | EpochStart) -> Store:
+    """Apply a part of a journal record to `state` again."""
+    if isinstance(cause, OperationRecord):
+        return Store(state.apply(cause.life, cause.number, cause.time_ns, decode_operation(cause.operation))[1], cause)
+    items = {name: value for name, value in (state.items() | cause.items).items() if value is not None}
+    changes = state.load(cause.version, items, {})
+    return Store(Stored(cause.version, {}, changes.items, previous_items=changes.previous_items))
 
 
 def _run_at_low_priority(work: Callable[..., T], *arguments: object) -> T:

@@ -16,6 +16,7 @@ from typing import Final
 
 from totemd.files.core.retention import AWAY, PRUNED, UNRECORDED
 from totemd.files.store.change_times import ChangeTimes
+from totemd.files.store.tables.slices import run_for
 from totemd.files.store.unwritten import Unwritten
 from totemd.record import record
 
@@ -155,34 +156,23 @@ class History:
         self._connection.execute("INSERT INTO history_gaps VALUES (?, ?, ?, ?)", (reason, since_ns, until_ns, version))
 
     def write(self, new: Unwritten, version: int, digest_of: Callable[[bytes], bytes]) -> None:
-        """Append the changes in `new` to the undo log, and save the ctimes of the changed files.
+        """Append the changes in `new` to the undo log.
 
         `version` is the file system's change counter after these changes. `digest_of` hashes a file's content.
         """
-        run_all = self._connection.executemany
         if new.dropped is not None:
             self._add_gap(PRUNED, *new.dropped)
         for is_late, run in groupby(new.changes, lambda change: change.is_late):
             changes = list(run)
             if is_late:
                 self._add_gap(AWAY, changes[-1].time_ns, changes[-1].version)
-            self._insert(
-                [
-                    (change.time_ns, change.version, *_FIELDS(entry), digest_of(entry.data))
-                    for change in changes
-                    for _, entry in change.previous
-                    if entry is not None
-                ]
+            rows = (
+                (None, change.time_ns, change.version, *_FIELDS(entry), digest_of(entry.data))
+                for change in changes
+                for entry in change.former_entries()
             )
-        run_all("DELETE FROM change_times WHERE ident = ?", [(ident,) for ident, one in new.entries.items() if not one])
-        times = [
-            (ident, one.version, time) for ident, time in sorted(new.ctimes.items()) if (one := new.entries[ident])
-        ]
-        run_all("INSERT OR REPLACE INTO change_times VALUES (?, ?, ?)", times)
+            run_for(self._connection, "INSERT INTO history {}", rows)
         self._set_fact("history_version", version)
-
-    def _insert(self, rows: list[tuple[object, ...]]) -> None:
-        self._connection.executemany("INSERT INTO history VALUES (NULL, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?, ?)", rows)
 
     def limit(self, records_max: int) -> None:
         """If the undo log has more than `records_max` records, delete the oldest until it is at 75 % of that limit."""

@@ -130,7 +130,7 @@ class Interface(LockRequests, HistoryRequests, ReadRequests, WebRequests):
         The client's cluster locks are not released here. They stay held until they time out.
         """
         for subscription in self._watched.values():
-            del self._recent.watchers[subscription]
+            self._recent.remove(subscription)
         self._watched.clear()
         self._has_ended = True
         self._store.forget_reads(self._session)
@@ -470,14 +470,14 @@ class Interface(LockRequests, HistoryRequests, ReadRequests, WebRequests):
             for known in missed or ():
                 watcher.tell(known)
         self._watched[ident] = subscription
-        self._recent.watchers[subscription] = watcher
+        self._recent.add(subscription, watcher)
         return {"version": view.version}
 
     def untrack(self, given: Arguments, ident: int) -> Answer:
         """Cancel one of the client's subscriptions to file change events."""
         subscription = self._watched.pop(given["id"], None)
         if subscription is not None:
-            del self._recent.watchers[subscription]
+            self._recent.remove(subscription)
             self._outbox.end(subscription)
         return {}
 

@@ -2,6 +2,7 @@
 
 The journal consists of two files that are overwritten in turn, because overwriting is several times faster than
 allocating new disk space. While one file takes new records, the changes in the other are written to the database.
+If that takes long, the file grows beyond its usual size, so that no write has to wait.
 """
 
 import os
@@ -18,7 +19,7 @@ from zlib import crc32
 
 import msgpack
 
-from totemd.files.core.effects import OperationRecord
+from totemd.files.core.effects import OperationRecord, Promise
 from totemd.files.store.disk_worker import DiskWorker
 from totemd.host.portability import MADV_HUGEPAGE, O_DIRECT, write_durably
 from totemd.host.state import sync_directory
@@ -32,7 +33,10 @@ Alignment allows direct IO, and ensures that a write never touches the block of 
 """
 
 PART_BYTES: Final = 16 * 1024 * 1024
-"""The size of each journal file."""
+"""The usual size of each journal file."""
+
+OVERFLOW: Final = 2
+"""While the other file cannot be reused, a file may grow to this multiple of its usual size."""
 
 GROWS_BYTES: Final = 1024 * 1024
 """The bytes by which a journal file is extended at a time. Extending is slow, so it is done rarely, in large steps."""
@@ -59,10 +63,18 @@ _HEADER: Final = Struct(">16sII")
 
 
 @record
+class EpochStart:
+    """The version at which an epoch began, and the items of the state that changed with it."""
+
+    version: int
+    items: dict[str, bytes | None]
+
+
+@record
 class Batch:
     """One journal record, holding file operations that were written to disk together.
 
-    - `causes`: the operations.
+    - `causes`: the operations and starts of epochs.
     - `before`: the file system's version number before the operations.
     - `digest`: the file system's checksum at that version, or empty if unknown.
     """
@@ -70,28 +82,49 @@ class Batch:
     before: int
     time_ns: int
     digest: bytes
-    causes: tuple[OperationRecord, ...]
+    causes: tuple[OperationRecord | EpochStart, ...]
+    promise: Promise | None = None
+
+    @property
+    def is_of_a_round(self) -> bool:
+        """Whether this record holds anything but operations."""
+        return self.promise is not None or any(isinstance(one, EpochStart) for one in self.causes)
 
     def encode(self) -> tuple[bytes, bytes]:
         """Serialize this journal record as two byte strings, to be written one after the other.
 
         The second string is the record's last operation. Keeping it separate avoids a potentially large copy.
         """
-        causes = [[one.life, one.number, one.time_ns, one.operation] for one in self.causes]
-        last, causes[-1][-1] = self.causes[-1].operation, b""
+        causes: list[list[object]] = []
+        last = b""
+        for one in self.causes:
+            if isinstance(one, EpochStart):
+                causes.append([one.version, one.items])
+            else:
+                last = one.operation
+                causes.append([one.life, one.number, one.time_ns, last])
+        if self.is_of_a_round:
+            promise = (0, b"") if self.promise is None else (self.promise.epoch, self.promise.store)
+            # Older releases read this as a record of the earliest format, without operations.
+            return msgpack.packb([self.before, [self.digest, causes, *promise], self.time_ns, b"", []]), b""
+        causes[-1][-1] = b""
         return packed_up_to_bytes([self.before, self.time_ns, self.digest, causes], len(last)), last
 
 
 def batch_from(data: bytes) -> Batch:
     """Decode one journal record, in the current format or that of earlier releases."""
     before, *rest = msgpack.unpackb(data)
-    if len(rest) == 4:
+    epoch, store = 0, b""
+    if isinstance(rest[0], list):
+        (digest, causes, epoch, store), time_ns = rest[:2]
+    elif len(rest) == 4:
         # Earlier releases wrote a batch after applying it, with the resulting version and digest.
         _, time_ns, _, causes = rest
         digest = b""
     else:
         time_ns, digest, causes = rest
-    return Batch(before, time_ns, digest, tuple(OperationRecord(*one) for one in causes))
+    steps = tuple([EpochStart(*one) if len(one) == 2 else OperationRecord(*one) for one in causes])
+    return Batch(before, time_ns, digest, steps, Promise(epoch, store) if epoch else None)
 
 
 class Journal:
@@ -115,34 +148,32 @@ class Journal:
         if not all(self._sizes):
             # Syncing a new file does not make its name durable.
             sync_directory(self.paths[0].parent)
-        self._last_versions = [-1, -1]
-        """For each of the journal's two files, the file system's version number just before the file's newest record.
-
-        It is -1 for an empty file. The value shows whether the database has all of the file's changes.
-        """
+        self.written = 0
+        """The number of the newest record. Those that were found at the start all count as number 1."""
+        self._settled = 0
+        """The number of the newest record whose changes are in the database."""
+        self._newest = [0, 0]
+        """The number of each file's newest record."""
         self._active = 0
         self._offset = 0
         self._memory = _allocate_aligned(_BUFFER_BYTES)
         self._address = addressof(c_char.from_buffer(self._memory))
-        self._in_flight = 0, 0, 0
-        """The details of the journal write in progress, which appends one record (a batch of file operations).
+        self._in_flight = 0, 0
+        """The size of the write in progress, and the offset at which its record ends."""
 
-        They are: the file system's version before those operations, the size of the write in bytes, and the file offset
-        at which the record ends.
+    def batches(self, version: int, promised: int) -> list[Batch]:
+        """Read the intact records that a database with this version and promise lacks, oldest first.
+
+        Prepare to append after the newest record.
         """
-
-    def batches(self) -> list[Batch]:
-        """Read all intact records, oldest first, and prepare to append after the newest.
-
-        Corrupt records are skipped. Records that the database has applied already may be included.
-        """
-        found = []
+        found, newest = [], -1
         for number, path in enumerate(self.paths):
             for end, batch in self._read(path):
-                found.append(batch)
-                if batch.before > max(self._last_versions):
-                    self._active, self._offset = number, end
-                self._last_versions[number] = max(self._last_versions[number], batch.before)
+                if (batch.causes and batch.before >= version) or (batch.promise and batch.promise.epoch > promised):
+                    found.append(batch)
+                    self.written = self._newest[number] = 1
+                if batch.before >= newest:
+                    self._active, self._offset, newest = number, end, batch.before
         return sorted(found, key=lambda one: one.before)
 
     def _read(self, path: Path) -> Iterator[tuple[int, Batch]]:
@@ -175,43 +206,52 @@ class Journal:
                 os.fdatasync(file)
                 self._sizes[number] = os.fstat(file).st_size
 
-    def needs(self, settled: int) -> bool:
-        """Return whether the older of the two journal files has changes that are not in the database yet.
+    @property
+    def needs_checkpoint(self) -> bool:
+        """Whether the older file has changes that the database lacks, and so must not be overwritten yet."""
+        return self._newest[1 - self._active] > self._settled
 
-        `settled` is the sequence number of the last change in the database.
-        """
-        # Such a file must not be overwritten until the database has been updated.
-        return self._last_versions[1 - self._active] >= settled
+    def overgrown(self) -> list[int]:
+        """Return the files to pass to `shorten` after a checkpoint that begins now, and before `settle`."""
+        older = 1 - self._active
+        return [older] if self.needs_checkpoint and self._sizes[older] > PART_BYTES else []
 
-    def has_room(self, size: int, settled: int) -> bool:
-        """Return whether a record of `size` bytes can be appended now, switching journal files if needed.
+    def shorten(self, numbers: list[int]) -> None:
+        """Cut these files to their usual size. This blocks, and may run in another thread."""
+        for number in numbers:
+            with suppress(OSError):
+                os.ftruncate(self._files[number], PART_BYTES)
+                self._sizes[number] = PART_BYTES
 
-        The journal alternates between two files. A file can be reused only after all its changes have reached the
-        database. `settled` is the sequence number of the last change in the database.
-        """
-        size = _round_up(_HEADER.size + size, BLOCK_BYTES)
-        if self._offset + size > PART_BYTES and not self.needs(settled):
-            self._active, self._offset = 1 - self._active, 0
-        return self._offset + size <= PART_BYTES
+    def settle(self, written: int) -> None:
+        """Note that the database has all records up to this earlier value of `written`."""
+        self._settled = written
 
-    def begin(self, data: tuple[bytes, bytes], before: int) -> None:
-        """Start appending an encoded record to the journal in the background. Call `end` when the write has finished.
-
-        `before` is the file system version before the record's operations.
-        """
-        offset, file_size = self._offset, self._sizes[self._active]
+    def begin(self, batch: Batch) -> bool:
+        """Start appending a record in the background; call `end` when that has finished. Return False if it is full."""
+        data = batch.encode()
         length = len(data[0]) + len(data[1])
-        end = offset + _round_up(_HEADER.size + length, BLOCK_BYTES)
-        size = (end if end <= file_size or length > SHORT_BYTES else _round_up(end, GROWS_BYTES)) - offset
-        self._in_flight = before, size, end
+        size = _round_up(_HEADER.size + length, BLOCK_BYTES)
+        if self._offset + size > PART_BYTES and not self.needs_checkpoint:
+            if self._sizes[self._active] > PART_BYTES:
+                # Ask for a checkpoint, which shortens the file.
+                self._newest[self._active] = self.written + 1
+            self._active, self._offset = 1 - self._active, 0
+        offset, end, file_size = self._offset, self._offset + size, self._sizes[self._active]
+        if end > OVERFLOW * PART_BYTES:
+            return False
+        if end > file_size and length <= SHORT_BYTES:
+            size = _round_up(end, GROWS_BYTES) - offset
+        self._in_flight = size, end
         if size > _BUFFER_BYTES:
             self._worker.begin(partial(self._write_large, data, size))
-            return
+            return True
         # The rest of the last block holds stale data, which is never read.
         self._fill(self._memory, data)
         # A write that extends the file is slow to start, so it goes to the thread.
         if end > file_size or not self._worker.write(self._files[self._active], self._address, size, offset):
             self._worker.begin(partial(self._write, self._memory, size))
+        return True
 
     def _fill(self, memory: memoryview, data: tuple[bytes, bytes]) -> None:
         first, last = data
@@ -229,11 +269,12 @@ class Journal:
 
     def end(self) -> None:
         """Advance the journal's write position after a background write. Raise OSError if the write failed."""
-        before, size, end = self._in_flight
+        size, end = self._in_flight
         if self._worker.end() != size:
             raise OSError(f"short write to the journal: fewer than {size} bytes were written")
         self._sizes[self._active] = max(self._sizes[self._active], self._offset + size)
-        self._last_versions[self._active] = before
+        self.written += 1
+        self._newest[self._active] = self.written
         self._offset = end
 
     def close(self) -> None:

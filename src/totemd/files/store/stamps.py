@@ -8,6 +8,7 @@ request. While a change is not committed yet, its slot is higher than any count,
 
 import mmap
 import os
+from array import array
 from collections.abc import Iterable
 from pathlib import Path
 from typing import Final
@@ -24,6 +25,9 @@ The file is in the same directory as the totemd-files socket.
 SLOTS: Final = 65521
 """The number of shared-memory counters that tell the FUSE mount which files have changed."""
 
+SINGLY_MAX: Final = 8192
+"""A change of more entries marks all slots, which takes less time."""
+
 _BYTES: Final = 8 * (1 + SLOTS)
 _UNCOMMITTED: Final = 2**64 - 1
 
@@ -37,6 +41,8 @@ class StampWriter:
     def __init__(self, directory: Path) -> None:
         self._uncommitted: dict[int, int] = {}
         """The version of the last uncommitted change, by slot."""
+        self._all_until = 0
+        """The version of the last uncommitted change that has marked all slots, or 0."""
         path = directory / FILE_NAME
         try:
             path.unlink(missing_ok=True)
@@ -64,8 +70,26 @@ class StampWriter:
             self._uncommitted[ident % SLOTS] = version
             self._words[1 + ident % SLOTS] = _UNCOMMITTED
 
+    def applied_to_all(self, version: int) -> None:
+        """Keep all entries out of the mount's cache until `version` is committed."""
+        self._all_until = version
+        self._words[1:] = array("Q", [_UNCOMMITTED]) * SLOTS
+
+    def _commit_all(self, version: int) -> None:
+        self._all_until = 0
+        self._uncommitted = {slot: last for slot, last in self._uncommitted.items() if last > version}
+        words = array("Q", [self._words[0] + 1]) * SLOTS
+        for slot in self._uncommitted:
+            words[slot] = _UNCOMMITTED
+        self._words[1:] = words
+        self._words[0] += 1
+
     def committed(self, idents: Iterable[int], version: int) -> None:
         """Let the mount cache these entries again, unless their slots have later changes."""
+        if self._all_until:
+            if version >= self._all_until:
+                self._commit_all(version)
+            return
         slots = [slot for slot in {ident % SLOTS for ident in idents} if self._uncommitted.get(slot, 0) <= version]
         for slot in slots:
             self._uncommitted.pop(slot, None)

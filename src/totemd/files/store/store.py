@@ -310,8 +310,6 @@ class FileStore:
     # The replica
 
     def _emit(self, effect: Effect) -> None:
-        if isinstance(effect, Store | Committed) and effect.changes.removal is not None:
-            effect = replace(effect, changes=effect.changes.expanded())
         if isinstance(effect, Send):
             if self._outbox or not self._post(effect.data):
                 self._outbox.append(effect)

@@ -1,12 +1,16 @@
 """Collects file changes in memory until they are written to disk, including the older versions for the file history."""
 
 from collections import deque
+from collections.abc import Collection, Iterator
 from typing import Final
 
 from totemd.files.core.effects import OperationRecord, Promise, Store
 from totemd.files.core.entry import DIRECTORY, Entry
 from totemd.files.core.reads.committed import Overlay
+from totemd.files.core.state import Stored
+from totemd.files.core.writes.removal import Removal
 from totemd.files.store.change_times import ChangeTimes
+from totemd.files.store.journal import EpochStart
 from totemd.record import record
 
 # If the disk is stuck and the limit is exceeded, the oldest versions are dropped. The single largest transaction does
@@ -17,7 +21,7 @@ REPLACED_BYTES_MAX: Final = 64 * 1024 * 1024
 OLD_COST_BYTES: Final = 200
 """The estimated bookkeeping bytes for each old copy of a file. Size limits add this to the content's size."""
 
-CAUSES_BYTES_MAX: Final = 4 * 1024 * 1024
+CAUSES_BYTES_MAX: Final = 8 * 1024 * 1024
 """The size limit, in bytes, for a batch of file operations that is saved as one record of the write-ahead journal.
 
 A batch that keeps growing beyond it skips the journal, and its changes go straight to the SQLite database.
@@ -41,7 +45,29 @@ class Applied:
     cost_bytes: int
     author: str = ""
     written: tuple[int, ...] = ()
-    """The new versions of the changed files and links."""
+    """The new versions of the changed files and links, if the author is known."""
+    moved: tuple[int, ...] = ()
+    """The versions in `replaced` whose content lives on under another path."""
+    removal: Removal | None = None
+    leased: Collection[int] = ()
+
+    def older_versions(self) -> Iterator[tuple[str, Entry]]:
+        """Yield all that was overwritten, moved or removed, with its former path."""
+        yield from self.replaced
+        if self.removal is not None:
+            for pair in self.removal.with_paths():
+                if pair[1].ident not in self.leased:
+                    yield pair
+
+    def former_entries(self) -> Iterator[Entry]:
+        """Yield the entries as they were before the change."""
+        for _, entry in self.previous:
+            if entry is not None:
+                yield entry
+        if self.removal is not None:
+            for removed in self.removal.entries():
+                if removed.ident not in self.leased:
+                    yield removed
 
 
 class Unwritten:
@@ -60,6 +86,7 @@ class Unwritten:
         "items",
         "overlay",
         "promise",
+        "removals",
         "replaced_bytes",
         "undone",
         "unkept_bytes",
@@ -72,6 +99,8 @@ class Unwritten:
         """The file system's change counter after this batch; None if the batch does not change the file system."""
         self.digest = b""
         """The checksum of the replica's whole state after this batch of changes; empty if it has not been computed."""
+        self.removals: list[tuple[dict[int, Entry | None], Removal]] = []
+        """The large removals, each with the entries that changed before it. `entries` changed after the last."""
         self.entries: dict[int, Entry | None] = {}
         self.ctimes: dict[int, int] = {}
         self.items: dict[str, bytes | None] = {}
@@ -87,7 +116,7 @@ class Unwritten:
         """
         self._largest_bytes = 0
         self._is_late = False
-        self.causes: list[OperationRecord] | None = []
+        self.causes: list[OperationRecord | EpochStart] | None = []
         """The file and lock operations that produced this batch of changes, to be saved in the write-ahead journal.
 
         Replaying them after a crash restores the changes. None if the batch must go straight to the database, as when
@@ -104,42 +133,71 @@ class Unwritten:
     def __bool__(self) -> bool:
         return self.promise is not None or self.version is not None
 
+    @property
+    def size_bytes(self) -> int:
+        """An estimate of how much the database has to write."""
+        return max(self.causes_bytes, self.replaced_bytes)
+
     def add(self, effect: Store | Promise, now_ns: int, ctimes: ChangeTimes | None = None) -> None:
         """Add the change `effect` to this batch of pending disk writes, and update the changed files' ctimes."""
         if isinstance(effect, Promise):
-            self.promise, self.causes = effect, None
+            self.promise = effect
             return
         changes, cause = effect.changes, effect.cause
         self.version = changes.version
         self.entries.update(changes.entries)
+        if changes.removal is not None:
+            self._remove(changes.removal)
         self.items.update(changes.items)
         # The operations that waited for a state transfer follow it at once.
         self._is_late = self._is_late or changes.is_transfer
         if changes.previous:
-            replaced, previous = changes.replaced, changes.previous
-            if changes.leased:
-                # A restore would bring such a file back without its lease.
-                self.unkept_bytes += sum(len(one.data) + OLD_COST_BYTES for _, one in replaced)
-                replaced = tuple((path, one) for path, one in replaced if one.ident not in changes.leased)
-                previous = tuple((ident, one) for ident, one in previous if ident not in changes.leased)
-            cost = OLD_COST_BYTES * len(previous)
-            for _, entry in replaced:
-                cost += len(entry.data)
-            if previous:
-                after = [changes.entries.get(ident) for ident, _ in previous]
-                written = tuple([one.version for one in after if one is not None and one.kind != DIRECTORY])
-                self._keep(
-                    Applied(now_ns, changes.version, replaced, previous, self._is_late, cost, changes.author, written)
-                )
+            self._add_history(changes, now_ns)
             if ctimes is not None:
                 # The writer's time is the same on all replicas, and after a replay of the journal.
                 ctimes.advance(changes, now_ns if cause is None else cause.time_ns, self.ctimes)
-        if self.causes is not None:
-            if cause is None or self.causes_bytes > CAUSES_BYTES_MAX:
-                self.causes = None
-            else:
-                self.causes.append(cause)
-                self.causes_bytes += len(cause.operation)
+        if self.causes is None or self.causes_bytes > CAUSES_BYTES_MAX:
+            self.causes = None
+        elif cause is not None:
+            self.causes.append(cause)
+            self.causes_bytes += len(cause.operation)
+        elif changes.is_transfer or changes.entries or not changes.version:
+            self.causes = None
+        else:
+            self.causes.append(EpochStart(changes.version, dict(changes.items)))
+            self.causes_bytes += sum(len(value or b"") for value in changes.items.values())
+
+    def _remove(self, removal: Removal) -> None:
+        self.removals.append((self.entries, removal))
+        self.entries = {}
+
+    def _add_history(self, changes: Stored, now_ns: int) -> None:
+        replaced, previous, removal = changes.replaced, changes.previous, changes.removal
+        leased: Collection[int] = ()
+        if changes.leased:
+            # A restore would bring such a file back without its lease.
+            leased = set(changes.leased)
+            self.unkept_bytes += sum(len(one.data) + OLD_COST_BYTES for _, one in replaced)
+            replaced = tuple([pair for pair in replaced if pair[1].ident not in leased])
+            previous = tuple([pair for pair in previous if pair[0] not in leased])
+        if not previous:
+            return
+        cost, moved = OLD_COST_BYTES * len(previous), []
+        for _, entry in replaced:
+            cost += len(entry.data)
+            successor = changes.entries.get(entry.ident)
+            if successor is not None and successor.data is entry.data:
+                moved.append(entry.version)
+        if removal is not None:
+            cost += removal.bytes + OLD_COST_BYTES * removal.count
+        version, author = changes.version, changes.author
+        after = [changes.entries.get(ident) for ident, _ in previous] if author else []
+        written = tuple([one.version for one in after if one is not None and one.kind != DIRECTORY])
+        self._keep(
+            Applied(
+                now_ns, version, replaced, previous, self._is_late, cost, author, written, tuple(moved), removal, leased
+            )
+        )
 
     def follow(self, later: "Unwritten") -> None:
         """Merge `later`, a newer batch of file changes that await writing to disk, into this batch."""
@@ -149,6 +207,10 @@ class Unwritten:
         self.undone += later.undone
         self.unkept_bytes += later.unkept_bytes
         self.digest = later.digest or self.digest
+        self.causes_bytes += later.causes_bytes
+        for entries, removal in later.removals:
+            self.entries.update(entries)
+            self._remove(removal)
         self.entries.update(later.entries)
         self.ctimes.update(later.ctimes)
         self.items.update(later.items)

@@ -5,12 +5,13 @@ from pathlib import Path
 from posixpath import normpath
 from typing import Final
 
-from totemd.files.core.entry import LINK
+from totemd.files.core.entry import DEPTH_MAX, LINK
 from totemd.files.core.rights import READ, SEARCH, Caller, may
 from totemd.files.core.state import Event, Stored
 from totemd.files.core.tree import Rights, TreeQueries
 from totemd.files.store.outbox import Outbox, Subscription
-from totemd.files.store.stamps import StampWriter
+from totemd.files.store.reads.path_index import PathIndex
+from totemd.files.store.stamps import SINGLY_MAX, StampWriter
 from totemd.files.store.store import FileStore
 from totemd.record import record
 
@@ -19,14 +20,8 @@ EVENTS_MAX: Final = 4096
 missed.
 """
 
-# Counted as the transaction's file operations times the number of watchers. Sending more would block the server for too
-# long, so each watcher instead gets one event that tells it to reread its files.
 NOTIFICATIONS_MAX: Final = 50_000
-"""Maximum number of change notifications that one file transaction may cause for clients that watch paths.
-
-The number is estimated as the transaction's change events times the number of watchers. Above the limit, each watcher
-is just told to reread its files.
-"""
+"""If one transaction would cause more notifications, each watcher that it concerns is told to reread its files."""
 
 LINKS_MAX: Final = 40
 """Maximum number of symbolic links in a watched path, as in Linux."""
@@ -61,6 +56,8 @@ class Watcher:
         self._path = path
         self._target: Names | None = None
         """Where the watched path leads, if it has symbolic links."""
+        self.paths = {path}
+        """Only a change above, at or below one of these paths concerns this watcher."""
         self._outbox = outbox
         self._subscription = subscription
 
@@ -84,7 +81,8 @@ class Watcher:
 
     def follow_links(self, tree: TreeQueries) -> bool:
         """Resolve the symbolic links in the watched path again. Return whether it now leads elsewhere."""
-        before, self._target = self._target, _resolve(self.caller, tree, self._path)
+        self.paths = {self._path}
+        before, self._target = self._target, _resolve(self.caller, tree, self._path, self.paths)
         return self._target != before
 
     def _is_near(self, place: EventPath, target: Names) -> bool:
@@ -127,18 +125,24 @@ class Watcher:
         self._outbox.tell(self._subscription, data, sum(map(len, path)) + sum(map(len, to or ())))
 
 
-def _resolve(caller: Caller, tree: TreeQueries, path: Names) -> Names | None:
-    """Return `path` without symbolic links. Return None if it has none, or the caller cannot follow them."""
+def _resolve(caller: Caller, tree: TreeQueries, path: Names, visited: set[Names]) -> Names | None:
+    """Return `path` without symbolic links. Return None if it has none, or the caller cannot follow them.
+
+    Add the paths on which the result depends to `visited`.
+    """
     for links in range(LINKS_MAX + 1):
         for depth, directory in enumerate(tree.way(path)):
             if not may(caller, directory, SEARCH):
+                visited.add(path[:DEPTH_MAX])
                 return None
             entry = tree.get(tree.child(directory.ident, path[depth]))
             if entry is not None and entry.kind == LINK:
+                visited.add(path[: depth + 1])
                 target = normpath("/".join(("", *path[:depth], entry.data.decode(), *path[depth + 1 :])))
                 path = tuple(name for name in target.split("/") if name)
                 break
         else:
+            visited.add(path[:DEPTH_MAX])
             return path if links else None
     return None
 
@@ -167,7 +171,30 @@ class RecentEvents:
         self._state = store.state
         self._view = store.view
         self.watchers: dict[Subscription, Watcher] = {}
+        self._index: PathIndex[Watcher] = PathIndex()
         store.commit_followers.append(self._follow)
+
+    def add(self, subscription: Subscription, watcher: Watcher) -> None:
+        """Begin to notify a watcher."""
+        self.watchers[subscription] = watcher
+        self._reindex(watcher, set(), watcher.paths)
+
+    def remove(self, subscription: Subscription) -> None:
+        """Undo `add`."""
+        watcher = self.watchers.pop(subscription)
+        self._reindex(watcher, watcher.paths, set())
+
+    def _reindex(self, watcher: Watcher, before: set[Names], after: set[Names]) -> None:
+        for path in before - after:
+            self._index.remove(path, watcher)
+        for path in after - before:
+            self._index.add(path, watcher)
+
+    def _follow_links(self, watcher: Watcher) -> bool:
+        before = watcher.paths
+        has_moved = watcher.follow_links(self._view.tree)
+        self._reindex(watcher, before, watcher.paths)
+        return has_moved
 
     def _follow(self, changes: Stored) -> None:
         new = [
@@ -175,24 +202,37 @@ class RecentEvents:
             for event in changes.events
         ]
         self._events += new
-        is_transfer = not new and changes.entries
-        if is_transfer:
+        if new and self.watchers:
+            self._notify(new, changes.version)
+        elif changes.entries and not new:
+            # A state transfer has no events.
             self._events.clear()
             self._first = changes.version
-        if is_transfer or len(new) * len(self.watchers) > NOTIFICATIONS_MAX:
             for watcher in self.watchers.values():
                 watcher.start_anew(changes.version)
-        else:
-            for known in new:
-                for watcher in self.watchers.values():
-                    watcher.tell(known)
-        if is_transfer or any(event.what not in ("put", "directory") for event in changes.events):
-            for watcher in self.watchers.values():
-                if watcher.follow_links(self._view.tree) and not is_transfer:
-                    watcher.start_anew(changes.version)
+                self._follow_links(watcher)
         if len(self._events) > 2 * EVENTS_MAX:
             self._first = self._events[EVENTS_MAX - 1].event.version
             del self._events[:EVENTS_MAX]
+
+    def _notify(self, new: list[RecordedEvent], version: int) -> None:
+        paths = [place.names for known in new for place in (known.place, known.to) if place is not None]
+        near = {path: self._index.near(path) for path in set(paths)}
+        concerned = _watchers_at([node for nodes in near.values() for node in nodes])
+        if not concerned:
+            return
+        counts = {path: sum(len(node.values) for node in nodes) for path, nodes in near.items()}
+        if sum(counts[path] for path in paths) > NOTIFICATIONS_MAX:
+            for watcher in concerned:
+                watcher.start_anew(version)
+        else:
+            for known in new:
+                for watcher in _watchers_at(near[known.place.names] + (near[known.to.names] if known.to else [])):
+                    watcher.tell(known)
+        if any(known.event.what not in ("put", "directory") for known in new):
+            for watcher in concerned:
+                if self._follow_links(watcher):
+                    watcher.start_anew(version)
 
     def _place(self, path: str) -> EventPath:
         names = tuple(name for name in path.split("/") if name)
@@ -206,9 +246,22 @@ class RecentEvents:
         return [known for known in self._events if known.event.version > version]
 
 
+def _watchers_at(nodes: list[PathIndex[Watcher]]) -> set[Watcher]:
+    return {watcher for node in set(nodes) for watcher in node.values}
+
+
 def follow_with_stamps(store: FileStore, directory: Path) -> None:
     """Keep the mount's change counters in `directory` current."""
     stamps = StampWriter(directory)
+
+    def applied(changes: Stored) -> None:
+        if changes.removal is not None or len(changes.previous) > SINGLY_MAX:
+            stamps.applied_to_all(changes.version)
+        else:
+            stamps.applied([ident for ident, _ in changes.previous], changes.version)
+
     stamps.applied(store.view.tree.overlay, store.state.version)
-    store.followers.append(lambda changes: stamps.applied([ident for ident, _ in changes.previous], changes.version))
+    if store.view.tree.removals:
+        stamps.applied_to_all(store.state.version)
+    store.followers.append(applied)
     store.commit_followers.append(lambda changes: stamps.committed(changes.entries, changes.version))

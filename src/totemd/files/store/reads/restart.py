@@ -6,7 +6,7 @@ follows the commit point from there. If that file is outdated or lost, reads lag
 
 import os
 import sqlite3
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from pathlib import Path
 from struct import Struct
@@ -15,6 +15,7 @@ from zlib import crc32
 
 from totemd.files.core.entry import Entry, entry_from
 from totemd.files.core.reads.committed import Overlay
+from totemd.files.store.tables.slices import run_for, slices
 from totemd.host.shortage.threads import in_thread
 
 # An entry that did not exist has only its ident.
@@ -35,21 +36,18 @@ def create_overlay_tables(connection: sqlite3.Connection) -> None:
 
 
 def write_overlay(
-    connection: sqlite3.Connection, overlay: Overlay, version: int, content: Callable[[bytes], bytes]
+    connection: sqlite3.Connection,
+    overlay: Overlay,
+    version: int,
+    rows_of: Callable[[Sequence[Entry]], list[tuple[object, ...]]],
 ) -> None:
-    """Save the overlay for the state at `version`. `content` stores data, and returns its key."""
-
-    def row(ident: int, one: Entry | None) -> tuple[object, ...]:
-        if one is None:
-            return ident, *[None] * 9
-        facts = one.kind, one.version, one.mtime_ns, one.mode, one.owner, one.group
-        return ident, one.parent, one.name, *facts, content(one.data)
-
+    """Save the overlay for the state at `version`. `rows_of` stores the contents of entries, and returns their rows."""
     connection.execute("DELETE FROM overlay_entries")
     connection.execute("DELETE FROM overlay_items")
-    rows = [row(ident, entry) for ident, entry in overlay.entries.items()]
-    connection.executemany("INSERT INTO overlay_entries VALUES (?, ?, ?, ?, ?, ?, ?, ?, ?, ?)", rows)
-    connection.executemany("INSERT INTO overlay_items VALUES (?, ?)", overlay.items.items())
+    for some in slices(overlay.entries.items()):
+        run_for(connection, "INSERT INTO overlay_entries {}", rows_of([one for _, one in some if one]))
+        run_for(connection, "INSERT INTO overlay_entries (ident) {}", [(ident,) for ident, one in some if not one])
+    run_for(connection, "INSERT INTO overlay_items {}", overlay.items.items())
     fact = f"{version} {overlay.version}".encode()
     connection.execute("INSERT OR REPLACE INTO facts VALUES ('overlay', ?)", (fact,))
 
