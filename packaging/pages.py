@@ -259,7 +259,10 @@ LIMITS: Final[Sequence[tuple[str, str, str]]] = (
     (
         "Output buffered for all clients",
         "CLIENTS_BACKLOG_BYTES_MAX",
-        "beyond that the client with the largest backlog is disconnected",
+        (
+            f"or 1/{limits.CLIENTS_BACKLOG_MEMORY_DIVISOR} of the host's or cgroup's memory if that is less, "
+            "but at least the limit for one client; beyond that the client with the largest backlog is disconnected"
+        ),
     ),
     ("Cluster history per node", "HISTORY_BYTES_PER_NODE_MAX", "a few hundred events; the oldest are dropped first"),
     ("Size of the entries that clients add to a node's member record", "CLIENT_ENTRIES_BYTES_MAX", ""),

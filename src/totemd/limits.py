@@ -112,6 +112,9 @@ CLIENTS_BACKLOG_BYTES_MAX: Final = 1024 * 1024 * 1024
 most queued output.
 """
 
+CLIENTS_BACKLOG_MEMORY_DIVISOR: Final = 16
+"""On a small host, the limit for all clients is its memory divided by this, but at least the limit for one client."""
+
 QB_UNREAD_BYTES: Final = 16 * 1024 * 1024
 """The bytes of output that may be queued for one libqb client before the daemon throttles that client's multicasts.
 

@@ -57,7 +57,10 @@ def open_socket(where: str, end: ServerInfo, timeout_s: float) -> socket.socket:
 
     `end` describes the server that listens there. The protocol handshake is left to the caller.
     """
-    connection = new_socket(end.buffer_bytes)
+    try:
+        connection = new_socket(end.buffer_bytes)
+    except OSError as error:
+        raise CannotConnect(where, str(error.strerror)) from error
     connection.settimeout(timeout_s)
     try:
         connection.connect(where)

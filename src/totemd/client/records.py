@@ -405,6 +405,17 @@ class FileFault:
 
 
 @record
+class Shortage:
+    """What one of totemd's programs cannot get on its host."""
+
+    program: str
+    resources: tuple[str, ...] = ()
+    """Those of "memory", "tasks" and "file descriptors" that it was refused in the last 15 s."""
+    lock_refusal: str = ""
+    """Why it could not lock its memory, and how to allow that."""
+
+
+@record
 class HostFacts:
     """What a member's daemon has found on its host."""
 
@@ -423,6 +434,7 @@ class HostFacts:
     """The member's view of the witness."""
     connections: ConnectionUsage | None = None
     """The clients of the daemon's own socket."""
+    shortages: tuple[Shortage, ...] = ()
 
 
 @record

@@ -2,7 +2,7 @@
 
 import os
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
@@ -10,6 +10,8 @@ from totemd.config.model import Configuration
 from totemd.errors import TotemdError
 from totemd.host import usage
 from totemd.host.own_units import own_units
+from totemd.host.shortage.failures import SHORTAGES, Shortages
+from totemd.host.shortage.tasks import has_free_tasks
 from totemd.record import record
 
 if TYPE_CHECKING:
@@ -18,6 +20,7 @@ if TYPE_CHECKING:
 ERROR_CHARS_MAX: Final = 300
 PATH_CHARS_MAX: Final = 255
 
+_DESCRIPTORS_NEEDED: Final = 4
 _STATE_FILES: Final = ("ringid_*", "changes", "changes/*")
 
 
@@ -50,19 +53,33 @@ class Inspection:
     def facts(self, running: Running) -> dict[str, object]:
         """Return the fields of `totemd.client.records.HostFacts`."""
         total, available = usage.memory()
-        inputs = running, _stamps(self._files(running.configuration))
-        faults = [] if inputs == self._intact else [*self._faults(running)]
-        self._intact = None if faults else inputs
-        if self._managed is not None:
-            faults += self._managed.file_faults()
+        faults: list[dict[str, object]] = []
+        units: list[dict[str, object]] = []
+        try:
+            # Without descriptors, every file would look damaged, and every unit stopped.
+            with ExitStack() as opened:
+                for _ in range(_DESCRIPTORS_NEEDED):
+                    opened.callback(os.close, os.open(os.devnull, os.O_RDONLY))
+            faults, units = self._file_faults(running), own_units()
+        except Exception as error:
+            if not SHORTAGES.explain(error):
+                raise
+        has_free_tasks()
         return {
             "cpus": os.cpu_count() or 1,
             "memory_bytes": total,
             "memory_available_bytes": available,
             "disks": usage.disks([_system_disk(), self._state_dir, Path("/var/log"), Path("/run")]),
-            "units": own_units(),
+            "units": units,
             "faults": faults,
+            "shortages": _shortages(units),
         }
+
+    def _file_faults(self, running: Running) -> list[dict[str, object]]:
+        inputs = running, _stamps(self._files(running.configuration))
+        faults = [] if inputs == self._intact else [*self._faults(running)]
+        self._intact = None if faults else inputs
+        return faults if self._managed is None else [*faults, *self._managed.file_faults()]
 
     def _files(self, configuration: Configuration) -> Iterator[Path]:
         file = Path(configuration.file)
@@ -91,6 +108,19 @@ class Inspection:
                     yield fault("configuration_not_loaded", configuration.file)
             except (TotemdError, OSError) as error:
                 yield fault("configuration_invalid", configuration.file, error)
+
+
+def _shortages(units: Sequence[dict[str, object]]) -> list[dict[str, object]]:
+    found = {"totemd": SHORTAGES}
+    running = {unit["name"] for unit in units if unit["state"] != "stopped"}
+    for program in ("totemd-files", "totemd-services"):
+        if f"{program}.service" in running:
+            found[program] = Shortages.published_in(Path("/run", program))
+    return [
+        {"program": program, "resources": each.present(), "lock_refusal": each.lock_refusal}
+        for program, each in found.items()
+        if each.present() or each.lock_refusal
+    ]
 
 
 def _system_disk() -> Path:

@@ -93,11 +93,14 @@ class CrashNotifier:
 
         Call `hand_over` afterwards, to give the new process the packets to send if the daemon crashes.
         """
-        self.channel.close()
         if self._pid:
             os.waitpid(self._pid, 0)
             self._pid = 0
-        self._spawn()
+        ended = self.channel
+        # Without descriptors the old channel stays, and its EOF causes another attempt.
+        with suppress(OSError):
+            self._spawn()
+            ended.close()
 
     def hand_over(self, words: Sequence[CrashNotice], *, repeat: bool) -> None:
         """Give the helper process the datagrams (`words`) that it must send if the daemon crashes.

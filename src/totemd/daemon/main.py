@@ -28,7 +28,7 @@ from totemd.daemon.net.transport import Transport
 from totemd.daemon.stalls import Stalls
 from totemd.errors import MachineError, TotemdError
 from totemd.host.addresses import AddressMonitor, address_is_up, hardware_addresses, interface_of, own_hardware_address
-from totemd.host.allocator import keep_memory
+from totemd.host.allocator import KEPT_BYTES, keep_memory
 from totemd.host.listener import Listener
 from totemd.host.logs import Logger
 from totemd.host.loop import Loop
@@ -42,8 +42,10 @@ from totemd.host.service_manager import (
     send_watchdog_and_status,
 )
 from totemd.host.shortage.failures import SHORTAGES
+from totemd.host.shortage.memory import give_back_memory, memory_bytes
 from totemd.host.shortage.preparation import prepare_for_shortage
-from totemd.host.shortage.threads import in_thread
+from totemd.host.shortage.sockets import resolve_in_reserved_threads
+from totemd.host.shortage.threads import in_thread, retry_in_thread
 from totemd.host.state import StateDirectory
 from totemd.host.usage import CpuUsage
 from totemd.ids import NodeId
@@ -98,6 +100,8 @@ LOG_REPEAT_S = 600.0
 
 DISK_CHECK_S = 30.0
 """Interval for checking free disk space. A full disk would otherwise go unnoticed until the next write."""
+
+MEMORY_CHECK_S = 5.0
 
 NEIGHBOURS_S = 1.0
 """Seconds between probing other hosts and reading their MAC addresses from the kernel's neighbour (ARP) table.
@@ -202,6 +206,7 @@ class Daemon:
                 nursery.start_soon(self._watch_interface)
                 nursery.start_soon(self._watch_disk)
                 nursery.start_soon(self._inspect_host)
+                nursery.start_soon(self._manage_memory)
                 self._start_host_prober()
                 if self._crash_notifier is not None:
                     nursery.start_soon(self._watch_crash_notifier, self._crash_notifier)
@@ -357,6 +362,7 @@ class Daemon:
         gc.freeze()
         keep_memory()
         prepare_for_shortage(lambda text: self._logger.log("warning", "MAIN", text))
+        resolve_in_reserved_threads()
         if SHORTAGES.lock_refusal:
             self._logger.log("info", "MAIN", SHORTAGES.lock_refusal)
         hindrance = raise_priority(self._configuration.system)
@@ -523,7 +529,7 @@ class Daemon:
     async def _persist_ring_seq(self, seq: int) -> None:
         try:
             store = at_this_priority(self._state.store_ring_seq)
-            await in_thread(store, seq, abandon_on_cancel=True, essential=True)
+            await retry_in_thread(store, seq, essential=True)
         except MachineError as error:
             self._held.refuse()
             self._node.persist_failed(str(error), trio.current_time())
@@ -538,7 +544,7 @@ class Daemon:
         while self._files:
             file, failure = next(iter(self._files.values())), None
             try:
-                await in_thread(self._state.store, file.name, file.data, abandon_on_cancel=True)
+                await retry_in_thread(self._state.store, file.name, file.data)
             except MachineError as error:
                 failure = str(error)
                 self._logger.log("err", "MAIN", failure)
@@ -640,9 +646,22 @@ class Daemon:
         while True:
             await trio.sleep(DISK_CHECK_S)
             self._cpu.sample()
-            problem = await in_thread(disk_problem, self._state.path, abandon_on_cancel=True)
+            problem = await retry_in_thread(disk_problem, self._state.path)
             self._node.disk_looked_at(problem, trio.current_time())
             self._pump()
+
+    async def _manage_memory(self) -> None:
+        """Fit the clients' buffers to the host's memory, and give back what a backlog has taken."""
+        backlog = self._node.api.backlog
+        backlog.fit_to(memory_bytes())
+        while True:
+            if backlog.total_bytes:
+                backlog.fit_to(memory_bytes())
+            has_shrunk = backlog.take_shrinkage() > KEPT_BYTES
+            # By then, a client that was cut off has lost its connection, and with it its output.
+            await trio.sleep(MEMORY_CHECK_S)
+            if has_shrunk:
+                await in_thread(give_back_memory)
 
     async def _inspect_host(self) -> None:
         """Answer the members' questions about this host. A hung disk blocks one thread, and shows as silence."""

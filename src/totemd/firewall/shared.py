@@ -1,5 +1,7 @@
 """The firewall's place in the shared files, and the flag by which totemd-files announces changes there."""
 
+import os
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -30,5 +32,7 @@ class ChangeFlag:
         entries = [] if tree.find(ROOT) is None else map(tree.find, ("/", ROOT, RULESET, ENABLED))
         seen = [(one.version if one.data else one.ident, one.owner, one.mode) for one in entries if one]
         if seen != self._seen:
-            self._path.touch()
+            # Unlike `touch`, this needs no file descriptor.
+            with suppress(FileExistsError):
+                os.mknod(self._path)
             self._seen = seen

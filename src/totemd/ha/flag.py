@@ -1,6 +1,8 @@
 """Maintains the flag files that make systemd start a unit on demand."""
 
+import os
 from collections.abc import Callable
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -24,7 +26,9 @@ class Flag:
         """Create or remove the flag file."""
         wanted = self._is_wanted()
         if wanted and not self._exists:
-            self._path.touch()
+            # Unlike `touch`, this needs no file descriptor.
+            with suppress(FileExistsError):
+                os.mknod(self._path)
         elif self._exists and not wanted:
             self._path.unlink(missing_ok=True)
         self._exists = wanted

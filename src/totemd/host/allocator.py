@@ -24,7 +24,8 @@ _TOP_PAD: Final = -2
 _MMAP_THRESHOLD: Final = -3
 """The mallopt(3) parameter M_MMAP_THRESHOLD: the size from which allocations use mmap instead of the heap."""
 
-_USUAL_PAD_BYTES: Final = 128 * 1024
+RESERVE_BYTES: Final = 4 * MESSAGE_SIZE_MAX
+"""The unused space at the end of the heap after it has grown or shrunk."""
 
 
 def keep_memory(kept_bytes: int = KEPT_BYTES) -> None:
@@ -50,6 +51,17 @@ def share_one_heap() -> None:
         ctypes.CDLL(None).mallopt(_ARENA_MAX, 1)
 
 
+def reserve_heap() -> None:
+    """Take address space in advance, for a time when the kernel refuses more. It takes no memory until it is used."""
+    with suppress(AttributeError):
+        library = ctypes.CDLL(None)
+        library.malloc.restype = ctypes.c_size_t
+        library.mallopt(_MMAP_THRESHOLD, LARGE_BYTES)
+        library.mallopt(_TOP_PAD, RESERVE_BYTES)
+        for block in [library.malloc(MESSAGE_SIZE_MAX) for _ in range(RESERVE_BYTES // MESSAGE_SIZE_MAX)]:
+            library.free(ctypes.c_size_t(block))
+
+
 def reserve_huge_pages(size: int) -> None:
     """Grow the heap by `size` bytes, using huge pages so that large buffers cause fewer page faults.
 
@@ -64,7 +76,7 @@ def reserve_huge_pages(size: int) -> None:
         # malloc uses up existing free memory first, so allocate until the heap grows.
         while library.sbrk(0) == begin and len(blocks) < size // MESSAGE_SIZE_MAX:
             blocks.append(library.malloc(MESSAGE_SIZE_MAX))
-        library.mallopt(_TOP_PAD, _USUAL_PAD_BYTES)
+        library.mallopt(_TOP_PAD, RESERVE_BYTES)
         begin -= begin % mmap.PAGESIZE
         library.madvise(ctypes.c_size_t(begin), ctypes.c_size_t(library.sbrk(0) - begin), MADV_HUGEPAGE)
         for block in blocks:

@@ -11,11 +11,13 @@ These datagrams go to the socket named by NOTIFY_SOCKET:
 Failures to send are ignored. Only the notifications at startup and shutdown may block, briefly.
 """
 
+import atexit
 import os
 import socket
 import time
 from collections.abc import Callable
 from contextlib import suppress
+from functools import cache
 from typing import Final
 
 NOTIFY_TIMEOUT_S: Final = 0.5
@@ -47,10 +49,29 @@ def notify_service_manager(*assignments: str, wait_s: float = NOTIFY_TIMEOUT_S) 
         return
     if address.startswith("@"):
         address = "\0" + address[1:]
-    with suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM | socket.SOCK_CLOEXEC) as sock:
+    with suppress(OSError):
+        sock = _socket()
         sock.settimeout(wait_s)
         sock.connect(address)
         sock.sendall("\n".join(assignments).encode())
+
+
+@cache
+def _socket() -> socket.socket:
+    """The socket stays open, or systemd's watchdog would kill a process that is out of descriptors."""
+    sock = socket.socket(socket.AF_UNIX, socket.SOCK_DGRAM)
+    atexit.register(sock.close)
+    return sock
+
+
+def _forget_socket() -> None:
+    if _socket.cache_info().currsize:
+        _socket().close()
+        _socket.cache_clear()
+
+
+# A child may close the descriptors that it has inherited.
+os.register_at_fork(after_in_child=_forget_socket)
 
 
 async def notify_when_ready(served: Callable[[], bool], ended: Callable[[], bool]) -> None:

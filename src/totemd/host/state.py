@@ -9,11 +9,14 @@ import errno
 import os
 import struct
 import time
+import weakref
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 from totemd.errors import MachineError
+from totemd.host.shortage.failures import SHORTAGES
 from totemd.ids import NodeId
 from totemd.limits import STATE_FILE_BYTES_MAX
 
@@ -33,6 +36,9 @@ class StateDirectory:
         self.warning = ""
         """What `load_ring_seq` has repaired, or ""."""
         self._ring_file = path / f"ringid_{nodeid}"
+        self._ring_descriptor = -1
+        """The ringid file, kept open for a time without free descriptors."""
+        self._close_ring_file: Callable[[], object] = lambda: None
         try:
             path.mkdir(parents=True, exist_ok=True, mode=0o755)
         except OSError as error:
@@ -65,25 +71,33 @@ class StateDirectory:
         try:
             replace_file(self._ring_file, data)
         except MachineError as error:
-            if _is_full(error) and self._overwrite_ring_seq(data):
+            if (_is_full(error) or SHORTAGES.explain(error)) and self._overwrite_ring_seq(data):
                 return
             raise MachineError(
                 f"{error}; this node cannot join a ring until it has saved the ring sequence number to disk"
             ) from error
+        with suppress(OSError):
+            self._open_ring_file()
+
+    def _open_ring_file(self) -> None:
+        descriptor = os.open(self._ring_file, os.O_WRONLY | os.O_CLOEXEC | os.O_NOFOLLOW)
+        self._close_ring_file()
+        self._ring_descriptor, self._close_ring_file = descriptor, weakref.finalize(self, os.close, descriptor)
 
     def _overwrite_ring_seq(self, data: bytes) -> bool:
         """Overwrite the ringid file in place with `data`, the encoded ring sequence number. Return True on success."""
-        # The fallback for a disk that is too full for a temporary file. It is safe because the 8 bytes lie in one
+        # The fallback if no temporary file can be made. It is safe because the 8 bytes lie in one
         # sector, which a disk writes atomically.
         try:
-            descriptor = os.open(self._ring_file, os.O_WRONLY | os.O_CLOEXEC | os.O_NOFOLLOW)
-            try:
-                if os.fstat(descriptor).st_size != len(data) or os.pwrite(descriptor, data, 0) != len(data):
-                    return False
-                os.fdatasync(descriptor)
-                return True
-            finally:
-                os.close(descriptor)
+            found = self._ring_file.stat()
+            if self._ring_descriptor < 0 or not os.path.samestat(found, os.fstat(self._ring_descriptor)):
+                # A replacement may have failed after its rename.
+                sync_directory(self.path)
+                self._open_ring_file()
+            if found.st_size != len(data) or os.pwrite(self._ring_descriptor, data, 0) != len(data):
+                return False
+            os.fdatasync(self._ring_descriptor)
+            return True
         except OSError:
             return False
 

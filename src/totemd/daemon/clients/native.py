@@ -15,6 +15,8 @@ import trio
 from totemd.daemon.clients.output import Output
 from totemd.host.connection_holders import SPARE_CONNECTIONS, Holders
 from totemd.host.listener import Listener
+from totemd.host.shortage.failures import SHORTAGES
+from totemd.host.shortage.sockets import accept
 from totemd.ipc.native.access import FILES
 from totemd.ipc.native.frames import encode_frame
 from totemd.ipc.native.ports import Credentials
@@ -113,16 +115,7 @@ class Clients:
         """Accept and serve clients until cancelled."""
         async with trio.open_nursery() as nursery:
             while True:
-                await trio.lowlevel.wait_readable(self._listener)
-                try:
-                    sock, _ = self._listener.accept()
-                except BlockingIOError:
-                    continue
-                except OSError:
-                    # Out of descriptors: clients wait in the backlog until some are closed.
-                    await trio.sleep(0.1)
-                    continue
-                sock.setblocking(False)
+                sock = await accept(self._listener)
                 peer = peer_credentials(sock)
                 if refusal := self.holders.admit(peer.pid, peer.uid):
                     refuse(sock, f"too many clients: {refusal}")
@@ -193,13 +186,18 @@ class Clients:
         """
         if not connection.session.greeted or connection.watched is on:
             return
-        connection.watched = on
         if on:
+            try:
+                self._epoll.register(connection.socket.fileno(), select.EPOLLIN)
+            except OSError as error:
+                SHORTAGES.explain(error)
+                connection.reading.cancel()
+                return
             self.by_descriptor[connection.socket.fileno()] = connection
-            self._epoll.register(connection.socket.fileno(), select.EPOLLIN)
         else:
             del self.by_descriptor[connection.socket.fileno()]
             self._epoll.unregister(connection.socket.fileno())
+        connection.watched = on
 
     def _stop_reading(self, connection: Connection) -> None:
         """Stop reading a client's requests. The socket stays open until the task that serves the client closes it."""

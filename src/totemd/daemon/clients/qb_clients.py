@@ -22,6 +22,7 @@ from totemd.daemon.clients.qb_sockets import DIRECTORIES, SOCKET_FILES_MARKER, Q
 from totemd.daemon.clients.shared_buffers import OPEN_MAX
 from totemd.errors import BadRing, MachineError
 from totemd.host.processes import process_name
+from totemd.host.shortage.sockets import accept
 from totemd.ipc.libqb import handshake
 from totemd.ipc.libqb.api import QbService
 from totemd.ipc.libqb.handshake import ConnectionType
@@ -117,17 +118,10 @@ class QbClients:
         # Set this on the listener so that connections inherit it: data sent before it is set has no credentials.
         listener.setsockopt(socket.SOL_SOCKET, socket.SO_PASSCRED, 1)
         while True:
-            await trio.lowlevel.wait_readable(listener)
-            try:
-                if self._handshakes >= PENDING_HANDSHAKES_MAX:
-                    raise OSError(errno.EMFILE, "")
-                stream, _ = listener.accept()
-            except BlockingIOError:
-                continue
-            except OSError:
-                # Too many descriptors or pending handshakes: clients wait in the backlog until there are fewer.
+            while self._handshakes >= PENDING_HANDSHAKES_MAX:
+                # Clients wait in the backlog until there are fewer.
                 await trio.sleep(0.1)
-                continue
+            stream = await accept(listener)
             unauthorized = self._is_unauthorized(stream)
             if unauthorized and self._unauthorized_handshakes >= UNAUTHORIZED_HANDSHAKES_MAX:
                 stream.close()
@@ -145,7 +139,6 @@ class QbClients:
     async def _handshake(self, service: QbService, stream: socket.socket, unauthorized: bool) -> None:
         admitted = False
         try:
-            stream.setblocking(False)
             with trio.move_on_after(HANDSHAKE_S), suppress(OSError, BadRing):
                 data, credentials = await receive_request(stream)
                 async with self._admission_lock:

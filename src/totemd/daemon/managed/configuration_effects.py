@@ -197,7 +197,7 @@ class ConfigurationWriter:
     async def _watch(self) -> None:
         while True:
             async with self._disk_lock:
-                with suppress(MachineError, OSError):
+                with suppress(MachineError, OSError, MemoryError):
                     self._compare(await in_thread(self._files.check_file, abandon_on_cancel=True))
             await trio.sleep(FILE_CHECK_S)
 

@@ -27,6 +27,7 @@ from totemd.config.model import Configuration
 from totemd.daemon.managed.key_file import KeyFile
 from totemd.daemon.managed.path_allowlist import PathAllowlist
 from totemd.errors import BadPacket, ConfigError, MachineError, OperatorError
+from totemd.host.shortage.failures import SHORTAGES
 from totemd.host.state import read_file, replace_file
 from totemd.ids import NodeId
 from totemd.managed.boxes import open_box
@@ -271,6 +272,8 @@ class ConfigurationFiles:
         try:
             data = read_file(self.file, FILE_SIZE_MAX) or b""
         except MachineError as error:
+            if SHORTAGES.explain(error):
+                raise
             return FileState(path, edited=True, problem=f"was not checked ({error})")
         if self._write_error:
             return FileState(path, edited=False, problem=f"holds an earlier version: {self._write_error}")

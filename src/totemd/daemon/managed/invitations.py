@@ -17,6 +17,7 @@ from totemd.config.addresses import needs_zone
 from totemd.daemon.managed.join_server import EnrolWitness, JoinServer, ProposeJoinChange
 from totemd.errors import MachineError, OperatorError
 from totemd.host.certificates import open_certificate
+from totemd.host.shortage.failures import SHORTAGES
 from totemd.host.shortage.threads import in_thread
 from totemd.host.state import read_file, replace_file
 from totemd.managed.join.issued_tickets import ALL, TICKETS_FILE, IssuedTicket, Tickets, TooManyTickets
@@ -179,7 +180,9 @@ class Invitations:
             try:
                 await self._serve()
                 last_error = ""
-            except (MachineError, OperatorError) as error:
+            except Exception as error:
+                if not (SHORTAGES.explain(error) or isinstance(error, MachineError | OperatorError)):
+                    raise
                 if str(error) != last_error:
                     # Log each error only once, because a ticket may be valid for a week.
                     last_error = str(error)

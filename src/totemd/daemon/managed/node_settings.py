@@ -20,7 +20,7 @@ from totemd.daemon.managed.proposals import Compose, Proposer
 from totemd.daemon.managed.provisional_files import delete_provisional, load_provisional
 from totemd.daemon.managed.replicas import KnownReplicas
 from totemd.errors import MachineError, OperatorError, ServiceError
-from totemd.host.shortage.threads import in_thread
+from totemd.host.shortage.threads import in_thread, retry_in_thread
 from totemd.ids import NodeId
 from totemd.ipc.native.ports import NodeChange
 from totemd.managed.change import ROLLBACK_AFTER_DEFAULT_S, Change
@@ -278,7 +278,7 @@ class NodeEditor:
             changed = next_event()
             pending = []
             try:
-                pending = await in_thread(_prune, self._state_dir, self._changes.current().text)
+                pending = await retry_in_thread(_prune, self._state_dir, self._changes.current().text)
                 if pending and trio.current_time() >= propose_at and not self._changes.obstacle():
                     await self._commit_addresses(pending)
             except (MachineError, OperatorError, ServiceError) as error:
@@ -294,7 +294,7 @@ class NodeEditor:
 
     async def _drop_provisional(self, nodeid: NodeId, link: int) -> None:
         """Discard a node address set only on this host (--without-quorum), and use the one in corosync.conf."""
-        for each in await in_thread(load_provisional, self._state_dir):
+        for each in await retry_in_thread(load_provisional, self._state_dir):
             if (each.nodeid, each.link) == (nodeid, link):
                 await in_thread(delete_provisional, self._state_dir, each)
                 await self._reload()

@@ -10,7 +10,7 @@ import trio
 
 from totemd.config.model import Configuration
 from totemd.errors import MachineError
-from totemd.host.shortage.threads import in_thread
+from totemd.host.shortage.threads import retry_in_thread
 from totemd.host.state import read_file, replace_file
 from totemd.ids import NodeId
 from totemd.ipc.native.access import FILES
@@ -70,7 +70,7 @@ class KnownReplicas:
             if counted != self._saved:
                 data = json.dumps({"cluster_id": self._cluster_id, "counted": counted}).encode()
                 try:
-                    await in_thread(replace_file, self._file, data)
+                    await retry_in_thread(replace_file, self._file, data)
                 except MachineError as error:
                     self._node.log("warning", "JOIN", f"cannot record the replicas of the shared files: {error}")
                 else:

@@ -7,6 +7,7 @@ from typing import Final, TypeAlias
 import trio
 
 from totemd.errors import Code, MachineError, OperatorError, ServiceError
+from totemd.host.shortage.failures import SHORTAGES, lacking
 from totemd.ipc.native.cluster_requests import Answer, Done
 from totemd.managed.removal import NodeRuns
 from totemd.node import Node
@@ -51,6 +52,10 @@ async def answer(node: Node, pump: Callable[[], None], work: Work, done: Done) -
         result = ServiceError(Code.EXIST, str(error))
     except (OperatorError, MachineError) as error:
         result = ServiceError(Code.FAILED_OPERATION, str(error))
+    except Exception as error:
+        if not SHORTAGES.explain(error):
+            raise
+        result = ServiceError(Code.FAILED_OPERATION, f"this node is short of {lacking(error)}")
     node.set_time(trio.current_time())
     done(result)
     pump()

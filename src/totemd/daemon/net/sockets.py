@@ -46,12 +46,13 @@ class RingSockets:
         address and the link's port.
         """
         self.settings = settings
-        self.away = may_be_away and not may_bind(settings.local_address)
+        self.away = False
         """Whether the host lacked this node's address when the sockets were opened."""
         self.multicast_receiver: socket.socket | None = None
         self._interface = _interface_at(settings.local_address)
         self._opened: list[socket.socket] = [] if receiver is None else [receiver]
         try:
+            self.away = may_be_away and not may_bind(settings.local_address)
             self.token_receiver = receiver or self._socket(settings.local_address, settings.port)
             self._open(settings)
         except OSError as error:
@@ -95,7 +96,9 @@ class RingSockets:
         """Whether the sockets must be reopened because this node's address has appeared or changed interface."""
         # Multicast and link-local sockets stay tied to the interface on which they were opened.
         if self.away:
-            return may_bind(self.settings.local_address)
+            with suppress(OSError):
+                return may_bind(self.settings.local_address)
+            return False
         interface = _interface_at(self.settings.local_address)
         tied = self.multicast_receiver is not None or needs_zone(self.settings.local_address)
         return tied and interface not in (None, self._interface)

@@ -26,6 +26,12 @@ MOUNT_UNIT: Final = "totemd-files-mount.service"
 _ALWAYS_ON: Final = ("totemd-web.service", "totemd-alerts.service")
 """The units that must run if they are enabled. Other checks judge the rest."""
 
+_SHORTAGES: Final = {
+    "tasks": "host_resources.tasks",
+    "file descriptors": "host_resources.descriptors",
+    "memory": "host_resources.allocation",
+}
+
 HostCheck = Callable[[Measured, NodeId, HostFacts], Iterator[Finding]]
 
 
@@ -71,14 +77,30 @@ def units(_: Measured, nodeid: NodeId, host: HostFacts) -> Iterator[Finding]:
             yield found(f"units.{unit.state}", (nodeid,), unit=printable(unit.name))
 
 
+def host_resources(state: Measured) -> list[Finding]:
+    """Check the hosts' resources. Unlocked memory is named, but is no failure: many containers cannot change it."""
+    evidence = "no host is out of space or memory"
+    refusals = [
+        (nodeid, each) for nodeid, host in state.host_facts.items() for each in host.shortages if each.lock_refusal
+    ]
+    if refusals:
+        programs = ", ".join(sorted({each.program for _, each in refusals}))
+        nodes = ", ".join(dict.fromkeys(f"node {nodeid}" for nodeid, _ in refusals))
+        evidence += printable(f", but {programs} on {nodes} {refusals[0][1].lock_refusal}")
+    return of_hosts(resources, evidence)(state)
+
+
 def resources(_: Measured, nodeid: NodeId, host: HostFacts) -> Iterator[Finding]:
-    """Check that the host has not run out of disk space or memory."""
+    """Check that the host has not run out of disk space, memory, tasks or descriptors."""
     for disk in filter(_is_full, host.disks):
         code = "host_resources.inodes" if disk.free_inodes == 0 else "host_resources.disk"
         yield found(code, (nodeid,), path=printable(disk.path), free_mib=disk.free_bytes // 2**20)
     available = host.memory_available_bytes
     if available is not None and available < min(MEMORY_LOW_BYTES, MEMORY_LOW_SHARE * host.memory_bytes):
         yield found("host_resources.memory", (nodeid,), free_mib=available // 2**20)
+    for resource, code in _SHORTAGES.items():
+        if programs := [each.program for each in host.shortages if resource in each.resources]:
+            yield found(code, (nodeid,), programs=printable(" and ".join(programs)))
 
 
 def _is_full(disk: DiskUsage) -> bool:

@@ -70,7 +70,7 @@ CHECKS: Final = (
     _ring_check("ring_stability", "no repeated crashes, and no unexplained token loss"),
     Check("restart", Severity.WARNING, of_hosts(host_checks.restart, "the files for the next start are intact")),
     Check("units", Severity.WARNING, of_hosts(host_checks.units, "no unit of totemd is frozen or down")),
-    Check("host_resources", Severity.WARNING, of_hosts(host_checks.resources, "no host is out of space or memory")),
+    Check("host_resources", Severity.WARNING, host_checks.host_resources),
     Check("quorum_device", Severity.WARNING, checks.quorum_device),
     Check("witness", Severity.WARNING, checks.witness),
     Check("quorum_margin", Severity.WARNING, checks.quorum_margin),

@@ -144,6 +144,21 @@ RULES: Final = {
         "stop or limit the largest process there; `{command}` lists it first",
         "ps -eo pid,rss,comm --sort=-rss",
     ),
+    "host_resources.allocation": Rule(
+        "{nodes} refuses more memory to {programs}",
+        "raise the unit's LimitAS=, if it has one, or stop the largest process there; `{command}` lists it first",
+        "ps -eo pid,vsz,comm --sort=-vsz",
+    ),
+    "host_resources.tasks": Rule(
+        "{nodes} is out of tasks: {programs} cannot start threads or processes",
+        "raise the limit, or stop the program with the most threads or processes there; `{command}` lists them",
+        "ps -eo pid,nlwp,comm --sort=-nlwp",
+    ),
+    "host_resources.descriptors": Rule(
+        "{nodes} is out of file descriptors: {programs} cannot open files or accept clients",
+        "raise the unit's LimitNOFILE=, or fs.file-max if the first number of `{command}` is near the last",
+        "sysctl fs.file-nr",
+    ),
     "connections": Rule(
         "{server} on {nodes} has {usage.open} connections, near its limit of {usage.limit}{users}" + _HOLDER, *_CLOSE
     ),

@@ -13,6 +13,8 @@ from typing import Final
 from totemd.files.mount.calls import CHANGES_MAX
 from totemd.files.mount.requests import Requests
 from totemd.files.mount.wire import ANSWER, REQUEST, REQUEST_BYTES, WRITE
+from totemd.host.shortage.failures import RETRY_S, SHORTAGES
+from totemd.host.shortage.tasks import start_thread
 
 STOP_SIGNALS: Final = (signal.SIGTERM, signal.SIGINT, signal.SIGHUP)
 
@@ -49,9 +51,13 @@ class Threads:
         """Serve until the file system is unmounted, or SIGTERM, SIGINT or SIGHUP arrives."""
         # A Python handler would miss a signal that reaches a worker thread, or arrives just before the wait below.
         signal.pthread_sigmask(signal.SIG_BLOCK, STOP_SIGNALS)
-        threading.Thread(target=self._wait_for_signal, daemon=True).start()
-        with self._lock:
-            self._begin_thread()
+        SHORTAGES.log = lambda text: self._log("warning", text)
+        while not start_thread(self._wait_for_signal, "signals"):
+            time.sleep(RETRY_S)
+        while not (self._threads or self._ended.is_set()):
+            with self._lock:
+                self._begin_thread()
+            time.sleep(POLL_S)
         self._ended.wait()
         # Rescue drafts first: a hanging commit can prolong the wait below until this process is killed.
         self._requests.end()
@@ -69,31 +75,32 @@ class Threads:
             os.write(self._device, message)
 
     def _begin_thread(self) -> None:
+        """During a shortage this does nothing, and requests wait for the existing threads."""
         try:
-            threading.Thread(target=self._work, daemon=True).start()
-        except RuntimeError:
-            if not self._threads:
-                raise
-            # The process has reached its thread limit, so requests wait for the existing threads.
+            buffer = memoryview(bytearray(REQUEST_BYTES))
+        except MemoryError as error:
+            SHORTAGES.explain(error)
             return
-        self._threads += 1
-        self._idle += 1
+        if start_thread(lambda: self._work(buffer), "request"):
+            self._threads += 1
+            self._idle += 1
 
-    def _work(self) -> None:
-        buffer = memoryview(bytearray(REQUEST_BYTES))
+    def _work(self, buffer: memoryview) -> None:
         while not self._ended.is_set():
             try:
                 size = os.readv(self._device, [buffer])
             except OSError as error:
                 # ENOENT means that the request was withdrawn, ENODEV that the file system was unmounted.
-                if error.errno != errno.ENOENT:
+                if SHORTAGES.explain(error):
+                    time.sleep(RETRY_S)
+                elif error.errno != errno.ENOENT:
                     self._ended.set()
                 continue
             with self._lock:
                 self._idle -= 1
                 if not self._idle and self._threads < THREADS_MAX:
                     self._begin_thread()
-            self._serve(bytes(buffer[:size]))
+            self._serve(buffer[:size])
             with self._lock:
                 if self._idle == IDLE_THREADS_MAX:
                     self._threads -= 1
@@ -106,17 +113,20 @@ class Threads:
         if self._ended.is_set():
             raise OSError(errno.ENOTCONN, "the shared file system is being unmounted")
 
-    def _serve(self, request: bytes) -> None:
+    def _serve(self, request: memoryview) -> None:
         kind, number, inode, uid, gid, pid = REQUEST.unpack_from(request)
         _served.who = uid, gid, pid
         refusal = 0
         try:
             self._check_running()
-            answer = self._requests.answer(kind, inode, request)
+            answer = self._requests.answer(kind, inode, bytes(request))
             if kind == WRITE:
                 self._check_running()
         except OSError as error:
             answer, refusal = b"", error.errno or errno.EIO
+        except MemoryError as error:
+            SHORTAGES.explain(error)
+            answer, refusal = b"", errno.ENOMEM
         except Exception:
             # Without a reply, the calling process would wait forever.
             self._log("error", f"internal error in totemd while handling a FUSE request: {traceback.format_exc()}")
@@ -124,7 +134,7 @@ class Threads:
         if answer is None:
             return
         try:
-            os.write(self._device, ANSWER.pack(ANSWER.size + len(answer), -refusal, number) + answer)
+            os.writev(self._device, [ANSWER.pack(ANSWER.size + len(answer), -refusal, number), answer])
         except OSError as error:
             # ENOENT and ENODEV mean that the request or the mount is gone. The next read notices an unmount.
             if error.errno not in (errno.ENOENT, errno.ENODEV):

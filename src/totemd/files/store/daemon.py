@@ -28,6 +28,7 @@ from totemd.client.records import Welcome
 from totemd.client.requests import Request
 from totemd.client.sockets import new_socket
 from totemd.files.store.readiness import Readiness
+from totemd.host.shortage.failures import SHORTAGES
 from totemd.ipc.native.access import FILES, LOCKS, SURVEY
 from totemd.ipc.native.frames import encode_frame, frame_head
 from totemd.limits import FILES_BUFFER_BYTES
@@ -125,14 +126,18 @@ class Daemon:
         self._prefixes = {0: _request_prefix()}
         """The pre-encoded header of a send request to the daemon, by destination node id; key 0 is for multicasts."""
         where = socket_path(path)
-        self._socket = new_socket(FILES_BUFFER_BYTES)
+        try:
+            self._socket = new_socket(FILES_BUFFER_BYTES)
+        except OSError as error:
+            SHORTAGES.explain(error)
+            raise CannotConnect(where, str(error.strerror)) from None
         self._socket.setblocking(False)
         try:
             self._socket.connect(where)
+            readiness.register(self._socket.fileno(), self._on_ready)
         except OSError as error:
             self._socket.close()
             raise CannotConnect(where, why_not_connected(where, error)) from None
-        readiness.register(self._socket.fileno(), self._on_ready)
 
     async def __aenter__(self) -> Self:
         """Perform the handshake with totemd. Raise TotemdClientError if totemd does not accept the connection."""

@@ -7,13 +7,16 @@ import subprocess
 import sys
 from collections.abc import Mapping
 from contextlib import suppress
-from functools import cache, lru_cache
-from typing import TYPE_CHECKING, Final
+from functools import cache, lru_cache, partial
+from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import urlsplit
 
 import trio
 
 from totemd.ha.core.model import Supervision
+from totemd.host.shortage.failures import SHORTAGES
+from totemd.host.shortage.tasks import has_free_tasks
+from totemd.host.shortage.threads import in_thread
 from totemd.limits import SERVICES_MAX
 
 if TYPE_CHECKING:
@@ -22,6 +25,10 @@ if TYPE_CHECKING:
 OUTPUT_MAX: Final = 2000
 """How many bytes from the end of a failed command's output are logged."""
 LOG_REPEAT_S: Final = 60.0
+
+# These results say nothing about the service.
+URL_NOT_TRIED: Final = "this host is too short of memory or file descriptors to try the check"
+COMMAND_NOT_RUN: Final = "this host is too short of tasks, memory or file descriptors to run the check command"
 
 _STATUS_BYTES: Final = len("HTTP/1.1 200")
 _PIPE_BYTES: Final = 1 << 16
@@ -38,9 +45,9 @@ async def check(url: str, supervision: Supervision, environment: Mapping[str, st
     All users can read the message, so it contains neither the command nor its output.
     """
     if url and (cause := await _check_url(url, supervision.check_timeout_s)):
-        return f"the check of {url} failed: {cause}"
+        return cause if cause == URL_NOT_TRIED else f"the check of {url} failed: {cause}"
     if supervision.check_command and (cause := await _check_command(supervision, environment)):
-        return f"the check command failed: {cause}"
+        return cause if cause == COMMAND_NOT_RUN else f"the check command failed: {cause}"
     return ""
 
 
@@ -48,8 +55,8 @@ async def _check_url(url: str, timeout_s: float) -> str:
     with trio.move_on_after(timeout_s):
         try:
             return await _request(url)
-        except (OSError, ValueError, trio.BrokenResourceError) as error:
-            return _describe(error)
+        except (OSError, ValueError, MemoryError, trio.BrokenResourceError) as error:
+            return URL_NOT_TRIED if SHORTAGES.explain(error) else _describe(error)
     return f"no reply within {timeout_s:g} s"
 
 
@@ -100,10 +107,13 @@ async def _check_command(supervision: Supervision, environment: Mapping[str, str
     output = bytearray()
     try:
         status = await _run(supervision.check_command, environment, supervision.check_timeout_s, output)
-    except (OSError, ValueError) as error:
-        return f"cannot run it: {_describe(error)}"
+    except (OSError, ValueError, MemoryError) as error:
+        return COMMAND_NOT_RUN if SHORTAGES.explain(error) else f"cannot run it: {_describe(error)}"
     if status == 0:
         return ""
+    # The shell may have got the last task, and failed to fork.
+    if not await in_thread(has_free_tasks, abandon_on_cancel=True):
+        return COMMAND_NOT_RUN
     if text := output.decode(errors="replace").strip():
         _log_once(environment.get("TOTEMD_SERVICE", "service"), text, trio.current_time() // LOG_REPEAT_S)
     if status is None:
@@ -122,7 +132,8 @@ async def _run(command: str, environment: Mapping[str, str], timeout_s: float, o
     reader, writer = os.pipe()
     with open(reader, "rb", buffering=0), open(writer, "wb", buffering=0):
         os.set_blocking(reader, False)
-        process = await trio.lowlevel.open_process(
+        launch = partial(
+            subprocess.Popen,
             ["/bin/sh", "-c", _LAUNCHER, "sh", str(max(0, -os.nice(0))), command],
             stdin=subprocess.DEVNULL,
             stdout=writer,
@@ -131,20 +142,29 @@ async def _run(command: str, environment: Mapping[str, str], timeout_s: float, o
             env={**{name: os.environ[name] for name in _INHERITED if name in os.environ}, **environment},
             start_new_session=True,
         )
+        process = await in_thread(launch)
         try:
             with trio.move_on_after(timeout_s) as waiting:
                 async with trio.open_nursery() as nursery:
                     nursery.start_soon(_collect, reader, output)
-                    await process.wait()
+                    await _wait(process)
                     waiting.cancel()
             _read_tail(reader, output)
-            return process.returncode
+            return process.poll()
         finally:
             with suppress(OSError):
                 os.killpg(process.pid, signal.SIGKILL)
             # A process that hangs in disk IO must not delay the service's stop. The subprocess module reaps it later.
             with trio.CancelScope(deadline=trio.current_time() + _REAP_S, shield=True):
-                await process.wait()
+                await _wait(process)
+
+
+async def _wait(process: subprocess.Popen[Any]) -> None:
+    # trio's own wait needs a descriptor or a thread, and ends the program if it gets neither.
+    pause_s = _READ_PAUSE_S
+    while process.poll() is None:
+        await trio.sleep(pause_s)
+        pause_s = min(2 * pause_s, _REAP_S)
 
 
 async def _collect(reader: int, output: bytearray) -> None:

@@ -18,7 +18,8 @@ from totemd.ha.runner.latent.audit import audit
 from totemd.ha.runner.scope import Request, Role, Scope, resolve
 from totemd.ha.runner.systemd import Systemd
 from totemd.ha.runner.units import Unit, is_manageable, template_of
-from totemd.host.shortage.threads import in_thread
+from totemd.host.shortage.failures import SHORTAGES
+from totemd.host.shortage.threads import in_thread, retry_in_thread
 
 AUDIT_S: Final = 5.0
 """How often to look for unit files that have changed without a `systemctl daemon-reload`, and to run `audit`."""
@@ -82,7 +83,8 @@ class Inventory:
                 try:
                     await self._scan()
                     self.error = ""
-                except OSError as error:
+                except (OSError, MemoryError) as error:
+                    SHORTAGES.explain(error)
                     self.error = f"cannot examine the units: {error}"
                     self._complain(self.error)
                 self.is_settled = not (self.error or self._outdated.is_set())
@@ -192,13 +194,13 @@ class Inventory:
     async def _audit_units(self) -> None:
         while True:
             await trio.sleep(AUDIT_S)
-            found = await in_thread(audit, self._scopes, abandon_on_cancel=True)
+            found = await retry_in_thread(audit, self._scopes)
             for name in found.keys() & self._subscribers.keys():
                 self._subscribers[name].audited(found[name])
 
     async def _compare_files(self) -> None:
         before = self._stamps
-        now = await in_thread(_modification_times, before)
+        now = await retry_in_thread(_modification_times, before)
         if before is self._stamps and now != before:
             self._stamps, self._may_reload = now, True
             self._forget_all()

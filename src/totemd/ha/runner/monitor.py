@@ -6,7 +6,7 @@ from typing import Final
 import trio
 
 from totemd.ha.core.model import Definition, Supervision
-from totemd.ha.runner.checks import check
+from totemd.ha.runner.checks import COMMAND_NOT_RUN, URL_NOT_TRIED, check
 from totemd.ha.runner.scope import Role, Scope
 from totemd.ha.runner.systemd import UnitState
 from totemd.host.clock import clock
@@ -87,6 +87,9 @@ class HealthCheck:
             while True:
                 settings = self._definition().supervision
                 failure = await check(self._definition().resources.check, settings, self._environment)
+                if failure in (URL_NOT_TRIED, COMMAND_NOT_RUN):
+                    await trio.sleep(settings.check_interval_s)
+                    continue
                 if self.is_pending and failure and clock() < began + settings.startup_s:
                     await trio.sleep(min(settings.check_interval_s, FIRST_RETRY_S + (clock() - began) / 4))
                     continue
@@ -139,6 +142,10 @@ class CheckFollower:
         while True:
             failure = await check(url, settings, self._environment)
             await trio.lowlevel.checkpoint_if_cancelled()
+            # An untried URL does count as a failure, because the role that it tests may have moved.
+            if failure == COMMAND_NOT_RUN and self.result is not None:
+                await trio.sleep(settings.check_interval_s)
+                continue
             failures = failures + 1 if failure else 0
             is_unconfirmed = self.result == "" and 0 < failures < settings.check_failures
             if not is_unconfirmed and failure != self.result:

@@ -1,6 +1,7 @@
 """Queries and controls systemd's units, and follows their states through its signals."""
 
 import re
+import subprocess
 from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 from math import inf
@@ -12,6 +13,7 @@ from jeepney import DBusAddress
 from totemd.ha.runner.bus import MANAGER, Body, Bus, body_of
 from totemd.ha.runner.units import PROBE, Unit, template_of
 from totemd.host.clock import clock
+from totemd.host.shortage.threads import in_thread
 
 LOG_LINES: Final = 10
 LOG_TIMEOUT_S: Final = 1.0
@@ -90,7 +92,7 @@ class Systemd:
         self._bus = Bus(self._signalled, self._reset)
         self._watched: dict[str, list[UnitState]] = {}
         self._reloading = False
-        self._journal = trio.Semaphore(2)
+        self._journal = trio.CapacityLimiter(2)
 
     async def run(self) -> None:
         """Follow systemd until cancelled."""
@@ -185,11 +187,13 @@ class Systemd:
     async def log(self, names: Collection[str]) -> list[str]:
         """Return the last lines that these units have logged, or none if that takes too long."""
         words = ["journalctl", "--boot", "--quiet", "--no-hostname", f"--lines={LOG_LINES}"]
-        with trio.move_on_after(LOG_TIMEOUT_S), suppress(OSError):
-            async with self._journal:
-                done = await trio.run_process(
-                    [*words, *(f"--unit={name}" for name in names)], capture_stdout=True, check=False
-                )
+        words += (f"--unit={name}" for name in names)
+        with trio.move_on_after(LOG_TIMEOUT_S), suppress(OSError, MemoryError, subprocess.TimeoutExpired):
+            done = await in_thread(
+                lambda: subprocess.run(words, stdout=subprocess.PIPE, timeout=LOG_TIMEOUT_S, check=False),
+                abandon_on_cancel=True,
+                limiter=self._journal,
+            )
             return done.stdout.decode(errors="replace").splitlines()[-LOG_LINES:]
         return []
 

@@ -12,7 +12,7 @@ from typing import Final
 RETRY_S: Final = 0.1
 """The pause before another attempt to get a resource."""
 
-PRESENT_S: Final = 60.0
+PRESENT_S: Final = 15.0
 """How long after its last failure a shortage counts as present. Only its beginning is logged."""
 
 _FILE: Final = "shortages"
@@ -42,6 +42,10 @@ def lacking(error: BaseException | None) -> str:
         return "tasks"
     if isinstance(error, OSError) and error.errno in _RESOURCES:
         return _RESOURCES[error.errno]
+    if isinstance(error, ImportError):
+        # The dynamic loader gives only a text.
+        texts = {os.strerror(number or 0): name for number, name in _RESOURCES.items()} | {"failed to map": "memory"}
+        return next((name for text, name in texts.items() if text in str(error)), "")
     return lacking(error.__cause__)
 
 

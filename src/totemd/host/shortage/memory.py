@@ -6,12 +6,14 @@ A host that runs out of memory evicts program code, even without swap. A process
 import _thread
 import ctypes
 import os
+import re
 import resource
+from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from totemd.host.allocator import share_one_heap
+from totemd.host.allocator import RESERVE_BYTES, share_one_heap
 
 STACK_BYTES: Final = 1 << 20
 """The stack size of the threads that start after locking."""
@@ -28,6 +30,7 @@ def lock_memory(*, future: bool = True) -> str:
     Code is read and locked whole, and other pages as they are used. With `future`, so is what is allocated later.
     Call this after the imports and before threads start. A forked child must call it again.
     """
+    share_one_heap()
     limits = resource.getrlimit(resource.RLIMIT_MEMLOCK)
     is_unlimited = limits[1] == resource.RLIM_INFINITY
     try:
@@ -39,10 +42,12 @@ def lock_memory(*, future: bool = True) -> str:
         finally:
             if not is_unlimited:
                 resource.setrlimit(resource.RLIMIT_MEMLOCK, limits)
-        share_one_heap()
         _thread.stack_size(STACK_BYTES)
-        for start, end in _code_ranges():
-            _check(_LIBC.mlock(ctypes.c_size_t(start), ctypes.c_size_t(end - start)))
+        mappings = list(_mappings())
+        programs = {name for _, access, name in mappings if b"x" in access and name.startswith(b"/")}
+        for span, access, name in mappings:
+            if name in programs and b"r" in access:
+                _check(_LIBC.mlock(*span))
     except (OSError, ValueError) as error:
         return (
             f"cannot lock memory ({getattr(error, 'strerror', error)}); remove the limit on locked memory (systemd: "
@@ -51,17 +56,33 @@ def lock_memory(*, future: bool = True) -> str:
     return ""
 
 
+def give_back_memory() -> None:
+    """Return the heap's free pages to the kernel, in a process that has asked to lock future memory too."""
+    with suppress(AttributeError, OSError):
+        if not re.search(rb"VmLck:\s*0 ", Path("/proc/self/status").read_bytes()):
+            # The kernel refuses to discard locked pages.
+            heap = [span for span, _, name in _mappings() if name == b"[heap]"]
+        else:
+            heap = []
+        trim = _LIBC.malloc_trim
+        for span in heap:
+            _LIBC.munlock(*span)
+        trim(ctypes.c_size_t(RESERVE_BYTES))
+        if heap:
+            _LIBC.mlockall(_CURRENT | _ON_FAULT | _FUTURE)
+
+
 def _check(result: int) -> None:
     if result:
         raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
 
 
-def _code_ranges() -> list[tuple[int, int]]:
-    """Return the readable address ranges of the executable and its libraries."""
-    rows = [line.split()[:5] for line in Path("/proc/self/maps").read_bytes().splitlines()]
-    programs = {(device, inode) for _, access, _, device, inode in rows if b"x" in access and inode != b"0"}
-    spans = [row[0].split(b"-") for row in rows if b"r" in row[1] and (row[3], row[4]) in programs]
-    return [(int(start, 16), int(end, 16)) for start, end in spans]
+def _mappings() -> Iterator[tuple[tuple[ctypes.c_size_t, ctypes.c_size_t], bytes, bytes]]:
+    """Yield the address and size, the permissions and the name of each mapping."""
+    for line in Path("/proc/self/maps").read_bytes().splitlines():
+        span, access, _, _, _, *name = line.split(maxsplit=5)
+        start, end = (int(address, 16) for address in span.split(b"-"))
+        yield (ctypes.c_size_t(start), ctypes.c_size_t(end - start)), access, b"".join(name)
 
 
 def memory_bytes(root: Path = Path("/")) -> int:

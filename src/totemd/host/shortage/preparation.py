@@ -3,6 +3,7 @@
 from collections.abc import Callable
 from pathlib import Path
 
+from totemd.host.allocator import reserve_heap
 from totemd.host.shortage.failures import SHORTAGES
 from totemd.host.shortage.memory import lock_memory
 from totemd.host.shortage.threads import reserve_threads
@@ -15,3 +16,4 @@ def prepare_for_shortage(log: Callable[[str], None], run_dir: Path | None = None
     if run_dir is not None:
         SHORTAGES.publish_in(run_dir)
     reserve_threads()
+    reserve_heap()

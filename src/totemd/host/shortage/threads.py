@@ -3,9 +3,9 @@
 trio's own threads exit when they are idle, and a host that is out of tasks does not give them back.
 """
 
-import mmap
 import os
 import threading
+import time
 from collections.abc import Callable
 from contextlib import suppress
 from queue import Empty, SimpleQueue
@@ -14,6 +14,7 @@ from typing import Final, TypeAlias, TypeVar, TypeVarTuple
 import trio
 
 from totemd.host.shortage.failures import RETRY_S, SHORTAGES
+from totemd.host.shortage.tasks import start_thread
 
 RESERVED: Final = 3
 """The number of idle threads that never exit."""
@@ -21,26 +22,10 @@ RESERVED: Final = 3
 IDLE_S: Final = 10.0
 """How long any further thread waits for work."""
 
-_START_BYTES: Final = 12 << 20
-"""More than a new thread needs, with the usual stack of 8 MiB."""
-
 T = TypeVar("T")
 Arguments = TypeVarTuple("Arguments")
 _Inbox: TypeAlias = SimpleQueue[tuple[Callable[[], None], Callable[[], None]]]
 """A thread's next job, and the function that announces its end."""
-
-
-def start_thread(target: Callable[[], object], name: str) -> bool:
-    """Start a daemon thread. If a shortage prevents that, report it and return False."""
-    try:
-        # `Thread.start` never returns if the new thread gets a stack, but no memory for its first frame.
-        mmap.mmap(-1, _START_BYTES, mmap.MAP_PRIVATE).close()
-        threading.Thread(target=target, name=name, daemon=True).start()
-    except Exception as error:
-        if not SHORTAGES.explain(error):
-            raise
-        return False
-    return True
 
 
 class _Pool:
@@ -120,13 +105,19 @@ async def in_thread(
             errors.append(error)
 
     def finish() -> None:
-        if not essential:
+        if not (essential or done.is_set()):
             slots.release_on_behalf_of(done)
         done.set()
 
     def announce() -> None:
         with suppress(trio.RunFinishedError):
-            token.run_sync_soon(finish)
+            while not done.is_set():
+                try:
+                    token.run_sync_soon(finish)
+                    return
+                except (OSError, MemoryError) as error:
+                    SHORTAGES.explain(error)
+                    time.sleep(RETRY_S)
 
     await (trio.lowlevel.checkpoint() if essential else slots.acquire_on_behalf_of(done))
     try:
@@ -141,3 +132,14 @@ async def in_thread(
     if errors:
         raise errors.pop()
     return results.pop()
+
+
+async def retry_in_thread(function: Callable[[*Arguments], T], *arguments: *Arguments, essential: bool = False) -> T:
+    """Run an idempotent function in a thread until no shortage makes it fail. A cancellation abandons it."""
+    while True:
+        try:
+            return await in_thread(function, *arguments, abandon_on_cancel=True, essential=essential)
+        except Exception as error:
+            if not SHORTAGES.explain(error):
+                raise
+        await trio.sleep(RETRY_S)

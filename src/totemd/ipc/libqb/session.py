@@ -366,7 +366,8 @@ class QbSession:
         """Pause the handling of this client's requests if the daemon has queued too much unread output."""
         # The client may continue after reading a multiple of the bytes that it has just sent. The multiple grows with
         # the output queued for this client and for all clients, so the queues level off however many clients send.
-        times = self._account.queued_bytes // QB_UNREAD_BYTES + self._backlog.total_bytes // QB_UNREAD_TOGETHER_BYTES
+        together_bytes = min(QB_UNREAD_TOGETHER_BYTES, self._backlog.limit_bytes // 4)
+        times = self._account.queued_bytes // QB_UNREAD_BYTES + self._backlog.total_bytes // together_bytes
         if times:
             self._unread_bytes = sent_bytes * times
             self._throttled_until = self._node.now + THROTTLE_MAX_S

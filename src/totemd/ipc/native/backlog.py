@@ -12,7 +12,12 @@ from collections import Counter
 from collections.abc import Callable
 from typing import Final
 
-from totemd.limits import CLIENT_BACKLOG_BYTES_MAX, CLIENT_SILENCE_MAX_S, CLIENTS_BACKLOG_BYTES_MAX
+from totemd.limits import (
+    CLIENT_BACKLOG_BYTES_MAX,
+    CLIENT_SILENCE_MAX_S,
+    CLIENTS_BACKLOG_BYTES_MAX,
+    CLIENTS_BACKLOG_MEMORY_DIVISOR,
+)
 
 # When clients must be disconnected to free memory, stalled ones go first.
 STALLED_AFTER_S: Final = 1.0
@@ -30,13 +35,27 @@ class Backlog:
         self.clock = clock
         self.total_bytes = 0
         """The number of bytes queued for all clients that have not been disconnected."""
+        self.limit_bytes = CLIENTS_BACKLOG_BYTES_MAX
+        self._peak_bytes = 0
         self._waiting: dict[Account, None] = {}
+
+    def fit_to(self, memory_bytes: int) -> None:
+        """Set the limit on the total for a host with this much memory."""
+        share = memory_bytes // CLIENTS_BACKLOG_MEMORY_DIVISOR
+        self.limit_bytes = min(CLIENTS_BACKLOG_BYTES_MAX, max(CLIENT_BACKLOG_BYTES_MAX, share))
+
+    def take_shrinkage(self) -> int:
+        """If the total has fallen to half of its peak, forget that peak and return the difference. Else return 0."""
+        if self.total_bytes > self._peak_bytes // 2:
+            return 0
+        peak_bytes, self._peak_bytes = self._peak_bytes, self.total_bytes
+        return peak_bytes - self.total_bytes
 
     @property
     def over_limit(self) -> bool:
         """Whether the output queued for all clients together exceeds the limit, so that `enforce` would disconnect a
         client."""
-        return self.total_bytes > CLIENTS_BACKLOG_BYTES_MAX
+        return self.total_bytes > self.limit_bytes
 
     def largest(self, count: int) -> list["Account"]:
         """Return the queue size records of the `count` clients with the most unsent output, largest first."""
@@ -66,6 +85,7 @@ class Backlog:
         """
         self._waiting[account] = None
         self.total_bytes += size_bytes
+        self._peak_bytes = max(self._peak_bytes, self.total_bytes)
 
     def remove(self, account: "Account", size_bytes: int) -> None:
         """Subtract `size_bytes`, just written to the client of `account`, from the total queued output."""
