@@ -34,6 +34,7 @@ from totemd.files.store.verification import Verification
 from totemd.files.store.watching import RecentEvents, follow_with_stamps
 from totemd.host.connection_holders import SPARE_CONNECTIONS, Holders
 from totemd.host.listener import Listener
+from totemd.host.shortage.sockets import accept
 from totemd.host.shortage.threads import in_thread
 from totemd.ipc.native.arguments import BadRequest, shown
 from totemd.ipc.native.frames import Frame, FrameBounds, FrameDecoder, encode_frame
@@ -128,23 +129,16 @@ class Server:
 
     async def run(self) -> None:
         """Accept connections until cancelled."""
-        listening = trio.socket.from_stdlib_socket(self._listener.socket)
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._verification.run)
-
-                async def serve(stream: trio.SocketStream) -> None:
-                    await self._serve(stream, nursery.start_soon)
-
                 await self._store.wait_until_readable()
-                await trio.serve_listeners(serve, [trio.SocketListener(listening)], handler_nursery=nursery)
+                while True:
+                    nursery.start_soon(self._serve, await accept(self._listener.socket), nursery.start_soon)
         finally:
             self._listener.close()
 
-    async def _serve(self, stream: trio.SocketStream, spawn: Callable[[Job], None]) -> None:
-        # Use a plain socket, because every operation on a trio socket must be awaited.
-        client = socket.socket(fileno=stream.socket.detach())
-        client.setblocking(False)
+    async def _serve(self, client: socket.socket, spawn: Callable[[Job], None]) -> None:
         (uid, gid), pid = peer_credentials(client), peer_pid(client)
         refusal = f"refused a new one from uid {uid}" if self._is_at_user_limit(uid) else self._holders.admit(pid, uid)
         if refusal:
