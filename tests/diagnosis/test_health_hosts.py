@@ -9,7 +9,7 @@ from totemd.diagnosis.finding import found, passed
 from totemd.diagnosis.health.host_checks import MOUNT_UNIT
 from totemd.diagnosis.health.model import Measured, ReplicaStatus, StoreReport, StoreStatus, SurveyResults
 from totemd.diagnosis.health.registry import concerns, evaluate
-from totemd.files.core.survey import Mount
+from totemd.files.core.survey import Flood, Mount
 from totemd.presentation.findings import explanations
 from worlds.noting import HistoryWorld
 
@@ -21,11 +21,11 @@ HOST = HostFacts(2, 100.0, GIB, GIB // 2)
 def problems():
     status, nodes = HistoryWorld().seen(1)
 
-    def judge(trips_ms=(1, 1), silent_s=None, age_s=0.0, mounts=(), writes_s=0.0, clients=None, **facts):
+    def judge(trips_ms=(1, 1), silent_s=None, age_s=0.0, mounts=(), writes_s=0.0, clients=None, flood=None, **facts):
         hearings = [None, *(Hearing(each, 0, 0, 0, 0) for each in trips_ms)]
         members = [replace(each, hearing=hearing) for each, hearing in zip(status.members, hearings, strict=True)]
         survey = SurveyResults(
-            (StoreReport(2, disk_write_s=0.0, slow_writes_s=writes_s, mounts=mounts, connections=clients),)
+            (StoreReport(2, disk_write_s=0.0, slow_writes_s=writes_s, mounts=mounts, connections=clients, flood=flood),)
         )
         store = StoreStatus(True, "", "", False, 1, 1, (ReplicaStatus(2, True),), "", survey=survey)
         hosts = (HostReport(2, age_s, silent_s, replace(HOST, **facts)),)
@@ -47,6 +47,7 @@ def mount(state, startup="enabled", unit="running"):
         ({}, []),
         ({"trips_ms": (900, 1)}, []),
         ({"writes_s": 2.0}, [("latency", ())]),
+        ({"writes_s": 2.0, "flood": Flood(7, "backup", 2**25)}, [("latency.flood", (2,))]),
         ({"writes_s": 2.0, "trips_ms": (20, 400)}, [("latency.network", (3,))]),
         ({"slow_messages_s": 1.5, "trips_ms": (300, 400)}, [("latency.network", (1,))]),
         ({"silent_s": 0.2, "age_s": 3.0}, []),

@@ -11,6 +11,7 @@ from totemd.errors import BadPacket
 from totemd.files.core.survey import (
     MOUNT_SILENCE_S,
     MOUNTS_MAX,
+    Flood,
     Mount,
     Mounts,
     Report,
@@ -83,7 +84,17 @@ def test_a_malformed_report_is_rejected(fields):
 
 def test_the_newer_fields_are_optional():
     report = Report(
-        1, False, "", 2, 3, "missing", "/d", 4, (Mount("/a", "failed", True, "why"),), ConnectionUsage(5, 9, 7, "a", 4)
+        1,
+        False,
+        "",
+        2,
+        3,
+        "missing",
+        "/d",
+        4,
+        (Mount("/a", "failed", True, "why"),),
+        ConnectionUsage(5, 9, 7, "a", 4),
+        Flood(7, "a", 8),
     )
     data = encode_report(report, asks=False)
     assert decode_report(data) == (report, False)

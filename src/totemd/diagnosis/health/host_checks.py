@@ -174,6 +174,10 @@ def _seconds(probe: Finding | None) -> float:
 def latency(state: Measured) -> Finding:
     """Check that messages and writes are timely on all nodes, and name the network if it explains a delay."""
     reports = state.store.reports if state.store else ()
+    if floods := [(each.flood, each.nodeid) for each in reports if each.flood and not each.is_unresponsive]:
+        flood, nodeid = max(floods, key=lambda pair: pair[0].waiting_bytes)
+        mib = flood.waiting_bytes // 2**20
+        return found("latency.flood", (nodeid,), pid=flood.pid, program=printable(flood.program), waiting_mib=mib)
     message_s = max([_seconds(state.delivery), *(each.host.slow_messages_s for each in state.hosts or () if each.host)])
     write_s = max([_seconds(state.commit), *(each.slow_writes_s for each in reports)])
     trips = {each.nodeid: each.hearing.latency_ms or 0.0 for each in state.status.members if each.hearing}

@@ -4,7 +4,7 @@ from typing import Final
 
 from totemd.client.records import ConnectionUsage, HistoryEvent, HostFacts, HostReport, Node, Status
 from totemd.diagnosis.finding import Finding
-from totemd.files.core.survey import Mount
+from totemd.files.core.survey import Flood, Mount
 from totemd.firewall.status import UNUSED, Shared
 from totemd.ha.status import Overview
 from totemd.ids import NodeId
@@ -44,6 +44,7 @@ class StoreReport:
     slow_writes_s: float = 0.0
     mounts: tuple[Mount, ...] = ()
     connections: ConnectionUsage | None = None
+    flood: Flood | None = None
 
     @property
     def is_unresponsive(self) -> bool:

@@ -47,6 +47,12 @@ RULES: Final = {
         "totemctl node usage",
         follows=(*_DELAYS, "ring_progress", "files_writable", "host_resources"),
     ),
+    "latency.flood": Rule(
+        "process {pid} ({program}) on {nodes} floods the shared files: about {waiting_mib} MiB of its writes wait",
+        "other clients still get their turns; unless the load is intended, stop the process, which `{command}` there "
+        "shows",
+        "ps -fp {pid}",
+    ),
     "latency.network": Rule(
         "the network of {nodes} is congested or slow: a round trip takes {round_trip_ms:.0f} ms, and {symptom}",
         "stop the other traffic on that link, or move the cluster to a network of its own; `{command}` there shows "
