@@ -51,7 +51,7 @@ HOT: Final = (
     "files/store/{arguments,change_times,daemon,disk,disk_worker,journal,kernel_writes,readiness,store}.py",
     "files/core/leased_files.py",
     "files/core/reads/{committed,waiting}.py",
-    "files/core/writes/{portions,removal,turns}.py",
+    "files/core/writes/{commits,portions,progress,removal,turns}.py",
     "files/store/{stamps,unwritten,watching}.py",
     "files/store/reads/subtrees.py",
     "files/mount/{callers,calls,entries,files,inodes,operations,owners,requests,rescue,snapshots,threads,wire}.py",

@@ -30,6 +30,7 @@ import totemd.files.core.round
 import totemd.files.core.state
 import totemd.files.core.state_transfer
 import totemd.files.core.witness
+import totemd.files.core.writes.commits
 import totemd.groups.layer
 import totemd.groups.packing
 import totemd.groups.reassembly
@@ -1051,9 +1052,9 @@ MUTATIONS = (
     ),
     _witnessed_files(
         "a replica uses the witness's vote before its own disk has the write",
-        totemd.files.core.replica.Replica._commit,
-        "{self.identity.copy: self._stored}",
-        "{self.identity.copy: self.state.version}",
+        totemd.files.core.writes.commits.Commits.count,
+        "{self._copy: own_stored}",
+        "{self._copy: self._state.version}",
         ("what was answered stays",),
     ),
     _witnessed_files(
@@ -1123,7 +1124,7 @@ MUTATIONS = (
     ),
     _files(
         "a write is acknowledged when one replica has stored it",
-        totemd.files.core.replica.Replica._commit,
+        totemd.files.core.writes.commits.Commits.count,
         "enough = len(replicas) // 2",
         "enough = 0",
         ("what was answered stays",),

@@ -11,7 +11,7 @@ Each round needs a majority of the replicas, and a write is acknowledged only wh
 majorities overlap, so no acknowledged write is lost, and there is no split brain.
 """
 
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection
 from contextlib import suppress
 from math import inf
 from typing import Final
@@ -25,7 +25,6 @@ from totemd.files.core.effects import (
     Promise,
     SaveConflictCopies,
     Send,
-    SendUnicast,
     Store,
 )
 from totemd.files.core.entry import PRIVATE
@@ -73,24 +72,24 @@ from totemd.files.core.state import Outcome, State, Stored
 from totemd.files.core.state_transfer import DeliveredOperation, Transfers
 from totemd.files.core.steps import CheckLock, CheckVersion, MakeDirectory, Put, SetRights, Step
 from totemd.files.core.witness import VOTE_WAIT_S, WitnessVote
+from totemd.files.core.writes.commits import Commits
+from totemd.files.core.writes.phases import (
+    APART,
+    COMPARING,
+    CURRENT,
+    FETCHING,
+    PROMISING,
+    REJOINING,
+    SUCCESSORS,
+    WAITING,
+    Phase,
+)
 from totemd.files.core.writes.portions import Portions
+from totemd.files.core.writes.progress import ProgressReports
 from totemd.record import record
 from totemd.wire.epochs import EXACT_MAX, beyond_lost, clock_problem, epoch_end, is_narrow, range_warning
 from totemd.wire.replicas import ReplicaSet
 from totemd.wire.witness import StoreView
-
-# The delay usually lets one message confirm both "applied" and "on disk". If the disk takes longer, two are sent.
-UNICAST_ACK_S: Final = 0.02
-"""The most seconds that a replica waits for its disk before it tells a writing node that it has applied the write."""
-
-MULTICAST_ACK_S: Final = 0.25
-"""The most seconds that a replica waits before it tells all nodes which file writes it has applied and saved.
-
-The delay applies only if no node is waiting for that multicast. A writing node normally gets a unicast sooner.
-"""
-
-UNICAST_ACKS_MAX: Final = 3
-"""Maximum number of nodes to which a replica acknowledges writes by unicast. If more are waiting, it multicasts."""
 
 # After the timeout, a node asks again and leaves out the silent replicas. Each node multiplies the timeout by its
 # position in the member list, so that the nodes do not all ask at once.
@@ -153,6 +152,7 @@ class Replica:
         self.notes = Notes(identity.nodeid, self._send, wall_ns)
         self.store = store
         """The unique id that the replicated file system got at its creation; empty if this node has none yet."""
+        self.phase = APART
         self.reason = "apart"
         """A code for why writes are blocked, such as "no_quorum"; empty while writes are possible."""
         self.founds = False
@@ -176,8 +176,6 @@ class Replica:
 
         This is checked whenever replication starts or resumes.
         """
-        self.committed = 0
-        """The newest file system version that a majority of the replicas is known to have on disk."""
         self.now = now
         self._emit = emit
         self._randbytes = randbytes
@@ -185,7 +183,6 @@ class Replica:
         self._promised = promised
         self._listed: frozenset[int] = frozenset()
         self._without_votes: frozenset[int] = frozenset()
-        self._stored = state.version
         self._reassembler = Reassembler()
         self._members: tuple[Member, ...] = ()
         self._me: Member = (identity.nodeid, 0)
@@ -199,40 +196,15 @@ class Replica:
         self._peers: dict[Member, Peer] = {}
         """The reported state of each totemd-files process that takes part in replication, including this one."""
         self._decision: Decision | None = None
-        self._is_replicating = False
         self.transfers = Transfers(state, self._send)
         self.pending = PendingOperations(emit)
         self.leases = Leases(identity.life, emit)
         self.reads = Reads(state, committed_view or CommittedView(state), emit, self._may_use_vote)
+        self._commits = Commits(identity.copy, state, self.reads, self.pending, self._may_use_vote)
+        self._progress = ProgressReports(state, self.reads, emit)
         self._round_deadline = inf
-        self._unicast_ack_deadline = inf
-        """The time at which this replica stops delaying its acknowledgements of other nodes' file writes.
-
-        It normally waits for its disk, so that one unicast can confirm a write as both applied and saved. At this time
-        it acknowledges the applied writes even if they are not on disk yet.
-        """
-        self._multicast_ack_deadline = inf
-        """The time at which to tell all replicas which writes this one has applied and stored."""
         self._transfer_deadline = inf
         self._stall_grace_until = -inf
-        self._reported = (0, 0)
-        """The progress that this replica last multicast, as file system versions: (applied in memory, stored on
-        disk).
-        """
-        self._must_multicast_ack = False
-        """Whether this replica must send its next report of applied and saved writes to all nodes, by multicast.
-
-        Usually only the writing nodes need the report. But all nodes wait for it when replication has just resumed, as
-        after a membership change.
-        """
-        self._awaiting_ack: set[Member] = set()
-        """The other nodes' processes that are waiting for this replica to confirm that their writes are on its disk."""
-        # The confirmation can wait, because these writers normally reach a majority with other replicas' confirmations.
-        self._deferred_ack: set[Member] = set()
-        """The writers (totemd-files processes) that still need to be told that their writes are on this node's disk.
-
-        Only writers that can wait are listed, because other replicas' confirmations normally give them a majority.
-        """
         # The check is skipped while the list has this version. A change of membership or nodelist resets this to -1.
         self._replica_set_checked = -1
         """A cache that avoids rechecking whether the list of replicas that vote on writes needs additions or removals.
@@ -251,6 +223,11 @@ class Replica:
     # Queries
 
     @property
+    def committed(self) -> int:
+        """The newest file system version that a majority of the replicas is known to have on disk."""
+        return self._commits.version
+
+    @property
     def members(self) -> tuple[Member, ...]:
         """The totemd-files processes that are currently in the process group `totemd.files`."""
         return self._members
@@ -263,7 +240,7 @@ class Replica:
     @property
     def behind(self) -> bool:
         """Whether this replica is out of date and is fetching the current state from another one."""
-        return self._is_replicating and not self._peers[self._me].synced
+        return self.phase is FETCHING or self.phase is REJOINING
 
     @property
     def is_damaged(self) -> bool:
@@ -271,8 +248,13 @@ class Replica:
         return self.state.version < self.marks.of(self.identity.copy)
 
     @property
-    def _is_up_to_date(self) -> bool:
-        return self._is_replicating and self._peers[self._me].synced
+    def _is_replicating(self) -> bool:
+        return self.phase is CURRENT or self.behind
+
+    @property
+    def _is_blocked(self) -> bool:
+        """Whether operations are refused, rather than sent or queued for the next round."""
+        return self.reason not in ("", "comparing")
 
     @property
     def _is_leader(self) -> bool:
@@ -284,7 +266,7 @@ class Replica:
         if any(peer.hello.witness.covers for peer in self._peers.values()):
             # A new disk cannot get the witness's vote, which is needed to remove its predecessor.
             eligible = [member for member in eligible if self._peers[member].hello.copy in self.state.copies]
-        return self._is_up_to_date and self._me == min(eligible, default=None)
+        return self.phase is CURRENT and self._me == min(eligible, default=None)
 
     def _all_take_slices(self) -> bool:
         return all(peer.hello.life in self.capable_lives for peer in self._peers.values())
@@ -313,9 +295,10 @@ class Replica:
     def replica_set(self) -> ReplicaSet:
         """Describe the replicas for the daemon, which lets a node depart only if the files can do without it."""
         state = self.state
-        if not self._is_up_to_date:
-            is_blocked = self.reason not in ("", "comparing")
-            return ReplicaSet(counted_nodes(state), is_blocked=is_blocked, is_uninitialized=self.reason == "no_store")
+        if self.phase is not CURRENT:
+            return ReplicaSet(
+                counted_nodes(state), is_blocked=self._is_blocked, is_uninitialized=self.reason == "no_store"
+            )
         is_due = next_change(state, self._peers, self._listed, self._without_votes) is not None
         return describe(state, self._peers, is_committed=self.committed >= state.copies_since, is_due=is_due)
 
@@ -334,7 +317,7 @@ class Replica:
         self._begin_in_flight = self._accepts_loss = False
         self._end_round("comparing")
         if me not in members:
-            self.reason = "apart"
+            self._become(APART, "apart")
         elif me == self._members[0]:
             self._start_round(frozenset())
         else:
@@ -412,7 +395,7 @@ class Replica:
         view = self.witness.view
         if view.has_vote and not before.has_vote:
             self._emit(LogMessage("notice", "continuing with the witness's vote: writes are saved on this node only"))
-        is_stale = self._is_up_to_date and self.state.version < view.floor
+        is_stale = self.phase is CURRENT and self.state.version < view.floor
         lost_vote = before.has_vote and not view.has_vote
         affects_round = not self._is_replicating or view.ident != before.ident or lost_vote or is_stale
         if view != before and affects_round and self._me in self._members:
@@ -472,10 +455,9 @@ class Replica:
         With `timeout_s` the read is consistent, and raises FileError if no round can begin.
         """
         self.now = now
-        is_blocked = self.reason not in ("", "comparing")
         if timeout_s is None:
-            return 0 if is_blocked else self.reads.add_plain(scope, now)
-        if is_blocked:
+            return 0 if self._is_blocked else self.reads.add_plain(scope, now)
+        if self._is_blocked:
             raise FileError("no_quorum", self.reason_text)
         return self.reads.add_consistent(scope, now, timeout_s)
 
@@ -495,7 +477,7 @@ class Replica:
         fields were already validated. `numbered` gets its number before it is sent.
         """
         self.now = now
-        if self.reason not in ("", "comparing"):
+        if self._is_blocked:
             raise FileError("no_quorum", self.reason_text)
         if self._is_replicating and self._lacks_feature(operation):
             raise FileError("not_supported", REASONS["upgrade"])
@@ -542,7 +524,7 @@ class Replica:
         Raise FileError if writes are blocked.
         """
         self.now = now
-        if self.reason not in ("", "comparing"):
+        if self._is_blocked:
             raise FileError("no_quorum", self.reason_text)
         self._skip_lost_versions(version, time_ns)
 
@@ -567,12 +549,8 @@ class Replica:
     def stored(self, version: int, now: float) -> None:
         """Record that this replica's disk now has all file changes up to the file system version `version`."""
         self.now = now
-        assert version <= self.state.version
-        self._stored = max(self._stored, version)
-        if self._is_up_to_date:
-            self._peers[self._me].stored = self._stored
-            self._report_progress()
-            self._commit()
+        self._progress.saved(version, now)
+        self._commit()
 
     def backlog_ended(self, now: float) -> None:
         """Send the bulk that has waited for this node's disk."""
@@ -598,8 +576,7 @@ class Replica:
         return min(
             self.pending.deadline,
             self._round_deadline,
-            self._unicast_ack_deadline,
-            self._multicast_ack_deadline,
+            self._progress.deadline,
             self._transfer_deadline,
             self.witness.deadline,
             self.reads.deadline,
@@ -620,13 +597,7 @@ class Replica:
             # Damage has been logged, and the transfer's timeout asks for another round.
             with suppress(BadPacket):
                 self._continue_transfer(None)
-        if self._multicast_ack_deadline <= now:
-            self._multicast_progress()
-        elif self._unicast_ack_deadline <= now:
-            self._unicast_ack_deadline = inf
-            self._awaiting_ack |= self._deferred_ack
-            self._deferred_ack.clear()
-            self._report_progress()
+        self._progress.handle_timer(now)
         if self._round_deadline <= now:
             self._on_round_timeout()
         if self._transfer_deadline <= now:
@@ -646,19 +617,30 @@ class Replica:
 
     # Rounds
 
+    def _become(self, phase: Phase, reason: str) -> None:
+        """Enter a phase, once the state that belongs to it has been set up."""
+        assert phase in SUCCESSORS[self.phase], (self.phase, phase)
+        self.phase, self.reason = phase, reason
+        assert self._is_replicating == (reason == "")
+        assert (phase in (APART, WAITING)) == (self._round == b"")
+        assert (phase in (APART, WAITING, COMPARING)) == (self._decision is None)
+        assert (phase is FETCHING) == (self.transfers.receiver is not None)
+        assert (phase is CURRENT) == (self._me in self._peers and self._peers[self._me].synced)
+
     def _end_round(self, reason: str) -> None:
         """Suspend replication and block writes. `reason` is the cause to report to clients.
 
         Incoming operations are ignored until the replicas have compared their states and agreed on the newest.
         """
-        self._is_replicating = False
-        self.reason = "no_quorum" if reason == "comparing" and not self.quorate else reason
         self._round = b""
         self._awaited = frozenset()
         self._peers = {}
         self._decision = None
         self.transfers.stop()
-        self._round_deadline = self._unicast_ack_deadline = self._multicast_ack_deadline = self._transfer_deadline = inf
+        self._become(WAITING, "no_quorum" if reason == "comparing" and not self.quorate else reason)
+        self._round_deadline = self._transfer_deadline = inf
+        self._progress.round_ended()
+        self._commits.round_ended()
         self.leases.round_ended()
         self.witness.round_ended()
         self._portions = Portions()
@@ -716,6 +698,7 @@ class Replica:
             return
         self._round = message.round
         self._awaited = frozenset(self._members) - self._excluded
+        self._become(COMPARING, self.reason)
         self._arm_round_timer()
         # The hello shows how long a small message takes.
         self.pending.pace.sent(0, self.now)
@@ -747,25 +730,31 @@ class Replica:
         self._accepts_loss = False
 
     def _on_round_message(self, sender: Member, message: Message) -> None:
-        if isinstance(message, Hello):
-            if self._decision is None:
-                if sender == self._me:
-                    self.pending.pace.delivered(self.now)
-                self._peers[sender] = Peer(message)
-                self.leases.note_incarnation(sender, message.life)
-                if len(self._peers) == len(self._awaited):
-                    self._decide()
-            return
+        """Pass a message of the current round to the handler of this phase. Other phases' messages are ignored."""
         peer = self._peers.get(sender)
-        if peer is None:
+        if self.phase is COMPARING:
+            if isinstance(message, Hello):
+                self._on_hello(sender, message)
+        elif peer is None or isinstance(message, Hello):
             return
-        if isinstance(message, Promised):
+        elif isinstance(message, Promised):
+            assert self._decision is not None
             peer.promised = True
-            if not self._is_replicating and self._decision is not None and self._decision.is_promised(self._peers):
+            if self.phase is PROMISING and self._decision.is_promised(self._peers):
                 self._resume_replication(self._decision)
-        elif not self._is_replicating:
-            return
-        elif isinstance(message, Submitted):
+        elif self.phase is not PROMISING:
+            self._on_replication_message(sender, peer, message)
+
+    def _on_hello(self, sender: Member, hello: Hello) -> None:
+        if sender == self._me:
+            self.pending.pace.delivered(self.now)
+        self._peers[sender] = Peer(hello)
+        self.leases.note_incarnation(sender, hello.life)
+        if len(self._peers) == len(self._awaited):
+            self._decide()
+
+    def _on_replication_message(self, sender: Member, peer: Peer, message: Message) -> None:
+        if isinstance(message, Submitted):
             self._on_operations(sender, peer, message)
         elif isinstance(message, Progress):
             if peer.slow:
@@ -787,8 +776,8 @@ class Replica:
             if message.member in self._peers:
                 self._peers[message.member].slow = True
                 self._acknowledge()
-            if message.member == self._me:
-                self._multicast_progress()
+            if message.member == self._me and self.phase is CURRENT:
+                self._progress.multicast()
         elif isinstance(message, CaughtUp):
             self._on_caught_up(sender, peer)
         elif self._decision is not None and sender == self._decision.source:
@@ -846,6 +835,7 @@ class Replica:
         if decision.founded is not None:
             self._save(self.state.found(decision.founded))
         self._decision = decision
+        self._become(PROMISING, self.reason)
         self.store, self._promised = decision.store, decision.epoch
         self._emit(Promise(decision.epoch, decision.store))
 
@@ -881,11 +871,8 @@ class Replica:
         If this replica has that state, it sends its pending operations. Otherwise it starts a state transfer to catch
         up.
         """
-        self._is_replicating, self.reason, self.founds = True, "", False
+        self.founds = False
         self._replica_set_checked = -1
-        self._reported, self._must_multicast_ack = (0, 0), True
-        self._awaiting_ack.clear()
-        self._deferred_ack.clear()
         self.features = FEATURES
         for member, peer in self._peers.items():
             self.features &= peer.hello.features
@@ -913,19 +900,26 @@ class Replica:
                 behind = [peer.hello.version for peer in self._peers.values() if not peer.synced]
                 self.transfers.begin_sending(self._round, behind)
             self._begin_leases()
-            self._send_pending()
-            self._begin_reads()
+            self._become_current()
         else:
             self.leases.fell_behind()
             self.transfers.begin_receiving(self._round, in_part=self._all_take_slices())
+            self._become(FETCHING, "")
             self._transfer_deadline = self.now + TRANSFER_TIMEOUT_S
 
     def _begin_leases(self) -> None:
         later_s = ROUND_TIMEOUT_S * sorted(self._peers).index(self._me)
         self.leases.begin(self._round, self.state.locks.all(), later_s, self.now)
 
-    def _begin_reads(self) -> None:
+    def _become_current(self) -> None:
         assert self._decision is not None
+        has_caught_up = self.phase is REJOINING
+        self._become(CURRENT, "")
+        self._commits.begin(self._peers, self._decision.epoch)
+        self._progress.begin(self._round, self._me, self._peers)
+        if has_caught_up:
+            self._progress.multicast()
+        self._send_pending()
         self.reads.begin(self._round, self._me, self._peers, self._decision.epoch, self.now)
 
     # Operations
@@ -934,7 +928,7 @@ class Replica:
         """Multicast the next batch of pending operations, unless a batch is in flight. Batching saves multicasts under
         load."""
         pending = self.pending
-        if pending.pace.is_in_flight or not pending.has_unsent or not self._is_up_to_date:
+        if pending.pace.is_in_flight or not pending.has_unsent or self.phase is not CURRENT:
             return
         portion = pending.send_portion(self.now) if pending.turns.is_turn_of_bulk and self._all_take_slices() else None
         if portion is not None:
@@ -994,15 +988,8 @@ class Replica:
         if sender == self._me:
             self.pending.pace.delivered(self.now)
             self._send_operations()
-        elif self._is_in_write_majority_of(sender):
-            self._awaiting_ack.add(sender)
-            self._unicast_ack_deadline = min(self._unicast_ack_deadline, self.now + UNICAST_ACK_S)
-        else:
-            # While the disks are busy, the sender can already learn that this member has applied the operations.
-            self._deferred_ack.add(sender)
-            self._unicast_progress((sender,))
-            if not self._awaiting_ack:
-                self._unicast_ack_deadline = self.now + UNICAST_ACK_S
+        elif self.phase is CURRENT:
+            self._progress.applied(sender, self.now)
         self._acknowledge()
         self.reads.advance(self.now)
 
@@ -1012,26 +999,8 @@ class Replica:
         epoch = self._decision.epoch
         return not is_narrow(epoch) or self.state.version + operations * OPERATION_VERSIONS_MAX < epoch_end(epoch) - 1
 
-    def _is_in_write_majority_of(self, sender: Member) -> bool:
-        """Return whether this replica belongs to the majority that must acknowledge the writes of `sender` promptly.
-
-        A majority is enough to commit a write, so the other replicas may delay their acknowledgements.
-        """
-        # The majority consists of the sender and the replicas that follow it in circular node id order. Replicas with a
-        # lagging disk are skipped.
-        replicas, those = self.state.copies, (sender, self._me)
-        eligible = [
-            member
-            for member, peer in sorted(self._peers.items())
-            if peer.synced and peer.hello.copy in replicas and (member in those or not peer.lags)
-        ]
-        if sender not in eligible or self._me not in eligible:
-            return True
-        return (eligible.index(self._me) - eligible.index(sender)) % len(eligible) <= len(replicas) // 2
-
     def _apply(self, wanted: DeliveredOperation) -> Outcome:
-        assert self._is_replicating
-        assert self.transfers.receiver is None
+        assert self.phase is CURRENT or self.phase is REJOINING
         cause = wanted.cause
         outcome, changes = self.state.apply(cause.life, cause.number, cause.time_ns, wanted.operation)
         if outcome.code == "fault":
@@ -1056,7 +1025,7 @@ class Replica:
         except BadPacket as error:
             self._emit(LogMessage("error", f"node {self._decision.source[0]} sent damaged file data: {error}"))
             raise
-        if self.transfers.receiver is not None:
+        if self.phase is FETCHING:
             self._transfer_deadline = self.now + TRANSFER_TIMEOUT_S
         if finished is None:
             return
@@ -1064,6 +1033,7 @@ class Replica:
             self._emit(SaveConflictCopies(finished.alone))
         self._save(finished.changes)
         self.transfers.discard()
+        self._become(REJOINING, "")
         self._begin_leases()
         for kept in finished.kept:
             if self._has_room_for(1):
@@ -1071,6 +1041,8 @@ class Replica:
         self._send(CaughtUp(self._round))
 
     def _on_caught_up(self, sender: Member, peer: Peer) -> None:
+        if sender == self._me and self.phase is not REJOINING:
+            return
         peer.synced, self._replica_set_checked = True, -1
         if peer.hello.copy in self.damaged:
             self.damaged -= {peer.hello.copy}
@@ -1078,94 +1050,33 @@ class Replica:
             self._emit(LogMessage("notice", text))
         if sender == self._me:
             self._transfer_deadline = inf
-            peer.applied, peer.stored = self.state.version, self._stored
-            self._multicast_progress()
-            self._send_pending()
-            self._begin_reads()
+            peer.applied, peer.stored = self.state.version, self._progress.stored
+            self._become_current()
         if self.transfers.source is not None and all(one.synced for one in self._peers.values()):
             self.transfers.stop()
 
-    def _multicast_progress(self) -> None:
-        self._unicast_ack_deadline = self._multicast_ack_deadline = inf
-        if self._is_up_to_date:
-            self._reported = self.state.version, self._stored
-            self.reads.reported = self.state.version
-            if self._stored == self.state.version:
-                self._must_multicast_ack = False
-                self._awaiting_ack.clear()
-                self._deferred_ack.clear()
-            self._send(Progress(self._round, *self._reported))
-
-    def _report_progress(self) -> None:
-        if self._must_multicast_ack or len(self._awaiting_ack) > UNICAST_ACKS_MAX or not self._is_up_to_date:
-            self._multicast_progress()
-        else:
-            self._unicast_to_waiting()
-
-    def _unicast_to_waiting(self) -> None:
-        """Acknowledge writes by unicast to the nodes that are waiting for this replica.
-
-        Unicast keeps the acknowledgements off the ring, where they would outnumber the writes themselves.
-        """
-        self._unicast_progress(sorted(self._awaiting_ack))
-        if self._stored == self.state.version:
-            self._awaiting_ack.clear()
-            if not self._deferred_ack:
-                self._unicast_ack_deadline = inf
-
-    def _unicast_progress(self, members: Sequence[Member]) -> None:
-        progress = self.state.version, self._stored
-        if members:
-            self.reads.reported = self.state.version
-            (part,) = split(encode_message(Progress(self._round, *progress)))
-            for member in members:
-                self._emit(SendUnicast(member, part, self._round))
-        if self._reported != progress:
-            self._multicast_ack_deadline = min(self._multicast_ack_deadline, self.now + MULTICAST_ACK_S)
+    # Commits
 
     def _commit(self) -> None:
-        """Mark as committed the newest file system version that a majority of the replicas has on disk."""
-        # As with Raft's terms, writes from an earlier epoch are committed only once a majority has stored the start of
-        # the current epoch. Until then, an absent replica with a higher version could return and override those writes.
-        if not self._is_up_to_date or self._decision is None:
-            return
-        replicas = self.state.copies
-        stored: dict[bytes, int] = {}
-        for peer in self._peers.values():
-            if peer.synced and peer.hello.copy in replicas:
-                stored[peer.hello.copy] = min(peer.stored, stored.get(peer.hello.copy, peer.stored))
-        enough = len(replicas) // 2
-        if self._may_use_vote() and self.identity.copy in stored:
-            # The witness's vote stands in for the other replica, but never for this one.
-            stored, enough = {self.identity.copy: self._stored}, 0
-        if len(stored) > enough:
-            self._raise_commit_point(sorted(stored.values(), reverse=True)[enough], is_announced=False)
-        self._acknowledge()
-        self._update_replica_set()
+        if self.phase is CURRENT:
+            self._commits.count(self._progress.stored, self.now)
+            self._acknowledge()
+            self._update_replica_set()
 
     def _may_use_vote(self) -> bool:
         witness, replicas = self.witness.view, self.state.copies
         is_pair = len(replicas) == WITNESSED_REPLICAS and self.identity.copy in replicas
-        return witness.has_vote and is_pair and self._stored >= witness.floor
+        return witness.has_vote and is_pair and self._progress.stored >= witness.floor
 
     def _adopt_commit_point(self, version: int, *, is_announced: bool) -> None:
         """Accept another store's word that `version` is committed."""
-        if self._is_up_to_date and version > self.committed:
-            self._raise_commit_point(version, is_announced=is_announced)
+        if self.phase is CURRENT and version > self.committed:
+            self._commits.raise_to(version, self.now, is_announced=is_announced)
             self._acknowledge()
 
-    def _raise_commit_point(self, version: int, *, is_announced: bool) -> None:
-        assert self._decision is not None
-        version = min(version, self.state.version)
-        if version > self.committed and version >= self._decision.epoch:
-            self.committed = version
-            self.reads.commit(version, self.now, is_announced=is_announced)
-
     def _acknowledge(self) -> None:
-        if self._is_up_to_date:
-            applied = min((peer.applied for member, peer in self._peers.items() if self.awaits(member)), default=0)
-            assert self.committed <= self.state.version
-            self.pending.answer_up_to(min(applied, self.committed, self.reads.view.version))
+        if self.phase is CURRENT:
+            self._commits.acknowledge()
             self._send_operations()
 
     def _update_replica_set(self) -> None:

@@ -40,11 +40,12 @@ from totemd.files.core.notes import Notes
 from totemd.files.core.operations import REPLICA_ID_BYTES, Change, Operation, Withdraw
 from totemd.files.core.pending import ANYONE, PENDING_BYTES_MAX, Writer
 from totemd.files.core.reads.committed import Scope
-from totemd.files.core.replica import UNICAST_ACK_S, Identity, Replica
+from totemd.files.core.replica import Identity, Replica
 from totemd.files.core.round import REASONS
 from totemd.files.core.state import Outcome, State, Stored
 from totemd.files.core.survey import Flood, Mounts, Report, Survey
 from totemd.files.core.witness import WITNESS_KEYS
+from totemd.files.core.writes.progress import UNICAST_ACK_S
 from totemd.files.store.daemon import Countdowns, Daemon, GroupMessage, SurveyMessage
 from totemd.files.store.disk import Disk
 from totemd.files.store.locks.presence import Presence
