@@ -943,6 +943,7 @@ MOVED_NAMES = {
         "presentation.findings": "Explanation",
     },
     "diagnosis.health.model": {"diagnosis.finding": "Outcome Severity"},
+    "files.core.replica": {"files.core.writes.progress": "MULTICAST_ACK_S UNICAST_ACK_S UNICAST_ACKS_MAX"},
     "files.core.round": {"_retired": "LOST_EPOCHS"},
     "files.core.state": {"_retired": "EPOCH_BITS EPOCH_MAX first_version"},
     "files.mount.files": {"files.mount.snapshots": "HELD_BYTES_MAX"},

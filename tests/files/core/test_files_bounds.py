@@ -162,11 +162,10 @@ def test_a_message_is_sent_whole_or_in_parts_that_the_daemon_reads_at_once(size)
 
 
 @pytest.mark.parametrize("size", [0, 1, 100, 1000])
-def test_the_operations_buffered_during_a_transfer_are_limited_in_count_and_size(monkeypatch, size):
-    monkeypatch.setattr(state_transfer, "BUFFERED_BYTES_MAX", 10_000)
+def test_the_operations_buffered_during_a_transfer_are_limited_in_count_and_size(size):
     receiver = state_transfer.Receiver(new_state(), b"round", lambda message: None, {})
     operation = state_transfer.DeliveredOperation(OperationRecord(b"life", 1, 0, bytes(size)), Change(()))
-    assert 0 < sum(receiver.keep(operation) for _ in range(200)) <= 10_000 // max(size, 100)
+    assert 0 < sum(receiver.keep(operation, 10_000) for _ in range(200)) <= 10_000 // max(size, 100)
 
 
 def test_only_the_leases_of_its_own_clients_shorten_the_timeout_of_a_store():

@@ -49,8 +49,7 @@ RULES: Final = {
     ),
     "latency.flood": Rule(
         "process {pid} ({program}) on {nodes} floods the shared files: about {waiting_mib} MiB of its writes wait",
-        "other clients still get their turns; unless the load is intended, stop the process, which `{command}` there "
-        "shows",
+        "stop that process, unless the load is intended; `{command}` there shows it",
         "ps -fp {pid}",
     ),
     "latency.network": Rule(

@@ -20,7 +20,6 @@ from totemd.files.core.entry import (
     ROOT,
     Entry,
     check_length,
-    check_name,
     is_safe_link,
     size_of,
     split,
@@ -780,7 +779,6 @@ class Tree(TreeQueries):
         if self._walk(names) is not None:
             raise FileError("exists", f"/{'/'.join(names)} exists")
         directory = self._directory(names[:-1])
-        check_name(names[-1])
         self._check_limits(len(data), 1)
         if self._is_private(names):
             rights = PRIVATE_RIGHTS[kind]

@@ -539,6 +539,8 @@ class FileStore:
             committed_view=self.view,
         )
         replica.founds = self._initializes
+        replica.pending.is_backlogged = lambda: self.disk.is_backlogged
+        self.disk.on_relief = self._on_relief
         # A waiting operation is held twice: decoded and encoded.
         replica.pending.bytes_max = min(PENDING_BYTES_MAX, self.buffer_bytes // 2)
         replica.transfers.buffered_bytes_max = min(replica.transfers.buffered_bytes_max, self.buffer_bytes // 2)
@@ -637,6 +639,11 @@ class FileStore:
                 self.replica.handle_timer(self._clock())
                 self._activity.set()
                 self.disk.begin()
+
+    def _on_relief(self) -> None:
+        assert self.replica is not None
+        self.replica.backlog_ended(self._clock())
+        self._schedule()
 
     def _on_written(self, batch: Unwritten) -> None:
         assert self.replica is not None
