@@ -56,8 +56,12 @@ async def main():
             deadman.watch(Footprint(f"s{n}", [f"s{n}.service", f"run-m{n}.mount"], [f"10.0.0.{n}"]))
             subprocess.run(["sh", "-ec", START.format(top=top, n=n)], env={"PATH": path}, check=True)
         for line in sys.stdin:
+            for _ in range(10 * (line == "kill\\n")):
+                deadman.kill([deadman._footprints["s1"]])
+                await trio.sleep(0.1)
             try:
-                await deadman.confirm()
+                if line != "kill\\n":
+                    await deadman.confirm()
             except OSError:
                 pass
             deadman.set(clock() + 300)
@@ -176,6 +180,16 @@ def test_a_new_switch_takes_over_from_one_that_was_killed(start):
     host.deadline(2).at = clock()
     assert host.ends(2)
     assert all(host.parts(1))
+
+
+def test_the_runner_kills_if_its_switch_is_frozen(start):
+    host = start(2)
+    (host.top / "frozen").mkdir()
+    (host.top / "frozen/cgroup.freeze").write_text("1")
+    (host.top / "frozen/cgroup.procs").write_text(str(host.switch))
+    host.ask("kill")
+    assert host.ends(1)
+    assert all(host.parts(2))
 
 
 def test_a_switch_that_cannot_lock_its_memory_says_so_and_still_kills(start):

@@ -376,6 +376,9 @@ def test_a_stop_after_the_earliest_takeover_is_reported_once_the_daemon_is_back(
     told = [text for event, text in owner.notes if event == "failed"]
     assert [f"two nodes for up to {twice} s" in text for text in told] == [True] * bool(twice)
     assert [one.text for one in cluster.placement.fitness[1].warnings] == told
+    cluster.put(f"{DEFINITIONS}/web", encode(Definition(Resources(("a.service",)), terms=terms, request=1)))
+    cluster.run()
+    assert [one.text for one in cluster.placement.fitness[1].warnings] == told
 
 
 @pytest.mark.parametrize("after_reboot", [False, True])

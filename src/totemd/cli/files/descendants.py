@@ -4,6 +4,7 @@ import ctypes
 import os
 import signal
 import time
+from collections.abc import Iterator
 from contextlib import suppress
 from math import inf
 from typing import Final
@@ -58,11 +59,26 @@ def mount_own_proc() -> None:
     system_call("mount", b"proc", b"/proc", b"proc", ctypes.c_ulong(_MS_NOSUID_NODEV_NOEXEC), None)
 
 
+def _candidates() -> Iterator[str]:
+    """Yield all pids, beginning with the descendants that the kernel lists. Those lists can miss some."""
+    family = [str(os.getpid())]
+    for pid in family:
+        yield pid
+        with suppress(OSError):
+            for thread in os.listdir(f"/proc/{pid}/task"):
+                with open(f"/proc/{pid}/task/{thread}/children", "rb") as file:
+                    family += file.read().decode().split()
+    seen = set(family)
+    yield from (name for name in os.listdir("/proc") if name not in seen)
+
+
 def find(until: float = inf) -> list[int]:
     """Return the pids of all running descendants of this process, or those that are found by the time `until`."""
     children: dict[int, list[int]] = {}
-    for name in os.listdir("/proc"):
-        if name.isdecimal() and clock() < until:
+    for name in _candidates():
+        if clock() >= until:
+            break
+        if name.isdecimal():
             # The process may have exited by now.
             with suppress(OSError, ValueError), open(f"/proc/{name}/stat", "rb") as file:
                 # The program name is in parentheses and may itself contain parentheses.

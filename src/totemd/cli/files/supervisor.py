@@ -218,7 +218,7 @@ class Supervisor:
         else:
             self._stop_by = min(self._stop_by, self._until)
         self._reserve.open_up()
-        self._known = descendants.find(clock() + self._time_to_exit_s(job))
+        self._known = descendants.find(clock() + max(self._time_to_exit_s(job) / 2, POLL_S))
         descendants.signal_all(signal.SIGTERM, self._known)
         # A stopped process handles SIGTERM only after it is continued.
         descendants.signal_all(signal.SIGCONT, self._known)

@@ -12,10 +12,11 @@ FAILURE_EXPIRY_S: Final = 600.0
 LAST_RESORT_S: Final = 30.0
 """If no other node takes a service, a node that has given it up tries again after this long."""
 STRAY_WARNING_S: Final = 3600.0
+LATE_STOP: Final = "late-stop"
 
 
 class Incidents:
-    """Recent failures, an abandoned unit, a stray copy and a late stop. An administrator's request resets them."""
+    """Recent failures, an abandoned unit, a stray copy and a late stop."""
 
     def __init__(self, timer: Timer) -> None:
         self._timer = timer
@@ -34,6 +35,11 @@ class Incidents:
         if len(self.failures) >= FAILURES_MAX:
             return f"the service failed repeatedly: {self.failures[-1][1]}"
         return self._abandoned
+
+    def reset(self) -> None:
+        """Begin afresh at an administrator's request. A late stop still calls for a check of the data."""
+        self.failures, self._abandoned = [], ""
+        self._warnings = {kind: one for kind, one in self._warnings.items() if kind == LATE_STOP}
 
     def fail(self, cause: str) -> None:
         """Count a failure."""

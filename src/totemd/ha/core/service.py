@@ -7,7 +7,7 @@ from typing import Final
 from totemd.ha.core.documents import encode
 from totemd.ha.core.examination import Examination, was_examined
 from totemd.ha.core.following import FollowedCheck
-from totemd.ha.core.incidents import Incidents
+from totemd.ha.core.incidents import LATE_STOP, Incidents
 from totemd.ha.core.model import ESCAPES, OWNERS, Caveat, Definition, Fitness, Resources
 from totemd.ha.core.ownership import (
     AUTOMATIC,
@@ -136,7 +136,8 @@ class Service:
         """Take note of the stored definition."""
         old, self.definition, self.removed = self.definition, definition, removed
         if definition.request != old.request:
-            self._requested_at, self._incidents = now, Incidents(self._timer)
+            self._requested_at = now
+            self._incidents.reset()
         if not _same_parts(definition.resources, old.resources):
             self._examination = Examination(self._me.nodeid, self._timer)
         if definition != old:
@@ -316,7 +317,9 @@ class Service:
         self._noted = condition
         if condition is before:
             return
-        if condition is Condition.STOPPED:
+        found = self.ownership.record
+        forbids_takeover = found is not None and found.owner.nodeid == self._me.nodeid and found.terms.mode != AUTOMATIC
+        if condition is Condition.STOPPED and not forbids_takeover:
             self._overdue_s = max(self._overdue_s, self.workload.overdue_s)
         if condition is Condition.RUNNING and before is not Condition.PAUSED:
             self._host.note(self.name, "started", self._placed_reason)
@@ -336,7 +339,7 @@ class Service:
                 f"for up to {ceil(10 * twice_s) / 10:.1f} s; check its data"
             )
             # The time is in the id, so that an acknowledgement does not hide the next one.
-            self._incidents.warn(Caveat(f"late-stop:{now:.0f}", text))
+            self._incidents.warn(Caveat(f"{LATE_STOP}:{now:.0f}", text))
             self._host.note(self.name, "failed", text)
 
     def _stop(self, reason: str, *, moving: bool = False) -> None:

@@ -13,7 +13,7 @@ import sys
 from collections.abc import Callable, Collection
 from contextlib import suppress
 from math import inf
-from typing import Final, NoReturn
+from typing import Final, NamedTuple, NoReturn
 
 from totemd.admin.service_units import RUNNER_UNIT
 from totemd.ha.deadlines import Pulse
@@ -21,6 +21,7 @@ from totemd.ha.runner import cgroups
 from totemd.ha.runner.enforcer import PACKET_BYTES, Enforcer, Status, feed_systemd
 from totemd.ha.runner.footprint import Footprint, Killer
 from totemd.host.clock import clock
+from totemd.host.shortage.failures import RETRY_S
 
 HANG_S: Final = 30.0
 """A runner without a deadline is restarted if it hangs this long."""
@@ -31,6 +32,15 @@ DISTANT_S: Final = 4.0
 FORK_AGAIN_S: Final = 1.0
 ANSWER_S: Final = 10.0
 """A child that leaves a request unanswered for this long is replaced."""
+KILL_ANSWER_S: Final = 0.15
+CONFIRM_TRIES: Final = 30
+
+
+class _Kill(NamedTuple):
+    """A request that the child has yet to answer."""
+
+    number: int
+    at: float
 
 
 def kill_services() -> None:
@@ -47,6 +57,9 @@ class Deadman:
         self._footprints: dict[str, Footprint] = {}
         self._unreleased: dict[str, int] = {}
         """The services that the child may act on, each with the number of the last request about it."""
+        self._kills: dict[str, _Kill] = {}
+        self._releasing = set[str]()
+        self._killer = Killer()
         self._number = 0
         self._waiting: list[Callable[[], None]] = []
         self._channel: int | None = None
@@ -78,36 +91,50 @@ class Deadman:
             self._deadline, self._sent_at = deadline, now
             feed_systemd(min(deadline, self.pulse.hangs_at))
 
-    def watch(self, footprint: Footprint) -> None:
-        """Have a service killed at the time in its `Deadline`."""
-        if footprint != self._footprints.get(footprint.name):
+    def watch(self, footprint: Footprint, *, is_new: bool = True) -> None:
+        """Have a service killed at the time in its `Deadline`. `is_new` says that this file has just been created."""
+        if is_new or footprint != self._footprints.get(footprint.name):
             self._footprints[footprint.name] = footprint
-            self._unreleased[footprint.name] = self._send("watch", footprint)
+            self._unreleased[footprint.name] = self._send("watch" if is_new else "update", footprint)
 
     async def confirm(self) -> None:
         """Wait until the child has all that it needs for the watched services. Raise OSError if it has not."""
-        await self._answered(self._send("wake", None))
-        if self.problem:
-            raise OSError(self.problem)
+        import trio
+
+        for _ in range(CONFIRM_TRIES):
+            await self._answered(self._send("wake", None))
+            if not self.problem:
+                return
+            await trio.sleep(RETRY_S)
+        raise OSError(self.problem or "the dead man's switch was not ready in time")
 
     def kill(self, footprints: Collection[Footprint]) -> None:
-        """Have these services killed now."""
-        if self._channel is None:
-            Killer().kill(footprints)
-        else:
-            self._unreleased |= dict.fromkeys([one.name for one in footprints], self._send("kill", footprints))
+        """Have these services killed now. If the child is missing or has not answered, a repeated call does it here."""
+        now, wanted = clock(), [one for one in footprints if one.name not in self._releasing]
+        self._kills = {name: kill for name, kill in self._kills.items() if kill.number > self._status.number}
+        if new := [one for one in wanted if one.name not in self._kills]:
+            number = self._send("kill", new)
+            for one in new:
+                self._unreleased[one.name], self._kills[one.name] = number, _Kill(number, now)
+        if late := [one for one in wanted if self._channel is None or now > self._kills[one.name].at + KILL_ANSWER_S]:
+            self._killer.kill(late)
 
     async def release(self, name: str) -> bool:
-        """Withdraw a service of which nothing is left. Return False if the child still works on it."""
+        """Withdraw a service of which nothing is left. Return False if a kill of it is still under way."""
         self._footprints.pop(name, None)
         if name in self._unreleased:
-            await self._answered(self._send("release", name))
-        return name not in self._unreleased or self._channel is None
+            self._releasing.add(name)
+            try:
+                await self._answered(self._send("release", name))
+            finally:
+                self._releasing.discard(name)
+        return (name not in self._unreleased or self._channel is None) and not self._killer.is_busy(name)
 
     async def run(self, changed: Callable[[], None]) -> None:
         """Read the child's answers, and replace it if it dies. Call `changed` when `problem` has changed."""
         import trio
 
+        self._killer.reserve(1)
         problem = ""
         while True:
             if self.problem != problem:
@@ -174,18 +201,16 @@ class Deadman:
             with ours, theirs:
                 self._child = os.fork()
                 if not self._child:
-                    _stand_by(theirs.fileno(), runner, self.pulse)
+                    _stand_by(theirs.fileno(), runner, self.pulse, self._footprints.values())
                 ours.setblocking(False)
                 self._channel, self._status = ours.detach(), Status()
         except OSError as error:
             self._status = Status(failure=f"cannot start its process ({error.strerror})")
             return
-        for footprint in self._footprints.values():
-            self._unreleased[footprint.name] = self._send("watch", footprint)
-        self._send("wake", None)
+        self._unreleased |= dict.fromkeys(self._footprints, self._send("wake", None))
 
 
-def _stand_by(channel: int, runner: int, pulse: Pulse) -> NoReturn:
+def _stand_by(channel: int, runner: int, pulse: Pulse, footprints: Collection[Footprint]) -> NoReturn:
     try:
         # The runner's garbage would close descriptors whose numbers are in use again.
         gc.freeze()
@@ -195,7 +220,7 @@ def _stand_by(channel: int, runner: int, pulse: Pulse) -> NoReturn:
             signal.signal(number, lambda *_: None)
         os.closerange(3, channel)
         os.closerange(channel + 1, max(map(int, os.listdir("/proc/self/fd"))) + 1)
-        enforcer, requests = Enforcer(), socket.socket(fileno=channel)
+        enforcer, requests = Enforcer(footprints), socket.socket(fileno=channel)
         try:
             enforcer.serve(requests, pulse)
         finally:

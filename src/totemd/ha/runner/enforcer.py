@@ -5,6 +5,7 @@ Before it confirms that it watches a service, it has all that it needs to end it
 The runner sends JSON lines of the form [number, verb, argument], and gets a `Status` after each change:
 
     watch FOOTPRINT    end this service at the time in its `Deadline`, or when the runner dies
+    update FOOTPRINT   the same, if that file has not been replaced
     kill FOOTPRINTS    end these now
     release NAME       forget this service, unless work on it is still under way
     wake               a deadline has come closer
@@ -42,6 +43,8 @@ WATCHDOG_LATE_S: Final = 0.4
 PACKET_BYTES: Final = 32 * 1024
 
 _STOP_JOB: Final = "systemctl stop"
+_NO_SUCH_UNIT: Final = 5
+_CANNOT_LOAD: Final = 127
 
 
 class Status(NamedTuple):
@@ -89,11 +92,11 @@ class _Ending:
 class Enforcer:
     """Ends services for the runner, and in its place."""
 
-    def __init__(self) -> None:
+    def __init__(self, footprints: Collection[Footprint] = ()) -> None:
         self._reserve = Reserve()
         self._killer = Killer()
         self._stopper = _Stopper(self._killer)
-        self._watched: dict[str, _Watched] = {}
+        self._watched = {footprint.name: _Watched(footprint) for footprint in footprints}
         self._number = 0
         self._is_prepared = False
         self._unread = b""
@@ -115,7 +118,8 @@ class Enforcer:
                     channel.send(json.dumps(status).encode(), socket.MSG_DONTWAIT)
                     reported = status
             next_at = min([pulse.hangs_at, *(one.due_at for one in self._watched.values() if not one.ending)])
-            if is_alone:
+            is_silent = is_alone or any(one.began_at > pulse.seen_at for one in endings)
+            if is_silent and all(one.deadline for one in self._watched.values()):
                 feed_systemd(next_at)
             next_at = min([next_at, *(one.next_round_at for one in endings)])
             if poller.poll(1000 * self._reserve.timeout_s(next_at - clock())) and not self._read(channel):
@@ -137,7 +141,7 @@ class Enforcer:
             endings = self._end(clock(), is_alone=True)
             is_over = not (any(one.is_active for one in endings) or self._killer.jobs - {_STOP_JOB})
             # Once systemctl has run, the host can also start a new runner, which reports a stop that has failed.
-            has_successor = all(one.systemd_knows for one in endings)
+            has_successor = self._stopper.has_run or all(one.systemd_knows for one in endings)
             if (is_over and has_successor) or (rounds >= KILL_ROUNDS and (is_over or has_successor)):
                 return
             time.sleep(self._reserve.timeout_s(KILL_ROUND_S))
@@ -153,6 +157,9 @@ class Enforcer:
         for number, verb, argument in map(json.loads, lines):
             self._number = number
             if verb == "watch":
+                footprint = Footprint(*argument)
+                self._watched[footprint.name] = _Watched(footprint)
+            elif verb == "update":
                 self._watch(Footprint(*argument))
             elif verb == "kill":
                 self._reserve.open_up()
@@ -177,18 +184,20 @@ class Enforcer:
             self._is_prepared = not failure
         elif is_idle and not self._killer.jobs:
             shortage = self._reserve.fill()
-        shortage = self._open_deadlines() or self._reserve_threads() or shortage
+        failure, shortage = self._open_deadlines() or failure, self._reserve_threads() or shortage
         return Status(self._number, failure, shortage, sorted(self._killer.jobs.union(self._watched)))
 
     def _reserve_threads(self) -> str:
-        # One is for systemctl, and one for the services whose footprint is yet to grow.
-        return self._killer.reserve(2 + sum(one.footprint.can_block for one in self._watched.values()))
+        # One is for systemctl. A footprint can grow, so there is always one for services.
+        return self._killer.reserve(1 + max(1, sum(one.footprint.can_block for one in self._watched.values())))
 
     def _open_deadlines(self) -> str:
         try:
             for name, one in self._watched.items():
                 one.deadline = one.deadline or Deadline(ServiceFiles(name).deadline)
         except OSError as error:
+            if self._reserve.open_up():
+                return self._open_deadlines()
             return f"cannot open a service's deadline ({error})"
         return ""
 
@@ -209,6 +218,10 @@ class Enforcer:
                 ending.next_round_at = clock() + (KILL_ROUND_S if ending.is_recent(now) else SLEEP_MAX_S)
         if is_alone:
             self._stopper.stop({ending: one.footprint for one, ending in endings.items()})
+            # What a stop command ends is not visible here.
+            for one, ending in due.items():
+                if one.deadline and one.footprint.spared and not ending.systemd_knows:
+                    one.deadline.note_active()
         else:
             self._stopper.cancel()
         return list(endings.values())
@@ -228,6 +241,7 @@ class _Stopper:
         self._killer = killer
         self._pid = ctypes.c_int()
         self._endings: list[_Ending] = []
+        self.has_run = False
 
     def stop(self, footprints: dict[_Ending, Footprint]) -> None:
         if self._is_running():
@@ -256,6 +270,8 @@ class _Stopper:
             return True
         if self._pid.value and (ended := os.waitpid(self._pid.value, os.WNOHANG))[0]:
             self._pid.value = 0
+            status = os.waitstatus_to_exitcode(ended[1])
+            self.has_run = 0 <= status < _CANNOT_LOAD
             for ending in self._endings:
-                ending.systemd_knows = os.WIFEXITED(ended[1])
+                ending.systemd_knows = status in (0, _NO_SUCH_UNIT)
         return bool(self._pid.value)

@@ -237,11 +237,12 @@ class SystemdWorkload:
         if self._shared is None:
             self._files.deadline.unlink(missing_ok=True)
             self._shared = Deadline(self._files.deadline)
-            self._shared.at = self._deadline
+            self._shared.at = max(self._deadline, clock())
+            self._host.deadman.watch(self._footprint())
         self._mark_frozen()
         current = self._footprint()
         current = current._replace(disks=sorted({*current.disks, *mounts.disks(current.mounts)}))
-        self._host.deadman.watch(current)
+        self._host.deadman.watch(current, is_new=False)
         update(self._files.resources, json.dumps(asdict(self.resources) | {"footprint": current._asdict()}))
         self._recorded = current
 
@@ -317,7 +318,11 @@ class SystemdWorkload:
 
     async def _remains(self) -> str:
         """Describe a part of the service that is still active, or return ""."""
-        if found := await self._group.remains() or self._footprint().remains() or self._addresses.remains():
+        found = await self._group.remains()
+        if found and self._shared and self._recorded.spared:
+            # The dead man's switch cannot see what a stop command has yet to end.
+            self._shared.note_active()
+        if found := found or self._footprint().remains() or self._addresses.remains():
             return found
         return "" if await self._host.deadman.release(self._name) else "an unmount or kill has not finished"
 

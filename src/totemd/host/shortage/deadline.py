@@ -66,10 +66,12 @@ class Reserve:
         self._is_locked = not refusal
         return refusal
 
-    def open_up(self) -> None:
-        """Make the spare descriptors available, until the next `fill`."""
-        while self._descriptors:
-            os.close(self._descriptors.pop())
+    def open_up(self) -> bool:
+        """Make the spare descriptors available, until the next `fill`. Return whether there were any."""
+        spare, self._descriptors = self._descriptors, []
+        for descriptor in spare:
+            os.close(descriptor)
+        return bool(spare)
 
     def timeout_s(self, left_s: float) -> float:
         """Return how long to wait for a deadline `left_s` away. If the process is stopped, it resumes after that."""
