@@ -22,6 +22,7 @@ from totemd_lab.places import LabError, Machine, Namespace, run
 from totemd_lab.scarcity import dissolve, find_controller
 from totemd_lab.waiting import wait_until
 
+REQUIREMENTS = "loop devices and the cgroup v1 controllers memory, blkio and pids"
 _CONTROLLERS = ("memory", "blkio", "pids")
 _PROGRAMS = ("/lib/systemd/systemd", "/lib/systemd/systemd-journald", "systemctl", "mount", "umount", "ip", "sh")
 _EXT4_IOC_SHUTDOWN = 0x8004587D
@@ -29,7 +30,7 @@ _WITHOUT_LOG_FLUSH = struct.pack("I", 2)
 
 
 def can_limit() -> bool:
-    """Return whether this machine has what `Hardware` needs."""
+    """Return whether this machine has the REQUIREMENTS of `Hardware`."""
     try:
         return all(find_controller(name)[2] == 1 for name in _CONTROLLERS) and Path("/dev/loop-control").exists()
     except LabError:

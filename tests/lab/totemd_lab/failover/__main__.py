@@ -11,7 +11,7 @@ import time
 from contextlib import ExitStack
 from subprocess import TimeoutExpired
 
-from totemd_lab.booted.hardware import can_limit
+from totemd_lab.booted.hardware import REQUIREMENTS, can_limit
 from totemd_lab.builds import snapshot
 from totemd_lab.failover import pressure, rounds
 from totemd_lab.failover.graphs import SHAPES
@@ -39,7 +39,7 @@ def main() -> int:
     if os.geteuid() != 0:
         parser.error("needs root")
     if not can_limit():
-        lack = "shortages need loop devices and the cgroup v1 controllers memory, blkio and pids"
+        lack = f"shortages need {REQUIREMENTS}"
         if arguments.pressure or set(arguments.event) - set(STEPS):
             parser.error(lack)
         print(f"Drawing no pressure faults: {lack}")
