@@ -1,9 +1,10 @@
 """Services on hosts that are out of memory, tasks or descriptors. See also totemd_lab.failover --pressure."""
 
-import os
-import signal
-from contextlib import ExitStack, suppress
+import re
+import time
+from contextlib import ExitStack
 from dataclasses import replace
+from functools import partial
 
 import pytest
 
@@ -14,6 +15,8 @@ from totemd_lab.builds import snapshot
 from totemd_lab.failover.graphs import DAEMON, Service
 from totemd_lab.failover.pressure import Figures
 from totemd_lab.failover.rounds import draw, judged, play
+from totemd_lab.failover.scale import margin_s
+from totemd_lab.judges.holders import copies
 from totemd_lab.judges.services import Violation
 from totemd_lab.released import FOURTH_RELEASE, NoHistoryError
 from totemd_lab.requirements import refuse
@@ -23,6 +26,7 @@ pytestmark = [pytest.mark.root, pytest.mark.systemd, pytest.mark.slow, pytest.ma
 # Not `refuse`: no package can give a CI machine the older cgroup hierarchies.
 needs_limits = pytest.mark.skipif(not can_limit(), reason=f"needs {REQUIREMENTS}")
 
+RUNNER = "totemd-services.service"
 HARSH_SEED = 4
 """Its first event leaves no task at all, or 1.2 MiB and 95 IOPS."""
 
@@ -59,25 +63,75 @@ def test_the_judge_finds_two_copies_in_a_release_without_reserves(tmp_path, shor
             play(harsh_round(*[f"{shortage}+cut"] * 3), released, evidence=tmp_path)
 
 
-def test_a_pause_of_the_runner_ends_only_services_whose_deadline_has_passed(present, tmp_path):
-    hasty, patient = (
-        Service(name, [unit], [unit], files={unit: DAEMON}, options=f"--prefer {NAMES[0]} {options}")
-        for name, unit, options in (("hasty", "hasty.service", ""), ("patient", "patient.service", "--grace 120"))
-    )
+@pytest.fixture
+def judge(present, tmp_path):
     with judged(present, ["networkd"] * 3, tmp_path) as judge:
-        judge.add([hasty, patient])
-        judge.settle()
-        host = judge.cluster.node(judge.owner(patient))
-        judge.command(host.name, f"totemctl service move hasty {host.name}")
-        judge.settle()
-        first, runner = len(judge.holders.samples()) - 1, host.main_pid("totemd-services.service")
-        os.kill(runner, signal.SIGSTOP)
-        judge.cluster.wait("the earlier deadline has passed", lambda: judge.interrupted(first))
-        judge.watch(3)
-        with suppress(ProcessLookupError):
-            os.kill(runner, signal.SIGCONT)
-        judge.settle()
-        assert judge.interrupted(first) == ["hasty"]
+        yield judge
+        # A test's exception does not pass through its fixtures.
+        judge.cluster.save_journals(tmp_path)
+
+
+def run_on_first_host(judge, **options):
+    """Add a service for each keyword, with these options of `service add`. Return their host."""
+    units = {name: f"{name}.service" for name in options}
+    judge.add(
+        [Service(name, [unit], [unit], files={unit: DAEMON}, options=options[name]) for name, unit in units.items()]
+    )
+    judge.settle()
+    for name in options:
+        judge.command(NAMES[0], f"totemctl service move {name} {NAMES[0]}")
+    judge.settle()
+    return judge.cluster.node(NAMES[0])
+
+
+@pytest.mark.parametrize("whom", ["main", "all"])
+def test_a_pause_of_the_runner_ends_only_services_whose_deadline_has_passed(judge, whom):
+    host = run_on_first_host(judge, hasty="", patient="--grace 120")
+    first = len(judge.holders.samples()) - 1
+    host.must("systemctl", "kill", "--signal=STOP", f"--kill-who={whom}", RUNNER)
+    judge.cluster.wait("the earlier deadline has passed", lambda: judge.interrupted(first))
+    judge.watch(3)
+    host.systemctl("kill", "--signal=CONT", RUNNER)
+    judge.settle()
+    assert judge.interrupted(first) == ["hasty"]
+
+
+@pytest.mark.parametrize("frozen", [f"system.slice/{RUNNER}", "."], ids=["runner", "host"])
+def test_history_and_health_tell_how_long_a_service_may_have_run_twice(judge, frozen):
+    host, cluster = run_on_first_host(judge, late=""), judge.cluster
+    first = len(judge.holders.samples()) - 1
+    with faults.cut_off(cluster, host), faults.init_frozen(host), faults.cgroup_frozen(host.cgroup / frozen):
+        cluster.wait("it runs twice", lambda: len(copies(judge.holders.samples()[-1], {"late.service"})) == 2)
+        time.sleep(3)
+    cluster.wait_for_member(host.name)
+
+    def reported_s(command):
+        output = cluster.shell(NAMES[1], f"totemctl {command}", check=False)
+        return [*map(float, re.findall(r"may have run on two nodes for up to ([\d.]+) s", " ".join(output.split())))]
+
+    for command in ("history", "health"):
+        cluster.wait(f"{command} reports the late stop", partial(reported_s, command), 20)
+        overlap_s = -margin_s(judge.holders.samples()[first:], {"late.service"}, host.name)
+        assert 3 <= overlap_s <= max(reported_s(command))
+
+
+def test_a_node_that_cannot_lock_memory_takes_no_service_and_says_why(judge):
+    cluster, (owner, unfit, fit) = judge.cluster, NAMES
+    run_on_first_host(judge, web=f"--prefer {owner},{unfit}")
+    drop_in = f"/etc/systemd/system/{RUNNER}.d/refuse.conf"
+    cluster.node(unfit).write(drop_in, "[Service]\nLimitMEMLOCK=64K\nCapabilityBoundingSet=~CAP_IPC_LOCK\n")
+    restart = f"systemctl daemon-reload && systemctl restart {RUNNER}"
+    cluster.shell(unfit, restart)
+
+    def problem():
+        return next(node["problem"] or "" for node in judge.status(fit)["web"]["nodes"] if node["name"] == unfit)
+
+    cluster.wait("the status names the cause", lambda: "cannot lock memory" in problem(), 20)
+    with faults.cut_off(cluster, cluster.node(owner)):
+        assert judge.wait_running([fit, unfit])["web"]["node"] == fit
+    cluster.wait_for_member(owner)
+    cluster.shell(unfit, f"rm {drop_in} && {restart}")
+    judge.settle()
 
 
 @needs_limits

@@ -99,10 +99,15 @@ def units_stopped(node: BootedNode, *units: str) -> Iterator[None]:
     node.must("systemctl", "start", *units)
 
 
-@contextmanager
-def init_frozen(node: BootedNode) -> Iterator[None]:
+def init_frozen(node: BootedNode) -> AbstractContextManager[None]:
     """Freeze only systemd on a booted host."""
-    freeze = node.cgroup / "init.scope/cgroup.freeze"
+    return cgroup_frozen(node.cgroup / "init.scope")
+
+
+@contextmanager
+def cgroup_frozen(cgroup: Path) -> Iterator[None]:
+    """Freeze a part of a booted host. No SIGCONT resumes it."""
+    freeze = cgroup / "cgroup.freeze"
     freeze.write_text("1")
     try:
         yield

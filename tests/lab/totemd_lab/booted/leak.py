@@ -1,17 +1,20 @@
 """A program that leaks memory: `leak.py CGROUP MIB_PER_S SPARE_MIB`, inside that limited memory cgroup.
 
 It stops growing while only SPARE_MIB are free or can be evicted. With 0 it grows until the kernel kills it.
+After a kill it starts again, like a unit with Restart=always.
 """
 
 import mmap
+import os
 import sys
 import time
 from pathlib import Path
 
 STEP_MIB = 0.25
-PLENTY_MIB = 32
+PLENTY_MIB = 16
 """Down to this much the leak runs at full speed, to save time."""
 LIFETIME_S = 600
+STARTS_MAX = 300
 
 
 def available_mib(cgroup: Path) -> float:
@@ -21,10 +24,10 @@ def available_mib(cgroup: Path) -> float:
     return (free + stat["active_file"] + stat["inactive_file"]) / 2**20
 
 
-def leak(cgroup: Path, mib_per_s: float, spare_mib: float) -> None:
+def leak(cgroup: Path, mib_per_s: float, spare_mib: float, parent: int) -> None:
     Path("/proc/self/oom_score_adj").write_text("1000")
     held, end = [], time.monotonic() + LIFETIME_S
-    while time.monotonic() < end:
+    while time.monotonic() < end and os.getppid() == parent:
         available = available_mib(cgroup)
         if available > spare_mib or not spare_mib:
             held.append(mmap.mmap(-1, int(STEP_MIB * 2**20), mmap.MAP_PRIVATE | mmap.MAP_POPULATE))
@@ -32,5 +35,15 @@ def leak(cgroup: Path, mib_per_s: float, spare_mib: float) -> None:
             time.sleep(STEP_MIB / mib_per_s)
 
 
+def main() -> None:
+    parent = os.getpid()
+    for _ in range(STARTS_MAX):
+        if not os.fork():
+            leak(Path(sys.argv[1]), float(sys.argv[2]), float(sys.argv[3]), parent)
+            return
+        if not os.WIFSIGNALED(os.wait()[1]):
+            return
+
+
 if __name__ == "__main__":
-    leak(Path(sys.argv[1]), float(sys.argv[2]), float(sys.argv[3]))
+    main()

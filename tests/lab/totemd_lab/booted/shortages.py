@@ -6,7 +6,6 @@ Like those in `faults`, each is a context manager. They act from outside, becaus
 import itertools
 import os
 import re
-import signal
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -38,9 +37,7 @@ def out_of_memory(node: BootedNode, mib_per_s: float, spare_mib: float) -> Itera
             raise LabError(f"the leak leaves {leak.available_mib(cgroup):.0f} MiB on {node.name}")
         yield
         if not process.running():
-            if process.wait(1) != -signal.SIGKILL:
-                raise LabError(f"the leak has failed: {process.output.read_text()}")
-            print("  the kernel killed the leak early", flush=True)
+            raise LabError(f"the leak has ended: {process.output.read_text()}")
 
 
 def out_of_tasks(node: BootedNode, spare: int | None) -> AbstractContextManager[None]:
