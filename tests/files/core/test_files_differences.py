@@ -7,6 +7,7 @@ from replica_group import Group
 
 from totemd.files.core.messages import BucketIdents, DifferenceRequest, NewerEntries, TransferChunk
 from totemd.files.core.operations import Change
+from totemd.files.core.replica import SWEEP_INTERVAL_S
 from totemd.files.core.steps import MakeDirectory, Put, Remove
 
 
@@ -61,6 +62,9 @@ def test_a_large_removal_that_one_replica_made_alone_is_undone(capable):
     group.part({1, 2}, {3})
     group.settle()
     group.part({1, 2, 3})
+    group.settle()
+    assert alone.behind
+    group.now += SWEEP_INTERVAL_S
     while group.step():
         assert alone.reads.view.tree.at("/d/7").data == b"old"
     group.check_alike(1, 2, 3)
@@ -84,3 +88,17 @@ def test_a_round_begins_while_the_new_tree_is_being_built(slices):
     group.settle()
     group.check_alike(1, 3)
     assert len(contents_sent(group)) == 100
+
+
+def test_a_source_that_is_still_freeing_a_removal_sends_none_of_it():
+    group = filled(30)
+    group[1].replica.state.tree.slice_entries = 2
+    group.end(3)
+    group.settle()
+    change(group, [Remove("/d", whole=True)])
+    restart(group, capable=())
+    group.settle()
+    assert not group[1].replica.state.tree.is_swept
+    group.settle(2 * SWEEP_INTERVAL_S)
+    group.check_alike(1, 2, 3)
+    assert contents_sent(group) == []

@@ -107,6 +107,9 @@ STALL_S: Final = 0.25
 STALL_GRACE_S: Final = 0.1
 """After this process has stalled, its timeouts are suspended for this many seconds so that it can read its backlog."""
 
+SWEEP_INTERVAL_S: Final = 0.03
+"""How often a slice of removed entries is freed, unless a state transfer waits for that."""
+
 OPERATION_VERSIONS_MAX: Final = max(STEPS_MAX, 1 + FILES_PER_LEASE_MAX)
 """The most versions that one operation can take."""
 
@@ -204,6 +207,7 @@ class Replica:
         self._progress = ProgressReports(state, self.reads, emit)
         self._round_deadline = inf
         self._transfer_deadline = inf
+        self._sweep_at = -inf
         self._stall_grace_until = -inf
         # The check is skipped while the list has this version. A change of membership or nodelist resets this to -1.
         self._replica_set_checked = -1
@@ -581,7 +585,8 @@ class Replica:
             self.witness.deadline,
             self.reads.deadline,
             self.leases.next_deadline(),
-            inf if self.state.tree.is_swept and not self.transfers.has_work else self.now,
+            inf if self.state.tree.is_swept else max(self.now, self._sweep_at),
+            self.now if self.transfers.has_work else inf,
         )
 
     def handle_timer(self, now: float) -> None:
@@ -591,7 +596,8 @@ class Replica:
         if deadline + STALL_S < now and self._stall_grace_until < deadline:
             self._stall_grace_until = now + STALL_GRACE_S
             return
-        if not self.state.tree.is_swept:
+        if not self.state.tree.is_swept and self._sweep_at <= now:
+            self._sweep_at = now if self.transfers.source or self.transfers.receiver else now + SWEEP_INTERVAL_S
             self.state.tree.sweep(self.state.tree.slice_entries)
         if self.transfers.has_work:
             # Damage has been logged, and the transfer's timeout asks for another round.
