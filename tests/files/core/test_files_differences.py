@@ -5,7 +5,7 @@ from random import Random
 import pytest
 from replica_group import Group
 
-from totemd.files.core.messages import BucketIdents, DifferenceRequest, NewerEntries, TransferChunk
+from totemd.files.core.messages import Begin, BucketIdents, DifferenceRequest, NewerEntries, TransferChunk
 from totemd.files.core.operations import Change
 from totemd.files.core.replica import SWEEP_INTERVAL_S
 from totemd.files.core.steps import MakeDirectory, Put, Remove
@@ -72,7 +72,8 @@ def test_a_large_removal_that_one_replica_made_alone_is_undone(capable):
 
 
 @pytest.mark.parametrize("slices", [2, 20, 35])
-def test_a_round_begins_while_the_new_tree_is_being_built(slices):
+@pytest.mark.parametrize("event", ["round", "overflow"])
+def test_an_event_while_the_new_tree_is_being_built(slices, event):
     group = filled(0)
     group.end(3)
     group.settle()
@@ -84,8 +85,14 @@ def test_a_round_begins_while_the_new_tree_is_being_built(slices):
         assert group.step()
         slices -= replica.transfers.has_work
     assert replica.state.digest() == before
-    group.end(2)
+    rounds = len(group.said(Begin))
+    if event == "round":
+        group.end(2)
+    else:
+        replica.transfers.buffered_bytes_max = 0
+        group[1].put("/more")
     group.settle()
+    assert len(group.said(Begin)) == rounds + (event == "round")
     group.check_alike(1, 3)
     assert len(contents_sent(group)) == 100
 

@@ -68,9 +68,12 @@ def test_a_full_queue_refuses_only_those_who_filled_it():
     assert turn(pending) == [b"renew", b"small"]
 
 
-def test_a_backlogged_disk_slows_only_bulk():
+@pytest.mark.parametrize("cause", ["disk", "catching up"])
+def test_a_backlog_slows_only_bulk(cause):
     pending = PendingOperations(lambda _: None)
-    pending.is_backlogged = lambda: True
+    pending.is_backlogged = lambda: cause == "disk"
+    if cause == "catching up":
+        pending.allowance_bytes = len(LARGE)
     for _ in range(2):
         pending.add(LARGE, WRITE, 9, Writer(1))
     assert [turn(pending), turn(pending)] == [[LARGE], []]

@@ -32,10 +32,11 @@ def test_a_flood_that_waits_for_its_turn(tmp_path, monkeypatch):
                     flooder.sendall(encode_frame({"id": ident, "do": "files_change", "with": given}))
                 wait_for("the flood is noticed", lonely.store.flood)
                 assert lonely.store.flood().pid == os.getpid()
-            files.put("/small", b"x")
-            assert files.outcome(name, timeout_s=0.3).state == "unknown"
-        files.put("/small", b"y")
-        assert files.outcome(name).state == "done"
+                files.put("/small", b"x")
+                assert files.outcome(name).state == "unknown"
+            wait_for("the writes are dropped", lambda: files.outcome(name).state == "not_done")
+        files.put("/large", bytes(2**20))
+        assert {one.path for one in files.list("/")} - {"/private"} == {"/small", "/large"}
 
 
 @pytest.mark.parametrize(("memory_mib", "limit_mib"), [(64, 4), (512, 16), (65536, 64)])

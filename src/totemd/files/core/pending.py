@@ -112,6 +112,8 @@ class PendingOperations:
         self.bytes_max = PENDING_BYTES_MAX
         self.is_backlogged: Callable[[], bool] = lambda: False
         """Tells whether this node's disk asks for less bulk."""
+        self.allowance_bytes = inf
+        """How much more may be sent before bulk is slowed for a replica that catches up, and has to buffer it."""
         self.turns: Final = Turns()
         self.pace: Final = Pace()
         self._answer = answer
@@ -194,7 +196,7 @@ class PendingOperations:
     def _is_turn_of_bulk(self, now: float) -> bool:
         if not self.turns.is_turn_of_bulk or self._sent_cost_bytes >= WINDOW_BYTES:
             return False
-        if now < self._bulk_sent_at + BACKLOG_PAUSE_S and self.is_backlogged():
+        if now < self._bulk_sent_at + BACKLOG_PAUSE_S and (self.allowance_bytes < 0 or self.is_backlogged()):
             self.deadline = min(self.deadline, self._bulk_sent_at + BACKLOG_PAUSE_S)
             return False
         return True
@@ -238,6 +240,7 @@ class PendingOperations:
             pending.number = self._last_number = self._last_number + 1
             self._sent[pending.number] = pending
             self._sent_cost_bytes += pending.cost_bytes
+            self.allowance_bytes -= pending.cost_bytes
             if pending.numbered is not None:
                 pending.numbered(pending.number)
             batch.append(pending)
@@ -302,6 +305,12 @@ class PendingOperations:
         assert self._pending or self._bytes == self._sent_cost_bytes == self._internal_count == 0
         if not pending.is_own:
             self._answer(Answer(ticket, outcome, pending.number))
+
+    def abandon(self, session: int) -> None:
+        """Drop the unsent changes of a client that is gone. They could otherwise land on top of its successor's."""
+        for ticket in self.turns.tickets_of(session):
+            if isinstance(self._pending[ticket].operation, Change):
+                self.end(ticket, Outcome(0, "busy", "the connection ended before the change was sent"))
 
     def fail(self, code: str, text: str) -> None:
         """Fail all pending operations with the given error.

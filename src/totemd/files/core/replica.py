@@ -63,7 +63,7 @@ from totemd.files.core.messages import (
 from totemd.files.core.notes import Notes
 from totemd.files.core.operation_bytes import checked_operation, decode_operation
 from totemd.files.core.operations import STEPS_MAX, Change, Operation, RemoveReplica
-from totemd.files.core.pending import ANYONE, PendingOperations, Writer
+from totemd.files.core.pending import ANYONE, WINDOW_BYTES, PendingOperations, Writer
 from totemd.files.core.reads.committed import CommittedView, Scope
 from totemd.files.core.reads.waiting import Reads
 from totemd.files.core.replica_set import counted_nodes, describe, next_change
@@ -556,8 +556,8 @@ class Replica:
         self._progress.saved(version, now)
         self._commit()
 
-    def backlog_ended(self, now: float) -> None:
-        """Send the bulk that has waited for this node's disk."""
+    def send_waiting(self, now: float) -> None:
+        """Send the operations that have waited for this node's disk, or behind others that were dropped."""
         self.now = now
         self._send_operations()
 
@@ -879,6 +879,7 @@ class Replica:
         """
         self.founds = False
         self._replica_set_checked = -1
+        self.pending.allowance_bytes = float(WINDOW_BYTES) if len(decision.synced) < len(self._peers) else inf
         self.features = FEATURES
         for member, peer in self._peers.items():
             self.features &= peer.hello.features
@@ -973,7 +974,11 @@ class Replica:
             )
         receiver = self.transfers.receiver
         if receiver is not None:
-            if not all(receiver.keep(one, self.transfers.buffered_bytes_max) for one in found):
+            fit = [receiver.keep(one, self.transfers.buffered_bytes_max) for one in found]
+            # A new round would throw away the tree that is being built, perhaps again and again.
+            while not all(fit) and self.transfers.has_work:
+                self._continue_transfer(None)
+            if not all(fit) and self.phase is FETCHING:
                 text = "too many changes arrived while this replica was catching up: restarting the state transfer"
                 self._emit(LogMessage("warning", text))
                 self._end_round("comparing")
@@ -1058,7 +1063,8 @@ class Replica:
             self._transfer_deadline = inf
             peer.applied, peer.stored = self.state.version, self._progress.stored
             self._become_current()
-        if self.transfers.source is not None and all(one.synced for one in self._peers.values()):
+        if all(one.synced for one in self._peers.values()):
+            self.pending.allowance_bytes = inf
             self.transfers.stop()
 
     # Commits

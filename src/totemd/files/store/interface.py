@@ -134,6 +134,7 @@ class Interface(LockRequests, HistoryRequests, ReadRequests, WebRequests):
         self._watched.clear()
         self._has_ended = True
         self._store.forget_reads(self._session)
+        self._store.forget_writes(self._session)
         self._store.subtrees.forget((self._caller.user, self._session))
 
     def answer(self, request: "Request", given: Mapping[Any, object], ident: int) -> Answer | Awaitable[Answer]:
@@ -415,15 +416,9 @@ class Interface(LockRequests, HistoryRequests, ReadRequests, WebRequests):
         with trio.move_on_after(min(given["timeout_s"], CLOSING_S)):
             while write.connection in self._receipts.open_connections and self._receipts.find(write) is None:
                 await trio.sleep(CLOSING_S / 50)
-        # The write may still wait for its turn, and gets its receipt only then.
-        with trio.move_on_after(given["timeout_s"]):
-            while self._has_queue(write.connection) and self._receipts.find(write) is None:
-                await trio.sleep(CLOSING_S / 50)
         receipt = self._receipts.find(write)
         if receipt is None:
-            return _missing_outcome(
-                is_certain=self._receipts.is_complete_for(write) and not self._has_queue(write.connection)
-            )
+            return _missing_outcome(is_certain=self._receipts.is_complete_for(write))
         # This node sent the operation before the barrier, so it is applied by then or never.
         await self.barrier(given, ident)
         state = self._store.state
@@ -431,9 +426,6 @@ class Interface(LockRequests, HistoryRequests, ReadRequests, WebRequests):
         if found is not None:
             return _known_outcome(found)
         return _missing_outcome(is_certain=state.count - receipt.count < OUTCOMES_MAX)
-
-    def _has_queue(self, session: int) -> bool:
-        return self._store.replica is not None and self._store.replica.pending.turns.has(session)
 
     # Watching
 

@@ -4,7 +4,7 @@ import os
 import resource
 import socket
 import traceback
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import AbstractAsyncContextManager, nullcontext, suppress
 from functools import partial
@@ -81,11 +81,11 @@ GOODBYE_S: Final = 0.2
 CHANGES_MAX: Final = 16
 """How many file changes and lock acquisitions may be in progress at once; further ones wait.
 
-The limit is shared by all unprivileged users.
+The limit applies to each unprivileged user.
 """
 
 LARGE_CHANGES_MAX: Final = 8
-"""How many of those may be large, so that small ones find a place."""
+"""How many large changes all such users together may have in progress. Small ones then still find a place."""
 
 FLOOD_BYTES: Final = 4 * 1024 * 1024
 """A process floods the store if its changes that wait for their turn cost this much."""
@@ -121,7 +121,7 @@ class Server:
         # It keeps such users from starving replication with many reads.
         self._read_lock = trio.Lock()
         """Shared by all unprivileged clients, so that only one of their read requests runs at a time."""
-        self._changes = trio.Semaphore(CHANGES_MAX)
+        self._changes: dict[int, trio.Semaphore] = defaultdict(lambda: trio.Semaphore(CHANGES_MAX))
         self._large_changes = trio.Semaphore(LARGE_CHANGES_MAX)
         self._processes: dict[int, tuple[int, int]] = {}
         """The pid and uid of each session."""
@@ -163,7 +163,7 @@ class Server:
             caller = await in_thread(caller_with, uid, gid, abandon_on_cancel=True)
             if await connection.handshake(self._welcome(caller, session)):
                 self._holders.greeted(pid, uid, connection.client)
-                limiter: AbstractAsyncContextManager[object] = nullcontext() if caller.is_root else self._changes
+                limiter: AbstractAsyncContextManager[object] = nullcontext() if caller.is_root else self._changes[uid]
                 interface = Interface(
                     self._store,
                     caller,
@@ -188,6 +188,7 @@ class Server:
             self._connections[uid] -= 1
             if not self._connections[uid]:
                 del self._connections[uid]
+                self._changes.pop(uid, None)
             client.close()
 
     def _fullest_limit(self) -> ConnectionUsage:

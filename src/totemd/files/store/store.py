@@ -272,6 +272,12 @@ class FileStore:
             del self._waiting_reads[number]
             self.replica.reads.cancel(number)
 
+    def forget_writes(self, session: int) -> None:
+        """Drop the unsent changes of a connection that has ended."""
+        if self.replica is not None and self.replica.pending.has_unsent:
+            self.replica.pending.abandon(session)
+            self._send_waiting()
+
     def check(self, number: int, outcome: Outcome) -> None:
         """Raise FileError if the file or lock operation `number` was rejected, or if its result is still unknown."""
         if outcome.code == "open":
@@ -540,7 +546,7 @@ class FileStore:
         )
         replica.founds = self._initializes
         replica.pending.is_backlogged = lambda: self.disk.is_backlogged
-        self.disk.on_relief = self._on_relief
+        self.disk.on_relief = self._send_waiting
         # A waiting operation is held twice: decoded and encoded.
         replica.pending.bytes_max = min(PENDING_BYTES_MAX, self.buffer_bytes // 2)
         replica.transfers.buffered_bytes_max = min(replica.transfers.buffered_bytes_max, self.buffer_bytes // 2)
@@ -640,9 +646,9 @@ class FileStore:
                 self._activity.set()
                 self.disk.begin()
 
-    def _on_relief(self) -> None:
+    def _send_waiting(self) -> None:
         assert self.replica is not None
-        self.replica.backlog_ended(self._clock())
+        self.replica.send_waiting(self._clock())
         self._schedule()
 
     def _on_written(self, batch: Unwritten) -> None:

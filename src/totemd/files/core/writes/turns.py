@@ -50,9 +50,10 @@ class Turns:
         queue = self._queues.get((client, False))
         return 0 if queue is None else queue.cost_bytes
 
-    def has(self, client: int) -> bool:
-        """Return whether any operation of a client waits."""
-        return (client, False) in self._queues or (client, True) in self._queues
+    def tickets_of(self, client: int) -> list[int]:
+        """Return a client's waiting operations."""
+        queues = self._queues.get((client, False)), self._queues.get((client, True))
+        return [ticket for queue in queues if queue is not None for ticket, _ in queue.waiting]
 
     def add(self, ticket: int, cost_bytes: int, client: int, is_urgent: bool) -> None:
         """Queue an operation. An urgent one may overtake the same client's other operations."""
