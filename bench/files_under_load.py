@@ -36,6 +36,8 @@ WRITE_TARGET_S, FAILOVER_TARGET_S, WATCHES_TARGET = 0.5, 1.0, 1.1
 LEASE_S = 3.0
 AFTERMATH_S = 3.0
 """The small writes go on for this long after the job, while the stores update their databases."""
+REST_S = 12.0
+"""After a removal they go on until the stores have given memory back."""
 FAILOVER_MAX_S = 30.0
 WRITES_PER_CONNECTION, WATCHES_PER_CONNECTION = 16, 20
 
@@ -144,7 +146,7 @@ def disturb(name: str, nodes: list[TotemdNode], job: Callable[[], None]) -> bool
             with running(job) as process:
                 process.join(PATIENCE_S)
             took_s = time.monotonic() - began
-            time.sleep(AFTERMATH_S)
+            time.sleep(REST_S if name.startswith("remove") else AFTERMATH_S)
         finally:
             stop.set()
     longest_s, failed, lost = zip(*(client.result() for client in clients), strict=True)

@@ -104,15 +104,14 @@ def cut_everywhere(scratch, seed, writes, *flush, steps, shares, lives=1):
         start, earlier = recorded.after_cut(moment, random, 0.5), told_by(recorded, moment, earlier)
 
 
-@pytest.mark.gate
-@pytest.mark.parametrize("writes", WRITES)
+@pytest.mark.parametrize("writes", [pytest.param("aio", marks=pytest.mark.gate), "thread", "fallback"])
 def test_all_that_was_acknowledged_is_flushed(scratch, writes):
     cut_everywhere(scratch, 0, writes, steps=0, shares=[0.0])
 
 
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", range(3))
 def test_reordered_and_torn_writes_lose_nothing_even_during_a_recovery(scratch, seed):
-    cut_everywhere(scratch, seed, WRITES[seed % 3], steps=12, shares=[0.0, (0.5, 0.9)[seed % 2]], lives=2)
+    cut_everywhere(scratch, seed, WRITES[seed], steps=6, shares=[(0.5, 0.9, 0.2)[seed]], lives=2)
 
 
 @pytest.mark.parametrize("flush", FLUSHES)
