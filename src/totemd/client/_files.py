@@ -48,7 +48,7 @@ def files_at(path: str | os.PathLike[str] | None, name: str, timeout_s: float = 
 
 def connector(path: str | os.PathLike[str] | None, name: str, timeout_s: float = ANSWER_S, role: str = "") -> Open:
     """Return a function that opens a connection to totemd-files."""
-    where, end = address(path, TOTEMD_FILES), replace(TOTEMD_FILES, role=role)
+    where, end = address(path, TOTEMD_FILES), TOTEMD_FILES.with_role(role)
     return lambda within_s=timeout_s: BlockingConnection.connected(where, ClientProtocol(name, end), within_s)
 
 

@@ -21,7 +21,6 @@ from totemd.client.files import TOTEMD_FILES, FileChange, FileEntry, FileTree, H
 from totemd.client.records import DaemonRestarted
 from totemd.client.requests import Request
 from totemd.client.sockets import this_process
-from totemd.record import replace
 
 T = TypeVar("T")
 
@@ -69,7 +68,7 @@ class AsyncFiles(BaseClient):
     end = TOTEMD_FILES
 
     def __init__(self, path: str | os.PathLike[str], name: str, *, reconnect: bool, role: str = "") -> None:
-        self.end = replace(TOTEMD_FILES, role=role)
+        self.end = TOTEMD_FILES.with_role(role)
         super().__init__(path, name, reconnect=reconnect)
         self._keeper = Keeper(connector(path, name))
 

@@ -56,6 +56,19 @@ class ServerInfo:
     role: str = ""
     """The role that the client declares to this server."""
 
+    def with_role(self, role: str) -> "ServerInfo":
+        """Return the same server, for a client that declares `role`."""
+        return ServerInfo(
+            self.program,
+            self.called,
+            self.socket,
+            self.variable,
+            self.for_whom,
+            self.decode_event,
+            self.buffer_bytes,
+            role,
+        )
+
 
 TOTEMD: Final = ServerInfo(
     program="totemd",

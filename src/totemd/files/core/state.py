@@ -44,7 +44,7 @@ from totemd.files.core.steps import (
 from totemd.files.core.tree import Limits, Tree
 from totemd.files.core.writes.removal import Removal
 from totemd.files.core.writes.replacement import Replacement
-from totemd.record import record, replace
+from totemd.record import record
 from totemd.wire.epochs import BLOCK, epoch_end, epoch_of, is_narrow
 
 OUTCOMES_MAX: Final = 4096
@@ -136,7 +136,19 @@ class Stored:
         entries = dict(self.entries)
         entries.update({entry.ident: None for _, entry in removed})
         previous = self.previous + tuple([(entry.ident, entry) for _, entry in removed])
-        return replace(self, entries=entries, replaced=self.replaced + removed, previous=previous, removal=None)
+        return Stored(
+            self.version,
+            entries,
+            self.items,
+            self.events,
+            self.replaced + removed,
+            previous,
+            self.is_transfer,
+            self.previous_items,
+            self.leased,
+            self.undone,
+            self.author,
+        )
 
 
 def whole_digest(version: int, items_digest: int, tree_digest: int) -> bytes:
