@@ -63,7 +63,7 @@ class Cost(NamedTuple):
     """What a shortage without another fault did."""
 
     interrupted: list[str]
-    """The services that lost a part on their owner."""
+    """The services that lost a part on their owner. Those with jobs do not count in a shortage of tasks."""
     longest_write_s: float
     """On the other nodes."""
 
@@ -124,7 +124,9 @@ def apply(judge: Judge, event: str, service: Service, random: Random, figures: F
     judge.settle(ask=host.name)
     figures.locked += [proc.locked(node.pids("totemd*")) for node in cluster.nodes]
     if not fault_name:
-        cost = Cost(judge.interrupted(first), max(waits_s))
+        # A path or socket unit fails by itself if systemd cannot fork its job.
+        doomed = {each.name for each in judge.services if each.jobs and shortage == "tasks"}
+        cost = Cost([name for name in judge.interrupted(first) if name not in doomed], max(waits_s))
         figures.costs.setdefault(event, []).append(cost)
         print(f"  interrupted: {cost.interrupted}; longest write: {cost.longest_write_s:.2f} s", flush=True)
         if cost.interrupted or cost.longest_write_s > WRITE_TARGET_S:

@@ -37,7 +37,7 @@ def draw(
     """Draw a round. The other arguments replace what the seed would choose.
 
     An even seed and its successor share all kinds of event between them. Every fifth seed has a crowd of slow services.
-    A round that is `starved` has mostly pressure events instead, a power cut, and always a mount.
+    A round that is `starved` has mostly pressure events instead, a power cut, a mount and a check command.
     """
     random = Random(seed)
     managers = random.sample([*MANAGERS, random.choice(MANAGERS)], 3)
@@ -48,6 +48,8 @@ def draw(
         events = events or random.sample(mixed, len(mixed))
     chosen = list(dict.fromkeys(shapes)) or drawn_shapes
     services = [graphs.draw_service(random, index, chosen[index::SERVICES]) for index in range(len(chosen[:SERVICES]))]
+    if starved:
+        services[0].options += " --check-command true"
     slow = graphs.crowd((CROWD if seed % 5 == 4 else 0) if crowd is None else crowd)
     # The crowd is on one node only until its first failover.
     planned = [("busy-cut", service) for service in slow[:1]]
