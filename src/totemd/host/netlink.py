@@ -6,7 +6,7 @@ import socket
 import struct
 from array import array
 from collections.abc import Iterator, Mapping, Sequence
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from typing import Final, NamedTuple
 
 NLMSG_ERROR: Final = 2
@@ -119,11 +119,14 @@ def request(kind: int, body: bytes, flags: int = 0) -> bytes:
     return _HEADER.pack(_HEADER.size + len(body), kind, NLM_F_REQUEST | NLM_F_ACK | flags, SEQUENCE, 0) + body
 
 
-def change(requests: Sequence[bytes]) -> list[int]:
-    """Carry out all requests in order. Return the error number of each, or 0 for success."""
+def change(requests: Sequence[bytes], opened: socket.socket | None = None) -> list[int]:
+    """Carry out all requests in order. Return the error number of each, or 0 for success.
+
+    `opened` is a socket from `open_socket` to use instead of a new one.
+    """
     errors: list[int] = []
     if requests:
-        with _open() as netlink:
+        with nullcontext(opened) if opened else open_socket() as netlink:
             # The kernel has queued its replies when `send` returns.
             netlink.setblocking(False)
             for start in range(0, len(requests), _BATCH_MAX):
@@ -146,7 +149,7 @@ def dump(
     kind: int, query: int | bytes, *, consistent: bool = False, protocol: int = socket.NETLINK_ROUTE
 ) -> Iterator[bytes]:
     """Yield the entries of a kernel table. `query` is the request's body, or just its size to ask for all entries."""
-    with _open(protocol) as netlink:
+    with open_socket(protocol) as netlink:
         netlink.settimeout(_TIMEOUT_S)
         netlink.send(request(kind, bytes(query), NLM_F_DUMP))
         while True:
@@ -160,7 +163,7 @@ def dump(
                 yield body
 
 
-def _open(protocol: int = socket.NETLINK_ROUTE) -> socket.socket:
+def open_socket(protocol: int = socket.NETLINK_ROUTE) -> socket.socket:
     return socket.socket(socket.AF_NETLINK, socket.SOCK_RAW, protocol)
 
 

@@ -15,7 +15,9 @@ UNITS = ("totemd", "totemd-files", "totemd-services")
 
 @pytest.fixture
 def cluster():
-    with BootedCluster(["hake"], {"app.service": "[Service]\nExecStart=sleep infinity\n"}) as hosts:
+    with BootedCluster(
+        ["hake"], dict.fromkeys(("app.service", "other@.service"), "[Service]\nExecStart=sleep infinity\n")
+    ) as hosts:
         hosts.create_cluster(["hake"], failure_timeout_s=3)
         address = hosts.node("hake").address.rpartition(".")[0] + ".200/24"
         check = "--check-command 'test ! -e /run/broken && ls | cat' --check-interval 1"
@@ -61,6 +63,17 @@ def test_a_runner_at_its_limit_keeps_its_service(cluster, kind):
             for _ in range(6 if spare else 15):
                 time.sleep(1)
                 assert ".200/" in host.must("ip", "address"), host.journal()
+            # It may be refused.
+            host.ctl(
+                "service",
+                "add",
+                f"other{spare}",
+                "--unit",
+                f"other@{spare}.service",
+                "--force",
+                "--no-wait",
+                check=None,
+            )
             if not spare and kind != "allocation":
                 assert "totemd-services cannot" in " ".join(host.ctl("health", check=None).stdout.split())
         assert main_pids() == before, host.journal()

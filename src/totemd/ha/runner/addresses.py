@@ -1,5 +1,6 @@
 """Keeps the floating addresses of all services: follows the host's network, renews, announces and finds conflicts."""
 
+import os
 from collections.abc import Callable, Collection, Sequence
 from contextlib import AbstractContextManager, nullcontext, suppress
 from ipaddress import ip_address, ip_interface
@@ -9,13 +10,14 @@ from typing import Final
 import trio
 
 from totemd.ha.core.model import ADDRESS_CONFLICT, Assessment, Caveat
-from totemd.ha.runner.address_removal import read_marker, remove_floating
+from totemd.ha.runner.address_removal import marker_path, read_marker, remove_floating
 from totemd.ha.runner.floating import FloatingAddress
 from totemd.ha.runner.interfaces import Harmful, Interfaces, Link, NoCarrier, gateways
 from totemd.ha.runner.neighbours import Arp, Discovery
 from totemd.host import netlink
 from totemd.host.addresses import AddressMonitor
 from totemd.host.clock import clock
+from totemd.host.shortage.failures import SHORTAGES
 
 ANNOUNCE_AFTER_S: Final = (0.0, 0.2, 0.6, 2.0, 5.0)
 PROBE_WAITS_S: Final = (0.3, 0.3, 0.4)
@@ -42,6 +44,8 @@ class Network:
         self._acting = acting
         self._groups: list[AddressGroup] = []
         self._monitor = AddressMonitor(routing=True)
+        self._renewals = netlink.open_socket()
+        """Kept open, so that no address expires for lack of a descriptor."""
         self._view: Interfaces | None = None
         self._reconcile_at = inf
         self._sleep = trio.CancelScope()
@@ -82,6 +86,7 @@ class Network:
                         await trio.sleep(max(0, next_at - clock()))
         finally:
             self._monitor.close()
+            self._renewals.close()
             for protocol in self._protocols.values():
                 protocol.socket.close()
 
@@ -130,7 +135,7 @@ class Network:
             requests += [address.renewal(group._deadline, now) for address in group._addresses if address.link]
         # After a failure the address expires, which causes a notification.
         with suppress(OSError):
-            netlink.change(requests)
+            netlink.change(requests, self._renewals)
 
     def _send(self, link: Link | None, packed: bytes, *, probe: bool) -> bool:
         """Send a probe or an announcement. Return whether that was possible."""
@@ -337,7 +342,12 @@ class AddressGroup:
                 self._link_warnings += self._network._link_warnings(link, address.packed)
                 link.require_carrier()
             except OSError as error:
-                errors.append(error)
+                is_wanted = address.link and clock() < self._deadline and os.path.exists(marker_path(address.ip))
+                if SHORTAGES.explain(error) and is_wanted:
+                    # This says nothing about the address, whose renewals go on.
+                    self._network._reconcile_by(clock() + RETRY_S)
+                else:
+                    errors.append(error)
         self._note_errors(errors)
         self._update_warnings()
 

@@ -5,6 +5,7 @@ The loop connects the failover logic (`Runner`) to the daemon, the shared files 
 
 import os
 import signal
+import socket
 import sys
 from collections.abc import Mapping
 from contextlib import suppress
@@ -42,7 +43,8 @@ from totemd.ha.trust import root_only
 from totemd.host.clock import clock, sleep_s
 from totemd.host.service_manager import notify_service_manager, one_line
 from totemd.host.shortage.preparation import prepare_for_shortage
-from totemd.host.shortage.threads import in_thread
+from totemd.host.shortage.sockets import accept, resolve_in_reserved_threads
+from totemd.host.shortage.threads import retry_in_thread
 from totemd.record import replace
 
 HOST_ID: Final = Path("/var/lib/totemd-services/host-id")
@@ -76,6 +78,7 @@ async def serve(watchdog: Watchdog, deadman: Deadman) -> None:
     Return when the cluster has no services left, or when this node has given up its services after a SIGTERM.
     """
     prepare_for_shortage(_log, host_files.RUN)
+    resolve_in_reserved_threads()
     if not (HOST_ID.exists() and HOST_ID.read_text()):
         with HOST_ID.open("w") as file:
             print(os.urandom(16).hex(), file=file, flush=True)
@@ -184,7 +187,9 @@ class RunnerProcess:
             if self._workloads or self._inquiries.busy or not self._inventory.is_settled:
                 return False
             # While the flag or a drop-in exists, totemd-services.path would start the runner again.
-            return not (Path(DEFAULT_SOCKET).with_name(FLAG).exists() or host_files.drop_ins())
+            with suppress(OSError):
+                return not (Path(DEFAULT_SOCKET).with_name(FLAG).exists() or host_files.drop_ins())
+            return False
         if any(one.condition is Condition.STOPPING for one in self._workloads.values()):
             self._idle_since = inf
             return False
@@ -230,12 +235,13 @@ class RunnerProcess:
 
     async def _serve_restart_notices(self) -> None:
         host_files.RESTART_SOCKET.unlink(missing_ok=True)
-        with trio.socket.socket(trio.socket.AF_UNIX) as listener:
-            await listener.bind(str(host_files.RESTART_SOCKET))
+        with socket.socket(socket.AF_UNIX) as listener:
+            listener.setblocking(False)
+            listener.bind(str(host_files.RESTART_SOCKET))
             host_files.RESTART_SOCKET.chmod(0o600)
             listener.listen()
             while True:
-                connection, _ = await listener.accept()
+                connection = await accept(listener)
                 with connection, trio.move_on_after(HOLD_MAX_S):
                     self._runner.expect_restart(clock())
                     self._wake()
@@ -250,7 +256,7 @@ class RunnerProcess:
             began, workloads = clock(), dict(self._workloads)
             subjects = {name: self._subject(name) for name in self._runner.services}
             try:
-                results = await in_thread(survey.examine, subjects, abandon_on_cancel=True)
+                results = await retry_in_thread(survey.examine, subjects)
             except OSError as error:
                 self._log_rate_limited(f"cannot examine the services' ports and routes: {error}")
                 continue

@@ -28,6 +28,7 @@ from totemd.ha.runner.unit_group import KILL_WAIT_S, RECHECK_S, UnitGroup
 from totemd.ha.runner.watchdog import Watchdog
 from totemd.host.clock import clock
 from totemd.host.processes import process_name
+from totemd.host.shortage.failures import SHORTAGES
 from totemd.host.shortage.threads import in_thread
 from totemd.ids import NodeId
 from totemd.record import record, replace
@@ -72,9 +73,12 @@ class SystemdWorkload:
         self._files = ServiceFiles(name)
         self.resources = definition.resources
         # What an earlier runner has started must be stopped first. The core then replaces this workload.
-        with suppress(FileNotFoundError, InvalidDocument):
-            self.resources = decode(Resources, self._files.resources.read_bytes())
-        self._recorded = footprint.load(name)
+        self._recorded = Footprint(name)
+        # Without free descriptors, even opening a missing file fails.
+        if self._files.resources.exists():
+            with suppress(FileNotFoundError, InvalidDocument):
+                self.resources = decode(Resources, self._files.resources.read_bytes())
+            self._recorded = footprint.load(name)
         self._group = UnitGroup(self._systemd)
         self._addresses = host.network.group(self.resources.addresses, self.resources.interface, self._group.wake)
         self._follower = CheckFollower(name, host.nodeid, definition, lambda: host.changed(name))
@@ -310,7 +314,8 @@ class SystemdWorkload:
                 await self._scoped.wait()
                 try:
                     await activities.get(self.condition, self._stand_by)()
-                except* OSError as errors:
+                except* (OSError, MemoryError) as errors:
+                    SHORTAGES.explain(errors)
                     # A failed query says nothing about the service, so try again.
                     self._update_attributes(_first([f"cannot examine the service: {errors.exceptions[0]}"]))
                     self._host.changed(self._name)
