@@ -42,7 +42,7 @@ def keep_memory(kept_bytes: int = KEPT_BYTES) -> None:
 def trim_heap() -> None:
     """Return the heap's free pages to the kernel, unless they are locked or the C library has no malloc_trim."""
     with suppress(AttributeError):
-        ctypes.CDLL(None).malloc_trim(ctypes.c_size_t(0))
+        ctypes.CDLL(None).malloc_trim(ctypes.c_size_t(RESERVE_BYTES))
 
 
 def share_one_heap() -> None:

@@ -14,7 +14,7 @@ import trio
 
 from totemd.files.core.effects import OperationRecord, Promise, Store
 from totemd.files.core.operation_bytes import checked_operation
-from totemd.files.core.operations import Change
+from totemd.files.core.operations import Acquire, Change
 from totemd.files.core.state import State
 from totemd.files.core.steps import MakeDirectory, Put, Remove, Rename
 from totemd.files.store import disk as disk_module
@@ -54,6 +54,10 @@ def fingerprint(state):
     return f"{state.version} {crc32(repr((entries, sorted(state.items().items()))).encode())}"
 
 
+def shown_by(view):
+    return f"{view.version} {crc32(repr(sorted(view.tree.entries(), key=lambda entry: entry.ident)).encode())}"
+
+
 def say(kind, value):
     os.write(1, json.dumps([kind, value]).encode())
 
@@ -75,6 +79,7 @@ class Workload:
 
     def save(self, changes, cause=None):
         say("state", fingerprint(self.state))
+        say("state", shown_by(self.state))
         self.disk.view.applied(changes)
         self.disk.put(Store(changes, cause))
 
@@ -89,9 +94,18 @@ class Workload:
         last = self.random.choice([(), (), (Rename(one, other),), (Remove("/d", whole=True),)])
         return Change((MakeDirectory("/d", may_exist=True), put, *last))
 
-    async def write(self):
-        for _ in range(self.random.randint(1, 3)):
-            operation = self.operation()
+    async def remove_many(self):
+        """Also leave a request for a lock, which the next epoch drops."""
+        fill = Change((MakeDirectory("/e", may_exist=True), *(Put(f"/e/{n}", b"%d" % n) for n in range(5))))
+        await self.write(fill, *(Acquire("lock", n, 10_000, waits=True) for n in (1, 2)))
+        self.commit()
+        await self.write(Change((Remove("/e", whole=True),)))
+        assert self.disk.view.tree.removals
+        disk_module.QUICK_BYTES = 0
+        await self.new_epoch()
+
+    async def write(self, *operations):
+        for operation in operations or [self.operation() for _ in range(self.random.randint(1, 3))]:
             cause = OperationRecord(self.random.randbytes(8), 1, 0, checked_operation(operation)[0])
             self.disk.announce([cause])
             self.save(self.state.apply(cause.life, 1, 0, operation)[1], cause)
@@ -152,7 +166,7 @@ class Workload:
 
         self.disk._commit_point.sync = observed_sync
         kinds = [self.promise, self.new_epoch, self.catch_up, self.checkpoint, self.sync_commit_point, self.side_files]
-        plan = [*kinds, *self.random.choices(kinds + [self.write] * 12, k=steps)]
+        plan = [*kinds, self.remove_many, *self.random.choices(kinds + [self.write] * 12, k=steps)]
         self.random.shuffle(plan)
         with trio.fail_after(100):
             async with trio.open_nursery() as nursery:
@@ -186,6 +200,7 @@ def main(root, seed, steps, writes, flush=None):
     if writes == "fallback":
         vars(os).pop("pwritev", None)
     disk = Disk(Path(root, DATABASE), random.randbytes(16))
+    disk.loaded.state.tree.slice_entries = 2
     if random.random() < 0.5:
         disk.preallocate_journal()
     trio.run(Workload(disk, random).run, int(steps))

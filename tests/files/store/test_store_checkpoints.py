@@ -167,3 +167,23 @@ def test_the_mount_caches_nothing_across_a_large_change(tmp_path):
         writer.committed(idents, version)
         assert [one for one in (5, 6, 7) if reader.is_unchanged(one, reader.count())] == cached
         assert not reader.is_unchanged(7, 0)
+
+
+def test_a_stuck_disk_does_not_pin_removed_trees(database, monkeypatch):
+    monkeypatch.setattr(tree, "SLICE_ENTRIES", 2)
+    monkeypatch.setattr("totemd.files.store.unwritten.REPLACED_BYTES_MAX", 10_000)
+    state, fill = begin(database), [MakeDirectory("d"), *(Put(f"d/{n}", bytes(1000)) for n in range(5))]
+    batch = together([applied(state, *steps) for steps in [fill, [Remove("d", whole=True)]] * 20 + [fill]])
+    assert len(batch.removals) < 3
+    batch.digest = state.digest()
+    database.write(batch, 0)
+    assert facts(database.load(COPY).state) == facts(state)
+
+
+def test_removed_files_do_not_displace_newer_edits(database, monkeypatch):
+    monkeypatch.setattr(database_module, "OLD_BYTES_MAX", 400_000)
+    state = begin(database)
+    steps = [step for n in range(40) for step in (Put(f"{n}", bytes(10_000)), Remove(f"{n}"))]
+    steps += [Put("edited", b"%d" % n) for n in range(21)]
+    database.write(together([applied(state, step) for step in steps]), 0)
+    assert (len(database.old_versions("/edited", 99)), database.old_versions("/0", 1)) == (20, [])

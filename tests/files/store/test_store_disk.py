@@ -208,7 +208,7 @@ def test_a_disk_error_is_reported_and_retried(tmp_path, monkeypatch):
             monkeypatch.setattr(DiskWorker, "end", end)
             await writer.put("a", b"1")
             assert writer.said == []
-            refusing.extend([full, full])
+            refusing.extend([MemoryError(), full])
             await writer.put("a", b"2")
             assert [severity for severity, _ in writer.said] == ["error", "notice"]
             assert "No space" in writer.said[0][1]

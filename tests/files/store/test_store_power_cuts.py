@@ -11,7 +11,7 @@ from random import Random
 
 import disk_workload
 import pytest
-from disk_workload import DATABASE, FLUSHES, fingerprint
+from disk_workload import DATABASE, FLUSHES, fingerprint, shown_by
 
 import faulty_disk
 from faulty_disk import FaultyDisk, write_image
@@ -25,7 +25,7 @@ from totemd_lab.requirements import refuse
 pytestmark = [pytest.mark.realtime, pytest.mark.slow, pytest.mark.plain]
 
 WRITES = ("aio", "thread", "fallback")
-EMPTY = fingerprint(State())
+EMPTY = fingerprint(State()), shown_by(State())
 
 
 class BrokenPromise(Exception):
@@ -39,6 +39,7 @@ def scratch(monkeypatch):
     monkeypatch.setenv("PYTHONPATH", str(Path(faulty_disk.__file__).parent), prepend=":")
     # The judge opens thousands of images, and need not wait for a disk or for io_destroy(2).
     monkeypatch.setattr(kernel_writes, "_CALLS", {})
+    monkeypatch.setattr("totemd.files.core.tree.SLICE_ENTRIES", 2)
     with tempfile.TemporaryDirectory(dir="/dev/shm") as directory:
         yield Path(directory).resolve()
 
@@ -76,7 +77,8 @@ def judge(image, told, disk, is_intact, marks):
         "the replica has another id": set(told["copy"]) <= {loaded.copy.hex()},
         "a promise is lost": loaded.promised >= newest("promised") and (loaded.store or not loaded.promised),
         "a write is lost": loaded.state.version >= newest("stored"),
-        "this state never existed": fingerprint(loaded.state) in (EMPTY, *told["state"]),
+        "this state never existed": fingerprint(loaded.state) in (*EMPTY, *told["state"]),
+        "the view is not that of its version": shown_by(disk.view) in (*EMPTY, *told["state"]),
         "an uncommitted write shows": disk.view.version <= newest("committed"),
         "a committed write is hidden": disk.view.version >= newest("shown"),
         "a conflict copy is lost": all(image.get(aside / name / "file") == name.encode() for name in told["aside"]),

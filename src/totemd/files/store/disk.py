@@ -4,6 +4,7 @@ A checkpoint moves the journal's changes to the database, in a thread. Operation
 need only the journal, so they do not wait for a large one. A state transfer, and all that follows it, does.
 """
 
+import errno
 import os
 import sqlite3
 import sys
@@ -32,6 +33,7 @@ from totemd.files.store.readiness import Readiness
 from totemd.files.store.reads.restart import CommitPointFile
 from totemd.files.store.unwritten import Unwritten
 from totemd.host.allocator import trim_heap
+from totemd.host.shortage.failures import SHORTAGES
 from totemd.host.shortage.threads import in_thread
 from totemd.record import replace
 from totemd.wire.epochs import epoch_of
@@ -344,6 +346,9 @@ class Disk:
         self._is_database_busy = True
         try:
             return await in_thread(work, essential=essential)
+        except MemoryError as error:
+            SHORTAGES.explain(error)
+            raise OSError(errno.ENOMEM, os.strerror(errno.ENOMEM)) from error
         finally:
             was_backlogged, self._is_database_busy = self.is_backlogged, False
             if was_backlogged:

@@ -105,8 +105,11 @@ class Batch:
                 causes.append([one.life, one.number, one.time_ns, last])
         if self.is_of_a_round:
             promise = (0, b"") if self.promise is None else (self.promise.epoch, self.promise.store)
-            # Older releases read this as a record of the earliest format, without operations.
-            return msgpack.packb([self.before, [self.digest, causes, *promise], self.time_ns, b"", []]), b""
+            body = [self.digest, causes, *promise]
+            # An older release cannot replay this. If its database lacks the changes, it takes the body for a wrong
+            # digest, and knows that it has lost writes. A lone promise goes into a field that it ignores.
+            fields = [self.time_ns, body, []] if causes else [body, self.time_ns, b"", []]
+            return msgpack.packb([self.before, *fields]), b""
         causes[-1][-1] = b""
         return packed_up_to_bytes([self.before, self.time_ns, self.digest, causes], len(last)), last
 
@@ -117,6 +120,8 @@ def batch_from(data: bytes) -> Batch:
     epoch, store = 0, b""
     if isinstance(rest[0], list):
         (digest, causes, epoch, store), time_ns = rest[:2]
+    elif isinstance(rest[1], list):
+        time_ns, (digest, causes, epoch, store) = rest[:2]
     elif len(rest) == 4:
         # Earlier releases wrote a batch after applying it, with the resulting version and digest.
         _, time_ns, _, causes = rest

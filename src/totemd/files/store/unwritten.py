@@ -218,6 +218,7 @@ class Unwritten:
             # One gap covers everything up to there.
             self.changes.clear()
             self.dropped, self.replaced_bytes = later.dropped, 0
+            self._list_removed()
         for change in later.changes:
             self._keep(change)
         self.causes = None
@@ -231,3 +232,15 @@ class Unwritten:
             oldest = self.changes.popleft()
             self.replaced_bytes -= oldest.cost_bytes
             self.dropped = oldest.time_ns, oldest.version
+            self._list_removed()
+
+    def _list_removed(self) -> None:
+        """Keep only the idents of large removals, so that a stuck disk does not pin their contents."""
+        if self.removals:
+            merged: dict[int, Entry | None] = {}
+            for entries, removal in self.removals:
+                merged.update(entries)
+                for entry in removal.entries():
+                    merged[entry.ident] = None
+            merged.update(self.entries)
+            self.entries, self.removals = merged, []

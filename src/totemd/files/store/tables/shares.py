@@ -1,7 +1,7 @@
 """Chooses the older versions that go when they take too much room.
 
-The paths that use the most are cut to an equal share, so a busy file displaces only its own past. If the smallest share
-does not free enough, the oldest versions go, whatever their path.
+The paths that use the most are cut to an equal share, so a busy file displaces only its own past. If no share frees
+enough, busy paths are not the cause. They then keep a generous share, and the oldest versions go, whatever their path.
 
 What files left behind when they were moved has one share in all. A program that saves by renaming temporary files would
 otherwise get a new share each time.
@@ -16,6 +16,8 @@ from totemd.files.store.unwritten import OLD_COST_BYTES
 
 SHARES_MAX: Final = 8192
 """The smallest share is the room divided by this. A path's share always includes its newest version."""
+
+GENEROUS_SHARES: Final = 32
 
 # A table of its own, because older releases must still be able to open the database.
 MOVED_TABLE: Final = "CREATE TABLE IF NOT EXISTS moved (version INTEGER PRIMARY KEY)"
@@ -52,7 +54,8 @@ def _cut_to_shares(connection: sqlite3.Connection, excess_bytes: int, shares: ra
     def is_too_large(share: int) -> bool:
         return bool(sum(max(0, used - max(share, newest)) for _, used, newest, _ in users) < excess_bytes)
 
-    share = shares[max(0, bisect_left(shares, True, key=is_too_large) - 1)]
+    sufficient = bisect_left(shares, True, key=is_too_large)
+    share = shares[sufficient - 1] if sufficient else shares[-1] // GENEROUS_SHARES
     for path, used, newest, _ in users:
         if path is None:
             _keep_newest(connection, share, _IS_MOVED)
