@@ -182,7 +182,10 @@ def _serve(arguments: argparse.Namespace) -> int:
     from totemd.files.store.disk import REPLACED_BYTES, Disk
     from totemd.files.store.server import Server
     from totemd.files.store.store import FileStore
+    from totemd.files.store.watching import follow_paths
+    from totemd.firewall.shared import ROOT as FIREWALL
     from totemd.firewall.shared import ChangeFlag
+    from totemd.ha.core.model import DEFINITIONS, INQUIRIES
     from totemd.ha.flag import Flag, ServicesFlag
     from totemd.host.allocator import keep_memory, reserve_huge_pages
     from totemd.host.core_files import disable_core_dumps, enable_fatal_traceback
@@ -209,10 +212,12 @@ def _serve(arguments: argparse.Namespace) -> int:
     disk.preallocate_journal()
     store = FileStore(disk, arguments.socket, _log, founds=arguments.init)
     server = Server(store, arguments.run_dir, __version__, HOOKS)
-    store.commit_followers.append(ServicesFlag(store.view, arguments.run_dir).update)
-    store.commit_followers.append(ChangeFlag(store.view, arguments.run_dir).update)
-    view = store.view
-    store.commit_followers.append(Flag(arguments.run_dir / FLAG, lambda: view.tree.find(SETTINGS) is not None).update)
+    view, run_dir = store.view, arguments.run_dir
+    follow_paths(store, [DEFINITIONS, INQUIRIES], ServicesFlag(view, run_dir).update)
+    follow_paths(store, [FIREWALL], ChangeFlag(view, run_dir).update)
+    follow_paths(store, [SETTINGS], Flag(run_dir / FLAG, lambda: view.tree.find(SETTINGS) is not None).update)
+    # During a checkpoint, the event loop waits this long for the GIL after each system call.
+    sys.setswitchinterval(0.001)
     # With up to a million files in memory, a garbage collection that scans them all would stall clients.
     gc.freeze()
     # Overwritten contents are freed in batches after the database write, while new contents keep arriving.

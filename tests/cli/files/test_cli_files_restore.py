@@ -182,7 +182,7 @@ def test_only_what_changed_during_an_absence_is_in_doubt(lonely, capsys):
 def test_contents_that_were_pruned_are_named(lonely, monkeypatch):
     monkeypatch.setattr(database, "OLD_BYTES_MAX", 200_000)
     time_ns, then = start(lonely)
-    large = ({"do": "put", "path": "/large", "data": bytes([number]) * 100_000} for number in range(4))
+    large = ({"do": "put", "path": f"/large{number % 3}", "data": bytes([number]) * 100_000} for number in range(6))
     apply(lonely, [{"do": "remove", "path": "/a/b"}, *large, {"do": "rights", "path": "/b/a", "mode": 0}])
     assert check_restore(lonely, "/", time_ns, then) == {"/a/b": "pruned"}
 

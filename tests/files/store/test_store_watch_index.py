@@ -10,7 +10,7 @@ from totemd.files.core.operations import Change
 from totemd.files.core.rights import Caller
 from totemd.files.core.state import State
 from totemd.files.core.steps import MakeDirectory, MakeLink, Put, Remove, Rename, SetRights
-from totemd.files.store.watching import RecentEvents, Watcher
+from totemd.files.store.watching import RecentEvents, Watcher, follow_paths
 from totemd.wire.epochs import BLOCK
 
 ROOT = Change(()).caller
@@ -30,7 +30,7 @@ class Watched:
         self.recent.add(key, Watcher(caller, path, self, key))
 
     def change(self, *steps):
-        self.commit_followers[0](self.state.apply(b"12345678", self.state.count, 0, Change(steps))[1])
+        self.commit_followers[-1](self.state.apply(b"12345678", self.state.count, 0, Change(steps))[1])
 
 
 @pytest.mark.parametrize("seed", range(8))
@@ -69,3 +69,12 @@ def test_idle_watches_are_not_visited(monkeypatch):
         monkeypatch.setattr(Watcher, method, lambda watcher, _: visited.update(watcher.paths))
     watched.change(*[Put("d/1", b"")] * 100, Rename("d/1", "d/2"), SetRights("d/2", mode=0o600), Remove("d/2"))
     assert visited == {("d", "1"), ("d", "2")}
+
+
+def test_a_follower_of_paths_skips_only_unrelated_changes():
+    watched, calls = Watched(), []
+    follow_paths(watched, ["/a/b"], lambda: calls.append(watched.state.count))
+    for step in (MakeDirectory("ab"), Rename("ab", "a"), Put("a/b", b""), Put("b", b""), SetRights("/", mode=0o700)):
+        watched.change(step)
+    watched.commit_followers[-1](watched.state.load(2 * BLOCK, {}, {}))
+    assert calls == [2, 3, 5, 0]

@@ -309,7 +309,8 @@ class Database:
         for idents in slices(sorted(entries)):
             self._delete_entries(ident for ident in idents if not entries[ident])
             present = [one for ident in idents if (one := entries[ident])]
-            run_for(self._connection, "INSERT OR REPLACE INTO entries {}", self._rows_of(present))
+            run_for(self._connection, "DELETE FROM entries WHERE ident IN ({})", [(one.ident,) for one in present])
+            run_for(self._connection, "INSERT OR FAIL INTO entries {}", self._rows_of(present))
             times = [(one.ident, one.version, ctimes[one.ident]) for one in present if one.ident in ctimes]
             run_for(self._connection, "INSERT OR REPLACE INTO change_times {}", times)
 
@@ -324,7 +325,7 @@ class Database:
             # Contents that were replaced within this batch have not been written yet.
             pairs = zip(some, self._store_contents([one for _, one, _ in some]), strict=True)
             rows = [(path, *_FACTS(one), until_ns, len(one.data), digest) for (path, one, until_ns), digest in pairs]
-            run_for(connection, f"INSERT INTO old ({_OLD}, content) {{}}", rows)
+            run_for(connection, f"INSERT OR FAIL INTO old ({_OLD}, content) {{}}", rows)
             self._old_bytes += sum(len(one.data) + OLD_COST_BYTES for _, one, _ in some)
         authors = ((version, change.author) for change in new.changes for version in change.written)
         run_for(connection, "INSERT OR REPLACE INTO authors {}", authors)

@@ -1,6 +1,6 @@
 """Sends file change events to the clients that watch a path. Each client sees only what its permissions allow."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from pathlib import Path
 from posixpath import normpath
 from typing import Final
@@ -248,6 +248,17 @@ class RecentEvents:
 
 def _watchers_at(nodes: list[PathIndex[Watcher]]) -> set[Watcher]:
     return {watcher for node in set(nodes) for watcher in node.values}
+
+
+def follow_paths(store: FileStore, paths: Iterable[str], update: Callable[[], None]) -> None:
+    """Call `update` after each commit that may have changed something above, at or below these absolute paths."""
+    tops = {"", *[path.split("/")[1] for path in paths]}
+
+    def follow(changes: Stored) -> None:
+        if changes.is_transfer or any(event.to or event.path.split("/", 2)[1] in tops for event in changes.events):
+            update()
+
+    store.commit_followers.append(follow)
 
 
 def follow_with_stamps(store: FileStore, directory: Path) -> None:

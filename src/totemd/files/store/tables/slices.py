@@ -3,6 +3,9 @@
 The database's thread gives up the GIL for every statement, and beside a busy event loop needs milliseconds to get it
 back. With a statement per row, as in `executemany`, a large checkpoint takes minutes. If all rows were prepared at
 once, the event loop would do the waiting.
+
+Insert into a table with a scattered index by OR FAIL or OR IGNORE. Otherwise SQLite copies each page that the statement
+touches, to be able to undo it alone.
 """
 
 import sqlite3
