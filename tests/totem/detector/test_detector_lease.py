@@ -2,10 +2,13 @@
 
 from math import inf
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from totemd.totem.detector import grants
 from totemd.totem.detector.lease import DRIFT, Lease
+from worlds.detector_world import formed
 
 MEMBERS = (1, 2, 3)
 RING_SEQ = 8
@@ -125,3 +128,40 @@ def test_releasing_the_outsiders_keeps_the_promises_to_members():
     lease.release_outsiders()
     assert lease.granted(1.0) == {1}
     assert lease.promised_until(2) == 60.0
+
+
+@pytest.mark.parametrize("asked_at", [4.9, 5.0, 5.1])
+def test_a_truncation_shortens_only_the_grants_that_were_asked_for_before_it(asked_at):
+    lease = installed(1)
+    lease.truncate(5.0, 1.0)
+    lease.receive_grant(2, RING_SEQ, asked_at, 60.0)
+    assert (2 in lease.granted(7.0)) == (asked_at >= 5.0)
+
+
+@pytest.fixture
+def core():
+    return formed(3).lives[1].node.ring.core
+
+
+@pytest.mark.parametrize("ahead", [-4, 0, 4])
+def test_a_leave_from_an_older_ring_does_not_mark_a_member_as_gone(core, ahead):
+    grants.release(core, 2, core.detector.ring.seq + ahead, gone=True)
+    assert (2 in core.detector.gone) == (ahead >= 0)
+
+
+@pytest.mark.parametrize("length_s", [10.0, 300.0])
+def test_the_stored_bound_and_the_margin_cover_the_longest_grant(core, length_s):
+    assert core.detector.lease.grant(2, core.now + length_s, core.now)
+    timing = core.detector.timing
+    assert grants.needed_bound_s(core) + timing.lease_s - timing.timeout_s == pytest.approx(length_s)
+
+
+def test_a_pause_waits_until_the_others_have_the_longer_grants_of_this_node(core):
+    grants.bound_stored(core, 100.0)
+    grants.expect_pause(core, 1, 30.0)
+    detector = core.detector
+    for intervals in (0.0, 0.9, 1.1):
+        for nodeid in (2, 3):
+            detector.lease.receive_grant(nodeid, detector.ring.seq, core.now, 60.0)
+            detector.link(nodeid, core.now).answered_at = core.now + intervals * detector.timing.interval_s
+        assert grants.pause_is_granted(core) == (intervals > 1)
