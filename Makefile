@@ -11,6 +11,7 @@ MIXED ?=
 SEED ?=
 BUSY ?=
 CHAOS_ARGS ?=
+MUTATE_ARGS ?=
 BENCH_ARGS ?=
 # An earlier build for the costs in the main table: its interpreter, or @COMMIT.
 BEFORE ?=
@@ -21,7 +22,7 @@ INSTALL := -m pip install --disable-pip-version-check --constraint constraints.t
 # $(call logged,FILE,COMMAND): write the command's output to the file, and show it only if the command fails.
 logged = mkdir -p $(dir $1) && { $2; } >$1 2>&1 || { cat $1 >&2; exit 1; }
 
-.PHONY: help demo test test-gate test-system test-all test-bytecode before-tests quick lint lock compiled bench fuzz chaos man pages docs install deb image image-test clean FORCE
+.PHONY: help demo test test-gate test-system test-all test-bytecode before-tests quick lint lock compiled bench fuzz mutate chaos man pages docs install deb image image-test clean FORCE
 
 help:
 	@echo "make demo    run three local daemons: ordered messages, a crash, quorum lost and regained (no root)"
@@ -33,6 +34,7 @@ help:
 	@echo "make lint    run ruff, mypy and import-linter"
 	@echo "make lock    update constraints.txt, the versions of tools and libraries for development (needs uv)"
 	@echo "make fuzz    fuzz all parsers of external input, guided by coverage; SECONDS=60 is the total for all targets"
+	@echo "make mutate  check that the tests notice 300 random changes to the safety cores (half an hour); MUTATE_ARGS=--help lists options"
 	@echo "make chaos   inject faults into five real daemons (root) for SECONDS=60; MIXED=1 includes corosync, SEED= repeats a run,"
 	@echo "             BUSY=20 runs it beside 20 busy processes"
 	@echo "make bench   benchmark compiled totemd against corosync with delay, loss and scarcity (root, 35 minutes); BENCH_ARGS=--help lists options"
@@ -65,7 +67,7 @@ $(VENV)/%-installed: $(VENV)/installed
 
 # One file for all supported versions of Python. Versions that still fit are kept, unless LOCK_ARGS=--upgrade.
 lock:
-	uv pip compile pyproject.toml --quiet --universal --python-version 3.11 $(addprefix --extra=,dev docs fuzz bench) \
+	uv pip compile pyproject.toml --quiet --universal --python-version 3.11 $(addprefix --extra=,dev docs fuzz mutate bench) \
 		--no-annotate --custom-compile-command "make lock" --output-file constraints.txt $(LOCK_ARGS)
 
 demo: $(VENV)/runnable
@@ -101,6 +103,9 @@ test-gate test-system test-all: .venv-compiled/installed test-bytecode
 
 fuzz: $(VENV)/fuzz-installed
 	$(BIN)/python tests/fuzz/run_fuzz.py --seconds $(SECONDS)
+
+mutate: $(VENV)/mutate-installed
+	PYTHONHASHSEED=0 PYTHONPATH=tests/lab $(BIN)/python tests/mutate/run_mutants.py $(MUTATE_ARGS)
 
 chaos: $(VENV)/installed
 	PYTHONPATH=tests/lab:tests/chaos $(BIN)/python -m totemd_chaos --seconds $(SECONDS) \
@@ -156,4 +161,4 @@ image-test: $(VENV)/installed
 	PYTHONPATH=tests/lab $(BIN)/python packaging/image/try_cluster.py
 
 clean:
-	rm -rf $(VENV) .venv-compiled build/man build/completion build/site build/*.deb .mypy_cache .pytest_cache .ruff_cache .hypothesis
+	rm -rf $(VENV) .venv-compiled build/man build/completion build/site build/mutate build/*.deb .mypy_cache .pytest_cache .ruff_cache .hypothesis

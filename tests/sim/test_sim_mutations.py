@@ -18,10 +18,14 @@ pytestmark = [pytest.mark.slow, pytest.mark.long]
 COMMAND = "PYTHONPATH=tests/lab python tests/sim/find_schedules.py"
 
 
+@pytest.mark.parametrize("mutation", MUTATIONS, ids=lambda mutation: f"{mutation.package}: {mutation.name}")
+def test_a_stored_schedule_breaks_no_promise(mutation: Mutation) -> None:
+    assert simulate(mutation, stored(mutation), fault=False).violations == []
+
+
 @pytest.mark.parametrize("mutation", MUTATIONS, ids=lambda mutation: mutation.name)
 def test_a_planted_fault_is_found(mutation: Mutation) -> None:
     schedule = stored(mutation)
-    assert simulate(mutation, schedule, fault=False).violations == []
     detected = detected_at(mutation, simulate(mutation, schedule, fault=True)) is not None
     assert detected, f'{mutation.path.name} no longer exposes the fault; run: {COMMAND} "{mutation.name}"'
 
