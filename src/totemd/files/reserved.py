@@ -12,6 +12,7 @@ from totemd.record import record
 SERVICES: Final = "/totemd-services"
 OWNERS: Final = f"{SERVICES}/owners"
 NODES: Final = f"{SERVICES}/nodes"
+INQUIRIES: Final = "/totemd-inquiries"
 GUESTS: Final = "/guests"
 FIREWALL: Final = "/totemd-firewall"
 WEB: Final = "/totemd-web"
@@ -51,6 +52,7 @@ RESERVED: Final = (
     Subtree(SERVICES, Writers.REVIEWED, "totemctl service"),
     Subtree(OWNERS, Writers.RUNNERS, "totemctl service"),
     Subtree(NODES, Writers.RUNNERS, "totemctl service"),
+    Subtree(INQUIRIES, Writers.REVIEWED, "totemctl service"),
     Subtree(GUESTS, Writers.LOCAL, "totemctl files"),
     Subtree(FIREWALL, Writers.LOCAL, "totemctl firewall"),
     Subtree(WEB, Writers.LOCAL, "totemctl web enable"),

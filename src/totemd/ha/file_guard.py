@@ -15,29 +15,40 @@ from totemd.files.core.entry import DIRECTORY, Entry, split
 from totemd.files.core.errors import FileError
 from totemd.files.core.rights import targets_of
 from totemd.files.core.state import State
-from totemd.files.core.steps import MakeDirectory, MakeLink, Put, Remove, Rename, SetRights, Step
+from totemd.files.core.steps import CheckVersion, MakeDirectory, MakeLink, Put, Remove, Rename, SetRights, Step
 from totemd.files.core.tree import Tree
 from totemd.files.reserved import Writers, reserved_for
 from totemd.ha.core.documents import InvalidDocument, decode
-from totemd.ha.core.model import DEFINITIONS, INQUIRIES, LOGS, OWNERS, POLICY
+from totemd.ha.core.model import DEFINITIONS, INQUIRIES, LOGS, OWNERS, POLICY, ROOT
 from totemd.ha.core.ownership import RESERVED, OwnerRecord
 from totemd.record import replace
 
-(_ROOT,) = reserved_for(Writers.REVIEWED)
+_ROOT: Final = split(ROOT)
 _LIVE: Final = reserved_for(Writers.RUNNERS)
 _NO_CHANGE: Final = MakeDirectory("/", may_exist=True)
 
 Names = tuple[str, ...]
 
 
-def guarded(state: State, steps: Sequence[Step], *, is_token: bool) -> tuple[Step, ...]:
+def guarded(state: State, steps: Sequence[Step], *, is_token: bool, may_add_check: bool = False) -> tuple[Step, ...]:
     """Return the steps of a client other than a runner in a form that is safe for the services, or raise FileError."""
     admitted: list[Step] = []
+    needs_no_service = False
     for step in steps:
         places = [_names(state, target) for target in targets_of(step)]
         if any(names[:1] == _ROOT for names in places):
-            step = _for_client(state, admitted, step, places, is_token=is_token)
+            try:
+                step = _for_client(state, admitted, step, places, is_token=is_token, is_unused=False)
+            except FileError:
+                if not _is_unused(state.tree):
+                    raise
+                step = _for_client(state, admitted, step, places, is_token=is_token, is_unused=True)
+                needs_no_service = True
         admitted.append(_for_token(state.tree, step) if is_token else step)
+    if needs_no_service and may_add_check:
+        # A service may be added before this change is applied. That rewrites the policy.
+        policy = state.tree.find(POLICY)
+        admitted.insert(0, CheckVersion(POLICY, policy.version if policy else 0))
     return tuple(admitted)
 
 
@@ -51,7 +62,9 @@ def _names(state: State, target: str | int) -> Names:
     return () if found is None else state.tree.names_of(found)
 
 
-def _for_client(state: State, earlier: Sequence[Step], step: Step, places: Sequence[Names], *, is_token: bool) -> Step:
+def _for_client(
+    state: State, earlier: Sequence[Step], step: Step, places: Sequence[Names], *, is_token: bool, is_unused: bool
+) -> Step:
     """Check a step that acts at or below ROOT. `places` are its paths."""
     tree, names = state.tree, places[0]
     is_live = names[:2] in _LIVE
@@ -63,12 +76,12 @@ def _for_client(state: State, earlier: Sequence[Step], step: Step, places: Seque
         case MakeDirectory(_, _, rights):
             is_allowed = not is_live or (names in _LIVE and not _exposes(rights.owner, rights.mode))
         case Remove():
-            is_allowed = not (is_live or names == _ROOT) or _is_unused(tree)
+            is_allowed = not (is_live or names == _ROOT) or is_unused
         case Rename():
             arrives = places[1][:2] in _LIVE or (places[1] == _ROOT and _may_hold_live_state(state, earlier, names))
-            is_allowed = not arrives and (not (is_live or names == _ROOT) or _is_unused(tree))
+            is_allowed = not arrives and (not (is_live or names == _ROOT) or is_unused)
             names = places[1] if arrives else names
-        case SetRights(target, mode, owner) if (is_live or names == _ROOT) and not _is_unused(tree):
+        case SetRights(target, mode, owner) if (is_live or names == _ROOT) and not is_unused:
             found = tree.lookup(target)
             if found and found.kind != DIRECTORY and _changes_nothing(step, found):
                 # `chmod -R` and `chown -R` visit every record, whose version must stay.

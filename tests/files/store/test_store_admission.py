@@ -8,11 +8,15 @@ from lonely_files import LonelyFiles
 from totemd.client._files import Files, connector
 from totemd.client.errors import Refused
 from totemd.files.core.errors import FileError
+from totemd.files.core.operations import Change
 from totemd.files.core.state import State
 from totemd.files.core.steps import CheckVersion, MakeDirectory, MakeLink, Put, Remove, Rename, SetRights
 from totemd.files.store.admission import check_token_step
+from totemd.ha.core.model import OWNERS, POLICY, ROOT
+from totemd.ha.file_guard import guarded
 from totemd.host.web.signing import sign
 from totemd.ipc.native.arguments import BadRequest
+from worlds.file_steps import new_state
 
 pytestmark = pytest.mark.realtime
 
@@ -53,3 +57,15 @@ def test_the_role_decides_who_is_a_runner_and_released_runners_need_none(lonely)
 def test_no_certificate_is_signed_for_invalid_hosts(hosts):
     with pytest.raises(BadRequest):
         sign(b"", b"", hosts)
+
+
+@pytest.mark.parametrize("has_policy", [False, True])
+@pytest.mark.parametrize("is_overtaken", [False, True])
+@pytest.mark.parametrize("step", [Remove(ROOT, whole=True), Remove(OWNERS), Rename(ROOT, "/x"), SetRights(ROOT, 0o777)])
+def test_a_change_that_needs_no_service_fails_if_one_is_added_before_it_is_applied(step, is_overtaken, has_policy):
+    state = new_state()
+    state.apply(b"life", 1, 0, Change((MakeDirectory(ROOT), MakeDirectory(OWNERS), *[Put(POLICY, b"")] * has_policy)))
+    admitted = guarded(state, [step], is_token=False, may_add_check=True)
+    if is_overtaken:
+        state.apply(b"life", 2, 0, Change((Put(POLICY, b""),)))
+    assert state.apply(b"life", 3, 0, Change(admitted))[0].code == ("conflict" if is_overtaken else "")

@@ -20,9 +20,14 @@ _LOCAL: Final = reserved_for(Writers.LOCAL)
 
 
 class Admit(Protocol):
-    """Returns a change's steps in a form that is safe for the reserved subtrees, or raises FileError."""
+    """Returns a change's steps in a form that is safe for the reserved subtrees, or raises FileError.
 
-    def __call__(self, state: State, steps: Sequence[Step], *, is_token: bool) -> tuple[Step, ...]: ...
+    With `may_add_check`, it may put one CheckVersion in front of them.
+    """
+
+    def __call__(
+        self, state: State, steps: Sequence[Step], *, is_token: bool, may_add_check: bool
+    ) -> tuple[Step, ...]: ...
 
 
 @record

@@ -15,8 +15,17 @@ import trio
 from totemd.client.api_tokens import ApiToken
 from totemd.files.core.entry import PRIVATE, split
 from totemd.files.core.errors import FileError
-from totemd.files.core.messages import FEATURE_PRIVATE_RIGHTS, INCARNATION_BYTES
-from totemd.files.core.operations import GROUPS_MAX, NAME_MAX, Acquire, Change, RemoveReplica, SetLimits, Withdraw
+from totemd.files.core.messages import FEATURE_LEASED_FILES, FEATURE_PRIVATE_RIGHTS, INCARNATION_BYTES
+from totemd.files.core.operations import (
+    GROUPS_MAX,
+    NAME_MAX,
+    STEPS_MAX,
+    Acquire,
+    Change,
+    RemoveReplica,
+    SetLimits,
+    Withdraw,
+)
 from totemd.files.core.pending import Writer
 from totemd.files.core.rights import AUTHOR_PREFIX, Caller, allowed, targets_of
 from totemd.files.core.round import REASONS
@@ -329,15 +338,17 @@ class Interface(LockRequests, HistoryRequests, ReadRequests, WebRequests):
                 check_token_step(self._store.state.tree, step)
             if isinstance(step, Put) and step.lock and not self._may_use(step.lock):
                 raise FileError("access", f"{caller.user} may bind files only to locks that begin with {caller.user}/")
+        replica, count = self._store.replica, len(steps)
         if self._token is not None or not (caller.is_root and self._role == RUNNER_ROLE):
-            steps = self._hooks.admit(self._store.state, steps, is_token=self._token is not None)
-        if self._store.replica is not None and not self._store.replica.behind:
+            may_add = replica is not None and bool(replica.features & FEATURE_LEASED_FILES) and count < STEPS_MAX
+            steps = self._hooks.admit(self._store.state, steps, is_token=self._token is not None, may_add_check=may_add)
+        if replica is not None and not replica.behind:
             # Check locally first, so that a caller without permission cannot put load on the other replicas.
             try:
-                allowed(caller, self._store.state.tree, steps[0])
+                allowed(caller, self._store.state.tree, steps[-count])
             except FileError:
                 # The refusal must not rest on an uncommitted change.
-                allowed(caller, self._store.view.tree, steps[0])
+                allowed(caller, self._store.view.tree, steps[-count])
         return Change(steps, Caller(caller.user, (*caller.groups[: GROUPS_MAX - 1], self._author(caller))))
 
     def _author(self, caller: Caller) -> str:

@@ -41,7 +41,7 @@ POLICY: Final = f"{ROOT}/policy"
 # Below NODES, which release 0.2.0 does not restore either.
 LOGS: Final = f"{NODES}/logs"
 # Outside ROOT, where each change makes every runner read the services again.
-INQUIRIES: Final = "/totemd-inquiries"
+INQUIRIES: Final = reserved.INQUIRIES
 QUESTION: Final = "question"
 LOG_QUESTION: Final = "log-question"
 GUESTS: Final = reserved.GUESTS
