@@ -52,6 +52,7 @@ class FakeWorkload:
 
     detail = "exit status 1 \x1b[2J"
     abandoned, unconfirmed, exposure = False, "", Exposure()
+    overdue_s = 0.0
 
     def __init__(self, faults, definition, publish_log):
         self.faults, self.resources, self.publish_log = faults, definition.resources, publish_log
