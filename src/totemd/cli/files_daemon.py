@@ -197,8 +197,8 @@ def _serve(arguments: argparse.Namespace) -> int:
     disable_core_dumps()
     enable_fatal_traceback()
     os.umask(0o077)
-    # The files' contents are not locked: they may take gigabytes, and the unit forbids swapping.
-    prepare_for_shortage(partial(_log, "warning"), arguments.run_dir, future=False)
+    # The data is not locked: it may take gigabytes, and the unit forbids swapping.
+    prepare_for_shortage(partial(_log, "warning"), arguments.run_dir, code_only=True)
     try:
         disk = Disk(arguments.state_dir / "files.sqlite", os.urandom(16))
     except MachineError as error:

@@ -34,7 +34,7 @@ def test_memory_is_locked_within_the_budget_and_a_refusal_is_named(cluster):
     script = "cat $(sed 's|.*|/proc/&/smaps_rollup|' /sys/fs/cgroup/system.slice/{}.service/cgroup.procs); true"
     locked = [sum(map(int, re.findall(r"Locked: +(\d+)", cluster.shell("hake", script.format(one))))) for one in UNITS]
     print("locked KiB:", locked)
-    assert min(locked) > 10 * 1024
+    assert min(locked) > 1024
     assert sum(locked) < 120 * 1024
     assert "cannot lock" not in host.ctl("health", check=None).stdout
 

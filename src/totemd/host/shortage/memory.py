@@ -24,10 +24,10 @@ _CURRENT, _FUTURE, _ON_FAULT = (
 _LIBC: Final = ctypes.CDLL(None, use_errno=True)
 
 
-def lock_memory(*, future: bool = True) -> str:
+def lock_memory(*, code_only: bool = False) -> str:
     """Keep this process in memory. Return "", or why that was refused and how to allow it.
 
-    Code is read and locked whole, and other pages as they are used. With `future`, so is what is allocated later.
+    Code is read and locked whole, and unless `code_only`, all present and future pages as they are used.
     Call this after the imports and before threads start. A forked child must call it again.
     """
     share_one_heap()
@@ -38,16 +38,13 @@ def lock_memory(*, future: bool = True) -> str:
         # succeeds only if CAP_IPC_LOCK exempts the process.
         resource.setrlimit(resource.RLIMIT_MEMLOCK, (limits[1] if is_unlimited else 0, limits[1]))
         try:
-            _check(_LIBC.mlockall(_CURRENT | _ON_FAULT | (_FUTURE if future else 0)))
+            if not code_only:
+                _check(_LIBC.mlockall(_CURRENT | _ON_FAULT | _FUTURE))
+            _lock_code()
         finally:
             if not is_unlimited:
                 resource.setrlimit(resource.RLIMIT_MEMLOCK, limits)
         _thread.stack_size(STACK_BYTES)
-        mappings = list(_mappings())
-        programs = {name for _, access, name in mappings if b"x" in access and name.startswith(b"/")}
-        for span, access, name in mappings:
-            if name in programs and b"r" in access:
-                _check(_LIBC.mlock(*span))
     except (OSError, ValueError) as error:
         return (
             f"cannot lock memory ({getattr(error, 'strerror', error)}); remove the limit on locked memory (systemd: "
@@ -56,8 +53,16 @@ def lock_memory(*, future: bool = True) -> str:
     return ""
 
 
+def _lock_code() -> None:
+    mappings = list(_mappings())
+    programs = {name for _, access, name in mappings if b"x" in access and name.startswith(b"/")}
+    for span, access, name in mappings:
+        if name in programs and b"r" in access:
+            _check(_LIBC.mlock(*span))
+
+
 def give_back_memory() -> None:
-    """Return the heap's free pages to the kernel, in a process that has asked to lock future memory too."""
+    """Return the heap's free pages to the kernel, in a process that has asked to lock all its memory."""
     with suppress(AttributeError, OSError):
         if not re.search(rb"VmLck:\s*0 ", Path("/proc/self/status").read_bytes()):
             # The kernel refuses to discard locked pages.

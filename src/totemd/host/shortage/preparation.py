@@ -9,10 +9,10 @@ from totemd.host.shortage.memory import lock_memory
 from totemd.host.shortage.threads import reserve_threads
 
 
-def prepare_for_shortage(log: Callable[[str], None], run_dir: Path | None = None, *, future: bool = True) -> None:
+def prepare_for_shortage(log: Callable[[str], None], run_dir: Path | None = None, *, code_only: bool = False) -> None:
     """Lock memory as `lock_memory` does, reserve threads, and report shortages to `log` and in `run_dir`."""
     SHORTAGES.log = log
-    SHORTAGES.lock_refusal = lock_memory(future=future)
+    SHORTAGES.lock_refusal = lock_memory(code_only=code_only)
     if run_dir is not None:
         SHORTAGES.publish_in(run_dir)
     reserve_threads()
