@@ -124,8 +124,8 @@ class Threads:
                 self._check_running()
         except OSError as error:
             answer, refusal = b"", error.errno or errno.EIO
-        except MemoryError as error:
-            SHORTAGES.explain(error)
+        except MemoryError as shortage:
+            SHORTAGES.explain(shortage)
             answer, refusal = b"", errno.ENOMEM
         except Exception:
             # Without a reply, the calling process would wait forever.
