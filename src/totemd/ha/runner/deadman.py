@@ -96,6 +96,7 @@ class Deadman:
         if is_new or footprint != self._footprints.get(footprint.name):
             self._footprints[footprint.name] = footprint
             self._unreleased[footprint.name] = self._send("watch" if is_new else "update", footprint)
+            self._killer.reserve(sum(one.can_block for one in self._footprints.values()))
 
     async def confirm(self) -> None:
         """Wait until the child has all that it needs for the watched services. Raise OSError if it has not."""

@@ -137,6 +137,7 @@ class Enforcer:
                 one.ending = one.ending or _Ending(clock())
         self._reserve_threads()
         self._open_deadlines()
+        self._stopper.has_run = False
         for rounds in count():
             endings = self._end(clock(), is_alone=True)
             is_over = not (any(one.is_active for one in endings) or self._killer.jobs - {_STOP_JOB})

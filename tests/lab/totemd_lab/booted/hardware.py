@@ -47,6 +47,8 @@ class Hardware:
 
     def install(self, image: Image) -> None:
         """Create the cgroups and the file system, and copy the software into the overlay's upper layer."""
+        # A killed run with the same pid may have left its cgroups.
+        self.close()
         for cgroup in self.cgroups.values():
             cgroup.mkdir()
         run(self._holder, ["mkfs.ext4", "-q", "-E", "lazy_itable_init=0", self._file, "2G"])
