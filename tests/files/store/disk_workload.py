@@ -124,7 +124,8 @@ class Workload:
 
     async def catch_up(self):
         def copy(source, target):
-            buckets = {number: list(one.values()) for number, one in enumerate(source.tree.buckets)}
+            # Like a real source, `copy` first sweeps what large removals have left in the buckets.
+            buckets = {number: list(one.values()) for number, one in enumerate(source.tree.copy().buckets)}
             return target.load(source.version, source.items(), buckets)
 
         await self.promise()

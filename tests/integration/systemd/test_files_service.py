@@ -57,7 +57,7 @@ def test_files_services_start_with_the_cluster_but_run_separately(room: BootedCl
     answers(machine, "put('/a', b'one')")
 
     process = machine.run("cat", f"/proc/{pid(machine, STORE)}/status")[1]
-    assert re.findall(r"^Cap(Inh|Prm|Eff|Bnd|Amb):\s*0*$", process, re.MULTILINE) == ["Inh", "Prm", "Eff", "Bnd", "Amb"]
+    assert re.findall(r"^Cap...:\s*0*(\w+)$", process, re.MULTILINE) == ["4000"] * 5, "only CAP_IPC_LOCK"
     places = ("/var/lib/totemd-files", "/var/lib/totemd-files/files.sqlite", "/run/totemd-files/files.sock")
     assert machine.must("stat", "--format=%U %a", *places).splitlines() == ["totemd 700", "totemd 600", "totemd 666"]
     # Any user may send requests, which run with that user's permissions.
