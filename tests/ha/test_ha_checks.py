@@ -165,3 +165,20 @@ async def test_a_followed_check_confirms_a_failure_quickly_and_recovers_at_once(
     follower.configure(replace(definition, allow=(2,)))
     await trio.sleep(60)
     assert replies
+
+
+@pytest.mark.parametrize("shortage_s", [10, 110, 130, 1000])
+async def test_a_check_that_cannot_be_tried_is_excused_for_a_time(nursery, autojump_clock, monkeypatch, shortage_s):
+    async def scripted(*_):
+        return checks.NOT_TRIED if 0 < trio.current_time() < shortage_s else ""
+
+    monkeypatch.setattr(monitor, "check", scripted)
+    monkeypatch.setattr(monitor, "clock", trio.current_time)
+    definition = Definition(Resources(addresses=("192.0.2.10/24",)), supervision=Supervision(check_command="true"))
+    health = monitor.HealthCheck(lambda: definition, {}, lambda: None)
+    follower = monitor.CheckFollower("web", 1, replace(definition, follow="tcp://localhost:1"), lambda: None)
+    nursery.start_soon(health.run)
+    nursery.start_soon(follower.run)
+    await trio.sleep(shortage_s - 1)
+    assert bool(health.failure) == (shortage_s > monitor.UNCHECKED_S)
+    assert follower.result == checks.NOT_TRIED

@@ -1,5 +1,8 @@
 """The parts of the service runner that need no systemd: trusted files, escapes, and killing through cgroups."""
 
+import errno
+import itertools
+import json
 import os
 import subprocess
 
@@ -8,7 +11,8 @@ import trio
 from unit_models import make_unit
 
 from totemd.client.files import FileEntry
-from totemd.ha.runner import cgroups, escapes
+from totemd.ha import host_files
+from totemd.ha.runner import cgroups, escapes, workload
 from totemd.ha.runner.units import mount_point
 from totemd.ha.trust import root_only
 from totemd_lab.booted.node import _unified_hierarchy
@@ -99,3 +103,21 @@ def test_a_kill_reaches_forking_processes_in_nested_cgroups_and_no_others(reques
         wait_until(lambda: "populated 0" in (top / "cgroup.events").read_text(), 20)
         for directory, _, _ in os.walk(top, topdown=False):
             os.rmdir(directory)
+
+
+@pytest.mark.parametrize("failing", range(4))
+def test_a_failed_read_never_hides_what_an_earlier_runner_has_left(tmp_path, monkeypatch, failing):
+    def read_bytes(path):
+        if next(reads) == failing:
+            raise OSError(errno.EMFILE, "Too many open files")
+        return path.read_text().encode()
+
+    for name in "ab":
+        stored = {"units": [f"{name}.service"], "footprint": {"name": name, "escaped": [[7, 8]]}}
+        (tmp_path / f"{name}.resources").write_text(json.dumps(stored))
+    reads = itertools.count()
+    monkeypatch.setattr(host_files, "RUN", tmp_path)
+    monkeypatch.setattr(type(tmp_path), "read_bytes", read_bytes)
+    with pytest.raises(OSError, match="open files"):
+        workload.read_leftovers()
+    assert [one.footprint.escaped for one in workload.read_leftovers().values()] == [[[7, 8]]] * 2

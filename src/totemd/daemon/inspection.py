@@ -49,22 +49,20 @@ class Inspection:
         self._managed = managed
         self._intact: object = None
         """The inputs of the last inspection that found no fault. Only a change makes it parse the files again."""
+        self._examined: tuple[list[dict[str, object]], list[dict[str, object]]] = [], []
+        """The last faults and units. They stand while a shortage prevents another look."""
 
     def facts(self, running: Running) -> dict[str, object]:
         """Return the fields of `totemd.client.records.HostFacts`."""
         total, available = usage.memory()
-        faults: list[dict[str, object]] = []
-        units: list[dict[str, object]] = []
-        try:
+        with SHORTAGES.tolerated():
             # Without descriptors, every file would look damaged, and every unit stopped.
             with ExitStack() as opened:
                 for _ in range(_DESCRIPTORS_NEEDED):
                     opened.callback(os.close, os.open(os.devnull, os.O_RDONLY))
-            faults, units = self._file_faults(running), own_units()
-        except Exception as error:
-            if not SHORTAGES.explain(error):
-                raise
-        has_free_tasks()
+            self._examined = self._file_faults(running), own_units()
+        faults, units = self._examined
+        has_free_tasks(1)
         return {
             "cpus": os.cpu_count() or 1,
             "memory_bytes": total,

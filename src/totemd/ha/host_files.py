@@ -44,8 +44,8 @@ class ServiceFiles:
 
 
 def active_services() -> list[str]:
-    """Return the services that may be active on this host."""
-    return [path.stem for path in RUN.glob("*.resources")]
+    """Return the services that may be active on this host. Raises OSError, which `glob` would hide."""
+    return [path.stem for path in RUN.iterdir() if path.suffix == ".resources"] if RUN.exists() else []
 
 
 def update(path: Path, text: str, *, durably: bool = False) -> bool:

@@ -79,3 +79,12 @@ def test_a_runner_at_its_limit_keeps_its_service(cluster, kind):
         assert main_pids() == before, host.journal()
     host.write("/run/broken", "")
     cluster.wait("a real failure is still noticed", lambda: main_pids()[0] != before[0])
+
+
+@pytest.mark.parametrize("kind", LIMITS)
+def test_a_runner_at_its_limit_stops_a_service_in_order(cluster, kind):
+    host = cluster.node("hake")
+    with LIMITS[kind](processes(host, "totemd-services")[0], 0):
+        host.ctl("service", "stop", "app", "--no-wait")
+        cluster.wait("it has stopped", lambda: host.property("app", "ActiveState") == "inactive")
+    assert host.property("app", "Result") == "success"

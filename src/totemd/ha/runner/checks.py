@@ -8,6 +8,7 @@ import sys
 from collections.abc import Mapping
 from contextlib import suppress
 from functools import cache, lru_cache, partial
+from ipaddress import ip_address
 from typing import TYPE_CHECKING, Any, Final
 from urllib.parse import urlsplit
 
@@ -16,7 +17,7 @@ import trio
 from totemd.ha.core.model import Supervision
 from totemd.host.shortage.failures import SHORTAGES
 from totemd.host.shortage.tasks import has_free_tasks
-from totemd.host.shortage.threads import in_thread
+from totemd.host.shortage.threads import has_idle_thread, in_thread
 from totemd.limits import SERVICES_MAX
 
 if TYPE_CHECKING:
@@ -26,14 +27,21 @@ OUTPUT_MAX: Final = 2000
 """How many bytes from the end of a failed command's output are logged."""
 LOG_REPEAT_S: Final = 60.0
 
-# These results say nothing about the service.
-URL_NOT_TRIED: Final = "this host is too short of memory or file descriptors to try the check"
-COMMAND_NOT_RUN: Final = "this host is too short of tasks, memory or file descriptors to run the check command"
 
+class NoVerdict(str):
+    """The result of a check that could not be tried, and so says nothing about the service."""
+
+    __slots__ = ()
+
+
+NOT_TRIED: Final = NoVerdict("this host is too short of tasks, memory or file descriptors to run the check")
+
+_PIPELINE_TASKS: Final = 8
 _STATUS_BYTES: Final = len("HTTP/1.1 200")
 _PIPE_BYTES: Final = 1 << 16
 _READ_PAUSE_S: Final = 0.005
 _REAP_S: Final = 0.1
+_LAUNCHES: Final = trio.CapacityLimiter(8)
 _INHERITED: Final = ("PATH", "LANG")
 # The command must not inherit the runner's protection from the OOM killer, or its priority.
 _LAUNCHER: Final = '{ echo 0 >/proc/self/oom_score_adj; } 2>/dev/null; exec nice -n "$1" /bin/sh -c -- "$2"'
@@ -45,9 +53,9 @@ async def check(url: str, supervision: Supervision, environment: Mapping[str, st
     All users can read the message, so it contains neither the command nor its output.
     """
     if url and (cause := await _check_url(url, supervision.check_timeout_s)):
-        return cause if cause == URL_NOT_TRIED else f"the check of {url} failed: {cause}"
+        return cause if isinstance(cause, NoVerdict) else f"the check of {url} failed: {cause}"
     if supervision.check_command and (cause := await _check_command(supervision, environment)):
-        return cause if cause == COMMAND_NOT_RUN else f"the check command failed: {cause}"
+        return cause if isinstance(cause, NoVerdict) else f"the check command failed: {cause}"
     return ""
 
 
@@ -56,8 +64,17 @@ async def _check_url(url: str, timeout_s: float) -> str:
         try:
             return await _request(url)
         except (OSError, ValueError, MemoryError, trio.BrokenResourceError) as error:
-            return URL_NOT_TRIED if SHORTAGES.explain(error) else _describe(error)
-    return f"no reply within {timeout_s:g} s"
+            return NOT_TRIED if SHORTAGES.explain(error) else _describe(error)
+    return NOT_TRIED if _may_lack_a_thread(url) else f"no reply within {timeout_s:g} s"
+
+
+def _may_lack_a_thread(url: str) -> bool:
+    """Return whether the lookup of the URL's host may never have begun."""
+    try:
+        ip_address(urlsplit(url).hostname or "")
+    except ValueError:
+        return not has_idle_thread()
+    return False
 
 
 def _describe(error: BaseException) -> str:
@@ -108,12 +125,12 @@ async def _check_command(supervision: Supervision, environment: Mapping[str, str
     try:
         status = await _run(supervision.check_command, environment, supervision.check_timeout_s, output)
     except (OSError, ValueError, MemoryError) as error:
-        return COMMAND_NOT_RUN if SHORTAGES.explain(error) else f"cannot run it: {_describe(error)}"
+        return NOT_TRIED if SHORTAGES.explain(error) else f"cannot run it: {_describe(error)}"
     if status == 0:
         return ""
     # The shell may have got the last task, and failed to fork.
-    if not await in_thread(has_free_tasks, abandon_on_cancel=True):
-        return COMMAND_NOT_RUN
+    if not await in_thread(has_free_tasks, _PIPELINE_TASKS, abandon_on_cancel=True, limiter=_LAUNCHES, essential=True):
+        return NOT_TRIED
     if text := output.decode(errors="replace").strip():
         _log_once(environment.get("TOTEMD_SERVICE", "service"), text, trio.current_time() // LOG_REPEAT_S)
     if status is None:
@@ -142,7 +159,7 @@ async def _run(command: str, environment: Mapping[str, str], timeout_s: float, o
             env={**{name: os.environ[name] for name in _INHERITED if name in os.environ}, **environment},
             start_new_session=True,
         )
-        process = await in_thread(launch)
+        process = await in_thread(launch, limiter=_LAUNCHES, essential=True)
         try:
             with trio.move_on_after(timeout_s) as waiting:
                 async with trio.open_nursery() as nursery:

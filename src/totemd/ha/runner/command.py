@@ -1,11 +1,11 @@
 """The command-line entry point of `totemd-services`, the process that runs highly available services."""
 
 import argparse
+import atexit
 import os
+import signal
 import socket
 import sys
-import threading
-import time
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -77,7 +77,7 @@ def main() -> int:
         if arguments.command == "run":
             _run(arguments.watchdog_device)
         elif arguments.command == "stop":
-            threading.Thread(target=_extend_stop_timeout, daemon=True).start()
+            _extend_stop_timeout()
             stop_runner()
         elif arguments.command == "hold":
             _announce_restart()
@@ -129,9 +129,10 @@ def _extend_stop_timeout() -> None:
 
     This runs as part of the ExecStop= command of the daemon's unit.
     """
-    while True:
-        notify_service_manager("EXTEND_TIMEOUT_USEC=15000000")
-        time.sleep(1)
+    # A timer, because the host may have no thread to spare.
+    signal.signal(signal.SIGALRM, lambda *_: notify_service_manager("EXTEND_TIMEOUT_USEC=15000000", wait_s=0))
+    signal.setitimer(signal.ITIMER_REAL, 0.01, 1)
+    atexit.register(signal.setitimer, signal.ITIMER_REAL, 0)
 
 
 if __name__ == "__main__":

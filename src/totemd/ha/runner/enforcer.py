@@ -130,8 +130,9 @@ class Enforcer:
         self._reserve.open_up()
         with suppress(OSError):
             for name in active_services():
-                if (footprint := load(name)) != Footprint(name):
-                    self._watch(footprint)
+                with suppress(OSError):
+                    if (footprint := load(name)) != Footprint(name):
+                        self._watch(footprint)
         for name, one in self._watched.items():
             if not ServiceFiles(name).frozen.exists():
                 one.ending = one.ending or _Ending(clock())

@@ -103,7 +103,7 @@ async def observe(systemd: Systemd, unit: Unit, known: Collection[int] = ()) -> 
         return {}
     with suppress(OSError):
         known = [*known, await systemd.get(unit.name, "Service", "MainPID")]
-    return await in_thread(_find, unit.name, known, limiter=_ONE_THREAD, abandon_on_cancel=True)
+    return await in_thread(_find, unit.name, known, limiter=_ONE_THREAD, abandon_on_cancel=True, essential=True)
 
 
 def _find(name: str, known: Collection[int]) -> dict[int, int]:

@@ -67,8 +67,8 @@ class Footprint(NamedTuple):
 
 
 def load(name: str) -> Footprint:
-    """Return the footprint that a runner has recorded for a service. It is empty if the service is not active."""
-    with suppress(OSError, ValueError, KeyError, TypeError):
+    """Return the recorded footprint of a service, which is empty if it is not active. Raises OSError."""
+    with suppress(FileNotFoundError, ValueError, KeyError, TypeError):
         stored = json.loads(ServiceFiles(name).resources.read_bytes())
         if "footprint" in stored:
             return Footprint(**stored["footprint"])

@@ -160,7 +160,7 @@ class Inventory:
         """Map each Alias= to its unit. systemd knows these names only while the unit is enabled."""
         if self._aliases is None:
             self._directories = await self.systemd.get("", "Manager", "UnitPath")
-            self._aliases = await in_thread(_read_aliases, self._directories)
+            self._aliases = await in_thread(_read_aliases, self._directories, essential=True)
         return self._aliases
 
     # Events
@@ -209,7 +209,7 @@ class Inventory:
 
     async def _installed(self) -> dict[str, str]:
         if self._guards is None:
-            self._guards = await in_thread(host_files.read_guards)
+            self._guards = await in_thread(host_files.read_guards, essential=True)
         return self._guards
 
     async def _guarded(self) -> dict[str, set[str]]:
@@ -279,14 +279,14 @@ class Inventory:
         for unit, (name, text) in wanted.items():
             if installed.get(unit) != text:
                 try:
-                    await in_thread(_install, unit, text)
+                    await in_thread(_install, unit, text, essential=True)
                     changed.append(unit)
                 except OSError as error:
                     scopes[name].problems.append(f"cannot install the systemd drop-in of {unit}: {error}")
         for unit in installed.keys() - wanted.keys():
             if host_files.guarded_service(installed[unit]) not in kept:
                 try:
-                    await in_thread(host_files.remove_guard, unit)
+                    await in_thread(host_files.remove_guard, unit, essential=True)
                     changed.append(unit)
                     self._must_reload = True
                 except OSError as error:
@@ -303,7 +303,7 @@ class Inventory:
         paths = {*files, *map(os.path.dirname, files), *self._directories}
         paths = {path for path in paths if not path.startswith(("/run/systemd/transient", "/run/systemd/generator"))}
         if paths != self._stamps.keys():
-            now = await in_thread(_modification_times, paths)
+            now = await in_thread(_modification_times, paths, essential=True)
             self._stamps = {path: self._stamps.get(path, stamp) for path, stamp in now.items()}
 
 

@@ -6,7 +6,7 @@ from typing import Final
 import trio
 
 from totemd.ha.core.model import Definition, Supervision
-from totemd.ha.runner.checks import COMMAND_NOT_RUN, URL_NOT_TRIED, check
+from totemd.ha.runner.checks import NoVerdict, check
 from totemd.ha.runner.scope import Role, Scope
 from totemd.ha.runner.systemd import UnitState
 from totemd.host.clock import clock
@@ -14,6 +14,8 @@ from totemd.ids import NodeId
 
 WORKED_S: Final = 5.0
 """An optional unit that fails sooner than this has failed to start."""
+UNCHECKED_S: Final = 120.0
+"""After this long without a verdict, a check that cannot be tried counts as failed."""
 FIRST_RETRY_S: Final = 0.1
 CONFIRM_SHARE: Final = 0.25
 """A followed check that has begun to fail is repeated after this share of its interval."""
@@ -82,12 +84,14 @@ class HealthCheck:
         """Check repeatedly, and call `changed` when `is_pending` or `failure` changes."""
         if not self.is_pending:
             return
-        began, failures = clock(), 0
+        began, judged_at, failures = clock(), clock(), 0
         with self.cancel_scope:
             while True:
                 settings = self._definition().supervision
                 failure = await check(self._definition().resources.check, settings, self._environment)
-                if failure in (URL_NOT_TRIED, COMMAND_NOT_RUN):
+                if not isinstance(failure, NoVerdict):
+                    judged_at = clock()
+                elif clock() < judged_at + UNCHECKED_S:
                     await trio.sleep(settings.check_interval_s)
                     continue
                 if self.is_pending and failure and clock() < began + settings.startup_s:
@@ -142,10 +146,7 @@ class CheckFollower:
         while True:
             failure = await check(url, settings, self._environment)
             await trio.lowlevel.checkpoint_if_cancelled()
-            # An untried URL does count as a failure, because the role that it tests may have moved.
-            if failure == COMMAND_NOT_RUN and self.result is not None:
-                await trio.sleep(settings.check_interval_s)
-                continue
+            # An untried check does count as a failure, because the role that it tests may have moved.
             failures = failures + 1 if failure else 0
             is_unconfirmed = self.result == "" and 0 < failures < settings.check_failures
             if not is_unconfirmed and failure != self.result:

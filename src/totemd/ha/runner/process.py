@@ -38,7 +38,7 @@ from totemd.ha.runner.inventory import Inventory
 from totemd.ha.runner.latent.survey import SURVEY_S, Subject, Survey
 from totemd.ha.runner.units import template_of
 from totemd.ha.runner.watchdog import Watchdog
-from totemd.ha.runner.workload import Facilities, SystemdWorkload
+from totemd.ha.runner.workload import Facilities, Leftover, SystemdWorkload, read_leftovers
 from totemd.ha.trust import root_only
 from totemd.host.clock import clock, sleep_s
 from totemd.host.service_manager import notify_service_manager, one_line
@@ -144,6 +144,7 @@ class RunnerProcess:
         )
         self._files = Follower(DEFAULT_SOCKET, ROOT, self._observe, self._log_rate_limited, root_only, role=RUNNER_ROLE)
         self._workloads: dict[str, SystemdWorkload] = {}
+        self._leftovers: dict[str, Leftover] = {}
         self._snapshot: Snapshot | None = None
         self._members: tuple[int, ...] = ()
         self._due = trio.Event()
@@ -155,6 +156,7 @@ class RunnerProcess:
 
     async def run(self) -> None:
         """Run the main loop: call `Runner.step` after each event or timer, until the process may exit."""
+        self._leftovers = await retry_in_thread(read_leftovers, essential=True)
         for part in (self._files, self._inventory, self._network, self._inquiries):
             self._tasks.start_soon(part.run)
         for task in (self._poll, self._wait_for_signal, self._serve_restart_notices, self._survey):
@@ -367,7 +369,7 @@ class RunnerProcess:
     # The interface `Host`
 
     def workload(self, name: str, definition: Definition) -> SystemdWorkload:
-        self._workloads[name] = SystemdWorkload(name, definition, self._facilities)
+        self._workloads[name] = SystemdWorkload(name, definition, self._facilities, self._leftovers.pop(name, None))
         self._tasks.start_soon(self._workloads[name].run)
         return self._workloads[name]
 

@@ -14,6 +14,7 @@ from totemd.ha.runner.scope import Role, Scope
 from totemd.ha.runner.systemd import Systemd, UnitState
 from totemd.ha.runner.units import Unit
 from totemd.host.clock import clock
+from totemd.host.shortage.failures import SHORTAGES
 
 KILL_WAIT_S: Final = 3.0
 """How long killed processes may take to end. After that, the stop has failed."""
@@ -148,14 +149,15 @@ class UnitGroup:
                 await self._stop_unit(unit, state, limit_s)
             # Leftover processes could keep a later unit, such as a mount, from stopping.
             if unit.kind == "service":
-                cgroups.kill_processes(
-                    pid
-                    for pid, started in self.escaped.get(unit.name, {}).items()
-                    if cgroups.start_time(pid) == started
-                )
-                for cgroup in cgroups.find([unit.name]):
-                    cgroups.kill(cgroup)
-                await self._wait_for_exit(unit, KILL_WAIT_S)
+                with SHORTAGES.tolerated():
+                    cgroups.kill_processes(
+                        pid
+                        for pid, started in self.escaped.get(unit.name, {}).items()
+                        if cgroups.start_time(pid) == started
+                    )
+                    for cgroup in cgroups.find([unit.name]):
+                        cgroups.kill(cgroup)
+                    await self._wait_for_exit(unit, KILL_WAIT_S)
 
     async def _stop_unit(self, unit: Unit, state: UnitState, limit_s: float) -> None:
         if unit.needs_stop_command and state.active == "activating":

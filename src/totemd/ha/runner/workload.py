@@ -14,7 +14,7 @@ from totemd.ha.core.model import PORT_TAKEN, Caveat, Definition, Exposure, Manag
 from totemd.ha.core.ports import Condition
 from totemd.ha.core.service import REASON_LENGTH_MAX
 from totemd.ha.deadlines import Deadline
-from totemd.ha.host_files import ServiceFiles, update
+from totemd.ha.host_files import ServiceFiles, active_services, update
 from totemd.ha.runner import checks, escapes, footprint, mounts
 from totemd.ha.runner.addresses import Network
 from totemd.ha.runner.bus import SILENT
@@ -39,8 +39,31 @@ BIND_WAIT_S: Final = 10.0
 """How long a service whose port was taken stays "starting". Its check may reach the other program meanwhile."""
 ESCAPE_CHECK_S: Final = 1.0, 300.0
 """The first and the longest interval between searches for processes that have left their unit."""
+SEARCH_S: Final = 10.0
+"""How long a stop waits for a search of the processes, which needs a thread."""
 
 _EXPIRED: Final = "the service was killed at its deadline, which totemd-services did not renew in time"
+
+
+@record
+class Leftover:
+    """What an earlier runner has recorded about a service that may still be active."""
+
+    resources: Resources | None
+    footprint: Footprint
+    deadline: Deadline | None
+
+
+def read_leftovers() -> dict[str, Leftover]:
+    """Return all of them by service, or raise OSError. A service that was left out could be taken for stopped."""
+    found = {}
+    for name in active_services():
+        files, resources = ServiceFiles(name), None
+        with suppress(InvalidDocument):
+            resources = decode(Resources, files.resources.read_bytes())
+        deadline = None if files.frozen.exists() else Deadline(files.deadline)
+        found[name] = Leftover(resources, footprint.load(name), deadline)
+    return found
 
 
 @record
@@ -65,20 +88,16 @@ def _first(messages: Iterable[str]) -> str:
 class SystemdWorkload:
     """One highly available service on this host. Implements `ports.Workload` and `inventory.Subscriber`."""
 
-    def __init__(self, name: str, definition: Definition, host: Facilities) -> None:
+    def __init__(self, name: str, definition: Definition, host: Facilities, leftover: Leftover | None) -> None:
         self._name = name
         self._definition = definition
         self._host = host
         self._systemd = host.inventory.systemd
         self._files = ServiceFiles(name)
-        self.resources = definition.resources
         # What an earlier runner has started must be stopped first. The core then replaces this workload.
-        self._recorded = Footprint(name)
-        # Without free descriptors, even opening a missing file fails.
-        if self._files.resources.exists():
-            with suppress(FileNotFoundError, InvalidDocument):
-                self.resources = decode(Resources, self._files.resources.read_bytes())
-            self._recorded = footprint.load(name)
+        leftover = leftover or Leftover(None, Footprint(name), None)
+        self.resources = leftover.resources or definition.resources
+        self._recorded = leftover.footprint
         self._group = UnitGroup(self._systemd)
         self._addresses = host.network.group(self.resources.addresses, self.resources.interface, self._group.wake)
         self._follower = CheckFollower(name, host.nodeid, definition, lambda: host.changed(name))
@@ -94,7 +113,7 @@ class SystemdWorkload:
         self._activity = trio.CancelScope()
         self._environment: dict[str, str] = {}
         self._deadline = inf
-        self._shared = self._inherit_deadline()
+        self._shared = leftover.deadline
         """The deadline as the dead man's switch sees it; None while the service is stopped."""
         self.overdue_s = 0.0
         self._is_killed = False
@@ -103,12 +122,6 @@ class SystemdWorkload:
         self._surveyed: tuple[Caveat, ...] = ()
         self._taken_port = ""
         host.inventory.subscribe(name, self)
-
-    def _inherit_deadline(self) -> Deadline | None:
-        with suppress(OSError):
-            if self._files.resources.exists() and not self._files.frozen.exists():
-                return Deadline(self._files.deadline)
-        return None
 
     def wake(self) -> None:
         """Look at the host again."""
@@ -347,9 +360,10 @@ class SystemdWorkload:
             await self._group.wait(RECHECK_S)
 
     async def _name_mount_users(self) -> str:
-        for path in self._recorded.mounted():
-            if pids := await in_thread(mounts.users, path, abandon_on_cancel=True):
-                return f"; {path} is used by " + ", ".join(f"{process_name(pid)} (pid {pid})" for pid in pids[:3])
+        with trio.move_on_after(SEARCH_S):
+            for path in self._recorded.mounted():
+                if pids := await in_thread(mounts.users, path, abandon_on_cancel=True):
+                    return f"; {path} is used by " + ", ".join(f"{process_name(pid)} (pid {pid})" for pid in pids[:3])
         return ""
 
     async def _start(self) -> None:
@@ -370,7 +384,8 @@ class SystemdWorkload:
                 update(self._files.owner, "")
                 self._addresses.add(self._deadline)
             await self._group.start()
-            self._record()
+            with SHORTAGES.tolerated():
+                self._record()
         except OSError as error:
             await self._enter(Condition.FAILED, str(error))
             await trio.sleep_forever()
@@ -447,19 +462,22 @@ class SystemdWorkload:
         pause_s, longest_s = ESCAPE_CHECK_S
         while True:
             await trio.sleep(pause_s)
-            pause_s = min(4 * pause_s, longest_s)
-            before = dict(self._group.escaped)
-            await self._group.track_escapes()
-            if self._group.escaped != before:
+            before, longer_s, pause_s = dict(self._group.escaped), min(4 * pause_s, longest_s), ESCAPE_CHECK_S[0]
+            with SHORTAGES.tolerated():
+                await self._group.track_escapes()
+                # This also makes up for an earlier attempt that a shortage has prevented.
                 self._record()
+                pause_s = longer_s
+            if self._group.escaped != before:
                 self._group.wake()
                 pause_s = ESCAPE_CHECK_S[0]
 
     async def _stop(self) -> None:
         group, limit_s = self._group, self._definition.supervision.stop_limit_s
         if not self._is_killed:
-            await group.track_escapes()
             # What is left decides whether the stop has worked, not an error on the way.
+            with suppress(OSError), trio.move_on_after(SEARCH_S):
+                await group.track_escapes()
             with suppress(OSError):
                 self._record()
             with suppress(OSError):

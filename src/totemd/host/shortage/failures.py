@@ -4,8 +4,8 @@ import errno
 import json
 import os
 import time
-from collections.abc import Callable
-from contextlib import suppress
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
@@ -64,6 +64,15 @@ class Shortages:
         if resource := lacking(error):
             self.note(resource, str(error) or "an allocation failed")
         return bool(resource)
+
+    @contextmanager
+    def tolerated(self) -> Iterator[None]:
+        """Report and suppress an error that a shortage has caused."""
+        try:
+            yield
+        except Exception as error:
+            if not self.explain(error):
+                raise
 
     def note(self, resource: str, evidence: str) -> None:
         """Report that `resource` is short."""

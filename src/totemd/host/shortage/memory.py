@@ -13,7 +13,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from totemd.host.allocator import RESERVE_BYTES, share_one_heap
+from totemd.host.allocator import share_one_heap, trim_heap
 
 STACK_BYTES: Final = 1 << 20
 """The stack size of the threads that start after locking."""
@@ -63,16 +63,15 @@ def _lock_code() -> None:
 
 def give_back_memory() -> None:
     """Return the heap's free pages to the kernel, in a process that has asked to lock all its memory."""
-    with suppress(AttributeError, OSError):
+    with suppress(OSError):
         if not re.search(rb"VmLck:\s*0 ", Path("/proc/self/status").read_bytes()):
             # The kernel refuses to discard locked pages.
             heap = [span for span, _, name in _mappings() if name == b"[heap]"]
         else:
             heap = []
-        trim = _LIBC.malloc_trim
         for span in heap:
             _LIBC.munlock(*span)
-        trim(ctypes.c_size_t(RESERVE_BYTES))
+        trim_heap()
         if heap:
             _LIBC.mlockall(_CURRENT | _ON_FAULT | _FUTURE)
 

@@ -7,7 +7,6 @@ from typing import Final
 
 from totemd.host.shortage.failures import SHORTAGES
 
-_PROBED_TASKS: Final = 8
 _START_BYTES: Final = 12 << 20
 """More than a new thread needs, with the usual stack of 8 MiB."""
 
@@ -25,10 +24,10 @@ def start_thread(target: Callable[[], object], name: str) -> bool:
     return True
 
 
-def has_free_tasks() -> bool:
-    """Return whether a few processes could start now, as a shell pipeline needs. If not, report the shortage."""
+def has_free_tasks(count: int) -> bool:
+    """Return whether this many processes could start now, by taking their tasks for a moment. Report a shortage."""
     ended = threading.Event()
     try:
-        return all(start_thread(ended.wait, "probe") for _ in range(_PROBED_TASKS))
+        return all(start_thread(ended.wait, "probe") for _ in range(count))
     finally:
         ended.set()

@@ -44,9 +44,12 @@ class _Pool:
 
     def take(self, *, essential: bool) -> _Inbox | None:
         with self._lock:
-            left = 0 if essential else 1
-            self.fill(left + 1)
-            return self._idle.pop() if len(self._idle) > left else None
+            return self._idle.pop() if self.offers(essential=essential) else None
+
+    def offers(self, *, essential: bool) -> bool:
+        needed = 1 if essential else 2
+        self.fill(needed)
+        return len(self._idle) >= needed
 
     def _add(self) -> bool:
         inbox: _Inbox = SimpleQueue()
@@ -82,6 +85,11 @@ def reserve_threads() -> None:
     _POOL.fill(RESERVED)
 
 
+def has_idle_thread() -> bool:
+    """Return whether work that is not essential would get a thread now."""
+    return _POOL.offers(essential=False)
+
+
 async def in_thread(
     function: Callable[[*Arguments], T],
     *arguments: *Arguments,
@@ -93,7 +101,7 @@ async def in_thread(
 
     Only `essential` work gets the last idle thread, so that other work cannot block it by hanging.
     """
-    slots = limiter or trio.to_thread.current_default_thread_limiter()
+    slots = limiter or (None if essential else trio.to_thread.current_default_thread_limiter())
     token, done = trio.lowlevel.current_trio_token(), trio.Event()
     results: list[T] = []
     errors: list[BaseException] = []
@@ -105,7 +113,7 @@ async def in_thread(
             errors.append(error)
 
     def finish() -> None:
-        if not (essential or done.is_set()):
+        if slots is not None and not done.is_set():
             slots.release_on_behalf_of(done)
         done.set()
 
@@ -119,7 +127,7 @@ async def in_thread(
                     SHORTAGES.explain(error)
                     time.sleep(RETRY_S)
 
-    await (trio.lowlevel.checkpoint() if essential else slots.acquire_on_behalf_of(done))
+    await (trio.lowlevel.checkpoint() if slots is None else slots.acquire_on_behalf_of(done))
     try:
         while (inbox := _POOL.take(essential=essential)) is None:
             await trio.sleep(RETRY_S)
@@ -137,9 +145,6 @@ async def in_thread(
 async def retry_in_thread(function: Callable[[*Arguments], T], *arguments: *Arguments, essential: bool = False) -> T:
     """Run an idempotent function in a thread until no shortage makes it fail. A cancellation abandons it."""
     while True:
-        try:
+        with SHORTAGES.tolerated():
             return await in_thread(function, *arguments, abandon_on_cancel=True, essential=essential)
-        except Exception as error:
-            if not SHORTAGES.explain(error):
-                raise
         await trio.sleep(RETRY_S)
