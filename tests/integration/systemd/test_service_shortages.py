@@ -82,9 +82,11 @@ def test_a_runner_at_its_limit_keeps_its_service(cluster, kind):
 
 
 @pytest.mark.parametrize("kind", LIMITS)
-def test_a_runner_at_its_limit_stops_a_service_in_order(cluster, kind):
+def test_a_stop_that_meets_a_shortage_is_still_orderly(cluster, kind):
     host = cluster.node("hake")
     with LIMITS[kind](processes(host, "totemd-services")[0], 0):
         host.ctl("service", "stop", "app", "--no-wait")
-        cluster.wait("it has stopped", lambda: host.property("app", "ActiveState") == "inactive")
+        # Without descriptors the runner could not verify the stop, so it puts it off.
+        time.sleep(3)
+    cluster.wait("it has stopped", lambda: host.property("app", "ActiveState") == "inactive")
     assert host.property("app", "Result") == "success"

@@ -1,15 +1,16 @@
 """The health checks of highly available services: TCP, HTTP, HTTPS and shell commands."""
 
+import errno
 import os
 import re
 import signal
 import subprocess
 import sys
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from functools import cache, lru_cache, partial
 from ipaddress import ip_address
-from typing import TYPE_CHECKING, Any, Final
+from typing import TYPE_CHECKING, Any, Final, TypeVar
 from urllib.parse import urlsplit
 
 import trio
@@ -22,6 +23,8 @@ from totemd.limits import SERVICES_MAX
 
 if TYPE_CHECKING:
     import ssl
+
+T = TypeVar("T")
 
 OUTPUT_MAX: Final = 2000
 """How many bytes from the end of a failed command's output are logged."""
@@ -40,6 +43,7 @@ _PIPELINE_TASKS: Final = 8
 _STATUS_BYTES: Final = len("HTTP/1.1 200")
 _PIPE_BYTES: Final = 1 << 16
 _READ_PAUSE_S: Final = 0.005
+_THREAD_WAIT_S: Final = 3.0
 _REAP_S: Final = 0.1
 _LAUNCHES: Final = trio.CapacityLimiter(8)
 _INHERITED: Final = ("PATH", "LANG")
@@ -124,18 +128,26 @@ async def _check_command(supervision: Supervision, environment: Mapping[str, str
     output = bytearray()
     try:
         status = await _run(supervision.check_command, environment, supervision.check_timeout_s, output)
+        # The shell may have got the last task, and failed to fork.
+        if status != 0 and not await _launch(partial(has_free_tasks, _PIPELINE_TASKS)):
+            return NOT_TRIED
     except (OSError, ValueError, MemoryError) as error:
         return NOT_TRIED if SHORTAGES.explain(error) else f"cannot run it: {_describe(error)}"
     if status == 0:
         return ""
-    # The shell may have got the last task, and failed to fork.
-    if not await in_thread(has_free_tasks, _PIPELINE_TASKS, abandon_on_cancel=True, limiter=_LAUNCHES, essential=True):
-        return NOT_TRIED
     if text := output.decode(errors="replace").strip():
         _log_once(environment.get("TOTEMD_SERVICE", "service"), text, trio.current_time() // LOG_REPEAT_S)
     if status is None:
         return f"it did not end within {supervision.check_timeout_s:g} s"
     return f"exit status {status}" if status > 0 else f"killed by signal {-status}"
+
+
+async def _launch(function: Callable[[], T]) -> T:
+    """Run `function` to its end in a thread. Raise OSError if none is to be had in time."""
+    async with _LAUNCHES:
+        with trio.move_on_after(_THREAD_WAIT_S):
+            return await in_thread(function, essential=True)
+    raise OSError(errno.EAGAIN, "no thread became free")
 
 
 @lru_cache(SERVICES_MAX)
@@ -159,7 +171,7 @@ async def _run(command: str, environment: Mapping[str, str], timeout_s: float, o
             env={**{name: os.environ[name] for name in _INHERITED if name in os.environ}, **environment},
             start_new_session=True,
         )
-        process = await in_thread(launch, limiter=_LAUNCHES, essential=True)
+        process = await _launch(launch)
         try:
             with trio.move_on_after(timeout_s) as waiting:
                 async with trio.open_nursery() as nursery:

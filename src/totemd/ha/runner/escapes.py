@@ -13,6 +13,7 @@ from totemd.ha.runner import cgroups
 from totemd.ha.runner.systemd import Systemd
 from totemd.ha.runner.units import Unit
 from totemd.host.processes import cgroup_processes
+from totemd.host.shortage.failures import unless_shortage
 from totemd.host.shortage.threads import in_thread
 
 SCRIPT_BYTES_MAX: Final = 65536
@@ -111,16 +112,17 @@ def _find(name: str, known: Collection[int]) -> dict[int, int]:
     family = list({*inside, *known} - {0, 1})
     seen = set(family)
     for pid in family:
-        with suppress(OSError):
-            for file in Path(f"/proc/{pid}/task").glob("*/children"):
-                children = set(map(int, file.read_bytes().split())) - seen
-                family.extend(children)
-                seen |= children
+        with unless_shortage():
+            for task in Path(f"/proc/{pid}/task").iterdir():
+                with unless_shortage():
+                    children = set(map(int, (task / "children").read_bytes().split())) - seen
+                    family.extend(children)
+                    seen |= children
     escaped = {}
     own = re.compile(rf"/_?{re.escape(name)}(/|$| )", re.MULTILINE)
     for pid in seen - inside:
         # The process may have been forked after the cgroup was read.
-        with suppress(OSError):
+        with unless_shortage():
             if not own.search(Path(f"/proc/{pid}/cgroup").read_text()) and (started := cgroups.start_time(pid)):
                 escaped[pid] = started
     return escaped

@@ -200,7 +200,7 @@ class Inventory:
 
     async def _compare_files(self) -> None:
         before = self._stamps
-        now = await retry_in_thread(_modification_times, before)
+        now = await retry_in_thread(_modification_times, before, essential=True)
         if before is self._stamps and now != before:
             self._stamps, self._may_reload = now, True
             self._forget_all()

@@ -28,7 +28,7 @@ from totemd.ha.runner.unit_group import KILL_WAIT_S, RECHECK_S, UnitGroup
 from totemd.ha.runner.watchdog import Watchdog
 from totemd.host.clock import clock
 from totemd.host.processes import process_name
-from totemd.host.shortage.failures import SHORTAGES
+from totemd.host.shortage.failures import SHORTAGES, unless_shortage
 from totemd.host.shortage.threads import in_thread
 from totemd.ids import NodeId
 from totemd.record import record, replace
@@ -40,7 +40,7 @@ BIND_WAIT_S: Final = 10.0
 ESCAPE_CHECK_S: Final = 1.0, 300.0
 """The first and the longest interval between searches for processes that have left their unit."""
 SEARCH_S: Final = 10.0
-"""How long a stop waits for a search of the processes, which needs a thread."""
+"""How long a failed stop waits for the names of a mount's users."""
 
 _EXPIRED: Final = "the service was killed at its deadline, which totemd-services did not renew in time"
 
@@ -58,10 +58,11 @@ def read_leftovers() -> dict[str, Leftover]:
     """Return all of them by service, or raise OSError. A service that was left out could be taken for stopped."""
     found = {}
     for name in active_services():
-        files, resources = ServiceFiles(name), None
-        with suppress(InvalidDocument):
+        files, resources, deadline = ServiceFiles(name), None, None
+        with suppress(FileNotFoundError, InvalidDocument):
             resources = decode(Resources, files.resources.read_bytes())
-        deadline = None if files.frozen.exists() else Deadline(files.deadline)
+        with unless_shortage():
+            deadline = None if files.frozen.exists() else Deadline(files.deadline)
         found[name] = Leftover(resources, footprint.load(name), deadline)
     return found
 
@@ -475,9 +476,9 @@ class SystemdWorkload:
     async def _stop(self) -> None:
         group, limit_s = self._group, self._definition.supervision.stop_limit_s
         if not self._is_killed:
+            # A shortage puts the stop off, because a process that has escaped is found only while its parent lives.
+            await group.track_escapes()
             # What is left decides whether the stop has worked, not an error on the way.
-            with suppress(OSError), trio.move_on_after(SEARCH_S):
-                await group.track_escapes()
             with suppress(OSError):
                 self._record()
             with suppress(OSError):

@@ -49,6 +49,16 @@ def lacking(error: BaseException | None) -> str:
     return lacking(error.__cause__)
 
 
+@contextmanager
+def unless_shortage() -> Iterator[None]:
+    """Suppress an OSError, except one that a shortage has caused: it says nothing about the file."""
+    try:
+        yield
+    except OSError as error:
+        if lacking(error):
+            raise
+
+
 class Shortages:
     """The resources that this process has recently failed to get. Any thread may use it."""
 
