@@ -29,6 +29,9 @@ settings.register_profile("quick", settings.get_profile("totemd"), max_examples=
 os.environ.pop("PYTHONDONTWRITEBYTECODE", None)
 sys.dont_write_bytecode = False
 
+# In any other language, argparse spends half of its time searching the disk for translations.
+os.environ["LANGUAGE"] = "C"
+
 # Six thousand tests make a large heap. With the default threshold, the garbage collector rescanned it during test
 # collection and in every simulation, which took a quarter of the time.
 gc.set_threshold(50_000)
@@ -86,10 +89,14 @@ def pytest_xdist_make_scheduler(config: pytest.Config, log: object) -> Any:
 
 
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
-    """Save each worker of the basic suite from importing files whose tests would all be deselected."""
-    if config.getoption("--suite") != "basic" or not collection_path.match("test_*.py"):
+    """Save each worker from importing files whose tests would all be deselected."""
+    if not collection_path.match("test_*.py"):
         return None
-    return markers.suite(markers.of_file(collection_path)) == "system" or None
+    if config.getoption("markexpr") == "gate":
+        return not markers.may_be_gated(collection_path) or None
+    if config.getoption("--suite") == "basic":
+        return markers.suite(markers.of_file(collection_path)) == "system" or None
+    return None
 
 
 def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item]) -> None:
@@ -103,7 +110,8 @@ def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Item
         config.hook.pytest_deselected(items=left_out)
         gone = set(left_out)
         items[:] = [item for item in items if item not in gone]
-    if lanes.is_worker(config):
+    # Sorting also checks the markers, which test_tiers.py thereby does for the files that no worker imports.
+    if lanes.is_worker(config) or config.getoption("collectonly"):
         items.sort(key=lanes.turn)
 
 

@@ -24,6 +24,7 @@ GATED = {
     "files": "tests/files/",
     "services": "tests/integration/systemd/test_service_runner.py",
     "corosync": "tests/integration/corosync/",
+    "parsers": "tests/fuzz/",
     "compiled client": "tests/compiled/test_compiled_client.py",
     "upgrade": f"test_upgrade_and_downgrade_under_load[{RELEASES[-1][:7]}]",
 }
@@ -64,6 +65,12 @@ def test_the_short_tier_has_the_basic_suite_and_system_tests_of_each_main_area()
     assert basic == full_basic
     assert set(collected(*gate)) < set(collected(*system))
     assert [area for area, part in GATED.items() if not any(part in test for test in collected(*gate))] == []
+
+
+@pytest.mark.slow
+def test_the_files_that_the_short_tier_does_not_import_have_no_gated_test():
+    # Any other expression than "gate" imports all files.
+    assert sorted(collected("-m", "gate")) == sorted(collected("-m", "(gate)"))
 
 
 def test_importing_a_probe_does_not_run_it():

@@ -2,10 +2,11 @@
 
 import pytest
 
+from markers import slow
 from worlds.detector_world import announce_pause, formed, stall
 
 
-@pytest.mark.parametrize(("nodeid", "seconds"), [(1, 7), (2, 9), (3, 15)])
+@pytest.mark.parametrize(("nodeid", "seconds"), [(1, 7), *slow((2, 9), (3, 15))])
 def test_the_beats_that_a_paused_node_did_not_send_are_no_cut(nodeid, seconds):
     world = formed(3)
     world.run(12)

@@ -5,7 +5,7 @@ import pytest
 from fuzz_seeds import CORPUS, corpus_of, seeds_of
 from fuzz_targets import TARGETS
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.gate]
 
 CORPUS_BYTES_MAX = 300_000
 

@@ -39,6 +39,16 @@ def files_with(marker: str) -> list[Path]:
     return files
 
 
+def may_be_gated(file: Path) -> bool:
+    """Return whether a test file or its directory's fixtures name the marker `gate`, without importing them."""
+    return any(each.exists() and "mark.gate" in each.read_text() for each in (file, file.with_name("conftest.py")))
+
+
+def slow(*cases: object) -> list[object]:
+    """Return cases for `parametrize` that only the system suite runs. A tuple holds the values of several arguments."""
+    return [pytest.param(*(case if isinstance(case, tuple) else [case]), marks=pytest.mark.slow) for case in cases]
+
+
 def suite(markers: Set[str]) -> str:
     """Return the one suite that runs a test."""
     return "system" if markers & NEEDS or "slow" in markers else "basic"

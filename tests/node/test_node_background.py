@@ -5,6 +5,7 @@ from random import Random
 
 import pytest
 
+from markers import slow
 from totemd.totem.detector.speed import PAIR_PADDING, Speed
 from totemd.wire.packets import PacketType
 from worlds.detector_world import cut_off, lost_quorum, power_off, rings, stall, went_on_without
@@ -12,7 +13,8 @@ from worlds.traffic_world import TrafficWorld, apply, busiest_port_bits, peak, w
 
 pytestmark = pytest.mark.simulation
 
-SIZES = [2, 5, 12, *(pytest.param(count, marks=pytest.mark.slow) for count in (20, 32))]
+# A burst from all nodes to all others exceeds the limits only in a large ring.
+SIZES = [*slow(2, 5), 12, *slow(20, 32)]
 
 
 @pytest.mark.parametrize("count", SIZES)
@@ -64,7 +66,9 @@ def under_quota(count, limited, factor=1.3):
     return world
 
 
-@pytest.mark.parametrize(("count", "limited"), [(2, (1, 2)), (3, (1, 2, 3)), (3, (3,)), (4, (1, 2, 3, 4)), (4, (1, 4))])
+@pytest.mark.parametrize(
+    ("count", "limited"), [(2, (1, 2)), (3, (3,)), *slow((3, (1, 2, 3)), (4, (1, 2, 3, 4)), (4, (1, 4)))]
+)
 def test_late_daemons_are_one_ring_again_after_a_split_and_blame_no_link(count, limited):
     """[BACK-3] [BACK-4] [BACK-5]"""
     world = under_quota(count, limited)
@@ -85,7 +89,7 @@ def test_late_daemons_are_one_ring_again_after_a_split_and_blame_no_link(count, 
     assert not lost_quorum(world, merged_at)
 
 
-@pytest.mark.parametrize("count", [2, 3, 5])
+@pytest.mark.parametrize("count", [2, 3, *slow(5)])
 def test_a_late_node_loses_quorum_as_soon_as_any_other(count):
     """[BACK-4]"""
     world = under_quota(count, range(1, count + 1))
@@ -99,7 +103,7 @@ def test_a_late_node_loses_quorum_as_soon_as_any_other(count):
 
 
 @pytest.mark.parametrize("split_s", [3.3, 9])
-@pytest.mark.parametrize(("count", "within_s"), [(4, 15), (5, 15), (7, 30)])
+@pytest.mark.parametrize(("count", "within_s"), [(4, 15), *slow((5, 15), (7, 30))])
 def test_one_late_node_passes_its_probation_with_a_healthy_majority(count, within_s, split_s):
     """[BACK-4] [BACK-5] Echoes and probes at the members' own pace would be more than it can read."""
     world = under_quota(count, (count,))
@@ -148,7 +152,7 @@ def count_of(kind, packets):
 
 
 @pytest.mark.parametrize("seconds", [0.3, 0.6, 0.9, 1.2])
-@pytest.mark.parametrize("count", [3, 4, 7])
+@pytest.mark.parametrize("count", [3, *slow(4, 7)])
 def test_late_daemons_without_quorum_do_not_flood_a_slow_member_with_tokens(count, seconds):
     """[BACK-4] Waiting must cost them no more than the idle ring's rotations."""
     world = backing_off(count, absent=count)
@@ -156,7 +160,7 @@ def test_late_daemons_without_quorum_do_not_flood_a_slow_member_with_tokens(coun
     assert count_of(PacketType.ORF_TOKEN, world.watch(seconds)) <= count * (1 + seconds / 0.25)
 
 
-@pytest.mark.parametrize("count", [3, 4, 7])
+@pytest.mark.parametrize("count", [3, 4, *slow(7)])
 def test_late_daemons_replace_a_lost_token_before_their_leases_expire(count):
     """[BACK-4]"""
     world = backing_off(count)
@@ -169,7 +173,7 @@ def test_late_daemons_replace_a_lost_token_before_their_leases_expire(count):
     assert not rings(world, began)
 
 
-@pytest.mark.parametrize("seed", range(6))
+@pytest.mark.parametrize("seed", [0, *slow(*range(1, 6))])
 def test_a_late_daemon_on_a_lossy_network_costs_nobody_quorum(seed):
     """[BACK-4]"""
     world = TrafficWorld(5, seed=seed)
@@ -193,7 +197,7 @@ def test_one_stall_does_not_make_a_node_late(seconds):
 
 
 @pytest.mark.parametrize("links", [0, 1])
-@pytest.mark.parametrize("count", [3, 6, *(pytest.param(n, marks=pytest.mark.slow) for n in (15, 32))])
+@pytest.mark.parametrize("count", [6, *slow(3, 15, 32)])
 def test_a_probation_fits_through_one_megabit(count, links):
     """[BACK-1]"""
     world = TrafficWorld(count, links=links)
@@ -209,7 +213,7 @@ def test_a_probation_fits_through_one_megabit(count, links):
 
 
 @pytest.mark.parametrize("links", [0, 1])
-@pytest.mark.parametrize(("inbound", "outbound"), [(0.05, 0), (0, 0.05), (0.1, 0.1), (0.02, 0)])
+@pytest.mark.parametrize(("inbound", "outbound"), [(0.05, 0), (0, 0.05), *slow((0.1, 0.1), (0.02, 0))])
 def test_a_node_behind_a_slow_link_is_reported_with_its_speed(inbound, outbound, links):
     """[LATE-28]"""
     world = TrafficWorld(3, links=links)
@@ -225,7 +229,7 @@ def test_a_node_behind_a_slow_link_is_reported_with_its_speed(inbound, outbound,
     assert mbit == pytest.approx(inbound or outbound, rel=0.25)
 
 
-@pytest.mark.parametrize("count", [3, 5])
+@pytest.mark.parametrize("count", [3, *slow(5)])
 def test_a_peers_slow_uplink_does_not_count_as_this_nodes_slow_link(count):
     """[LATE-28] Otherwise it would be given as the reason for any fault of this node in the next minutes."""
     world = TrafficWorld(count)

@@ -4,6 +4,7 @@ from random import Random
 
 import pytest
 
+from markers import slow
 from totemd import __version__, limits
 from totemd.config.load import NETMTU_MIN
 from totemd.errors import Code, ServiceError
@@ -75,7 +76,7 @@ def send_instead(monkeypatch, world, change):
 
 
 @pytest.mark.plain
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", [*range(4), *slow(*range(4, 12))])
 def test_records_agree_under_loss_restarts_and_changes(seed, monkeypatch):
     random = Random(seed)
     count = random.randint(3, 6)

@@ -1,5 +1,7 @@
 """The shared files keep their guarantees under all faults, and the runs exercise catch-up and conflict copies."""
 
+from unittest.mock import patch
+
 import pytest
 
 from totemd.sim import run
@@ -13,7 +15,7 @@ pytestmark = [pytest.mark.gate, pytest.mark.slow, pytest.mark.long, pytest.mark.
 
 
 @pytest.fixture
-def worlds(monkeypatch):
+def worlds():
     """Collect the simulated worlds that the test runs."""
     made = []
 
@@ -21,8 +23,9 @@ def worlds(monkeypatch):
         made.append(World(*arguments))
         return made[-1]
 
-    monkeypatch.setattr(run, "World", world)
-    return made
+    # The simulator is never compiled, so this also works on the faster build, which `monkeypatch` would rule out.
+    with patch.object(run, "World", world):
+        yield made
 
 
 @pytest.mark.parametrize(("faults", "seeds"), [("files", 12), ("files,sealed", 4), ("files,lies", 6)])

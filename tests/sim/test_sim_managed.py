@@ -8,6 +8,7 @@ from functools import partial
 
 import pytest
 
+from markers import slow
 from totemd.errors import ServiceError
 from totemd.sim.checkers import check_all
 from totemd.sim.history import ChangeAnswered, Configured, End, Ended, Limits, QuorumChanged, VersionInForce
@@ -47,7 +48,7 @@ def test_versions_are_one_history_whatever_fails(seed: int) -> None:
 
 
 @pytest.mark.parametrize("stall", ["pause 2 5", "stall 2 5", "slowdisk 2 5", "slow 2 200 3"])
-@pytest.mark.parametrize("at_s", [1.0, 1.003, 1.01, 1.03])
+@pytest.mark.parametrize("at_s", [1.003, *slow(1.0, 1.01, 1.03)])
 def test_r12_one_member_stalled_for_any_time(stall: str, at_s: float) -> None:
     outcome = play("1 edit 1 600 2", f"{at_s} {stall}")
     assert words(outcome)[0] in ("accepted", "refused")

@@ -12,7 +12,7 @@ from totemd_lab.namespaces import CorosyncNode, LabMaker, NamespaceCluster, Name
 from totemd_lab.upstream import again_when_a_real_node_aborts
 from totemd_lab.waiting import wait_until
 
-pytestmark = [pytest.mark.root, pytest.mark.corosync, pytest.mark.gate, pytest.mark.forked]
+pytestmark = [pytest.mark.root, pytest.mark.corosync, pytest.mark.forked]
 
 QUICK = RingSettings(token_ms=800, token_coefficient_ms=0)
 """A crash is noticed after the token timeout and agreed on after the consensus timeout (1.2 times that)."""
@@ -49,7 +49,18 @@ def check_lists(lab: NamespaceCluster) -> None:
 
 
 @pytest.mark.parametrize("transport", ["udp", "udpu"])
-@pytest.mark.parametrize("kinds", ["TCC", "CTC", "CCT", "TTC", "TCT", "CTT", "TCTCTC", "CTCTCT"])
+@pytest.mark.parametrize(
+    "kinds",
+    [
+        *(pytest.param(kinds, marks=pytest.mark.gate) for kinds in ("TCC", "CTT")),
+        "CTC",
+        "CCT",
+        "TTC",
+        "TCT",
+        "TCTCTC",
+        "CTCTCT",
+    ],
+)
 @again_when_a_real_node_aborts
 def test_mixed_ring_forms(make_lab: LabMaker, kinds: str, transport: str) -> None:
     lab = make_lab(kinds, RingSettings(transport=transport))
@@ -65,6 +76,7 @@ def test_mixed_ring_forms(make_lab: LabMaker, kinds: str, transport: str) -> Non
 IPV6 = "fd00:78::{}"
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize(
     "settings",
     [
@@ -104,6 +116,7 @@ def was_seen_leaving(lab: NamespaceCluster, leaver: NamespaceNode) -> bool:
     return wait_until(lambda: any(received_leave(witness, leaver) for witness in witnesses), 10)
 
 
+@pytest.mark.gate
 @pytest.mark.parametrize("transport", ["udp", "udpu"])
 @again_when_a_real_node_aborts
 def test_members_leave_crash_and_return(make_lab: LabMaker, libcpg_program: Path, transport: str) -> None:
@@ -128,6 +141,7 @@ def test_members_leave_crash_and_return(make_lab: LabMaker, libcpg_program: Path
     one_order_now(lab, libcpg_program)
 
 
+@pytest.mark.gate
 @again_when_a_real_node_aborts
 def test_crash_and_immediate_restart(make_lab: LabMaker, libcpg_program: Path) -> None:
     """A daemon that restarts before its failure is detected still counts as a new member."""
@@ -143,6 +157,7 @@ def test_crash_and_immediate_restart(make_lab: LabMaker, libcpg_program: Path) -
     one_order_now(lab, libcpg_program)
 
 
+@pytest.mark.gate
 @again_when_a_real_node_aborts
 def test_either_daemon_continues_from_the_ring_number_of_the_other(make_lab: LabMaker) -> None:
     lab = make_lab("TTT", QUICK)

@@ -1,11 +1,10 @@
 """Members measure the packet loss between them and identify the node that causes it."""
 
-from itertools import permutations
-
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from markers import slow
 from totemd.node.links.reachability import SAMPLES_MIN, _Peer
 from totemd.node.reporting.loss_report import EVIDENCE_LOSS, WARNING_LOSS, loss_warnings
 from totemd.totem import capabilities
@@ -57,7 +56,9 @@ def test_no_heartbeats_are_sent_with_an_older_node_in_the_ring():
 
 
 @pytest.mark.parametrize("restarted", [False, True])
-@pytest.mark.parametrize(("deaf", "unheard"), [pair for pair in permutations((1, 2, 3, 4), 2) if pair[0] != 1])
+@pytest.mark.parametrize(
+    ("deaf", "unheard"), [(2, 1), (3, 4), (4, 2), *slow((2, 3), (2, 4), (3, 1), (3, 2), (4, 1), (4, 3))]
+)
 def test_a_node_that_missed_a_members_joins_still_takes_part(deaf, unheard, restarted):
     # Only the representative, node 1, needs a join from every member.
     world = ring_of(4) if restarted else World(4)

@@ -4,6 +4,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from markers import slow
 from totemd.node.paths.reception import PROBATION_S, Reception
 from totemd.sim.history import Delivered, QuorumChanged
 from totemd.sim.verbs import will
@@ -65,7 +66,7 @@ class Ring(World):
 
 
 @pytest.mark.parametrize("cipher", ["none", "aes128"])
-@pytest.mark.parametrize(("count", "deaf"), [(2, ()), (3, (1,)), (3, (2, 3)), (5, ())])
+@pytest.mark.parametrize(("count", "deaf"), [(2, ()), (3, (1,)), (3, (2, 3)), *slow((5, ()))])
 def test_a_cold_start_needs_no_multicast(count, deaf, cipher):
     """[CUT-32] [CUT-33] [CUT-36]"""
     ring = Ring(count, ("crypto_cipher", cipher))
@@ -96,7 +97,7 @@ def test_a_restart_without_multicast_costs_no_quorum(count, how, noticed_s):
 
 
 @pytest.mark.parametrize("lost_s", [0, 0.3])
-@pytest.mark.parametrize("count", [3, 5, pytest.param(16, marks=pytest.mark.slow)])
+@pytest.mark.parametrize("count", [3, *slow(5, 16)])
 def test_late_daemons_without_multicast_keep_quorum_when_a_node_leaves(count, lost_s):
     """[BACK-4] They have just heard each other, and must not put the silence down to their lateness."""
     ring = Ring(count, ("crypto_cipher", "aes128")).form()

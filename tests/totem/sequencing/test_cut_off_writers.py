@@ -4,6 +4,7 @@ from random import Random
 
 import pytest
 
+from markers import slow
 from totemd.sim.history import Delivered, GroupChanged, QuorumChanged
 from totemd.sim.schedules.schedule import NetworkPath
 from totemd.totem.sequencing.sequencer import DOMINANT_SCORE
@@ -58,7 +59,7 @@ def split_under_a_writer(
     return world, began
 
 
-@pytest.mark.parametrize("seed", [*range(10), *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(10, 150))])
+@pytest.mark.parametrize("seed", [*range(5), *slow(*range(5, 150))])
 def test_a_node_that_is_cut_off_does_not_win_the_merge(seed):
     random = Random(seed)
     nodes = random.choice((3, 3, 4, 5))
@@ -84,8 +85,8 @@ def test_a_node_that_is_cut_off_does_not_win_the_merge(seed):
     world.check()
 
 
-@pytest.mark.parametrize("prelude", [0, 3, 3 * DOMINANT_SCORE])
-@pytest.mark.parametrize(("nodes", "writer"), [(5, 1), (5, 2), (7, 3)])
+@pytest.mark.parametrize("prelude", [0, *slow(3), 3 * DOMINANT_SCORE])
+@pytest.mark.parametrize(("nodes", "writer"), [(5, 1), (5, 2), *slow((7, 3))])
 @pytest.mark.parametrize(("delay_s", "far_s"), [(0.001, 0.0), (0.0002, 0.008)])
 def test_a_writer_in_a_minority_with_the_sequencer_gets_one_write_back(nodes, writer, prelude, delay_s, far_s):
     side = set(range(1, nodes // 2 + 1))
@@ -95,7 +96,7 @@ def test_a_writer_in_a_minority_with_the_sequencer_gets_one_write_back(nodes, wr
     assert len(set(database(world, writer, began)) - set(database(world, nodes, began))) <= 1
 
 
-@pytest.mark.parametrize("size", [40, 900, 5000])
+@pytest.mark.parametrize("size", [40, *slow(900), 5000])
 @pytest.mark.parametrize(("writer", "prelude"), [(1, 0), (1, 5), (2, 0), (2, 5), (3, 3 * DOMINANT_SCORE)])
 def test_a_node_that_is_cut_off_sends_only_one_more_message_in_that_ring(writer, prelude, size):
     world, began = split_under_a_writer(

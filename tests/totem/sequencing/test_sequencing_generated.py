@@ -25,7 +25,7 @@ from totemd.wire.packets import (
 from totemd.wire.sequencing import STAMP_MAX, Progress, Refusal, Submission
 
 KINDS = (Mcast, Mcast, Submission, Refusal, Progress, Gap, HoldCancel, OrfToken)
-SEEDS = [*range(12), *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(12, 60))]
+SEEDS = [*range(5), *(pytest.param(seed, marks=pytest.mark.slow) for seed in range(5, 60))]
 
 
 def uneven_ring(make_cluster, seed, nodes):

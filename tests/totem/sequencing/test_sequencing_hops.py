@@ -5,6 +5,7 @@ from random import Random
 
 import pytest
 
+from markers import slow
 from totemd.sim.history import Accepted, Delivered
 from totemd.sim.schedules.schedule import NetworkPath
 from totemd.totem.sequencing.sequencer import DOMINANT_SCORE
@@ -42,10 +43,10 @@ def measure(world, senders, rate, count, *, safe=False):
 
 def cases():
     random = Random(0)
-    yield from [(3, 1, 0.002), (3, 1000, 0.005), (8, 100, 0.002)]
-    corners = [(12, 1000, 0.005), (32, 1, 0.002), (32, 100, 0.005), (32, 1000, 0.002)]
+    yield from [(3, 1, 0.002), (3, 1000, 0.005)]
+    corners = [(8, 100, 0.002), (12, 1000, 0.005), (32, 1, 0.002), (32, 100, 0.005), (32, 1000, 0.002)]
     drawn = [(random.randint(3, 32), round(1000 ** random.random()), random.randint(2, 5) / 1000) for _ in range(4)]
-    yield from [pytest.param(*case, marks=pytest.mark.slow) for case in corners + drawn]
+    yield from slow(*corners, *drawn)
 
 
 @pytest.mark.parametrize(("nodes", "rate", "delay_s"), list(cases()))
@@ -82,7 +83,7 @@ def test_members_that_send_at_the_same_moment_collide_once(nodes):
     assert max(each[-1] for each in hops_since(world, began)) < 5.5
 
 
-@pytest.mark.parametrize("delay_s", [0.00025, 0.002])
+@pytest.mark.parametrize("delay_s", [*slow(0.00025), 0.002])
 @pytest.mark.parametrize("senders", [[5], [*range(1, 9)]], ids=["one", "all"])
 def test_one_percent_of_loss_costs_a_few_hops(delay_s, senders):
     world = ring_with_delay(8, delay_s)
