@@ -957,7 +957,10 @@ MOVED_NAMES = {
     "ha.admin": {"ha.admin.access": "ATTEMPTS_MAX Writes", "ha.admin.operations": "POLL_S REPORTS_S"},
     "ha.core.model": {"ha.core.snapshot": "Snapshot"},
     "ha.core.runner": {"ha.core.reporter": "INVALID_REPORT_S"},
-    "ha.core.service": {"ha.core.incidents": "FAILURES_MAX FAILURE_EXPIRY_S LAST_RESORT_S"},
+    "ha.core.service": {
+        "ha.core.failback": "FAILBACK_S",
+        "ha.core.incidents": "FAILURES_MAX FAILURE_EXPIRY_S LAST_RESORT_S",
+    },
     "ha.runner.addresses": {"ha.runner.floating": "EXPIRY_DELAY_S"},
     "ha.runner.deadman": {
         "ha.runner.enforcer": "KILL_ROUNDS KILL_ROUND_S WATCHDOG_LATE_S",

@@ -1380,8 +1380,8 @@ MUTATIONS = (
     _ownership(
         "a hung runner has no deadline (OWN-3)",
         Service._pass_deadline,
-        "expire_at(self.ownership.stopped_by)",
-        "expire_at(inf)",
+        "self.ownership.has_deadline",
+        "False",
         "hang",
     ),
     _ownership(
@@ -1412,14 +1412,14 @@ MUTATIONS = (
     _ownership(
         "an owner that has returned stays absent (OWN-5)",
         Ownership._adopt,
-        "now, inf",
+        "now, None",
         "now, self._absent_at",
         "returns",
     ),
     _ownership(
         "a service is released before it has stopped (OWN-6)",
         Service._operate,
-        "if self.stopped:",
+        "if self.state in STOPPED:",
         "if True:",
         "blocked",
     ),

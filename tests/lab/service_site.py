@@ -77,7 +77,7 @@ class FakeWorkload:
     def start(self, token):
         self.condition, self.wanted, self.token = Condition.STARTING, True, token
 
-    def stop(self, *, moving=False):
+    def stop(self, purpose):
         self.condition, self.wanted, self.stops = Condition.STOPPING, False, self.stops + 1
 
     def configure(self, definition):
@@ -118,7 +118,7 @@ class FakeHost:
 
         self.files = Follower(self.store.socket, ROOT, observe, trusted=root_only, role=RUNNER_ROLE)
         self.inquiries = Inquiries(self.store.socket, me.nodeid, self._assess, self._log, lambda: None, lambda _: None)
-        poll = partial(poll_lease, signals=runner.signals)
+        poll = partial(poll_lease, signals=runner.signals, entry=None if "old" in self.faults else runner.entry)
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(self.files.run)
             tasks.start_soon(self.inquiries.run)

@@ -12,7 +12,7 @@ from totemd.ha.admin import Operation as Change
 from totemd.ha.admin import Proposal, find_service
 from totemd.ha.admin.preview import Preview, warning_lines
 from totemd.ha.admin.settings import Settings
-from totemd.ha.core.service import FAILBACK_S
+from totemd.ha.core.failback import FAILBACK_S
 from totemd.ha.status import Overview, View, by_text, failure_logs
 from totemd.ids import NodeId
 from totemd.record import record, replace

@@ -6,8 +6,8 @@ All times are those of `clock`, which is not slewed, and keeps running while the
 """
 
 import os
-from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
-from contextlib import suppress
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
+from contextlib import asynccontextmanager, suppress
 from pathlib import PurePosixPath
 from typing import Final, NoReturn, TypeAlias, TypeVar
 
@@ -20,6 +20,7 @@ from totemd.client._async import BaseClient, connected, open_client
 from totemd.client._files_async import AsyncFiles
 from totemd.client.errors import ConnectionLost, ProtocolError, Refused, TotemdClientError
 from totemd.client.files import TOTEMD_FILES, FileEntry
+from totemd.ha.core import RUNNER_ENTRY
 from totemd.ha.core.ownership import RETRY_S, Done, LeaseState
 from totemd.host.clock import clock
 
@@ -29,6 +30,7 @@ CONCURRENT_MAX: Final = 32
 """The limit for concurrent reads, and that for writes. The store takes 64 requests of one client at a time."""
 GROUP_CHANGES_MAX: Final = 16
 """How many groups are joined or left between two polls, so that the next one is not late."""
+ENTRY_RETRY_S: Final = 5.0
 
 T = TypeVar("T")
 Socket: TypeAlias = str | os.PathLike[str] | None
@@ -45,6 +47,7 @@ async def poll_lease(
     polled: Callable[[LeaseState, float, float], object],
     failed: Failed = lambda error: None,
     signals: Callable[[], Iterable[str]] = tuple,
+    entry: Callable[[], bytes] | None = None,
 ) -> NoReturn:
     """Poll totemd for this node's quorum and for the candidates of a service or election, until cancelled.
 
@@ -57,10 +60,11 @@ async def poll_lease(
     - `failed(error)` is called after each error. Just before, `polled` gets an empty reply, so that the caller stops
       relying on the last successful poll.
     - `signals()` returns the further groups to be in, without `prefix`.
+    - `entry()` returns the value of a runner's entry in the member record.
     """
     while True:
         try:
-            async with open_client(socket, name="contender") as client:
+            async with open_client(socket, name="contender") as client, _announcing(client, entry, interval):
                 if "lease_poll" not in client.welcome.features:
                     raise ProtocolError("the running totemd is too old for services and elections: upgrade it")
                 # Closing the connection leaves the group, without the wait for a reply that `join` has at its end.
@@ -77,6 +81,42 @@ async def poll_lease(
             polled(LeaseState(), clock(), clock())
             failed(error)
         await anyio.sleep(RETRY_S)
+
+
+@asynccontextmanager
+async def _announcing(
+    client: BaseClient, entry: Callable[[], bytes] | None, interval: Callable[[], float]
+) -> AsyncIterator[None]:
+    """Keep the entry up to date in a task of its own, because a change waits for the ring, and a poll must not."""
+
+    async def announce(entry: Callable[[], bytes]) -> None:
+        sent = None
+        with suppress(TotemdClientError):
+            while True:
+                if (value := entry()) != sent:
+                    try:
+                        await client.call(requests.member_entry_set(RUNNER_ENTRY, value))
+                        sent = value
+                    except Refused:
+                        # The record is full or the daemon is old. Without an entry, all runners use groups.
+                        sent = None
+                        with suppress(Refused):
+                            await client.call(requests.member_entry_set(RUNNER_ENTRY, None))
+                        await anyio.sleep(ENTRY_RETRY_S)
+                await anyio.sleep(interval())
+
+    failure = None
+    async with anyio.create_task_group() as tasks:
+        if entry is not None:
+            tasks.start_soon(announce, entry)
+        try:
+            yield
+        except Exception as error:
+            # The task group would wrap it.
+            failure = error
+        tasks.cancel_scope.cancel()
+    if failure is not None:
+        raise failure
 
 
 async def _for_each(items: Sequence[T], request: Callable[[T], Awaitable[None]]) -> None:

@@ -3,15 +3,15 @@
 import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from functools import cached_property
-from math import inf
 from typing import Final
 
 from totemd.client.records import Node, Status
 from totemd.errors import printable
 from totemd.ha.core.model import DEFINITIONS, OWNERS, ROOT, Caveat, Definition, Fitness, ManagedUnit
 from totemd.ha.core.ownership import FROZEN, RESERVED, OwnerRecord
-from totemd.ha.core.placement import NO_RUNNER, NOT_EXAMINED, Placement
+from totemd.ha.core.placement import NOT_EXAMINED, Placement
 from totemd.ha.core.plan import plan
+from totemd.ha.core.signals import Signals
 from totemd.ha.core.snapshot import Snapshot
 from totemd.ha.logs import decode_log, log_path
 from totemd.ids import NodeId
@@ -117,17 +117,19 @@ class View:
         read_only: str,
         absent_stores: Collection[NodeId] = (),
         logs: Mapping[str, bytes] | None = None,
+        entries: Iterable[bytes] = (),
     ) -> None:
         """Combine the data from which the status of the highly available services is derived.
 
         `present` maps the id of each connected totemd-services process to its node. `read_only` says why the shared
         files cannot be written, and is empty if they can. `absent_stores` are the nodes whose replica is offline.
-        `logs` holds the failure logs by path.
+        `logs` holds the failure logs by path, and `entries` are those of the runners in the member records.
         """
         self.snapshot = snapshot
         self.ring = ring
         self.nodes = nodes
         self.present = present
+        self.announced = Signals(present, entries)
         self.members = {member.nodeid for member in ring.members}
         self._read_only = read_only
         self._absent_stores = absent_stores
@@ -167,7 +169,9 @@ class View:
     @cached_property
     def _placements(self) -> dict[str, Placement]:
         definitions = self.snapshot.definitions.items()
-        placements = {name: Placement(self.snapshot, self.present, name, one) for name, one in definitions}
+        placements = {
+            name: Placement(self.snapshot, self.present, name, one, self.announced) for name, one in definitions
+        }
         plan(placements, {})
         return placements
 
@@ -225,18 +229,18 @@ class View:
         if self.held(name) or placement.candidates or self._read_only or not self.ring.quorate:
             return False
         reports = placement.fitness
-        is_undecided = any(placement.obstacle(nodeid) == NOT_EXAMINED for nodeid in self.members)
+        is_undecided = any(map(placement.is_undecided, self.members))
         return not is_undecided and any(one.check_fails and not placement.ban(node) for node, one in reports.items())
 
     def _fitness(self, name: str, definition: Definition) -> tuple[NodeFitness, ...]:
         rows, placement, found = [], self.placement(name), self.held(name)
         for nodeid in sorted(node.nodeid for node in self.nodes):
             problem, report = placement.obstacle(nodeid), placement.fitness.get(nodeid) or Fitness("")
-            if problem == NO_RUNNER and nodeid not in self.members:
+            if placement.lacks_runner(nodeid) and nodeid not in self.members:
                 problem = "the node is down or unreachable"
-            elif problem == NO_RUNNER and nodeid in self.present.values():
+            elif placement.lacks_runner(nodeid) and nodeid in self.present.values():
                 problem = NOT_EXAMINED
-            elif problem == NO_RUNNER:
+            elif placement.lacks_runner(nodeid):
                 problem = "totemd-services is not running on the node, or its release is too old"
             warnings = shown_warnings(report.warnings, definition)
             # Runners of release 0.2.0 report one warning, without an id.
@@ -279,13 +283,17 @@ class View:
         if self.in_maintenance(name):
             scope = "" if self.snapshot.policy.maintenance else f" {name}"
             return "waiting", f"the service starts once you run `totemctl service maintenance off{scope}`"
+        if placement.candidates and placement.awaited:
+            return "waiting", placement.why_waiting()
         if placement.candidates and (unexamined := placement.unexamined(sorted(self.members))):
             return "waiting", f"the service has not yet been examined on {self.label(*unexamined)}"
         if placement.candidates:
             return "waiting", f"{self.label(placement.candidates[0])} is about to start the service"
         if self.awaits_check(name):
             return "waiting", f"no node holds the addresses until the followed check passes ({problems(nodes)})"
-        undecided = not self.present or any(node.problem == NOT_EXAMINED for node in nodes)
+        undecided = not self.present or any(
+            placement.is_undecided(nodeid) or placement.lacks_runner(nodeid) for nodeid in self.present.values()
+        )
         return "waiting" if undecided else "failed", f"no node can run the service ({problems(nodes)})"
 
     def _with_owner(self, name: str, found: OwnerRecord) -> tuple[str, str]:
@@ -322,7 +330,7 @@ class View:
                 "waiting",
                 f"{gone}; the service might still be running there, and maintenance mode prevents a failover",
             )
-        if self.ring.quorum_overlap or found.terms.takeover_s == inf:
+        if self.ring.quorum_overlap or not found.terms.allows_takeover:
             cause = self.ring.quorum_overlap or f"{owner} might still run the service in a second quorate partition"
             if found.state == "blocked":
                 cause = f"the last attempt to stop the service on {owner} failed"
@@ -338,6 +346,8 @@ class View:
             )
         if self.snapshot.definitions[name].started and all(node.problem for node in nodes):
             return "failed", f"{gone}, and no other node can run the service ({problems(nodes)})"
+        if self.snapshot.definitions[name].started and self.placement(name).awaited:
+            return "waiting", f"{gone}, and {self.placement(name).why_waiting()}"
         return (
             "waiting",
             f"{gone}; the other nodes wait {found.terms.takeover_s:.1f} s for the service to stop on {owner}",

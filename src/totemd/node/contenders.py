@@ -6,6 +6,7 @@ These processes, called contenders, poll the daemon. See protocol/, chapter "Ser
 from collections.abc import Callable
 from itertools import count
 
+from totemd.ha.core import RUNNER_ENTRY, RUNNERS
 from totemd.ids import NodeId
 from totemd.node.context import NodeContext
 from totemd.node.nodelist.in_force import Nodelists
@@ -63,6 +64,7 @@ class Contenders:
             "overlap": self.overlap(),
             "present": self.present(prefix) if settled else None,
             "members": list(context.members),
+            "entries": list(self._core.records.values(RUNNER_ENTRY).values()) if prefix == RUNNERS else [],
         }
 
     def present(self, prefix: bytes) -> dict[str, NodeId]:

@@ -7,6 +7,7 @@ import pytest
 from totemd.ha.core.daemon_restart import RESTART_GRACE_S, SETTLED_S
 from totemd.ha.core.documents import encode
 from totemd.ha.core.examination import NO_RUNNER_WAIT_S, SILENT_RUNNER_WAIT_S
+from totemd.ha.core.failback import FAILBACK_S
 from totemd.ha.core.incidents import FAILURE_EXPIRY_S, LAST_RESORT_S, STRAY_WARNING_S
 from totemd.ha.core.model import (
     DEFINITIONS,
@@ -22,10 +23,11 @@ from totemd.ha.core.model import (
 )
 from totemd.ha.core.ownership import AUTOMATIC, FROZEN, MANUAL, Contender, LeaseState, Terms, reservation
 from totemd.ha.core.placement import Placement
-from totemd.ha.core.ports import Condition
+from totemd.ha.core.ports import Condition, Purpose
 from totemd.ha.core.reporter import REPORT_BYTES_MAX
 from totemd.ha.core.runner import Runner
-from totemd.ha.core.service import ADOPT_S, FAILBACK_S, IDLE_TENURE_S, Service
+from totemd.ha.core.service import ADOPT_S, IDLE_TENURE_S, Service
+from totemd.ha.core.signals import Signals
 from totemd.ha.core.snapshot import Snapshot
 from totemd.limits import SERVICES_MAX
 from totemd.record import replace
@@ -59,15 +61,15 @@ class Workload:
             self.node.cluster.starts.append(self.node.nodeid)
         self.condition, self.token = Condition.RUNNING, token
 
-    def stop(self, *, moving=False):
-        self.was_moving = moving
+    def stop(self, purpose):
+        self.purpose = purpose
         self.condition = Condition.STOPPING if self.is_slow else Condition.STOPPED
 
     def kill(self):
         self.killed = True
 
     def expire_at(self, deadline):
-        self.deadline = deadline
+        self.deadline = inf if deadline is None else deadline
 
     def close(self):
         assert self.condition is Condition.STOPPED
@@ -78,7 +80,7 @@ class Node(Workload):
 
     watchdog_error = ""
     deadline_at_write = inf
-    has_store = has_runner = True
+    has_store = has_runner = has_entry = True
     store_hangs = False
     term = "term"
     """Empty while the daemon is down."""
@@ -141,8 +143,13 @@ class RunnerWorld:
         return {entry: node.nodeid for node in nodes for entry in (node.me.instance, *node.runner.signals())}
 
     @property
+    def entries(self):
+        return tuple(node.runner.entry() for node in self.nodes.values() if node.has_entry)
+
+    @property
     def placement(self):
-        return Placement(self.snapshot, self.present, "web", self.snapshot.definitions["web"])
+        announced = Signals(self.present, self.entries)
+        return Placement(self.snapshot, self.present, "web", self.snapshot.definitions["web"], announced)
 
     def run(self, seconds=2.0, steps=20):
         """Return the nodes on which a service was started meanwhile."""
@@ -162,6 +169,7 @@ class RunnerWorld:
             if node.has_store:
                 node.runner.observe(self.snapshot, self.now, self.now)
         lease = LeaseState("" if self.overlap else node.term, True, self.overlap, self.present, tuple(self.nodes))
+        lease = replace(lease, entries=self.entries if node.has_entry else ())
         node.runner.polled(lease if node.term else LeaseState(), self.now, self.now)
         assert any(node.runner.step(self.now) > self.now for _ in range(10)), "the runner never rests"
 
@@ -249,8 +257,16 @@ def test_a_new_runner_stops_what_its_predecessor_left_and_starts_it_with_a_new_t
     assert owner.token > token
 
 
-@pytest.mark.parametrize("cause", ["drain", "ban", "stop", "restart", "change", "failure", "quorum", "sick drain"])
-def test_only_a_healthy_service_that_leaves_as_planned_is_told_that_it_moves(cause):
+@pytest.mark.parametrize(
+    ("cause", "purpose"),
+    [
+        *((cause, Purpose.MOVE) for cause in ("drain", "ban", "sick drain")),
+        *((cause, Purpose.ADMINISTRATOR) for cause in ("stop", "change")),
+        *((cause, Purpose.RESTART) for cause in ("restart", "failure")),
+        ("quorum", Purpose.DEADLINE),
+    ],
+)
+def test_a_stop_has_the_purpose_of_its_cause(cause, purpose):
     cluster, owner = running()
     changes = {
         "ban": {"allow": (2,)},
@@ -266,7 +282,7 @@ def test_only_a_healthy_service_that_leaves_as_planned_is_told_that_it_moves(cau
     if cause == "quorum":
         owner.term = ""
     cluster.run(10)
-    assert owner.was_moving == (cause in ("drain", "ban"))
+    assert owner.purpose is purpose
 
 
 def test_a_service_does_not_start_without_its_watchdog():
@@ -443,10 +459,14 @@ def test_a_payload_that_escapes_prevents_a_takeover_unless_accepted_or_fenced(se
 
 
 @pytest.mark.parametrize(("has_store", "hangs"), [(False, False), (False, True), (True, True)])
-def test_a_dead_service_leaves_an_owner_without_a_store_and_the_others_stay(has_store, hangs):
+@pytest.mark.parametrize("older", [None, 1, 2])
+def test_a_dead_service_leaves_an_owner_without_a_store_and_the_others_stay(has_store, hangs, older):
     cluster, owner = running(3)
+    if older:
+        cluster.nodes[older].has_entry = False
     owner.has_store, owner.store_hangs, owner.condition = has_store, hangs, Condition.PAUSED
     assert (cluster.run(2.5), cluster.placement.signalled_state) == ([], "waiting")
+    assert bool(owner.runner.signals()) == bool(older)
     owner.condition = Condition.FAILED
     assert (cluster.run(60), cluster.placement.signalled_state) == ([1], "running")
     owner.is_slow, owner.condition = True, Condition.FAILED
@@ -476,7 +496,7 @@ def test_a_signal_that_lingers_does_not_release_a_later_service_of_the_same_name
         owner.condition = Condition.FAILED
         cluster.run(3)
     assert cluster.placement.released
-    owner.runner.signals, owner.has_store = owner.runner.signals().copy, True
+    owner.runner.entry, owner.has_store = owner.runner.entry().__bytes__, True
     definition = cluster.files[f"{DEFINITIONS}/web"][1]
     del cluster.files[f"{DEFINITIONS}/web"], cluster.files[f"{OWNERS}/web"]
     cluster.run()

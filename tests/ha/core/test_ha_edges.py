@@ -8,13 +8,14 @@ from test_ha_ownership import contender
 from test_ha_plan import Crowd
 
 from totemd.ha.core.documents import InvalidDocument, decode, encode
+from totemd.ha.core.failback import FAILBACK_S
 from totemd.ha.core.following import FollowedCheck
 from totemd.ha.core.model import DEFINITIONS, NODES, Caveat, Definition, Resources, Supervision
 from totemd.ha.core.ownership import RETRY_S, Contender
 from totemd.ha.core.plan import plan
 from totemd.ha.core.ports import Condition
 from totemd.ha.core.reporter import Reporter
-from totemd.ha.core.service import FAILBACK_S, IDLE_TENURE_S
+from totemd.ha.core.service import IDLE_TENURE_S
 from totemd.ha.core.timer import Timer
 
 
@@ -133,7 +134,9 @@ def test_a_service_is_managed_until_its_freeze_is_acknowledged():
 def test_a_failed_stop_rules_out_an_automatic_takeover_even_after_a_restart():
     """OWN-6."""
     cluster, node = running()
-    node.is_slow, node.condition = True, Condition.BLOCKED
+    node.is_slow, node.condition = True, Condition.FAILED
+    cluster.run()
+    node.condition = Condition.BLOCKED
     for _ in range(2):
         cluster.run()
         assert (cluster.record.state, cluster.record.terms.mode) == ("blocked", "manual")

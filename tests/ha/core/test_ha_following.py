@@ -6,10 +6,10 @@ import pytest
 from test_ha_decisions import RunnerWorld
 
 from totemd.ha.core.documents import InvalidDocument, decode, encode
+from totemd.ha.core.failback import FAILBACK_S
 from totemd.ha.core.following import DAMPING_S, RECOVERIES_MAX
 from totemd.ha.core.model import POLICY, Definition, Policy, Resources
 from totemd.ha.core.ports import Condition
-from totemd.ha.core.service import FAILBACK_S
 from totemd.limits import SERVICES_MAX
 
 URL = "http://127.0.0.1:8008/primary"

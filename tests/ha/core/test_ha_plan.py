@@ -7,10 +7,10 @@ import pytest
 from test_ha_decisions import Node, RunnerWorld
 
 from totemd.ha.core.documents import encode
+from totemd.ha.core.failback import FAILBACK_S
 from totemd.ha.core.model import DEFINITIONS, NODES, POLICY, Definition, Policy, Resources
 from totemd.ha.core.ownership import LeaseState, Terms
 from totemd.ha.core.ports import Condition
-from totemd.ha.core.service import FAILBACK_S
 from totemd.record import replace
 
 STEP_S = 0.05

@@ -8,6 +8,7 @@ from typing import Final, TypeAlias
 from totemd.client import Files
 from totemd.client.blocking import BlockingClient
 from totemd.client.errors import Refused
+from totemd.ha.core import RUNNER_ENTRY
 from totemd.ha.core.documents import encode
 from totemd.ha.core.model import (
     DEFINITIONS,
@@ -59,9 +60,15 @@ class Access:
         here = {copy["nodeid"] for copy in store["copies"] if copy["here"]}
         absent = {copy["nodeid"] for copy in store["copies"]} - here
         logs = {path: data for path, (_, data) in self._contents.items() if path.startswith(f"{LOGS}/")}
-        return View(
-            snapshot, ring, self.daemon.nodes(), present, "" if store["writable"] else store["text"], absent, logs
-        )
+        read_only = "" if store["writable"] else store["text"]
+        return View(snapshot, ring, self.daemon.nodes(), present, read_only, absent, logs, self._entries())
+
+    def _entries(self) -> list[bytes]:
+        try:
+            return [one.entries[RUNNER_ENTRY] for one in self.daemon.member_records() if RUNNER_ENTRY in one.entries]
+        except Refused:
+            # Daemons up to release 0.3.0 keep no records.
+            return []
 
     def _snapshot(self) -> Snapshot:
         """Read the replicated files that define the highly available services and record their state.

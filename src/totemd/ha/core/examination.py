@@ -1,13 +1,12 @@
 """Holds back the first start of new units and addresses until all nodes have looked for their own copies (OWN-12)."""
 
-from math import inf
 from typing import Final
 
 from totemd.ha.core.model import Definition
 from totemd.ha.core.ownership import LeaseState, OwnerRecord
 from totemd.ha.core.placement import Placement
 from totemd.ha.core.ports import Condition
-from totemd.ha.core.timer import Timer
+from totemd.ha.core.timer import Stopwatch, Timer
 from totemd.ids import NodeId
 
 NO_RUNNER_WAIT_S: Final = 30.0
@@ -30,8 +29,7 @@ class Examination:
 
     def __init__(self, nodeid: NodeId, timer: Timer) -> None:
         self._nodeid = nodeid
-        self._timer = timer
-        self._quorate_since = inf
+        self._quorate = Stopwatch(timer)
         self.complete = False
 
     def step(self, definition: Definition, found: OwnerRecord | None, placement: Placement, lease: LeaseState) -> None:
@@ -39,9 +37,9 @@ class Examination:
         if self.complete or was_examined(definition, found):
             self.complete = True
         elif not lease.quorate:
-            self._quorate_since = inf
+            self._quorate.reset()
         elif lease.present is not None:
-            self._quorate_since = min(self._quorate_since, self._timer.now)
+            self._quorate.run_if(lease.quorate)
             awaited = set(placement.unexamined(lease.members)) - {self._nodeid}
             wait_s = NO_RUNNER_WAIT_S if awaited.isdisjoint(lease.present.values()) else SILENT_RUNNER_WAIT_S
-            self.complete = not awaited or self._timer.reached(self._quorate_since + wait_s)
+            self.complete = not awaited or self._quorate.reached(wait_s)

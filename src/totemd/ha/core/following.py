@@ -21,13 +21,10 @@ class FollowedCheck:
         self._timer = timer
         self.problem = ""
         """Why this node may not hold the addresses; empty if it may, or if the service follows no check."""
+        self.is_pending = False
         self._changed_at = -inf
         self._rested_at = -inf
         """When all recoveries so far are forgotten, at one per DAMPING_S."""
-
-    @property
-    def is_pending(self) -> bool:
-        return self.problem == PENDING
 
     @property
     def failure(self) -> str:
@@ -47,3 +44,4 @@ class FollowedCheck:
             self.problem = ""
         elif timer.reached(self._rested_at - (RECOVERIES_MAX - 1) * DAMPING_S):
             self.problem, self._rested_at = "", max(self._rested_at, timer.now) + DAMPING_S
+        self.is_pending = result is None

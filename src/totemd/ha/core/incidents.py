@@ -1,16 +1,17 @@
 """Remembers for a while what went wrong with one service on this node."""
 
-from math import inf
 from typing import Final
 
 from totemd.ha.core.model import Caveat
-from totemd.ha.core.timer import Timer
+from totemd.ha.core.timer import Stopwatch, Timer
 
 FAILURES_MAX: Final = 2
 """A service leaves a node after this many recent failures there. So it is restarted once, and then moved."""
 FAILURE_EXPIRY_S: Final = 600.0
 LAST_RESORT_S: Final = 30.0
 """If no other node takes a service, a node that has given it up tries again after this long."""
+FORGIVEN_S: Final = 120.0
+"""A service can fail for want of another one this long before the cluster sees that the other is down."""
 STRAY_WARNING_S: Final = 3600.0
 LATE_STOP: Final = "late-stop"
 
@@ -23,7 +24,7 @@ class Incidents:
         self.failures: list[tuple[float, str]] = []
         self._warnings: dict[str, tuple[float, Caveat]] = {}
         self._abandoned = ""
-        self._stopped_at = inf
+        self._stopped = Stopwatch(timer)
 
     @property
     def warnings(self) -> tuple[Caveat, ...]:
@@ -45,9 +46,14 @@ class Incidents:
         """Count a failure."""
         self.failures.append((self._timer.now, cause))
 
+    def forgive(self) -> None:
+        """Forget the latest failures, because a service that this one needs is down."""
+        self.failures = [one for one in self.failures if one[0] < self._timer.now - FORGIVEN_S]
+
     def abandon(self, cause: str) -> None:
         """Keep the service off this node until another one has taken it."""
-        self._abandoned, self._stopped_at = cause, inf
+        self._abandoned = cause
+        self._stopped.reset()
 
     def warn(self, warning: Caveat) -> None:
         """Show `warning` for STRAY_WARNING_S, in place of an earlier one of its kind."""
@@ -57,9 +63,8 @@ class Incidents:
         """Forget what is over. `moved` and `can_move` say whether another node owns the service, or could."""
         timer = self._timer
         self._warnings = {kind: one for kind, one in self._warnings.items() if not timer.reached(one[0])}
-        if stopped:
-            self._stopped_at = min(self._stopped_at, timer.now)
-        if self._abandoned and (moved or not can_move or timer.reached(self._stopped_at + LAST_RESORT_S)):
+        self._stopped.run_if(stopped)
+        if self._abandoned and (moved or not can_move or self._stopped.reached(LAST_RESORT_S)):
             self._abandoned = ""
         self.failures = [one for one in self.failures if not timer.reached(one[0] + FAILURE_EXPIRY_S)]
         if len(self.failures) >= FAILURES_MAX and not can_move and timer.reached(self.failures[-1][0] + LAST_RESORT_S):

@@ -256,6 +256,10 @@ class Definition:
     """The services with which this one should not share a node. It works both ways, and they need not exist."""
     follow: str = ""
     """The URL of a check that all allowed nodes run. Only a node on which it passes may hold the addresses."""
+    after: tuple[str, ...] = ()
+    """The services that must run, on any node, before this one starts. One that does not exist is ignored."""
+    address_last: bool = False
+    """Whether the addresses are added after the units have started, and removed before they stop."""
 
     def validate(self) -> None:
         """Raise InvalidDocument if a limit is exceeded, or if settings are malformed or contradict each other."""
@@ -263,7 +267,9 @@ class Definition:
             raise InvalidDocument(f"a service can have at most {SERVICE_ACKNOWLEDGED_MAX} acknowledged warnings")
         if len(self.apart_from) > SERVICES_MAX:
             raise InvalidDocument(f"a service can be kept apart from at most {SERVICES_MAX} others")
-        for name in self.apart_from:
+        if len(self.after) > SERVICES_MAX:
+            raise InvalidDocument(f"a service can start after at most {SERVICES_MAX} others")
+        for name in (*self.apart_from, *self.after):
             validate_name(name)
         if self.follow:
             self._validate_follow()

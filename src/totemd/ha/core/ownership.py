@@ -55,9 +55,13 @@ class Terms:
     mode: str = AUTOMATIC
 
     @property
+    def allows_takeover(self) -> bool:
+        return self.mode in (AUTOMATIC, FOLLOWING)
+
+    @property
     def takeover_s(self) -> float:
         """How long other nodes must wait before they take over a service or leader role whose owner has disappeared."""
-        if self.mode not in (AUTOMATIC, FOLLOWING):
+        if not self.allows_takeover:
             return inf
         # The kernel feeds a watchdog once more when its process dies, which can double the timeout.
         return DRIFT * (self.grace_s + max(self.stop_s, 2 * self.watchdog_s / SOFTDOG_RATE)) + KILL_MARGIN_S
@@ -121,6 +125,20 @@ class OwnerRecord:
     boot_id: str = ""
     escapes: bool = False
     """Whether the mode is manual because killing the service's units might not end its payload."""
+    ran_on: NodeId = 0
+    """The node on which the service last ran. It returns there if its start on the next one fails."""
+    failbacks: int = 0
+    """The number of automatic moves to a better node since the last one that has lasted."""
+    failback_to: NodeId = 0
+
+    def followed_by(self, owner: Contender, terms: Terms, reason: str) -> "OwnerRecord":
+        """Return the next record, with what outlasts an owner."""
+        return replace(
+            OwnerRecord(owner, terms, reason=reason, request=self.request, examined=self.examined),
+            ran_on=self.ran_on,
+            failbacks=self.failbacks,
+            failback_to=self.failback_to,
+        )
 
     def has_ended(self, ended: Mapping[str, int]) -> bool:
         """Return whether the owner has given up this record. `ended` has the last ended tenure by instance (OWN-10)."""
@@ -153,6 +171,8 @@ class LeaseState:
     None without quorum or during a membership change.
     """
     members: tuple[NodeId, ...] = ()
+    entries: tuple[bytes, ...] = ()
+    """The runners' entries in the member records; empty for an election."""
 
 
 Done: TypeAlias = Callable[[int, float], None]
@@ -194,14 +214,16 @@ class Ownership:
         self.version = 0
         self.token = 0
         """The fencing token while this process owns the service or leader role, otherwise 0."""
+        self.has_deadline = False
+        """Whether a promise to stop binds this process. Otherwise the next two times never come."""
         self.stop_at = inf
         """When this process must begin to stop the service, or step down, unless quorum is confirmed again first."""
         self.stopped_by = inf
         """When it must have stopped, so that another node can safely take over."""
         self.watchdog_s = 0
         """The watchdog timeout that other nodes rely on when they time a takeover; 0 if none."""
-        self.unrecorded_since = inf
-        """Since when the record may say something outdated about this process; inf if it does not."""
+        self.unrecorded_since: float | None = None
+        """Since when the record may say something outdated about this process; None if it does not."""
         self.ended_tenure = 0
         """The last tenure that this process has ended."""
         self.ended_elsewhere: Mapping[str, int] = {}
@@ -212,7 +234,10 @@ class Ownership:
         self._submitted: _Promise | None = None
         self._lease = LeaseState()
         self._polled_at = self._read_at = self._written_at = self._failed_at = self._retry_at = -inf
-        self._seen_at = self._absent_at = inf
+        self._has_read = self._is_writing = False
+        self._seen_at = -inf
+        self._absent_at: float | None = None
+        """When a poll first showed that the owner in this version of the record is absent."""
         self._distrust_until = -inf
         self._longest_wait_s = 0.0
 
@@ -233,11 +258,11 @@ class Ownership:
         if read_at < self._written_at:
             return False
         awaited = self._read_at < self._written_at or self._read_at < self._failed_at
-        first, self._read_at = self._read_at == -inf, read_at
+        first, self._has_read, self._read_at = not self._has_read, True, read_at
         if awaited or version != self.version:
-            is_final = self._retry_at < inf and read_at >= self._failed_at
+            is_final = not self._is_writing and read_at >= self._failed_at
             if is_final and (found is None or found.owner != self._me):
-                self.unrecorded_since = inf
+                self.unrecorded_since = None
         if version == self.version and not first:
             return awaited
         for known in (terms, self.record.terms) if self.record else (terms,):
@@ -259,7 +284,7 @@ class Ownership:
         return True
 
     def _adopt(self, found: OwnerRecord | None, version: int, now: float) -> None:
-        self.record, self.version, self._seen_at, self._absent_at = found, version, now, inf
+        self.record, self.version, self._seen_at, self._absent_at = found, version, now, None
 
     def polled(self, lease: LeaseState, sent_at: float, now: float) -> bool:
         """Record totemd's reply to a quorum query that was sent at `sent_at`.
@@ -278,16 +303,17 @@ class Ownership:
             self._submitted.at = sent_at
         is_absent = self.record and lease.present is not None and self.record.owner.instance not in lease.present
         # OWN-5: only a poll that was sent after this version was read says anything about its owner.
-        if is_absent and lease.term and not lease.overlap and sent_at >= self._seen_at and now < self._absent_at:
+        if is_absent and lease.term and not lease.overlap and sent_at >= self._seen_at and self._absent_at is None:
             self._absent_at = now
             return True
         return changed
 
     def _set_deadlines(self) -> None:
         """Derive the strictest deadlines from the promises (OWN-3)."""
-        self.stop_at, self.stopped_by, self.watchdog_s = inf, inf, 0
+        self.has_deadline, self.stop_at, self.stopped_by, self.watchdog_s = False, inf, inf, 0
         for terms, promise in self._promises.items():
             if terms.mode != FROZEN:
+                self.has_deadline = True
                 self.stop_at = min(self.stop_at, promise.at + terms.grace_s)
                 self.stopped_by = min(self.stopped_by, promise.at + terms.grace_s + terms.stop_s)
                 if terms.watchdog_s:
@@ -323,8 +349,13 @@ class Ownership:
 
     def moments(self) -> tuple[float, ...]:
         """Return the times at which a claim or a write becomes possible without further input."""
-        takeover_at = self._absent_at + self.record.terms.takeover_s if self.record else inf
-        return self._retry_at, self._distrust_until, takeover_at
+        moments = self._retry_at, self._distrust_until, self._takeover_at()
+        return tuple(moment for moment in moments if moment is not None)
+
+    def _takeover_at(self) -> float | None:
+        if self.record is None or self._absent_at is None or not self.record.terms.allows_takeover:
+            return None
+        return self._absent_at + self.record.terms.takeover_s
 
     @property
     def reread(self) -> bool:
@@ -337,13 +368,14 @@ class Ownership:
     def may_claim(self, now: float) -> bool:
         """Return whether it is safe to take over the service or leader role: no other owner can still be running."""
         # Implements rule OWN-5.
-        if self._read_at == -inf or now < self._distrust_until:
+        if not self._has_read or now < self._distrust_until:
             return False
         if self.record is None or not self.record.owner.instance or self.record.owner == self._me:
             return True
         if self.record.has_ended(self.ended_elsewhere):
             return True
-        return not self._lease.overlap and now >= self._absent_at + self.record.terms.takeover_s
+        takeover_at = self._takeover_at()
+        return not self._lease.overlap and takeover_at is not None and now >= takeover_at
 
     def may_inherit(self, now: float) -> bool:
         """Return whether this process may take over the service at once, because the recorded owner is on this host.
@@ -359,7 +391,7 @@ class Ownership:
     # Writes. The caller repeats them at every step; they do nothing while an earlier one is in progress.
 
     def _may_write(self, now: float) -> bool:
-        return now >= self._retry_at and not self.write_failed
+        return now >= self._retry_at and not (self._is_writing or self.write_failed)
 
     def hold(self, wanted: OwnerRecord, now: float) -> None:
         """Claim or keep ownership of the service, by writing `wanted` to the shared file that names the owner.
@@ -378,7 +410,7 @@ class Ownership:
             assert self.record is not None
             same = replace(self.record, previous=wanted.previous, token=wanted.token, tenure=wanted.tenure) == wanted
             if same and list(self._promises) == [terms] and self._confirms(terms, self._promises[terms].term):
-                self.unrecorded_since = inf
+                self.unrecorded_since = None
                 return
             # OWN-7: shorter deadlines apply at once, because the write may succeed without an acknowledgement.
             self._promises.setdefault(terms, _Promise(terms, term, self._polled_at))
@@ -387,24 +419,29 @@ class Ownership:
         self._tenure = self._tenure or self._next_tenure()
         self._submit(replace(wanted, token=token, tenure=self._tenure), now)
 
-    def release(self, reason: str, now: float) -> None:
-        """Mark the service or leader role as free. Call this only when its last owner is known to have stopped."""
+    def release(self, reason: str, now: float, last: OwnerRecord | None = None) -> None:
+        """Mark the service or leader role as free. Call this only when its last owner is known to have stopped.
+
+        `last` replaces the stored record as the source of what outlasts an owner.
+        """
         # Implements rule OWN-6.
         assert self.token or self.may_claim(now)
         assert self.record is not None
         if self._may_write(now):
             self.end_tenure(now)
-            owner, last = replace(self._me, instance=""), self.record
-            self._submit(
-                OwnerRecord(owner, last.terms, reason=reason, request=last.request, examined=last.examined), now
-            )
+            nobody = replace(self._me, instance="")
+            self._submit((last or self.record).followed_by(nobody, self.record.terms, reason), now)
 
     def end_tenure(self, now: float) -> None:
         """Give up whatever this process's writes so far have won, or may yet win. It must have stopped (OWN-10)."""
         self.ended_tenure, self._tenure = self._tenure or self.ended_tenure, 0
         self.token, self._submitted = 0, None
-        self.unrecorded_since = min(self.unrecorded_since, now)
+        self._note_unrecorded(now)
         self.stopped()
+
+    def _note_unrecorded(self, now: float) -> None:
+        if self.unrecorded_since is None:
+            self.unrecorded_since = now
 
     def stopped(self) -> None:
         """Record that this process has stopped the service or, in a leader election, has stopped leading."""
@@ -418,11 +455,11 @@ class Ownership:
 
         def done(version: int, now: float) -> None:
             submitted, self._submitted = self._submitted, None
-            self._retry_at = now if version else now + RETRY_S
+            self._is_writing, self._retry_at = False, now if version else now + RETRY_S
             if not version:
                 self._failed_at = now
                 return
-            self._written_at, self.unrecorded_since = now, inf
+            self._written_at, self.unrecorded_since = now, None
             self._adopt(written, version, now)
             # OWN-1: only an acknowledged write makes an owner.
             if submitted is not None:
@@ -430,5 +467,6 @@ class Ownership:
                 self._promises = {written.terms: submitted}
                 self._set_deadlines()
 
-        self._retry_at, self.unrecorded_since = inf, min(self.unrecorded_since, now)
+        self._is_writing = True
+        self._note_unrecorded(now)
         self._write(written, done)

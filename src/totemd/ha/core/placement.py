@@ -7,8 +7,9 @@ from collections.abc import Iterable, Mapping
 from typing import Final
 
 from totemd.ha.core.model import Definition, Fitness
-from totemd.ha.core.ownership import AUTOMATIC
-from totemd.ha.core.signals import RELEASED, STATE, STRAY, signals_about
+from totemd.ha.core.ownership import AUTOMATIC, FROZEN
+from totemd.ha.core.ports import Condition
+from totemd.ha.core.signals import Signal, Signals
 from totemd.ha.core.snapshot import Snapshot
 from totemd.ids import NodeId
 
@@ -20,20 +21,23 @@ SHUTTING_DOWN: Final = "the node is shutting down"
 class Placement:
     """The nodes that can run one service now, and why the others cannot."""
 
-    def __init__(self, snapshot: Snapshot, present: Mapping[str, NodeId], name: str, definition: Definition) -> None:
+    def __init__(
+        self,
+        snapshot: Snapshot,
+        present: Mapping[str, NodeId],
+        name: str,
+        definition: Definition,
+        announced: Signals | None = None,
+    ) -> None:
         """Find the nodes that can run the service `name`, according to a `snapshot` of the shared files.
 
-        `present` maps the random id of each connected totemd-services process, and each signal, to its node id.
+        `present` maps the random id of each connected totemd-services process to its node id.
         """
         self.definition = definition
         self._drained = snapshot.policy.drained
         self._reports = {nodeid: one for nodeid, one in snapshot.reports.items() if present.get(one.instance) == nodeid}
-        signals = signals_about(name, present)
-        self.ended = {
-            instance: int(value)
-            for (instance, kind), value in signals.items()
-            if kind == RELEASED and value.isdecimal()
-        }
+        signals = (announced or Signals(present)).about(name)
+        self.ended = {instance: one.ended for instance, one in signals.items() if one.ended}
         """For each runner that cannot record its release of the service, the last tenure that it has ended."""
         self.strays: list[NodeId] = []
         """The nodes on which parts of the service are running although it is not assigned to them.
@@ -49,8 +53,8 @@ class Placement:
             fitness = snapshot.fitness[nodeid].get(name)
             if fitness is not None and fitness.revision == definition.revision:
                 self.fitness[nodeid] = fitness
-            signalled = signals.get((self._reports[nodeid].instance, STRAY))
-            if signalled == "1" or (signalled is None and fitness is not None and fitness.stray):
+            signalled = signals.get(self._reports[nodeid].instance, Signal()).stray
+            if signalled or (signalled is None and fitness is not None and fitness.stray):
                 self.strays.append(nodeid)
         able = [nodeid for nodeid in self.fitness if not self.obstacle(nodeid)]
         found = snapshot.owners.get(name)
@@ -64,13 +68,41 @@ class Placement:
         self.has_old_runners = not all(report.level for report in self._reports.values())
         self.released = found is not None and found.has_ended(self.ended)
         """Whether the recorded owner has stopped the service and given it up, but cannot record that."""
-        self.signalled_state = signals.get((found.owner.instance, STATE), "") if found else ""
+        self.signalled_state = signals.get(found.owner.instance, Signal()).state if found else ""
         """The service's true state if its owner cannot record it; otherwise empty."""
         owner = found.owner if found and found.owner.instance and not self.released else None
         self.host = owner.nodeid if owner and owner.nodeid in present.values() else 0
         """The node that has the service and a runner; 0 if none. A restarted runner keeps its node's services."""
         is_free = owner is None or (found is not None and found.terms.mode == AUTOMATIC)
         self.needs_node = definition.started and is_free and not (self.host or definition.maintenance)
+        is_homeless = found is not None and owner is None and not requested and found.owner.nodeid != found.ran_on
+        self.origin = found.ran_on if found and is_homeless else 0
+        """The node from which the service had come to one that could not start it; 0 if none."""
+        is_frozen = found is not None and found.terms.mode == FROZEN
+        is_reported = owner is not None and (is_frozen or owner.instance in present)
+        state = (self.signalled_state or found.state) if found and is_reported else None
+        self.runs = state == Condition.RUNNING.value and (is_frozen or definition.started)
+        self.can_stop = is_reported and not is_frozen and state != Condition.BLOCKED.value
+        """Whether the service has an owner that would stop it at a shutdown."""
+        self.awaited: list[str] = []
+        """Once planned, those of the services in `Definition.after` that do not run."""
+        self.dependents: set[NodeId] = set()
+        """Once planned, the nodes that would have to stop a service before this one."""
+
+    def why_waiting(self) -> str:
+        """Name the services in `awaited`."""
+        return f"the service waits for {', '.join(self.awaited)} to run"
+
+    def lacks_runner(self, nodeid: NodeId) -> bool:
+        """Return whether the node's obstacle is that no connected runner has reported."""
+        return not self.ban(nodeid) and nodeid not in self._reports
+
+    def is_undecided(self, nodeid: NodeId) -> bool:
+        """Return whether the node's only obstacle is that its runner has yet to examine the service."""
+        report = self._reports.get(nodeid)
+        if report is None or report.leaving or report.instance in self.ended:
+            return False
+        return not self.ban(nodeid) and nodeid not in self.fitness
 
     def unexamined(self, members: Iterable[NodeId]) -> list[NodeId]:
         """Return those of `members` that have not reported on the current definition."""

@@ -50,9 +50,10 @@ class _Layout:
         clashes = Counter(self._nodes.get(other) for other in self._partners[name])
         # Runners of release 0.2.0 rank by node id. Nodes that disagree would wait for each other.
         load = Counter[NodeId]() if placement.has_old_runners else self._load
+        first = placement.target or placement.origin
         return sorted(
             placement.candidates,
-            key=lambda node: (node != placement.target, clashes[node], placement.preference(node), load[node], node),
+            key=lambda node: (node != first, clashes[node], placement.preference(node), load[node], node),
         )
 
     def reason_to_move(self, name: str, best: NodeId) -> str:
@@ -69,13 +70,27 @@ class _Layout:
         return FAILBACK if placement.definition.failback and is_preferred and len(there) <= len(here) else ""
 
 
+def _link(placements: Mapping[str, Placement]) -> list[str]:
+    """Set `awaited` and `dependents`, and return the services for which they have changed."""
+    dependents, changed = defaultdict[str, set[NodeId]](set), []
+    for placement in placements.values():
+        for other in placement.definition.after if placement.can_stop else ():
+            dependents[other].add(placement.host)
+    for name, placement in placements.items():
+        awaited = [other for other in placement.definition.after if other in placements and not placements[other].runs]
+        if (awaited, dependents[name]) != (placement.awaited, placement.dependents):
+            placement.awaited, placement.dependents = awaited, dependents[name]
+            changed.append(name)
+    return changed
+
+
 def plan(placements: Mapping[str, Placement], claims: Mapping[str, NodeId]) -> list[str]:
-    """Set the order of `candidates` and the `reason_to_move` of all `placements`.
+    """Set the order of `candidates` and the other planned attributes of all `placements`.
 
     `claims` are the caller's own, which the files may not show yet. Since each runner counts them, none takes more than
     its share, in whatever order the writes arrive. Return the services whose runners may now have to act differently.
     """
-    layout, changed = _Layout(placements), []
+    layout, changed = _Layout(placements), _link(placements)
     settled = {name: claims.get(name) or one.target or one.host for name, one in placements.items()}
     for name, nodeid in settled.items():
         if nodeid:

@@ -30,8 +30,25 @@ class Condition(Enum):
     Its other units and its IP addresses may still be active.
     """
     STOPPING = "stopping"
+    HALTED = "halted"
+    """A stop for a restart is complete, and has left some parts active. Only `start` or `stop` ends this."""
     BLOCKED = "blocked"
     """The service failed to stop. It becomes STOPPED once its remaining units, processes and addresses are gone."""
+
+
+class Purpose(Enum):
+    """What a stop is for."""
+
+    RESTART = "restart"
+    """The service is to start again on this node, so its mounts can stay."""
+    MOVE = "move"
+    """It is to go on running on another node."""
+    ADMINISTRATOR = "administrator"
+    """An administrator has stopped or removed it, or has changed what it consists of."""
+    SHUTDOWN = "shutdown"
+    """This node or the whole cluster is going down. It goes on elsewhere, or later."""
+    DEADLINE = "deadline"
+    """This node has no right to run it, and a kill may follow."""
 
 
 class Workload(Protocol):
@@ -95,10 +112,11 @@ class Workload(Protocol):
         """
         # Implementations set `condition` to STARTING.
 
-    def stop(self, *, moving: bool = False) -> None:
+    def stop(self, purpose: Purpose) -> None:
         """Stop the service's units and IP addresses in reverse start order, abandoning any start in progress.
 
-        `condition` becomes STOPPING. `moving` means that a healthy service is to go on running on another node.
+        `condition` becomes STOPPING. Only a stop for a restart may end as HALTED. Another call can overtake such a
+        stop, and a call for the deadline any other.
         """
 
     def kill(self) -> None:
@@ -107,10 +125,10 @@ class Workload(Protocol):
         Repeated calls have no effect.
         """
 
-    def expire_at(self, deadline: float) -> None:
+    def expire_at(self, deadline: float | None) -> None:
         """Have the host stop the service at `deadline`, even if totemd-services hangs or dies.
 
-        A deadline of `inf` cancels the stop. This is called after every poll, so it must be cheap. A running
+        None cancels the stop. This is called after every poll, so it must be cheap. A running
         service whose previous deadline has already passed is killed, and becomes FAILED.
         """
 

@@ -7,7 +7,7 @@ from totemd.ha.core.documents import encode
 from totemd.ha.core.model import NODES, RUNNER_LEVEL, Caveat, Fitness, ManagedUnit, NodeReport
 from totemd.ha.core.ownership import RETRY_S, Contender
 from totemd.ha.core.ports import Host
-from totemd.ha.core.signals import SIGNAL_AFTER_S, STRAY, signal
+from totemd.ha.core.signals import SIGNAL_AFTER_S
 from totemd.ha.core.snapshot import Snapshot
 from totemd.limits import SERVICES_MAX
 from totemd.record import replace
@@ -50,10 +50,12 @@ class Reporter:
         self._heading = False, ""
         self._is_due, self._is_invalid = True, False
         self._write_at = self._read_at = self._written_at = self._failed_at = -inf
-        self._unrecorded_since = inf
+        self._is_writing = False
+        self._unrecorded_since: float | None = None
         self._strays: set[str] = set()
         """The services that are stray here, or that the stored report may show as stray."""
-        self.signals: list[str] = []
+        self.signals: dict[str, bool] = {}
+        """By service, the values of `Fitness.stray` that cannot be recorded."""
 
     def update(self, name: str, fitness: Fitness | None) -> None:
         """Set or, with None, remove the entry of service `name`."""
@@ -80,13 +82,13 @@ class Reporter:
         """Write the report if it has changed, and update `signals`."""
         if self._heading != (leaving, overlap):
             self._heading, self._is_due = (leaving, overlap), True
-        if self._is_due and now >= self._write_at and self._read_at >= self._failed_at:
+        if self._is_due and not self._is_writing and now >= self._write_at and self._read_at >= self._failed_at:
             self._is_due = False
             self._write(now)
-        self.signals = []
-        if now >= self._unrecorded_since + SIGNAL_AFTER_S:
+        self.signals = {}
+        if self._unrecorded_since is not None and now >= self._unrecorded_since + SIGNAL_AFTER_S:
             for name in sorted(self._strays & self._entries.keys()):
-                self.signals.append(signal(self._me.instance, name, STRAY, int(self._entries[name].stray)))
+                self.signals[name] = self._entries[name].stray
 
     def _compose(self) -> tuple[NodeReport, bytes]:
         report = NodeReport(self._me.instance, *self._heading, tuple(self._entries.values()), RUNNER_LEVEL)
@@ -100,16 +102,20 @@ class Reporter:
     def _write(self, now: float) -> None:
         report, data = self._compose()
         if report == self._stored:
-            self._unrecorded_since = inf
+            self._unrecorded_since = None
             return
         pause_s = INVALID_REPORT_S if self._is_invalid else 0.0
 
         def done(version: int, now: float) -> None:
+            self._is_writing = False
             if version:
-                self._stored, self._written_at, self._write_at, self._unrecorded_since = report, now, now + pause_s, inf
+                self._stored, self._unrecorded_since = report, None
+                self._written_at, self._write_at = now, now + pause_s
                 self._strays = {one.name for one in (*report.services, *self._entries.values()) if one.stray}
             else:
                 self._is_due, self._failed_at, self._write_at = True, now, now + RETRY_S
 
-        self._write_at, self._unrecorded_since = inf, min(self._unrecorded_since, now)
+        self._is_writing = True
+        if self._unrecorded_since is None:
+            self._unrecorded_since = now
         self._host.write(self._path, data, None, done)

@@ -2,17 +2,18 @@
 
 from collections.abc import Collection, Mapping
 from itertools import count
-from math import inf
 
 from totemd.ha.core.daemon_restart import RESTART_GRACE_S, DaemonRestart
 from totemd.ha.core.model import DEFINITIONS, OWNERS, POLICY
 from totemd.ha.core.ownership import POLL_MAX_S, Contender, LeaseState
 from totemd.ha.core.placement import SHUTTING_DOWN, Placement
 from totemd.ha.core.plan import plan
-from totemd.ha.core.ports import Host
+from totemd.ha.core.ports import Host, Purpose
 from totemd.ha.core.reporter import Reporter
 from totemd.ha.core.service import Process, Service, Situation
+from totemd.ha.core.signals import Signal, Signals, as_entry, as_groups, has_distinct_keys
 from totemd.ha.core.snapshot import Snapshot
+from totemd.ha.core.states import Stop
 from totemd.ids import NodeId
 from totemd.record import replace
 
@@ -41,8 +42,10 @@ class Runner:
         self._situation = Situation(self._lease)
         self._present: Mapping[str, NodeId] = {}
         self._planned_claims: Mapping[str, NodeId] = {}
-        self._leaving = ""
-        self._restart = DaemonRestart(self._lease, -inf)
+        self._entries: tuple[bytes, ...] = ()
+        self._announced = Signals({})
+        self._leaving: Stop | None = None
+        self._restart: DaemonRestart | None = None
         self._owns_watchdog = False
         self._watchdog_s = 0
 
@@ -60,7 +63,7 @@ class Runner:
         for name, definition in snapshot.definitions.items():
             if name not in self.services:
                 is_placed = True
-                placement = Placement(snapshot, self._present, name, definition)
+                placement = Placement(snapshot, self._present, name, definition, self._announced)
                 self.services[name] = Service(self._process, name, definition, placement)
         affected = self._affected(before, snapshot)
         for name, service in self.services.items():
@@ -68,7 +71,7 @@ class Runner:
             if name in affected or removed != service.removed:
                 # After a faulty edit, a service keeps its last valid definition.
                 service.define(snapshot.definitions.get(name, service.definition), now, removed=removed)
-                service.place(Placement(snapshot, self._present, name, service.definition))
+                service.place(Placement(snapshot, self._present, name, service.definition, self._announced))
                 is_placed = True
             version = snapshot.versions.get(f"{OWNERS}/{name}", 0)
             if service.ownership.observe(snapshot.owners.get(name), version, service.definition.terms, read_at, now):
@@ -105,14 +108,16 @@ class Runner:
         """
         if lease != self._lease:
             self._lease = lease
-        self._restart.polled(lease, now)
+        if self._restart:
+            self._restart.polled(lease, now)
         for service in self.services.values():
             service.polled(self._lease, sent_at, now)
-        if lease.present is not None and lease.present != self._present:
-            self._present = lease.present
+        if lease.present is not None and (lease.present, lease.entries) != (self._present, self._entries):
+            self._present, self._entries = lease.present, lease.entries
+            self._announced = Signals(self._present, self._entries)
             for name, service in self.services.items():
                 assert self._snapshot is not None
-                service.place(Placement(self._snapshot, self._present, name, service.definition))
+                service.place(Placement(self._snapshot, self._present, name, service.definition, self._announced))
             self._plan()
 
     def workload_changed(self, name: str) -> None:
@@ -120,10 +125,10 @@ class Runner:
         if name in self.services:
             self.services[name].wake()
 
-    def leave(self, reason: str = SHUTTING_DOWN) -> None:
+    def leave(self, reason: str = SHUTTING_DOWN, purpose: Purpose = Purpose.MOVE) -> None:
         """Begin a clean shutdown: hand all services over to other nodes, except during maintenance."""
         assert reason
-        self._leaving = reason
+        self._leaving = Stop(purpose, reason)
 
     def expect_restart(self, now: float) -> None:
         """Ask for terms under which this node's services outlast a restart of its daemon."""
@@ -134,9 +139,22 @@ class Runner:
         """Whether the terms that `expect_restart` has asked for are in force."""
         return all(service.ownership.grace_s >= RESTART_GRACE_S for service in self.services.values())
 
+    def _signals(self) -> dict[str, Signal]:
+        found = {name: service.signal for name, service in self.services.items() if service.signal}
+        for name, stray in self._reporter.signals.items():
+            found[name] = replace(found.get(name, Signal()), stray=stray)
+        return found
+
+    def entry(self) -> bytes:
+        """Return what this runner's entry in the member record should be now."""
+        found = self._signals()
+        return as_entry(self._process.me.instance, found if found and has_distinct_keys(self.services) else {})
+
     def signals(self) -> list[str]:
-        """Return the further process groups that this runner should be in now, without their common prefix."""
-        return [service.signal for service in self.services.values() if service.signal] + self._reporter.signals
+        """Return the further groups to be in, without their prefix, where the entry does not reach all runners."""
+        found = self._signals()
+        needs_groups = found and (self._announced.without_entry or not has_distinct_keys(self.services))
+        return as_groups(self._process.me.instance, found) if needs_groups else []
 
     def owned(self, now: float) -> list[Service]:
         """Return the services that this node owns and manages. Those frozen by maintenance mode are unmanaged."""
@@ -149,7 +167,8 @@ class Runner:
         """
         if self._snapshot is None:
             return now + self.poll_s
-        situation = Situation(self._lease, self._snapshot.policy.maintenance, self._leaving, self._restart.grace_s(now))
+        grace_s = self._restart.grace_s(now) if self._restart else 0.0
+        situation = Situation(self._lease, self._snapshot.policy.maintenance, self._leaving, grace_s)
         situation = self._feed_watchdog(situation, now)
         changed, self._situation = situation != self._situation, situation
         due = [service for service in self.services.values() if changed or now >= service.due_at]

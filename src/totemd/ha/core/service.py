@@ -6,6 +6,7 @@ from typing import Final
 
 from totemd.ha.core.documents import encode
 from totemd.ha.core.examination import Examination, was_examined
+from totemd.ha.core.failback import Failback
 from totemd.ha.core.following import FollowedCheck
 from totemd.ha.core.incidents import LATE_STOP, Incidents
 from totemd.ha.core.model import ESCAPES, OWNERS, Caveat, Definition, Fitness, Resources
@@ -22,9 +23,11 @@ from totemd.ha.core.ownership import (
     Terms,
 )
 from totemd.ha.core.placement import Placement
-from totemd.ha.core.ports import Condition, Host
-from totemd.ha.core.signals import RELEASED, SIGNAL_AFTER_S, STATE, signal
-from totemd.ha.core.timer import Timer
+from totemd.ha.core.ports import Condition, Host, Purpose
+from totemd.ha.core.signals import SIGNAL_AFTER_S, Signal
+from totemd.ha.core.states import FOREIGN, STOPPED, SUPERVISED, TRANSITIONS, State, Stop, observed
+from totemd.ha.core.timer import Stopwatch, Timer
+from totemd.ids import NodeId
 from totemd.record import record, replace
 
 TURN_S: Final = 1.0
@@ -33,8 +36,6 @@ MOVE_TURNS: Final = 3
 """The extra head start that the target node of `totemctl service move` gets over other nodes, in units of TURN_S."""
 WARM_UP_S: Final = 5.0
 """How long a new runner waits for the other members' reports, so that a cold start respects the preferred nodes."""
-FAILBACK_S: Final = 30.0
-"""How long a better node must be available before a service moves there, for failback or to be apart."""
 KILL_LEAD_S: Final = 0.1
 """A service that is still running is killed this many seconds before its stop deadline.
 
@@ -44,10 +45,17 @@ ADOPT_S: Final = 60.0
 """How long a node leaves the units that it is to adopt running, while its claim is not acknowledged."""
 IDLE_TENURE_S: Final = 15.0
 """How long an owner keeps a service that it cannot start, when nothing shows whether its store still works."""
+AWAIT_S: Final = 120.0
+"""How long an owner keeps a service that waits for another. Its view of that one may have stood still."""
+DEPENDENTS_S: Final = 600.0
+"""How long a stop for a shutdown waits for the services that start after this one."""
 REASON_LENGTH_MAX: Final = 300
 
-_STOPPED_BY_ADMINISTRATOR: Final = "an administrator stopped it"
-_ACTIVE: Final = (Condition.STRAY, Condition.STARTING, Condition.RUNNING, Condition.PAUSED, Condition.FAILED)
+_STOPPED_BY_ADMINISTRATOR: Final = Stop(Purpose.ADMINISTRATOR, "an administrator stopped it")
+_UNASSIGNED: Final = Stop(Purpose.DEADLINE, "the service is no longer assigned to this node")
+_NO_QUORUM: Final = Stop(
+    Purpose.DEADLINE, "the service had to stop because its node could not confirm quorum within the grace period"
+)
 
 
 @record
@@ -66,13 +74,15 @@ class Situation:
 
     lease: LeaseState
     maintenance: bool = False
-    leaving: str = ""
-    """Why the runner is handing its services over; empty if it is not."""
+    leaving: Stop | None = None
+    """Why the runner is giving up all its services, with a reason that follows "because"."""
     grace_s: float = 0.0
     """The least grace period, which is raised for a planned restart of the daemon."""
     watchdog_s: int = 0
     """The watchdog's current timeout, or 0 if the watchdog was not fed in this iteration."""
     watchdog_error: str = ""
+    going: frozenset[NodeId] = frozenset()
+    """The nodes that are stopping all their services for a shutdown."""
 
 
 def _same_parts(one: Resources, other: Resources) -> bool:
@@ -92,31 +102,36 @@ class Service:
         self.removed = False
         self.ownership = Ownership(self._me, self._write, process.next_tenure)
         self.workload = self._host.workload(name, definition)
-        self.signal = ""
+        self.state = State.EXAMINING
+        self.signal: Signal | None = None
         self.due_at = -inf
-        self._timer = Timer()
-        self._incidents = Incidents(self._timer)
-        self._examination = Examination(self._me.nodeid, self._timer)
-        self._followed = FollowedCheck(self._timer)
-        self._noted = Condition.UNKNOWN
+        self._timer = timer = Timer()
+        self._entered_at = 0.0
+        self._stop: Stop | None = None
+        """The stop that is under way, has failed, or has left the service HALTED."""
+        self._incidents = Incidents(timer)
+        self._examination = Examination(self._me.nodeid, timer)
+        self._followed = FollowedCheck(timer)
+        self._failback = Failback(self._me.nodeid, timer)
         self._overdue_s = 0.0
         """By how much a stop has missed its deadline, until that is reported."""
-        self._was_stopped = False
-        """Whether the current workload has been seen stopped."""
-        self._stop_reason = self._placed_reason = ""
+        self._is_reserved = False
+        """Whether what is active here was to be adopted, and has not been put under a deadline (OWN-11)."""
+        self._is_excused = False
+        """Whether a service that this one needs has been down since this one's start."""
+        self._placed_reason = ""
         self._inherited_state = Condition.STARTING.value
         self._restarted = definition.restart
         """The last restart request that needs no further action."""
-        self._requested_at = -inf
-        self._quorate_since = self._claimable_since = self._outranked_since = inf
-        self._adopting_since = self._idle_since = self._copy_found_at = inf
+        self._requested_at: float | None = None
+        self._warm, self._claimable, self._idle, self._shutdown = (Stopwatch(timer) for _ in range(4))
         self.place(placement)
 
     def _write(self, new: OwnerRecord, done: Done) -> None:
         def finished(version: int, now: float) -> None:
             done(version, now)
             if version:
-                self._idle_since = inf
+                self._idle.reset()
             self.wake()
 
         # OWN-7: the write may shorten the deadline, and this process may hang right after it.
@@ -124,7 +139,7 @@ class Service:
         self._host.write(f"{OWNERS}/{self.name}", encode(new), new.previous, finished)
 
     def _pass_deadline(self) -> None:
-        self.workload.expire_at(self.ownership.stopped_by)
+        self.workload.expire_at(self.ownership.stopped_by if self.ownership.has_deadline else None)
 
     # Input
 
@@ -155,7 +170,7 @@ class Service:
         stop_at = ownership.stop_at
         if ownership.polled(lease, sent_at, now) or now >= stop_at:
             self.wake()
-        elif stop_at < inf:
+        elif ownership.has_deadline:
             self._pass_deadline()
             self.due_at = min(self._timer.next_at, ownership.stop_at)
 
@@ -173,14 +188,14 @@ class Service:
 
     def may_adopt(self, now: float) -> bool:
         """Return whether what is active here was under no deadline, so that it need not be stopped first."""
-        return self._left_running(now) or (self._adopting_since < inf and self.ownership.may_inherit(now))
+        return self._left_running(now) or (self._is_reserved and self.ownership.may_inherit(now))
 
     def _in_maintenance(self, situation: Situation) -> bool:
         return situation.maintenance or self.definition.maintenance
 
     def is_managed(self, situation: Situation, now: float) -> bool:
         """Return whether this host owns the service, and has not frozen it."""
-        frozen = self._in_maintenance(situation) and self._left_running(now) and self.ownership.stop_at == inf
+        frozen = self._in_maintenance(situation) and self._left_running(now) and not self.ownership.has_deadline
         return self.ownership.may_inherit(now) and not frozen
 
     def watchdog_s(self, situation: Situation) -> int:
@@ -204,7 +219,7 @@ class Service:
         # Others wait for a missing report, so a slower check on the preferred node does not cost it the service.
         if self._followed.is_pending and (self.stopped or self.ownership.token):
             return None
-        problem = situation.leaving or self._problem()
+        problem = situation.leaving.reason if situation.leaving else self._problem()
         # The open warnings go first, because a report that is too large loses the last ones.
         warnings = sorted((*workload.warnings, *self._incidents.warnings), key=lambda one: one.id in accepted)
         return Fitness(
@@ -225,7 +240,7 @@ class Service:
         return not _same_parts(self.workload.resources, self.definition.resources)
 
     def _must_restart(self) -> bool:
-        return self.definition.restart > self._restarted and self.workload.condition in _ACTIVE
+        return self.definition.restart > self._restarted and self.state in SUPERVISED | FOREIGN
 
     def _problem(self) -> str:
         if self.workload.condition is Condition.BLOCKED:
@@ -237,9 +252,9 @@ class Service:
 
         The attempt may have been made before totemd-services last restarted.
         """
-        found, condition = self.ownership.record, self.workload.condition
+        found = self.ownership.record
         inherited = found is not None and found.state == Condition.BLOCKED.value
-        return condition is Condition.BLOCKED or (inherited and condition in (Condition.STRAY, Condition.STOPPING))
+        return self.state is State.BLOCKED or (inherited and self.state in {*FOREIGN, State.STOPPING})
 
     def _escapes(self) -> bool:
         """Return whether nothing is sure to end the service at its deadline, and nobody has accepted that (OWN-14)."""
@@ -256,21 +271,78 @@ class Service:
         # OWN-6: after a failed stop, only the watchdog or an administrator can tell that the service is gone.
         if self._is_blocked() and not self.ownership.watchdog_s:
             return Terms(grace_s, terms.stop_s, 0, MANUAL)
-        manual = situation.lease.overlap or self._escapes() or self._adopting_since < inf
+        manual = situation.lease.overlap or self._escapes() or self._is_reserved
         return Terms(grace_s, terms.stop_s, terms.watchdog_s, MANUAL if manual else AUTOMATIC)
 
-    # Decisions
+    # Transitions
+
+    def _enter(self, state: State) -> None:
+        before = self.state
+        if state is before:
+            return
+        assert state in TRANSITIONS[before], f"service {self.name} cannot go from {before.value} to {state.value}"
+        self.state, self._entered_at = state, self._timer.now
+        reason = self._stop.reason if self._stop else ""
+        if state is State.RUNNING and before is not State.PAUSED:
+            self._host.note(self.name, "started", self._placed_reason)
+        elif state is State.BLOCKED:
+            self._host.note(self.name, "blocked", self.workload.detail)
+        elif state is State.HALTED:
+            self._host.note(self.name, "stopped", reason)
+        elif state in STOPPED and before not in STOPPED:
+            self._has_stopped()
+            if before is not State.EXAMINING:
+                self._host.note(self.name, "stopped", reason)
+        if state not in (State.STOPPING, State.HALTED, State.BLOCKED):
+            self._stop = None
+
+    def _has_stopped(self) -> None:
+        found = self.ownership.record
+        if found is None or found.owner.nodeid != self._me.nodeid or found.terms.allows_takeover:
+            self._overdue_s = max(self._overdue_s, self.workload.overdue_s)
+        self._is_reserved, self._inherited_state = False, Condition.STARTING.value
+
+    def _observe(self) -> None:
+        self._enter(observed(self.state, self.workload.condition, is_owner=bool(self.ownership.token)))
+
+    def _start(self) -> None:
+        assert self.ownership.token
+        self._enter(State.STARTING)
+        self._restarted, self._is_reserved, self._is_excused = self.definition.restart, False, False
+        self.workload.start(self.ownership.token)
+        self.wake()
+
+    def _begin_stop(self, stop: Stop) -> None:
+        """Stop whatever is active. A stop under way gives way only if it is for a restart, or to the deadline."""
+        if self.state in {*STOPPED, State.EXAMINING, State.BLOCKED}:
+            return
+        if self._stop is not None:
+            gives_way = self._stop.purpose is Purpose.RESTART or stop.purpose is Purpose.DEADLINE
+            if stop.purpose is self._stop.purpose or not gives_way:
+                return
+        self._enter(State.STOPPING)
+        self._stop = stop
+        self.workload.stop(stop.purpose)
+        self.wake()
+
+    # Steps
 
     def review(self, situation: Situation, now: float) -> None:
         """Begin a step: account for what has happened, so that `fitness` is current."""
         found, nodeid = self.ownership.record, self._me.nodeid
         self._timer.begin(now)
-        self._note_condition()
+        self._observe()
         self._followed.update(self.workload.check_result)
         if situation.lease.quorate:
-            self._quorate_since = min(self._quorate_since, now)
+            self._warm.run_if(situation.lease.quorate)
             self._report_late_stop(now)
         self._examination.step(self.definition, found, self.placement, situation.lease)
+        is_managed = bool(self.ownership.token) and not self._in_maintenance(situation)
+        self._failback.update(found, self.placement, is_owner=is_managed, is_running=self.state is State.RUNNING)
+        self._shutdown.run_if(situation.leaving and situation.leaving.purpose is Purpose.SHUTDOWN)
+        if self.placement.awaited:
+            self._is_excused = True
+            self._incidents.forgive()
         self._incidents.expire(
             stopped=self.stopped,
             moved=found is not None and bool(found.owner.instance) and found.owner.nodeid != nodeid,
@@ -278,11 +350,10 @@ class Service:
         )
         if self.stopped:
             self.ownership.stopped()
-            self._was_stopped, self._inherited_state = True, Condition.STARTING.value
-            self._adopting_since = self._copy_found_at = inf
             if self._is_outdated():
                 self.workload.close()
-                self.workload, self._was_stopped = self._host.workload(self.name, self.definition), False
+                self.workload = self._host.workload(self.name, self.definition)
+                self._enter(State.EXAMINING)
                 self.wake()
 
     def step(self, situation: Situation, now: float) -> None:
@@ -291,42 +362,22 @@ class Service:
         assert timer.now == now
         self._pass_deadline()
         if now >= ownership.stop_at:
-            self._stop(
-                "the service had to stop because its node could not confirm quorum within the grace period"
-                if ownership.token
-                else "the service is no longer assigned to this node"
-            )
+            self._begin_stop(_NO_QUORUM if ownership.token else _UNASSIGNED)
         elif ownership.token and not self._in_maintenance(situation):
             self._operate(situation, now)
         overdue = now >= ownership.stop_at
         self._end_idle_tenure(situation, now)
         if ownership.token:
-            self._claimable_since = inf
+            self._claimable.reset()
             self._publish(situation, now)
-        else:
+        elif self.state is not State.EXAMINING:
             self._contend(situation, now)
-        self.signal = self._signal() if timer.reached(ownership.unrecorded_since + SIGNAL_AFTER_S) else ""
+        self.signal = self._signal() if timer.elapsed(ownership.unrecorded_since, SIGNAL_AFTER_S) else None
         for moment in ownership.moments():
             timer.reached(moment)
         if overdue:
             self._kill_at(ownership.stopped_by - KILL_LEAD_S)
         self.due_at = timer.next_at if overdue else min(timer.next_at, ownership.stop_at)
-
-    def _note_condition(self) -> None:
-        before, condition = self._noted, self.workload.condition
-        self._noted = condition
-        if condition is before:
-            return
-        found = self.ownership.record
-        forbids_takeover = found is not None and found.owner.nodeid == self._me.nodeid and found.terms.mode != AUTOMATIC
-        if condition is Condition.STOPPED and not forbids_takeover:
-            self._overdue_s = max(self._overdue_s, self.workload.overdue_s)
-        if condition is Condition.RUNNING and before is not Condition.PAUSED:
-            self._host.note(self.name, "started", self._placed_reason)
-        elif condition is Condition.BLOCKED:
-            self._host.note(self.name, "blocked", self.workload.detail)
-        elif condition is Condition.STOPPED and before is not Condition.UNKNOWN:
-            self._host.note(self.name, "stopped", self._stop_reason)
 
     def _report_late_stop(self, now: float) -> None:
         """Say for how long another node may have run the service too. The history needs a daemon, hence the delay."""
@@ -342,50 +393,60 @@ class Service:
             self._incidents.warn(Caveat(f"{LATE_STOP}:{now:.0f}", text))
             self._host.note(self.name, "failed", text)
 
-    def _stop(self, reason: str, *, moving: bool = False) -> None:
-        if self.workload.condition in _ACTIVE:
-            self._stop_reason = reason
-            self.workload.stop(moving=moving and self.workload.condition is Condition.RUNNING)
-            self.wake()
-
-    def _kill_at(self, moment: float) -> None:
-        if self.workload.condition in (Condition.STOPPING, Condition.BLOCKED) and self._timer.reached(moment):
+    def _kill_at(self, moment: float | None) -> None:
+        if self.state in (State.STOPPING, State.BLOCKED) and moment is not None and self._timer.reached(moment):
             self.workload.kill()
-
-    def _fail(self, cause: str, *, abandoned: bool = False) -> None:
-        if abandoned:
-            self._incidents.abandon(cause)
-        else:
-            self._incidents.fail(cause)
-        self._host.note(self.name, "failed", cause)
-        self._stop(cause)
-        self.wake()
 
     # As the owner
 
     def _operate(self, situation: Situation, now: float) -> None:
         """Manage a service that this node owns: start it, restart it or hand it over, as needed."""
-        workload, ownership = self.workload, self.ownership
-        if reason := self._reason_to_leave(situation, now):
-            self._stop(reason, moving=reason != _STOPPED_BY_ADMINISTRATOR)
-            if self.stopped:
-                ownership.release(reason[:REASON_LENGTH_MAX], now)
-        elif self._is_outdated():
-            self._stop("its settings have changed")
-        elif self._must_restart():
-            self._stop("an administrator restarted it")
-        elif workload.condition is Condition.FAILED:
-            self._fail(workload.detail, abandoned=workload.abandoned)
-        elif situation.watchdog_error and not self._is_watchdog_ready(situation):
-            self._fail(situation.watchdog_error)
-        elif workload.condition in (Condition.STOPPED, Condition.STRAY) and self._may_start(situation):
-            self._restarted, self._adopting_since = self.definition.restart, inf
-            workload.start(ownership.token)
-            self.wake()
+        if stop := self._reason_to_leave(situation):
+            if self.state in STOPPED:
+                self._release(stop, now)
+            elif not self._serves_dependents(stop, situation):
+                self._begin_stop(stop)
+        elif stop := self._reason_to_restart(situation):
+            self._begin_stop(stop)
+        elif self.state in {State.ASSIGNED, State.HALTED, *FOREIGN} and self._may_start(situation):
+            self._start()
+
+    def _release(self, stop: Stop, now: float) -> None:
+        assert self.ownership.record is not None
+        self.ownership.release(stop.reason[:REASON_LENGTH_MAX], now, self._failback.counted(self.ownership.record))
+
+    def _serves_dependents(self, stop: Stop, situation: Situation) -> bool:
+        """Return whether a shutdown has yet to stop a service that needs this one."""
+        is_needed = self.state in SUPERVISED and not self.placement.dependents.isdisjoint(situation.going)
+        return stop.purpose is Purpose.SHUTDOWN and is_needed and not self._shutdown.reached(DEPENDENTS_S)
+
+    def _reason_to_restart(self, situation: Situation) -> Stop | None:
+        """Return a stop after which the service stays here, unless this has counted one failure too many."""
+        if self._is_outdated():
+            return Stop(Purpose.ADMINISTRATOR, "its settings have changed")
+        if self._must_restart():
+            return Stop(Purpose.RESTART, "an administrator restarted it")
+        if self.state is State.FAILED:
+            return self._fail(self.workload.detail, abandoned=self.workload.abandoned)
+        # While failures are forgiven, this one would repeat without end.
+        if situation.watchdog_error and not (self._is_watchdog_ready(situation) or self.placement.awaited):
+            return self._fail(situation.watchdog_error)
+        return None
+
+    def _fail(self, cause: str, *, abandoned: bool = False) -> Stop:
+        if abandoned:
+            self._incidents.abandon(cause)
+        elif not (self._is_excused and self.state is State.FAILED):
+            self._incidents.fail(cause)
+        self._host.note(self.name, "failed", cause)
+        self.wake()
+        return Stop(Purpose.MOVE if self._incidents.problem else Purpose.RESTART, cause)
 
     def _may_start(self, situation: Situation) -> bool:
         assert self.ownership.record is not None
         if self._followed.problem or (self._escapes() and self.ownership.record.terms.mode == AUTOMATIC):
+            return False
+        if self.placement.awaited and self.state not in FOREIGN:
             return False
         # The definition that led to the claim may have been outdated, so it is read again first.
         return self.ownership.reread and self._is_stopped_elsewhere() and self._is_watchdog_ready(situation)
@@ -400,37 +461,47 @@ class Service:
         needed_s = self.watchdog_s(situation)
         return not needed_s or 0 < situation.watchdog_s <= needed_s
 
-    def _reason_to_leave(self, situation: Situation, now: float) -> str:
+    def _reason_to_leave(self, situation: Situation) -> Stop | None:
+        """Return a stop after which this node gives the service up."""
         placement, nodeid = self.placement, self._me.nodeid
+        because = f"node {nodeid} released the service because"
         if self.removed or not self.definition.started:
             return _STOPPED_BY_ADMINISTRATOR
         if placement.target not in (0, nodeid):
-            return "an administrator moved it"
+            return Stop(Purpose.MOVE, "an administrator moved it")
+        if situation.leaving:
+            return Stop(situation.leaving.purpose, f"{because} {situation.leaving.reason}")
         # A running service stays where it is while, for example, a package upgrade replaces its unit file.
-        problem = self._problem() if self.stopped else self._incidents.problem
-        if obstacle := situation.leaving or placement.ban(nodeid) or problem or self._followed.failure:
-            return f"node {nodeid} released the service because {obstacle}"
-        self._outranked_since = min(self._outranked_since, now) if placement.reason_to_move else inf
-        return placement.reason_to_move if self._timer.reached(self._outranked_since + FAILBACK_S) else ""
+        problem = self._problem() if self.state in {*STOPPED, State.HALTED} else self._incidents.problem
+        if obstacle := placement.ban(nodeid) or problem or self._followed.failure:
+            return Stop(Purpose.MOVE, f"{because} {obstacle}")
+        if self._awaits_others() and self._timer.reached(self._entered_at + AWAIT_S):
+            return Stop(Purpose.MOVE, f"{because} {placement.awaited[0]} did not run")
+        return self._failback.due
 
-    def _state(self) -> tuple[str, str]:
+    def _awaits_others(self) -> bool:
+        return bool(self.placement.awaited) and self.state in (State.ASSIGNED, State.HALTED)
+
+    def _published(self) -> tuple[str, str]:
         """Return the state that the owner publishes, and its reason."""
-        found, workload, condition = self.ownership.record, self.workload, self.workload.condition
+        found, workload, state = self.ownership.record, self.workload, self.state
         assert found is not None
         if self._is_blocked():
-            return Condition.BLOCKED.value, workload.detail if condition is Condition.BLOCKED else found.reason
+            return State.BLOCKED.value, workload.detail if state is State.BLOCKED else found.reason
         if workload.unconfirmed:
             return Condition.UNKNOWN.value, workload.unconfirmed
-        if condition is Condition.RUNNING and self._followed.failure:
-            return Condition.FAILED.value, self._followed.failure
+        if state is State.RUNNING and self._followed.failure:
+            return State.FAILED.value, self._followed.failure
+        if self._awaits_others():
+            return "waiting", self.placement.why_waiting()
         states = {
-            Condition.RUNNING: (condition.value, self._placed_reason),
-            Condition.PAUSED: ("waiting", workload.detail),
-            Condition.FAILED: (condition.value, workload.detail),
-            Condition.STOPPING: (condition.value, self._stop_reason),
-            Condition.STRAY: (self._inherited_state, self._placed_reason),
+            State.RUNNING: (state.value, self._placed_reason + self._failback.remark),
+            State.PAUSED: ("waiting", workload.detail),
+            State.FAILED: (state.value, workload.detail),
+            State.STOPPING: (state.value, self._stop.reason if self._stop else ""),
+            **dict.fromkeys(FOREIGN, (self._inherited_state, self._placed_reason)),
         }
-        return states.get(condition, (Condition.STARTING.value, self._placed_reason))
+        return states.get(state, (State.STARTING.value, self._placed_reason))
 
     def _publish(self, situation: Situation, now: float) -> None:
         """Publish the state of a service that this node owns, by writing it to the shared files if necessary."""
@@ -439,23 +510,21 @@ class Service:
         # OWN-7: the watchdog is armed before other nodes can rely on it.
         terms = self._terms(situation) if self._is_watchdog_ready(situation) else found.terms
         # The list of runners is up to one poll old, so a target that seems absent may just have connected.
-        is_recent = not self._timer.reached(self._requested_at + TURN_S)
+        is_recent = self._requested_at is not None and not self._timer.reached(self._requested_at + TURN_S)
         moving = (self.definition if is_recent else self.placement).target not in (0, self._me.nodeid)
         request = found.request if moving or self._must_restart() else self.definition.request
-        self.ownership.hold(self._record(terms, *self._state(), request), now)
+        self.ownership.hold(self._record(terms, *self._published(), request), now)
 
     def _record(self, terms: Terms, state: str, reason: str, request: int) -> OwnerRecord:
-        found = self.ownership.record
-        examined = found.examined if found else 0
-        return OwnerRecord(
-            self._me,
-            terms,
+        found = self._failback.kept(self.ownership.record or OwnerRecord(self._me, terms), request)
+        return replace(
+            found.followed_by(self._me, terms, reason[:REASON_LENGTH_MAX]),
             state=state,
-            reason=reason[:REASON_LENGTH_MAX],
             request=request,
-            examined=self.definition.revision if self._examination.complete else examined,
+            examined=self.definition.revision if self._examination.complete else found.examined,
             boot_id=self._boot_id,
             escapes=terms.mode == MANUAL and self._escapes(),
+            ran_on=self._me.nodeid if self.state is State.RUNNING else found.ran_on,
         )
 
     # Without a store (OWN-10)
@@ -463,34 +532,33 @@ class Service:
     def _end_idle_tenure(self, situation: Situation, now: float) -> None:
         """Give up a stopped service that this process can neither start nor release."""
         ownership = self.ownership
-        may_be_named = ownership.token or ownership.unrecorded_since < inf
-        # A stop that has ended within this step may yet be followed by a local restart.
-        is_idle = self.stopped and self._noted is Condition.STOPPED
+        may_be_named = ownership.token or ownership.unrecorded_since is not None
+        is_idle = self.state in {*STOPPED, State.HALTED}
         if not (is_idle and may_be_named and situation.lease.quorate) or self._in_maintenance(situation):
-            self._idle_since = inf
+            self._idle.reset()
             return
-        self._idle_since = min(self._idle_since, now) if self._examination.complete else inf
-        give_up_at = self._idle_since + IDLE_TENURE_S
-        if ownership.write_failed or (ownership.token and self._reason_to_leave(situation, now)):
-            give_up_at = min(give_up_at, ownership.unrecorded_since + SIGNAL_AFTER_S)
-        if self._timer.reached(give_up_at):
-            self._idle_since = inf
+        self._idle.run_if(self._examination.complete and not self._awaits_others())
+        is_stuck = ownership.write_failed or (ownership.token and self._reason_to_leave(situation))
+        is_late = is_stuck and self._timer.elapsed(ownership.unrecorded_since, SIGNAL_AFTER_S)
+        if not (is_late or self._idle.reached(IDLE_TENURE_S)):
+            return
+        self._idle.reset()
+        if self.state is State.HALTED:
+            self._begin_stop(Stop(Purpose.MOVE, "the node could not start it again"))
+        else:
             ownership.end_tenure(now)
 
-    def _signal(self) -> str:
+    def _signal(self) -> Signal | None:
         if self.ownership.token:
-            return signal(self._me.instance, self.name, STATE, self._state()[0])
+            return Signal(state=self._published()[0])
         ended = self.ownership.ended_tenure
-        return signal(self._me.instance, self.name, RELEASED, ended) if ended else ""
+        return Signal(ended) if ended else None
 
     # As a contender
 
     def _contend(self, situation: Situation, now: float) -> None:
         """Stop what is active here, and claim the service if it is free and this node is next in order."""
         ownership, found = self.ownership, self.ownership.record
-        self._outranked_since = inf
-        if self.workload.condition is Condition.UNKNOWN:
-            return
         if found is not None and ownership.may_inherit(now):
             self._inherit(found, situation, now)
             return
@@ -498,55 +566,57 @@ class Service:
             self._stop_copy(now)
         if not self.definition.started and found is not None and found.owner.instance:
             # No node will claim a stopped service, so the end of a lost owner is recorded here.
-            self._claimable_since = inf
-            if self.stopped and ownership.may_claim(now):
-                ownership.release(_STOPPED_BY_ADMINISTRATOR, now)
+            self._claimable.reset()
+            if self.state in STOPPED and ownership.may_claim(now):
+                self._release(_STOPPED_BY_ADMINISTRATOR, now)
         elif self._has_turn(situation, now):
             self._placed_reason = self._claim_reason()
-            state, request = Condition.STARTING.value, self.definition.request
+            state, request = State.STARTING.value, self.definition.request
             ownership.hold(self._record(self._terms(situation), state, self._placed_reason, request), now)
 
     def _stop_copy(self, now: float) -> None:
         found = self.ownership.record
-        if self.workload.condition is not Condition.STRAY:
-            self._stop("the service is no longer assigned to this node")
-        elif self._was_stopped or was_examined(self.definition, found):
-            self._copy_found_at = now
+        if self.state is State.STRAY or (self.state in FOREIGN and was_examined(self.definition, found)):
             reason = f"the service was started outside the cluster's control ({self.workload.detail})"
             self._incidents.warn(Caveat(f"stray:{self.name}", f"a copy had to be stopped, because {reason}"))
-            self._stop(reason)
-        else:
-            self._stop("from now on the cluster decides where the service runs")
-        if found is not None and found.owner.instance:
+            self._begin_stop(Stop(Purpose.DEADLINE, reason, now + self.definition.terms.stop_s))
+        elif self.state in FOREIGN:
+            self._begin_stop(Stop(Purpose.ADMINISTRATOR, "from now on the cluster decides where the service runs"))
+        elif self._stop is None or self._stop.purpose is Purpose.RESTART:
+            self._begin_stop(_UNASSIGNED)
+        if self._stop and found is not None and found.owner.instance:
             # Beside the owner's copy, a slow stop does more harm than a kill.
-            self._kill_at(self._copy_found_at + self.definition.terms.stop_s)
+            self._kill_at(self._stop.kill_at)
 
     def _inherit(self, found: OwnerRecord, situation: Situation, now: float) -> None:
         """Take over a record that names this host. The write tells other nodes that it is alive and cleans up."""
-        ownership = self.ownership
-        may_release = found.owner == self._me and self.stopped and not self._in_maintenance(situation)
-        if may_release and (reason := self._reason_to_leave(situation, now)):
-            ownership.release(reason[:REASON_LENGTH_MAX], now)
+        ownership, is_stopped = self.ownership, self.state in STOPPED
+        may_release = found.owner == self._me and is_stopped and not self._in_maintenance(situation)
+        if may_release and (stop := self._reason_to_leave(situation)):
+            self._release(stop, now)
             return
         if found.owner != self._me:
             self._placed_reason, self._restarted = self._inherit_reason(found), found.request
-        if found.owner.instance == RESERVED and self.definition.adopt == self._me.nodeid and not self._was_stopped:
-            self._adopting_since = min(self._adopting_since, now)
-        state, reason, token = Condition.STARTING.value, self._placed_reason, 0
-        if self._is_blocked():
-            state, reason = self._state()
+        if found.owner.instance == RESERVED and self.definition.adopt == self._me.nodeid and self.state is State.FOUND:
+            self._enter(State.ADOPTING)
+            self._is_reserved = True
+        state, reason, token = State.STARTING.value, self._placed_reason, 0
         # Maintenance does not cancel a stop: what is left of the service may have an older fencing token.
-        resumes_stop = found.state == Condition.STOPPING.value and not self.stopped
-        if resumes_stop and not self._is_blocked():
+        resumes_stop = found.state == State.STOPPING.value and not is_stopped
+        if self._is_blocked():
+            state, reason = self._published()
+        elif resumes_stop:
             state, reason = found.state, found.reason
         if self._left_running(now) and not (self._is_blocked() or resumes_stop):
             state, token = found.state, found.token or ownership.version
             self._inherited_state = state
-        elif self._adopting_since == inf:
-            self._stop("the service was active, but this totemd-services process had not started it")
-        elif self._timer.reached(self._adopting_since + ADOPT_S):
-            self._stop(f"the node could not record within {ADOPT_S:g} s that it adopts the service")
-        terms = self._terms(situation) if self.stopped else found.terms
+        elif self.state is not State.ADOPTING:
+            text = "the service was active, but this totemd-services process had not started it"
+            self._begin_stop(Stop(Purpose.DEADLINE, text))
+        elif self._timer.reached(self._entered_at + ADOPT_S):
+            text = f"the node could not record within {ADOPT_S:g} s that it adopts the service"
+            self._begin_stop(Stop(Purpose.DEADLINE, text))
+        terms = self._terms(situation) if is_stopped else found.terms
         ownership.hold(replace(self._record(terms, state, reason, found.request), token=token), now)
 
     def _inherit_reason(self, found: OwnerRecord) -> str:
@@ -561,19 +631,15 @@ class Service:
         return f"the service stayed assigned to its node across {event}"
 
     def _has_turn(self, situation: Situation, now: float) -> bool:
-        placement, timer = self.placement, self._timer
+        placement = self.placement
         wanted = self.definition.started and not (self.removed or self._in_maintenance(situation) or situation.leaving)
-        problem = self._problem() or self._followed.problem
-        able = self.stopped and not problem and self._me.nodeid in placement.candidates
-        informed = not placement.unexamined(situation.lease.members) or timer.reached(self._quorate_since + WARM_UP_S)
-        if not (wanted and able and informed and self._is_stopped_elsewhere() and self.ownership.may_claim(now)):
-            self._claimable_since = inf
-            return False
-        self._claimable_since = min(self._claimable_since, now)
-        turn = placement.candidates.index(self._me.nodeid)
-        return timer.reached(
-            self._claimable_since + TURN_S * (turn + MOVE_TURNS if turn and placement.target else turn)
-        )
+        problem = self._problem() or self._followed.problem or placement.awaited
+        able = self.state in STOPPED and not problem and self._me.nodeid in placement.candidates
+        informed = not placement.unexamined(situation.lease.members) or self._warm.reached(WARM_UP_S)
+        is_free = wanted and able and informed and self._is_stopped_elsewhere() and self.ownership.may_claim(now)
+        self._claimable.run_if(is_free)
+        turn = placement.candidates.index(self._me.nodeid) if is_free else 0
+        return self._claimable.reached(TURN_S * (turn + MOVE_TURNS if turn and placement.target else turn))
 
     def _claim_reason(self) -> str:
         found = self.ownership.record

@@ -18,3 +18,29 @@ class Timer:
         if self.now < moment < self.next_at:
             self.next_at = moment
         return self.now >= moment
+
+    def elapsed(self, since: float | None, seconds: float) -> bool:
+        """Like `reached`, for a moment `seconds` after an event that may not have happened."""
+        return since is not None and self.reached(since + seconds)
+
+
+class Stopwatch:
+    """Times how long something has been true without a break."""
+
+    def __init__(self, timer: Timer) -> None:
+        self._timer = timer
+        self._since: float | None = None
+
+    def run_if(self, holds: object) -> None:
+        """Start or keep running if `holds`, and otherwise reset."""
+        if not holds:
+            self.reset()
+        elif self._since is None:
+            self._since = self._timer.now
+
+    def reset(self) -> None:
+        self._since = None
+
+    def reached(self, seconds: float) -> bool:
+        """Return whether it has run for this long. If it will have, ask for a step at that time."""
+        return self._timer.elapsed(self._since, seconds)

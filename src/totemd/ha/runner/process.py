@@ -353,6 +353,7 @@ class RunnerProcess:
             self._polled,
             self._log_rate_limited,
             signals=runner.signals,
+            entry=runner.entry,
         )
 
     def _polled(self, lease: LeaseState, sent_at: float, now: float) -> None:

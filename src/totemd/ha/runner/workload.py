@@ -11,7 +11,7 @@ import trio
 
 from totemd.ha.core.documents import InvalidDocument, decode
 from totemd.ha.core.model import PORT_TAKEN, Caveat, Definition, Exposure, ManagedUnit, Resources
-from totemd.ha.core.ports import Condition
+from totemd.ha.core.ports import Condition, Purpose
 from totemd.ha.core.service import REASON_LENGTH_MAX
 from totemd.ha.deadlines import Deadline
 from totemd.ha.host_files import ServiceFiles, active_services, update
@@ -113,7 +113,7 @@ class SystemdWorkload:
         self._scoped = trio.Event()
         self._activity = trio.CancelScope()
         self._environment: dict[str, str] = {}
-        self._deadline = inf
+        self._has_deadline, self._deadline = False, inf
         self._shared = leftover.deadline
         """The deadline as the dead man's switch sees it; None while the service is stopped."""
         self.overdue_s = 0.0
@@ -153,7 +153,10 @@ class SystemdWorkload:
         self._surveyed = ()
         self._activity.cancel()
 
-    def stop(self, *, moving: bool = False) -> None:
+    def stop(self, purpose: Purpose) -> None:
+        if self.condition is Condition.STOPPING:
+            return
+        moving = purpose in (Purpose.MOVE, Purpose.SHUTDOWN) and self.condition is Condition.RUNNING
         self.condition = Condition.STOPPING
         if moving:
             # systemd reads the file again for each stop command.
@@ -172,10 +175,12 @@ class SystemdWorkload:
             self._host.kill(self._footprint())
             self._activity.cancel()
 
-    def expire_at(self, deadline: float) -> None:
+    def expire_at(self, deadline: float | None) -> None:
+        toggles, self._has_deadline = self._has_deadline == (deadline is None), deadline is not None
+        deadline = inf if deadline is None else deadline
         if deadline == self._deadline:
             return
-        toggles, self._deadline = inf in (deadline, self._deadline), deadline
+        self._deadline = deadline
         if self._shared and not self._shared.move(deadline):
             self.kill()
         if not self._is_killed:
@@ -414,7 +419,7 @@ class SystemdWorkload:
                 returned = pause.update(findings)
                 wait_s = pause.since + definition.supervision.restart_wait_s - clock()
                 await self._judge(findings, check, responds=responds, is_overdue=wait_s <= 0)
-                if returned and self._deadline < inf:
+                if returned and self._has_deadline:
                     await group.start_dependents(findings.stopped, returned)
                 await group.wait(RECHECK_S if not responds or wait_s <= 0 else wait_s)
 

@@ -13,6 +13,7 @@ from typing import Any, Final
 from totemd.errors import ServiceError
 from totemd.files.core.operations import Change
 from totemd.files.core.steps import Put
+from totemd.ha.core import RUNNER_ENTRY
 from totemd.ha.core.documents import decode
 from totemd.ha.core.model import OWNERS, RUNNERS, Definition
 from totemd.ha.core.ownership import Contender, Done, LeaseState, OwnerRecord
@@ -29,6 +30,8 @@ from totemd.sim.stores import IPC_LATENCY_S, TIMEOUT_S, FileChecker
 
 PID: Final = 3_000_000
 POLL_TIMEOUT_S: Final = 2.0
+WITHOUT_ENTRY: Final = 8
+"""One in this many runners signals through groups alone, as release 0.3.0 does."""
 RESTART_S: Final = 0.2
 WATCH_S: Final = 0.01, 0.2
 """The minimum and maximum seconds between two polls of the shared files by a simulated totemd-services."""
@@ -60,6 +63,7 @@ class SimulatedRunner:
         self.alive = True
         self.hangs_until = self.restart_at = 0.0
         self._is_leaving = self._has_watchdog = False
+        self._has_entry = (self._sim.schedule.seed + number) % WITHOUT_ENTRY != 0
         self._endpoint = Guest()
         self._signals: dict[str, Guest] = {}
         self._snapshot: Snapshot | None = None
@@ -133,10 +137,16 @@ class SimulatedRunner:
         def disconnect(life: Daemon) -> None:
             for endpoint in endpoints:
                 life.node.cpg.disconnect(endpoint)
+            assert life.node.api.entries is not None
+            life.node.api.entries.forget(endpoints[0])
 
         self._sim.at(self._sim.now, self._in_daemon, disconnect)
 
     def _send_signals(self, life: Daemon) -> None:
+        entries, entry = life.node.api.entries, self._core.entry()
+        assert entries is not None
+        if self._has_entry and entries.records.client_entries.get(RUNNER_ENTRY) != entry:
+            entries.put(self._endpoint, RUNNER_ENTRY, entry, lambda: None)
         cpg, wanted = life.node.cpg, self._core.signals()
         for signal in wanted:
             if cpg.state(self._signals.setdefault(signal, Guest())) is EndpointState.UNJOINED:

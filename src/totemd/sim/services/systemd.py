@@ -5,7 +5,7 @@ from math import inf
 from typing import Final
 
 from totemd.ha.core.model import ESCAPES, Caveat, Definition, Exposure
-from totemd.ha.core.ports import Condition
+from totemd.ha.core.ports import Condition, Purpose
 from totemd.sim.host import CLOCK_GRAIN_S, Host
 from totemd.sim.simulation import Simulation
 
@@ -160,7 +160,7 @@ class SimulatedWorkload:
         self._units = systemd.units.setdefault(name, Units())
         self._blocked_at = inf
         self._starts = 0
-        self._follows = self._is_checking = False
+        self._follows = self._is_checking = self._halts = False
         later(JOB_S, self._examine)
         self.configure(definition)
 
@@ -190,6 +190,9 @@ class SimulatedWorkload:
         elif condition in (Condition.STOPPING, Condition.BLOCKED):
             if not self._units.token:
                 self.condition = Condition.STOPPED
+                return
+            if self._halts and not self._units.killed:
+                self.condition = Condition.HALTED
                 return
             if systemd.now >= self._blocked_at:
                 self.condition = Condition.BLOCKED
@@ -225,12 +228,14 @@ class SimulatedWorkload:
         self._systemd.set_token(self._name, token)
         self._later(JOB_S, self._examine)
 
-    def stop(self, *, moving: bool = False) -> None:
+    def stop(self, purpose: Purpose) -> None:
+        # Every other restart leaves something active, as that of a service with a mount does.
+        self._halts = purpose is Purpose.RESTART and self._starts % 2 == 1
         systemd, before = self._systemd, (self._starts, self._units.token)
         self.condition, self._blocked_at = Condition.STOPPING, systemd.now + systemd.stop_s + STOP_TIMEOUT_S
 
         def finish() -> None:
-            if before == (self._starts, self._units.token):
+            if before == (self._starts, self._units.token) and not self._halts:
                 systemd.kill(self._name)
 
         systemd.after(systemd.stop_s, finish)
@@ -241,8 +246,8 @@ class SimulatedWorkload:
         if not self._systemd.escapes:
             self._systemd.kill(self._name)
 
-    def expire_at(self, deadline: float) -> None:
-        units, systemd = self._units, self._systemd
+    def expire_at(self, deadline: float | None) -> None:
+        units, systemd, deadline = self._units, self._systemd, inf if deadline is None else deadline
 
         def check() -> None:
             if units.token and not units.killed and units.deadline == deadline:

@@ -1,0 +1,200 @@
+"""The table of states, local restarts, the order between services, and moves that fail."""
+
+import random
+import re
+from pathlib import Path
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+from test_ha_decisions import RunnerWorld, running
+
+from totemd.ha.core import RUNNER_ENTRY
+from totemd.ha.core.documents import encode
+from totemd.ha.core.failback import FAILBACK_S, PROVEN_S
+from totemd.ha.core.model import DEFINITIONS, POLICY, Policy, Resources
+from totemd.ha.core.ports import Condition, Purpose
+from totemd.ha.core.service import AWAIT_S
+from totemd.ha.core.signals import Signal, Signals, as_entry, as_groups
+from totemd.ha.core.states import TRANSITIONS, State
+from totemd.limits import CLIENT_ENTRIES_BYTES_MAX, SERVICES_MAX
+from totemd.record import replace
+from totemd.wire.member_records import size_of
+
+
+def test_the_specification_has_the_table_of_transitions():
+    """OWN-16."""
+    text = (Path(__file__).parents[3] / "protocol/27-service-ownership.md").read_text()
+    rows = re.findall(r"^\| ([A-Z]{5,}) \|.*\| ([A-Z, ]+) \|$", text, re.MULTILINE)
+    assert {State[name]: {State[one] for one in after.split(", ")} for name, after in rows} == TRANSITIONS
+
+
+def next_conditions(node):
+    """What a host can report next, with steps that the core does not see."""
+    over = [Condition.STOPPED, Condition.STOPPED, Condition.STRAY]
+    if node.condition is Condition.STOPPING:
+        return [*over, Condition.BLOCKED, *[Condition.HALTED] * 3 * (node.purpose is Purpose.RESTART)]
+    if node.condition in (Condition.RUNNING, Condition.PAUSED, Condition.FAILED):
+        return [Condition.RUNNING, Condition.PAUSED, Condition.FAILED]
+    return [node.condition] if node.condition is Condition.HALTED else over
+
+
+@pytest.mark.parametrize("seed", [pytest.param(seed, marks=[pytest.mark.slow] * (seed > 5)) for seed in range(200)])
+def test_no_order_of_events_leaves_the_table_or_keeps_the_service_down(seed):
+    draw, (cluster, _) = random.Random(seed), running(2)
+    for request in range(1, 150):
+        node = cluster.nodes[draw.choice([cluster.record.owner.nodeid, draw.randint(1, 3)])]
+        node.is_slow, event = draw.random() < 0.7, draw.randrange(12)
+        if event < 7:
+            node.condition = draw.choice(next_conditions(node))
+        elif event == 7:
+            node.has_store, node.term = draw.random() < 0.8, draw.choice(["", *[f"t{request}"] * 4])
+        elif event == 8:
+            node.restart()
+            for one in node.workloads.values():
+                one.condition = Condition.STOPPED if one.condition is Condition.STOPPED else Condition.STRAY
+        else:
+            changes = [
+                {"target": draw.randint(0, 3)},
+                {"restart": request},
+                {"started": draw.random() < 0.7},
+                {"maintenance": draw.random() < 0.3},
+                {"after": draw.choice([(), ("s1",)])},
+                {"resources": Resources((f"u{request}.service",)), "revision": request + 1},
+            ]
+            cluster.change(request=request, **draw.choice(changes))
+        cluster.run(draw.choice([0.1, 1, 6]), draw.randint(1, 4))
+    for node in cluster.nodes.values():
+        node.has_store, node.term, node.is_slow = True, "last", False
+        if node.condition in (Condition.STOPPING, Condition.BLOCKED, Condition.PAUSED):
+            node.condition = Condition.RUNNING if node.condition is Condition.PAUSED else Condition.STOPPED
+    cluster.change(request=1000, started=True, maintenance=False, target=0)
+    cluster.run(80, 80)
+    assert sorted(node.condition.value for node in cluster.nodes.values()) == ["running", "stopped", "stopped"]
+
+
+@pytest.mark.parametrize("is_halted", [False, True])
+@pytest.mark.parametrize("purpose", list(Purpose))
+def test_what_a_restart_leaves_active_is_stopped_before_a_release(purpose, is_halted):
+    """OWN-17."""
+    cluster, owner = running()
+    owner.is_slow, owner.condition = True, Condition.FAILED
+    cluster.run()
+    if purpose is Purpose.MOVE:
+        cluster.put(POLICY, encode(Policy(drained=(1,))))
+    elif purpose is Purpose.ADMINISTRATOR:
+        cluster.change(started=False)
+    elif purpose is Purpose.SHUTDOWN:
+        owner.runner.leave(purpose=purpose)
+    elif purpose is Purpose.DEADLINE:
+        owner.term, cluster.now = "", cluster.now + 3
+    if is_halted:
+        owner.condition = Condition.HALTED
+    assert (cluster.run(), owner.purpose, cluster.record.owner) == ([], purpose, owner.me)
+    assert owner.condition is (Condition.RUNNING if is_halted and purpose is Purpose.RESTART else Condition.STOPPING)
+
+
+# Order
+
+
+def change_database(cluster, **settings):
+    cluster.put(f"{DEFINITIONS}/s1", encode(replace(cluster.snapshot.definitions["s1"], **settings)))
+
+
+def test_a_service_starts_once_the_other_runs_on_any_node():
+    cluster = RunnerWorld(2, prefer=(1,))
+    cluster.change(after=("s1", "removed"))
+    change_database(cluster, started=False, prefer=(3,))
+    assert cluster.run(1000) == []
+    change_database(cluster, started=True)
+    assert cluster.run() == [3, 1]
+
+
+@pytest.mark.parametrize("down_s", [1, 30, AWAIT_S + 30])
+@pytest.mark.parametrize("fails", ["before", "during", "after"])
+def test_failures_for_want_of_another_service_use_up_no_tries(down_s, fails):
+    cluster, owner = running(2)
+    cluster.change(after=("s1",))
+    for _ in range(3):
+        for moment, started in (("before", True), ("during", False), ("after", True)):
+            change_database(cluster, started=started)
+            cluster.run(1, 10)
+            if moment == fails:
+                owner.condition = Condition.FAILED
+            assert cluster.run(1 if started else down_s, 10) == ([1] if moment == fails != "during" else [])
+        assert (owner.condition, cluster.placement.fitness[1].failures) == (Condition.RUNNING, 0)
+
+
+# Moves that fail
+
+
+def run_with_a_bad_node(cluster, bad, seconds):
+    starts, until = [], cluster.now + seconds
+    while cluster.now < until:
+        if bad.condition is Condition.RUNNING:
+            bad.condition = Condition.FAILED
+        else:
+            starts += cluster.run(900, 1)
+        starts += cluster.run(0.6, 6)
+    return starts
+
+
+def test_a_service_that_does_not_start_on_its_target_returns():
+    cluster, _ = running(prefer=(1, 2, 3))
+    cluster.change(request=1, target=3)
+    assert cluster.run() == [3]
+    bad = cluster.nodes[2]
+    bad.start = lambda _: setattr(bad, "condition", Condition.FAILED)
+    cluster.change(request=2, target=2)
+    assert cluster.run(4, 40) == [3]
+
+
+@pytest.mark.parametrize("cure", ["request", "time"])
+def test_failback_to_a_bad_node_backs_off(cure):
+    cluster, preferred = running(failback=True)
+    tries = run_with_a_bad_node(cluster, preferred, 24 * 3600).count(2) - 1
+    assert tries == 4
+    assert "waits 1440 min" in cluster.record.reason
+    if cure == "request":
+        cluster.change(request=1)
+        cluster.run()
+    assert cluster.run(FAILBACK_S if cure == "request" else 24 * 3600, 1) + cluster.run() == [1]
+    cluster.run(2 * PROVEN_S)
+    assert cluster.record.failbacks == 0
+
+
+# Signals
+
+SIGNALS = st.builds(
+    Signal,
+    st.integers(1, 2**32 - 1),
+    st.sampled_from(["", "starting", "running", "waiting", "failed", "stopping", "blocked", "unknown"]),
+    st.none() | st.booleans(),
+)
+
+
+@given(st.dictionaries(st.sampled_from(["a", "b", "state", "x" * 63]), SIGNALS), st.binary())
+def test_an_entry_says_the_same_as_the_groups_of_older_runners(signals, garbage):
+    by_entry = Signals(
+        {"me": 1, "other": 2}, [as_entry("me", signals), as_entry("gone", signals), b"other\0" + garbage]
+    )
+    by_groups = Signals(dict.fromkeys(["me", *as_groups("me", signals)], 1))
+    assert all(by_entry.about(name) == by_groups.about(name) == {"me": one} for name, one in signals.items())
+    assert (by_entry.without_entry - {2}, by_groups.without_entry) == (set(), {1})
+
+
+def test_signals_about_all_services_fit_into_the_member_record():
+    entry = as_entry("f" * 16, {f"s{number}": Signal(1) for number in range(SERVICES_MAX)})
+    assert size_of({RUNNER_ENTRY: entry}) + 64 <= CLIENT_ENTRIES_BYTES_MAX
+
+
+def test_services_whose_keys_collide_are_signalled_by_name():
+    cluster, owner = running()
+    for name in ("plumless", "buckeroo"):
+        definition = replace(cluster.snapshot.definitions["web"], resources=Resources((f"{name}.service",)))
+        cluster.put(f"{DEFINITIONS}/{name}", encode(definition))
+    assert cluster.run() == [1, 1]
+    owner.has_store = False
+    for expected in ([1], [2]):
+        owner.workloads["buckeroo"].condition = Condition.FAILED
+        assert cluster.run(5) == expected
