@@ -1,6 +1,7 @@
 """The allocator keeps freed memory in the daemon, as measured by page faults."""
 
 import os
+import platform
 import subprocess
 import sys
 
@@ -50,3 +51,32 @@ for line in open("/proc/self/smaps"):
 def test_buffers_are_advised_to_use_huge_pages() -> None:
     done = subprocess.run([sys.executable, "-c", HUGE], capture_output=True, text=True, check=True)
     assert ("hg" in done.stdout.split()) == os.path.exists("/sys/kernel/mm/transparent_hugepage")
+
+
+TRIMMED = """
+import ctypes, re
+from totemd.host.allocator import keep_memory, reserve_huge_pages, trim_heap
+
+def report():
+    print(int(re.search(r"RssAnon:(.*)kB", open("/proc/self/status").read())[1]) >> 10)
+
+keep_memory(48 << 20)
+reserve_huge_pages(40 << 20)
+buffers = [bytearray(50_000) for _ in range(700)]
+report()
+buffers = buffers[::20]
+trim_heap()
+# Do at once what khugepaged does within a minute.
+MADV_COLLAPSE = 25
+for buffer in buffers:
+    address = ctypes.addressof(ctypes.c_char.from_buffer(buffer))
+    ctypes.CDLL(None).madvise(ctypes.c_size_t(address >> 21 << 21), ctypes.c_size_t(1 << 21), MADV_COLLAPSE)
+report()
+"""
+
+
+@pytest.mark.skipif(platform.libc_ver()[0] != "glibc", reason="needs malloc_trim")
+def test_trimmed_memory_does_not_come_back_as_huge_pages() -> None:
+    done = subprocess.run([sys.executable, "-c", TRIMMED], capture_output=True, text=True, check=True)
+    full_mib, trimmed_mib = map(int, done.stdout.split())
+    assert trimmed_mib < full_mib - 20

@@ -18,6 +18,8 @@ LARGE_BYTES: Final = 2 * MESSAGE_SIZE_MAX
 KEPT_BYTES: Final = 8 * MESSAGE_SIZE_MAX
 """The maximum amount of freed memory that the C allocator keeps for reuse instead of returning it to the kernel."""
 
+_PR_SET_THP_DISABLE: Final = 41
+
 _ARENA_MAX: Final = -8
 _TRIM_THRESHOLD: Final = -1
 _TOP_PAD: Final = -2
@@ -40,9 +42,14 @@ def keep_memory(kept_bytes: int = KEPT_BYTES) -> None:
 
 
 def trim_heap() -> None:
-    """Return the heap's free pages to the kernel, unless they are locked or the C library has no malloc_trim."""
+    """Return the heap's free pages to the kernel, unless they are locked or the C library has no malloc_trim.
+
+    The process gets no new huge pages afterwards: the kernel would fill the gaps again to make them.
+    """
     with suppress(AttributeError):
-        ctypes.CDLL(None).malloc_trim(ctypes.c_size_t(RESERVE_BYTES))
+        library = ctypes.CDLL(None)
+        library.prctl(_PR_SET_THP_DISABLE, *map(ctypes.c_ulong, (1, 0, 0, 0)))
+        library.malloc_trim(ctypes.c_size_t(RESERVE_BYTES))
 
 
 def share_one_heap() -> None:

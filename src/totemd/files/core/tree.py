@@ -5,6 +5,7 @@ from collections.abc import Iterable, Iterator, Mapping
 from heapq import nsmallest
 from itertools import islice
 from math import inf
+from sys import intern
 from typing import Final
 
 from totemd.errors import BadPacket
@@ -270,14 +271,13 @@ class Tree(TreeQueries):
     def _delete(self, ident: int) -> None:
         """Remove the entry whose permanent id is `ident`, if there is one."""
         bucket = bucket_of(ident)
-        before = self.buckets[bucket].pop(ident, None)
+        before = self.buckets[bucket].get(ident)
         self.touched.setdefault(ident, before)
         if self._frozen is not None:
             self._frozen.setdefault(bucket, {}).setdefault(ident, before)
         if before is None:
             return
-        digest = self._cached_digests.pop(ident, None) or before.digest()
-        self.digests[bucket] ^= digest
+        digest = self._drop(bucket, ident)
         self.digest ^= digest
         self.count -= 1
         self.bytes -= len(before.data)
@@ -411,22 +411,21 @@ class Tree(TreeQueries):
             if entry is not None:
                 listing = removal.listings[entry.parent]
                 del listing.entries[entry.name]
-                listing.account(entry, self._drop(entry), -1)
+                listing.account(entry, self._drop(bucket_of(ident), ident), -1)
         for listing in removal.listings.values():
             removal.count += len(listing.entries)
             removal.bytes += listing.bytes
         self._unswept.append((removal, removal.entries()))
         return removal
 
-    def _drop(self, entry: Entry) -> int:
-        """Take an unlinked entry out of its bucket, and return its digest."""
-        bucket = bucket_of(entry.ident)
+    def _drop(self, bucket: int, ident: int) -> int:
+        """Take an entry out of its bucket, and return its digest."""
         entries = self.buckets[bucket]
-        del entries[entry.ident]
+        entry = entries.pop(ident)
         if not entries:
             # A dict keeps its table until it is cleared.
             entries.clear()
-        digest = self._cached_digests.pop(entry.ident, None) or entry.digest()
+        digest = self._cached_digests.pop(ident, None) or entry.digest()
         self.digests[bucket] ^= digest
         return digest
 
@@ -440,11 +439,12 @@ class Tree(TreeQueries):
         removal, entries = self._unswept[0]
         for entry in islice(entries, most):
             removal.swept[entry.ident] = entry
-            digest = self._drop(entry)
+            bucket = bucket_of(entry.ident)
+            digest = self._drop(bucket, entry.ident)
             if self._unswept_at_freeze:
-                self._frozen_digests[bucket_of(entry.ident)] ^= digest
+                self._frozen_digests[bucket] ^= digest
             elif self._frozen is not None:
-                self._frozen.setdefault(bucket_of(entry.ident), {}).setdefault(entry.ident, entry)
+                self._frozen.setdefault(bucket, {}).setdefault(entry.ident, entry)
         if len(removal.swept) == removal.count:
             self._unswept.popleft()
             self._unlinked.difference_update(removal.listings)
@@ -782,7 +782,7 @@ class Tree(TreeQueries):
         self._check_limits(len(data), 1)
         if self._is_private(names):
             rights = PRIVATE_RIGHTS[kind]
-        mode, owner, group = rights.mode & MODE_MAX, rights.owner, rights.group
+        mode, owner, group = rights.mode & MODE_MAX, intern(rights.owner), intern(rights.group)
         entry = Entry(version, directory.ident, names[-1], kind, version, time_ns, mode, owner, group, data)
         self._put(entry)
         self._touch(directory.ident, version, time_ns)
