@@ -6,12 +6,14 @@ the CPU cost of the write. The module `totemd.host.loop` integrates this loop wi
 
 import select
 from collections.abc import Callable
-from time import monotonic
+from math import inf
+from time import clock_gettime
 from typing import Final, TypeAlias
 
 import trio
 
 from totemd.host.loop import Loop
+from totemd.host.portability import CLOCK_MONOTONIC_RAW
 
 EVENTS_MAX: Final = 64
 """Maximum number of descriptors handled per poll. If more are ready, the kernel rotates among them."""
@@ -25,6 +27,8 @@ class Readiness:
     def __init__(self) -> None:
         self._epoll = select.epoll()
         self._calls: dict[int, Call] = {}
+        self._alarm_at = inf
+        self._on_alarm: Call = lambda: None
         self.trio_wanted = False
         """Whether a trio task has become runnable, so that this epoll loop must return control to trio."""
         self.trio_descriptor = -1
@@ -51,18 +55,27 @@ class Readiness:
         del self._calls[descriptor]
         self._epoll.unregister(descriptor)
 
+    def set_alarm(self, delay_s: float, call: Call) -> None:
+        """Call `call` once, after `delay_s` on the unslewed clock. This replaces the previous alarm."""
+        self._alarm_at, self._on_alarm = clock_gettime(CLOCK_MONOTONIC_RAW) + delay_s, call
+
     def serve(self, timeout: float) -> None:
         """Run the callbacks of ready descriptors until trio has work to do, or for at most `timeout` seconds."""
         self.trio_wanted = False
-        trios_turn = monotonic() + timeout
+        now = clock_gettime(CLOCK_MONOTONIC_RAW)
+        trios_turn = now + timeout
         while True:
             trio_ready = False
-            for descriptor, _ in self._epoll.poll(timeout, EVENTS_MAX):
+            for descriptor, _ in self._epoll.poll(max(0.0, min(trios_turn, self._alarm_at) - now), EVENTS_MAX):
                 call = self._calls.get(descriptor)
                 if call is not None:
                     call()
                 elif descriptor == self.trio_descriptor:
                     trio_ready = True
-            timeout = trios_turn - monotonic()
-            if trio_ready or self.trio_wanted or timeout <= 0:
+            now = clock_gettime(CLOCK_MONOTONIC_RAW)
+            if self._alarm_at <= now:
+                self._alarm_at = inf
+                self._on_alarm()
+                now = clock_gettime(CLOCK_MONOTONIC_RAW)
+            if trio_ready or self.trio_wanted or trios_turn <= now:
                 return

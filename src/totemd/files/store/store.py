@@ -137,14 +137,9 @@ class FileStore:
         self._activity = trio.Event()
         """Set whenever the replica has handled an event."""
         self._wakes_at = inf
-        """The monotonic time at which the task that runs the replica's timers will next wake up."""
-        self._timer_wakeup = trio.Event()
-        """An event that wakes the timer task before its planned time."""
+        """When `_run_timers` will next be called."""
         self._is_busy = False
-        """Whether file replication has been active since its timer task last woke up.
-
-        While replication is active, the task polls at short intervals. That is cheaper than waking it for every write.
-        """
+        """Whether the replica has handled an event since the alarm was set."""
         self._waiting: dict[int, Callable[[int, Outcome], None]] = {}
         """The callbacks that await the results of submitted operations, by ticket."""
         self._waiting_reads: dict[int, tuple[int, Ready]] = {}
@@ -403,17 +398,25 @@ class FileStore:
     def _schedule(self) -> None:
         """Start the disk writes and timers that the file replication state machine has just asked for.
 
-        Call this after each event that the state machine has handled. A background task runs the timers, and is woken
-        if it would sleep past the next deadline.
+        Call this after each event that the state machine has handled.
         """
         self.disk.begin()
         self._is_busy = True
         self._activity.set()
         if self._wakes_at < self._clock() + UNICAST_ACK_S:
-            # The timer task wakes up soon enough for any new deadline.
+            # That is soon enough for any new deadline.
             return
         if self.replica is not None and self.replica.next_deadline() < self._wakes_at:
-            self._timer_wakeup.set()
+            self._set_alarm()
+
+    def _set_alarm(self) -> None:
+        now = self._clock()
+        self._wakes_at = inf if self.replica is None else self.replica.next_deadline()
+        if self._is_busy:
+            # Each change moves the deadlines slightly. Polling while busy saves computing them for each.
+            self._wakes_at = min(self._wakes_at, now + UNICAST_ACK_S)
+            self._is_busy = False
+        self.readiness.set_alarm(self._wakes_at - now, self._run_timers)
 
     # Tasks
 
@@ -424,7 +427,6 @@ class FileStore:
         async with trio.open_nursery() as nursery:
             await nursery.start(self.readiness.run)
             nursery.start_soon(self.disk.run, self.readiness, self._on_written, self.log)
-            nursery.start_soon(self._run_timers)
             nursery.start_soon(self._marks_file.keep_saved, self._marks)
             last_logged = ""
             while True:
@@ -631,20 +633,12 @@ class FileStore:
             # Remove the message only now, so that messages emitted in the meantime cannot overtake it.
             self._outbox.popleft()
 
-    async def _run_timers(self) -> None:
-        while True:
-            self._timer_wakeup = trio.Event()
-            self._wakes_at = inf if self.replica is None else self.replica.next_deadline()
-            if self._is_busy:
-                # Each change moves the deadlines slightly. Polling while busy avoids a wakeup per change.
-                self._wakes_at = min(self._wakes_at, self._clock() + UNICAST_ACK_S)
-                self._is_busy = False
-            with trio.move_on_at(self._wakes_at):
-                await self._timer_wakeup.wait()
-            if self.replica is not None and self.replica.next_deadline() <= self._clock():
-                self.replica.handle_timer(self._clock())
-                self._activity.set()
-                self.disk.begin()
+    def _run_timers(self) -> None:
+        if self.replica is not None and self.replica.next_deadline() <= self._clock():
+            self.replica.handle_timer(self._clock())
+            self._activity.set()
+            self.disk.begin()
+        self._set_alarm()
 
     def _send_waiting(self) -> None:
         assert self.replica is not None
