@@ -503,6 +503,17 @@ class State:
 
     def switch(self, version: int, items: Mapping[str, bytes], files: Replacement) -> Stored:
         """Like `load`, with files that are built already."""
+        before, leased = self.version, self.leased.tokens
+        loaded = self.load_items(version, items)
+        self.tree.adopt(files.tree)
+        replaced, previous = tuple(files.replaced), tuple(files.previous)
+        undone = self.common_with(before), before
+        return Stored(
+            version, files.entries, loaded.items, (), replaced, previous, True, loaded.previous_items, leased, undone
+        )
+
+    def load_items(self, version: int, items: Mapping[str, bytes]) -> Stored:
+        """Like `load`, but keep all files."""
         copies_since, copies, epochs, limits, locks, outcomes = 0, dict[bytes, VotingReplica](), {}, Limits(), {}, {}
         tokens: dict[int, int] = {}
         for name, value in items.items():
@@ -523,11 +534,10 @@ class State:
                     "files item",
                     text=f"the file system snapshot has a record {name[:80]!r} that this release does not recognize",
                 )
-        self.tree.adopt(files.tree)
         changed: dict[str, bytes | None] = dict.fromkeys(name for name in self._items if name not in items)
         changed |= {name: value for name, value in items.items() if self._items.get(name) != value}
         previous_items = tuple((name, self._items.get(name)) for name in changed if name.startswith((STORED, LEASED)))
-        before, leased, self.leased = self.version, self.leased.tokens, LeasedFiles(tokens)
+        self.leased = LeasedFiles(tokens)
         self.tree.limits, self._epochs, self.version = limits, epochs, version
         self.copies, self.copies_since = copies, copies_since
         self.locks.load(locks)
@@ -537,9 +547,7 @@ class State:
             self.count = max(self.count, count)
         for name, after in changed.items():
             self._set_item(name, after)
-        replaced, previous = tuple(files.replaced), tuple(files.previous)
-        undone = self.common_with(before), before
-        return Stored(version, files.entries, changed, (), replaced, previous, True, previous_items, leased, undone)
+        return Stored(version, {}, changed, previous_items=previous_items)
 
 
 def _packed(value: object) -> bytes:

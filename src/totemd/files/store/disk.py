@@ -526,8 +526,7 @@ def _repeat(state: State, cause: OperationRecord | EpochStart) -> Store:
     if isinstance(cause, OperationRecord):
         return Store(state.apply(cause.life, cause.number, cause.time_ns, decode_operation(cause.operation))[1], cause)
     items = {name: value for name, value in (state.items() | cause.items).items() if value is not None}
-    changes = state.load(cause.version, items, {})
-    return Store(Stored(cause.version, {}, changes.items, previous_items=changes.previous_items))
+    return Store(state.load_items(cause.version, items))
 
 
 def _run_at_low_priority(work: Callable[..., T], *arguments: object) -> T:
