@@ -266,7 +266,7 @@ class Replica:
 
         The job falls to the lowest node id among the replicas that are up to date and responsive.
         """
-        eligible = [member for member, peer in self._peers.items() if peer.synced and not peer.slow]
+        eligible = [member for member, peer in self._peers.items() if peer.is_awaited]
         if any(peer.hello.witness.covers for peer in self._peers.values()):
             # A new disk cannot get the witness's vote, which is needed to remove its predecessor.
             eligible = [member for member in eligible if self._peers[member].hello.copy in self.state.copies]
@@ -276,12 +276,9 @@ class Replica:
         return all(peer.hello.life in self.capable_lives for peer in self._peers.values())
 
     def awaits(self, member: Member) -> bool:
-        """Return whether the replica `member` must apply a file write before the writing client gets its reply.
-
-        Writes do not wait for a replica that is still catching up, or that has been declared too slow.
-        """
+        """Return whether the replica `member` must apply a file write before the writing client gets its reply."""
         peer = self._peers.get(member)
-        return peer is not None and peer.synced and not peer.slow
+        return peer is not None and peer.is_awaited
 
     def nodeid_of(self, life: bytes) -> int:
         """Return the id of the node that runs the totemd-files process identified by `life`; 0 if the process is

@@ -30,7 +30,7 @@ def next_change(
     for copy, one in sorted(replicas.items()):
         if copy not in present and (one.nodeid in replaced or (listed and one.nodeid not in listed)):
             return RemoveReplica(copy, since)
-    working = {peer.hello.copy for peer in peers.values() if peer.synced and not peer.slow}
+    working = {peer.hello.copy for peer in peers.values() if peer.is_awaited}
     # Absent replicas go first, because that can only help the majority.
     for copy in sorted(replicas, key=lambda copy: (copy in working, copy)):
         rest = replicas.keys() - {copy}
@@ -54,7 +54,7 @@ def describe(state: State, peers: Mapping[Member, Peer], *, is_committed: bool, 
     }
     return ReplicaSet(
         counted,
-        _nodes([member for member, peer in usable.items() if peer.synced and not peer.slow]),
+        _nodes([member for member, peer in usable.items() if peer.is_awaited]),
         _nodes([member for member, peer in peers.items() if peer.hello.abstains]),
         outdated,
         # An older store may be in charge of the changes, and never make this one.

@@ -85,6 +85,11 @@ class Peer:
         self.applied = 0
         self.stored = 0
 
+    @property
+    def is_awaited(self) -> bool:
+        """Whether writes wait for this replica: it has caught up, and has not been declared slow."""
+        return self.synced and not self.slow
+
 
 @record
 class Decision:

@@ -61,6 +61,6 @@ class Commits:
         """Answer the committed operations that all awaited replicas have applied."""
         assert self._epoch
         assert self.version <= self._state.version
-        applied = [peer.applied for peer in self._peers.values() if peer.synced and not peer.slow]
+        applied = [peer.applied for peer in self._peers.values() if peer.is_awaited]
         if applied:
             self._pending.answer_up_to(min(*applied, self.version, self._reads.view.version))
