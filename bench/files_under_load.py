@@ -1,8 +1,9 @@
 """Measure what one client's large job, or idle watches, cost the other clients of the shared files (root).
 
 Each job runs twice on the first of three new nodes. During the first run, a client on each node holds a lock and makes
-small writes. During the second, the third node loses power while it holds a lock. The failover lasts until a client on
-the first node has that lock and has written a file with it; no service is started. Exits with 1 if a target is missed.
+small writes. During the second, the third node loses power while it holds a lock and runs a service. The lock's
+failover lasts until a client on the first node has written a file with it, and the service's until that node starts it.
+Each node has the real runner's core, with units that exist only in memory. Exits with 1 if a target is missed.
 
 jobs: remove (rm -r), restore (of a removed tree), flood (writes of 1 MiB), each also as JOB-slow on slow ports; watches
 """
@@ -20,16 +21,21 @@ from math import inf
 from pathlib import Path
 from statistics import median
 from threading import Event
+from types import SimpleNamespace
 
 import trio
+from anyio.from_thread import start_blocking_portal
 
 from bench_script import parser_for
 from files_at_size import MIB, PATIENCE_S, fill, three_stores, written_bytes
+from service_site import FakeHost, Site
 from totemd.cli.files.times import format_time
-from totemd.client import TotemdClientError, files, open_files, open_files_async
+from totemd.client import Files, TotemdClientError, files, open_files, open_files_async
+from totemd.ha.core.model import ROOT
 from totemd_lab import proc
 from totemd_lab.namespaces import NamespaceCluster, TotemdNode
 from totemd_lab.scarcity import Capacity, slow_port
+from totemd_lab.waiting import wait_until
 
 JOBS = [f"{job}{ports}" for job in ("remove", "restore", "flood") for ports in ("", "-slow")] + ["watches"]
 WRITE_TARGET_S, FAILOVER_TARGET_S, WATCHES_TARGET = 0.5, 1.0, 1.1
@@ -161,10 +167,34 @@ def disturb(name: str, nodes: list[TotemdNode], job: Callable[[], None]) -> bool
     return max(longest_s) <= WRITE_TARGET_S and not any((*failed, *lost, process.exitcode))
 
 
-def failover_s(lab: NamespaceCluster, job: Callable[[], None] | None) -> float:
-    """Cut the power of a lock's holder once the job has begun to write, and time the takeover."""
+@contextmanager
+def service(nodes: list[TotemdNode]) -> Iterator[Site]:
+    """Run a service with the default timing on the last node. The first is next in line."""
+    with start_blocking_portal() as portal:
+        site = Site([FakeHost(portal, node, SimpleNamespace(socket=node.store_socket)) for node in nodes])
+        try:
+            for host in site.hosts:
+                host.boot()
+            site.ctl(f"service add web --unit web.service --prefer {nodes[-1].name},{nodes[0].name} --timeout 60")
+            assert site.active() == [nodes[-1].name]
+            yield site
+        finally:
+            portal.call(portal.stop, True)
+
+
+def lock_failover_s(there: Files, began: float) -> float:
+    while (left_s := began + FAILOVER_MAX_S - time.monotonic()) > 0:
+        with suppress(TotemdClientError), there.lock("service", wait_s=left_s) as lock:
+            there.put("/owner", b"heir", if_held=lock)
+            return time.monotonic() - began
+        time.sleep(0.02)
+    return inf
+
+
+def failover_s(lab: NamespaceCluster, job: Callable[[], None] | None) -> dict[str, float]:
+    """Cut the owner's power once the job has begun to write, and time the takeover of its lock and its service."""
     heir, _, owner = lab.totemds
-    with ExitStack() as stack:
+    with service(lab.totemds) as site, ExitStack() as stack:
         there = stack.enter_context(open_files(heir.store_socket, timeout_s=PATIENCE_S))
         with open_files(owner.store_socket, timeout_s=PATIENCE_S) as holder:
             token = holder.call(files.lock_acquire("service", round(1000 * LEASE_S), wait_s=FAILOVER_MAX_S))
@@ -173,19 +203,19 @@ def failover_s(lab: NamespaceCluster, job: Callable[[], None] | None) -> float:
             process = stack.enter_context(running(job))
             # A store that stops answering has begun too. The renewals leave as much of the lease as without a job.
             with suppress(TotemdClientError), open_files(owner.store_socket, timeout_s=0.2) as holder:
-                while changes.next_change(0.05) is None and process.is_alive():
+                while process.is_alive():
+                    if (change := changes.next_change(0.05)) and not change.path.startswith(ROOT):
+                        break
                     holder.call(files.lock_renew("service", token, timeout_s=0.2))
         began = time.monotonic()
         lab.power_off(owner)
-        while (left_s := began + FAILOVER_MAX_S - time.monotonic()) > 0:
-            with suppress(TotemdClientError), there.lock("service", wait_s=left_s) as lock:
-                there.put("/owner", b"heir", if_held=lock)
-                return time.monotonic() - began
-            time.sleep(0.02)
-    return inf
+        site.hosts[-1].halt()
+        lock_s = stack.enter_context(ThreadPoolExecutor(1)).submit(lock_failover_s, there, began)
+        has_moved = wait_until(lambda: heir.name in site.active(), FAILOVER_MAX_S, 0.02)
+        return {"service": time.monotonic() - began if has_moved else inf, "lock": lock_s.result()}
 
 
-def measure_job(name: str, lab: NamespaceCluster, sizes: Sizes, mbit: float, idle_s: float | None) -> bool:
+def measure_job(name: str, lab: NamespaceCluster, sizes: Sizes, mbit: float, idle_s: dict[str, float]) -> bool:
     """Run a job beside small writes, and with `idle_s` again during a failover. Return whether it met the targets."""
 
     @contextmanager
@@ -198,12 +228,13 @@ def measure_job(name: str, lab: NamespaceCluster, sizes: Sizes, mbit: float, idl
 
     with prepared() as job:
         is_met = disturb(name, lab.totemds, job)
-    if idle_s is None:
+    if not idle_s:
         return is_met
     with prepared() as job:
         took_s = failover_s(lab, job)
-    print(f"{name}: failover {took_s:.2f} s ({took_s - idle_s:+.2f} s)", flush=True)
-    return is_met and took_s - idle_s <= FAILOVER_TARGET_S
+    for what, seconds in took_s.items():
+        print(f"{name}: {what}'s failover {seconds:.2f} s ({seconds - idle_s[what]:+.2f} s)", flush=True)
+    return is_met and all(took_s[what] <= idle_s[what] + FAILOVER_TARGET_S < inf for what in took_s)
 
 
 def write_cpu_ms(node: TotemdNode) -> float:
@@ -247,17 +278,18 @@ def main() -> None:
     add("--restore-files", type=int, default=20_000)
     add("--restore-mib", type=int, default=128)
     add("--flood-mib", type=int, default=64)
-    add("--flood-seconds", type=float, default=8.0)
+    add("--flood-seconds", type=float, default=12.0)
     add("--slow-mbit", type=float, default=100.0)
     add("--watches", type=int, default=10_000)
     add("--no-failover", action="store_true", help="run each job only once")
     given = parser.parse_args()
     sizes = Sizes(given.remove_files, given.restore_files, given.restore_mib, given.flood_mib, given.flood_seconds)
-    idle_s, missed = None, []
+    idle_s, missed = {}, []
     if not given.no_failover and given.jobs != ["watches"]:
         with three_stores(given.python) as lab:
             idle_s = failover_s(lab, None)
-        print(f"idle: failover {idle_s:.2f} s", flush=True)
+        for what, seconds in idle_s.items():
+            print(f"idle: {what}'s failover {seconds:.2f} s", flush=True)
     for name in given.jobs:
         is_met = False
         with three_stores(given.python) as lab:
