@@ -157,7 +157,6 @@ def test_failback_to_a_bad_node_backs_off(cure):
     assert "waits 1440 min" in cluster.record.reason
     if cure == "request":
         cluster.change(request=1)
-        cluster.run()
     assert cluster.run(FAILBACK_S if cure == "request" else 24 * 3600, 1) + cluster.run() == [1]
     cluster.run(2 * PROVEN_S)
     assert cluster.record.failbacks == 0
