@@ -1,13 +1,15 @@
 """The lab's back end of booted hosts."""
 
 import re
-from collections.abc import Callable, Iterable, Sequence
+import time
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import ExitStack, closing
 from pathlib import Path
 
 from totemd_lab import cluster
 from totemd_lab.booted.image import WORK_TREE, Image, write_given
 from totemd_lab.booted.node import BootedNode
+from totemd_lab.booted.shared_disk import SharedDisk
 from totemd_lab.configuration import Member, RingSettings, corosync_conf
 from totemd_lab.console import Step
 from totemd_lab.places import Bridge, LabError, run
@@ -84,6 +86,37 @@ class BootedCluster(cluster.WiredCluster[BootedNode]):
 
     def close(self) -> None:
         self._opened.close()
+
+    def add_shared_disk(self) -> SharedDisk:
+        """Attach a new disk to all hosts."""
+        disk = SharedDisk(self._opened)
+        for node in self.nodes:
+            node.attach(disk)
+        return disk
+
+    def poweroff(self, delays_s: Mapping[str, float], timeout_s: float = 90) -> dict[str, float]:
+        """Shut hosts down cleanly, each after its delay. Return the seconds that each shutdown took."""
+        began, waiting = time.monotonic(), set(delays_s)
+        took_s: dict[str, float] = {}
+
+        def are_off() -> bool:
+            for name, delay_s in delays_s.items():
+                elapsed_s = time.monotonic() - began - delay_s
+                if self.node(name).finish_poweroff():
+                    took_s.setdefault(name, elapsed_s)
+                elif name in waiting and elapsed_s >= 0:
+                    waiting.remove(name)
+                    self.node(name).begin_poweroff()
+            return len(took_s) == len(delays_s)
+
+        self.wait(f"the hosts {list(delays_s)} are off", are_off, max(delays_s.values()) + timeout_s)
+        return took_s
+
+    def cold_start(self) -> None:
+        """Boot the hosts that are off."""
+        for node in self.nodes:
+            if not node.running():
+                node.start()
 
     def create_cluster(self, names: Sequence[str], failure_timeout_s: float) -> None:
         """Create a managed cluster whose nodes start totemd at boot."""

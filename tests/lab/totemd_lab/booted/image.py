@@ -12,6 +12,8 @@ TARGETS = (
     "basic",
     "sysinit",
     "shutdown",
+    "umount",
+    "final",
     "sockets",
     "timers",
     "paths",
@@ -23,6 +25,18 @@ TARGETS = (
 JOURNAL = ("systemd-journald.service", "systemd-journald.socket", "systemd-journald-dev-log.socket")
 UNITS = [*(f"{name}.target" for name in TARGETS), *JOURNAL]
 """The standard systemd units that other units depend on."""
+
+_UNORDERED = "[Unit]\nDefaultDependencies=no\n"
+_NEEDS = _UNORDERED + "Requires={0}\nAfter={0}\n"
+_SHUTDOWN = {
+    "stop-all.target": _NEEDS.format("shutdown.target"),
+    "poweroff.target": _NEEDS.format("systemd-poweroff.service"),
+    # The real unit calls reboot(2). This one asks the lab to end the host.
+    "systemd-poweroff.service": _NEEDS.format("shutdown.target umount.target final.target")
+    + "[Service]\nType=oneshot\nExecStart=touch /run/powered-off\n",
+    # These stand for parts of the root file system.
+    **{f"{mount}.mount.d/stay.conf": _UNORDERED for mount in ("lab", "lab-", "tmp")},
+}
 
 INSTALLED = next(Path(PYTHON).parents[1].glob("lib/python*/site-packages"), site.getsitepackages()[0])
 """The site-packages of the lab's daemons. If totemd is not installed there, the source tree is used."""
@@ -94,6 +108,7 @@ exec unshare --cgroup sh -ec '
     done
     systemd-sysusers /lab/source/packaging/sysusers.d/totemd.conf
     export SYSTEMD_UNIT_PATH=/etc/systemd/system:/usr/local/lib/systemd/system:/lab/units
+    $ATTACH
     eval "$PREPARE"
     [ -z "$ENABLED" ] || systemctl enable $ENABLED
     exec env -i container=lab PATH=/lab/bin:/usr/sbin:/usr/bin:/sbin:/bin "SYSTEMD_UNIT_PATH=$SYSTEMD_UNIT_PATH" \\
@@ -136,8 +151,7 @@ def write_given(given: Path, corosync_conf: str, units: dict[str, str]) -> None:
     for unit in UNITS:
         shutil.copy(f"/lib/systemd/system/{unit}", given / "units")
     journal = {"sysinit.target.d/journal.conf": "[Unit]\nWants=systemd-journald.service\n"}
-    shutdown = {"stop-all.target": "[Unit]\nDefaultDependencies=no\nRequires=shutdown.target\nAfter=shutdown.target\n"}
-    for unit, text in {**journal, **shutdown, **units}.items():
+    for unit, text in {**journal, **_SHUTDOWN, **units}.items():
         path = given / "units" / unit
         path.parent.mkdir(exist_ok=True)
         path.write_text(text)

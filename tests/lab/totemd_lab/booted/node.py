@@ -18,6 +18,7 @@ from typing import Any
 
 from totemd_lab.booted.hardware import Hardware
 from totemd_lab.booted.image import BOOT, ROOT, Image
+from totemd_lab.booted.shared_disk import Attachment, SharedDisk
 from totemd_lab.cluster import Node, View
 from totemd_lab.places import BOUND_TO_US, SLOWNESS, Bridge, LabError, Machine, Namespace, run
 from totemd_lab.waiting import wait_until
@@ -45,6 +46,9 @@ class BootedNode(Node):
         self._popen: subprocess.Popen[bytes] | None = None
         self.pid = 0
         self.image = image
+        self.attachment: Attachment | None = None
+        self.last_journal = ""
+        """The journal of the last boot that `finish_poweroff` ended."""
         self.out = self._directory / "out"
         self.out.mkdir()
         self.out.chmod(0o1777)
@@ -60,6 +64,11 @@ class BootedNode(Node):
         """Create /dev/fuse, now and at later boots."""
         (self.out / "fuse").touch()
         run(self, ["mknod", "-m", "666", "/dev/fuse", "c", "10", "229"])
+
+    def attach(self, disk: SharedDisk) -> None:
+        """Give the host a shared disk, now and at later boots."""
+        self.attachment = Attachment(disk.image)
+        self.must(*self.attachment.mknod.split())
 
     def running(self) -> bool:
         """Return whether the host has power."""
@@ -121,6 +130,7 @@ class BootedNode(Node):
                 "SOURCE": str(self.image.source),
                 "INSTALLED": str(self.image.installed),
                 "SHARED": str(self.image.shared or ""),
+                "ATTACH": self.attachment.mknod if self.attachment else "",
                 "PREPARE": self.image.prepare,
                 "PACKAGES": site.getsitepackages()[0],
             },
@@ -264,12 +274,32 @@ class BootedNode(Node):
     def stop(self) -> None:
         """Stop the host's units in the order of a clean shutdown, then pull its cable and kill it."""
         self.must("systemctl", "start", "--job-mode=replace-irreversibly", "stop-all.target")
+        self._switch_off()
+
+    def begin_poweroff(self) -> None:
+        """Do what `systemctl poweroff` does. Unlike `stop`, it also stops mounts."""
+        self.must("systemctl", "start", "--no-block", "--job-mode=replace-irreversibly", "poweroff.target")
+
+    def finish_poweroff(self) -> bool:
+        """Switch the host off if its shutdown is complete. Return whether it is off."""
+        if self.running() and self.path("/run/powered-off").exists():
+            self.last_journal = self.journal()
+            self._switch_off()
+        return not self.running()
+
+    def _switch_off(self) -> None:
         self.flush()
         self.connect("")
-        self.kill()
+        self._end()
 
     def kill(self) -> None:
-        """Kill the host without a shutdown. Idempotent."""
+        """Kill the host without a shutdown. A shared disk loses what was not flushed. Idempotent."""
+        with ExitStack() as stack:
+            if self.attachment and self.running():
+                stack.enter_context(self.attachment.failing())
+            self._end()
+
+    def _end(self) -> None:
         if self.hardware and self.running():
             # First, because the end of the host's mounts would flush the disk.
             self.hardware.cut_power()
@@ -282,11 +312,16 @@ class BootedNode(Node):
                 with suppress(OSError):
                     Path(directory).rmdir()
             time.sleep(0.02)
+        if self.attachment:
+            self.attachment.forget()
 
     def close(self) -> None:
         """Power off the host and delete its files. Idempotent."""
         self.kill()
         self._disk.close()
+        if self.attachment:
+            self.attachment.close()
+            self.attachment = None
         if self.hardware:
             self.hardware.close()
         shutil.rmtree(self._directory, ignore_errors=True)
