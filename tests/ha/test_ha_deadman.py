@@ -37,8 +37,8 @@ def audit(event, arguments):
         print("at the deadline:", event, arguments[0], file=sys.stderr)
 sys.addaudithook(audit)
 subprocess.run("mount -t tmpfs run /run && mkdir /run/totemd-services", shell=True, check=True)
-# The switch finds no systemctl.
-path, os.environ["PATH"] = os.environ["PATH"], "/nowhere"
+# The switch finds no systemctl, unless a test supplies one.
+path, os.environ["PATH"] = os.environ["PATH"], "/run/bin"
 deadman = Deadman()
 import trio
 
@@ -64,7 +64,7 @@ async def main():
                     await deadman.confirm()
             except OSError:
                 pass
-            deadman.set(clock() + 300)
+            deadman.set(clock() + 300, watchdog_s=2 * (line == "hang with a watchdog\\n"))
             if line == "hang in a start\\n":
                 section = deadman.pulse.acting()
                 section.__enter__()
@@ -169,6 +169,27 @@ def test_a_runner_that_hangs_between_a_check_and_a_start_is_killed(start):
     host.ask("hang in a start")
     host.deadline(1).at = clock() + 0.1
     assert host.runner.wait(60) == -signal.SIGKILL
+
+
+@pytest.mark.parametrize("left", ["", "a stop command", "a record", "systemd"])
+def test_a_hung_runner_causes_a_reset_only_if_something_is_left_to_fence(start, left):
+    host = start(2)
+    run = host.inside / "root/run"
+    (run / "bin").mkdir()
+    (run / "bin/systemctl").symlink_to("/bin/false" if left == "systemd" else "/bin/true")
+    # A plain file stands in for the device.
+    files = {"stand-in": "", "watchdog-armed": ""}
+    files["watchdog-scope"] = json.dumps(["/run/totemd-services/stand-in", ["s1", "s2", "s3"]])
+    if left in ("a stop command", "a record"):
+        stored = {"footprint": {"name": "s3", "units": ["s3.service"], "spared": ["s3.service"]}}
+        files["s3.resources"] = json.dumps(stored) if left == "a stop command" else "damaged"
+    for name, text in files.items():
+        (run / "totemd-services" / name).write_text(text)
+    host.ask("hang with a watchdog")
+    assert host.runner.wait(60) == -signal.SIGKILL
+    assert wait_until(lambda: not cgroups.start_time(host.switch), 60)
+    assert not any(host.parts(1) + host.parts(2))
+    assert (run / "totemd-services/stand-in").read_text() == ("" if left else "V")
 
 
 def test_a_new_switch_takes_over_from_one_that_was_killed(start):

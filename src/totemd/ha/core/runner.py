@@ -196,7 +196,7 @@ class Runner:
             for service in self.services.values()
             if service.definition.terms.watchdog_s or ((found := service.ownership.record) and found.terms.watchdog_s)
         )
-        fenced = [one for one in self.services.values() if one.ownership.watchdog_s or one.definition.terms.watchdog_s]
+        fenced = [one for one in self.services.values() if one.is_fenced]
         if not self._owns_watchdog or any(service.needs_reset(now) for service in fenced):
             return situation
         timeout_s = min(filter(None, (service.watchdog_s(situation) for service in fenced)), default=0)

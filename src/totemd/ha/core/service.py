@@ -198,6 +198,11 @@ class Service:
         frozen = self._in_maintenance(situation) and self._left_running(now) and not self.ownership.has_deadline
         return self.ownership.may_inherit(now) and not frozen
 
+    @property
+    def is_fenced(self) -> bool:
+        """Whether other nodes rely on this host's watchdog for the service, or may be about to."""
+        return bool(self.ownership.watchdog_s or self.definition.terms.watchdog_s)
+
     def watchdog_s(self, situation: Situation) -> int:
         """Return the watchdog timeout that the service currently requires, or 0 if it needs no watchdog."""
         promised_s = self.ownership.watchdog_s

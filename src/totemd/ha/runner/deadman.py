@@ -27,6 +27,8 @@ HANG_S: Final = 30.0
 """A runner without a deadline is restarted if it hangs this long."""
 LAST_CHANCE_S: Final = 1.0
 """Any other is restarted this long after its last deadline."""
+WATCHDOG_SHARE: Final = 0.8
+"""One that holds the watchdog is killed after this share of its timeout, which may spare the host a reset."""
 RENEW_S: Final = 0.7
 DISTANT_S: Final = 4.0
 FORK_AGAIN_S: Final = 1.0
@@ -77,10 +79,11 @@ class Deadman:
         cause = self._status.failure or self._status.shortage
         return cause and f"the dead man's switch is not ready: {cause}"
 
-    def set(self, *deadlines: float) -> None:
+    def set(self, *deadlines: float, watchdog_s: int = 0) -> None:
         """Show a sign of life. `deadlines` are those of the services that the runner has not killed."""
         now, finite = clock(), [deadline for deadline in deadlines if deadline < inf]
-        self.pulse.hangs_at = max(now, *finite) + LAST_CHANCE_S if finite else now + HANG_S
+        hangs_at = max(now, *finite) + LAST_CHANCE_S if finite else now + HANG_S
+        self.pulse.hangs_at = min(hangs_at, now + WATCHDOG_SHARE * watchdog_s) if watchdog_s else hangs_at
         self.pulse.seen_at, deadline = now, min(finite, default=inf)
         if deadline < self._deadline:
             self._send("wake", None)

@@ -27,7 +27,9 @@ from typing import Final, NamedTuple
 from totemd.ha.deadlines import Deadline, Pulse
 from totemd.ha.host_files import ServiceFiles, active_services
 from totemd.ha.runner import cgroups
+from totemd.ha.runner.address_removal import marker_path
 from totemd.ha.runner.footprint import Footprint, Killer, load, rehearse
+from totemd.ha.runner.watchdog import disarm_if_idle
 from totemd.host.clock import SLOWEST_RATE, clock
 from totemd.host.portability import system_call
 from totemd.host.service_manager import notify_service_manager
@@ -144,9 +146,23 @@ class Enforcer:
             is_over = not (any(one.is_active for one in endings) or self._killer.jobs - {_STOP_JOB})
             # Once systemctl has run, the host can also start a new runner, which reports a stop that has failed.
             has_successor = self._stopper.has_run or all(one.systemd_knows for one in endings)
-            if (is_over and has_successor) or (rounds >= KILL_ROUNDS and (is_over or has_successor)):
+            # The device stays busy until the runner has exited.
+            is_settled = not disarm_if_idle(self._has_ended)
+            if (is_over and has_successor and is_settled) or (rounds >= KILL_ROUNDS and (is_over or has_successor)):
                 return
             time.sleep(self._reserve.timeout_s(KILL_ROUND_S))
+
+    def _has_ended(self, name: str) -> bool:
+        """Return whether a reset of the host would add nothing to the end of a service. Raises OSError."""
+        if (watched := self._watched.get(name)) is None:
+            return not ServiceFiles(name).resources.exists()
+        if watched.ending is None:
+            return ServiceFiles(name).frozen.exists()
+        # Only a runner can tell whether a stop command has worked, or has followed all processes that escape.
+        found = watched.footprint
+        if found.spared or found.escaped or not watched.ending.systemd_knows or self._killer.is_busy(name):
+            return False
+        return not (found.remains() or any(marker_path(ip).exists() for ip in found.ips))
 
     # Requests
 

@@ -169,7 +169,7 @@ class RunnerProcess:
                 self._deadman.kill(self._to_kill)
                 self._to_kill = []
             # This precedes the starts and writes that the step has begun, because they run in other tasks (OWN-3).
-            self._deadman.set(*[one.deadline for one in self._workloads.values()])
+            self._deadman.set(*[one.deadline for one in self._workloads.values()], watchdog_s=self._watchdog.timeout_s)
             if self._has_news or len(self._workloads) != len(self._runner.services):
                 self._has_news = False
                 self._workloads = {name: one for name, one in self._workloads.items() if not one.closed}
@@ -382,6 +382,8 @@ class RunnerProcess:
         self._files.write(path, data, if_version, finish)
 
     def feed_watchdog(self, timeout_s: int) -> str:
+        if timeout_s:
+            self._watchdog.cover([name for name, service in self._runner.services.items() if service.is_fenced])
         return self._watchdog.feed(timeout_s)
 
     def note(self, name: str, event: str, text: str) -> None:

@@ -5,13 +5,15 @@ Opening the device arms it, so this module inspects it through sysfs instead. Se
 
 import errno
 import fcntl
+import json
 import os
 import struct
+from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from totemd.ha.host_files import RUN
+from totemd.ha.host_files import RUN, update
 
 DEVICE: Final = Path("/dev/watchdog0")
 
@@ -20,6 +22,17 @@ WDIOF_MAGICCLOSE: Final = 0x100
 WDIOC_GETSUPPORT: Final = 0x40285700 if os.uname().machine.startswith(("ppc", "mips", "sparc")) else 0x80285700
 _INFO: Final = struct.Struct("I4x32s")
 _SECONDS: Final = struct.Struct("i")
+_SCOPE: Final = "watchdog-scope"
+"""A file with the device and the services that rely on it, for whoever ends them after the runner's death."""
+
+
+def disarm_if_idle(has_ended: Callable[[str], bool], sysfs: Path = Path("/sys"), run: Path = RUN) -> str:
+    """Disarm a dead runner's watchdog if all its services have ended. Return an error message, or ""."""
+    with suppress(OSError, ValueError):
+        device, names = json.loads((run / _SCOPE).read_bytes())
+        if all(map(has_ended, names)):
+            return Watchdog(Path(device), sysfs, run).feed(0)
+    return ""
 
 
 class Watchdog:
@@ -36,6 +49,23 @@ class Watchdog:
         """
         self._descriptor: int | None = None
         self._timeout_s = 0
+        self._scope = run / _SCOPE
+        self._covered: list[str] | None = None
+
+    @property
+    def timeout_s(self) -> int:
+        """The timeout with which this process has armed the device; 0 if it has not."""
+        return self._timeout_s
+
+    def cover(self, names: list[str]) -> None:
+        """Record the services that may rely on the device, before they do."""
+        if names != self._covered:
+            # This needs no descriptor. Without the file, only a runner disarms the device.
+            self._scope.unlink(missing_ok=True)
+            self._covered = None
+            with suppress(OSError):
+                update(self._scope, json.dumps([str(self._configured), names]))
+                self._covered = names
 
     @property
     def _device(self) -> Path:
