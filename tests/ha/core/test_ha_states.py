@@ -13,6 +13,7 @@ from totemd.ha.core import RUNNER_ENTRY
 from totemd.ha.core.documents import encode
 from totemd.ha.core.failback import FAILBACK_S, PROVEN_S
 from totemd.ha.core.model import DEFINITIONS, POLICY, Policy, Resources
+from totemd.ha.core.ownership import Terms
 from totemd.ha.core.ports import Condition, Purpose
 from totemd.ha.core.service import AWAIT_S
 from totemd.ha.core.signals import Signal, Signals, as_entry, as_groups
@@ -123,6 +124,28 @@ def test_failures_for_want_of_another_service_use_up_no_tries(down_s, fails):
                 owner.condition = Condition.FAILED
             assert cluster.run(1 if started else down_s, 10) == ([1] if moment == fails != "during" else [])
         assert (owner.condition, cluster.placement.fitness[1].failures) == (Condition.RUNNING, 0)
+
+
+def test_a_lost_watchdog_stops_a_service_also_while_the_other_is_down():
+    cluster, owner = running(2, terms=Terms(watchdog_s=5))
+    cluster.change(after=("s1",))
+    change_database(cluster, started=False)
+    cluster.run()
+    owner.watchdog_error = "gone"
+    assert (cluster.run(), owner.condition) == ([], Condition.STOPPED)
+
+
+def test_a_halted_service_is_released_after_one_wait():
+    cluster, owner = running(2)
+    cluster.change(after=("s1",))
+    change_database(cluster, started=False)
+    owner.is_slow, owner.condition = True, Condition.FAILED
+    cluster.run()
+    owner.is_slow, owner.condition = False, Condition.HALTED
+    cluster.run(AWAIT_S - 1)
+    assert (owner.condition, cluster.record.state) == (Condition.HALTED, "waiting")
+    cluster.run(10)
+    assert (owner.condition, cluster.record.owner.instance) == (Condition.STOPPED, "")
 
 
 # Moves that fail

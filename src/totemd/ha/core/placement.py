@@ -79,7 +79,7 @@ class Placement:
         self.origin = found.ran_on if found and is_homeless else 0
         """The node from which the service had come to one that could not start it; 0 if none."""
         is_frozen = found is not None and found.terms.mode == FROZEN
-        is_reported = owner is not None and (is_frozen or owner.instance in present)
+        is_reported = owner is not None and owner.instance in present
         state = (self.signalled_state or found.state) if found and is_reported else None
         self.runs = state == Condition.RUNNING.value and (is_frozen or definition.started)
         self.can_stop = is_reported and not is_frozen and state != Condition.BLOCKED.value

@@ -109,6 +109,8 @@ class Service:
         self._entered_at = 0.0
         self._stop: Stop | None = None
         """The stop that is under way, has failed, or has left the service HALTED."""
+        self._resignation: Stop | None = None
+        """Why this owner has given up waiting for a start. It holds until the tenure ends."""
         self._incidents = Incidents(timer)
         self._examination = Examination(self._me.nodeid, timer)
         self._followed = FollowedCheck(timer)
@@ -345,6 +347,10 @@ class Service:
         is_managed = bool(self.ownership.token) and not self._in_maintenance(situation)
         self._failback.update(found, self.placement, is_owner=is_managed, is_running=self.state is State.RUNNING)
         self._shutdown.run_if(situation.leaving and situation.leaving.purpose is Purpose.SHUTDOWN)
+        if not is_managed:
+            self._resignation = None
+        elif self._awaits_others() and self._timer.reached(self._entered_at + AWAIT_S):
+            self._resignation = Stop(Purpose.MOVE, f"the service had to wait for {self.placement.awaited[0]}")
         if self.placement.awaited:
             self._is_excused = True
             self._incidents.forgive()
@@ -433,8 +439,8 @@ class Service:
             return Stop(Purpose.RESTART, "an administrator restarted it")
         if self.state is State.FAILED:
             return self._fail(self.workload.detail, abandoned=self.workload.abandoned)
-        # While failures are forgiven, this one would repeat without end.
-        if situation.watchdog_error and not (self._is_watchdog_ready(situation) or self.placement.awaited):
+        needs_fence = self.state not in (State.STOPPING, State.BLOCKED) and not self._awaits_others()
+        if situation.watchdog_error and needs_fence and not self._is_watchdog_ready(situation):
             return self._fail(situation.watchdog_error)
         return None
 
@@ -480,9 +486,7 @@ class Service:
         problem = self._problem() if self.state in {*STOPPED, State.HALTED} else self._incidents.problem
         if obstacle := placement.ban(nodeid) or problem or self._followed.failure:
             return Stop(Purpose.MOVE, f"{because} {obstacle}")
-        if self._awaits_others() and self._timer.reached(self._entered_at + AWAIT_S):
-            return Stop(Purpose.MOVE, f"{because} {placement.awaited[0]} did not run")
-        return self._failback.due
+        return self._resignation or self._failback.due
 
     def _awaits_others(self) -> bool:
         return bool(self.placement.awaited) and self.state in (State.ASSIGNED, State.HALTED)
@@ -549,7 +553,8 @@ class Service:
             return
         self._idle.reset()
         if self.state is State.HALTED:
-            self._begin_stop(Stop(Purpose.MOVE, "the node could not start it again"))
+            self._resignation = Stop(Purpose.MOVE, f"node {self._me.nodeid} could not start the service again")
+            self._begin_stop(self._resignation)
         else:
             ownership.end_tenure(now)
 
@@ -614,7 +619,7 @@ class Service:
             state, reason = found.state, found.reason
         if self._left_running(now) and not (self._is_blocked() or resumes_stop):
             state, token = found.state, found.token or ownership.version
-            self._inherited_state = state
+            self._inherited_state = State.STARTING.value if is_stopped else state
         elif self.state is not State.ADOPTING:
             text = "the service was active, but this totemd-services process had not started it"
             self._begin_stop(Stop(Purpose.DEADLINE, text))
