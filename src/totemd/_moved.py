@@ -203,6 +203,7 @@ MOVED_MODULES = {
     "filestore.unwritten": "files.store.unwritten",
     "filestore.verification": "files.store.verification",
     "filestore.watching": "files.store.watching",
+    "ha.runner.mounts": "ha.mounts.table",
     "ipc.access": "ipc.native.access",
     "ipc.arguments": "ipc.native.arguments",
     "ipc.backlog": "ipc.native.backlog",
@@ -967,6 +968,7 @@ MOVED_NAMES = {
         "host.shortage.deadline": "SLEEP_MAX_S",
     },
     "ha.runner.process": {"ha.runner.deadman": "HANG_S"},
+    "ha.runner.units": {"ha.mounts.table": "mount_point"},
     "ha.runner.workload": {"ha.runner.monitor": "RETRY_S"},
     "host.addresses": {
         "ha.runner.floating": "FOREVER",

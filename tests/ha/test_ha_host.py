@@ -12,8 +12,8 @@ from unit_models import make_unit
 
 from totemd.client.files import FileEntry
 from totemd.ha import host_files
+from totemd.ha.mounts.table import mount_point
 from totemd.ha.runner import cgroups, escapes, workload
-from totemd.ha.runner.units import mount_point
 from totemd.ha.trust import root_only
 from totemd_lab.booted.node import _unified_hierarchy
 from totemd_lab.requirements import require

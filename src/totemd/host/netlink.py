@@ -22,6 +22,9 @@ RTM_GETNEIGH: Final = 30
 RTM_NEWRULE: Final = 32
 RTM_DELRULE: Final = 33
 
+SOCK_DIAG: Final = 4
+SOCK_DIAG_BY_FAMILY: Final = 20
+
 NLM_F_REQUEST: Final = 1
 NLM_F_ACK: Final = 4
 NLM_F_DUMP_INTR: Final = 0x10

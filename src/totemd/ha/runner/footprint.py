@@ -5,6 +5,7 @@ Nothing here needs systemd or the runner's memory. The imports are few, because 
 
 import _thread
 import json
+import os
 import time
 from collections.abc import Callable, Collection
 from contextlib import suppress
@@ -14,9 +15,10 @@ from queue import SimpleQueue
 from typing import Final, NamedTuple
 
 from totemd.ha.host_files import ServiceFiles
-from totemd.ha.runner import cgroups, mounts
+from totemd.ha.mounts import table, users
+from totemd.ha.mounts.stack import Stack
+from totemd.ha.runner import cgroups
 from totemd.ha.runner.address_removal import remove_floating
-from totemd.ha.runner.units import mount_point
 from totemd.host import netlink
 
 UNMOUNT_RETRIES_S: Final = (0.01, 0.02, 0.04, 0.08, 0.15, 0.3, 0.6, 1.0)
@@ -38,7 +40,7 @@ class Footprint(NamedTuple):
 
     @property
     def mounts(self) -> list[str]:
-        return [mount_point(name) for name in self.units if name.endswith(".mount")]
+        return [table.mount_point(name) for name in self.units if name.endswith(".mount")]
 
     @property
     def can_block(self) -> bool:
@@ -47,7 +49,7 @@ class Footprint(NamedTuple):
 
     def mounted(self) -> list[str]:
         """Return where the service's file systems are mounted now."""
-        return list(dict.fromkeys(mounts.mounted(self.mounts) + mounts.of_disks(self.disks)))
+        return list(dict.fromkeys(table.mounted(self.mounts) + table.of_disks(self.disks)))
 
     def escaped_pids(self) -> list[int]:
         """Return the escaped processes that are still alive."""
@@ -59,11 +61,7 @@ class Footprint(NamedTuple):
             return f"{name} still has processes"
         for pid in self.escaped_pids():
             return f"process {pid}, which has left its unit, is still running"
-        for path in self.mounted():
-            return f"{path} is still mounted"
-        for name in mounts.in_use(self.disks):
-            return f"the file system on {name} is still in use, by a container or after a lazy unmount"
-        return ""
+        return table.remains(self.mounts, self.disks)
 
 
 def load(name: str) -> Footprint:
@@ -113,9 +111,13 @@ class Killer:
             remove_floating([ip for footprint in footprints for ip in footprint.ips])
         with suppress(*_FAILURES):
             left = {*cgroups.populated({name for one in footprints for name in one.spared})}
-            left.update(mounts.mounted({path for one in footprints for path in one.mounts}))
+            left.update(table.mounted({path for one in footprints for path in one.mounts}))
             for one in footprints:
-                if not left.isdisjoint((*one.spared, *one.mounts)) or one.escaped_pids() or mounts.of_disks(one.disks):
+                if (
+                    not left.isdisjoint((*one.spared, *one.mounts))
+                    or one.escaped_pids()
+                    or table.remains((), one.disks)
+                ):
                     self.begin(one.name, partial(_finish, one, UNMOUNT_RETRIES_S if self._threads else _HURRIED_S))
 
     def begin(self, name: str, job: Callable[[], None]) -> None:
@@ -143,6 +145,7 @@ def rehearse() -> str:
     """Do the lookups of a kill, so that none has a first use at a deadline. Return why one has failed, or ""."""
     try:
         Footprint("", ["totemd-rehearsal.mount"]).remains()
+        list(users.find(Stack((), ()), [os.getpid()]))
         netlink.assignments()
     except _FAILURES as error:
         return f"cannot list the host's cgroups, mounts or addresses ({error})"
@@ -154,11 +157,11 @@ def _finish(footprint: Footprint, pauses_s: Collection[float]) -> None:
     for cgroup in cgroups.find(footprint.spared):
         cgroups.kill_each(cgroup, spare_stop_commands=True)
     for attempt, pause_s in enumerate(pauses_s):
-        for path in footprint.mounted():
-            mounts.unmount(path)
-        if not (busy := footprint.mounted()):
+        with suppress(*_FAILURES):
+            Stack(footprint.mounts, footprint.disks).dismantle()
+        if not table.remains(footprint.mounts, footprint.disks):
             return
         # At first, the service's own processes may still be exiting.
-        for path in busy if attempt >= 2 else ():
-            cgroups.kill_processes(mounts.users(path))
+        if attempt >= 2:
+            cgroups.kill_processes(users.find(Stack(footprint.mounts, footprint.disks), thorough=attempt > 2))
         time.sleep(pause_s)

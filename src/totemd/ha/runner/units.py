@@ -1,6 +1,5 @@
 """What systemd says about a unit's configuration, and which units belong to the host."""
 
-import os
 import re
 from collections.abc import Mapping
 from typing import Any, Final
@@ -39,12 +38,6 @@ def is_manageable(name: str) -> bool:
 def template_of(name: str) -> str:
     """Return the template of an instance, or "" for a unit that has none."""
     return f"{name.partition('@')[0]}@.{name.rpartition('.')[2]}" if "@" in name else ""
-
-
-def mount_point(name: str) -> str:
-    """Return the path that a mount unit's name encodes."""
-    escaped = name.removesuffix(".mount").replace("-", "/").encode()
-    return "/" + os.fsdecode(re.sub(rb"\\x([0-9a-f]{2})", lambda match: bytes([int(match[1], 16)]), escaped))
 
 
 def _programs(properties: Mapping[str, Any]) -> list[str]:

@@ -15,7 +15,9 @@ from totemd.ha.core.ports import Condition, Purpose
 from totemd.ha.core.service import REASON_LENGTH_MAX
 from totemd.ha.deadlines import Deadline
 from totemd.ha.host_files import ServiceFiles, active_services, update
-from totemd.ha.runner import checks, escapes, footprint, mounts
+from totemd.ha.mounts import table, users
+from totemd.ha.mounts.stack import processes
+from totemd.ha.runner import checks, escapes, footprint
 from totemd.ha.runner.addresses import Network
 from totemd.ha.runner.bus import SILENT
 from totemd.ha.runner.deadman import Deadman
@@ -264,7 +266,7 @@ class SystemdWorkload:
             self._host.deadman.watch(self._footprint())
         self._mark_frozen()
         current = self._footprint()
-        current = current._replace(disks=sorted({*current.disks, *mounts.disks(current.mounts)}))
+        current = current._replace(disks=sorted({*current.disks, *table.disks(current.mounts)}))
         self._host.deadman.watch(current, is_new=False)
         update(self._files.resources, json.dumps(asdict(self.resources) | {"footprint": current._asdict()}))
         self._recorded = current
@@ -368,7 +370,7 @@ class SystemdWorkload:
     async def _name_mount_users(self) -> str:
         with trio.move_on_after(SEARCH_S):
             for path in self._recorded.mounted():
-                if pids := await in_thread(mounts.users, path, abandon_on_cancel=True):
+                if pids := await in_thread(users.using, [path], processes(), abandon_on_cancel=True):
                     return f"; {path} is used by " + ", ".join(f"{process_name(pid)} (pid {pid})" for pid in pids[:3])
         return ""
 

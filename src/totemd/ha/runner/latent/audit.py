@@ -8,10 +8,11 @@ from pathlib import Path
 from typing import Final
 
 from totemd.ha.core.model import FROZEN_UNIT, MISSING, Caveat
+from totemd.ha.mounts.table import mount_point
 from totemd.ha.runner import cgroups
 from totemd.ha.runner.guests.review import faults
 from totemd.ha.runner.scope import Role, Scope
-from totemd.ha.runner.units import INSTALLED, Unit, mount_point
+from totemd.ha.runner.units import INSTALLED, Unit
 from totemd.host.processes import is_frozen
 
 _VOLATILE: Final = ("/run/", "/tmp/", "/dev/", "/sys/", "/proc/", "/etc/totemd/shared/")

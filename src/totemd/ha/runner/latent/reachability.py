@@ -24,8 +24,6 @@ DESCRIPTORS_MAX: Final = 256
 """How many descriptors of a process are examined. Servers open their listening sockets early."""
 
 _BATCH_MAX: Final = 128
-_NETLINK_SOCK_DIAG: Final = 4
-_SOCK_DIAG_BY_FAMILY: Final = 20
 _INET_DIAG_SKV6ONLY: Final = 11
 _TCP_LISTEN: Final = 10
 _QUERY: Final = struct.Struct("=BB2xI48x")
@@ -41,7 +39,7 @@ def listeners() -> Iterator[tuple[str, int, int]]:
         # /proc/net/tcp would go through all connections too.
         query = _QUERY.pack(family, socket.IPPROTO_TCP, 1 << _TCP_LISTEN)
         with suppress(OSError):
-            for body in netlink.dump(_SOCK_DIAG_BY_FAMILY, query, protocol=_NETLINK_SOCK_DIAG):
+            for body in netlink.dump(netlink.SOCK_DIAG_BY_FAMILY, query, protocol=netlink.SOCK_DIAG):
                 port, packed, interface, inode = _SOCKET.unpack_from(body)
                 if family == socket.AF_INET:
                     addresses = [socket.inet_ntoa(packed[:4])]

@@ -1,0 +1,114 @@
+"""Reads a service's mounts and disks from the kernel's tables, without touching the file systems."""
+
+import os
+import re
+from collections.abc import Collection
+from contextlib import suppress
+from pathlib import Path
+from typing import Final, NamedTuple
+
+_ESCAPE: Final = re.compile(rb"\\([0-7]{3})")
+_ZFS: Final = "zfs:"
+
+
+class Mount(NamedTuple):
+    """A line of /proc/PID/mountinfo."""
+
+    id: int
+    parent: int
+    device: str
+    root: str
+    path: str
+    options: str
+    kind: str
+    source: str
+    super_options: str
+
+    @property
+    def disk(self) -> str:
+        """The number of the block device, or the ZFS dataset; empty if there is none."""
+        if self.kind == "zfs":
+            return _ZFS + self.source
+        if self.kind == "btrfs":
+            with suppress(FileNotFoundError):
+                return device_text(os.stat(self.source).st_rdev)
+        return "" if self.device.startswith("0:") else self.device
+
+
+def device_text(number: int) -> str:
+    return f"{os.major(number)}:{os.minor(number)}"
+
+
+def unescape(field: bytes) -> str:
+    """Decode a path in one of the kernel's tables."""
+    return os.fsdecode(_ESCAPE.sub(lambda match: bytes([int(match[1], 8)]), field))
+
+
+def mount_point(name: str) -> str:
+    """Return the path that a mount unit's name encodes."""
+    escaped = name.removesuffix(".mount").replace("-", "/").encode()
+    return "/" + os.fsdecode(re.sub(rb"\\x([0-9a-f]{2})", lambda match: bytes([int(match[1], 16)]), escaped))
+
+
+def read(pid: int | str = "self") -> list[Mount]:
+    """Return the mounts that a process sees, oldest first."""
+    found = []
+    for line in Path(f"/proc/{pid}/mountinfo").read_bytes().split(b"\n")[:-1]:
+        head, _, tail = line.partition(b" - ")
+        if not tail.startswith(b"autofs "):
+            number, parent, *fields = head.split(b" ")[:6]
+            found.append(Mount(int(number), int(parent), *map(unescape, (*fields, *tail.split(b" ", 2)))))
+    return found
+
+
+def is_below(path: str, directories: Collection[str]) -> bool:
+    """Return whether a path is one of the directories, or inside one."""
+    return any(f"{path}/".startswith(f"{directory}/") for directory in directories)
+
+
+def mounted(paths: Collection[str]) -> list[str]:
+    """Return those of the paths that are mount points."""
+    return [mount.path for mount in read() if mount.path in paths] if paths else []
+
+
+def disks(paths: Collection[str]) -> set[str]:
+    """Return the disks that are mounted at these paths, unless the host had mounted them elsewhere before."""
+    first = {mount.device: mount for mount in reversed(read())} if paths else {}
+    return {_identify(mount.disk) for mount in first.values() if mount.path in paths and mount.disk}
+
+
+def _identify(disk: str) -> str:
+    # The kernel reuses the numbers of loop and device-mapper devices, but not their sequence numbers.
+    with suppress(FileNotFoundError):
+        return f"{disk}/{int(Path(f'/sys/dev/block/{disk}/diskseq').read_bytes())}"
+    return disk
+
+
+def unchanged(known: Collection[str]) -> set[str]:
+    """Return those results of `disks` that still mean the same disk, in the form of `Mount.disk`."""
+    names = (disk if disk.startswith(_ZFS) else disk.partition("/")[0] for disk in known)
+    return {disk for disk in names if _identify(disk) in known}
+
+
+def of_disks(known: Collection[str]) -> list[str]:
+    """Return all paths at which these results of `disks` are mounted, bind mounts included."""
+    current = unchanged(known)
+    return [mount.path for mount in read() if mount.disk in current] if current else []
+
+
+def in_use(known: Collection[str]) -> list[str]:
+    """Name the disks whose file system is live, even if only in another mount namespace or after a lazy unmount."""
+    names = [Path(f"/sys/dev/block/{disk}").resolve().name for disk in unchanged(known) if not disk.startswith(_ZFS)]
+    places = ["ext4", "xfs", "f2fs"]
+    with suppress(FileNotFoundError):
+        places += [f"btrfs/{uuid}/devices" for uuid in (os.listdir("/sys/fs/btrfs") if names else ())]
+    return [name for name in names if any(Path("/sys/fs", place, name).exists() for place in places)]
+
+
+def remains(paths: Collection[str], known: Collection[str]) -> str:
+    """Describe one of these mounts or disks that is still active, or return ""."""
+    for path in mounted(paths) or of_disks(known):
+        return f"{path} is still mounted"
+    for name in in_use(known):
+        return f"the file system on {name} is still in use, by a container or after a lazy unmount"
+    return ""
