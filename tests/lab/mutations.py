@@ -1423,7 +1423,7 @@ MUTATIONS = (
         "if True:",
         "blocked",
     ),
-    _ownership("a blocked service is taken over (OWN-6)", Terms.takeover_s, "FOLLOWING)", "MANUAL)", "blocked"),
+    _ownership("a blocked service is taken over (OWN-6)", Terms.allows_takeover, "FOLLOWING)", "MANUAL)", "blocked"),
     _ownership("a new runner lifts a block (OWN-6)", Service._is_blocked, "(inherited and", "(False and", "blocked"),
     _ownership(
         "shorter terms wait for their acknowledgement (OWN-7)",
