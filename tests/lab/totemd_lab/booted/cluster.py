@@ -185,10 +185,12 @@ class BootedCluster(cluster.WiredCluster[BootedNode]):
         self.node(name).wait_active("totemd-services")
 
     def save_journals(self, directory: Path) -> None:
-        """Save each host's journal since its last boot."""
+        """Save each host's journal since its last boot, and that of its last poweroff."""
         directory.mkdir(parents=True, exist_ok=True)
         for node in self.nodes:
             (directory / f"{node.name}.log").write_text(node.journal())
+            if node.last_journal:
+                (directory / f"{node.name}-poweroff.log").write_text(node.last_journal)
 
 
 def others(name: str, names: Sequence[str] = NAMES) -> list[str]:

@@ -61,8 +61,17 @@ class Attachment:
         struct.pack_into("Q", status, _SIZE_LIMIT_OFFSET, size)
         fcntl.ioctl(self._cable, _LOOP_SET_STATUS64, status)
 
+    def detach_loop_files(self) -> None:
+        """Detach the loop devices that the host has made of files on the disk. They would outlast the host."""
+        number = self.device.stat().st_rdev
+        table = run(Machine(), ["losetup", "--list", "--noheadings", "--output=NAME,BACK-MAJ:MIN"]).stdout
+        for device, *backing in map(str.split, table.splitlines()):
+            if backing == [f"{os.major(number)}:{os.minor(number)}"]:
+                run(Machine(), ["losetup", "--detach", device], check=False)
+
     def forget(self) -> None:
         """Wait until the mounts of a killed host have ended, and empty its cache."""
+        self.detach_loop_files()
         if not wait_until(lambda: not self.mounted(), 20, 0.01):
             raise LabError(f"{self.device} is still mounted")
         fcntl.ioctl(self._descriptor, _BLKFLSBUF)

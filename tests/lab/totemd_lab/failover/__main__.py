@@ -2,64 +2,103 @@
 
 Each round has the next seed and a new cluster, and ends at its first violation. Exits with 1 if any round fails.
 In two rounds of four, hosts have their own disks and run out of memory, tasks or descriptors.
+With --disk, each round instead has one of these servers on a shared disk, and a client that writes to it.
 """
 
 import argparse
 import os
+import signal
 import sys
 import time
 from contextlib import ExitStack
+from math import inf
 from subprocess import TimeoutExpired
 
+from totemd_lab.booted import Image
 from totemd_lab.booted.hardware import REQUIREMENTS, can_limit
 from totemd_lab.builds import snapshot
 from totemd_lab.failover import pressure, rounds
 from totemd_lab.failover.graphs import SHAPES
 from totemd_lab.failover.steps import STEPS
+from totemd_lab.failover.storage import rounds as disk_rounds
+from totemd_lab.failover.storage.servers import SERVERS
+from totemd_lab.failover.storage.steps import STEPS as DISK_STEPS
+from totemd_lab.failover.storage.users import USERS
 from totemd_lab.judges.services import Violation
 from totemd_lab.places import LabError
 
 
-def main() -> int:
+def _parse() -> argparse.Namespace:
     parser = argparse.ArgumentParser(prog="python -m totemd_lab.failover", description=__doc__)
     parser.add_argument("--seconds", type=float, help="start rounds and events for this long (default: one round)")
     parser.add_argument("--seed", type=int, default=0, help="the first round's seed (default: %(default)s)")
     parser.add_argument("--release", default="", metavar="COMMIT", help="run this commit instead of the work tree")
     shortages = f"{{{','.join(pressure.SHORTAGES)}}}[-on-standby][+FAULT], with the faults {', '.join(pressure.FAULTS)}"
+    events = [*STEPS, f"{shortages}; with --disk: {', '.join(DISK_STEPS)}"]
     for flag, names, shown in (
         ("--shape", [*SHAPES], [*SHAPES]),
-        ("--event", [*STEPS, *pressure.EVENTS], [*STEPS, shortages]),
+        ("--event", [*STEPS, *pressure.EVENTS, *DISK_STEPS], events),
+        ("--disk", [*SERVERS], [*SERVERS]),
     ):
         parser.add_argument(flag, nargs="+", choices=names, default=(), metavar="NAME", help=f"use: {', '.join(shown)}")
+    parser.add_argument("--repeat", type=int, default=1, metavar="N", help="play the events of --event N times")
     parser.add_argument(
         "--pressure", action=argparse.BooleanOptionalAction, help="draw shortages in all rounds, or in none"
     )
     parser.add_argument("--crowd", type=int, choices=range(97), metavar="N", help="add N slow-stopping services")
+    users = f"with --disk, the other users of the mount in each event: any or none of {', '.join(USERS)}"
+    parser.add_argument("--users", nargs="*", choices=USERS, metavar="NAME", help=users)
+    parser.add_argument("--stop-seconds", type=float, metavar="S", help="with --disk, how long a planned stop takes")
     arguments = parser.parse_args()
     if os.geteuid() != 0:
         parser.error("needs root")
-    if not can_limit():
+    if unsuited := set(arguments.event) - set(DISK_STEPS if arguments.disk else [*STEPS, *pressure.EVENTS]):
+        parser.error(f"not possible {'with' if arguments.disk else 'without'} --disk: {', '.join(sorted(unsuited))}")
+    if arguments.disk:
+        if arguments.shape or arguments.pressure or arguments.crowd:
+            parser.error("--disk excludes --shape, --pressure and --crowd")
+    elif arguments.users is not None or arguments.stop_seconds is not None:
+        parser.error("--users and --stop-seconds need --disk")
+    elif not can_limit():
         lack = f"shortages need {REQUIREMENTS}"
         if arguments.pressure or set(arguments.event) - set(STEPS):
             parser.error(lack)
         print(f"Drawing no pressure faults: {lack}")
         arguments.pressure = False
+    return arguments
+
+
+def _play(arguments: argparse.Namespace, seed: int, image: Image, deadline: float, figures: pressure.Figures) -> int:
+    events = arguments.event * arguments.repeat
+    if arguments.disk:
+        # Leave time for each server.
+        deadline = min(deadline, time.monotonic() + (arguments.seconds or inf) / len(arguments.disk))
+        with_disk = disk_rounds.draw(seed, arguments.disk, events, arguments.users, arguments.stop_seconds)
+        return disk_rounds.play(with_disk, image, deadline)
+    starved = seed % 4 >= 2 if arguments.pressure is None else arguments.pressure
+    drawn = rounds.draw(seed, arguments.shape, events, arguments.crowd, starved=starved)
+    return rounds.play(drawn, image, deadline, figures=figures)
+
+
+def main() -> int:
+    arguments = _parse()
+    # Remove the hosts and their loop devices also when timeout(1) ends the run.
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
     passed, failed, figures = [], [], pressure.Figures()
     with ExitStack() as stack:
         image, began = snapshot(stack, arguments.release), time.monotonic()
-        deadline = began + (arguments.seconds or float("inf"))
+        deadline = began + (arguments.seconds or inf)
         for seed in range(arguments.seed, arguments.seed + (10_000 if arguments.seconds else 1)):
-            starved = seed % 4 >= 2 if arguments.pressure is None else arguments.pressure
-            drawn = rounds.draw(seed, arguments.shape, arguments.event, arguments.crowd, starved=starved)
             try:
-                passed.append(rounds.play(drawn, image, deadline, figures=figures))
+                passed.append(_play(arguments, seed, image, deadline, figures))
             except (Violation, LabError, TimeoutExpired) as error:
                 print(f"FAILED: seed {seed}: {error}", flush=True)
                 failed.append(seed)
             if time.monotonic() > deadline:
                 break
     seconds = time.monotonic() - began
-    print(figures)
+    if not arguments.disk:
+        print(figures)
     print(f"{len(passed)} rounds with {sum(passed)} events passed in {seconds:.0f} s; failed seeds: {failed}")
     return int(bool(failed))
 

@@ -81,12 +81,21 @@ def _parse(mounts: bytes, ipv4: bytes, ipv6: bytes) -> frozenset[str]:
     )
 
 
+def _shared_disk(init: int) -> Iterator[str]:
+    """Yield the shared disk's device if its file system is live on a host, in whichever mount namespace."""
+    with suppress(OSError):
+        number = os.stat(f"/proc/{init}/root/dev/shared").st_rdev
+        name = os.path.basename(os.readlink(f"/sys/dev/block/{os.major(number)}:{os.minor(number)}"))
+        if os.path.exists(f"/sys/fs/ext4/{name}"):
+            yield "/dev/shared"
+
+
 def _parts(cgroup: str) -> frozenset[str]:
-    """Ask the kernel for a booted host's mount points, IP addresses, and units with processes."""
+    """Ask the kernel for a booted host's mount points, shared disk, IP addresses, and units with processes."""
     if not (init := _read(f"{cgroup}/init.scope/cgroup.procs").split()):
         return frozenset()
     tables = (_read_table(f"/proc/{int(init[0])}/{name}") for name in ("mounts", "net/fib_trie", "net/if_inet6"))
-    return _parse(*tables).union(_units(f"{cgroup}/system.slice"))
+    return _parse(*tables).union(_units(f"{cgroup}/system.slice"), _shared_disk(int(init[0])))
 
 
 def processes(programs: dict[str, str], cgroup: str) -> frozenset[str]:

@@ -26,7 +26,17 @@ from totemd_lab.failover.graphs import Service
 from totemd_lab.judges.holders import Holders, copies, two_copies
 from totemd_lab.waiting import wait_until
 
-Kind = Literal["two copies", "host harmed", "not running", "false status", "disturbed", "command failed"]
+Kind = Literal[
+    "two copies",
+    "host harmed",
+    "not running",
+    "false status",
+    "disturbed",
+    "command failed",
+    "lost write",
+    "unclean stop",
+    "damaged disk",
+]
 
 PATIENCE_S = 30.0
 STATUS_LAG_S = 15.0

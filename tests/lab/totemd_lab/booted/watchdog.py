@@ -1,0 +1,55 @@
+"""A stand-in for a booted host's watchdog device: a pipe that the lab reads. It resets nothing by itself."""
+
+import os
+import select
+import sys
+import threading
+import time
+from contextlib import ExitStack
+from math import inf
+
+from totemd_lab.booted.node import BootedNode
+
+_DROP_IN = '[Service]\nEnvironment=PYTHONUSERBASE=/opt/pipe "OPTIONS=--watchdog-device /lab/out/watchdog-pipe"\n'
+# Answers WDIOC_GETSUPPORT with magic close, and sends the seconds of WDIOC_SETTIMEOUT as a byte above 128.
+_DRIVER = """\
+import fcntl, os, struct
+def ioctl(descriptor, request, *more, real=fcntl.ioctl):
+    if request & 0xFFFF == 0x5700:
+        return struct.pack("I36x", 0x100)
+    if request & 0xFFFF == 0x5706:
+        os.write(descriptor, bytes([128 + struct.unpack("i", more[0])[0]]))
+        return more[0]
+    return real(descriptor, request, *more)
+fcntl.ioctl = ioctl
+"""
+
+
+class Watchdog:
+    """The device of one host's runner, which must not have started yet. The caller polls and clears `expired`."""
+
+    def __init__(self, stack: ExitStack, node: BootedNode) -> None:
+        self.expired = False
+        self._node, self._over = node, threading.Event()
+        os.mkfifo(node.out / "watchdog-pipe")
+        self._pipe = os.open(node.out / "watchdog-pipe", os.O_RDWR)
+        stack.callback(os.close, self._pipe)
+        node.write(f"/opt/pipe/lib/python3.{sys.version_info.minor}/site-packages/usercustomize.py", _DRIVER)
+        node.write("/etc/systemd/system/totemd-services.service.d/watchdog.conf", _DROP_IN)
+        thread = threading.Thread(target=self._count_down)
+        thread.start()
+        stack.callback(thread.join)
+        stack.callback(self._over.set)
+
+    def _count_down(self) -> None:
+        timeout_s, deadline, boot = 60, inf, 0
+        while not self._over.is_set():
+            now = time.monotonic()
+            if select.select([self._pipe], [], [], 0.1)[0]:
+                for byte in os.read(self._pipe, 4096):
+                    timeout_s = byte - 128 if byte > 128 else timeout_s
+                    deadline = inf if byte == ord("V") else time.monotonic() + timeout_s
+                boot = self._node.pid
+            elif now > deadline:
+                self.expired |= self._node.running() and self._node.pid == boot
+                deadline = inf

@@ -1,0 +1,308 @@
+"""What happens to a service with a shared disk. Each step leaves all hosts up and in the cluster."""
+
+import os
+import time
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, contextmanager, nullcontext
+from itertools import pairwise
+from random import Random
+
+from totemd_lab import faults
+from totemd_lab.booted import NAMES, others
+from totemd_lab.booted.shared_disk import DEVICE
+from totemd_lab.failover.steps import Step
+from totemd_lab.failover.storage import users
+from totemd_lab.failover.storage.servers import DATA
+from totemd_lab.judges.disks import DiskJudge
+from totemd_lab.judges.services import Violation
+
+MOUNT = "srv-data.mount"
+UNFENCED = "unfenced-disk"
+SPREAD_S = 20
+"""The longest time between the poweroffs of two hosts."""
+_SHUTDOWN_S = 100
+"""How long a shutdown may take, beyond the server's stop."""
+_NOTICE_S = 5
+"""How long after the beginning of its shutdown a host may still mount the disk."""
+
+
+class DiskStep(Step):
+    """One event, while `outsiders` use the owner's mount and the server needs `stop_s` to stop."""
+
+    def __init__(self, data: DiskJudge, random: Random, outsiders: Sequence[str], stop_s: float) -> None:
+        super().__init__(data.judge, data.service, random)
+        self.data, self.outsiders, self.stop_s = data, outsiders, stop_s
+        self.host = self.cluster.node(self.owner)
+        self._first_sample = len(self.judge.holders.samples()) - 1
+
+    def move(self) -> None:
+        super().move()
+        if "slow" in self.outsiders and not self.host.path(users.ASKED).exists():
+            raise Violation("unclean stop", "a user of the mount was not asked to end")
+
+    def move_from_inside(self) -> None:
+        """The administrator's own shell is in the directory."""
+        move = f"totemctl service move {self.service.name} {self.standby} --timeout 40"
+        status, output = self.host.run("bash", "-c", f"cd {DATA}; {move}; exit $?")
+        self.judge.watch(2)
+        if status != 1 or DATA not in output or self.service.name in self.judge.interrupted(self._first_sample):
+            raise Violation("disturbed", f"a move from within {DATA} was not refused: status {status}: {output}")
+
+    def restart(self) -> None:
+        self._service("restart")
+
+    def stop(self) -> None:
+        self._service("stop")
+        self.data.check_file_system()
+        self._service("start")
+
+    def two_operations(self) -> None:
+        """The second may overrule the first, so either may fail."""
+        name = self.service.name
+        operations = [f"service {verb} {name}" for verb in ("restart", "stop", "move")]
+        operations += [f"service move {name} {self.standby}", f"node drain {self.owner}"]
+        later = [f"service start {name}", f"service move {name} {self.owner}", f"node drain {self.standby}"]
+        pair = self.random.choice(operations), self.random.choice(operations + later)
+        print(f"  {pair}", flush=True)
+        with ThreadPoolExecutor() as pool:
+            calls = []
+            for operation, node in zip(pair, self.random.sample(self.cluster.nodes, 2), strict=True):
+                calls.append(pool.submit(node.run, "totemctl", *operation.split(), timeout_s=50))
+                self.judge.watch(self.random.uniform(0, self.stop_s + 2))
+        for operation, call in zip(pair, calls, strict=True):
+            status, output = call.result()
+            if status not in (0, 1) or "Traceback" in output:
+                raise Violation("command failed", f"{operation}: status {status}: {output}")
+            if "drain" in operation:
+                self.judge.command(self.owner, f"totemctl {operation.replace('drain', 'undrain')}")
+        if f"service stop {name}" in pair:
+            self._service("start")
+
+    def poweroff_during_move(self) -> None:
+        self._service("move", f"{self.standby} --no-wait")
+        with self._off({self.node: self.random.uniform(0, self.stop_s + 2)}):
+            self.judge.wait_running(others(self.node))
+
+    def cut_during_move(self) -> None:
+        self._service("move", f"{self.standby} --no-wait")
+        self.judge.watch(self.random.uniform(0, 2))
+        with faults.cut_off(self.cluster, self.cluster.node(self.node)):
+            self.judge.wait_running(others(self.node))
+        self.cluster.wait_for_member(self.node)
+
+    def poweroff_owner(self) -> None:
+        with self._off({self.owner: 0}):
+            self.judge.wait_running(others(self.owner))
+
+    def poweroff_two(self) -> None:
+        """The third host loses quorum, so its stop has a deadline."""
+        self.data.delay_stops(0)
+        with self._off(self._offsets(2)):
+            self.judge.watch(self.random.uniform(0, 10))
+
+    def poweroff_all(self) -> None:
+        with self._off(self._offsets(3)):
+            self.data.check_file_system()
+
+    def cluster_shutdown(self) -> None:
+        with self._booting(NAMES):
+            self.judge.command(self.node, "totemctl cluster shutdown --yes")
+            hosts = self.cluster.nodes
+            self.judge.wait(
+                "command failed", lambda: ", ".join(f"{one.name} is on" for one in hosts if not one.finish_poweroff())
+            )
+            self.data.check_file_system()
+
+    def crash(self) -> None:
+        """A first failure restarts the server in place, and concerns neither the mount nor its other users."""
+        self._service("start")
+        super().crash()
+        self.expect_same_owner()
+        programs = {users.unit_of(each) for each in self.outsiders if each in users.PROGRAMS}
+        lost = programs - self.judge.held(self.owner)
+        for sample in self.judge.holders.samples()[self._first_sample :]:
+            lost |= {DATA} - sample.held[self.owner]
+        if lost:
+            raise Violation("disturbed", f"a restart on {self.owner} has ended {sorted(lost)}")
+
+    def stop_mount(self) -> None:
+        self._without_mount(f"systemctl stop {MOUNT}")
+
+    def unmount(self) -> None:
+        self._without_mount(f"umount {DATA} || umount --lazy {DATA}")
+
+    def _without_mount(self, command: str) -> None:
+        # It fails while the mount is busy, as during an upload.
+        self.host.run("sh", "-c", f"for try in 1 2 3 4 5; do {command} && break; sleep 0.1; done", timeout_s=60)
+        self.judge.watch(self.random.uniform(3, 6))
+        self.host.run("systemctl", "start", MOUNT, *self.service.listed, *self.service.workers, timeout_s=60)
+
+    def io_errors(self) -> None:
+        """The owner's path to the disk returns after ext4 has aborted."""
+        with self._disk_failing():
+            self.judge.watch(self.random.uniform(0, 3))
+
+    def lose_disk(self) -> None:
+        with self._disk_failing():
+            self.judge.wait_running(others(self.owner))
+
+    @contextmanager
+    def _disk_failing(self) -> Iterator[None]:
+        assert self.host.attachment
+        with self.host.attachment.failing():
+            self.host.run("dd", "if=/dev/zero", f"of={DATA}/flushed", "count=1", "conv=fsync")
+            yield
+
+    def stuck_cut(self) -> None:
+        """The owner is cut off and cannot unmount, as when IO hangs: the lab holds the mount, out of its reach."""
+        if UNFENCED in self.service.options:
+            print("  only a cut: the administrator has accepted this risk", flush=True)
+            self.cut()
+            return
+        watchdog = self.data.watchdogs[self.owner]
+        with self._booting([self.owner]), faults.cut_off(self.cluster, self.host):
+            with ExitStack() as stack:
+                stack.callback(os.close, os.open(self.host.path(DATA), os.O_RDONLY))
+                self.judge.wait("not running", lambda: "" if watchdog.expired else f"{self.owner} is not reset")
+                self.host.pause()
+            self.host.kill()
+            watchdog.expired = False
+            self.judge.wait_running(others(self.owner))
+
+    def leave(self) -> None:
+        self._unguard(self.node, "totemctl cluster leave")
+        self._boot_unguarded(self.node)
+        self._rejoin(self.node)
+
+    def separate(self) -> None:
+        self._unguard(self.standby, "systemctl stop totemd; totemctl cluster separate --yes")
+        self.judge.command(self.owner, f"totemctl node remove {self.standby}")
+        self._boot_unguarded(self.standby)
+        self._rejoin(self.standby)
+
+    def remove_package(self) -> None:
+        """Run the part of prerm that concerns services."""
+        self.judge.command(self.standby, "totemd-services cleanup || true; systemctl disable --now totemd")
+        runner = "/usr/local/sbin/totemd-services"
+        self.judge.command(self.standby, f"mv {runner} {runner}.removed")
+        self._boot_unguarded(self.standby)
+        self.judge.command(self.standby, f"mv {runner}.removed {runner}; systemctl enable totemd")
+        with self._off({self.standby: 0}):
+            self.judge.check()
+        self._take_back(self.standby)
+
+    def remove_service(self) -> None:
+        self._release_units(f"totemctl service remove {self.service.name}")
+
+    def remove_units(self) -> None:
+        self._release_units(f"totemctl service set {self.service.name} --clear unit")
+
+    def _release_units(self, command: str) -> None:
+        self._unguard(self.node, command, NAMES)
+        self._boot_unguarded(self.standby)
+        self.cluster.wait_for_runner(self.standby)
+        self.judge.command(self.owner, f"{self.service.add_command} --replace")
+        self._take_back(self.standby)
+
+    def _unguard(self, node: str, command: str, hosts: Sequence[str] = ()) -> None:
+        """Run a command that removes guards. It may insist that the units are disabled first."""
+        status, output = self.cluster.node(node).run("sh", "-ec", command, timeout_s=60)
+        if status and "systemctl disable" not in output:
+            raise Violation("command failed", f"{node}# {command}: status {status}: {output}")
+        if status:
+            for host in hosts or [node]:
+                self.cluster.shell(host, f"systemctl disable {' '.join(self.service.enabled)}")
+            self.judge.command(node, command)
+
+    def _boot_unguarded(self, node: str) -> None:
+        host = self.cluster.node(node)
+        with self.judge.excused(node, boots=True):
+            self.cluster.poweroff({node: 0})
+            host.start()
+            host.run("timeout", "20", "systemctl", "is-system-running", "--wait")
+        if DEVICE in self.judge.held(node):
+            raise Violation("two copies", f"{node} has mounted the disk at boot, as every host would")
+
+    def _rejoin(self, node: str) -> None:
+        ticket = self.cluster.shell(others(node)[0], "totemctl cluster invite")
+        self.cluster.shell(node, "totemctl cluster join --replace && systemctl enable totemd", ticket)
+        self._take_back(node)
+
+    def _take_back(self, node: str) -> None:
+        """Require that a host can run the service again."""
+        self.cluster.wait_for_runner(node)
+        self.judge.settle()
+        for host in NAMES:
+            self.cluster.shell(host, f"systemctl enable {' '.join(self.service.enabled)}")
+        self._service("move", node)
+
+    def _service(self, verb: str, more: str = "") -> None:
+        self.judge.command(self.standby, f"totemctl service {verb} {self.service.name} {more}")
+
+    def _offsets(self, count: int) -> dict[str, float]:
+        spread_s = self.random.choice((1, SPREAD_S, SPREAD_S, SPREAD_S))
+        first, *later = self.random.sample(NAMES, count)
+        return {first: 0} | {node: round(self.random.uniform(0, spread_s), 1) for node in later}
+
+    @contextmanager
+    def _off(self, delays_s: Mapping[str, float]) -> Iterator[None]:
+        """Power hosts off cleanly, and boot them on exit."""
+        with self._booting(list(delays_s)):
+            began = time.monotonic()
+            took_s = self.cluster.poweroff(delays_s)
+            times = ", ".join(f"{node} at {delays_s[node]:.1f} s took {took_s[node]:.1f} s" for node in delays_s)
+            print(f"  poweroff: {times}", flush=True)
+            if max(took_s.values()) > self.stop_s + _SHUTDOWN_S:
+                raise Violation("unclean stop", f"a shutdown hung: {times}")
+            for before, after in pairwise(self.judge.holders.samples()[self._first_sample :]):
+                for node, delay_s in delays_s.items():
+                    if DEVICE in after.held[node] - before.held[node] and after.at > began + delay_s + _NOTICE_S:
+                        raise Violation("disturbed", f"{node} mounted the disk at {after.at:.1f}, during its shutdown")
+            yield
+
+    @contextmanager
+    def _booting(self, nodes: Sequence[str]) -> Iterator[None]:
+        with ExitStack() as stack:
+            for node in nodes:
+                stack.enter_context(self.judge.excused(node, boots=True))
+            yield
+            for node in self.random.sample(nodes, len(nodes)):
+                self.cluster.node(node).start()
+        for node in nodes:
+            self.cluster.wait_for_member(node)
+
+
+_PLANNED = (
+    *(DiskStep.move, DiskStep.move_from_inside, DiskStep.restart, DiskStep.stop, DiskStep.two_operations),
+    *(DiskStep.poweroff_during_move, DiskStep.poweroff_owner, DiskStep.poweroff_two, DiskStep.poweroff_all),
+    *(DiskStep.cluster_shutdown, DiskStep.leave, DiskStep.separate, DiskStep.remove_package),
+    *(DiskStep.remove_service, DiskStep.remove_units, DiskStep.start_on_standby),
+)
+_FAULTS = (
+    *(DiskStep.crash, DiskStep.stop_mount, DiskStep.unmount, DiskStep.io_errors, DiskStep.lose_disk),
+    *(DiskStep.cut, DiskStep.short_cut, DiskStep.stuck_cut, DiskStep.cut_during_move, DiskStep.power_off),
+    *(DiskStep.kill_runner, DiskStep.hang_runner),
+)
+STEPS: dict[str, Callable[[DiskStep], None]] = {
+    method.__name__.replace("_", "-"): method for method in (*_PLANNED, *_FAULTS)
+}
+
+
+def apply(data: DiskJudge, event: str, outsiders: Sequence[str], stop_s: float, random: Random) -> None:
+    """Apply an event, and wait until the service takes writes again. Only planned events have the slow stop."""
+    is_planned = STEPS[event] in _PLANNED
+    step = DiskStep(data, random, outsiders, stop_s if is_planned else 0)
+    hosts = f"owner {step.owner}, standby {step.standby}, either {step.node}"
+    print(f"[{time.monotonic():.1f}] {event}: users {list(outsiders)}, stop {step.stop_s:g} s ({hosts})", flush=True)
+    data.delay_stops(step.stop_s)
+    boot = step.host.pid
+    with users.using(step.host, outsiders), data.planned() if is_planned else nullcontext():
+        try:
+            STEPS[event](step)
+        except Violation:
+            data.expect_no_reset()
+            raise
+        data.settle()
+        if step.host.pid == boot and users.unit_of(users.BYSTANDER) not in data.judge.held(step.owner):
+            raise Violation("host harmed", f"{step.owner} has ended a program that did not use the mount")
