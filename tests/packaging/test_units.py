@@ -20,7 +20,7 @@ UNITS = (
     *("totemd-files-mount.service", "totemd-files-guard.service", "totemd-files-wait.service", "totemd-files.target"),
     *("totemd-metrics.service", "totemd-metrics.timer", "totemd-web.service", "totemd-witness.service"),
     *("totemd-alerts.service", "totemd-alerts-run.socket", "totemd-alerts-run@.service"),
-    *("totemd-services.service", "totemd-services.path", "totemd-web.path"),
+    *("totemd-services.service", "totemd-services.path", "totemd-services-shutdown.service", "totemd-web.path"),
     *("totemd-firewall.service", "totemd-firewall.path", "totemd-firewall.timer", "totemd-firewall-boot.service"),
 )
 pytestmark = [pytest.mark.systemd, pytest.mark.long]

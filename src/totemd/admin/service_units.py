@@ -14,6 +14,7 @@ if TYPE_CHECKING:
 OWN_UNIT: Final = "totemd.service"
 FILES_UNIT: Final = "totemd-files.service"
 RUNNER_UNIT: Final = "totemd-services.service"
+SHUTDOWN_UNIT: Final = "totemd-services-shutdown.service"
 RUNNER_TRIGGER: Final = "totemd-services.path"
 REPLACING_UNIT: Final = "corosync.service"
 # A regular file at this path overrides the corosync package's unit. Unlike a symbolic link, it survives `systemctl
@@ -98,12 +99,17 @@ def has_runner(socket: str | None) -> bool:
     return is_system_daemon and systemctl("--quiet", "is-active", RUNNER_UNIT).returncode == 0
 
 
-def stop_runner() -> bool:
-    """Stop totemd-services, which first moves its highly available services to other nodes. Return True on success."""
-    from totemd.ha.host_files import LEAVE_REASON
+def stop_runner(*, is_going: bool = False) -> bool:
+    """Stop totemd-services, which first moves its highly available services to other nodes. Return True on success.
+
+    `is_going` says that the daemon stops next. The runner then waits for the nodes that need its vote.
+    """
+    from totemd.ha.host_files import GOING, LEAVE_REASON
 
     with suppress(OSError):
         LEAVE_REASON.write_text("the node is shutting down")
+        if is_going:
+            GOING.touch()
     return has_systemd() and systemctl("--no-ask-password", "stop", RUNNER_TRIGGER, RUNNER_UNIT).returncode == 0
 
 
@@ -114,7 +120,8 @@ def release_managed_units() -> None:
     """
     from totemd.ha.host_files import read_guards, remove_guard
 
-    stop_runner()
+    if stop_runner():
+        systemctl("stop", SHUTDOWN_UNIT)
     guarded = read_guards()
     for unit in guarded:
         remove_guard(unit)

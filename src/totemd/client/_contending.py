@@ -48,6 +48,7 @@ async def poll_lease(
     failed: Failed = lambda error: None,
     signals: Callable[[], Iterable[str]] = tuple,
     entry: Callable[[], bytes] | None = None,
+    marks: Callable[[], int] = int,
 ) -> NoReturn:
     """Poll totemd for this node's quorum and for the candidates of a service or election, until cancelled.
 
@@ -60,7 +61,7 @@ async def poll_lease(
     - `failed(error)` is called after each error. Just before, `polled` gets an empty reply, so that the caller stops
       relying on the last successful poll.
     - `signals()` returns the further groups to be in, without `prefix`.
-    - `entry()` returns the value of a runner's entry in the member record.
+    - `entry()` returns the value of a runner's entry in the member record, and `marks()` its marks for shutdowns.
     """
     while True:
         try:
@@ -70,9 +71,10 @@ async def poll_lease(
                 # Closing the connection leaves the group, without the wait for a reply that `join` has at its end.
                 await client.persist(requests.cpg_join(prefix + instance.encode()))
                 joined: set[bytes] = set()
+                lease = LeaseState()
                 while True:
-                    sent_at = clock()
-                    lease = await client.persist(requests.lease_poll(prefix, instance, timeout_s))
+                    sent_at, own = clock(), None if lease.marks is None else marks()
+                    lease = await client.persist(requests.lease_poll(prefix, instance, timeout_s, own))
                     polled(lease, sent_at, clock())
                     next_at = clock() + (interval() if lease.present is not None else min(interval(), RETRY_S))
                     await _change_groups(client, joined, {prefix + one.encode() for one in signals()})

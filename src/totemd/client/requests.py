@@ -300,7 +300,7 @@ def presence_confirm(timeout_s: float) -> Request[tuple[int, tuple[NodeId, ...]]
     return Request("presence_confirm", {"timeout_ms": round(timeout_s * 1000)}, decode)
 
 
-def lease_poll(prefix: bytes, instance: str, timeout_s: float) -> Request[LeaseState]:
+def lease_poll(prefix: bytes, instance: str, timeout_s: float, marks: int | None = None) -> Request[LeaseState]:
     """Poll the state of a leader election: who the candidates are, and whether this node is in a majority.
 
     Highly available services also use this request, to choose the node that runs them.
@@ -308,10 +308,13 @@ def lease_poll(prefix: bytes, instance: str, timeout_s: float) -> Request[LeaseS
     - `prefix` names the election.
     - `instance` is the caller's unique id. The caller must first join the cpg group named `prefix` + `instance`.
     - `timeout_s` is the time allowed until the next poll. If that poll is late, the daemon closes the connection.
+    - `marks` are a runner's marks for shutdowns. Only a daemon whose replies have marks accepts them.
 
     Requires a daemon with the feature "lease_poll".
     """
     arguments = {"prefix": prefix, "instance": instance, "timeout_ms": round(timeout_s * 1000)}
+    if marks is not None:
+        arguments["marks"] = marks
     return Request("lease_poll", arguments, lambda value: _decoding.decode(LeaseState, value))
 
 

@@ -17,6 +17,8 @@ from typing import Final
 RUN: Final = Path("/run/totemd-services")
 LEAVE_REASON: Final = RUN / "leave-reason"
 """Whoever stops the runner may say why here, in a clause that follows "because"."""
+GOING: Final = RUN / "going"
+"""Whoever stops the runner creates this first if the daemon is to stop too."""
 RESTART_SOCKET: Final = RUN / "restart.sock"
 """A connection announces a restart of the daemon. The runner closes it when its services can outlast that."""
 UNITS: Final = Path("/etc/systemd/system")

@@ -9,6 +9,7 @@ from itertools import count
 from totemd.ha.core import RUNNER_ENTRY, RUNNERS
 from totemd.ids import NodeId
 from totemd.node.context import NodeContext
+from totemd.node.going import GoingNodes
 from totemd.node.nodelist.in_force import Nodelists
 from totemd.node.presence import Presence, expect_keepalive
 from totemd.node.reporting.detector_report import without_lease
@@ -33,7 +34,9 @@ class Contenders:
         presence: Presence,
         nodelists: Nodelists,
         incarnation: str,
+        going: GoingNodes,
     ) -> None:
+        self._going = going
         self._context = context
         self._core = core
         self._cpg = cpg
@@ -45,19 +48,24 @@ class Contenders:
         self._serials: dict[Listener, int] = {}
         """A unique serial number for each cpg endpoint whose client has called `poll`."""
 
-    def poll(self, endpoint: Listener, prefix: bytes, timeout_s: float, evict: Callable[[], None]) -> dict[str, object]:
+    def poll(
+        self, endpoint: Listener, prefix: bytes, timeout_s: float, evict: Callable[[], None], marks: int | None = None
+    ) -> dict[str, object]:
         """Answer a `lease_poll` request from a client that competes to run a service or to be elected leader.
 
         The reply says whether this node has quorum and which competitors are present. From this, the client decides
         whether it may be active. Competitors are the members of cpg groups whose names begin with `prefix`.
 
-        The client must poll again within `timeout_s`; otherwise `evict` is called to disconnect it.
+        The client must poll again within `timeout_s`; otherwise `evict` is called to disconnect it. A runner
+        passes its `marks` for shutdowns.
         """
         context, presence = self._context, self._presence
         serial = self._watch(endpoint, timeout_s, evict)
         joined = self._cpg.state(endpoint) is EndpointState.JOIN_COMPLETED and not context.stopping
         quorate = joined and self._core.detector.voting.claims_quorum()
         settled = quorate and self._core.membership.state is State.OPERATIONAL and not context.synchronizing
+        if prefix == RUNNERS and marks is not None:
+            self._going.announce(marks)
         return {
             "term": f"{self._incarnation}.{serial}.{presence.lapses}" if joined and presence.holds_lease() else "",
             "quorate": quorate,
@@ -65,6 +73,7 @@ class Contenders:
             "present": self.present(prefix) if settled else None,
             "members": list(context.members),
             "entries": list(self._core.records.values(RUNNER_ENTRY).values()) if prefix == RUNNERS else [],
+            **(self._going.report() if prefix == RUNNERS else {}),
         }
 
     def present(self, prefix: bytes) -> dict[str, NodeId]:

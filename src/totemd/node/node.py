@@ -41,6 +41,7 @@ from totemd.node.context import NodeContext
 from totemd.node.dismissal import Dismissal
 from totemd.node.effects import NodeEffect
 from totemd.node.files import Files, Load
+from totemd.node.going import GoingNodes
 from totemd.node.host import ServiceHost
 from totemd.node.keys import publish_services
 from totemd.node.links.arrival import arrange
@@ -415,8 +416,16 @@ class Node:
         self.api.witness = self.witness
         self.api.entries = ClientEntries(self.service_host("MAIN"), self.ring.records)
         self._registry.add_internal(ServiceId.RECORDS, self.api.entries)
+        going = GoingNodes(self.context, self.ring.core, self.api.entries, self.witness)
         self.api.contenders = Contenders(
-            self.context, self.ring.core, self.cpg, self.votequorum, self.presence, self.nodelists, self.incarnation
+            self.context,
+            self.ring.core,
+            self.cpg,
+            self.votequorum,
+            self.presence,
+            self.nodelists,
+            self.incarnation,
+            going,
         )
         if self.api.history is not None:
             cluster = configuration.cluster_id or configuration.cluster_name.encode(errors="replace")

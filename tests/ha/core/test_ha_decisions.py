@@ -161,6 +161,10 @@ class RunnerWorld:
                     self._step(node)
         return self.starts
 
+    def lease(self, node):
+        lease = LeaseState("" if self.overlap else node.term, True, self.overlap, self.present, tuple(self.nodes))
+        return replace(lease, entries=self.entries if node.has_entry else ())
+
     def _step(self, node):
         if not node.store_hangs:
             writes, node.writes = node.writes, []
@@ -168,9 +172,7 @@ class RunnerWorld:
                 done(version, self.now)
             if node.has_store:
                 node.runner.observe(self.snapshot, self.now, self.now)
-        lease = LeaseState("" if self.overlap else node.term, True, self.overlap, self.present, tuple(self.nodes))
-        lease = replace(lease, entries=self.entries if node.has_entry else ())
-        node.runner.polled(lease if node.term else LeaseState(), self.now, self.now)
+        node.runner.polled(self.lease(node) if node.term else LeaseState(), self.now, self.now)
         assert any(node.runner.step(self.now) > self.now for _ in range(10)), "the runner never rests"
 
 

@@ -182,7 +182,7 @@ def shut_down(session: Session, wait: Timeout = 10.0) -> Shutdown:
     if stops_runner := session.is_local and has_runner(session.socket):
         # Unlike a drain, this also works without quorum, and stops a service that no other node can run.
         session.progress("moving this node's highly available services to other nodes")
-        if not stop_runner():
+        if not stop_runner(is_going=True):
             raise CommandError(
                 "cannot move highly available services to other nodes before the shutdown: run this command as root"
             )

@@ -173,6 +173,10 @@ class LeaseState:
     members: tuple[NodeId, ...] = ()
     entries: tuple[bytes, ...] = ()
     """The runners' entries in the member records; empty for an election."""
+    marks: tuple[int, ...] | None = None
+    """The marks for shutdowns of each of `members`; None for an election, and up to release 0.3.0."""
+    loses_quorum: bool = False
+    """Whether the members that are not going would lack quorum."""
 
 
 Done: TypeAlias = Callable[[int, float], None]

@@ -11,6 +11,7 @@ from totemd.ha.core.plan import plan
 from totemd.ha.core.ports import Host, Purpose
 from totemd.ha.core.reporter import Reporter
 from totemd.ha.core.service import Process, Service, Situation
+from totemd.ha.core.shutdown import Phase, Shutdown
 from totemd.ha.core.signals import Signal, Signals, as_entry, as_groups, has_distinct_keys
 from totemd.ha.core.snapshot import Snapshot
 from totemd.ha.core.states import Stop
@@ -44,7 +45,7 @@ class Runner:
         self._planned_claims: Mapping[str, NodeId] = {}
         self._entries: tuple[bytes, ...] = ()
         self._announced = Signals({})
-        self._leaving: Stop | None = None
+        self.shutdown = Shutdown(me.nodeid)
         self._restart: DaemonRestart | None = None
         self._owns_watchdog = False
         self._watchdog_s = 0
@@ -106,7 +107,7 @@ class Runner:
         `lease` is the reply, and `sent_at` is when the query was sent. If the connection to totemd is lost, pass an
         empty `LeaseState()`, which means no quorum.
         """
-        if lease != self._lease:
+        if is_new := lease != self._lease:
             self._lease = lease
         if self._restart:
             self._restart.polled(lease, now)
@@ -119,6 +120,8 @@ class Runner:
                 assert self._snapshot is not None
                 service.place(Placement(self._snapshot, self._present, name, service.definition, self._announced))
             self._plan()
+        if is_new:
+            self.shutdown.polled(lease, self._announced.without_entry)
 
     def workload_changed(self, name: str) -> None:
         """Take note that an attribute of the workload of service `name` has changed."""
@@ -126,9 +129,12 @@ class Runner:
             self.services[name].wake()
 
     def leave(self, reason: str = SHUTTING_DOWN, purpose: Purpose = Purpose.MOVE) -> None:
-        """Begin a clean shutdown: hand all services over to other nodes, except during maintenance."""
+        """Give up all services that are not in maintenance, until `shutdown.may_exit`.
+
+        The purpose SHUTDOWN says that this node's daemon stops afterwards.
+        """
         assert reason
-        self._leaving = Stop(purpose, reason)
+        self.shutdown.leave(Stop(purpose, reason))
 
     def expect_restart(self, now: float) -> None:
         """Ask for terms under which this node's services outlast a restart of its daemon."""
@@ -165,10 +171,35 @@ class Runner:
 
         Return the time at which `step` must be called again, which may be `now`.
         """
+        shutdown = self.shutdown
+        shutdown.begin(now)
+        next_at = self._step_services(now)
+        services = self.services.values() if shutdown.leaving else ()
+        shutdown.finish(
+            is_busy=any(one.has_yet_to_stop(self._situation) for one in services),
+            owns=bool(services and self.owned(now)),
+            old_owners={one.placement.host for one in services if self._stops_unmarked(one.placement)},
+        )
+        return min(next_at, shutdown.timer.next_at)
+
+    def _stops_unmarked(self, placement: Placement) -> bool:
+        """Return whether a runner of release 0.3.0 or older is stopping the service in order to exit."""
+        report = self._snapshot.reports.get(placement.host) if self._snapshot else None
+        is_old = placement.host in self._announced.without_entry
+        return is_old and placement.can_stop and report is not None and report.leaving
+
+    def _step_services(self, now: float) -> float:
         if self._snapshot is None:
             return now + self.poll_s
         grace_s = self._restart.grace_s(now) if self._restart else 0.0
-        situation = Situation(self._lease, self._snapshot.policy.maintenance, self._leaving, grace_s)
+        situation = Situation(
+            self._lease,
+            self._snapshot.policy.maintenance,
+            self.shutdown.leaving,
+            grace_s,
+            going=self.shutdown.stopping_nodes(),
+            starts_nothing=self.shutdown.phase is not Phase.SERVING,
+        )
         situation = self._feed_watchdog(situation, now)
         changed, self._situation = situation != self._situation, situation
         due = [service for service in self.services.values() if changed or now >= service.due_at]
@@ -177,7 +208,7 @@ class Runner:
             service.review(situation, now)
             self._reporter.update(service.name, service.fitness(situation, now))
         if self._lease.quorate and self.services:
-            self._reporter.step(now, self._lease.overlap, leaving=bool(self._leaving))
+            self._reporter.step(now, self._lease.overlap, leaving=bool(situation.leaving))
         for service in due:
             service.step(situation, now)
             if service.removed and service.stopped and not service.ownership.may_inherit(now):

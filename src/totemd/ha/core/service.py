@@ -83,6 +83,7 @@ class Situation:
     watchdog_error: str = ""
     going: frozenset[NodeId] = frozenset()
     """The nodes that are stopping all their services for a shutdown."""
+    starts_nothing: bool = False
 
 
 def _same_parts(one: Resources, other: Resources) -> bool:
@@ -204,6 +205,11 @@ class Service:
     def is_fenced(self) -> bool:
         """Whether other nodes rely on this host's watchdog for the service, or may be about to."""
         return bool(self.ownership.watchdog_s or self.definition.terms.watchdog_s)
+
+    def has_yet_to_stop(self, situation: Situation) -> bool:
+        """Return whether a runner that is leaving still has work here. A blocked or frozen service gives it none."""
+        is_active = self.state in {*SUPERVISED, State.HALTED} and not self._in_maintenance(situation)
+        return is_active or self.state is State.STOPPING
 
     def watchdog_s(self, situation: Situation) -> int:
         """Return the watchdog timeout that the service currently requires, or 0 if it needs no watchdog."""
@@ -407,6 +413,10 @@ class Service:
     def _kill_at(self, moment: float | None) -> None:
         if self.state in (State.STOPPING, State.BLOCKED) and moment is not None and self._timer.reached(moment):
             self.workload.kill()
+            if self._stop and not self._stop.is_killed:
+                text = f"it was killed before it had stopped cleanly: {self._stop.reason}"
+                self._stop = replace(self._stop, reason=text, is_killed=True)
+                self._host.note(self.name, "failed", text)
 
     # As the owner
 
@@ -457,7 +467,7 @@ class Service:
         assert self.ownership.record is not None
         if self._followed.problem or (self._escapes() and self.ownership.record.terms.mode == AUTOMATIC):
             return False
-        if self.placement.awaited and self.state not in FOREIGN:
+        if (self.placement.awaited or situation.starts_nothing) and self.state not in FOREIGN:
             return False
         # The definition that led to the claim may have been outdated, so it is read again first.
         return self.ownership.reread and self._is_stopped_elsewhere() and self._is_watchdog_ready(situation)
@@ -642,7 +652,9 @@ class Service:
 
     def _has_turn(self, situation: Situation, now: float) -> bool:
         placement = self.placement
-        wanted = self.definition.started and not (self.removed or self._in_maintenance(situation) or situation.leaving)
+        wanted = self.definition.started and not (
+            self.removed or self._in_maintenance(situation) or situation.starts_nothing
+        )
         problem = self._problem() or self._followed.problem or placement.awaited
         able = self.state in STOPPED and not problem and self._me.nodeid in placement.candidates
         informed = not placement.unexamined(situation.lease.members) or self._warm.reached(WARM_UP_S)

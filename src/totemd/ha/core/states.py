@@ -74,3 +74,4 @@ class Stop:
     reason: str
     kill_at: float | None = None
     """When what is left is killed, unless the owner's deadline comes first."""
+    is_killed: bool = False

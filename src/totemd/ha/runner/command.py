@@ -78,7 +78,8 @@ def main() -> int:
             _run(arguments.watchdog_device)
         elif arguments.command == "stop":
             _extend_stop_timeout()
-            stop_runner()
+            # systemd sets the variable for the daemon's stop command.
+            stop_runner(is_going="SERVICE_RESULT" in os.environ)
         elif arguments.command == "hold":
             _announce_restart()
         elif arguments.command == "container":

@@ -9,7 +9,6 @@ import socket
 import sys
 from collections.abc import Mapping
 from contextlib import suppress
-from math import inf
 from pathlib import Path
 from typing import Final
 
@@ -24,7 +23,8 @@ from totemd.files.reserved import RUNNER_ROLE
 from totemd.ha import host_files
 from totemd.ha.core.model import DEFINITIONS, ROOT, RUNNERS, Assessment, Definition, LogAnswer, LogInquiry
 from totemd.ha.core.ownership import Contender, Done, LeaseState
-from totemd.ha.core.ports import Condition
+from totemd.ha.core.placement import SHUTTING_DOWN
+from totemd.ha.core.ports import Condition, Purpose
 from totemd.ha.core.runner import Runner
 from totemd.ha.core.snapshot import Snapshot
 from totemd.ha.flag import FLAG
@@ -52,8 +52,6 @@ HOST_ID: Final = Path("/var/lib/totemd-services/host-id")
 
 POLL_TIMEOUT_S: Final = 5.0
 CONNECT_RETRY_S: Final = 0.5
-RELEASE_S: Final = 5.0
-"""How long an exiting runner tries to record that its services have stopped."""
 NOTE_TIMEOUT_S: Final = 2.0
 REASON_TIMEOUT_S: Final = 0.5
 HOLD_POLL_S: Final = 0.02
@@ -84,6 +82,7 @@ async def serve(watchdog: Watchdog, deadman: Deadman) -> None:
             print(os.urandom(16).hex(), file=file, flush=True)
             os.fsync(file)
     host_files.LEAVE_REASON.unlink(missing_ok=True)
+    host_files.GOING.unlink(missing_ok=True)
     notify_service_manager("READY=1", "STATUS=waiting for totemd")
     me = Contender(os.urandom(8).hex(), await _wait_for_nodeid(deadman), HOST_ID.read_text().strip())
     # History notes have their own nursery, so that the last ones are still sent.
@@ -149,7 +148,6 @@ class RunnerProcess:
         self._members: tuple[int, ...] = ()
         self._due = trio.Event()
         self._leaving = False
-        self._idle_since = inf
         self._has_news = True
         self._status = ""
         self._complaints: dict[str, float] = {}
@@ -164,17 +162,20 @@ class RunnerProcess:
         self._tasks.start_soon(self._deadman.run, self._deadman_changed)
         while True:
             self._due = trio.Event()
+            # A host's shutdown sends no second signal to a runner that is leaving already.
+            if self._leaving and os.access(host_files.GOING, os.F_OK):
+                self._runner.leave(SHUTTING_DOWN, Purpose.SHUTDOWN)
             next_at = self._runner.step(clock())
             if self._to_kill:
                 self._deadman.kill(self._to_kill)
                 self._to_kill = []
             # This precedes the starts and writes that the step has begun, because they run in other tasks (OWN-3).
             self._deadman.set(*[one.deadline for one in self._workloads.values()], watchdog_s=self._watchdog.timeout_s)
-            if self._has_news or len(self._workloads) != len(self._runner.services):
+            if self._has_news or self._leaving or len(self._workloads) != len(self._runner.services):
                 self._has_news = False
                 self._workloads = {name: one for name, one in self._workloads.items() if not one.closed}
                 self._show_status()
-            if self._may_exit(clock()):
+            if self._may_exit():
                 break
             with trio.move_on_after(max(0, sleep_s(next_at - clock()))):
                 await self._due.wait()
@@ -184,23 +185,23 @@ class RunnerProcess:
     def _wake(self) -> None:
         self._due.set()
 
-    def _may_exit(self, now: float) -> bool:
-        if not self._leaving:
-            if self._workloads or self._inquiries.busy or not self._inventory.is_settled:
-                return False
-            # While the flag or a drop-in exists, totemd-services.path would start the runner again.
-            with suppress(OSError):
-                return not (Path(DEFAULT_SOCKET).with_name(FLAG).exists() or host_files.drop_ins())
+    def _may_exit(self) -> bool:
+        shutdown = self._runner.shutdown
+        if self._leaving:
+            return shutdown.may_exit
+        if self._workloads or self._inquiries.busy or shutdown.is_ordered or not self._inventory.is_settled:
             return False
-        if any(one.condition is Condition.STOPPING for one in self._workloads.values()):
-            self._idle_since = inf
-            return False
-        self._idle_since = min(self._idle_since, now)
-        return not self._runner.owned(now) or now >= self._idle_since + RELEASE_S
+        # While the flag or a drop-in exists, totemd-services.path would start the runner again.
+        with suppress(OSError):
+            return not (Path(DEFAULT_SOCKET).with_name(FLAG).exists() or host_files.drop_ins())
+        return False
 
     def _show_status(self) -> None:
         states = ", ".join(f"{name} {one.condition.value}" for name, one in self._workloads.items())
-        if self._snapshot is None:
+        if awaited := ", ".join(f"node {nodeid}" for nodeid in sorted(self._runner.shutdown.awaited)):
+            status = f"keeping this node's vote until the services have stopped on {awaited}"
+            self._log_rate_limited(status)
+        elif self._snapshot is None:
             status = "waiting for the shared files to become writable"
         else:
             status = f"on this node: {states or 'none'}"
@@ -220,19 +221,20 @@ class RunnerProcess:
     async def _wait_for_signal(self) -> None:
         with trio.open_signal_receiver(signal.SIGTERM, signal.SIGINT) as signals:
             async for _ in signals:
-                self._leave(await self._why_stopped())
+                self._leave(*await self._why_stopped())
 
-    async def _why_stopped(self) -> str:
-        with suppress(OSError):
-            return one_line(host_files.LEAVE_REASON.read_text(errors="replace"))
+    async def _why_stopped(self) -> tuple[str, Purpose]:
         with trio.move_on_after(REASON_TIMEOUT_S), suppress(OSError):
             if await self._inventory.systemd.is_shutting_down():
-                return "the node is shutting down"
-        return "its totemd-services was stopped or restarted"
+                return SHUTTING_DOWN, Purpose.SHUTDOWN
+        reason = ""
+        with suppress(OSError):
+            reason = one_line(host_files.LEAVE_REASON.read_text(errors="replace"))
+        return reason or "its totemd-services was stopped or restarted", Purpose.MOVE
 
-    def _leave(self, reason: str) -> None:
+    def _leave(self, reason: str, purpose: Purpose = Purpose.MOVE) -> None:
         self._leaving = True
-        self._runner.leave(reason)
+        self._runner.leave(reason, purpose)
         self._wake()
 
     async def _serve_restart_notices(self) -> None:
@@ -354,6 +356,7 @@ class RunnerProcess:
             self._log_rate_limited,
             signals=runner.signals,
             entry=runner.entry,
+            marks=lambda: runner.shutdown.marks.value,
         )
 
     def _polled(self, lease: LeaseState, sent_at: float, now: float) -> None:

@@ -85,7 +85,7 @@ class ContendersPort(Protocol):
     """
 
     def poll(
-        self, endpoint: Listener, prefix: bytes, timeout_s: float, evict: Callable[[], None]
+        self, endpoint: Listener, prefix: bytes, timeout_s: float, evict: Callable[[], None], marks: int | None = None
     ) -> dict[str, object]: ...
 
     def present(self, prefix: bytes) -> dict[str, NodeId]: ...

@@ -14,6 +14,7 @@ from totemd.wire.replicas import ReplicaSet, unpack_nodes
 from totemd.wire.witness import IDENT_SIZE, NUMBER_MAX, StoreReport, StoreState, StoreView
 
 _TIMEOUT: Final = Argument("timeout_ms", integer(1, 3_600_000))
+_MARKS: Final = Argument("marks", integer(0, 255), required=False)
 
 
 class _Watch:
@@ -66,7 +67,7 @@ def _poll(services: Services, client: Client, ident: int, given: Arguments) -> o
     if services.contenders is None:
         raise ServiceError(Code.NOT_SUPPORTED, "this daemon does not support leader elections")
     evict = partial(client.close, "the client is presumed hung because it stopped polling its leader election")
-    return services.contenders.poll(endpoint, given["prefix"], given["timeout_ms"] / 1000, evict)
+    return services.contenders.poll(endpoint, given["prefix"], given["timeout_ms"] / 1000, evict, given["marks"])
 
 
 def _report(services: Services, client: Client, ident: int, given: Arguments) -> object:
@@ -103,7 +104,7 @@ _REPORT: Final = (
 PRESENCE_REQUESTS = (
     Request("presence_watch", (_TIMEOUT,), _watch, administrative=True),
     Request("presence_confirm", (_TIMEOUT,), _confirm, administrative=True),
-    Request("lease_poll", (Argument("prefix", BYTES), Argument("instance", BYTES), _TIMEOUT), _poll),
+    Request("lease_poll", (Argument("prefix", BYTES), Argument("instance", BYTES), _TIMEOUT, _MARKS), _poll),
     Request("witness_report", _REPORT, _report, administrative=True),
     Request("replicas_report", _REPLICAS, _report_replicas, administrative=True),
 )

@@ -94,6 +94,7 @@ class WitnessService:
         self._counted: NodeId = 0
         self._takeover_done: Callable[[str | None], None] | None = None
         self._logged = ""
+        self._expects_departure = False
         self._settings: WitnessSettings | None = None
         self._retirement = Retirement(context)
         self._use_witness(b"")
@@ -155,6 +156,12 @@ class WitnessService:
         self._replica.reported(store_report, self._context.now)
         self.review()
         return self._replica.view(self._context.now)
+
+    def expect_departure(self, *, is_expected: bool) -> None:
+        """Say whether the other node is about to stop, which is a reason to claim the vote."""
+        if is_expected != self._expects_departure:
+            self._expects_departure = is_expected
+            self.review_soon()
 
     def take_over(self, done: Callable[[str | None], None]) -> None:
         """Take the witness's vote by force, even if this node lacks the other node's latest writes.
@@ -244,6 +251,11 @@ class WitnessService:
         return report.status(self._context.configuration, self.exchange, *self._describe())
 
     # Facts
+
+    @property
+    def state(self) -> str:
+        """The state that `status` reports, such as "ready"."""
+        return self._describe()[0]
 
     @property
     def has_recorded_voters(self) -> bool:
@@ -362,7 +374,7 @@ class WitnessService:
         if self._context.membership is None or self._is_suspended or self._context.barred:
             return Action.POLL
         for_files = self._replica.wants_vote(now)
-        needed = for_files or now >= self._claim_at()
+        needed = for_files or self._expects_departure or now >= self._claim_at()
         if (exchange.is_recorded_holder or self._witness_has_newer_config()) and not needed and self._may_release():
             return Action.RELEASE
         if exchange.holds:

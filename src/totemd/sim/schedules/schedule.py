@@ -208,6 +208,8 @@ SERVICE_VERBS: Final[dict[str, tuple[bool, int]]] = {
     "runner_expect": (True, 0),
     "runner_kill": (True, 1),
     "runner_leave": (True, 1),
+    "host_poweroff": (True, 1),
+    "service_clean": (False, 1),
     "runner_hang": (True, 1),
     "unit_fail": (True, 1),
     "unit_crash": (True, 1),

@@ -23,6 +23,8 @@ The total is then 8 s with the default service timeouts, and 4 s with the shorte
 """
 HANDOVER_S: Final = 1.2
 """The time allowed for moving a simulated service to another node, including stopping and starting it."""
+POWEROFF_S: Final = 15.0
+"""The time allowed for a host's shutdown, apart from stopping services."""
 
 
 class ServiceRun:
@@ -101,6 +103,25 @@ class ServiceRun:
             self._add("service_leaves", former, HANDOVER_S)
             self._now += seconds
         return replace(self._schedule(self._now + 0.2), locks=1)
+
+    def poweroffs(self) -> Schedule:
+        """Return a schedule in which some or all hosts shut down at random offsets, while stops are slow."""
+        random = self._random
+        for number in range(random.randint(1, 2)):
+            self._define(number, random.choice(self._nodes))
+        self._now = BEGIN_S
+        stop_s, spread_s = random.choice((0.05, 8.0, 8.0)), random.choice((0.0, 1.0, 4.0, 12.0))
+        within_s = spread_s + stop_s + POWEROFF_S
+        self._add("service_clean", 0, within_s)
+        for nodeid in self._nodes:
+            self._add("unit_slow", nodeid, stop_s)
+        for nodeid in random.sample(self._nodes, random.choice((len(self._nodes), random.choice(self._nodes)))):
+            offset_s = random.uniform(0, spread_s)
+            self._add("host_poweroff", nodeid, within_s - offset_s, after_s=offset_s)
+        if self._base.has_witness and random.random() < 0.7:
+            offset_s = random.uniform(0, spread_s)
+            self._add("witness_stop", 0, within_s - offset_s, 0, after_s=offset_s)
+        return replace(self._schedule(self._now + within_s + 1.0), locks=1)
 
     def _follow_checks(self, count: int, calm_s: float) -> None:
         random = Random(f"followed checks {self._base.seed}")
@@ -228,6 +249,8 @@ def service_run(seed: int, nodes: tuple[int, int]) -> Schedule:
     drifts = [Action(0.0, "drift", start.node, (random.choice(("0.996", "1.004")),)) for start in starts]
     path, sections = NetworkPath(delay_s=0.001), (tuple(totem.items()), tuple(quorum.items()))
     run = ServiceRun(Schedule(seed, count, (1,) * count, path, *sections, (*drifts, *starts), 40.0))
+    if seed % 11 == 10:
+        return run.poweroffs()
     if seed % 15 == 12:
         return run.switchovers()
     return run.timed() if is_timed else run.mixed(node_faults=True)

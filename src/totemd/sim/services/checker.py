@@ -3,6 +3,7 @@
 - A service never runs on two nodes at once.
 - Each new owner of a service has a higher fencing token than the previous owner.
 - A service is not stopped because of a fault on another host.
+- Hosts that shut down leave each other the time to stop their services.
 """
 
 from math import inf
@@ -32,6 +33,7 @@ class OwnerChecker:
         self._sim = sim
         self.steady_until = 0.0
         """The simulated time before which it counts as a violation if any highly available service stops."""
+        self.clean_until = 0.0
         self.starts = self.excused = 0
         self._active: set[tuple[str, NodeId]] = set()
         self._blocked: set[tuple[str, NodeId]] = set()
@@ -104,6 +106,11 @@ class OwnerChecker:
             known.discard((name, nodeid))
         if sim.now < self.steady_until:
             sim.violated("bystanders stop no service", "OWN-2", f"{text}, which had no fault")
+
+    def forced(self, nodeid: NodeId, name: str) -> None:
+        """Check a stop by a deadline, or by the loss of the host."""
+        if self._sim.now < self.clean_until:
+            self._sim.violated("a shutdown is clean", "OWN-19", f"service {name} was forced to stop on node {nodeid}")
 
     def _check_start(self, nodeid: NodeId, name: str, token: int, text: str) -> None:
         sim = self._sim

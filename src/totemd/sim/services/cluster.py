@@ -17,6 +17,8 @@ A simulation's schedule can contain the actions below. S is a service's number. 
     service_steady SECONDS         all services must be running, and none may stop for SECONDS
     service_leaves N SECONDS       after SECONDS, all services must be running on other nodes than N
     service_moves N S SECONDS      after SECONDS, S must be running on another node, and all other services still on N
+    service_clean SECONDS          for SECONDS, no service may be forced to stop; all runners are of this release
+    host_poweroff N SECONDS        the host shuts down cleanly, must be off within SECONDS, and then boots
     runner_expect N                the runner is told that its daemon is about to restart
     runner_kill N SECONDS          the runner is killed, and restarts after SECONDS
     runner_leave N SECONDS         the runner shuts down cleanly, and restarts after SECONDS
@@ -34,6 +36,7 @@ A simulation's schedule can contain the actions below. S is a service's number. 
 from collections.abc import Callable, Mapping
 from functools import partial
 from itertools import count
+from random import Random
 from typing import Final
 
 from totemd.ha.core.ownership import AUTOMATIC
@@ -49,6 +52,8 @@ from totemd.sim.stores import FileChecker
 
 REVIEW_S: Final = 0.2
 REBOOT_S: Final = 3.0
+LINGER_S: Final = 2.0
+"""The longest time for which a daemon outlasts its runner at a poweroff."""
 RECOVERY_S: Final = 15.0
 """Seconds allowed for all highly available services to start once a simulated cluster has recovered.
 
@@ -121,6 +126,19 @@ class ServiceCluster:
             self._act(Action(sim.now, "off", nodeid, ("0",)))
             sim.at(back_at, self._act, Action(back_at, "start", nodeid))
 
+    def _stop_daemon(self, nodeid: NodeId) -> None:
+        for name, units in self._hosts[nodeid].units.items():
+            if units.token:
+                self.checker.forced(nodeid, name)
+        at = self._sim.now + Random(f"{self._sim.schedule.seed} {nodeid}").uniform(0, LINGER_S)
+        self._sim.at(at, self._act, Action(at, "leave", nodeid))
+
+    def _boot(self, nodeid: NodeId) -> None:
+        if self._lives[nodeid].alive:
+            self._sim.violated("a shutdown is clean", "OWN-19", f"node {nodeid} did not shut down in time")
+        self._power_off(nodeid)
+        self._act(Action(self._sim.now, "start", nodeid))
+
     def perform(self, action: Action) -> None:
         """Carry out a scheduled simulator action if it concerns highly available services.
 
@@ -138,6 +156,8 @@ class ServiceCluster:
         elif action.verb == "service_steady":
             self._expect_running("some services were not running at the start of a period in which all must stay up")
             self.checker.steady_until = sim.now + first
+        elif action.verb == "service_clean":
+            self.checker.clean_until = sim.now + first
         elif action.verb == "service_leaves":
             problem = f"some services did not fail over within {first:g} s after node {action.node} failed"
             sim.at(sim.now + first, self._expect_running, problem, action.node)
@@ -164,6 +184,9 @@ class ServiceCluster:
                 runner.kill(seconds)
             case "runner_leave":
                 runner.leave(seconds)
+            case "host_poweroff":
+                runner.shut_down(partial(self._stop_daemon, nodeid))
+                self._sim.at(until, self._boot, nodeid)
             case "runner_hang":
                 runner.hangs_until = until
             case "runner_expect":

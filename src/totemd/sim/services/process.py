@@ -17,6 +17,7 @@ from totemd.ha.core import RUNNER_ENTRY
 from totemd.ha.core.documents import decode
 from totemd.ha.core.model import OWNERS, RUNNERS, Definition
 from totemd.ha.core.ownership import Contender, Done, LeaseState, OwnerRecord
+from totemd.ha.core.ports import Purpose
 from totemd.ha.core.runner import Runner
 from totemd.ha.core.snapshot import Snapshot
 from totemd.ids import NodeId
@@ -62,8 +63,10 @@ class SimulatedRunner:
         self.workloads: dict[str, SimulatedWorkload] = {}
         self.alive = True
         self.hangs_until = self.restart_at = 0.0
-        self._is_leaving = self._has_watchdog = False
-        self._has_entry = (self._sim.schedule.seed + number) % WITHOUT_ENTRY != 0
+        self._has_watchdog = False
+        self._exited: Callable[[], None] = lambda: None
+        all_are_new = any(action.verb == "service_clean" for action in self._sim.schedule.actions)
+        self._has_entry = all_are_new or (self._sim.schedule.seed + number) % WITHOUT_ENTRY != 0
         self._endpoint = Guest()
         self._signals: dict[str, Guest] = {}
         self._snapshot: Snapshot | None = None
@@ -98,8 +101,9 @@ class SimulatedRunner:
     def _step(self) -> None:
         now = self._systemd.now
         due = self._core.step(now)
-        if self._is_leaving and not self._core.owned(now):
+        if self._core.shutdown.may_exit:
             self.kill(self.restart_at - self._sim.now)
+            self._exited()
         elif not now < self._step_at <= due:
             self._step_at = due
             self._later(due - now, lambda: None)
@@ -113,8 +117,13 @@ class SimulatedRunner:
 
     def leave(self, restart_s: float) -> None:
         """Shut down this simulated process cleanly. A replacement starts after `restart_s` seconds."""
-        self._is_leaving, self.restart_at = True, self._sim.now + restart_s
+        self.restart_at = self._sim.now + restart_s
         self._soon(self._core.leave)
+
+    def shut_down(self, exited: Callable[[], None]) -> None:
+        """Begin the host's shutdown, which `exited` continues."""
+        self.restart_at, self._exited = inf, exited
+        self._soon(partial(self._core.leave, purpose=Purpose.SHUTDOWN))
 
     def expect_restart(self) -> None:
         """Announce a restart of this node's daemon."""
@@ -165,7 +174,8 @@ class SimulatedRunner:
                 node.set_time(node.now)
                 if node.cpg.state(self._endpoint) is EndpointState.UNJOINED:
                     node.cpg.join(self._endpoint, RUNNERS + self._me.instance.encode(), PID)
-                reply.update(node.api.contenders.poll(self._endpoint, RUNNERS, POLL_TIMEOUT_S, self._disconnect))
+                marks = self._core.shutdown.marks.value if self._has_entry else None
+                reply.update(node.api.contenders.poll(self._endpoint, RUNNERS, POLL_TIMEOUT_S, self._disconnect, marks))
                 self._send_signals(life)
 
         def replied() -> None:
@@ -230,5 +240,7 @@ class SimulatedRunner:
         return ""
 
     def note(self, name: str, event: str, text: str) -> None:
+        if event == "stopped" and self.workloads[name].purpose is Purpose.DEADLINE:
+            self._checker.forced(self._me.nodeid, name)
         if self._sim.trace is not None:
             self._sim.trace.line(self._sim.now, self._me.nodeid, f"service {name} {event}: {text}")

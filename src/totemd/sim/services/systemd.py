@@ -136,6 +136,7 @@ class SimulatedWorkload:
     abandoned = False
     overdue_s = 0.0
     units = ()
+    purpose: Purpose | None = None
 
     def __init__(
         self,
@@ -229,6 +230,7 @@ class SimulatedWorkload:
         self._later(JOB_S, self._examine)
 
     def stop(self, purpose: Purpose) -> None:
+        self.purpose = purpose
         # Every other restart leaves something active, as that of a service with a mount does.
         self._halts = purpose is Purpose.RESTART and self._starts % 2 == 1
         systemd, before = self._systemd, (self._starts, self._units.token)

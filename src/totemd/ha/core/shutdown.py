@@ -1,0 +1,165 @@
+"""Decides when a runner gives up all its services, and how long its node then keeps its vote (OWN-18 to OWN-21)."""
+
+from collections.abc import Collection
+from enum import Enum, auto
+from typing import Final
+
+from totemd.ha.core.marks import NO_MARK, Mark
+from totemd.ha.core.ownership import LeaseState
+from totemd.ha.core.ports import Purpose
+from totemd.ha.core.states import Stop
+from totemd.ha.core.timer import Stopwatch, Timer
+from totemd.ids import NodeId
+
+STAY_S: Final = 900.0
+"""The longest wait for other nodes' services. systemd forces a poweroff after 30 minutes."""
+ANSWER_S: Final = 10.0
+"""The longest wait for a mark, or for the return of quorum."""
+RELEASE_S: Final = 5.0
+"""How long a runner tries to record that its services have stopped."""
+TOGETHER_S: Final = 2.0
+"""Nodes that begin or abandon a shutdown within this time count as doing so together."""
+
+_ORDERED: Final = Stop(Purpose.SHUTDOWN, "an administrator is shutting the cluster down")
+_LOSING_QUORUM: Final = Stop(Purpose.SHUTDOWN, "the nodes that are shutting down take quorum with them")
+
+
+class Phase(Enum):
+    SERVING = auto()
+    ANNOUNCING = auto()
+    """Nothing starts. Nothing stops yet either, since a node that has not heard would take it over."""
+    STOPPING = auto()
+    RESUMING = auto()
+    """The shutdown is off. Nothing starts yet, or the first node to hear would take all services."""
+
+
+class _Outlook:
+    """What follows from the members' marks in one reply of the daemon. `runners` are the nodes that can answer."""
+
+    def __init__(self, lease: LeaseState, runners: Collection[NodeId] = ()) -> None:
+        self._marks = dict(zip(lease.members, lease.marks or (), strict=False))
+        self.going = self.having(Mark.GOING)
+        is_short = lease.loses_quorum and not self.having(Mark.WITNESS_HELD) - self.going
+        claimants = self.having(Mark.WITNESS_READY) - self.going if is_short else frozenset()
+        is_lost = is_short and not claimants
+        self.end = _ORDERED if self.having(Mark.STOP_ALL) else _LOSING_QUORUM if is_lost else None
+        """Why all nodes stop their services."""
+        self.claimants = claimants.intersection(() if self.end else runners)
+        """The node that has yet to fetch the witness's vote, in order to go on alone."""
+        self.unfinished = frozenset(runners) - self.having(Mark.DONE)
+        concerned = self.unfinished if self.end else self.unfinished & self.going
+        self.stopping = concerned & self.having(Mark.STOPPING)
+        self.silent = concerned - self.stopping
+
+    def having(self, mark: Mark) -> frozenset[NodeId]:
+        return frozenset(nodeid for nodeid, marks in self._marks.items() if marks & mark.value)
+
+
+class Shutdown:
+    """One runner's part in shutdowns. Each step calls `begin`, then steps the services, and then calls `finish`."""
+
+    def __init__(self, nodeid: NodeId) -> None:
+        self._nodeid = nodeid
+        self.phase = Phase.SERVING
+        self.may_exit = self.must_power_off = False
+        self.awaited: frozenset[NodeId] = frozenset()
+        """The other nodes for whose services this one keeps its vote."""
+        self._exit: Stop | None = None
+        self._lease = LeaseState()
+        self._latest = self._agreed = _Outlook(self._lease)
+        """The second is from the last reply in a synchronized, quorate ring."""
+        self._is_done = self._is_warned = False
+        self._quorate_at: float | None = None
+        self.timer = timer = Timer()
+        self._in_phase, self._going, self._idle, self._unanswered = (Stopwatch(timer) for _ in range(4))
+
+    def leave(self, stop: Stop) -> None:
+        """Prepare for the runner's exit. With the purpose SHUTDOWN, the daemon stops after it."""
+        if not self.is_going:
+            self._exit = stop
+
+    def polled(self, lease: LeaseState, old_runners: Collection[NodeId]) -> None:
+        """Take note of a reply that differs from the previous one."""
+        self._lease = lease
+        self._latest = seen = _Outlook(lease, set((lease.present or {}).values()).difference(old_runners))
+        if lease.present is not None:
+            self._agreed = seen
+        # OWN-21: a host that has booted since the first step of the order stays on.
+        ordering, others, itself = map(seen.having, (Mark.STOP_ALL, Mark.OTHERS_OFF, Mark.SELF_OFF))
+        self._is_warned = bool(ordering) and (self._is_warned or not others | itself)
+        self.must_power_off = self._is_warned and (self._nodeid in itself or bool(others - {self._nodeid}))
+
+    @property
+    def is_going(self) -> bool:
+        return self._exit is not None and self._exit.purpose is Purpose.SHUTDOWN
+
+    @property
+    def is_ordered(self) -> bool:
+        """Whether `totemctl cluster shutdown` is running, and so needs this runner."""
+        return self._is_warned
+
+    @property
+    def marks(self) -> Mark:
+        """What this runner announces."""
+        if self.phase in (Phase.SERVING, Phase.RESUMING):
+            return NO_MARK
+        return (Mark.GOING if self.is_going else NO_MARK) | (Mark.DONE if self._is_done else Mark.STOPPING)
+
+    @property
+    def leaving(self) -> Stop | None:
+        """Why all services must stop now."""
+        if self.phase is not Phase.STOPPING:
+            return None
+        return self._exit if self.is_going else self._agreed.end or self._exit
+
+    def stopping_nodes(self) -> frozenset[NodeId]:
+        """Return the nodes whose services stop before those that they start after."""
+        if self.phase is not Phase.STOPPING:
+            return frozenset()
+        is_early = self.is_going and not self._going.reached(TOGETHER_S)
+        return (self._agreed.unfinished if is_early else self._agreed.stopping) | {self._nodeid}
+
+    def _is_heard(self) -> bool:
+        """Return whether all whom it concerns know of the shutdown.
+
+        Marks are totally ordered. So of two nodes that have each read their own, at least one has seen both.
+        """
+        announced = (self._latest if self._agreed.end else self._agreed).going
+        is_announced = not self.is_going or self._nodeid in announced or self._lease.marks is None
+        return is_announced and not self._agreed.silent
+
+    def _enter(self, phase: Phase) -> None:
+        self.phase = phase
+        self._in_phase.reset()
+        self._in_phase.run_if(phase)
+
+    def begin(self, now: float) -> None:
+        """Advance the phase."""
+        self.timer.begin(now)
+        self._going.run_if(self.is_going)
+        if self._lease.quorate:
+            self._quorate_at = now
+        is_due = bool(self._exit or self._agreed.end)
+        if is_due != (self.phase in (Phase.ANNOUNCING, Phase.STOPPING)):
+            self._enter(Phase.ANNOUNCING if is_due else Phase.RESUMING)
+        if self.phase is Phase.RESUMING and self._in_phase.reached(TOGETHER_S):
+            self._enter(Phase.SERVING)
+        elif self.phase is Phase.ANNOUNCING and (
+            self._is_heard() or not self._lease.quorate or self._in_phase.reached(ANSWER_S)
+        ):
+            self._enter(Phase.STOPPING)
+
+    def finish(self, *, is_busy: bool, owns: bool, old_owners: Collection[NodeId]) -> None:
+        """Decide whether the runner may exit. `old_owners` set no marks, but report that they are stopping services."""
+        is_idle, agreed = self.phase is Phase.STOPPING and not is_busy, self._agreed
+        self._idle.run_if(is_idle)
+        self._is_done = is_idle and (not owns or self._idle.reached(RELEASE_S))
+        votes = self.is_going and self._is_done and self._has_had_quorum() and not self._going.reached(STAY_S)
+        self.awaited = agreed.stopping.union(old_owners) - {self._nodeid} if votes else frozenset()
+        is_unanswered = votes and (bool(agreed.claimants) or not self._is_heard())
+        self._unanswered.run_if(is_unanswered)
+        stays = self.awaited or (is_unanswered and not self._unanswered.reached(ANSWER_S))
+        self.may_exit = self._exit is not None and self._is_done and not stays
+
+    def _has_had_quorum(self) -> bool:
+        return self._quorate_at is not None and not self.timer.elapsed(self._quorate_at, ANSWER_S)

@@ -1,0 +1,71 @@
+"""Booted hosts that power off together stop their services cleanly and in order, and run them again afterwards."""
+
+import json
+
+import pytest
+
+from totemd_lab.booted import BootedCluster
+from totemd_lab.booted.image import Image
+from totemd_lab.requirements import require
+
+pytestmark = [pytest.mark.root, pytest.mark.systemd, pytest.mark.long]
+
+UNIT = """\
+[Service]
+ExecStart=sh -c 'echo %p started >>/lab/shared/log; exec sleep 1000'
+ExecStop=sh -ec 'echo %p stopping >>/lab/shared/log; sleep {}; {}; echo %p stopped >>/lab/shared/log'
+"""
+UNITS = {
+    "srv-data.mount": "[Mount]\nWhat=tmpfs\nType=tmpfs\n",
+    # Longer than its grace period and stop timeout.
+    "db.service": UNIT.format(12, "mountpoint /srv/data"),
+    "app.service": UNIT.format(4, "true"),
+}
+STOPS = ["app stopping", "app stopped", "db stopping", "db stopped"]
+
+
+@pytest.fixture(scope="module")
+def log(tmp_path_factory):
+    return tmp_path_factory.mktemp("shared") / "log"
+
+
+@pytest.fixture(scope="module")
+def hosts(request, log):
+    require(request.node)
+    with BootedCluster(image=Image(shared=log.parent)) as cluster:
+        for number in (1, 2, 3):
+            cluster.boot(number, 3, UNITS, ["totemd.service", "totemd-files.service"])
+        wait_for_files(cluster)
+        yield cluster
+
+
+def wait_for_files(cluster):
+    for node in cluster.nodes:
+        cluster.shell(node.name, "totemctl files wait --no-mount --timeout 80")
+
+
+def states(cluster):
+    text = cluster.shell("n3", "totemctl service status --json 2>/dev/null", check=False)
+    return [one["state"] for one in json.loads(text or "{}").get("services", ())]
+
+
+@pytest.fixture
+def cluster(hosts, log):
+    """The database runs on n1, and its application on n2. Both must start again by themselves after the test."""
+    if not states(hosts):
+        add = "totemctl service add --grace 6"
+        hosts.shell("n1", f"{add} db --unit srv-data.mount --unit db.service --allow 1")
+        hosts.shell("n1", f"{add} app --unit app.service --allow 2 --after db")
+    log.write_text("")
+    yield hosts
+    log.write_text("")
+    hosts.cold_start()
+    wait_for_files(hosts)
+    hosts.wait("the services run", lambda: states(hosts) == ["running"] * 2)
+    assert log.read_text().splitlines() == ["db started", "app started"]
+
+
+@pytest.mark.parametrize("delays_s", [{"n2": 0, "n3": 0, "n1": 0}, {"n3": 0, "n1": 5, "n2": 8}, {"n3": 0, "n2": 5}])
+def test_poweroff(cluster, log, delays_s):
+    cluster.poweroff(delays_s)
+    assert log.read_text().splitlines() == STOPS, cluster.node("n1").last_journal
