@@ -18,7 +18,7 @@ from totemd.client._contending import Follower, poll_lease
 from totemd.files.reserved import RUNNER_ROLE
 from totemd.ha.core.model import ROOT, RUNNER_LEVEL, RUNNERS, Assessment, Caveat, Exposure, LogAnswer, ManagedUnit
 from totemd.ha.core.ownership import Contender
-from totemd.ha.core.ports import Condition
+from totemd.ha.core.ports import Condition, Purpose
 from totemd.ha.core.runner import Runner
 from totemd.ha.core.snapshot import Snapshot
 from totemd.ha.runner.inquiries import Inquiries
@@ -93,6 +93,7 @@ class FakeHost:
     def __init__(self, portal, node, store):
         self.portal, self.node, self.store = portal, node, store
         self.faults, self.workloads, self.task = set(), {}, None
+        self.power_off = lambda: None
 
     def boot(self):
         if self.task is None:
@@ -119,6 +120,7 @@ class FakeHost:
         self.files = Follower(self.store.socket, ROOT, observe, trusted=root_only, role=RUNNER_ROLE)
         self.inquiries = Inquiries(self.store.socket, me.nodeid, self._assess, self._log, lambda: None, lambda _: None)
         poll = partial(poll_lease, signals=runner.signals, entry=None if "old" in self.faults else runner.entry)
+        poll = partial(poll, marks=lambda: runner.shutdown.marks.value)
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(self.files.run)
             tasks.start_soon(self.inquiries.run)
@@ -129,7 +131,12 @@ class FakeHost:
                     workload.update()
                     if vars(workload) != before:
                         runner.workload_changed(name)
+                if runner.shutdown.must_power_off:
+                    runner.leave(purpose=Purpose.SHUTDOWN)
                 runner.step(clock())
+                if runner.shutdown.may_exit:
+                    await anyio.to_thread.run_sync(self.power_off)
+                    tasks.cancel_scope.cancel()
                 await anyio.sleep(0.02)
 
     async def _log(self, inquiry):

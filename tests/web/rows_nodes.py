@@ -102,6 +102,14 @@ def service_on(index, *, only=False):
     return scene
 
 
+@contextmanager
+def hosts_with_power(cluster):
+    """Runners with in-memory units. The poweroff of the second one ends its daemon, and with it quorum."""
+    with restarting(cluster), service_runners(cluster) as hosts:
+        hosts[1].power_off = cluster.nodes[1].stop
+        yield {}
+
+
 def has_moved(cluster, away_from):
     """A failover would take longer than the operation, so the service must have its new owner already."""
     with service_admin(cluster) as admin:
@@ -209,6 +217,8 @@ ROWS = (
         lambda *given: has_moved(given[0], 1) and stopped(0)(*given), slow=True),
     Row("shut_down", "admin", "node shutdown", "POST /shutdown", None, service_on(0, only=True),
         refusal=(1, 409, "cannot shut down before its services have moved"), slow=True),
+    Row("shut_down_cluster", "admin", "cluster shutdown --yes", "POST /cluster/shutdown", None, hosts_with_power,
+        lambda *given: given[2]["nodes"] == ["ling", "hake"] and stopped(1)(*given), slow=True),
     Row("pause", "operator", "node pause 1", "POST /pause", {"seconds": 1},
         effect=lambda cluster, *_: wait_until(lambda: cluster.nodes[1].logged("pause"), 20)),
     Row("reload", "operator", "reload", "POST /reload",

@@ -11,6 +11,7 @@ AREAS: Final[dict[str, tuple[str, ...]]] = {
         "nodes.tickets",
         "nodes.nodelist",
         "nodes.daemons",
+        "nodes.power",
         "nodes.tokens",
         "hosts",
         "web_access",

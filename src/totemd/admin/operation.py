@@ -72,6 +72,8 @@ class Declaration:
     """For an operation that only root can run on the host, the reason. It has no route and no role."""
     summary: str = ""
     """By default, the first paragraph of the function's docstring."""
+    longest_s: float = 0.0
+    """How long the operation may take, if that exceeds the API's usual limit."""
 
     @property
     def role(self) -> str:

@@ -154,7 +154,7 @@ _COMMAND_GROUPS: Final = {
 }
 _CLUSTER_GROUPS: Final = {
     "show": ("status", "nodes", "wait-quorum"),
-    "create, join and leave": ("create", "invite", "join", "adopt", "leave"),
+    "create, join, leave and shut down": ("create", "invite", "join", "adopt", "leave", "shutdown"),
     "configure": ("config", "link", "witness", "rotate-key"),
     "back up and recover": ("backup", "restore", "recover", "expected", "separate"),
     "rings configured by hand": ("keygen", "mcast-addr"),

@@ -318,6 +318,11 @@ def lease_poll(prefix: bytes, instance: str, timeout_s: float, marks: int | None
     return Request("lease_poll", arguments, lambda value: _decoding.decode(LeaseState, value))
 
 
+def cluster_shutdown(step: str) -> Request[None]:
+    """Order the runners to "stop" all services, or to power off the "others" or "self", while this connection lasts."""
+    return Request("cluster_shutdown", {"step": step}, records.nothing)
+
+
 def readmit(nodeid: NodeId) -> Request[None]:
     """End the waiting period of a node that was excluded from the ring (quarantined) for network faults.
 

@@ -291,6 +291,9 @@ class View:
             return "waiting", f"{self.label(placement.candidates[0])} is about to start the service"
         if self.awaits_check(name):
             return "waiting", f"no node holds the addresses until the followed check passes ({problems(nodes)})"
+        reports = [one for one in self.snapshot.reports.values() if one.instance in self.present]
+        if reports and all(one.leaving for one in reports):
+            return "waiting", f"the service starts again after the shutdown ({problems(nodes)})"
         undecided = not self.present or any(
             placement.is_undecided(nodeid) or placement.lacks_runner(nodeid) for nodeid in self.present.values()
         )

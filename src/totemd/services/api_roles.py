@@ -31,6 +31,8 @@ RIGHTS: Final = {
     "reload": Right("operator", "requested a reload of the configuration"),
     "kill": Right("admin", "requested that node {nodeid} be stopped"),
     "shutdown": Right("admin", "requested a shutdown"),
+    # An audited request needs quorum, which the last step lacks. The operation announces itself instead.
+    "cluster_shutdown": Right("admin"),
     "cluster_tickets": Right("admin"),
     "cluster_invite": Right("admin", "requested a join ticket"),
     "cluster_invite_witness": Right("admin", "requested a ticket for a witness"),

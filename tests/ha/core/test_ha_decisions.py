@@ -387,7 +387,7 @@ def test_a_stop_after_the_earliest_takeover_is_reported_once_the_daemon_is_back(
     assert cluster.run() == [1]
     owner = cluster.nodes[1]
     owner.term, owner.overdue_s = "", overdue_s
-    cluster.run(4 * terms.takeover_s)
+    cluster.run(4 * terms.takeover_s, 40)
     assert [event for event, _ in owner.notes] == ["started", "stopped"]
     owner.term = "next"
     cluster.run()

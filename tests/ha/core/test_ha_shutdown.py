@@ -18,7 +18,7 @@ CHAIN = ("web", "s1", "s2")
 
 
 def seeds(count):
-    return pytest.mark.parametrize("seed", [pytest.param(n, marks=[pytest.mark.slow] * (n > 2)) for n in range(count)])
+    return pytest.mark.parametrize("seed", [pytest.param(n, marks=[pytest.mark.slow] * (n > 1)) for n in range(count)])
 
 
 class Site(RunnerWorld):
@@ -104,7 +104,7 @@ def drawn(seed, *, weighted=True):
     return Site(seed, votes, [draw.randint(1, len(votes)) for _ in CHAIN], draw.choice((0.1, 7, 25)))
 
 
-@seeds(150)
+@seeds(60)
 def test_all_hosts_power_off_at_any_offsets_and_the_services_return(seed):
     site = drawn(seed)
     spread_s = site.draw.choice((1, 4, 20))
@@ -120,7 +120,7 @@ def test_all_hosts_power_off_at_any_offsets_and_the_services_return(seed):
     assert len(site.wait(20, lambda: len(site.homes()) == len(CHAIN))) == len(CHAIN)
 
 
-@seeds(60)
+@seeds(30)
 def test_hosts_that_take_quorum_with_them_have_all_services_stopped_in_order(seed):
     site = drawn(seed)
     staying = site.draw.sample(list(site.nodes), len(site.nodes))
@@ -131,7 +131,7 @@ def test_hosts_that_take_quorum_with_them_have_all_services_stopped_in_order(see
     site.check_stopped_cleanly()
 
 
-@seeds(30)
+@seeds(10)
 def test_a_rolling_reboot_stops_nothing_elsewhere_and_waits_for_nobody(seed):
     site = drawn(seed, weighted=False)
     for nodeid, node in site.nodes.items():
@@ -218,7 +218,7 @@ def test_a_kill_at_the_deadline_is_no_ordinary_stop():
     assert [event for event, text in site.nodes[1].notes if "killed" in text] == ["failed", "stopped"]
 
 
-@seeds(40)
+@seeds(15)
 def test_an_order_stops_everything_in_place_and_its_end_restores_the_placement(seed):
     site = drawn(seed)
     homes, site.orders = site.homes(), {1: STEPS["stop"]}

@@ -65,6 +65,27 @@ def cluster(hosts, log):
     assert log.read_text().splitlines() == ["db started", "app started"]
 
 
+def shut_down(cluster):
+    """Run the command as a unit, which the poweroff stops as it would a login session."""
+    command = "exec totemctl cluster shutdown --yes >/lab/out/said 2>&1"
+    cluster.shell("n3", f"systemd-run sh -c '{command}'")
+    cluster.wait("all hosts are off", lambda: sum(node.finish_poweroff() for node in cluster.nodes) == 3, 90)
+    said = (cluster.node("n3").out / "said").read_text()
+    assert "Powering off" in said
+    return said
+
+
+def test_the_command_needs_no_service(hosts):
+    shut_down(hosts)
+    hosts.cold_start()
+    wait_for_files(hosts)
+
+
+def test_the_command(cluster, log):
+    assert "service db is stopping" in shut_down(cluster)
+    assert log.read_text().splitlines() == STOPS
+
+
 @pytest.mark.parametrize("delays_s", [{"n2": 0, "n3": 0, "n1": 0}, {"n3": 0, "n1": 5, "n2": 8}, {"n3": 0, "n2": 5}])
 def test_poweroff(cluster, log, delays_s):
     cluster.poweroff(delays_s)

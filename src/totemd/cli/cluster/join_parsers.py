@@ -1,4 +1,4 @@
-"""The command-line argument parsers for `totemctl cluster create|invite|join|adopt|leave`."""
+"""The command-line argument parsers for `totemctl cluster create|invite|join|adopt|leave|shutdown`."""
 
 import argparse
 
@@ -15,12 +15,13 @@ from totemd.presentation.terminal.command_line import (
 
 
 def add(commands: Commands, common: argparse.ArgumentParser) -> None:
-    """Add the subcommands `create`, `invite`, `join`, `adopt` and `leave` to `totemctl cluster`."""
+    """Add the subcommands `create`, `invite`, `join`, `adopt`, `leave` and `shutdown` to `totemctl cluster`."""
     _add_create(commands)
     _add_invite(commands)
     _add_join(commands)
     _add_adopt(commands)
     _add_leave(commands)
+    _add_shutdown(commands)
 
 
 def _add_create(commands: Commands) -> None:
@@ -316,6 +317,23 @@ To leave temporarily, just stop the daemon. If the other nodes are unreachable, 
 {CHANGE_EXIT_HELP}""",
     )
     add_timeout(leave)
+
+
+def _add_shutdown(commands: Commands) -> None:
+    shutdown = commands.add(
+        "shutdown",
+        "cli.cluster.members:shut_down",
+        "stop all services, and power off all hosts",
+        "Stop all highly available services in order, and then power off all hosts in the ring, this one last. "
+        "The services start again once the hosts are back and have quorum.",
+        """\
+If the command fails or is interrupted while the services stop, no host powers off, and the services start again.
+So do not run it in a session that depends on a floating address. A witness stays on.""",
+    )
+    shutdown.add_argument("--yes", action="store_true", help="do not ask for confirmation")
+    shutdown.add_argument(
+        "--timeout", metavar="SECONDS", type=seconds, default=900.0, help="time for the services to stop (default: 900)"
+    )
 
 
 def add_address(parser: argparse.ArgumentParser) -> None:

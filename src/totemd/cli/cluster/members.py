@@ -1,14 +1,17 @@
-"""`totemctl cluster invite`, `remove` and `leave`."""
+"""`totemctl cluster invite`, `remove`, `leave` and `shutdown`."""
 
+import signal
 from argparse import Namespace
+from contextlib import ExitStack
 from typing import Final
 
-from totemd.admin.nodes import nodelist, tickets
+from totemd.admin.errors import CommandError
+from totemd.admin.nodes import nodelist, power, tickets
 from totemd.admin.session import Session
 from totemd.diagnosis.names import counted
 from totemd.errors import printable
 from totemd.managed.join.ticket import PREFIX, TICKET_SIZE_MAX, WITNESS_PREFIX, parse_any_ticket
-from totemd.presentation.terminal.command import print_result
+from totemd.presentation.terminal.command import ask_yes_no, print_result
 from totemd.presentation.terminal.command_line import EXIT_ERROR, EXIT_OK, WrongUsage
 from totemd.presentation.terminal.interrupted import report_pending_change
 from totemd.presentation.terminal.operations import local_session, print_outcome
@@ -97,6 +100,19 @@ def leave(arguments: Namespace) -> int:
     text += "The cluster key will be rotated. " if done.sealed else ""
     _print_removal(arguments, session, done, f"{text}To join a cluster again: totemctl cluster join --replace")
     return EXIT_OK if done.ended else EXIT_ERROR
+
+
+def shut_down(arguments: Namespace) -> int:
+    if not (arguments.yes or ask_yes_no("Stop all services, and power off all hosts of the cluster? [y/N] ")):
+        raise CommandError("nothing was changed: to stop all services and power off all hosts, add --yes")
+
+    def outlast_session() -> None:
+        # The poweroff would end this command before it has printed its result.
+        for number in (signal.SIGTERM, signal.SIGHUP):
+            handlers.callback(signal.signal, number, signal.signal(number, signal.SIG_IGN))
+
+    with ExitStack() as handlers, local_session(arguments) as session:
+        return print_outcome(arguments, session, power.shut_down_cluster(session, arguments.timeout, outlast_session))
 
 
 def _print_removal(arguments: Namespace, session: Session, done: nodelist.Removal, text: str) -> int:

@@ -33,13 +33,13 @@ VIEW_S: Final = 1.0
 
 
 @contextmanager
-def posted(access: Access, inquiry: Inquiry | LogInquiry) -> Iterator[str]:
-    """Publish `inquiry` for the duration of the block, and yield its directory."""
+def posted(access: Access, inquiry: Inquiry | LogInquiry | None) -> Iterator[str]:
+    """Publish `inquiry` for the duration of the block, and yield its directory. None only starts the runners."""
     directory = f"{INQUIRIES}/{os.urandom(8).hex()}"
     name = QUESTION if isinstance(inquiry, Inquiry) else LOG_QUESTION
     question = {"do": "put", "path": f"{directory}/{name}", "data": encode(inquiry), "mode": 0o600}
     try:
-        access.change([*private_directory(INQUIRIES), *private_directory(directory), question])
+        access.change([*private_directory(INQUIRIES), *private_directory(directory), *([question] if inquiry else [])])
         yield directory
     except KeyboardInterrupt:
         # The interrupt may have left a request half sent.

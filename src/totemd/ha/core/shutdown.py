@@ -20,7 +20,6 @@ RELEASE_S: Final = 5.0
 TOGETHER_S: Final = 2.0
 """Nodes that begin or abandon a shutdown within this time count as doing so together."""
 
-_ORDERED: Final = Stop(Purpose.SHUTDOWN, "an administrator is shutting the cluster down")
 _LOSING_QUORUM: Final = Stop(Purpose.SHUTDOWN, "the nodes that are shutting down take quorum with them")
 
 
@@ -41,9 +40,10 @@ class _Outlook:
         self.going = self.having(Mark.GOING)
         is_short = lease.loses_quorum and not self.having(Mark.WITNESS_HELD) - self.going
         claimants = self.having(Mark.WITNESS_READY) - self.going if is_short else frozenset()
-        is_lost = is_short and not claimants
-        self.end = _ORDERED if self.having(Mark.STOP_ALL) else _LOSING_QUORUM if is_lost else None
+        self.end = _LOSING_QUORUM if is_short and not claimants else None
         """Why all nodes stop their services."""
+        if ordering := self.having(Mark.STOP_ALL):
+            self.end = Stop(Purpose.SHUTDOWN, f"`totemctl cluster shutdown` was run on node {min(ordering)}")
         self.claimants = claimants.intersection(() if self.end else runners)
         """The node that has yet to fetch the witness's vote, in order to go on alone."""
         self.unfinished = frozenset(runners) - self.having(Mark.DONE)
@@ -62,13 +62,15 @@ class Shutdown:
         self._nodeid = nodeid
         self.phase = Phase.SERVING
         self.may_exit = self.must_power_off = False
+        self.is_ordered = False
+        """Whether this runner takes part in a `totemctl cluster shutdown`."""
         self.awaited: frozenset[NodeId] = frozenset()
         """The other nodes for whose services this one keeps its vote."""
         self._exit: Stop | None = None
         self._lease = LeaseState()
         self._latest = self._agreed = _Outlook(self._lease)
         """The second is from the last reply in a synchronized, quorate ring."""
-        self._is_done = self._is_warned = False
+        self._is_done = False
         self._quorate_at: float | None = None
         self.timer = timer = Timer()
         self._in_phase, self._going, self._idle, self._unanswered = (Stopwatch(timer) for _ in range(4))
@@ -86,17 +88,12 @@ class Shutdown:
             self._agreed = seen
         # OWN-21: a host that has booted since the first step of the order stays on.
         ordering, others, itself = map(seen.having, (Mark.STOP_ALL, Mark.OTHERS_OFF, Mark.SELF_OFF))
-        self._is_warned = bool(ordering) and (self._is_warned or not others | itself)
-        self.must_power_off = self._is_warned and (self._nodeid in itself or bool(others - {self._nodeid}))
+        self.is_ordered = bool(ordering) and (self.is_ordered or not others | itself)
+        self.must_power_off = self.is_ordered and (self._nodeid in itself or bool(others - {self._nodeid}))
 
     @property
     def is_going(self) -> bool:
         return self._exit is not None and self._exit.purpose is Purpose.SHUTDOWN
-
-    @property
-    def is_ordered(self) -> bool:
-        """Whether `totemctl cluster shutdown` is running, and so needs this runner."""
-        return self._is_warned
 
     @property
     def marks(self) -> Mark:

@@ -367,8 +367,18 @@ class RunnerProcess:
             # Neighbours that were in another partition may have missed the earlier announcements.
             self._network.announce_all()
         self._members = lease.members if lease.quorate else ()
+        was_told = self._runner.shutdown.must_power_off
         self._runner.polled(lease, sent_at, now)
+        if self._runner.shutdown.must_power_off and not was_told:
+            self._tasks.start_soon(self._power_off)
         self._wake()
+
+    async def _power_off(self) -> None:
+        _log("powering off this host, because an administrator is shutting the cluster down")
+        try:
+            await self._inventory.systemd.power_off()
+        except OSError as error:
+            _log(f"cannot power off this host: {error}")
 
     # The interface `Host`
 

@@ -207,6 +207,10 @@ class Systemd:
         """Queue a stop job, even while systemd is silent. Only the state afterwards tells whether it has worked."""
         self._bus.send(MANAGER, "StopUnit", "ss", name, mode)
 
+    async def power_off(self) -> None:
+        """Begin what `systemctl poweroff` does."""
+        await self._bus.call(MANAGER, "StartUnit", "ss", "poweroff.target", "replace-irreversibly")
+
     async def reload(self) -> None:
         """Make systemd read all unit files again."""
         await self._bus.call(MANAGER, "Reload")

@@ -3,7 +3,8 @@
 from typing import Final
 
 from totemd.errors import Code, ServiceError
-from totemd.ipc.native.arguments import BYTES, Argument, Arguments, text
+from totemd.ha.core.marks import ORDER_ENTRY, STEPS
+from totemd.ipc.native.arguments import BYTES, Argument, Arguments, choice, text
 from totemd.ipc.native.client import Client
 from totemd.ipc.native.services import Services
 from totemd.ipc.native.table import LATER, Request
@@ -46,7 +47,14 @@ def _set_entry(services: Services, client: Client, ident: int, given: Arguments)
     return LATER
 
 
+def _order_shutdown(services: Services, client: Client, ident: int, given: Arguments) -> object:
+    if given["step"] == "stop" and (ordering := _entries(services).records.values(ORDER_ENTRY)):
+        raise ServiceError(Code.EXIST, f"`totemctl cluster shutdown` is already running on node {min(ordering)}")
+    return _set_entry(services, client, ident, {"name": ORDER_ENTRY, "value": bytes([STEPS[given["step"]]])})
+
+
 RECORD_REQUESTS = (
+    Request("cluster_shutdown", (Argument("step", choice(*STEPS)),), _order_shutdown, administrative=True),
     Request("member_records", (), _member_records, for_readers=True),
     Request(
         "member_entry_set",

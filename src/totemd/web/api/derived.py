@@ -109,7 +109,7 @@ def endpoint(
     handle.__annotations__ = {name: kind for name, (kind, _) in parameters.items()} | {"return": result}
     handle.__name__, handle.__module__ = operation.name, area
     handle.__doc__ = f"{inspect.getdoc(operation.function)}\n\n{declared.risk}"
-    return Operation(method, path, declared.right, handle)
+    return Operation(method, path, declared.right, handle, timeout_s=declared.longest_s or limits.REQUEST_TIMEOUT_S)
 
 
 def _type(argument: admin.Argument, *, in_path: bool) -> Any:
