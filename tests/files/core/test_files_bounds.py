@@ -57,6 +57,11 @@ def test_a_move_may_make_paths_as_deep_and_as_long_as_the_limits(excess):
     assert change(long, Rename("a", "a" * (PATH_BYTES_MAX - 20 * 200 - 1 + excess))) == code
 
 
+def test_a_move_may_reach_both_limits_at_once():
+    state = state_with(*nested(["a", *["b" * (PATH_BYTES_MAX // DEPTH_MAX - 1)] * (DEPTH_MAX - 1)]))
+    assert change(state, Rename("a", "a" * (PATH_BYTES_MAX // DEPTH_MAX - 1))) == ""
+
+
 def test_a_move_that_shortens_paths_need_not_visit_them():
     state = state_with(*nested("abcdefgh"))
     state.tree.entry_budget = 2
@@ -220,3 +225,11 @@ def test_a_repeated_operation_changes_nothing_and_is_no_transfer():
     state.apply(b"life", 1, 0, operation)
     _, changes = state.apply(b"life", 1, 0, operation)
     assert (changes.entries, changes.is_transfer) == ({}, False)
+
+
+@pytest.mark.parametrize("step", [Put("a", b"longer"), Put("b", b"new"), Remove("a")])
+def test_the_usage_leaves_out_an_uncommitted_change(step):
+    state = state_with(Put("a", b"12345"))
+    view = CommittedView(state)
+    view.applied(state.apply(b"life", 9, 0, Change((step,)))[1])
+    assert view.tree.usage() == (2, 5)

@@ -153,3 +153,27 @@ def test_a_witness_that_knows_the_files_is_not_ready_before_the_replicas_are():
     vote = WitnessVote(b"life")
     vote.replied(StoreView(b"w" * 16, b"files"), b"files", 0.0)
     assert vote.status == "pending"
+
+
+def test_writes_wait_again_for_a_slow_replica_that_has_recovered():
+    group = started(3)
+    for _ in range(2):
+        group[3].stands = True
+        number = group[1].put("/a")
+        group.settle(0.5 * SLOW_S)
+        assert number not in group[1].answers
+        group.settle(SLOW_S)
+        assert group[1].answers[number].code == ""
+        group[3].stands = False
+        group.settle(1)
+
+
+@pytest.mark.parametrize("writer", [1, 2, 3])
+def test_a_writer_without_a_vote_is_answered_without_a_timer(writer):
+    group = started(3)
+    take_votes(group, {writer})
+    # Start the count anew, so that no acknowledgement is dropped.
+    group.whispers = 0
+    number = group[writer].put("/a")
+    group.settle()
+    assert group[writer].answers[number].code == ""

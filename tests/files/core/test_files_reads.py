@@ -28,19 +28,18 @@ def apply(random, state, view):
 def test_the_view_always_equals_the_state_at_its_version(queued_bytes_max):
     random, state = Random(queued_bytes_max), new_state()
     view = CommittedView(state)
+    view.queued_bytes_max = queued_bytes_max
     past = {state.version: shown(view)}
 
     def check(_=None):
         assert shown(view) == past[view.version]
 
-    with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(committed, "QUEUED_BYTES_MAX", queued_bytes_max)
-        for _ in range(400):
-            apply(random, state, view)
-            past[state.version] = shown(CommittedView(state))
-            view.commit(random.choice(list(past)[-12:]), check)
-            check()
-            assert shown(CommittedView(state, view.overlay_for(state.version))) == past[view.version]
+    for _ in range(400):
+        apply(random, state, view)
+        past[state.version] = shown(CommittedView(state))
+        view.commit(random.choice(list(past)[-12:]), check)
+        check()
+        assert shown(CommittedView(state, view.overlay_for(state.version))) == past[view.version]
     view.commit(state.version, check)
     assert view.version == state.version
 

@@ -87,3 +87,12 @@ def test_a_removal_visits_no_more_than_a_slice_of_the_files(directories, monkeyp
     assert (state.tree.count, state.tree.bytes) == (1, 0)
     # One slice is removed at once, and as much is swept.
     assert len(visits) < 2.1 * SLICE_ENTRIES
+
+
+def test_a_tree_that_was_never_frozen_is_swept():
+    eager, lazy = states = new_state(10**9), new_state(1)
+    for state in states:
+        apply(state, Change((MakeDirectory("/a"), *(Put(f"/a/{n}", b"x") for n in range(9)))))
+        apply(state, Change((Remove("/a", whole=True),)))
+    lazy.tree.sweep(10)
+    assert (lazy.tree.is_swept, lazy.tree.digests) == (True, eager.tree.digests)

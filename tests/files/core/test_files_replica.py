@@ -198,6 +198,16 @@ def test_messages_after_the_end_of_the_ring_are_ignored(group):
     assert group[3].aside == ["/a"]
 
 
+def test_files_that_are_only_outdated_get_no_conflict_copies(group):
+    for data, parts in ((b"old", [{1, 2}, {3}]), (b"new", [{1, 2, 3}])):
+        for path in "abc":
+            group[1].put(path, data)
+        group.settle(1)
+        group.part(*parts)
+        group.settle(1)
+    assert (content(group, 3, "a"), group[3].aside) == (b"new", [])
+
+
 def test_an_old_change_is_acked_once_a_majority_has_the_round_start():
     """Otherwise node 5, which is offline and has a later version, could override the change."""
     group = Group(5)

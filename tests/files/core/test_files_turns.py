@@ -8,11 +8,11 @@ from replica_group import Group
 from totemd.files.core.errors import FileError
 from totemd.files.core.messages import Portion
 from totemd.files.core.operations import Change, Renew
-from totemd.files.core.pending import BACKLOG_PAUSE_S, WINDOW_BYTES, PendingOperations, Writer
+from totemd.files.core.pending import BACKLOG_PAUSE_S, PENDING_MAX, WINDOW_BYTES, PendingOperations, Writer
 from totemd.files.core.state import Outcome
 from totemd.files.core.steps import Put
 from totemd.files.core.writes.portions import PORTION_BYTES_MIN, PORTION_S, Pace
-from totemd.files.core.writes.turns import BATCH_BYTES, PASSED_OVER_MAX
+from totemd.files.core.writes.turns import BATCH_BYTES, PASSED_OVER_MAX, Turns
 
 WRITE = Change((Put("/a", b""),))
 LARGE = bytes(BATCH_BYTES)
@@ -132,3 +132,28 @@ def test_portions_are_brief_and_still_use_most_of_the_link(latency_s, bytes_per_
         pace.delivered(latency_s + size_bytes / bytes_per_s)
         size_bytes = pace.portion_bytes
     assert size_bytes / bytes_per_s == pytest.approx(PORTION_S + latency_s, rel=0.01)
+
+
+def test_the_queue_takes_exactly_its_limit_of_operations():
+    pending = PendingOperations(lambda _: None)
+    for _ in range(PENDING_MAX):
+        pending.add(b"", WRITE, 9, Writer(1))
+    with pytest.raises(FileError, match="too many changes"):
+        pending.add(b"", WRITE, 9, Writer(1))
+
+
+@pytest.mark.parametrize("steps", [1, 7, 31])
+@pytest.mark.parametrize("excess", [0, 1])
+def test_an_operation_is_bulk_above_32_kib_with_1_kib_per_step(steps, excess):
+    """FIL-36."""
+    pending = PendingOperations(lambda _: None)
+    pending.add(bytes((32 - steps) * 1024 + excess), Change(WRITE.steps * steps), 9)
+    assert pending.turns.is_turn_of_bulk == bool(excess)
+
+
+def test_a_client_keeps_its_turn_when_a_later_operation_is_taken_back():
+    turns = Turns()
+    for ticket, client in enumerate((1, 1, 2)):
+        turns.add(ticket, 1, client, is_urgent=False)
+    turns.remove(1, 1, 1, is_urgent=False)
+    assert turns.take(0) == [0, 2]
