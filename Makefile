@@ -113,7 +113,7 @@ chaos: $(VENV)/installed
 
 # Everything that goes into the wheel or builds it, except README.md and the manual, which no system test reads there.
 SHIPPED := pyproject.toml hatch_build.py LICENSE src protocol/totemd_protocol examples \
-	$(addprefix packaging/,compiling.py record_expansion.py source_paths.c manuals.py systemd sysusers.d tmpfiles.d sysctl.d monitoring alerts)
+	$(addprefix packaging/,compiling.py record_expansion.py source_paths.c manuals.py systemd sysusers.d tmpfiles.d sysctl.d needrestart monitoring alerts)
 
 # Names and checksums, replaced only when they differ: modification times do not show that a file was deleted.
 .venv-compiled/sources: FORCE

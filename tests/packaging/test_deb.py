@@ -192,7 +192,10 @@ def test_package_contents(packages: dict[str, Path], tmp_path: Path) -> None:
         *(f"/usr/lib/systemd/system/{unit}" for unit in UNITS),
     } <= set(listed)
     # No files in directories that belong to the administrator or to another package.
-    assert {path.split("/")[1] for path in listed} <= {"", "usr"}
+    assert {path.split("/")[1] for path in listed} <= {"", "usr", "etc"}
+    in_etc = [path for path in listed if path.startswith("/etc/") and not path.endswith("/")]
+    conffiles = ran("dpkg-deb", "--info", packages["totemd"], "conffiles").split()
+    assert in_etc == conffiles == ["/etc/needrestart/conf.d/totemd.conf"]
     assert fields["Version"].startswith(__version__.replace(".dev", "~dev") + "+")
     # The errors that lintian has found in the past. It takes too long to run here.
     assert not [path for path in listed if "__pycache__" in path]

@@ -189,7 +189,7 @@ def test_sysctl_is_what_the_sockets_ask_for() -> None:
 
 def test_docs_list_every_file_and_their_example_unit_is_valid(units: Path) -> None:
     page = PAGE.read_text()
-    for directory in ("systemd", "sysusers.d", "tmpfiles.d", "sysctl.d"):
+    for directory in ("systemd", "sysusers.d", "tmpfiles.d", "sysctl.d", "needrestart"):
         for file in (PACKAGING / directory).iterdir():
             assert f"`{directory}/{file.name}`" in page
     example = re.search(r"^```ini\n# /etc/systemd/system/(\S+)\n(.*?)^```", page, re.MULTILINE | re.DOTALL)
@@ -205,3 +205,19 @@ def test_systemd_analyze_enforces_its_threshold() -> None:
     # The checks above prove nothing if systemd-analyze accepts everything.
     assert shutil.which("systemd-analyze")
     assert analyze("security", "--offline=yes", "--threshold=1", PACKAGING / "systemd" / "totemd.service").returncode
+
+
+@pytest.mark.skipif(not shutil.which("perl"), reason="needrestart's configuration is Perl")
+def test_needrestart_skips_the_guests_and_the_runner_and_keeps_its_own_exemptions(tmp_path: Path) -> None:
+    subprocess.run([PACKAGING / "install"], env={**os.environ, "DESTDIR": str(tmp_path)}, check=True)
+    program = """
+        use strict; my %nrconf = (override_rc => {qr(^dbus) => 0});
+        eval do { local $/; <STDIN> }; die $@ if $@;
+        for my $unit (@ARGV) {
+            print "$unit " if grep { $unit =~ /$_/ && !$nrconf{override_rc}{$_} } keys %{$nrconf{override_rc}};
+        }"""
+    guests = [file.name.replace("@", "@a") for file in PACKAGING.glob("systemd/ha-*") if "cleanup" not in file.name]
+    skipped = [*guests, "totemd-services.service", "dbus.service"]
+    text = (tmp_path / "etc/needrestart/conf.d/totemd.conf").read_text()
+    words = ["perl", "-e", program, *skipped, "haproxy.service", "totemd-web.service"]
+    assert subprocess.check_output(words, input=text, text=True).split() == skipped
