@@ -22,8 +22,10 @@ RTM_GETNEIGH: Final = 30
 RTM_NEWRULE: Final = 32
 RTM_DELRULE: Final = 33
 
+# The protocol of sock_diag(7), and its requests.
 SOCK_DIAG: Final = 4
 SOCK_DIAG_BY_FAMILY: Final = 20
+SOCK_DESTROY: Final = 21
 
 NLM_F_REQUEST: Final = 1
 NLM_F_ACK: Final = 4

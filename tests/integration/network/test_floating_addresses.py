@@ -6,9 +6,11 @@ import os
 import random
 import socket
 from contextlib import ExitStack, closing, contextmanager, suppress
+from ipaddress import ip_interface
 from itertools import permutations
 from math import inf
 from pathlib import Path
+from unittest.mock import patch
 
 import pytest
 import trio
@@ -415,3 +417,35 @@ async def test_a_link_without_ethernet_arp_gives_a_warning(lan, network, interfa
     group = added(network, FOREIGN, interface)
     assert assessment == Assessment(warnings=group.warnings)
     assert [warning.id for warning in group.warnings] == [f"unannounced:{one}" for one in group.ips]
+
+
+@pytest.mark.parametrize("prefix", [9, 22, 25, 30])
+async def test_the_ends_of_the_hosts_subnet_are_refused_with_any_prefix(lan, network, prefix):
+    own = ip_interface(f"10.129.5.129/{prefix}")
+    ip(lan.owner, f"address add {own} dev eth0")
+    for typed in (8, 32):
+        ends = [f"{own.network[0]}/{typed}", f"{own.network[-1]}/{typed}", f"fd01::/{4 * typed}"]
+        found = await network.assess([*ends, f"10.129.5.130/{typed}"], "", ())
+        assert [text.split()[3] for text in found.objections] == ["network", "broadcast", "network"]
+    # A service that has had such an address keeps it.
+    assert await network.assess(ends[:1], "", ends) == Assessment()
+
+
+@pytest.mark.parametrize(("address", "listens"), [(HOME[0], "0.0.0.0"), (HOME[0], "::"), (HOME[1], "::")])
+async def test_waiting_clients_of_a_removed_address_are_reset_and_no_others(lan, network, stack, address, listens):
+    group = added(network, [address])
+    await until(lambda: lan.reaches(address))
+    options = {"family": socket.AF_INET6, "dualstack_ipv6": True} if ":" in listens else {}
+    server = stack.enter_context(socket.create_server((listens, 8000), **options))
+    clients = []
+    for target in ("10.1.0.1", *[bare(address)] * 3):
+        with inside(lan.client):
+            clients.append(stack.enter_context(socket.create_connection((target, 8000), 5)))
+        stack.enter_context(server.accept()[0])
+    # The time limit is not under test, and a loaded host would reach it.
+    stack.enter_context(patch.object(address_removal, "RESET_S", 10))
+    group.remove(resets=True)
+    for client in clients[1:]:
+        with pytest.raises(ConnectionResetError):
+            client.recv(1)
+    assert (clients[0].send(b"a"), group.remains()) == (1, "")

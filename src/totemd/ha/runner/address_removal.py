@@ -7,6 +7,7 @@ subnet's prefix length.
 
 import errno
 import socket
+import struct
 from collections.abc import Iterable
 from contextlib import suppress
 from pathlib import Path
@@ -14,8 +15,15 @@ from typing import Final, NamedTuple
 
 from totemd.ha.host_files import RUN
 from totemd.host import netlink
+from totemd.host.clock import clock
 from totemd.host.netlink import Assignment
 
+RESET_S: Final = 0.1
+"""The longest time for which the reset of connections may delay a removal."""
+
+_CONNECTED: Final = 1 << 1 | 1 << 4 | 1 << 8
+"""The TCP states in which a peer may wait for data: ESTABLISHED, FIN_WAIT1 and CLOSE_WAIT."""
+_IPV4_MAPPED: Final = bytes(10) + b"\xff\xff"
 _ATTEMPTS: Final = 3
 _ANY_SCOPE: Final = 255
 _ABSENT: Final = (0, errno.ENOENT, errno.ESRCH, errno.EOPNOTSUPP, errno.EAFNOSUPPORT)
@@ -50,7 +58,7 @@ def marked() -> list[str]:
     return [path.stem for path in RUN.glob("*.address")]
 
 
-def remove_floating(ips: Iterable[str]) -> None:
+def remove_floating(ips: Iterable[str], *, resets: bool = False) -> None:
     """Remove those of `ips` that a runner has added, with their routes. After a failure, the marker stays."""
     markers, names = {}, {}
     for ip in ips:
@@ -59,11 +67,11 @@ def remove_floating(ips: Iterable[str]) -> None:
             if marker := read_marker(ip):
                 markers[packed], names[packed] = marker, ip
     with suppress(OSError):
-        for packed in withdraw(markers):
+        for packed in withdraw(markers, resets=resets):
             marker_path(names[packed]).unlink(missing_ok=True)
 
 
-def withdraw(markers: dict[bytes, Marker]) -> list[bytes]:
+def withdraw(markers: dict[bytes, Marker], *, resets: bool = False) -> list[bytes]:
     """Take addresses and their routes out of the kernel, but keep the markers. Return those that are gone."""
     if not markers:
         return []
@@ -71,11 +79,33 @@ def withdraw(markers: dict[bytes, Marker]) -> list[bytes]:
         left = [one for one in netlink.assignments() if one.packed in markers and markers[one.packed].covers(one)]
         if not left or attempt == _ATTEMPTS:
             break
+        if resets and not attempt:
+            # The kernel sends no reset from an IPv4 address that it no longer has.
+            with suppress(OSError, MemoryError):
+                _reset_connections({found.packed for found in left})
         for found in left:
             with suppress(OSError):
                 _delete(found)
     gone = markers.keys() - {found.packed for found in left}
     return [packed for packed in gone if _delete_routing(packed, markers[packed])]
+
+
+def _reset_connections(addresses: set[bytes]) -> None:
+    """Abort the TCP connections of local addresses, as `ss --kill` does. It needs CONFIG_INET_DIAG_DESTROY."""
+    began, requests = clock(), []
+    for family, size in ((socket.AF_INET, 4), (socket.AF_INET6, 16)):
+        head = struct.pack("=BB2xI", family, socket.IPPROTO_TCP, _CONNECTED)
+        with suppress(OSError):
+            for body in netlink.dump(netlink.SOCK_DIAG_BY_FAMILY, head + bytes(48), protocol=netlink.SOCK_DIAG):
+                if clock() > began + RESET_S / 2:
+                    break
+                # struct inet_diag_sockid: two ports, then the local address.
+                ident = body[4:52]
+                if ident[4 : 4 + size].removeprefix(_IPV4_MAPPED) in addresses:
+                    requests.append(netlink.request(netlink.SOCK_DESTROY, head + ident))
+    with netlink.open_socket(netlink.SOCK_DIAG) as opened:
+        while requests and clock() < began + RESET_S:
+            netlink.change([requests.pop()], opened)
 
 
 def _delete(found: Assignment) -> None:

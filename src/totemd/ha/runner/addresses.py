@@ -182,6 +182,8 @@ class Network:
         for ip in ips:
             if ip in new and ip.packed in routers:
                 objections.append(f"{ip} is in use as the host's gateway")
+            if ip in new and view.is_network_address(ip.packed):
+                objections.append(f"{ip} is the network address of one of the host's subnets")
             try:
                 link, _ = view.choose(ip.packed, interface)
                 link.require_carrier()
@@ -292,10 +294,13 @@ class AddressGroup:
                     self._network._renew([self])
             self._network._wake()
 
-    def remove(self) -> None:
-        """Remove the addresses, also those of an earlier runner. `remains` tells whether it has worked."""
+    def remove(self, *, resets: bool = False) -> None:
+        """Remove the addresses, also those of an earlier runner. `remains` tells whether it has worked.
+
+        `resets` first resets their TCP connections, for a server that is still running and so has not closed them.
+        """
         self._release()
-        remove_floating(self.ips)
+        remove_floating(self.ips, resets=resets)
 
     def remains(self) -> str:
         """Return which floating address the kernel still has, as a message; "" if none."""

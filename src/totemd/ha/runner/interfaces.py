@@ -78,6 +78,10 @@ class Interfaces:
         """Return whether the host has a usable global address of the same family on an interface."""
         return (index, len(packed)) in self._numbered
 
+    def is_network_address(self, packed: bytes) -> bool:
+        """Return whether an address is the first of one of the host's subnets. With IPv6, routers answer for it."""
+        return any(subnet(own.packed, own.prefix) == packed and own.prefix < 8 * len(packed) - 1 for own in self.own)
+
     def choose(self, packed: bytes, wanted: str) -> tuple[Link, bool]:
         """Return the interface for an address, and whether its subnet is foreign there. Raises Unusable."""
         ip, homes = ip_address(packed), []
