@@ -35,11 +35,14 @@ WARNINGS = {
 def assessment(faults, resources):
     """Return what a host finds, given its faults: missing, harms, active, and those in WARNINGS."""
     members = (ManagedUnit(f"member-{unit}", f"part of {unit}") for unit in resources.units)
+    disks = tuple(unit for unit in resources.units if unit.endswith("disk.mount"))
+    unfenced = (Caveat(f"mount:{unit}", f"{unit} is a mount") for unit in disks)
     return Assessment(
+        disks=disks,
         problem="the unit is not installed" if "missing" in faults else "",
         objections=("ssh would stop\x1b",) if "harms" in faults else (),
         hazards=("the payload escapes",) if "escapes" in faults else (),
-        warnings=tuple(caveat for fault, caveat in WARNINGS.items() if fault in faults),
+        warnings=(*(caveat for fault, caveat in WARNINGS.items() if fault in faults), *unfenced),
         units=(*map(ManagedUnit, resources.units), *members),
         active=resources.units if "active" in faults else (),
         running="active" in faults,
@@ -88,7 +91,7 @@ class FakeWorkload:
 
 
 class FakeHost:
-    """A runner. Its own faults: mute (answers no inquiry), buggy (fails to), old (reports as release 0.2.0)."""
+    """A runner. Its own faults: mute (answers no inquiry), buggy (fails to), old (reports as 0.2.0), 0.3.0."""
 
     def __init__(self, portal, node, store):
         self.portal, self.node, self.store = portal, node, store
@@ -119,7 +122,9 @@ class FakeHost:
 
         self.files = Follower(self.store.socket, ROOT, observe, trusted=root_only, role=RUNNER_ROLE)
         self.inquiries = Inquiries(self.store.socket, me.nodeid, self._assess, self._log, lambda: None, lambda _: None)
-        poll = partial(poll_lease, signals=runner.signals, entry=None if "old" in self.faults else runner.entry)
+        poll = partial(
+            poll_lease, signals=runner.signals, entry=None if self.faults & {"old", "0.3.0"} else runner.entry
+        )
         poll = partial(poll, marks=lambda: runner.shutdown.marks.value)
         async with anyio.create_task_group() as tasks:
             tasks.start_soon(self.files.run)

@@ -14,8 +14,8 @@ from web_cluster import service_runners
 from totemd.client import open_files
 from totemd.client.errors import Refused
 from totemd.ha.admin import Proposal
-from totemd.ha.admin.settings import settings_of
 from totemd.ha.core.model import OWNERS
+from totemd.ha.settings import settings_of
 from totemd_lab.waiting import wait_for
 
 # Files

@@ -2,17 +2,17 @@
 
 import shlex
 from collections.abc import Callable, Iterable, Iterator
-from typing import Annotated, Any, Final, TypeAlias
+from typing import Annotated, Any, Final, Literal, TypeAlias
 
 from totemd.admin.errors import CommandError
 from totemd.admin.operation import Declaration, Field, Name, NodeName, operation
 from totemd.admin.session import Session, find_node
 from totemd.client.errors import Refused, TotemdClientError
 from totemd.ha.admin import Operation as Change
-from totemd.ha.admin import Proposal, find_service
+from totemd.ha.admin import Proposal, find_service, order
 from totemd.ha.admin.preview import Preview, warning_lines
-from totemd.ha.admin.settings import Settings
 from totemd.ha.core.failback import FAILBACK_S
+from totemd.ha.settings import BY_KEY, Kind, Settings
 from totemd.ha.status import Overview, View, by_text, failure_logs
 from totemd.ids import NodeId
 from totemd.record import record, replace
@@ -21,6 +21,7 @@ WAIT_S: Final = 30.0
 Wait: TypeAlias = Annotated[float, Field("Seconds to wait for the result; 0 means not at all", 0, 60, in_query=True)]
 _Target: TypeAlias = Annotated[str | None, Field("Name or id of the node", 1, 255, api_name="nodeid")]
 _Show: TypeAlias = Annotated[Callable[[Preview], None], Field("Receives the preview before any change", local=True)]
+Risk: TypeAlias = Literal["unfenced-disk"] | None
 
 _OUTAGE: Final = "The service is interrupted until it has started again."
 
@@ -61,11 +62,18 @@ def _finish(
         # Other errors would tell the caller that nothing was changed.
         text = f"the change was saved, but it is not known whether the nodes have carried it out: {error}"
         raise Refused("open", text) from None
-    for text in warnings(view):
+    affected = tuple(affected)
+    for text in (*warnings(view), *_waiting(view, affected)):
         session.warn(text)
-    return ServiceChange(
-        change.changed, view.overview(), change.preview, tuple(affected), advice, tuple(session.warnings)
-    )
+    return ServiceChange(change.changed, view.overview(), change.preview, affected, advice, tuple(session.warnings))
+
+
+def _waiting(view: View, names: Iterable[str]) -> Iterator[str]:
+    for name in names:
+        found = view.snapshot.definitions.get(name)
+        if found and found.started and (cause := order.holdup(view, found)):
+            effect = "could not restart or fail over without" if view.placement(name).runs else "waits for"
+            yield f"{name} {effect} {cause}"
 
 
 def _nodeid(view: View, node: int | str, code: str = "invalid") -> NodeId:
@@ -86,9 +94,10 @@ def put_service(
     dry_run: bool = False,
     wait_s: Wait = WAIT_S,
     show: _Show = lambda _: None,
+    acknowledge: Risk = None,
 ) -> ServiceChange:
     """Define and start a service, or replace its settings. Nothing is changed if the nodes object."""
-    return _define(session, Proposal(name, settings, True, replaces, force, dry_run), wait_s, show)
+    return _define(session, Proposal(name, settings, True, replaces, force, dry_run, bool(acknowledge)), wait_s, show)
 
 
 @operation(_declare("Edit", "service set NAME", "PATCH /services/{name}", "new settings for service {name}"))
@@ -100,9 +109,10 @@ def set_service(
     dry_run: bool = False,
     wait_s: Wait = WAIT_S,
     show: _Show = lambda _: None,
+    acknowledge: Risk = None,
 ) -> ServiceChange:
     """Change some settings of a service, and keep the others. New units or addresses restart it."""
-    return _define(session, Proposal(name, settings, False, True, force, dry_run), wait_s, show)
+    return _define(session, Proposal(name, settings, False, True, force, dry_run, bool(acknowledge)), wait_s, show)
 
 
 def _define(session: Session, proposal: Proposal, wait_s: float, show: Callable[[Preview], None]) -> ServiceChange:
@@ -123,12 +133,13 @@ def _define(session: Session, proposal: Proposal, wait_s: float, show: Callable[
 def _spelled_out(view: View, settings: Settings) -> Iterator[tuple[str, Any]]:
     """Yield the settings with full unit names, and with node ids instead of names."""
     for key, value in settings.items():
-        if key in ("units", "shared"):
+        kind = None if value is None else BY_KEY[key].kind
+        if kind is Kind.UNITS:
             yield key, tuple(unit if "." in unit else f"{unit}.service" for unit in value)
-        elif key in ("prefer", "allow"):
+        elif kind in (Kind.RANKING, Kind.NODES):
             nodeids = dict.fromkeys(_nodeid(view, node) for node in value)
-            yield key, tuple(sorted(nodeids) if key == "allow" else nodeids)
-        elif key == "apart_from":
+            yield key, tuple(sorted(nodeids) if kind is Kind.NODES else nodeids)
+        elif kind is Kind.SERVICES:
             yield key, tuple(sorted(set(value)))
         else:
             yield key, tuple(value) if isinstance(value, list) else value
@@ -166,7 +177,8 @@ def start_service(session: Session, name: Name, wait_s: Wait = WAIT_S) -> Servic
 @operation(_declare("Stop", "service stop NAME", "POST /services/{name}/stop", "the stop of service {name}", _OUTAGE))
 def stop_service(session: Session, name: Name, wait_s: Wait = WAIT_S) -> ServiceChange:
     """Stop a service until it is started again."""
-    return _finish(session, session.services.stop(name), wait_s, [name])
+    change = session.services.stop(name)
+    return _finish(session, change, wait_s, [name], "", lambda view: _waiting(view, order.dependents(view, name)))
 
 
 @operation(
@@ -230,8 +242,10 @@ def acknowledge_warnings(session: Session, name: Name, ids: tuple[str, ...] = ()
 def remove_service(session: Session, name: Name, stop: bool = False, wait_s: Wait = WAIT_S) -> ServiceChange:
     """Remove a service. It must not be running, unless `stop` is set."""
     admin = session.services
-    definition = admin.view().snapshot.definitions.get(name)
+    view = admin.view()
+    definition = view.snapshot.definitions.get(name)
     if definition and stop:
+        order.check_unneeded(view, name)
         try:
             admin.wait(admin.stop(name), wait_s, session.progress)
         except Refused as error:

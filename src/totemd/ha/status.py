@@ -89,6 +89,8 @@ class ServiceStatus:
     nodes: tuple[NodeFitness, ...]
     shares_node_with: tuple[str, ...] = ()
     """The services on the same node from which this one should be kept apart."""
+    waits_for: tuple[str, ...] = ()
+    """If the service is waiting, those that it starts after and that do not run."""
 
 
 @record
@@ -211,8 +213,10 @@ class View:
         token = (found.token or self.snapshot.versions[f"{OWNERS}/{name}"]) if found else None
         node = self.label(nodeid) if nodeid else None
         beside = self._unwanted_neighbours(name, definition, nodeid) if definition and nodeid else ()
+        is_due = state == "waiting" and definition and definition.started
+        awaited = tuple(self.placement(name).awaited) if is_due else ()
         return ServiceStatus(
-            name, state, printable(reason), nodeid, node, token, no_takeover, definition, nodes, beside
+            name, state, printable(reason), nodeid, node, token, no_takeover, definition, nodes, beside, awaited
         )
 
     def _unwanted_neighbours(self, name: str, definition: Definition, nodeid: NodeId) -> tuple[str, ...]:

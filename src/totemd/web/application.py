@@ -37,7 +37,7 @@ from totemd.web.api import limits
 from totemd.web.api.errors import error_response
 from totemd.web.api.server import Api
 from totemd.web.callers import Caller, bearer_token
-from totemd.web.fields import service_fields
+from totemd.web.fields import service_fields, service_rows
 from totemd.web.guard import Guard
 from totemd.web.http.semantics import Semantics
 from totemd.web.logins import Logins
@@ -259,6 +259,7 @@ def _templates() -> Environment:
         "local_commands": local_commands,
         "quorum_effect": quorum_effect,
         "service_fields": service_fields,
+        "service_rows": service_rows,
         "manual_url": manual_url,
         "upload_bytes_max": limits.FILE_BYTES_MAX,
     }

@@ -6,8 +6,9 @@ from types import NoneType, UnionType
 from typing import Any, Final, Literal, NotRequired, TypedDict, Union, get_args, get_origin
 
 from totemd.admin.operation import Argument
-from totemd.ha.admin.settings import DEFAULTS, settings_of
-from totemd.ha.core.model import Definition
+from totemd.ha.core.model import UNFENCED_DISK, Definition
+from totemd.ha.settings import BY_KEY, DEFAULTS, SETTINGS, Kind, explained, settings_of, status_rows
+from totemd.ha.status import Overview
 
 
 class Field(TypedDict):
@@ -45,51 +46,39 @@ def argument_field(argument: Argument, location: str) -> Field:
 
 _NAME: Final = Field(name="name", kind="text", label="Name", help="Letters, digits, - and _.", required=True)
 
-# By group: the name, kind, label and help of each setting. The check command is missing, because only root may set it.
-_SERVICE_SETTINGS: Final = {
-    "": (
-        ("units", "list", "Units", "systemd units in start order, like nginx.service. Install them on all nodes."),
-        ("addresses", "list", "Floating addresses", "Unused addresses with a prefix length, like 192.0.2.10/24."),
-        ("check", "text", "Health check", "Optional: tcp://HOST:PORT or http[s]://HOST/PATH."),
-        ("follow", "text", "Follow a check", "A URL that all nodes check. One that passes holds the addresses."),
-    ),
-    "Placement": (
-        ("prefer", "ranking", "Preferred nodes", ""),
-        ("allow", "subset", "Allowed nodes", "With none selected, all nodes may run the service."),
-        ("failback", "boolean", "Fail back", "Move to a more preferred node when one becomes available."),
-        ("apart_from", "list", "Apart from", "Services that should run on other nodes than this one."),
-    ),
-    "Check timing": (
-        ("check_interval_s", "number", "Check interval (s)", ""),
-        ("check_timeout_s", "number", "Check timeout (s)", ""),
-        ("check_failures", "number", "Failed checks", "This many in a row fail the service."),
-        ("startup_s", "number", "Startup time (s)", "How long the check may keep failing after a start."),
-    ),
-    "Stopping and fencing": (
-        ("grace_s", "number", "Grace time (s)", "How long the service may run without quorum."),
-        ("stop_s", "number", "Stop timeout (s)", "After the grace time, how long it may take to stop."),
-        ("watchdog_s", "number", "Watchdog timeout (s)", "Resets the host if the service fails to stop. 0 is off."),
-        ("stop_limit_s", "number", "Stop limit (s)", "For a unit without a stop timeout of its own."),
-        ("restart_wait_s", "number", "Restart wait (s)", "How long a unit that someone has stopped may stay so."),
-    ),
-    "Interface and shared units": (
-        ("interface", "text", "Network interface", "By default, the one on the address's subnet."),
-        ("shared", "list", "Shared units", "Units that the service pulls in, but that may run on every node."),
-    ),
-}
+_ACKNOWLEDGE: Final = Field(
+    name="acknowledge",
+    kind="choice",
+    label="Acknowledge",
+    help="A disk needs this or a watchdog. Without a watchdog, two nodes write to it if an unmount hangs.",
+    choices=[(None, ""), (UNFENCED_DISK, UNFENCED_DISK)],
+    location="query",
+    group=BY_KEY["watchdog_s"].group,
+)
+_NODE_CONTROLS: Final = {Kind.RANKING: "ranking", Kind.NODES: "subset"}
 
 
 def service_fields(definition: Definition | None, names: Mapping[int, str]) -> list[Field]:
     """Return the inputs that edit a service, or that add one if `definition` is None. `names` are the nodes'."""
     values = DEFAULTS if definition is None else settings_of(definition)
     fields = [_NAME] if definition is None else []
-    for group, settings in _SERVICE_SETTINGS.items():
-        for name, kind, label, text in settings:
-            field = Field(name=name, kind=kind, label=label, help=text, value=values[name], group=group)
-            if kind in ("ranking", "subset"):
-                # A removed node stays visible, so that it can be deselected.
-                known = {nodeid: f"node {nodeid}" for nodeid in values[name]} | dict(names)
-                field["choices"] = sorted(known.items())
-            field["required"] = kind == "number"
-            fields.append(field)
-    return fields
+    for setting in (one for one in SETTINGS if not one.root_only):
+        key, text = setting.key, explained(setting)
+        kind = _NODE_CONTROLS.get(setting.kind) or _KINDS[type(DEFAULTS[key])]
+        label = setting.label + (" (s)" if key.endswith("_s") else "")
+        field = Field(name=key, kind=kind, label=label, help=f"{text[0].upper()}{text[1:]}.", group=setting.group)
+        # Which default applies is known only once the nodes have been asked.
+        field["value"] = None if definition is None and setting.stateful else values[key]
+        field["required"] = kind == "number" and field["value"] is not None
+        if setting.kind in _NODE_CONTROLS:
+            # A removed node stays visible, so that it can be deselected.
+            known = {nodeid: f"node {nodeid}" for nodeid in values[key]} | dict(names)
+            field["choices"] = sorted(known.items())
+        fields.append(field)
+    return [*fields, _ACKNOWLEDGE]
+
+
+def service_rows(definition: Definition, overview: Overview, names: Mapping[int, str]) -> list[tuple[str, str]]:
+    """Return the settings that a service's panel lists."""
+    services = [one.name for one in overview.services]
+    return list(status_rows(definition, services, lambda nodeid: names.get(nodeid, f"node {nodeid}")))

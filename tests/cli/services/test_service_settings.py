@@ -12,11 +12,11 @@ import pytest
 
 from totemd.client import blocking, open_files
 from totemd.ha.admin import Admin, Proposal, inquiry
-from totemd.ha.admin.settings import DEFAULTS, settings_of
 from totemd.ha.core.documents import decode, encode
 from totemd.ha.core.model import DEFINITIONS, INQUIRIES, LOGS, QUESTION, Definition, Inquiry, Resources
 from totemd.ha.flag import FLAG
 from totemd.ha.runner import inquiries
+from totemd.ha.settings import DEFAULTS, settings_of
 from totemd_lab.loopback import retry_until
 
 pytestmark = [pytest.mark.realtime, pytest.mark.forked, pytest.mark.long]

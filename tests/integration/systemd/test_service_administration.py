@@ -200,7 +200,7 @@ def test_a_disk_that_is_still_mounted_elsewhere_is_not_stopped(hosts, tmp_path):
     try:
         number = os.stat(loop).st_rdev
         sh(first, f"mknod /run/disk b {os.major(number)} {os.minor(number)}; mkdir -p /srv/bound")
-        add(first, "--unit srv-disk.mount")
+        add(first, "--unit srv-disk.mount --acknowledge unfenced-disk --grace 3 --stop-timeout 2")
         sh(first, "systemd-run --unit container unshare --mount sleep 4321; mount --bind /srv/disk /srv/bound")
         eventually(first, lambda: has_marked_process(first))
         assert "/srv/bound is still mounted" in refused(first, "stop app")

@@ -8,7 +8,7 @@ from totemd.admin.services import ServiceChange, put_service, set_service
 from totemd.cli.services.changing import print_change, wait_of
 from totemd.cli.services.showing import open_session, unit_lines
 from totemd.ha.admin.preview import Preview
-from totemd.ha.admin.settings import DEFAULTS, Settings
+from totemd.ha.settings import DEFAULTS, Settings
 from totemd.ha.status import by_text
 from totemd.presentation.terminal.command_line import WrongUsage
 
@@ -21,14 +21,14 @@ def add(arguments: Namespace) -> int:
         raise WrongUsage("a service needs at least one --unit or --address")
     if arguments.interface and not arguments.addresses:
         raise WrongUsage("--interface needs --address")
-    return _define(arguments, partial(put_service, replaces=arguments.replace), DEFAULTS)
+    return _define(arguments, partial(put_service, replaces=arguments.replace), dict.fromkeys(DEFAULTS))
 
 
 def set_(arguments: Namespace) -> int:
     """Run `totemctl service set`."""
-    cleared = {key: DEFAULTS[key] for key in arguments.cleared}
+    cleared = dict.fromkeys(arguments.cleared)
     given = {key for key in DEFAULTS if getattr(arguments, key) is not None}
-    if not (given or cleared):
+    if not (given or cleared or arguments.acknowledge):
         raise WrongUsage("name at least one setting to change, such as --prefer NODES")
     if given & cleared.keys():
         raise WrongUsage("a setting cannot be both given and cleared")
@@ -42,11 +42,9 @@ def _define(arguments: Namespace, operation: Callable[..., ServiceChange], base:
 
     name, dry_run = arguments.name, arguments.dry_run
     given = {key: value for key in DEFAULTS if (value := getattr(arguments, key)) is not None}
-    for key in given.keys() & {"prefer", "allow"}:
-        given[key] = [word.strip() for one in given[key] for word in one.split(",")]
     with open_session(arguments) as session:
         options = {"force": arguments.force, "dry_run": dry_run, "wait_s": wait_of(arguments), "show": show}
-        done = operation(session, name, {**base, **given}, **options)
+        done = operation(session, name, {**base, **given}, acknowledge=arguments.acknowledge, **options)
     text = "Dry run: nothing was changed." if done.changed else f"{name} already has these settings."
     return print_change(arguments, done, text if dry_run else "")
 
@@ -59,3 +57,4 @@ def _effects(preview: Preview) -> Iterator[str]:
         if node.nodeid == preview.adopt:
             yield f"Keeps running on {node.name}, without a restart"
     yield from (f"Stops on {line}" for line in by_text((node.name, ", ".join(node.stops)) for node in preview.nodes))
+    yield preview.failover

@@ -1,9 +1,9 @@
 """Parsers and help of `totemctl service`, `totemctl node drain` and `totemctl node undrain`."""
 
-from argparse import ArgumentParser, ArgumentTypeError
-from typing import Any, Final
+from argparse import ArgumentParser
+from typing import Final
 
-from totemd.presentation.terminal.command_line import Commands, number, seconds
+from totemd.presentation.terminal.command_line import Commands, seconds
 
 SERVICE_EXIT_HELP: Final = """\
 Exit status: 0 success, 1 refused, failed or timed out, 2 no quorum, 4 not yet known whether the request was stored,
@@ -28,6 +28,7 @@ Each service has these keys:
   token             the owner's fencing token
   no_takeover       why automatic failover is impossible now, or ""
   shares_node_with  the services on its node that it should be apart from
+  waits_for         the services that must run before it can start
   nodes             each node's ability to run the service:
                     [{nodeid, name, problem, warning, failures, last_failure,
                       warnings: [{id, text, acknowledged}],
@@ -43,78 +44,13 @@ _OPERATIONS: Final = {
     "undrain": "undrain_node",
 }
 """The operation in `totemd.admin.services` of each command that needs no handler of its own."""
-_LIST: Final = {"action": "append", "metavar": "UNIT"}
-_TIME: Final = {"metavar": "TIME", "type": seconds}
-
-# By option: the key in `totemd.ha.admin.settings`, the help, and further arguments for argparse.
-_SETTINGS: Final[dict[str, tuple[str, str, dict[str, Any]]]] = {
-    "unit": ("units", "a systemd unit; repeat the option for several units, in start order", _LIST),
-    "address": ("addresses", "a floating IPv4 or IPv6 address; may be repeated", {**_LIST, "metavar": "IP/PREFIX"}),
-    "interface": (
-        "interface",
-        "network interface for the floating addresses (default: the interface on the same subnet)",
-        {"metavar": "NAME"},
-    ),
-    "shared": ("shared", "a unit that the service pulls in, but that may run on every node; may be repeated", _LIST),
-    "prefer": ("prefer", "the preferred nodes, best first, separated by commas", {**_LIST, "metavar": "NODES"}),
-    "allow": ("allow", "the only nodes that may run the service (default: all)", {**_LIST, "metavar": "NODES"}),
-    "failback": (
-        "failback",
-        "move the service to a more preferred node when one becomes available",
-        {"action": "store_true"},
-    ),
-    "apart-from": (
-        "apart_from",
-        "keep this service and SERVICE on different nodes where possible, even against --prefer; may be repeated",
-        {**_LIST, "metavar": "SERVICE"},
-    ),
-    "follow": (
-        "follow",
-        "a check, as for --check, that all allowed nodes run; one on which it passes holds the addresses",
-        {"metavar": "URL"},
-    ),
-    "check": ("check", "a health check: tcp://HOST:PORT or http[s]://HOST[:PORT]/PATH", {"metavar": "URL"}),
-    "check-command": (
-        "check_command",
-        "a health check that runs as root in a shell on the owner, or everywhere with --follow; exit status 0 passes",
-        {"metavar": "COMMAND"},
-    ),
-    "check-interval": ("check_interval_s", "the time between checks (default: 1s)", _TIME),
-    "check-timeout": ("check_timeout_s", "how long one check may take (default: 3s)", _TIME),
-    "check-failures": (
-        "check_failures",
-        "how many failed checks in a row fail the service (default: 3)",
-        {"metavar": "N", "type": number(1, "number of check failures", 1000)},
-    ),
-    "startup-time": ("startup_s", "how long the check may keep failing after a start (default: 2m)", _TIME),
-    "restart-wait": (
-        "restart_wait_s",
-        "how long to wait for the start of a unit that someone has stopped, before the service moves (default: 2m)",
-        _TIME,
-    ),
-    "stop-limit": ("stop_limit_s", "the limit for stopping a unit that has no stop timeout (default: 2m)", _TIME),
-    "grace": ("grace_s", "how long the service may run without quorum (default: 3s)", _TIME),
-    "stop-timeout": (
-        "stop_s",
-        (
-            "how long the service may take to stop after quorum is lost and --grace has expired, "
-            "before it is killed (default: 2s)"
-        ),
-        _TIME,
-    ),
-    "watchdog": (
-        "watchdog_s",
-        (
-            "reset the host if the service fails to stop, using a watchdog with this timeout; use this for services "
-            "that write to shared disks"
-        ),
-        {"metavar": "SECONDS", "type": number(0, "watchdog timeout", 3600)},
-    ),
-}
 
 
 def add_commands(commands: Commands) -> None:
     """Add the subcommands of `totemctl service`."""
+    # Imported here, so that the commands of `totemctl node` do not load the services' model.
+    from totemd.cli.services.options import add_settings, setting_key
+
     add = _add_change_command(
         commands,
         "add",
@@ -126,7 +62,7 @@ def add_commands(commands: Commands) -> None:
         "service add web --unit nginx.service --address 192.0.2.10/24",
         handler="defining:add",
     )
-    _add_settings(add)
+    add_settings(add)
     add.set_defaults(units=[], addresses=[], prefer=[], allow=[], interface="", check="", failback=False, watchdog_s=0)
     add.add_argument(
         "--replace", action="store_true", help="replace all settings of an existing service; omitted ones are reset"
@@ -140,15 +76,15 @@ def add_commands(commands: Commands) -> None:
         "service set web --check http://192.0.2.10/ --clear prefer",
         handler="defining:set_",
     )
-    _add_settings(change)
+    add_settings(change)
     change.add_argument(
         "--clear",
         dest="cleared",
         metavar="OPTION",
-        type=_setting,
+        type=setting_key,
         action="append",
         default=[],
-        help="reset a setting to its default, such as `check`, `allow` or `failback`; may be repeated",
+        help="reset a setting to its default, such as `check`, `after` or `address-last`; may be repeated",
     )
     listing = commands.add(
         "list",
@@ -310,18 +246,3 @@ def add_files_socket(parser: ArgumentParser) -> None:
         metavar="PATH",
         help="totemd-files's socket (default: $TOTEMD_FILES_SOCKET or /run/totemd-files/files.sock)",
     )
-
-
-def _add_settings(parser: ArgumentParser) -> None:
-    for option, (key, text, details) in _SETTINGS.items():
-        parser.add_argument(f"--{option}", dest=key, default=None, help=text, **details)
-    parser.add_argument(
-        "--dry-run", action="store_true", help="only ask the nodes, and show what would happen (`preview` with --json)"
-    )
-    parser.add_argument("--force", action="store_true", help="go ahead although the nodes object, or none can run it")
-
-
-def _setting(option: str) -> str:
-    if option not in _SETTINGS:
-        raise ArgumentTypeError(f"unknown setting {option!r}: expected one of {', '.join(_SETTINGS)}")
-    return _SETTINGS[option][0]

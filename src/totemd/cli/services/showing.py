@@ -10,6 +10,7 @@ from totemd.cli.files.command import reporting_refusals
 from totemd.diagnosis.names import counted
 from totemd.ha.admin import find_service, summary
 from totemd.ha.admin.preview import NodePreview, warning_lines
+from totemd.ha.settings import status_rows
 from totemd.ha.status import NodeFitness, Overview, ServiceStatus, View, by_text, failure_logs
 from totemd.presentation.table import Table
 from totemd.presentation.terminal.command import NOT_QUORATE, Reminder, print_json, print_warning
@@ -93,22 +94,11 @@ def _details(view: View, service: ServiceStatus) -> str:
         watchdog = f"watchdog {terms.watchdog_s} s" if terms.watchdog_s else "no watchdog"
         automatic = f"automatic, {terms.takeover_s:.1f} s after the service's node is found to have failed"
         rows += [
-            ("Units", ", ".join(parts.units)),
+            *status_rows(definition, view.names, view.label),
             *(("Manages", f"on {line}") for line in unit_lines(service.nodes)),
-            ("Shared", ", ".join(parts.shared)),
-            ("Addresses", ", ".join(parts.addresses)),
-            ("Interface", parts.interface),
-            ("Follows", definition.follow),
-            ("Check", parts.check),
-            ("Check command", times.check_command),
             ("Checked", checking if definition.follow or parts.check or times.check_command else ""),
             ("Planned stops", waits if parts.units else ""),
             ("Preferred", view.label(*definition.prefer) + (" (with failback)" if definition.failback else "")),
-            ("Allowed", view.label(*definition.allow)),
-            (
-                "Apart from",
-                ", ".join(one if one in view.names else f"{one} (removed)" for one in definition.apart_from),
-            ),
             ("Not apart", f"shares {service.node} with {beside}" if beside else ""),
             (
                 "Without quorum",

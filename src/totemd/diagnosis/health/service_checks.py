@@ -60,7 +60,17 @@ def is_down(service: ServiceStatus) -> bool:
     return service.state not in ("running", "unknown")
 
 
-def _down(service: ServiceStatus) -> Finding:
+def _first_awaited(service: ServiceStatus, overview: Overview) -> ServiceStatus:
+    """Follow a chain of waiting services to its end. Definitions that were edited by hand may have a cycle."""
+    left = {one.name: one for one in overview.services if one is not service}
+    while service.waits_for and service.waits_for[0] in left:
+        service = left.pop(service.waits_for[0])
+    return service
+
+
+def _down(service: ServiceStatus, overview: Overview) -> Finding:
+    if (cause := _first_awaited(service, overview)) is not service:
+        return found("services.waiting", service=service.name, needed=cause.name, summary=summary(cause))
     allowed = service.definition.allow if service.definition else ()
     involves = (service.nodeid,) if service.nodeid else tuple(allowed or (node.nodeid for node in service.nodes))
     code = "services.stranded" if involves and service.state in ("waiting", "lost") else "services"
@@ -99,7 +109,7 @@ def running(overview: Overview) -> list[Finding]:
     services = overview.services
     named = [f"{each.name} {each.state}{f' on {each.node}' if each.node else ''}" for each in services[:NAMED_MAX]]
     more = f" and {len(services) - NAMED_MAX} more" if len(services) > NAMED_MAX else ""
-    failures = [_down(each) for each in services if is_down(each)]
+    failures = [_down(each, overview) for each in services if is_down(each)]
     failures += [fault for each in services for node in each.nodes for fault in _warnings(each, node, _HARMS)]
     return failures or [passed(", ".join(named) + more)]
 
@@ -120,6 +130,9 @@ def _risks(service: ServiceStatus, overview: Overview) -> Iterator[Finding]:
         yield found("service_failover.unmanaged")
     if service.definition is None or service.definition.maintenance or service.state != "running":
         return
+    for other in overview.services:
+        if other.name in service.definition.after and other.state == "stopped":
+            yield found("service_failover.needs", needed=other.name)
     allow = service.definition.allow
     allowed = [node for node in service.nodes if not allow or node.nodeid in allow]
     usable = [node for node in allowed if node.nodeid not in overview.drained]

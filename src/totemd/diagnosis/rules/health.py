@@ -184,6 +184,11 @@ RULES: Final = {
     ),
     # Services
     "services": Rule("service {summary}", *_DETAILS),
+    "services.waiting": Rule(
+        "service {service} cannot start before {needed} runs, and {summary}",
+        "start or repair {needed}; `{command}` has the details",
+        "totemctl service status {needed}",
+    ),
     "services.stranded": Rule("service {summary}", *_DETAILS, follows=("quorum", "members")),
     "service_failover.invalid": Rule(
         "the shared file {path} is invalid: {error}",
@@ -201,6 +206,11 @@ RULES: Final = {
         "to end maintenance, run {command}",
         "totemctl service maintenance off {service}",
         "end_service_maintenance",
+    ),
+    "service_failover.needs": Rule(
+        "service {service} could not restart or fail over, because it starts after {needed}, which is stopped",
+        "run {command}",
+        "totemctl service start {needed}",
     ),
     "service_failover.no_takeover": Rule("service {service} has no automatic takeover because {reason}", *_DETAILS),
     "service_failover.obstacle": Rule(

@@ -1,22 +1,26 @@
 """Defines a service or changes its settings: first asks the nodes, then stores the definition."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from contextlib import ExitStack
 
 from totemd.client.errors import Refused
+from totemd.ha.admin import storage
 from totemd.ha.admin.access import Access, Writes, check_writable
 from totemd.ha.admin.inquiry import collect, posted
 from totemd.ha.admin.preview import Preview, conclude
 from totemd.ha.admin.requests import changeable, log_removals, request
-from totemd.ha.admin.settings import Settings, applied, needs_inquiry, validate, validate_change
+from totemd.ha.admin.settings import applied, needs_inquiry, same_parts, validate, validate_change
 from totemd.ha.core.model import (
     DEFINITIONS,
     OWNERS,
+    Assessment,
     Definition,
     Inquiry,
 )
 from totemd.ha.core.ownership import reservation
+from totemd.ha.settings import BLANK, DEFAULTS, Settings
 from totemd.ha.status import View
+from totemd.ids import NodeId
 from totemd.record import record, replace
 
 
@@ -30,6 +34,7 @@ class Proposal:
     replaces: bool = False
     force: bool = False
     dry_run: bool = False
+    accepts_unfenced: bool = False
 
 
 @record
@@ -46,16 +51,18 @@ def submit(
 ) -> Submission:
     """Check a proposal, and store it unless it is a dry run. `show` gets the preview before anything changes."""
     name, view, preview = proposal.name, access.current_view(), None
-    checked = _definition(view, proposal)
+    answers: dict[NodeId, Assessment] = {}
+    checked = _definition(view, proposal, answers)
     if checked is None:
         return Submission(changes=False)
 
     def decide(view: View) -> Writes:
-        old, new = view.snapshot.definitions.get(name), _definition(view, proposal)
+        old, new = view.snapshot.definitions.get(name), _definition(view, proposal, answers)
         if new is None:
             return {}
         if needs_inquiry(checked, new) and needs_inquiry(old, new):
             raise Refused("conflict", f"someone else has changed service {name} meanwhile: try again")
+        storage.check_fenced(view, name, new, answers)
         writes = dict(log_removals(view, name))
         if preview and preview.adopt and name not in view.names and not view.held(name):
             # The running copy has no deadline yet, so no other node may start the service until it is adopted.
@@ -75,30 +82,38 @@ def submit(
                     raise
                 if not proposal.force:
                     raise Refused("full", f"cannot ask the nodes: {error.message}; --force skips that") from None
-                answers = {}
             view = access.current_view()
             # After an identical add in parallel, the nodes may have objected to the service itself.
-            if _definition(view, proposal) is None:
+            if (informed := _definition(view, proposal, answers)) is None:
                 return Submission(changes=False)
-            preview = conclude(view, name, checked, answers)
+            preview = conclude(view, name, informed, answers)
             if not needs_inquiry(view.snapshot.definitions.get(name), checked):
                 preview = replace(preview, refusals=())
             show(preview)
             if preview.refusals and not proposal.force:
                 raise Refused("failed", f"nothing was changed: {'; '.join(preview.refusals)}; --force overrides this")
+            storage.check_fenced(view, name, informed, answers)
         version = 0 if proposal.dry_run else access.write(decide)
     return Submission(proposal.dry_run or bool(version), version, preview)
 
 
-def _definition(view: View, proposal: Proposal) -> Definition | None:
+def _definition(view: View, proposal: Proposal, answers: Mapping[NodeId, Assessment]) -> Definition | None:
     """Return the definition that the proposal gives, or None if it changes nothing. Raise Refused if it is invalid."""
     name = proposal.name
     old = view.snapshot.definitions.get(name) if proposal.creates else changeable(view, name)
-    new = applied(proposal.settings, old)
+    settings = proposal.settings if old else {**dict.fromkeys(DEFAULTS), **proposal.settings}
+    base, draft = old or BLANK, applied(settings, old)
+    if not same_parts(base, draft):
+        base = replace(base, stateful=storage.is_stateful(draft, answers) or (base.stateful and not answers))
+    new = applied(settings, base, (one for other, one in view.snapshot.definitions.items() if other != name))
+    is_same = new == old
+    if proposal.accepts_unfenced:
+        ids = storage.mount_warnings([*answers.values(), *(view.service(name).nodes if old else ())])
+        new = replace(new, acknowledged=tuple(sorted(ids.union(new.acknowledged))))
     validate(view, name, new)
     if new == old:
         return None
-    if name in view.names and not proposal.replaces:
+    if name in view.names and not (proposal.replaces or is_same):
         advice = f"change some with `totemctl service set {name}`, or add" if old else "add"
         raise Refused("exists", f"service {name} exists with other settings: {advice} --replace to replace them all")
     validate_change(view, name, new)

@@ -10,6 +10,7 @@ from totemd.client.blocking import BlockingClient
 from totemd.client.errors import CannotConnect, ConnectionLost, Refused
 from totemd.ha.admin.access import Access, Writes, check_not_frozen
 from totemd.ha.admin.defining import Proposal, submit
+from totemd.ha.admin.order import check_startable, check_unneeded
 from totemd.ha.admin.preview import Preview
 from totemd.ha.admin.requests import (
     changeable,
@@ -23,15 +24,17 @@ from totemd.ha.admin.requests import (
     summary,
     why_pending,
 )
-from totemd.ha.admin.settings import settings_of
+from totemd.ha.admin.storage import mount_warnings
 from totemd.ha.core.model import (
     DEFINITIONS,
     ESCAPES,
     OWNERS,
     POLICY,
+    UNFENCED_DISK,
     Definition,
 )
 from totemd.ha.core.ownership import FROZEN, OwnerRecord
+from totemd.ha.settings import settings_of
 from totemd.ha.status import (
     Overview,
     View,
@@ -161,6 +164,7 @@ class Admin:
                 raise Refused("invalid", f"{name} is stopped: run `totemctl service start {name}` instead")
             if found and found.owner.nodeid in view.old_runners():
                 require_upgraded(view, "restarts")
+            check_startable(view, name)
             return request(view, name, definition, restarts=True)
 
         return self._settle(name, decide)
@@ -171,7 +175,8 @@ class Admin:
         def decide(view: View) -> Writes:
             definition, nodes = _valid_definition(view, name), view.service(name).nodes
             before, current = set(definition.acknowledged), {one.id for node in nodes for one in node.warnings}
-            if unknown := sorted(set(ids) - current - before):
+            named = {each for one in ids for each in (mount_warnings(nodes) if one == UNFENCED_DISK else [one])}
+            if unknown := sorted(named - current - before):
                 known = ", ".join(sorted(current)) or "none"
                 raise Refused("not_found", f"{name} has no warning {unknown[0]!r}; its warnings: {known}")
             if not (ids or undo) and (risky := sorted(one for one in current - before if one.startswith(ESCAPES))):
@@ -180,7 +185,7 @@ class Admin:
                     f"accepting {risky[0]} allows automatic takeover although the payload may then run on two nodes: "
                     f"name the warnings to accept, out of {', '.join(sorted(current - before))}",
                 )
-            after = before.difference(ids or before) if undo else before.union(ids or current)
+            after = before.difference(named if ids else before) if undo else before.union(named if ids else current)
             if len(after) > SERVICE_ACKNOWLEDGED_MAX:
                 raise Refused("invalid", f"a service can have at most {SERVICE_ACKNOWLEDGED_MAX} acknowledged warnings")
             if after != before:
@@ -215,6 +220,7 @@ class Admin:
                 return {}
             if target not in placement.candidates:
                 raise Refused("invalid", f"cannot move {name} to {obstacle(service, target)}")
+            check_startable(view, name)
             return request(view, name, definition, target)
 
         moving = self._settle(name, decide)
@@ -233,6 +239,7 @@ class Admin:
         def decide(view: View) -> Writes:
             if name not in view.names:
                 return {}
+            check_unneeded(view, name)
             if view.held(name):
                 raise Refused("invalid", f"only a stopped service can be removed, but {summary(view.service(name))}")
             paths = view.snapshot.versions.keys() & {f"{DEFINITIONS}/{name}", f"{OWNERS}/{name}"}
@@ -275,6 +282,8 @@ class Admin:
                 check_not_frozen(view, name)
                 if changeable(view, name).started:
                     successor(view, name)
+                if view.placement(name).runs:
+                    check_startable(view, name)
             return {POLICY: replace(policy, drained=tuple(sorted({*policy.drained, nodeid})))}
 
         version = self._access.write(decide)

@@ -3,6 +3,7 @@
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from totemd.errors import printable
+from totemd.ha.admin.order import holdup
 from totemd.ha.admin.settings import recent_features, same_parts
 from totemd.ha.core.model import (
     Assessment,
@@ -39,6 +40,8 @@ class Preview:
     adopt: NodeId | None
     """The node on which the units already run, and keep running."""
     refusals: tuple[str, ...]
+    failover: str = ""
+    """A sentence on how long a failover would take."""
 
 
 def warning_lines(nodes: Iterable[NodeFitness | NodePreview], *, acknowledged: bool = True) -> list[str]:
@@ -76,7 +79,20 @@ def conclude(view: View, name: str, new: Definition, answers: Mapping[NodeId, As
         if failures and all(failure for _, failure in failures):
             causes = "; ".join(by_text(failures))
             refusals.append(f"no node would hold the addresses, because the check passes on none ({causes})")
-    return Preview(tuple(nodes), new.resources.addresses, adopt, tuple(refusals))
+    if found and old and view.placement(name).runs and (cause := holdup(view, new)):
+        is_banned = new.allow and found.owner.nodeid not in new.allow
+        if is_banned or not same_parts(old, new):
+            refusals.append(f"{name} would stop, and cannot start again without {cause}")
+    return Preview(tuple(nodes), new.resources.addresses, adopt, tuple(refusals), _failover(new))
+
+
+def _failover(new: Definition) -> str:
+    terms = new.terms
+    watchdog = f", watchdog {terms.watchdog_s} s" if terms.watchdog_s else ""
+    return (
+        f"Failover: starts {terms.takeover_s:.1f} s after the owner is found to have failed "
+        f"(grace {terms.grace_s:g} s, stop timeout {terms.stop_s:g} s{watchdog})"
+    )
 
 
 def _on_node(view: View, new: Definition, nodeid: NodeId, answer: Assessment | None) -> NodePreview:

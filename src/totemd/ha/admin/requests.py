@@ -4,6 +4,7 @@ from typing import Final
 
 from totemd.client.errors import Refused
 from totemd.ha.admin.access import Writes
+from totemd.ha.admin.order import holdup
 from totemd.ha.core.model import (
     DEFINITIONS,
     LOGS,
@@ -93,7 +94,7 @@ def why_pending(name: str, written: int, view: View) -> str:
         return "" if service.state == "stopped" else summary(service)
     if any(node.failures and view.snapshot.versions[f"{NODES}/{node.nodeid}"] < written for node in service.nodes):
         return f"waiting for the nodes to reset the failure counts of {name}"
-    if view.awaits_check(name):
+    if view.awaits_check(name) or (service.waits_for and holdup(view, definition)):
         return ""
     if service.state == "failed":
         raise failure(service)

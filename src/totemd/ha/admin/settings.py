@@ -1,60 +1,50 @@
 """Applies an administrator's settings to a service's definition, and validates the result. No IO."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable
 from contextlib import suppress
-from dataclasses import fields
 from ipaddress import ip_address
 from itertools import permutations
-from typing import Any, Final, TypeAlias
 
 from totemd.client.errors import Refused
+from totemd.ha.admin.order import check_acyclic
 from totemd.ha.admin.requests import changeable, require_upgraded
 from totemd.ha.core.documents import InvalidDocument, decode, encode
 from totemd.ha.core.model import (
     Definition,
-    Resources,
-    Supervision,
     validate_name,
 )
 from totemd.ha.core.ownership import AUTOMATIC, FOLLOWING
+from totemd.ha.settings import (
+    BLANK,
+    BY_KEY,
+    DEFAULTS,
+    SETTINGS,
+    Kind,
+    Setting,
+    Settings,
+    Since,
+    settings_of,
+    with_values,
+)
 from totemd.ha.status import View
 from totemd.record import replace
 
-Settings: TypeAlias = Mapping[str, Any]
-"""Some or all settings of a service, by the field names of `Definition` and its parts."""
 
-_RESOURCES: Final = tuple(field.name for field in fields(Resources))
-_SUPERVISION: Final = tuple(field.name for field in fields(Supervision))
-_TERMS: Final = ("grace_s", "stop_s", "watchdog_s")
-_PLACEMENT: Final = ("prefer", "allow", "failback", "apart_from", "follow")
-_BLANK: Final = Definition(Resources())
+def applied(settings: Settings, old: Definition | None, others: Iterable[Definition] = ()) -> Definition:
+    """Return `old` with `settings`. Everything else stays, or has its default in a new service.
 
-
-def settings_of(definition: Definition) -> dict[str, Any]:
-    """Return all settings of a definition."""
-    parts = (definition.resources, _RESOURCES), (definition.supervision, _SUPERVISION), (definition.terms, _TERMS)
-    return {key: getattr(part, key) for part, keys in (*parts, (definition, _PLACEMENT)) for key in keys}
-
-
-DEFAULTS: Final = settings_of(_BLANK)
-
-
-def applied(settings: Settings, old: Definition | None) -> Definition:
-    """Return `old` with `settings`. Everything else stays, or has its default in a new service."""
+    `others` are the services with which it may have to share a watchdog.
+    """
     assert settings.keys() <= DEFAULTS.keys()
-
-    def among(keys: Sequence[str]) -> dict[str, Any]:
-        return {key: settings[key] for key in keys if key in settings}
-
-    old = old or _BLANK
-    mode = FOLLOWING if settings.get("follow", old.follow) else AUTOMATIC
-    return replace(
-        old,
-        resources=replace(old.resources, **among(_RESOURCES)),
-        supervision=replace(old.supervision, **among(_SUPERVISION)),
-        terms=replace(old.terms, mode=mode, **among(_TERMS)),
-        **among(_PLACEMENT),
-    )
+    old = old or BLANK
+    defaults = DEFAULTS | {one.key: one.stateful for one in SETTINGS if old.stateful and one.stateful}
+    new = with_values(old, {key: defaults[key] if value is None else value for key, value in settings.items()})
+    # A stop timeout that nobody has chosen gives way to the watchdog.
+    is_default = settings["stop_s"] is None if "stop_s" in settings else old.terms.stop_s == defaults["stop_s"]
+    if is_default and new.terms.watchdog_s:
+        room_s = min(filter(None, (one.terms.watchdog_s for one in (new, *others)))) - 1.0
+        new = with_values(new, {"stop_s": max(DEFAULTS["stop_s"], min(new.terms.stop_s, room_s))})
+    return with_values(new, {"mode": FOLLOWING if new.follow else AUTOMATIC})
 
 
 def same_parts(old: Definition, new: Definition) -> bool:
@@ -73,19 +63,25 @@ def needs_inquiry(old: Definition | None, new: Definition) -> bool:
     )
 
 
-def recent_features(old: Definition | None, new: Definition) -> str:
-    """Name what the change introduces that a runner of release 0.2.0 would ignore or reject; "" if nothing."""
-    before, after = settings_of(old or _BLANK), settings_of(new)
-    changed = {key for key in after if after[key] not in (before[key], DEFAULTS[key])}
-    features = {
-        "shared units": "shared" in changed,
-        "https checks": "check" in changed and new.resources.check.lower().startswith("https:"),
-        "followed checks": "follow" in changed,
-        "keeping services apart": "apart_from" in changed,
-        "check commands": "check_command" in changed,
-        "custom check and wait times": bool(changed & set(_SUPERVISION) - {"check_command"}),
-    }
-    return ", ".join(feature for feature, used in features.items() if used)
+def recent_features(old: Definition | None, new: Definition, since: Since = Since.RELEASE_0_3) -> str:
+    """Name what the change introduces that runners before `since` would ignore or reject; "" if nothing."""
+    before, after = settings_of(old or BLANK), settings_of(new)
+    changed = [key for key in after if after[key] not in (before[key], DEFAULTS[key])]
+    features = [f"--{BY_KEY[key].option}" for key in changed if BY_KEY[key].since >= since]
+    if since is Since.RELEASE_0_3 and "check" in changed and new.resources.check.lower().startswith("https:"):
+        features.append("https checks")
+    return ", ".join(features)
+
+
+def _check_named_services(view: View, name: str, new: Definition, setting: Setting) -> None:
+    before, named = (settings_of(one)[setting.key] for one in (view.snapshot.definitions.get(name, BLANK), new))
+    if name in named:
+        relation = setting.option.replace("-", " ")
+        raise Refused("invalid", f"{name} cannot run {relation} itself: name another service in --{setting.option}")
+    # A service that was named earlier may have been removed since.
+    if unknown := sorted(set(named) - {*view.names, *before}):
+        others = ", ".join(one for one in view.names if one != name) or "none"
+        raise Refused("invalid", f"there is no service {unknown[0]!r} for --{setting.option}; others: {others}")
 
 
 def validate_change(view: View, name: str, new: Definition) -> None:
@@ -93,12 +89,13 @@ def validate_change(view: View, name: str, new: Definition) -> None:
     old = view.snapshot.definitions.get(name)
     if features := recent_features(old, new):
         require_upgraded(view, features)
-    if name in new.apart_from:
-        raise Refused("invalid", f"{name} cannot be kept apart from itself: name another service in --apart-from")
-    # A service that was named earlier may have been removed since.
-    if unknown := sorted(set(new.apart_from) - {*view.names, *(old.apart_from if old else ())}):
-        others = ", ".join(one for one in view.names if one != name) or "none"
-        raise Refused("invalid", f"there is no service {unknown[0]!r} to keep {name} apart from; others: {others}")
+    if (features := recent_features(old, new, Since.ENTRY)) and (older := sorted(view.announced.without_entry)):
+        text = f"totemd or totemd-services on {view.label(*older)} is too old for {features}"
+        raise Refused("invalid", f"{text}: upgrade and restart both first")
+    for setting in SETTINGS:
+        if setting.kind is Kind.SERVICES:
+            _check_named_services(view, name, new, setting)
+    check_acyclic(view, name, new)
     if old is not None:
         changeable(view, name)
         if new.follow and not old.follow:
@@ -129,6 +126,8 @@ def validate(view: View, name: str, settings: Definition) -> None:
         )
     if settings.failback and not settings.prefer:
         raise Refused("invalid", "--failback needs --prefer, which names the nodes to return to")
+    if settings.address_last and not (settings.resources.units and settings.resources.addresses):
+        raise Refused("invalid", "--address-last needs both --unit and --address")
     fenced = {
         key: one.terms for key, one in {**view.snapshot.definitions, name: settings}.items() if one.terms.watchdog_s
     }

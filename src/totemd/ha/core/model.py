@@ -51,6 +51,10 @@ RUNNER_LEVEL: Final = 1
 """Rises when runners learn settings that older ones would ignore. Runners of release 0.2.0 have level 0."""
 ESCAPES: Final = "escapes"
 """The kind of warning about a unit whose payload runs outside its cgroup, where a kill may not reach it."""
+MOUNT: Final = "mount"
+"""The kind of warning about a mount that no watchdog fences."""
+UNFENCED_DISK: Final = "unfenced-disk"
+"""In an acknowledgement, this stands for all of a service's warnings of that kind."""
 # The kinds of warning about an active unit that does not run, what a unit needs to start, and an address in use.
 FROZEN_UNIT: Final = "frozen"
 MISSING: Final = "missing"
@@ -260,6 +264,8 @@ class Definition:
     """The services that must run, on any node, before this one starts. One that does not exist is ignored."""
     address_last: bool = False
     """Whether the addresses are added after the units have started, and removed before they stop."""
+    stateful: bool = False
+    """Whether a disk or a guest was found when the units were last changed. It only selects the defaults."""
 
     def validate(self) -> None:
         """Raise InvalidDocument if a limit is exceeded, or if settings are malformed or contradict each other."""
@@ -368,6 +374,8 @@ class Assessment:
     """Whether a unit that does the service's work is active, as opposed to only a mount or a wrapper."""
     check_failure: str = ""
     """Why the URL that the service is to follow fails here."""
+    disks: tuple[str, ...] = ()
+    """Those of `units` that mount a block device."""
 
 
 @record

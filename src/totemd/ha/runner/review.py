@@ -7,7 +7,7 @@ from urllib.parse import urlsplit
 
 import trio
 
-from totemd.ha.core.model import ASKS_ITSELF, ESCAPES, Assessment, Caveat, Definition, Supervision
+from totemd.ha.core.model import ASKS_ITSELF, ESCAPES, MOUNT, Assessment, Caveat, Definition, Supervision
 from totemd.ha.runner import cgroups, escapes
 from totemd.ha.runner.checks import check
 from totemd.ha.runner.guests.review import faults
@@ -40,7 +40,7 @@ def caveats(scope: Scope, *, has_watchdog: bool) -> Iterator[Caveat]:
             yield escapes.caveat(name, unit.handover)
         elif unit.kind == "mount":
             yield Caveat(
-                f"mount:{name}",
+                f"{MOUNT}:{name}",
                 f"{name} is a mount. If unmounting it hangs during a failover, it is active on two nodes: "
                 "use --watchdog for a shared disk",
             )
@@ -84,6 +84,7 @@ async def assess(inventory: Inventory, name: str, definition: Definition) -> Ass
         active=tuple(unit.name for unit in members if unit.name in active),
         dependents=tuple(unit.name for unit in dependents),
         running=not active.isdisjoint(workers or scope.listed) or any(cgroups.populated(wrappers)),
+        disks=tuple(unit.name for unit in members if unit.is_disk),
     )
 
 

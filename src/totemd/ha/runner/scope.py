@@ -224,6 +224,13 @@ class _Search:
         is_listed = unit.name in other.listed
         text = f"{member.name} is tied to {unit.name}, which runs only where service {self._names[other]} runs: "
         text += "make them one service" + ("" if is_listed else f", or give both --shared {unit.name}")
+        if unit.name in member.requires and unit.kind in ("service", "socket", "target"):
+            # With --after alone, systemd would still stop the member whenever the other service leaves its node.
+            text += (
+                f"; or remove {unit.name} from Requires= and BindsTo= on all nodes (`systemctl edit --full "
+                f"{member.name}`; a drop-in cannot remove it), and give service {self._request.name} "
+                f"--after {self._names[other]}"
+            )
         if unit.kind == "mount" or unit.name in member.triggers or (unit.name in member.requires and not is_listed):
             self._scope.conflicts.append(text)
         else:

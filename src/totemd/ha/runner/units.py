@@ -47,6 +47,14 @@ def _programs(properties: Mapping[str, Any]) -> list[str]:
     return [one[0] for n, one in enumerate(commands) if not any(one[2:3]) and (not n or one[0].startswith(INSTALLED))]
 
 
+def _mounts_disk(properties: Mapping[str, Any]) -> bool:
+    """Return whether a mount's source is a block device or an image that only one host may mount."""
+    kind, options = properties.get("Type", ""), properties.get("Options", "").split(",")
+    if kind in ("gfs2", "ocfs2", "iso9660", "squashfs", "erofs") or "bind" in options or "rbind" in options:
+        return False
+    return kind == "zfs" or bool(re.match(r"/[^/]|(PART)?(UUID|LABEL)=|ID=", properties.get("What", "")))
+
+
 class Unit:
     """The configuration of a unit or template."""
 
@@ -83,6 +91,7 @@ class Unit:
             self.triggers = (f"{self.name.removesuffix('.socket').partition('@')[0]}@.service",)
 
         self.type: str = properties.get("Type", "") if self.kind == "service" else ""
+        self.is_disk = self.kind == "mount" and _mounts_disk(properties)
         self.remains = bool(properties.get("RemainAfterExit"))
         self.has_stop_command = bool(properties.get("ExecStop") or properties.get("ExecStopPost"))
         self.has_stop_timeout = properties.get("TimeoutStopUSec", properties.get("TimeoutUSec")) not in _NO_TIMEOUT

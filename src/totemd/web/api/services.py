@@ -1,7 +1,7 @@
 """API operations that show, define, start, stop and move highly available services."""
 
 import json
-from collections.abc import Callable
+from collections.abc import Callable, Collection
 from contextlib import suppress
 from dataclasses import fields
 from typing import Annotated, Any, Final
@@ -12,12 +12,12 @@ from msgspec.structs import asdict
 
 from totemd.admin import catalogue, services
 from totemd.admin import operation as admin
-from totemd.admin.services import WAIT_S, ServiceChange
+from totemd.admin.services import WAIT_S, Risk, ServiceChange
 from totemd.admin.session import Session
 from totemd.client.errors import Refused, TotemdClientError
 from totemd.ha.admin import find_service
-from totemd.ha.core.model import DEFINITIONS, Definition, Resources
-from totemd.ha.core.ownership import Terms
+from totemd.ha.core.model import DEFINITIONS
+from totemd.ha.settings import BLANK, DEFAULTS, PARTS, SETTINGS, Kind, Setting, Since, explained
 from totemd.ha.status import Overview, ServiceStatus, View
 from totemd.presentation.render import jsonable
 from totemd.web.api.derived import by_hand, endpoint, perform
@@ -33,46 +33,45 @@ _Wait = Annotated[
 ]
 _Force = Annotated[bool, Meta(description="Go ahead although the nodes object, or none can run the service.")]
 _DryRun = Annotated[bool, Meta(description="Only ask the nodes. `changed` then says whether anything would change.")]
-_DEFAULTS: Final = Terms()
+_Acknowledge = Annotated[Risk, Meta(description="Mount a block device although the service has no watchdog.")]
 
 # The fields of a GET response that are not settings: the cluster's own, and those that other operations change.
 _STATUS: Final = frozenset(field.name for field in fields(ServiceStatus)) - {"definition"}
-_INTERNAL: Final = frozenset({"revision", "request", "target", "adopt", "restart", "mode"})
+_INTERNAL: Final = frozenset({"revision", "request", "target", "adopt", "restart", "mode", "stateful"})
 _CHANGED_ELSEWHERE: Final = {
     "started": "use POST start or stop",
     "maintenance": "use PUT or DELETE maintenance",
     "acknowledged": "use POST acknowledge",
-    "check_command": "have root set it with totemctl service set",
+    **{one.key: "have root set it with totemctl service set" for one in SETTINGS if one.root_only},
+}
+
+_RESET_BY_PUT: Final = tuple(one.key for one in SETTINGS if one.since is Since.RELEASE_0_2)
+"""The other settings stay if they are omitted, because older clients do not know them."""
+_NODES: Final = tuple[NodeNumber | Name, ...]
+_TYPES: Final[dict[Kind, Any]] = {
+    Kind.TEXT: str,
+    Kind.FLAG: bool,
+    Kind.TIME: float,
+    Kind.COUNT: Number,
+    **dict.fromkeys((Kind.LIST, Kind.UNITS, Kind.SERVICES), tuple[str, ...]),
+    **dict.fromkeys((Kind.NODES, Kind.RANKING), _NODES),
 }
 
 
-class _KeptSettings(Body):
-    """The settings that stay if they are omitted, even in a PUT, because clients of release 0.2.0 do not know them."""
+def _body(reset: Collection[str]) -> Any:
+    """Return a base class with a field for each setting. Those in `reset` have their default, if there is just one."""
 
-    shared: tuple[str, ...] | UnsetType = UNSET
-    follow: str | UnsetType = UNSET
-    apart_from: tuple[str, ...] | UnsetType = UNSET
-    check_interval_s: float | UnsetType = UNSET
-    check_timeout_s: float | UnsetType = UNSET
-    check_failures: Number | UnsetType = UNSET
-    startup_s: float | UnsetType = UNSET
-    restart_wait_s: float | UnsetType = UNSET
-    stop_limit_s: float | UnsetType = UNSET
+    def field(setting: Setting) -> tuple[str, Any, Any]:
+        key = setting.key
+        kind: Any = Annotated[_TYPES[setting.kind], Meta(description=explained(setting))]
+        return (key, kind, DEFAULTS[key]) if key in reset and not setting.stateful else (key, kind | UnsetType, UNSET)
+
+    return msgspec.defstruct("Settings", [field(one) for one in SETTINGS if not one.root_only], bases=(Body,))
 
 
-class ServiceSettings(_KeptSettings):
+class ServiceSettings(_body(_RESET_BY_PUT)):  # type: ignore[misc]
     """A service's settings, as in `totemctl service add`. Nodes are given by id or by name."""
 
-    units: tuple[str, ...] = ()
-    addresses: tuple[str, ...] = ()
-    interface: str = ""
-    check: str = ""
-    prefer: tuple[NodeNumber | Name, ...] = ()
-    allow: tuple[NodeNumber | Name, ...] = ()
-    failback: bool = False
-    grace_s: float = _DEFAULTS.grace_s
-    stop_s: float = _DEFAULTS.stop_s
-    watchdog_s: Number = 0
     definition: Annotated[
         dict[str, Any], Meta(description="The settings as GET returns them. The fields beside it take precedence.")
     ] = msgspec.field(default_factory=dict)
@@ -92,25 +91,14 @@ class ServiceSettings(_KeptSettings):
         return settings | beside | {"definition": {key: flat[key] for key in _CHANGED_ELSEWHERE if key in flat}}
 
 
-class ChangedSettings(_KeptSettings):
+class ChangedSettings(_body(())):  # type: ignore[misc]
     """The settings to change, as in `totemctl service set`. An empty list or text clears a setting."""
-
-    units: tuple[str, ...] | UnsetType = UNSET
-    addresses: tuple[str, ...] | UnsetType = UNSET
-    interface: str | UnsetType = UNSET
-    check: str | UnsetType = UNSET
-    prefer: tuple[NodeNumber | Name, ...] | UnsetType = UNSET
-    allow: tuple[NodeNumber | Name, ...] | UnsetType = UNSET
-    failback: bool | UnsetType = UNSET
-    grace_s: float | UnsetType = UNSET
-    stop_s: float | UnsetType = UNSET
-    watchdog_s: Number | UnsetType = UNSET
 
 
 def _flattened(definition: dict[str, Any]) -> dict[str, Any]:
     flat: dict[str, Any] = {}
     for key, value in definition.items():
-        flat |= value if key in ("resources", "terms", "supervision") and isinstance(value, dict) else {key: value}
+        flat |= value if key in PARTS and isinstance(value, dict) else {key: value}
     return flat
 
 
@@ -191,17 +179,19 @@ async def put_service(
     wait_s: _Wait = WAIT_S,
     force: _Force = False,
     dry_run: _DryRun = False,
+    acknowledge: _Acknowledge = None,
 ) -> ServiceChange:
     """Define and start a service, or replace its settings.
 
     The nodes are asked first, and nothing is changed if they object. A stopped service stays stopped. Omitted settings
-    that have no default here stay as they are. So does a check command, which only root on a node can set.
+    that have no default value in the schema stay as they are, except for `grace_s` and `stop_s`. So does a check
+    command, which only root on a node can set.
 
     The body may also be what GET returns, of which only `definition` counts.
     """
 
     def check(view: View, name: str) -> None:
-        current = _flattened(jsonable(view.snapshot.definitions.get(name) or Definition(Resources())))
+        current = _flattened(jsonable(view.snapshot.definitions.get(name) or BLANK))
         for key, value in body.definition.items():
             if value != current[key]:
                 # A failed precondition explains the difference better.
@@ -211,7 +201,8 @@ async def put_service(
                 )
                 raise Refused("conflict", text)
 
-    arguments = {"settings": _given(body), "force": force, "dry_run": dry_run, "wait_s": wait_s}
+    settings = dict.fromkeys(_RESET_BY_PUT) | _given(body)
+    arguments = {"settings": settings, "force": force, "dry_run": dry_run, "wait_s": wait_s, "acknowledge": acknowledge}
     return (await _conditionally(call, services.put_service, conditions, name, check, **arguments))[0]
 
 
@@ -223,9 +214,16 @@ async def set_service(
     wait_s: _Wait = WAIT_S,
     force: _Force = False,
     dry_run: _DryRun = False,
+    acknowledge: _Acknowledge = None,
 ) -> ServiceChange:
     """Change some settings of a service, and keep the others."""
-    arguments = {"settings": _given(body), "force": force, "dry_run": dry_run, "wait_s": wait_s}
+    arguments = {
+        "settings": _given(body),
+        "force": force,
+        "dry_run": dry_run,
+        "wait_s": wait_s,
+        "acknowledge": acknowledge,
+    }
     return (await _conditionally(call, services.set_service, conditions, name, find_service, **arguments))[0]
 
 

@@ -1,0 +1,54 @@
+"""The options of `totemctl service add` and `set`, from the table of settings."""
+
+from argparse import ArgumentParser, ArgumentTypeError
+from typing import Any, Final
+
+from totemd.ha.core.model import UNFENCED_DISK
+from totemd.ha.settings import SETTINGS, Kind, explained
+from totemd.presentation.terminal.command_line import number, seconds
+
+
+def _words(text: str) -> list[str]:
+    return [word.strip() for word in text.split(",")]
+
+
+_NODES: Final = {"action": "extend", "metavar": "NODES", "type": _words}
+_ARGUMENTS: Final[dict[Kind, dict[str, Any]]] = {
+    Kind.TEXT: {},
+    Kind.FLAG: {"action": "store_true"},
+    Kind.TIME: {"metavar": "TIME", "type": seconds},
+    Kind.COUNT: {"metavar": "N"},
+    Kind.LIST: {"action": "append"},
+    Kind.UNITS: {"action": "append", "metavar": "UNIT"},
+    Kind.SERVICES: {"action": "extend", "metavar": "SERVICE", "type": _words},
+    Kind.NODES: _NODES,
+    Kind.RANKING: _NODES,
+}
+_HINTS: Final = {"append": "; repeat the option for each", "extend": "; separate them by commas"}
+
+
+def add_settings(parser: ArgumentParser) -> None:
+    """Add an option for each setting, and those that say how to store them."""
+    for setting in SETTINGS:
+        details: dict[str, Any] = _ARGUMENTS[setting.kind] | ({"metavar": setting.metavar} if setting.metavar else {})
+        if setting.kind is Kind.COUNT:
+            details["type"] = number(setting.bounds[0], setting.label.lower(), setting.bounds[1])
+        text = explained(setting) + _HINTS.get(details.get("action", ""), "")
+        parser.add_argument(f"--{setting.option}", dest=setting.key, default=None, help=text, **details)
+    parser.add_argument(
+        "--acknowledge",
+        choices=[UNFENCED_DISK],
+        help="mount a block device without --watchdog, although two nodes write to it if an unmount hangs",
+    )
+    parser.add_argument(
+        "--dry-run", action="store_true", help="only ask the nodes, and show what would happen (`preview` with --json)"
+    )
+    parser.add_argument("--force", action="store_true", help="go ahead although the nodes object, or none can run it")
+
+
+def setting_key(option: str) -> str:
+    """Convert the argument of --clear."""
+    keys = {setting.option: setting.key for setting in SETTINGS}
+    if option not in keys:
+        raise ArgumentTypeError(f"unknown setting {option!r}: expected one of {', '.join(keys)}")
+    return keys[option]

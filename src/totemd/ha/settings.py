@@ -1,0 +1,170 @@
+"""The table of a service's settings. The options, the API's bodies, the console's form and the status derive from it.
+
+A row describes the field of the same name in `Definition` or one of its parts, which gives its type and default.
+"""
+
+from collections.abc import Callable, Collection, Iterator, Mapping
+from dataclasses import fields
+from enum import Enum, IntEnum
+from typing import Any, Final, TypeAlias
+
+from totemd.ha.core.model import Definition, Resources
+from totemd.record import record, replace
+
+Settings: TypeAlias = Mapping[str, Any]
+"""Some or all settings of a service, by key. None stands for the default that suits the service."""
+
+
+class Kind(Enum):
+    """How a value is typed and spelled out. A RANKING of nodes has an order, and NODES have none."""
+
+    TEXT, FLAG, TIME, COUNT, LIST, UNITS, SERVICES, NODES, RANKING = range(9)
+
+
+class Since(IntEnum):
+    """The first runners that obey a setting: those of a release, or those with an entry in the member record."""
+
+    RELEASE_0_2, RELEASE_0_3, ENTRY = range(3)
+
+
+@record
+class Setting:
+    """One setting. `label` names it in the console, which folds it into `group`."""
+
+    key: str
+    option: str
+    kind: Kind
+    label: str
+    help: str
+    group: str = ""
+    since: Since = Since.RELEASE_0_2
+    metavar: str = ""
+    title: str | None = ""
+    """Its row in the status, if that differs from `label`. None if a sentence there covers it."""
+    bounds: tuple[int, int] = (0, 2**32 - 1)
+    """For a COUNT, the numbers that are not a usage error."""
+    stateful: float | None = None
+    """The default for a service with a disk or a guest, if it has its own."""
+    root_only: bool = False
+    """Whether the API and the console leave it out. `ha.file_guard` must enforce that."""
+
+
+_PLACEMENT: Final = "Placement"
+_ORDER: Final = "Order"
+_CHECKS: Final = "Check timing"
+_STOPS: Final = "Stopping and fencing"
+_HOST: Final = "Interface and shared units"
+
+# fmt: off
+SETTINGS: Final = (
+    Setting("units", "unit", Kind.UNITS, "Units",
+            "the systemd units in start order, like nginx.service, installed on all nodes"),
+    Setting("addresses", "address", Kind.LIST, "Floating addresses",
+            "unused IPv4 or IPv6 addresses with a prefix length, like 192.0.2.10/24",
+            metavar="IP/PREFIX", title="Addresses"),
+    Setting("check", "check", Kind.TEXT, "Health check",
+            "a health check: tcp://HOST:PORT or http[s]://HOST[:PORT]/PATH", metavar="URL", title="Check"),
+    Setting("check_command", "check-command", Kind.TEXT, "Check command",
+            "a health check that runs as root in a shell on the owner, or everywhere with --follow; "
+            "exit status 0 passes", since=Since.RELEASE_0_3, metavar="COMMAND", root_only=True),
+    Setting("follow", "follow", Kind.TEXT, "Follow a check",
+            "the URL of a check that all allowed nodes run; one on which it passes holds the addresses",
+            since=Since.RELEASE_0_3, metavar="URL", title="Follows"),
+    Setting("prefer", "prefer", Kind.RANKING, "Preferred nodes",
+            "the preferred nodes, best first", _PLACEMENT, title=None),
+    Setting("allow", "allow", Kind.NODES, "Allowed nodes",
+            "the only nodes that may run the service (default: all)", _PLACEMENT, title="Allowed"),
+    Setting("failback", "failback", Kind.FLAG, "Fail back",
+            "move the service to a more preferred node when one becomes available", _PLACEMENT, title=None),
+    Setting("apart_from", "apart-from", Kind.SERVICES, "Apart from",
+            "services that should run on other nodes than this one, even against the preferred nodes",
+            _PLACEMENT, Since.RELEASE_0_3),
+    Setting("after", "after", Kind.SERVICES, "Starts after",
+            "services that must run, on any node, before this one starts", _ORDER, Since.ENTRY),
+    Setting("address_last", "address-last", Kind.FLAG, "Address last",
+            "add the addresses after the units have started, and remove them before the units stop",
+            _ORDER, Since.ENTRY),
+    Setting("check_interval_s", "check-interval", Kind.TIME, "Check interval",
+            "the time between checks", _CHECKS, Since.RELEASE_0_3, title=None),
+    Setting("check_timeout_s", "check-timeout", Kind.TIME, "Check timeout",
+            "how long one check may take", _CHECKS, Since.RELEASE_0_3, title=None),
+    Setting("check_failures", "check-failures", Kind.COUNT, "Failed checks",
+            "how many failed checks in a row fail the service",
+            _CHECKS, Since.RELEASE_0_3, title=None, bounds=(1, 1000)),
+    Setting("startup_s", "startup-time", Kind.TIME, "Startup time",
+            "how long the check may keep failing after a start", _CHECKS, Since.RELEASE_0_3, title=None),
+    Setting("grace_s", "grace", Kind.TIME, "Grace time",
+            "how long the service may run without quorum", _STOPS, title=None, stateful=10.0),
+    Setting("stop_s", "stop-timeout", Kind.TIME, "Stop timeout",
+            "how long the service may take to stop after the grace time, before it is killed",
+            _STOPS, title=None, stateful=10.0),
+    Setting("watchdog_s", "watchdog", Kind.COUNT, "Watchdog timeout",
+            "reset the host if the service fails to stop, using a watchdog with this timeout, or 0 for none; "
+            "use this for services that write to shared disks",
+            _STOPS, metavar="SECONDS", title=None, bounds=(0, 3600)),
+    Setting("stop_limit_s", "stop-limit", Kind.TIME, "Stop limit",
+            "the limit for stopping a unit that has no stop timeout", _STOPS, Since.RELEASE_0_3, title=None),
+    Setting("restart_wait_s", "restart-wait", Kind.TIME, "Restart wait",
+            "how long to wait for the start of a unit that someone has stopped, before the service moves",
+            _STOPS, Since.RELEASE_0_3, title=None),
+    Setting("interface", "interface", Kind.TEXT, "Network interface",
+            "network interface for the floating addresses (default: the interface on the same subnet)",
+            _HOST, metavar="NAME", title="Interface"),
+    Setting("shared", "shared", Kind.UNITS, "Shared units",
+            "units that the service pulls in, but that may run on every node",
+            _HOST, Since.RELEASE_0_3, title="Shared"),
+)
+# fmt: on
+BY_KEY: Final = {setting.key: setting for setting in SETTINGS}
+
+BLANK: Final = Definition(Resources())
+PARTS: Final = ("resources", "terms", "supervision")
+_PART_OF: Final = {field.name: part for part in PARTS for field in fields(getattr(BLANK, part))}
+
+
+def settings_of(definition: Definition) -> dict[str, Any]:
+    """Return all settings of a definition."""
+    return {key: getattr(getattr(definition, _PART_OF[key]) if key in _PART_OF else definition, key) for key in BY_KEY}
+
+
+def with_values(definition: Definition, values: Mapping[str, Any]) -> Definition:
+    """Return `definition` with other values for fields of its own or of its parts."""
+    for key, value in values.items():
+        part = _PART_OF.get(key)
+        change = {part: replace(getattr(definition, part), **{key: value})} if part else {key: value}
+        definition = replace(definition, **change)
+    return definition
+
+
+DEFAULTS: Final = settings_of(BLANK)
+
+
+def explained(setting: Setting) -> str:
+    """Return a setting's help, with its default if that is a number."""
+    default, unit = DEFAULTS[setting.key], "s" if setting.kind is Kind.TIME else ""
+    if not default or setting.kind not in (Kind.TIME, Kind.COUNT):
+        return setting.help
+    other = f", or {setting.stateful:g}{unit} with a disk or a guest" if setting.stateful else ""
+    return f"{setting.help} (default: {default:g}{unit}{other})"
+
+
+def status_rows(
+    definition: Definition, services: Collection[str], node_name: Callable[[int], str]
+) -> Iterator[tuple[str, str]]:
+    """Yield the title and text of each setting that has a row of its own, unless it has its default."""
+    for key, value in settings_of(definition).items():
+        setting = BY_KEY[key]
+        if setting.title is None or value == DEFAULTS[key]:
+            continue
+        match setting.kind:
+            case Kind.FLAG:
+                text = "yes"
+            case Kind.TIME:
+                text = f"{value:g} s"
+            case Kind.NODES | Kind.RANKING:
+                text = ", ".join(map(node_name, value))
+            case Kind.SERVICES:
+                text = ", ".join(one if one in services else f"{one} (removed)" for one in value)
+            case _:
+                text = ", ".join(value) if isinstance(value, tuple) else str(value)
+        yield setting.title or setting.label, text

@@ -1,0 +1,102 @@
+"""The commands for services that start after others, or that have a disk."""
+
+import pytest
+
+from totemd.client import open_files
+from totemd.ha.core.documents import encode
+from totemd.ha.core.model import DEFINITIONS, Definition, Resources
+from totemd_lab.loopback import retry_until
+
+pytestmark = [pytest.mark.realtime, pytest.mark.forked, pytest.mark.long, pytest.mark.slow]
+
+ACCEPT = "--acknowledge unfenced-disk"
+
+
+def add_chain(site):
+    for name, options in (("db", ""), ("app", "--after db"), ("web", "--after app")):
+        site.changes(f"service add {name} --unit {name} --prefer hake --grace 60 {options}")
+
+
+def states(site):
+    return {name: one["state"] for name, one in site.services().items()}
+
+
+def times(site, name="db"):
+    terms = site.services()[name]["definition"]["terms"]
+    return terms["grace_s"], terms["stop_s"]
+
+
+def test_a_broken_order_is_refused_and_the_advice_works(site):
+    add_chain(site)
+    assert "Starts after:   db" in site.ctl("service status app").out
+    assert "db after web after app after db" in site.ctl("service set db --after web --force", 1).err
+    assert "itself" in site.ctl("service set db --after db", 1).err
+    assert "no service 'bd'" in site.ctl("service set app --after bd", 1).err
+    assert "needs both" in site.ctl("service set app --address-last", 1).err
+    site.changes("service set web --after app,db")
+    commands = site.ctl("service remove db", 1).err.split("`")[1::2]
+    assert set(states(site).values()) == {"running"}
+    for command in commands:
+        site.changes(command.removeprefix("totemctl "))
+    assert site.changes("service remove db")
+    assert site.services()["web"]["definition"]["after"] == ["app"]
+
+
+def test_commands_name_a_stopped_service_instead_of_waiting_for_it(site):
+    add_chain(site)
+    assert "app could not restart or fail over" in site.ctl("service stop db").err
+    assert "starts after db, which is stopped" in site.ctl("health", None).out
+    for line in ("service move app", "service restart app", "service set app --unit b", "node drain hake"):
+        assert "cannot start again without db, which is stopped" in site.ctl(line, 1).err
+    assert site.hake.workloads["app"].stops == 0
+    for name in ("app", "web"):
+        site.changes(f"service stop {name}")
+        assert f"{name} waits for db, which is stopped" in site.ctl(f"service start {name} --timeout 30").err
+    assert "late waits for db" in site.ctl("service add late --unit late --after web --grace 60 --timeout 30").err
+    assert "late cannot start before db runs, and db is stopped" in site.ctl("health", None).out
+    site.changes("service start db")
+    site.changes("service start late")
+    assert set(states(site).values()) == {"running"}
+    site.changes("node drain hake")
+    assert all(one["state"] == "running" and one["node"] != "hake" for one in site.services().values())
+
+
+def test_a_runner_that_would_ignore_the_order_prevents_it(site):
+    site.ling.halt()
+    site.ling.faults.add("0.3.0")
+    site.ling.boot()
+    site.changes("service add db --unit db --grace 60")
+    for option in ("--after db", "--address-last"):
+        error = site.ctl(f"service add app --unit app --address 192.0.2.1/24 --force {option}", 1).err
+        assert f"on ling is too old for {option.split()[0]}" in error
+
+
+def test_each_new_disk_needs_a_watchdog_or_an_acknowledgement(site):
+    add = "service add db --unit disk.mount"
+    for options in ("", "--force", "--dry-run"):
+        assert ACCEPT in site.ctl(f"{add} {options}", 1).err
+    assert not site.services()
+    done = site.ctl(f"{add} {ACCEPT}")
+    assert ("Failover: starts 20.9 s" in done.out, "[mount:" in done.err, times(site)) == (True, False, (10, 10))
+    assert not site.changes(f"{add} {ACCEPT}")
+    assert not site.changes(f"{add} --replace")
+    more = "service set db --unit disk.mount --unit b-disk.mount"
+    assert "(b-disk.mount)" in site.ctl(more, 1).err
+    site.changes(f"{more} --watchdog 5")
+    assert times(site) == (10, 4)
+    assert ACCEPT in site.ctl("service set db --clear watchdog", 1).err
+    site.changes(f"service set db --clear watchdog --clear stop-timeout {ACCEPT}")
+    assert times(site) == (10, 10)
+
+
+def test_a_guest_gets_the_longer_defaults_and_a_stored_service_keeps_its_own(site):
+    for kind in ("qemu", "nspawn", "podman"):
+        site.changes(f"service add {kind} --unit ha-{kind}@a.service --stop-timeout 2")
+        assert times(site, kind) == (10, 2)
+    with open_files(site.tope.store.socket) as files:
+        files.put(f"{DEFINITIONS}/db", encode(Definition(Resources(("disk.mount",)))))
+    retry_until("the warning", lambda: "disk.mount is a mount" in site.ctl("health", None).out)
+    assert not site.changes("service add db --unit disk.mount")
+    site.changes("service set db --unit disk.mount --unit db")
+    assert times(site) == (3, 2)
+    assert "[mount:disk.mount, acknowledged]" in site.ctl("service acknowledge db unfenced-disk").out
