@@ -969,7 +969,13 @@ MOVED_NAMES = {
     },
     "ha.runner.process": {"ha.runner.deadman": "HANG_S"},
     "ha.runner.units": {"ha.mounts.table": "mount_point"},
-    "ha.runner.workload": {"ha.runner.monitor": "RETRY_S"},
+    "ha.runner.workload": {
+        "ha.runner.lifecycle.eviction": "SEARCH_S",
+        "ha.runner.lifecycle.presence": "read_leftovers",
+        "ha.runner.lifecycle.stopping": "KILL_AGAIN_S",
+        "ha.runner.monitor": "RETRY_S",
+        "ha.runner.unit_group": "KILL_WAIT_S",
+    },
     "host.addresses": {
         "ha.runner.floating": "FOREVER",
         "host.netlink": "IFA_ADDRESS IFA_CACHEINFO IFA_FLAGS IFA_F_NODAD IFA_F_NOPREFIXROUTE IFA_LOCAL NLMSG_DONE "

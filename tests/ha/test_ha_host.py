@@ -13,7 +13,8 @@ from unit_models import make_unit
 from totemd.client.files import FileEntry
 from totemd.ha import host_files
 from totemd.ha.mounts.table import mount_point
-from totemd.ha.runner import cgroups, escapes, workload
+from totemd.ha.runner import cgroups, escapes
+from totemd.ha.runner.lifecycle import presence
 from totemd.ha.trust import root_only
 from totemd_lab.booted.node import _unified_hierarchy
 from totemd_lab.requirements import require
@@ -119,5 +120,5 @@ def test_a_failed_read_never_hides_what_an_earlier_runner_has_left(tmp_path, mon
     monkeypatch.setattr(host_files, "RUN", tmp_path)
     monkeypatch.setattr(type(tmp_path), "read_bytes", read_bytes)
     with pytest.raises(OSError, match="open files"):
-        workload.read_leftovers()
-    assert [one.footprint.escaped for one in workload.read_leftovers().values()] == [[[7, 8]]] * 2
+        presence.read_leftovers()
+    assert [one.footprint.escaped for one in presence.read_leftovers().values()] == [[[7, 8]]] * 2

@@ -113,20 +113,22 @@ def stop_runner(*, is_going: bool = False) -> bool:
     return has_systemd() and systemctl("--no-ask-password", "stop", RUNNER_TRIGGER, RUNNER_UNIT).returncode == 0
 
 
-def release_managed_units() -> None:
+def release_managed_units() -> list[str]:
     """Release the systemd units of highly available services, so that they can be started by hand again.
 
-    This stops totemd-services and removes the drop-in files that control those units. May raise OSError.
+    This stops totemd-services and removes the drop-in files that control those units. Return a notice for each
+    mount that stays blocked. May raise OSError.
     """
-    from totemd.ha.host_files import read_guards, remove_guard
+    from totemd.ha.host_files import read_guards
+    from totemd.ha.mounts import holds
 
     if stop_runner():
         systemctl("stop", SHUTDOWN_UNIT)
     guarded = read_guards()
-    for unit in guarded:
-        remove_guard(unit)
+    notices = holds.release(guarded)
     if guarded and has_systemd():
         systemctl("daemon-reload")
+    return notices
 
 
 def systemctl(*words: str) -> "subprocess.CompletedProcess[str]":

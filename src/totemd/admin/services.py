@@ -12,6 +12,7 @@ from totemd.ha.admin import Operation as Change
 from totemd.ha.admin import Proposal, find_service, order
 from totemd.ha.admin.preview import Preview, warning_lines
 from totemd.ha.core.failback import FAILBACK_S
+from totemd.ha.host_files import hold_path
 from totemd.ha.settings import BY_KEY, Kind, Settings
 from totemd.ha.status import Overview, View, by_text, failure_logs
 from totemd.ids import NodeId
@@ -235,7 +236,7 @@ def acknowledge_warnings(session: Session, name: Name, ids: tuple[str, ...] = ()
         "service remove NAME",
         "DELETE /services/{name}",
         "the removal of service {name}",
-        "Units that are enabled will start at boot again, on every node.",
+        "Units that are enabled will start at boot again, on every node, unless they need one of its mounts.",
         typed=True,
     )
 )
@@ -244,6 +245,8 @@ def remove_service(session: Session, name: Name, stop: bool = False, wait_s: Wai
     admin = session.services
     view = admin.view()
     definition = view.snapshot.definitions.get(name)
+    members = {unit.name for node in view.snapshot.fitness.values() if name in node for unit in node[name].units}
+    members.update(definition.resources.units if definition else ())
     if definition and stop:
         order.check_unneeded(view, name)
         try:
@@ -257,6 +260,12 @@ def remove_service(session: Session, name: Name, stop: bool = False, wait_s: Wai
         advice += (
             f"\nIts units stay stopped. To run them by hand, on one node: systemctl start {shlex.join(units)}"
             "\nUnits that are enabled will start at boot again, on every node."
+        )
+    if any(unit.endswith(".mount") for unit in members):
+        holds = shlex.join(str(hold_path(unit)) for unit in sorted(members))
+        advice += (
+            "\nBut where a node would mount its file system by itself, the mount and the units that need it "
+            f"stay blocked. To allow them, on one node: rm -f {holds}"
         )
     return _finish(session, removal, 0, (), advice)
 

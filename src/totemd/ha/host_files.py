@@ -1,6 +1,7 @@
 """The local files that enforce the decisions of totemd-services, even if that process has died.
 
 /etc/systemd/system/UNIT.d/zz-totemd-service.conf   the guard: lets the unit start only while NAME.owner exists
+/etc/systemd/system/UNIT.d/zz-totemd-hold.conf      blocks a unit that has lost its guard (`mounts.holds`)
 /run/totemd-services/NAME.owner                     exists while this node may start the service NAME
 /run/totemd-services/NAME.env                       the environment of the service's units
 /run/totemd-services/NAME.resources                 what may be active, and is killed if the runner dies
@@ -10,6 +11,7 @@
 """
 
 import os
+from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -24,6 +26,7 @@ RESTART_SOCKET: Final = RUN / "restart.sock"
 UNITS: Final = Path("/etc/systemd/system")
 DROP_IN: Final = "zz-totemd-service.conf"
 """The file name of totemd's systemd drop-in. It sorts after override.conf, and so takes precedence over it."""
+HOLD: Final = "zz-totemd-hold.conf"
 
 _HEADING: Final = "# The cluster decides where this unit runs: totemctl service status "
 
@@ -80,14 +83,22 @@ def guard_path(unit: str) -> Path:
     return UNITS / f"{unit}.d" / DROP_IN
 
 
-def guard_text(name: str, unit: str, *, watched: bool, after: str = "") -> str:
+def hold_path(unit: str) -> Path:
+    return guard_path(unit).with_name(HOLD)
+
+
+def guard_text(name: str, unit: str, *, watched: bool, after: str = "", mounts: Sequence[str] = ()) -> str:
     """Return the drop-in that lets `unit` start only while this node owns service `name`.
 
-    The runner, instead of systemd, restarts a unit that is `watched`.
+    The runner, instead of systemd, restarts a unit that is `watched`. The unit runs only while it has its `mounts`.
     """
     text = f"{_HEADING}{name}\n[Unit]\nConditionPathExists={RUN}/{name}.owner\n"
+    # At a host shutdown, systemd leaves the stop to the runner.
+    text += "Before=totemd-services-shutdown.service\n"
     if watched:
         text += "StartLimitIntervalSec=0\n"
+    for mount in mounts:
+        text += f"BindsTo={mount}\nAfter={mount}\n"
     if unit.endswith(".service"):
         # After= keeps the order at a host shutdown. For unit types that start before basic.target it makes a cycle.
         text += f"After={after}\n\n[Service]\nEnvironmentFile=-{RUN}/{name}.env\n"
@@ -109,6 +120,11 @@ def read_guards() -> dict[str, str]:
 def guarded_service(text: str) -> str:
     """Return the name of the service that a drop-in was written for."""
     return text.partition("\n")[0].removeprefix(_HEADING)
+
+
+def bound_mounts(text: str) -> list[str]:
+    """Return the mounts that a drop-in binds its unit to."""
+    return [line.removeprefix("BindsTo=") for line in text.splitlines() if line.startswith("BindsTo=")]
 
 
 def remove_guard(unit: str) -> None:

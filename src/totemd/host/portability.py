@@ -7,9 +7,11 @@ listed in tests/lab/optional_features.py, and a test checks that other modules d
 
 import ctypes
 import errno
+import fcntl
 import mmap
 import os
 import resource
+import struct
 import sys
 import time
 from contextlib import suppress
@@ -20,6 +22,9 @@ O_DIRECT: Final[int] = getattr(os, "O_DIRECT", 0)
 O_PATH: Final[int] = getattr(os, "O_PATH", os.O_RDONLY)
 
 # These numbers are part of the kernel's interface.
+_FS_IOC_GETFLAGS: Final = 0x80006601 | struct.calcsize("l") << 16
+_FS_IOC_SETFLAGS: Final = 0x40006602 | struct.calcsize("l") << 16
+_FS_IMMUTABLE_FL: Final = 0x10
 CLOCK_BOOTTIME: Final[int] = getattr(time, "CLOCK_BOOTTIME", 7)
 CLOCK_MONOTONIC_RAW: Final[int] = getattr(time, "CLOCK_MONOTONIC_RAW", 4)
 MADV_HUGEPAGE: Final[int] = getattr(mmap, "MADV_HUGEPAGE", 14)
@@ -32,11 +37,12 @@ _UNSUPPORTED: Final = frozenset({errno.ENOSYS, errno.EOPNOTSUPP, errno.EPERM})
 _SHARED_MEMORY: Final = "/dev/shm"
 _ONE: Final = (1).to_bytes(8, sys.byteorder)
 
+_C_LIBRARY: Final = ctypes.CDLL(None, use_errno=True)
+
 
 def system_call(name: str, *arguments: object) -> None:
     """Call a function of the C library. Raises OSError."""
-    library = ctypes.CDLL(None, use_errno=True)
-    if library[name](*arguments) != 0:
+    if getattr(_C_LIBRARY, name)(*arguments) != 0:
         number = ctypes.get_errno()
         raise OSError(number, os.strerror(number))
 
@@ -108,3 +114,18 @@ class Wakeup:
         """Close the eventfd, or both ends of the pipe."""
         for descriptor in {self.descriptor, self._writing}:
             os.close(descriptor)
+
+
+def _inode_flags(descriptor: int) -> int:
+    return int(struct.unpack_from("I", fcntl.ioctl(descriptor, _FS_IOC_GETFLAGS, bytes(8)))[0])
+
+
+def is_immutable(descriptor: int) -> bool:
+    return bool(_inode_flags(descriptor) & _FS_IMMUTABLE_FL)
+
+
+def set_immutable(descriptor: int, *, immutable: bool) -> None:
+    """Do as `chattr +i` or `-i` does. Raises OSError, also if the file system lacks the flag."""
+    flags = _inode_flags(descriptor)
+    if bool(flags & _FS_IMMUTABLE_FL) != immutable:
+        fcntl.ioctl(descriptor, _FS_IOC_SETFLAGS, struct.pack("I4x", flags ^ _FS_IMMUTABLE_FL))

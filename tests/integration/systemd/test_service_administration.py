@@ -173,7 +173,7 @@ def test_a_unit_without_a_stop_timeout_does_not_block_a_drain(hosts):
     assert (pid(first, "endless"), bool(pid(second, "endless"))) == (0, True)
 
 
-def test_a_busy_mount_blocks_a_move_but_not_the_kill_and_is_not_shared(hosts):
+def test_a_busy_mount_blocks_neither_a_move_nor_the_kill_and_is_not_shared(hosts):
     first, second = hosts
     sh(second, "systemctl start till.timer")
     add(first, "--unit shop")
@@ -182,10 +182,9 @@ def test_a_busy_mount_blocks_a_move_but_not_the_kill_and_is_not_shared(hosts):
     assert "--shared srv-shop.mount" in refused(first, "add other --unit till")
     visit = "systemd-run --unit visitor sh -c 'cd /srv/shop; exec sleep 4321'"
     sh(first, visit)
-    assert "/srv/shop is used by sleep" in refused(first, "move app 2")
-    assert has_marked_process(first)
-    assert second.run("mountpoint", "/srv/shop")[0]
-    sh(first, "systemctl stop visitor")
+    sh(first, "totemctl service move app 2")
+    assert not has_marked_process(first)
+    assert first.run("mountpoint", "/srv/shop")[0]
     wait_for(first, "running", 2)
     sh(second, visit)
     eventually(second, lambda: has_marked_process(second))
@@ -201,12 +200,14 @@ def test_a_disk_that_is_still_mounted_elsewhere_is_not_stopped(hosts, tmp_path):
         number = os.stat(loop).st_rdev
         sh(first, f"mknod /run/disk b {os.major(number)} {os.minor(number)}; mkdir -p /srv/bound")
         add(first, "--unit srv-disk.mount --acknowledge unfenced-disk --grace 3 --stop-timeout 2")
-        sh(first, "systemd-run --unit container unshare --mount sleep 4321; mount --bind /srv/disk /srv/bound")
+        # The cluster's own processes are never killed.
+        sh(first, "mount --bind /srv/disk /srv/bound")
+        sh(first, "systemd-run --unit totemd-visitor sh -c 'cd /srv/bound; exec sleep 4321'")
         eventually(first, lambda: has_marked_process(first))
         assert "/srv/bound is still mounted" in refused(first, "stop app")
-        sh(first, "umount /srv/bound")
+        sh(first, "umount -l /srv/bound")
         eventually(first, lambda: "still in use" in status(first)["reason"])
-        sh(first, "systemctl stop container")
+        sh(first, "systemctl stop totemd-visitor")
         wait_for(first, "stopped", None)
     finally:
         subprocess.run(["losetup", "--detach", loop], check=True)

@@ -135,7 +135,8 @@ def leave(session: Session, timeout_s: Timeout = 60.0) -> Departure:
         session.progress("waiting for the daemon to stop")
         ended = session.daemon.wait_closed(timeout_s) is not None
     if has_runner(session.socket) and stop_runner():
-        release_managed_units()
+        for notice in release_managed_units():
+            session.warn(notice)
     unload_after_leaving(session)
     return decode(Departure, found, secrets=replica_setup.secrets(session), ended=ended)
 

@@ -55,16 +55,19 @@ def separate(arguments: Namespace) -> int:
         )
         return 0
     files.put_aside()
+    warnings: list[str] = []
     if str(configuration) == DEFAULT_FILE:
-        release_managed_units()
         with local_session(arguments) as session:
+            for notice in release_managed_units():
+                session.warn(notice)
             unload_after_leaving(session)
+            warnings += session.warnings
     moved = [str(files.aside / path.name) for path in (*kept, *found)]
     text = (
         f"This node is no longer a member of {name}. The node's configuration, keys and state were moved to "
         f"{files.aside}.\n{_next_steps()}"
     )
-    print_result(arguments, text, done=True, aside=str(files.aside), files=moved, changed=True)
+    print_result(arguments, text, done=True, aside=str(files.aside), files=moved, changed=True, warnings=warnings)
     return 0
 
 

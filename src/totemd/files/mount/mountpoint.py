@@ -11,7 +11,6 @@ import fcntl
 import os
 import re
 import shutil
-import struct
 import tempfile
 import time
 import zlib
@@ -21,7 +20,7 @@ from pathlib import Path
 from typing import Final
 
 from totemd.errors import MachineError, OperatorError, printable
-from totemd.host.portability import system_call
+from totemd.host.portability import set_immutable, system_call
 
 FILES: Final = "totemd-files"
 """The device name that /proc/mounts shows for the FUSE mount of the replicated file system."""
@@ -43,9 +42,6 @@ _LOCAL_FILES_INFIX: Final = ".local-"
 # From mount(2), umount2(2) and ioctl_iflags(2).
 _MS_RDONLY: Final = 1
 _MNT_DETACH: Final = 2
-_FS_IOC_GETFLAGS: Final = 0x80006601 | struct.calcsize("l") << 16
-_FS_IOC_SETFLAGS: Final = 0x40006602 | struct.calcsize("l") << 16
-_FS_IMMUTABLE_FL: Final = 0x10
 
 Log = Callable[[str, str], None]
 
@@ -230,8 +226,6 @@ def _release(directory: Path) -> None:
 def _set_immutable(directory: Path, *, immutable: bool) -> None:
     descriptor = os.open(directory, os.O_RDONLY | os.O_DIRECTORY)
     try:
-        (flags,) = struct.unpack_from("I", fcntl.ioctl(descriptor, _FS_IOC_GETFLAGS, bytes(8)))
-        if bool(flags & _FS_IMMUTABLE_FL) != immutable:
-            fcntl.ioctl(descriptor, _FS_IOC_SETFLAGS, struct.pack("I4x", flags ^ _FS_IMMUTABLE_FL))
+        set_immutable(descriptor, immutable=immutable)
     finally:
         os.close(descriptor)

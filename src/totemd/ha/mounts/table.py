@@ -2,7 +2,7 @@
 
 import os
 import re
-from collections.abc import Collection
+from collections.abc import Collection, Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple
@@ -41,7 +41,7 @@ def device_text(number: int) -> str:
 
 def unescape(field: bytes) -> str:
     """Decode a path in one of the kernel's tables."""
-    return os.fsdecode(_ESCAPE.sub(lambda match: bytes([int(match[1], 8)]), field))
+    return os.fsdecode(_ESCAPE.sub(lambda match: bytes([int(match[1], 8)]), field) if b"\\" in field else field)
 
 
 def mount_point(name: str) -> str:
@@ -52,13 +52,16 @@ def mount_point(name: str) -> str:
 
 def read(pid: int | str = "self") -> list[Mount]:
     """Return the mounts that a process sees, oldest first."""
-    found = []
-    for line in Path(f"/proc/{pid}/mountinfo").read_bytes().split(b"\n")[:-1]:
-        head, _, tail = line.partition(b" - ")
-        if not tail.startswith(b"autofs "):
-            number, parent, *fields = head.split(b" ")[:6]
-            found.append(Mount(int(number), int(parent), *map(unescape, (*fields, *tail.split(b" ", 2)))))
-    return found
+    return list(_each(pid))
+
+
+def _each(pid: int | str = "self") -> Iterator[Mount]:
+    with open(f"/proc/{pid}/mountinfo", "rb") as lines:
+        for line in lines:
+            head, _, tail = line[:-1].partition(b" - ")
+            if not tail.startswith(b"autofs "):
+                number, parent, *fields = head.split(b" ")[:6]
+                yield Mount(int(number), int(parent), *map(unescape, (*fields, *tail.split(b" ", 2))))
 
 
 def is_below(path: str, directories: Collection[str]) -> bool:
@@ -68,7 +71,7 @@ def is_below(path: str, directories: Collection[str]) -> bool:
 
 def mounted(paths: Collection[str]) -> list[str]:
     """Return those of the paths that are mount points."""
-    return [mount.path for mount in read() if mount.path in paths] if paths else []
+    return [mount.path for mount in _each() if mount.path in paths] if paths else []
 
 
 def disks(paths: Collection[str]) -> set[str]:
@@ -93,7 +96,7 @@ def unchanged(known: Collection[str]) -> set[str]:
 def of_disks(known: Collection[str]) -> list[str]:
     """Return all paths at which these results of `disks` are mounted, bind mounts included."""
     current = unchanged(known)
-    return [mount.path for mount in read() if mount.disk in current] if current else []
+    return [mount.path for mount in _each() if mount.disk in current] if current else []
 
 
 def in_use(known: Collection[str]) -> list[str]:

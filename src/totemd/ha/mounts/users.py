@@ -62,6 +62,13 @@ def ask_to_end(pid: int) -> None:
         os.kill(pid, signal.SIGCONT)
 
 
+def parent(pid: int) -> int:
+    """Return a process's parent, or 0 if the process has exited."""
+    with suppress(OSError):
+        return int(_status(pid)[1])
+    return 0
+
+
 def _status(task: int | str) -> list[bytes]:
     return Path(f"/proc/{task}/stat").read_bytes().rpartition(b")")[2].split()
 

@@ -95,7 +95,8 @@ def main() -> int:
                 raise OperatorError("only systemd runs this command; to stop a service, use: totemctl service stop")
             kill_services()
         else:
-            release_managed_units()
+            for notice in release_managed_units():
+                print(f"totemd-services: {notice}")
     except WrongUsage as error:
         print(f"{error.usage}totemd-services: {error}", file=sys.stderr)
         return error.exit_status

@@ -246,8 +246,8 @@ class Enforcer:
 
     def _look(self, watched: _Watched, ending: _Ending) -> None:
         was_active, ending.is_active = ending.is_active, True
-        with suppress(OSError):
-            ending.is_active = bool(watched.footprint.remains())
+        with suppress(OSError, MemoryError):
+            ending.is_active = self._killer.is_unmounting(watched.footprint.name) or bool(watched.footprint.remains())
         if watched.deadline and (was_active or ending.is_active):
             watched.deadline.note_active()
 

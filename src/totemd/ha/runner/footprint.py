@@ -23,7 +23,9 @@ from totemd.host import netlink
 
 UNMOUNT_RETRIES_S: Final = (0.01, 0.02, 0.04, 0.08, 0.15, 0.3, 0.6, 1.0)
 _HURRIED_S: Final = (0.0, 0.0, 0.01, 0.0)
-_FAILURES: Final = (OSError, MemoryError)
+_FAILURES: Final = (OSError, MemoryError, RuntimeError)
+"""Without memory for the lock of its buffer, `open` raises RuntimeError."""
+_HUNG_SEARCH_S: Final = 1.0
 
 
 class Footprint(NamedTuple):
@@ -46,10 +48,6 @@ class Footprint(NamedTuple):
     def can_block(self) -> bool:
         """Whether it takes a thread to end the service."""
         return bool(self.spared or self.escaped or any(name.endswith(".mount") for name in self.units))
-
-    def mounted(self) -> list[str]:
-        """Return where the service's file systems are mounted now."""
-        return list(dict.fromkeys(table.mounted(self.mounts) + table.of_disks(self.disks)))
 
     def escaped_pids(self) -> list[int]:
         """Return the escaped processes that are still alive."""
@@ -84,6 +82,8 @@ class Killer:
         """The names of the jobs that threads have yet to finish."""
         self._queue: SimpleQueue[tuple[str, Callable[[], None]]] = SimpleQueue()
         self._threads = 0
+        self._search, self._searched_at = _thread.allocate_lock(), 0.0
+        self._unmounting: set[str] = set()
 
     def reserve(self, threads: int) -> str:
         """Have at least this many threads. Return "", or why that has failed."""
@@ -118,7 +118,7 @@ class Killer:
                     or one.escaped_pids()
                     or table.remains((), one.disks)
                 ):
-                    self.begin(one.name, partial(_finish, one, UNMOUNT_RETRIES_S if self._threads else _HURRIED_S))
+                    self.begin(one.name, partial(self._finish, one, UNMOUNT_RETRIES_S if self._threads else _HURRIED_S))
 
     def begin(self, name: str, job: Callable[[], None]) -> None:
         """Hand a job to a thread, unless one of this name is under way. Without threads, do it now."""
@@ -132,6 +132,39 @@ class Killer:
     def is_busy(self, name: str) -> bool:
         """Return whether a thread still works on this service. An unmount outlasts the entry in the mount table."""
         return name in self.jobs
+
+    def is_unmounting(self, name: str) -> bool:
+        """Return whether a thread may still be writing to this service's disk."""
+        return name in self._unmounting
+
+    def _finish(self, footprint: Footprint, pauses_s: Collection[float]) -> None:
+        cgroups.kill_processes(footprint.escaped_pids())
+        for cgroup in cgroups.find(footprint.spared):
+            cgroups.kill_each(cgroup, spare_stop_commands=True)
+        for attempt, pause_s in enumerate(pauses_s):
+            self._unmounting.add(footprint.name)
+            with suppress(*_FAILURES):
+                Stack(footprint.mounts, footprint.disks).dismantle()
+            self._unmounting.discard(footprint.name)
+            if not table.remains(footprint.mounts, footprint.disks):
+                return
+            # At first, the service's own processes may still be exiting.
+            if attempt >= 2:
+                self._kill_users(footprint, thorough=attempt > 2)
+            time.sleep(pause_s)
+
+    def _kill_users(self, footprint: Footprint, *, thorough: bool) -> None:
+        # The reserved memory and descriptors suffice for only a few searches, so they take turns unless one hangs.
+        while not (has_turn := self._search.acquire(timeout=_HUNG_SEARCH_S / 10)):
+            if time.monotonic() > self._searched_at + _HUNG_SEARCH_S:
+                break
+        self._searched_at = time.monotonic()
+        try:
+            cgroups.kill_processes(users.find(Stack(footprint.mounts, footprint.disks), thorough=thorough))
+        finally:
+            self._searched_at = time.monotonic() if has_turn else 0.0
+            if has_turn:
+                self._search.release()
 
     def _work(self) -> None:
         while True:
@@ -150,18 +183,3 @@ def rehearse() -> str:
     except _FAILURES as error:
         return f"cannot list the host's cgroups, mounts or addresses ({error})"
     return ""
-
-
-def _finish(footprint: Footprint, pauses_s: Collection[float]) -> None:
-    cgroups.kill_processes(footprint.escaped_pids())
-    for cgroup in cgroups.find(footprint.spared):
-        cgroups.kill_each(cgroup, spare_stop_commands=True)
-    for attempt, pause_s in enumerate(pauses_s):
-        with suppress(*_FAILURES):
-            Stack(footprint.mounts, footprint.disks).dismantle()
-        if not table.remains(footprint.mounts, footprint.disks):
-            return
-        # At first, the service's own processes may still be exiting.
-        if attempt >= 2:
-            cgroups.kill_processes(users.find(Stack(footprint.mounts, footprint.disks), thorough=attempt > 2))
-        time.sleep(pause_s)

@@ -5,6 +5,7 @@ import re
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Final, Protocol
 
@@ -12,6 +13,7 @@ import trio
 
 from totemd.ha import host_files
 from totemd.ha.core.model import Caveat, Resources
+from totemd.ha.mounts import holds
 from totemd.ha.runner import escapes
 from totemd.ha.runner.bus import SILENCE_MAX_S, Silent
 from totemd.ha.runner.latent.audit import audit
@@ -150,9 +152,9 @@ class Inventory:
         cache = self._units
         if unit := cache.get(name):
             return unit
-        unit = await self.systemd.describe(name)
+        unit = await self.systemd.describe(name, await self._installed())
         if unit.load_state == "not-found" and (real := (await self._declared_aliases()).get(name)):
-            unit = await self.systemd.describe(real)
+            unit = await self.systemd.describe(real, await self._installed())
         cache[name] = cache[unit.name] = unit
         return unit
 
@@ -283,14 +285,19 @@ class Inventory:
                     changed.append(unit)
                 except OSError as error:
                     scopes[name].problems.append(f"cannot install the systemd drop-in of {unit}: {error}")
-        for unit in installed.keys() - wanted.keys():
-            if host_files.guarded_service(installed[unit]) not in kept:
-                try:
-                    await in_thread(host_files.remove_guard, unit, essential=True)
-                    changed.append(unit)
-                    self._must_reload = True
-                except OSError as error:
-                    self._complain(f"cannot remove the systemd drop-in of {unit}, which is no longer managed: {error}")
+        shared = {unit for one in self._subscribers.values() for unit in one.resources.shared}
+        unwanted = installed.keys() - wanted.keys()
+        if released := sorted(unit for unit in unwanted if host_files.guarded_service(installed[unit]) not in kept):
+            try:
+                for notice in await in_thread(holds.release, released, shared, essential=True):
+                    self._complain(notice)
+                changed += released
+                self._must_reload = True
+            except OSError as error:
+                self._complain(f"cannot remove the systemd drop-ins of {', '.join(released)}: {error}")
+        for unit in {*shared, *(installed.keys() & wanted.keys())}:
+            if unit in self._units and self._units[unit].is_held:
+                await in_thread(partial(host_files.hold_path(unit).unlink, missing_ok=True), essential=True)
         if changed:
             self._guards, self._may_reload = None, True
             self._uncache([*changed, *(name for name in self._units if template_of(name) in changed)])
@@ -310,6 +317,7 @@ class Inventory:
 def _install(unit: str, text: str) -> None:
     # After a power cut, a lost guard would let an enabled unit start at boot.
     host_files.update(host_files.guard_path(unit), text, durably=True)
+    host_files.hold_path(unit).unlink(missing_ok=True)
 
 
 def _loaded_units(scopes: Mapping[str, Scope]) -> Iterator[tuple[str, Unit]]:
@@ -333,7 +341,12 @@ def _guards_for(name: str, scope: Scope) -> Iterator[tuple[str, str]]:
             after = previous.get(unit, "")
             if after and unit in scope.members[after].unit.after:
                 after = ""
-            yield unit, host_files.guard_text(name, unit, watched=member.role >= Role.NEEDED, after=after)
+            yield (
+                unit,
+                host_files.guard_text(
+                    name, unit, watched=member.role >= Role.NEEDED, after=after, mounts=scope.bindings.get(unit, ())
+                ),
+            )
 
 
 def _modification_times(paths: Iterable[str]) -> dict[str, int]:

@@ -2,6 +2,7 @@
 
 from collections.abc import Callable, Mapping
 from typing import Final
+from urllib.parse import urlsplit
 
 import trio
 
@@ -79,6 +80,13 @@ class HealthCheck:
         self.is_pending = bool(has_check) and not definition().follow
         """Whether the service is within its start-up time, and has not passed yet."""
         self.failure = ""
+
+    @property
+    def is_local(self) -> bool:
+        """Whether the check is sure not to need a floating address."""
+        definition = self._definition()
+        host = urlsplit(definition.resources.check).hostname or ""
+        return (host in ("localhost", "::1") or host.startswith("127.")) and not definition.supervision.check_command
 
     async def run(self) -> None:
         """Check repeatedly, and call `changed` when `is_pending` or `failure` changes."""

@@ -36,9 +36,10 @@ from totemd.ha.runner.footprint import Footprint
 from totemd.ha.runner.inquiries import Inquiries
 from totemd.ha.runner.inventory import Inventory
 from totemd.ha.runner.latent.survey import SURVEY_S, Subject, Survey
+from totemd.ha.runner.lifecycle.presence import Leftover, read_leftovers
 from totemd.ha.runner.units import template_of
 from totemd.ha.runner.watchdog import Watchdog
-from totemd.ha.runner.workload import Facilities, Leftover, SystemdWorkload, read_leftovers
+from totemd.ha.runner.workload import Facilities, SystemdWorkload
 from totemd.ha.trust import root_only
 from totemd.host.clock import clock, sleep_s
 from totemd.host.service_manager import notify_service_manager, one_line
@@ -140,6 +141,7 @@ class RunnerProcess:
             deadman,
             self._workload_changed,
             self._inquiries.publish_log,
+            _log,
         )
         self._files = Follower(DEFAULT_SOCKET, ROOT, self._observe, self._log_rate_limited, root_only, role=RUNNER_ROLE)
         self._workloads: dict[str, SystemdWorkload] = {}

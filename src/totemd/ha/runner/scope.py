@@ -4,7 +4,7 @@ docs/service-units.md states the rules. This module does no IO of its own.
 """
 
 from collections import deque
-from collections.abc import Awaitable, Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from enum import IntEnum
 from typing import TypeAlias
 
@@ -65,6 +65,10 @@ class Scope:
         self.problems: list[str] = []
         self.caveats: list[Caveat] = []
         self.has_former_members = False
+        self.storage: set[str] = set()
+        """The mounts, and the units that they stand on."""
+        self.bindings: dict[str, list[str]] = {}
+        """The mounts without which each unit must not run."""
 
     @property
     def managed(self) -> tuple[ManagedUnit, ...]:
@@ -77,6 +81,32 @@ class Scope:
         leads_on = any(other in self.members and not other.endswith(".mount") for other in unit.pulls)
         return unit.is_task and name in self.listed and name in self.start_order and not leads_on
 
+    def reach(self, names: Iterable[str], edges: Callable[[Unit], Iterable[str]]) -> set[str]:
+        """Return these members, and all to which the edges lead from them."""
+        found: set[str] = set()
+        while new := (self.members.keys() & names) - found:
+            found |= new
+            names = [other for name in new for other in edges(self.members[name].unit)]
+        return found
+
+    def started_before(self, names: Collection[str]) -> set[str]:
+        """Return the members that are started before any of these; none if the runner starts none of these."""
+        for index, name in enumerate(self.start_order):
+            if not self.reach([name], _brought).isdisjoint(names):
+                return self.reach(self.start_order[:index], _brought)
+        return set()
+
+    def kept_in_restart(self, failed: Collection[str]) -> set[str]:
+        """Return the members that stay active when the service restarts, because these have failed or for no unit."""
+        if self.has_former_members or not self.storage.isdisjoint(failed):
+            return set()
+        kept = self.storage | self.started_before(failed)
+        # systemd passes a stop on, and a trigger must not go on starting a unit that its guard holds back.
+        kept -= self.reach(
+            {*failed, *(self.members.keys() - kept)}, lambda unit: (*unit.dependents, *unit.triggered_by)
+        )
+        return kept if self.storage <= kept < self.members.keys() else set()
+
     def stop_order(self) -> list[Unit]:
         """Return the members in the order in which to stop them: the reverse of After= and of the definition."""
         others = [name for name in self.members if name not in self.listed]
@@ -84,12 +114,16 @@ class Scope:
         # Timers and paths go first, so that they do not keep triggering units that may no longer start.
         order = [unit for unit in units if unit.kind in ("timer", "path")]
         left = [unit for unit in units if unit not in order]
-        left.sort(key=lambda unit: (unit.makes_device, unit.kind.endswith("mount")))
+        left.sort(key=lambda unit: (unit.makes_device, unit.name in self.storage, not unit.kind.endswith("mount")))
         while left:
             in_use = {name for unit in left for name in unit.after}
             order.append(next((unit for unit in left if unit.name not in in_use), left[0]))
             left.remove(order[-1])
         return order
+
+
+def _brought(unit: Unit) -> tuple[str, ...]:
+    return *unit.pulls, *unit.triggers, *unit.successors
 
 
 async def resolve(requests: Sequence[Request], describe: Describe) -> dict[str, Scope]:
@@ -182,13 +216,16 @@ class _Search:
                     if unit.name in member.requires and member.name in self._scope.listed:
                         self._scope.problems.append(f"{unit.load_problem()}, and {member.name} requires it")
                 # A unit stays a member if it is enabled later. Otherwise it would then start on all nodes.
-                elif unit.name not in self._request.guarded and (starter := await self._started_at_boot_by(unit)):
+                elif not self._was_member(unit) and (starter := await self._started_at_boot_by(unit)):
                     is_boot_mount = unit.kind == "mount" and not starter.endswith((".service", ".automount"))
                     if not is_boot_mount and (unit.kind == "mount" or (member.is_wrapper and unit.kind != "socket")):
                         self._note_left_alone(unit, f"{member.name} pulls in", f"{starter} starts it")
                 else:
                     self._add(unit, f"needed by {member.name}")
                     await self.add_attached()
+
+    def _was_member(self, unit: Unit) -> bool:
+        return unit.is_held or unit.name in self._request.guarded
 
     async def _started_at_boot_by(self, unit: Unit) -> str:
         """Return the unit through which the host starts `unit` without the help of any service, or ""."""
@@ -257,6 +294,7 @@ class _Search:
             if not self._members.keys().isdisjoint(template.part_of):
                 scope.also_guarded[name], self._owners[name] = template, scope
         await self._guard_mount_users()
+        self._plan_storage()
         for name, member in self._members.items():
             unit = member.unit
             stops_with_others = not self._members.keys().isdisjoint((*unit.part_of, *unit.requires))
@@ -273,6 +311,22 @@ class _Search:
             is_free = unit.kind == "service" and unit.name not in self._owners and not unit.sets_up_network
             if is_free and not mounts.keys().isdisjoint(unit.requires):
                 self._scope.also_guarded[unit.name], self._owners[unit.name] = unit, self._scope
+
+    def _plan_storage(self) -> None:
+        scope, units = self._scope, {name: member.unit for name, member in self._members.items()}
+        for mount in (name for name, unit in units.items() if unit.kind.endswith("mount")):
+            earlier = scope.started_before([mount])
+            # An earlier pair of commands may activate the disk without saying so.
+            below = [name for name in earlier if units[name].type == "oneshot" and units[name].needs_stop_command]
+            below += (name for name, unit in units.items() if unit.makes_device or unit.is_early)
+            base = scope.reach([mount, *below], lambda unit: (*unit.requires, *unit.after))
+            scope.storage |= base
+            if units[mount].kind == "mount" and self._members[mount].role is Role.WORKER:
+                # A job that an earlier timer or socket starts does need the mount.
+                free = scope.reach(earlier.intersection(scope.start_order), lambda unit: (*unit.pulls, *unit.parts))
+                for name, unit in units.items():
+                    if unit.kind == "service" and name not in base | free and mount not in unit.binds_to:
+                        scope.bindings.setdefault(name, []).append(mount)
 
     def _plan_start(self) -> None:
         scope, members = self._scope, self._members

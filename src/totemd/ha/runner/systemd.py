@@ -2,7 +2,7 @@
 
 import re
 import subprocess
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from math import inf
 from typing import Any, Final
@@ -10,6 +10,7 @@ from typing import Any, Final
 import trio
 from jeepney import DBusAddress
 
+from totemd.ha.host_files import bound_mounts
 from totemd.ha.runner.bus import MANAGER, Body, Bus, body_of
 from totemd.ha.runner.units import PROBE, Unit, template_of
 from totemd.host.clock import clock
@@ -170,9 +171,11 @@ class Systemd:
         (variant,) = await self._bus.call(_properties_of(name), "Get", "ss", f"{MANAGER.bus_name}.{interface}", key)
         return variant[1]
 
-    async def describe(self, name: str) -> Unit:
-        """Return the configuration of a unit or template."""
-        return Unit(await self.properties(name.replace("@.", f"@{PROBE}.") if name == template_of(name) else name))
+    async def describe(self, name: str, guards: Mapping[str, str] | None = None) -> Unit:
+        """Return the configuration of a unit or template, without the bindings that only its guard adds."""
+        found = await self.properties(name.replace("@.", f"@{PROBE}.") if name == template_of(name) else name)
+        added = bound_mounts((guards or {}).get(found["Id"].replace(f"@{PROBE}.", "@."), ""))
+        return Unit(found | {"BindsTo": [one for one in found.get("BindsTo", ()) if one not in added]})
 
     async def instances(self, template: str) -> list[str]:
         """Return the instances of a template that are not down."""
@@ -210,6 +213,10 @@ class Systemd:
     async def power_off(self) -> None:
         """Begin what `systemctl poweroff` does."""
         await self._bus.call(MANAGER, "StartUnit", "ss", "poweroff.target", "replace-irreversibly")
+
+    def reset_failed(self, name: str) -> None:
+        """Make a failed unit inactive."""
+        self._bus.send(MANAGER, "ResetFailedUnit", "s", name)
 
     async def reload(self) -> None:
         """Make systemd read all unit files again."""

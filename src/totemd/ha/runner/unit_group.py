@@ -1,6 +1,6 @@
 """The units of one service as systemd and the kernel show them, and the steps that start and stop them."""
 
-from collections.abc import Callable, Iterable
+from collections.abc import Awaitable, Callable, Collection, Iterable
 from contextlib import suppress
 from math import inf
 from typing import Final
@@ -20,6 +20,7 @@ KILL_WAIT_S: Final = 3.0
 """How long killed processes may take to end. After that, the stop has failed."""
 RECHECK_S: Final = 1.0
 _EXIT_POLL_S: Final = 0.05
+_AT_ONCE: Final = "ignore-dependencies"
 
 
 class UnitGroup:
@@ -59,7 +60,7 @@ class UnitGroup:
             return False
         return True
 
-    async def _wait_for_systemd(self) -> None:
+    async def wait_for_systemd(self) -> None:
         """Refresh as soon as systemd responds. Raise Silent if that takes too long."""
         await self._wait_until(lambda: True)
 
@@ -71,18 +72,22 @@ class UnitGroup:
 
     # Running
 
-    async def start(self) -> None:
-        """Start the units in order, until one fails. Raises OSError."""
-        await self._wait_for_systemd()
+    async def start(self, kept: Collection[str], before_next: Callable[[], Awaitable[None]]) -> None:
+        """Start the units in order, until one fails. A restart has left those in `kept` alone. Raises OSError."""
+        await self.wait_for_systemd()
         for state in self.states.values():
             state.forget()
         for name in self.scope.start_order:
+            if name in kept and self.scope.members[name].unit.is_task:
+                continue
+            await before_next()
             # systemd refuses to start the socket of a service that is running already.
             with suppress(Silent if name in self.scope.listed else OSError):
                 await self._systemd.start(name)
             await self._wait_until(lambda: not any(self.states[one].has_job for one in self._watched()))
             if name in self.scope.listed and self.states[name].job_failure:
                 return
+        await before_next()
 
     def _watched(self) -> list[str]:
         return [name for name in self.states if self.scope.members[name].role >= Role.NEEDED]
@@ -121,7 +126,7 @@ class UnitGroup:
         """Start the stopped units that need one of `returned`. systemd passes on a stop, but not the later start."""
         units = [self.scope.members[name].unit for name in stopped if name in self.scope.start_order]
         for unit in units:
-            needs = self.states.keys() & {*unit.requires, *unit.part_of}
+            needs = self.states.keys() & {*unit.requires, *unit.part_of, *self.scope.bindings.get(unit.name, ())}
             if needs & returned and all(self.states[name].is_up for name in needs):
                 await self._systemd.start(unit.name)
 
@@ -137,40 +142,38 @@ class UnitGroup:
 
     # Stopping
 
-    async def stop(self, limit_s: float) -> None:
-        """Stop the units in order, as their own settings say. Raises OSError."""
-        await self._wait_for_systemd()
-        for unit in self.scope.stop_order():
-            if unit.is_template:
-                for name in await self._systemd.instances(unit.name):
-                    self._systemd.stop(name)
+    async def stop(self, unit: Unit, limit_s: float) -> None:
+        """Stop a unit as its own settings say, and kill what it leaves. Raises OSError."""
+        if unit.is_template:
+            mode = _AT_ONCE if await self._systemd.is_shutting_down() else "replace"
+            for name in await self._systemd.instances(unit.name):
+                self._systemd.stop(name, mode)
+            await self._wait_for_exit(unit, KILL_WAIT_S)
+        elif (state := self.states.get(unit.name)) and (state.has_job or not state.is_down):
+            await self._stop_unit(unit, state, limit_s)
+        # Leftover processes could keep a later unit, such as a mount, from stopping.
+        if unit.kind == "service":
+            with SHORTAGES.tolerated():
+                cgroups.kill_processes(
+                    pid
+                    for pid, started in self.escaped.get(unit.name, {}).items()
+                    if cgroups.start_time(pid) == started
+                )
+                for cgroup in cgroups.find([unit.name]):
+                    cgroups.kill(cgroup)
                 await self._wait_for_exit(unit, KILL_WAIT_S)
-            elif (state := self.states.get(unit.name)) and (state.has_job or not state.is_down):
-                await self._stop_unit(unit, state, limit_s)
-            # Leftover processes could keep a later unit, such as a mount, from stopping.
-            if unit.kind == "service":
-                with SHORTAGES.tolerated():
-                    cgroups.kill_processes(
-                        pid
-                        for pid, started in self.escaped.get(unit.name, {}).items()
-                        if cgroups.start_time(pid) == started
-                    )
-                    for cgroup in cgroups.find([unit.name]):
-                        cgroups.kill(cgroup)
-                    await self._wait_for_exit(unit, KILL_WAIT_S)
 
     async def _stop_unit(self, unit: Unit, state: UnitState, limit_s: float) -> None:
         if unit.needs_stop_command and state.active == "activating":
             # systemd skips the stop command after an interrupted start.
             with trio.move_on_after(limit_s):
                 await self._wait_until(lambda: state.active != "activating")
-        # At a host shutdown, the stop job of a mount or socket would wait for the runner itself to exit.
-        shuts_down = await self._systemd.is_shutting_down()
-        if not shuts_down:
+        if not await self._systemd.is_shutting_down():
             await self._request_stop(unit, state, "replace", limit_s)
-        # The job may also be waiting for a slow dependent, and the unit must not be killed without notice.
-        if shuts_down or (state.has_job and state.is_up):
-            await self._request_stop(unit, state, "ignore-dependencies", limit_s)
+            if not (state.has_job and state.is_up):
+                return
+        # The job waits for a slow dependent or, at a host shutdown, for the runner itself to exit.
+        await self._request_stop(unit, state, _AT_ONCE, limit_s)
 
     async def _request_stop(self, unit: Unit, state: UnitState, mode: str, limit_s: float) -> None:
         self._systemd.stop(unit.name, mode)
@@ -180,7 +183,27 @@ class UnitGroup:
             times_itself = unit.has_stop_timeout and state.active == "deactivating"
             return not state.has_job or (clock() >= until and not times_itself)
 
+        # A shutdown may begin while the job waits for its turn.
+        while mode != _AT_ONCE and await self.refresh() and state.is_up and not is_over():
+            if await self._systemd.is_shutting_down():
+                return
+            await self.wait(RECHECK_S)
         await self._wait_until(is_over)
+
+    async def unblock_jobs(self) -> None:
+        """At a host shutdown, let the next stop job run, which would otherwise wait for the runner to exit."""
+        with suppress(OSError):
+            if await self._systemd.is_shutting_down():
+                names = (unit.name for unit in self.scope.stop_order() if unit.name in self.states)
+                name = next((name for name in names if self.states[name].has_job), "")
+                if name and self.states[name].active != "deactivating":
+                    self._systemd.stop(name, _AT_ONCE)
+
+    def forget_busy_mounts(self) -> None:
+        """Keep an unmount that worked only at a later try from marking the host as degraded."""
+        for name, state in self.states.items():
+            if name.endswith(".mount") and state.ran and state.active == "failed":
+                self._systemd.reset_failed(name)
 
     async def _wait_for_exit(self, unit: Unit, limit_s: float) -> None:
         with trio.move_on_after(limit_s):
@@ -197,7 +220,19 @@ class UnitGroup:
         units = (member.unit for member in self.scope.members.values())
         return [unit.name for unit in units if unit.needs_stop_command or unit.handover]
 
-    async def remains(self) -> str:
+    async def is_reduced_to(self, kept: Collection[str]) -> bool:
+        """Return whether these units are as a running service needs them, and all others are gone."""
+        others = self.scope.members.keys() - kept
+        if await self.remains(kept) or self._systemd.silent_s or any(cgroups.populated(others)):
+            return False
+        with trio.move_on_after(KILL_WAIT_S) as wait:
+            escaped = [process for name in others for process in self.escaped.get(name, {}).items()]
+            while any(cgroups.start_time(pid) == started for pid, started in escaped):
+                await trio.sleep(_EXIT_POLL_S)
+        found = Findings(self.scope, self.states)
+        return not wait.cancelled_caught and others.issuperset((*found.failed, *found.stopped, *found.starting))
+
+    async def remains(self, kept: Collection[str] = ()) -> str:
         """Return why systemd's view does not allow calling the service stopped, or ""."""
         unkillable = self.needing_stop_command()
         if not await self.refresh():
@@ -208,7 +243,7 @@ class UnitGroup:
             return ""
         for name, state in self.states.items():
             # A pending start does not matter, because the guard makes systemd skip it.
-            if not state.is_down:
+            if not (state.is_down or name in kept):
                 return f"{name} is still {state.active}"
             if name in unkillable and state.active == "failed" and await self._has_stopped_uncleanly(name):
                 return (

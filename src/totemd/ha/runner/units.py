@@ -4,6 +4,8 @@ import re
 from collections.abc import Mapping
 from typing import Any, Final
 
+from totemd.ha.host_files import HOLD
+
 PROBE: Final = "totemdprobe"
 """systemd cannot load a template, so this instance stands in for it."""
 INSTALLED: Final = ("/usr/", "/bin/", "/sbin/", "/opt/")
@@ -73,6 +75,7 @@ class Unit:
         self.refuses_stop = bool(properties.get("RefuseManualStop"))
         self.refuses_start = bool(properties.get("RefuseManualStart"))
         self.conditions = tuple(one[3] for one in properties.get("Conditions", ()) if not (one[1] or one[2]))
+        self.is_held = any(file.endswith(f"/{HOLD}") for file in self.files)
 
         self.requires = names("Requires", "BindsTo")
         self.binds_to = names("BindsTo")
@@ -84,6 +87,8 @@ class Unit:
         self.dependents = names("RequiredBy", "RequisiteOf", "BoundBy", "ConsistsOf", "PropagatesStopTo")
         self.conflicts = names("Conflicts", "ConflictedBy")
         self.after = names("After")
+        self.is_early = not {"local-fs-pre.target", "remote-fs-pre.target"}.isdisjoint(names("Before"))
+        """Whether the unit comes before mounts in general."""
         self.successors = names("OnSuccess")
         self.triggered_by = names("TriggeredBy")
         self.triggers = names("Triggers")

@@ -1,72 +1,42 @@
 """Starts, monitors and stops the systemd units and floating IP addresses of one highly available service."""
 
-import json
-from collections.abc import Callable, Collection, Iterable, Sequence
-from contextlib import suppress
-from dataclasses import asdict
+from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from math import inf
 from typing import Final
 
 import trio
 
-from totemd.ha.core.documents import InvalidDocument, decode
-from totemd.ha.core.model import PORT_TAKEN, Caveat, Definition, Exposure, ManagedUnit, Resources
+from totemd.ha.core.model import PORT_TAKEN, Caveat, Definition, Exposure, ManagedUnit
 from totemd.ha.core.ports import Condition, Purpose
 from totemd.ha.core.service import REASON_LENGTH_MAX
-from totemd.ha.deadlines import Deadline
-from totemd.ha.host_files import ServiceFiles, active_services, update
-from totemd.ha.mounts import table, users
-from totemd.ha.mounts.stack import processes
-from totemd.ha.runner import checks, escapes, footprint
+from totemd.ha.host_files import update
+from totemd.ha.runner import checks, escapes
 from totemd.ha.runner.addresses import Network
 from totemd.ha.runner.bus import SILENT
 from totemd.ha.runner.deadman import Deadman
 from totemd.ha.runner.footprint import Footprint
 from totemd.ha.runner.inventory import Inventory
+from totemd.ha.runner.lifecycle.mount_watch import MountWatch
+from totemd.ha.runner.lifecycle.presence import Leftover, Presence
+from totemd.ha.runner.lifecycle.stopping import Stopper
 from totemd.ha.runner.monitor import CheckFollower, Findings, HealthCheck
 from totemd.ha.runner.review import caveats
 from totemd.ha.runner.scope import Scope
-from totemd.ha.runner.unit_group import KILL_WAIT_S, RECHECK_S, UnitGroup
+from totemd.ha.runner.unit_group import RECHECK_S, UnitGroup
 from totemd.ha.runner.watchdog import Watchdog
 from totemd.host.clock import clock
-from totemd.host.processes import process_name
-from totemd.host.shortage.failures import SHORTAGES, unless_shortage
-from totemd.host.shortage.threads import in_thread
+from totemd.host.shortage.failures import SHORTAGES
 from totemd.ids import NodeId
 from totemd.record import record, replace
 
-KILL_AGAIN_S: Final = 0.1
 WATCHDOG_RECHECK_S: Final = 5.0
 BIND_WAIT_S: Final = 10.0
 """How long a service whose port was taken stays "starting". Its check may reach the other program meanwhile."""
 ESCAPE_CHECK_S: Final = 1.0, 300.0
 """The first and the longest interval between searches for processes that have left their unit."""
-SEARCH_S: Final = 10.0
-"""How long a failed stop waits for the names of a mount's users."""
 
 _EXPIRED: Final = "the service was killed at its deadline, which totemd-services did not renew in time"
-
-
-@record
-class Leftover:
-    """What an earlier runner has recorded about a service that may still be active."""
-
-    resources: Resources | None
-    footprint: Footprint
-    deadline: Deadline | None
-
-
-def read_leftovers() -> dict[str, Leftover]:
-    """Return all of them by service, or raise OSError. A service that was left out could be taken for stopped."""
-    found = {}
-    for name in active_services():
-        files, resources, deadline = ServiceFiles(name), None, None
-        with suppress(FileNotFoundError, InvalidDocument):
-            resources = decode(Resources, files.resources.read_bytes())
-        with unless_shortage():
-            deadline = None if files.frozen.exists() else Deadline(files.deadline)
-        found[name] = Leftover(resources, footprint.load(name), deadline)
-    return found
 
 
 @record
@@ -82,6 +52,7 @@ class Facilities:
     deadman: Deadman
     changed: Callable[[str], object]
     publish_log: Callable[[str, Sequence[str]], object]
+    log: Callable[[str], object] = print
 
 
 def _first(messages: Iterable[str]) -> str:
@@ -96,13 +67,17 @@ class SystemdWorkload:
         self._definition = definition
         self._host = host
         self._systemd = host.inventory.systemd
-        self._files = ServiceFiles(name)
         # What an earlier runner has started must be stopped first. The core then replaces this workload.
         leftover = leftover or Leftover(None, Footprint(name), None)
         self.resources = leftover.resources or definition.resources
-        self._recorded = leftover.footprint
         self._group = UnitGroup(self._systemd)
         self._addresses = host.network.group(self.resources.addresses, self.resources.interface, self._group.wake)
+        self._presence = Presence(self.resources, leftover, self._group, self._addresses, host.deadman)
+        self._files = self._presence.files
+        self._watch = MountWatch(self._mounts_changed)
+        self._stopper = Stopper(
+            self._presence, self._systemd, self._watch, host.kill, lambda text: host.log(f"service {name}: {text}")
+        )
         self._follower = CheckFollower(name, host.nodeid, definition, lambda: host.changed(name))
 
         self.condition = Condition.UNKNOWN
@@ -115,11 +90,10 @@ class SystemdWorkload:
         self._scoped = trio.Event()
         self._activity = trio.CancelScope()
         self._environment: dict[str, str] = {}
-        self._has_deadline, self._deadline = False, inf
-        self._shared = leftover.deadline
-        """The deadline as the dead man's switch sees it; None while the service is stopped."""
+        self._has_deadline = self._has_new_token = self._owes_addresses = False
         self.overdue_s = 0.0
-        self._is_killed = False
+        self._culprits: Sequence[str] = ()
+        """The units that have made the service FAILED."""
         self._broken: Sequence[str] = ()
         self._audited: tuple[Caveat, ...] = ()
         self._surveyed: tuple[Caveat, ...] = ()
@@ -133,7 +107,7 @@ class SystemdWorkload:
     @property
     def deadline(self) -> float:
         """The time at which the dead man's switch must kill the service, if the runner has not done so."""
-        return inf if self._is_killed or self.condition is Condition.STOPPED else self._deadline
+        return inf if self._presence.is_killed or self.condition is Condition.STOPPED else self._presence.deadline
 
     # The interface `Workload`
 
@@ -150,45 +124,44 @@ class SystemdWorkload:
         self._group.wake()
 
     def start(self, token: int) -> None:
-        self._environment = {"TOTEMD_SERVICE": self._name, "TOTEMD_FENCING_TOKEN": str(token)}
+        environment = {"TOTEMD_SERVICE": self._name, "TOTEMD_FENCING_TOKEN": str(token)}
+        self._has_new_token, self._environment = environment != self._environment, environment
+        self._culprits = ()
         self.condition, self.abandoned = Condition.STARTING, False
         self._surveyed = ()
         self._activity.cancel()
 
     def stop(self, purpose: Purpose) -> None:
+        self._stopper.purpose = purpose
         if self.condition is Condition.STOPPING:
             return
+        self._stopper.kept = self._group.scope.kept_in_restart(self._culprits)
         moving = purpose in (Purpose.MOVE, Purpose.SHUTDOWN) and self.condition is Condition.RUNNING
         self.condition = Condition.STOPPING
         if moving:
             # systemd reads the file again for each stop command.
             with suppress(OSError):
                 update(self._files.environment, f"{self._files.environment.read_text()}TOTEMD_MOVING=1\n")
-        with suppress(FileNotFoundError):
-            self._files.owner.unlink()
-            # So the dead man's switch has not acted. It may be as late as this process.
-            if self._shared:
-                self._shared.note_active()
+        self._presence.close_guards()
         self._activity.cancel()
 
     def kill(self) -> None:
-        if not self._is_killed:
-            self._is_killed = True
-            self._host.kill(self._footprint())
+        if not self._presence.is_killed:
+            self._presence.is_killed = True
+            self._host.kill(self._presence.footprint())
             self._activity.cancel()
 
     def expire_at(self, deadline: float | None) -> None:
         toggles, self._has_deadline = self._has_deadline == (deadline is None), deadline is not None
         deadline = inf if deadline is None else deadline
-        if deadline == self._deadline:
+        if deadline == self._presence.deadline:
             return
-        self._deadline = deadline
-        if self._shared and not self._shared.move(deadline):
+        if not self._presence.move_deadline(deadline):
             self.kill()
-        if not self._is_killed:
+        if not self._presence.is_killed:
             self._addresses.expire_at(deadline)
         if toggles and self.condition is not Condition.STOPPED:
-            self._mark_frozen()
+            self._presence.mark_frozen()
 
     def close(self) -> None:
         self.closed = True
@@ -229,7 +202,7 @@ class SystemdWorkload:
 
     @property
     def started_units(self) -> Collection[str]:
-        return self._recorded.units
+        return self._presence.recorded.units
 
     def rescoped(self, scope: Scope) -> None:
         is_new = vars(scope) != vars(self._group.scope)
@@ -238,7 +211,7 @@ class SystemdWorkload:
             self._group.follow(scope)
             self._group.wake()
             if self.condition not in (Condition.UNKNOWN, Condition.STOPPED):
-                self._record()
+                self._presence.record()
 
     def audited(self, caveats: tuple[Caveat, ...]) -> None:
         if caveats != self._audited:
@@ -247,36 +220,15 @@ class SystemdWorkload:
 
     # State
 
-    def _footprint(self) -> Footprint:
-        group = self._group
-        escaped = {(pid, started) for pid, started in self._recorded.escaped}
-        with suppress(OSError):
-            alive = self._recorded.escaped_pids()
-            escaped = {process for process in escaped if process[0] in alive}
-        escaped.update(process for found in group.escaped.values() for process in found.items())
-        units, ips = list(group.scope.members), list(self._addresses.ips)
-        return Footprint(self._name, units, ips, group.needing_stop_command(), sorted(escaped), self._recorded.disks)
-
-    def _record(self) -> None:
-        """Tell the dead man's switch and any later runner what may be active."""
-        if self._shared is None:
-            self._files.deadline.unlink(missing_ok=True)
-            self._shared = Deadline(self._files.deadline)
-            self._shared.at = max(self._deadline, clock())
-            self._host.deadman.watch(self._footprint())
-        self._mark_frozen()
-        current = self._footprint()
-        current = current._replace(disks=sorted({*current.disks, *table.disks(current.mounts)}))
-        self._host.deadman.watch(current, is_new=False)
-        update(self._files.resources, json.dumps(asdict(self.resources) | {"footprint": current._asdict()}))
-        self._recorded = current
-
-    def _mark_frozen(self) -> None:
-        if (self._shared.at if self._shared else self._deadline) < inf:
-            self._files.frozen.unlink(missing_ok=True)
-        else:
+    def _mounts_changed(self) -> None:
+        # A unit may take long to start, and the dead man's switch must know its disk by then.
+        if self.condition not in (Condition.UNKNOWN, Condition.STOPPING, Condition.BLOCKED, Condition.STOPPED):
             with suppress(OSError):
-                self._files.frozen.touch()
+                self._presence.record()
+        self._group.wake()
+
+    async def _watch_mounts(self, *, is_active: bool = True) -> None:
+        await self._watch.follow(self._presence.footprint().mounts, is_active=is_active)
 
     def _update_attributes(self, error: str = "") -> None:
         scope, has_watchdog = self._group.scope, bool(self._definition.terms.watchdog_s)
@@ -295,20 +247,19 @@ class SystemdWorkload:
             *caveats(scope, has_watchdog=has_watchdog),
             *(Caveat(f"failed:{name}", f"the optional unit {name} has failed to start") for name in self._broken),
             *self._addresses.warnings,
+            *self._watch.warnings,
             *self._audited,
             *self._surveyed,
         ]
         self.warnings = tuple({caveat.id: caveat for caveat in found}.values())
 
     async def _enter(self, condition: Condition, detail: str = "") -> None:
+        if condition is Condition.STOPPED:
+            await self._watch_mounts(is_active=False)
         # A call of `start`, `stop` or `kill` during the last await has made this finding obsolete.
         await trio.lowlevel.checkpoint_if_cancelled()
         if condition is Condition.STOPPED and self.condition is not condition:
-            self._addresses.remove()
-            self._files.remove()
-            self.overdue_s, self._shared = self._shared.overdue_s if self._shared else 0.0, None
-            self._is_killed, self._broken, self._recorded = False, (), Footprint(self._name)
-            self._group.escaped.clear()
+            self.overdue_s, self._broken, self._culprits = self._presence.clear(), (), ()
             self.exposure = replace(self.exposure, listeners=())
             if self._group.scope.has_former_members:
                 self._host.inventory.forget(())
@@ -322,12 +273,15 @@ class SystemdWorkload:
         """Manage the service until `close` is called."""
         async with trio.open_nursery() as tasks:
             tasks.start_soon(self._follower.run)
+            tasks.start_soon(self._watch.run)
             await self._manage()
+            tasks.cancel_scope.cancel()
 
     async def _manage(self) -> None:
         activities = {
             Condition.STARTING: self._start,
             Condition.STOPPING: self._stop,
+            Condition.HALTED: self._stay_halted,
             **dict.fromkeys((Condition.RUNNING, Condition.PAUSED, Condition.FAILED), self._supervise),
         }
         while not self.closed:
@@ -342,37 +296,20 @@ class SystemdWorkload:
                     self._host.changed(self._name)
                     await trio.sleep(RECHECK_S)
 
-    async def _remains(self) -> str:
-        """Describe a part of the service that is still active, or return ""."""
-        found = await self._group.remains()
-        if found and self._shared and self._recorded.spared:
-            # The dead man's switch cannot see what a stop command has yet to end.
-            self._shared.note_active()
-        if found := found or self._footprint().remains() or self._addresses.remains():
-            return found
-        return "" if await self._host.deadman.release(self._name) else "an unmount or kill has not finished"
-
     async def _stand_by(self) -> None:
         """Watch a service that this process has not started, or could not stop."""
-        if not (remains := await self._remains()):
+        if not (remains := await self._stopper.remains()):
             await self._enter(Condition.STOPPED)
             await self._group.wait(WATCHDOG_RECHECK_S if self._definition.terms.watchdog_s else inf)
         elif self.condition is Condition.BLOCKED:
-            await self._enter(Condition.BLOCKED, remains + await self._name_mount_users())
-            # The obstacle may go away, as when a shell leaves a mounted directory.
-            self._end_remains()
+            await self._enter(Condition.BLOCKED, remains + await self._stopper.name_mount_users())
+            # The obstacle may go away, as when a disk answers again.
+            self._stopper.try_again()
             await trio.sleep(RECHECK_S)
         else:
             await self._enter(Condition.STRAY, remains.replace(" still ", " "))
-            self._record()
+            self._presence.record()
             await self._group.wait(RECHECK_S)
-
-    async def _name_mount_users(self) -> str:
-        with trio.move_on_after(SEARCH_S):
-            for path in self._recorded.mounted():
-                if pids := await in_thread(users.using, [path], processes(), abandon_on_cancel=True):
-                    return f"; {path} is used by " + ", ".join(f"{process_name(pid)} (pid {pid})" for pid in pids[:3])
-        return ""
 
     async def _start(self) -> None:
         try:
@@ -382,22 +319,49 @@ class SystemdWorkload:
             await trio.lowlevel.checkpoint_if_cancelled()
             if conflict := _first(self._group.scope.conflicts):
                 raise OSError(conflict)
-            self._record()
+            if self._stopper.kept and self._has_new_token:
+                # A unit learns the token only at its start.
+                self._stopper.kept = self._group.scope.kept_in_restart(())
+                await self._stopper.halt(self._definition)
+            self._presence.record()
             update(self._files.environment, "".join(f"{key}={value}\n" for key, value in self._environment.items()))
             await self._host.deadman.confirm()
             await trio.lowlevel.checkpoint_if_cancelled()
-            with self._host.deadman.pulse.acting():
-                if self._is_killed or clock() >= self._deadline:
-                    raise OSError(_EXPIRED)
+            with self._before_deadline():
                 update(self._files.owner, "")
-                self._addresses.add(self._deadline)
-            await self._group.start()
+            # An address that is adopted would expire without its renewals.
+            self._owes_addresses = self._definition.address_last and not self._addresses.remains()
+            if not self._owes_addresses:
+                self._add_addresses()
+            await self._group.start(self._stopper.kept, self._watch_mounts)
             with SHORTAGES.tolerated():
-                self._record()
+                self._presence.record()
         except OSError as error:
             await self._enter(Condition.FAILED, str(error))
             await trio.sleep_forever()
         await self._supervise()
+
+    @contextmanager
+    def _before_deadline(self) -> Iterator[None]:
+        with self._host.deadman.pulse.acting():
+            if self._presence.is_killed or clock() >= self._presence.deadline:
+                raise OSError(_EXPIRED)
+            yield
+
+    def _add_addresses(self) -> None:
+        with self._before_deadline():
+            self._addresses.add(self._presence.deadline)
+        self._owes_addresses = False
+
+    def _add_last_addresses(self, findings: Findings, check: HealthCheck) -> str:
+        """Add the addresses that come last, if it is time. Return why that has failed, or ""."""
+        is_up = not (findings.failed or findings.stopped or findings.starting or check.failure)
+        if self._owes_addresses and is_up and not (check.is_pending and check.is_local):
+            try:
+                self._add_addresses()
+            except OSError as error:
+                return str(error)
+        return ""
 
     async def _supervise(self) -> None:
         group, check, checked, pause = self._group, None, None, _Pause()
@@ -430,8 +394,12 @@ class SystemdWorkload:
         self._broken = findings.broken
         failure = _first([*group.scope.conflicts, self._addresses.failure, check.failure, self._host.deadman.failure])
         culprits = findings.failed if responds else group.without_processes()
-        if self._is_killed:
+        await trio.lowlevel.checkpoint_if_cancelled()
+        failure, self._culprits = failure or self._add_last_addresses(findings, check), culprits
+        if self._presence.is_killed:
             failure = _EXPIRED
+        elif self._watch.failure:
+            failure = self._watch.failure
         elif culprits:
             failure = await group.describe_failure(culprits[0])
         elif findings.stopped and responds and not failure:
@@ -474,56 +442,18 @@ class SystemdWorkload:
             with SHORTAGES.tolerated():
                 await self._group.track_escapes()
                 # This also makes up for an earlier attempt that a shortage has prevented.
-                self._record()
+                self._presence.record()
                 pause_s = longer_s
             if self._group.escaped != before:
                 self._group.wake()
                 pause_s = ESCAPE_CHECK_S[0]
 
     async def _stop(self) -> None:
-        group, limit_s = self._group, self._definition.supervision.stop_limit_s
-        if not self._is_killed:
-            # A shortage puts the stop off, because a process that has escaped is found only while its parent lives.
-            await group.track_escapes()
-            # What is left decides whether the stop has worked, not an error on the way.
-            with suppress(OSError):
-                self._record()
-            with suppress(OSError):
-                await group.stop(limit_s)
-        self._addresses.remove()
-        group.stop_all()
-        async with trio.open_nursery() as tasks:
-            tasks.start_soon(self._keep_killing)
-            began = progress_at = clock()
-            while (remains := await self._remains()) and clock() < progress_at + KILL_WAIT_S:
-                is_busy = any(state.has_job for state in group.states.values()) and not self._systemd.silent_s
-                if is_busy and clock() < began + limit_s:
-                    progress_at = clock()
-                await group.wait(RECHECK_S if is_busy else KILL_AGAIN_S)
-            tasks.cancel_scope.cancel()
-        if remains:
-            await self._enter(Condition.BLOCKED, remains + await self._name_mount_users())
-        else:
-            await self._enter(Condition.STOPPED)
+        await self._enter(*await self._stopper.run(self._definition))
 
-    async def _keep_killing(self) -> None:
-        """Kill the commands that systemd goes on to run, such as the next ExecStop=."""
-        while True:
-            await trio.sleep(KILL_AGAIN_S - clock() % KILL_AGAIN_S)
-            self._kill_remains()
-
-    def _kill_remains(self) -> None:
-        found = self._footprint()
-        if not (self._is_killed or self._systemd.silent_s):
-            # Without a deadline there is no reason to kill other programs that use a mount.
-            found = found._replace(units=[name for name in found.units if not name.endswith(".mount")], disks=())
-        self._host.kill(found)
-
-    def _end_remains(self) -> None:
-        if self._footprint().remains():
-            self._kill_remains()
-        if not self._systemd.silent_s and not all(state.is_down for state in self._group.states.values()):
-            self._group.stop_all()
+    async def _stay_halted(self) -> None:
+        await self._group.wait()
+        await self._enter(Condition.HALTED)
 
 
 class _Pause:

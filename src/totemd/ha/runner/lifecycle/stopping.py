@@ -1,0 +1,135 @@
+"""The one way in which a service stops. The purpose decides how far the stop goes, and how patient it is."""
+
+from collections.abc import Callable, Collection
+from contextlib import suppress
+from typing import Final
+
+import trio
+
+from totemd.ha.core.model import Definition
+from totemd.ha.core.ports import Condition, Purpose
+from totemd.ha.mounts import table
+from totemd.ha.runner.footprint import Footprint
+from totemd.ha.runner.lifecycle.eviction import Evictor
+from totemd.ha.runner.lifecycle.mount_watch import MountWatch
+from totemd.ha.runner.lifecycle.presence import Presence
+from totemd.ha.runner.systemd import Systemd
+from totemd.ha.runner.unit_group import KILL_WAIT_S, RECHECK_S
+from totemd.host.clock import clock
+
+KILL_AGAIN_S: Final = 0.1
+USERS_WAIT_S: Final = 10.0
+"""How long other programs that use a mount get between SIGTERM and SIGKILL."""
+
+
+class Stopper:
+    """Stops one service. `purpose` may change while it does."""
+
+    def __init__(
+        self,
+        presence: Presence,
+        systemd: Systemd,
+        watch: MountWatch,
+        kill: Callable[[Footprint], object],
+        log: Callable[[str], object],
+    ) -> None:
+        self._presence, self._group = presence, presence.group
+        self._systemd = systemd
+        self._watch = watch
+        self._kill = kill
+        self._evictor = Evictor(log)
+        self.purpose = Purpose.DEADLINE
+        self.kept: Collection[str] = ()
+        """The units that a stop for a restart leaves active."""
+
+    async def run(self, definition: Definition) -> tuple[Condition, str]:
+        """Stop the service. Return HALTED, STOPPED or BLOCKED, and what is in the way."""
+        presence, addresses = self._presence, self._presence.addresses
+        if definition.address_last or addresses.failure:
+            addresses.remove()
+        if not presence.is_killed:
+            # A shortage puts the stop off, because a process that has escaped is found only while its parent lives.
+            await self._group.track_escapes()
+            # What is left decides whether the stop has worked, not an error on the way.
+            with suppress(OSError):
+                presence.record()
+            with suppress(OSError):
+                if self._may_halt() and await self.halt(definition) and self._may_halt():
+                    return Condition.HALTED, ""
+            self.kept = ()
+            with suppress(OSError):
+                await self._stop_units(definition)
+        self.kept = ()
+        addresses.remove()
+        if remains := await self._end(definition.supervision.stop_limit_s):
+            return Condition.BLOCKED, remains + await self.name_mount_users()
+        return Condition.STOPPED, ""
+
+    def _may_halt(self) -> bool:
+        return self.purpose is Purpose.RESTART and bool(self.kept) and not self._watch.failure
+
+    async def halt(self, definition: Definition) -> bool:
+        """Stop all units but those that are kept. Return whether they are gone, and the others are in order."""
+        await self._stop_units(definition)
+        # A unit often fails because its file system has.
+        await self._watch.follow(self._presence.recorded.mounts, is_active=True)
+        return await self._group.is_reduced_to(self.kept)
+
+    async def _stop_units(self, definition: Definition) -> None:
+        limit_s = definition.supervision.stop_limit_s
+
+        def patience_s() -> float:
+            return min(USERS_WAIT_S, definition.terms.stop_s / 4 if self.purpose is Purpose.DEADLINE else limit_s)
+
+        await self._group.wait_for_systemd()
+        later = self._presence.footprint().mounts
+        for unit in self._group.scope.stop_order():
+            if unit.name in self.kept:
+                continue
+            await self._group.stop(unit, limit_s)
+            if unit.kind == "mount":
+                later.remove(path := table.mount_point(unit.name))
+                disks = set(self._presence.recorded.disks) - table.disks(later)
+                with trio.move_on_after(patience_s() + limit_s):
+                    await self._evictor.free(path, disks, patience_s)
+
+    async def _end(self, limit_s: float) -> str:
+        """Kill whatever is left, and return what survives that."""
+        group = self._group
+        group.stop_all()
+        async with trio.open_nursery() as tasks:
+            tasks.start_soon(self._keep_killing)
+            began = progress_at = clock()
+            while (remains := await self.remains()) and clock() < progress_at + KILL_WAIT_S:
+                is_busy = any(state.has_job for state in group.states.values()) and not self._systemd.silent_s
+                if is_busy and clock() < began + limit_s:
+                    progress_at = clock()
+                    await group.unblock_jobs()
+                await group.wait(RECHECK_S if is_busy else KILL_AGAIN_S)
+            tasks.cancel_scope.cancel()
+        group.forget_busy_mounts()
+        return remains
+
+    async def _keep_killing(self) -> None:
+        """Kill the commands that systemd goes on to run, such as the next ExecStop=."""
+        while True:
+            await trio.sleep(KILL_AGAIN_S - clock() % KILL_AGAIN_S)
+            self._kill(self._presence.footprint())
+
+    def try_again(self) -> None:
+        """Go on with a stop that has failed."""
+        if (found := self._presence.footprint()).remains():
+            self._kill(found)
+        if not self._systemd.silent_s and not all(state.is_down for state in self._group.states.values()):
+            self._group.stop_all()
+
+    async def remains(self) -> str:
+        """Describe a part of the service that is still active, or return ""."""
+        if self._evictor.is_busy:
+            self._presence.note_active()
+            return "an unmount has not finished"
+        return await self._presence.remains()
+
+    async def name_mount_users(self) -> str:
+        """Return a clause that names the processes in the way of an unmount, or ""."""
+        return await self._evictor.name_users(self._presence.recorded.mounts, self._presence.recorded.disks)
