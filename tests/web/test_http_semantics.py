@@ -395,6 +395,19 @@ def test_a_put_keeps_the_followed_check_and_the_services_to_stay_apart_from(clus
         api("DELETE", f"{path}?stop=true")
 
 
+@pytest.mark.slow
+def test_a_put_of_a_disk_needs_an_acknowledgement_and_gets_its_defaults(cluster):
+    api, path, body = cluster.api, "/services/db", {"units": ["disk.mount"]}
+    assert "unfenced-disk" in str(api("PUT", path, body, status=422).body)
+    api("PUT", f"{path}?acknowledge=unfenced-disk", body | {"grace_s": 60, "after": ["web"]})
+    try:
+        assert [api("PUT", path, body).body["changed"] for _ in range(2)] == [True, False]
+        found = api("GET", path).body["definition"]
+        assert (found["terms"]["grace_s"], found["after"]) == (10, ["web"])
+    finally:
+        api("DELETE", f"{path}?stop=true")
+
+
 def test_the_tag_of_a_service_changes_with_its_state(cluster):
     api, path = cluster.api, "/services/web"
     tag = api("GET", path).headers["ETag"]

@@ -9,7 +9,7 @@ from totemd.admin.operation import Declaration, Field, Name, NodeName, operation
 from totemd.admin.session import Session, find_node
 from totemd.client.errors import Refused, TotemdClientError
 from totemd.ha.admin import Operation as Change
-from totemd.ha.admin import Proposal, find_service, order
+from totemd.ha.admin import Proposal, find_service, order, own_shell
 from totemd.ha.admin.preview import Preview, warning_lines
 from totemd.ha.core.failback import FAILBACK_S
 from totemd.ha.host_files import hold_path
@@ -118,13 +118,17 @@ def set_service(
 
 def _define(session: Session, proposal: Proposal, wait_s: float, show: Callable[[Preview], None]) -> ServiceChange:
     name, admin = proposal.name, session.services
+    before = admin.view()
 
     def previewed(preview: Preview) -> None:
         show(preview)
         for text in _preview_warnings(name, preview, forced=proposal.force):
             session.warn(text)
+        for node in preview.nodes:
+            if session.is_local and node.nodeid == before.ring.nodeid:
+                own_shell.check(name, node.stops)
 
-    settings = dict(_spelled_out(admin.view(), proposal.settings))
+    settings = dict(_spelled_out(before, proposal.settings))
     change = admin.define(replace(proposal, settings=settings), previewed, session.progress)
     if proposal.dry_run:
         return _finish(session, change, 0, [name])

@@ -87,7 +87,7 @@ class Session(ExitStack):
         """The client for highly available services. Its results include the failure logs that the caller may read."""
         from totemd.ha.admin import Admin
 
-        return Admin(self.daemon, self.store, logs=True)
+        return Admin(self.daemon, self.store, logs=True, in_shell=self.is_local)
 
     def announce(self, right: str, text: str) -> None:
         """Have the daemon check that the API token has `right`, and record `text` in the event history."""

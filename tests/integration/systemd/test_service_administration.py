@@ -32,6 +32,8 @@ UNITS = {
     "till.service": f"{DAEMON}WorkingDirectory=/srv/shop\n",
     "till.timer": "[Timer]\nOnActiveSec=1d\n",
     "srv-disk.mount": "[Mount]\nWhat=/run/disk\nType=ext4\n",
+    "keeper.service": f"{DAEMON}WorkingDirectory=/srv/disk\n",
+    "needy.service": f"{DAEMON}[Unit]\nRequires=plain.service\n",
     "store.service": f"{WRAPPER}[Unit]\nWants=store@main.service\n",
     "store@.service": f"{DAEMON}[Unit]\nPartOf=store.service\n",
     "late.service": f"{DAEMON}[Unit]\nPartOf=store.service\n",
@@ -211,6 +213,43 @@ def test_a_disk_that_is_still_mounted_elsewhere_is_not_stopped(hosts, tmp_path):
         wait_for(first, "stopped", None)
     finally:
         subprocess.run(["losetup", "--detach", loop], check=True)
+
+
+def test_no_command_unmounts_the_directory_of_its_own_shell(hosts):
+    first, _ = hosts
+    add(first, "--unit shop --grace 30")
+    before = status(first)["definition"], pid(first, "shop")
+    changes = ("--allow 2 --prefer 2", "--unit plain --force", "--prefer 2 --failback")
+    commands = [f"service {one}" for one in ("move app", "stop app", "remove app", *(f"set app {c}" for c in changes))]
+    for command in (*commands, "node drain 1", "node shutdown", "cluster shutdown --yes"):
+        # Only an ancestor in another session is there, as with `sudo -i`.
+        script = f"cd /srv/shop; (cd /; setsid --wait totemctl {command}); exit $?"
+        code, text = first.run("sh", "-c", script, timeout_s=90)
+        assert (code, "would unmount /srv/shop" in text) == (1, True), (command, text)
+    assert (status(first)["definition"], pid(first, "shop")) == before
+    sh(first, "cd /srv/shop; totemctl service set app --grace 31 && totemctl service restart app && ls /srv/shop")
+    sh(first, "totemctl service move app 2")
+
+
+def test_a_disk_that_a_unit_pulls_in_needs_fencing(hosts):
+    assert "without fencing (srv-disk.mount)" in refused(hosts[0], "add app --unit keeper")
+    assert "(grace 10 s, stop timeout 10 s)" in add(hosts[0], "--unit keeper --acknowledge unfenced-disk --dry-run")
+
+
+def test_the_advice_for_a_unit_that_requires_another_service_works(hosts):
+    first, _ = hosts
+    add(first, "--unit plain --grace 30")
+    try:
+        advice = sh(first, "totemctl service add user --unit needy --allow 1 --grace 30 2>&1")
+        assert "`systemctl edit --full needy.service`" in advice
+        assert "give service user --after app" in advice
+        sh(first, "SYSTEMD_EDITOR='sed -i /^Requires=/d' script -qec 'systemctl edit --full needy.service' /dev/null")
+        sh(first, "totemctl service set user --after app")
+        before = pid(first, "needy")
+        sh(first, "totemctl service move app 2")
+        assert pid(first, "needy") == before != 0
+    finally:
+        sh(first, "totemctl service remove user")
 
 
 def test_members_that_appear_later_do_not_stay_on_a_standby(hosts):

@@ -178,7 +178,11 @@ def kill_node(
 )
 def shut_down(session: Session, wait: Timeout = 10.0) -> Shutdown:
     """Make this node's daemon leave the ring cleanly and exit, unless one of its clients objects."""
+    # Imported here, so that `totemctl node pause` starts quickly.
+    from totemd.admin.nodes.evacuation import move_before_shutdown, spare_own_shell
+
     client = session.daemon
+    spare_own_shell(session)
     if stops_runner := session.is_local and has_runner(session.socket):
         # Unlike a drain, this also works without quorum, and stops a service that no other node can run.
         session.progress("moving this node's highly available services to other nodes")
@@ -187,9 +191,6 @@ def shut_down(session: Session, wait: Timeout = 10.0) -> Shutdown:
                 "cannot move highly available services to other nodes before the shutdown: run this command as root"
             )
     else:
-        # Imported here, so that `totemctl node pause` starts quickly.
-        from totemd.admin.nodes.evacuation import move_before_shutdown
-
         move_before_shutdown(session, MOVE_TIMEOUT_S)
     try:
         client.shutdown()

@@ -7,15 +7,25 @@ from typing import Final
 
 from totemd.admin.errors import CommandError
 from totemd.admin.replica_setup import REPLY_TIMEOUT_S
+from totemd.admin.service_units import has_runner
 from totemd.admin.session import Session, find_node
 from totemd.client.errors import Refused, TotemdClientError
-from totemd.ha.admin import Admin
+from totemd.ha.admin import Admin, own_shell
 from totemd.ha.status import View
 from totemd.ids import NodeId
 
 UNDRAIN_S: Final = 10.0
 """How long to retry the end of a drain. The files are read-only while the ring re-forms without a removed node."""
 POLL_S: Final = 0.1
+
+
+def spare_own_shell(session: Session) -> None:
+    """Raise CommandError if the stop of this node's services would end the caller's shell."""
+    try:
+        if session.is_local and has_runner(session.socket):
+            own_shell.check_host()
+    except Refused as error:
+        raise CommandError(error.message, error.code) from None
 
 
 def move_before_shutdown(session: Session, timeout_s: float) -> None:
@@ -42,6 +52,8 @@ def evacuated(session: Session, node: str | None, timeout_s: float, *, moves: bo
     A failed move raises CommandError only for the local node. After the block, warn about each service that did not
     move or has no allowed node left.
     """
+    if node is None:
+        spare_own_shell(session)
     if not (found := _inspect(session)):
         yield
         return

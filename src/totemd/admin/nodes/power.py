@@ -6,6 +6,7 @@ from contextlib import nullcontext, suppress
 from typing import Annotated, Final
 
 from totemd.admin.errors import CommandError
+from totemd.admin.nodes.evacuation import spare_own_shell
 from totemd.admin.operation import Declaration, Field, Timeout, operation
 from totemd.admin.session import Session
 from totemd.client import requests
@@ -61,6 +62,7 @@ def shut_down_cluster(
     """Stop all highly available services in order, and then power off all hosts, this one last."""
     order = _Order(session)
     order.check()
+    spare_own_shell(session)
     try:
         order.announce()
         order.await_services(timeout_s)

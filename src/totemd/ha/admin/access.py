@@ -45,6 +45,8 @@ class Access:
     def __init__(self, daemon: BlockingClient, files: Files, *, logs: bool = False) -> None:
         self.precondition: Callable[[View], None] = lambda _: None
         """Sees each view on which a change is based, and may raise Refused."""
+        self.review: Callable[[View, Writes], None] = lambda view, writes: None
+        """Sees the files that are about to be written, and may raise Refused."""
         self.written: dict[str, int] = {}
         """The version that `write` last gave each path."""
         self.daemon = daemon
@@ -130,6 +132,7 @@ class Access:
             if not writes:
                 return 0
             check_writable(view, writes, despite_maintenance=despite_maintenance)
+            self.review(view, writes)
             steps: list[dict[str, object]] = [
                 {"do": "directory", "path": one, "may_exist": True} for one in _DIRECTORIES
             ]

@@ -8,6 +8,7 @@ from typing import Final
 from totemd.client import Files
 from totemd.client.blocking import BlockingClient
 from totemd.client.errors import CannotConnect, ConnectionLost, Refused
+from totemd.ha.admin import own_shell
 from totemd.ha.admin.access import Access, Writes, check_not_frozen
 from totemd.ha.admin.defining import Proposal, submit
 from totemd.ha.admin.order import check_startable, check_unneeded
@@ -71,11 +72,14 @@ class Admin:
     """A client for inspecting and changing the cluster's highly available services.
 
     It talks to the local totemd and totemd-files. The operations are idempotent, except for `restart` and a
-    `move` without a node. With `logs`, results include the failure logs that the user may read.
+    `move` without a node. With `logs`, results include the failure logs that the user may read. With `in_shell`,
+    a change is refused if it would unmount a file system that this process or its ancestors use.
     """
 
-    def __init__(self, daemon: BlockingClient, files: Files, *, logs: bool = False) -> None:
+    def __init__(self, daemon: BlockingClient, files: Files, *, logs: bool = False, in_shell: bool = False) -> None:
         self._access = Access(daemon, files, logs=logs)
+        if in_shell:
+            self._access.review = own_shell.check_writes
 
     def require(self, precondition: Callable[[View], None]) -> None:
         """Make later changes depend on `precondition`, which raises Refused. Its check is atomic with the change."""

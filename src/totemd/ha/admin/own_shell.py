@@ -1,0 +1,74 @@
+"""Refuses a command that would end its own shell, because a stop ends all processes that use a service's mounts."""
+
+import os
+from collections.abc import Iterable, Mapping
+from contextlib import suppress
+from pathlib import Path
+
+from totemd.client.errors import Refused
+from totemd.errors import printable
+from totemd.ha import host_files
+from totemd.ha.admin.settings import same_parts
+from totemd.ha.core.model import DEFINITIONS, POLICY, Definition, Policy
+from totemd.ha.status import View
+
+
+def check(name: str, units: Iterable[str]) -> None:
+    """Raise Refused if this process or an ancestor uses a mount among these units of a service."""
+    for unit in (one for one in units if one.endswith(".mount")):
+        # Imported here, because most commands stop no mount.
+        from totemd.ha.mounts import table, users
+
+        path, lineage = table.mount_point(unit), _lineage()
+        if found := ", ".join(f"{lineage[pid]} (pid {pid})" for pid in users.using([path], lineage)):
+            text = (
+                f"nothing was changed: service {name} would unmount {path}, and end your own shell, which uses it: "
+                f"{found}. Leave it with `cd /`, also in the shell that ran sudo or su, and close its files"
+            )
+            raise Refused("invalid", printable(text))
+
+
+def check_writes(view: View, writes: Mapping[str, object]) -> None:
+    """Do the same for the services that these new definitions and this policy would take down on this node."""
+    here, policy = view.ring.nodeid, writes.get(POLICY)
+    drains = isinstance(policy, Policy) and here in policy.drained and here not in view.snapshot.policy.drained
+    for name in view.owned_by(here):
+        old, new = view.snapshot.definitions.get(name), writes.get(f"{DEFINITIONS}/{name}")
+        if old and (drains or (isinstance(new, Definition) and _takes_down(view, old, new))):
+            managed = (unit.name for node in view.service(name).nodes if node.nodeid == here for unit in node.units)
+            check(name, sorted({*old.resources.units, *managed}))
+
+
+def _takes_down(view: View, old: Definition, new: Definition) -> bool:
+    """A restart does not count, because it leaves the mounts alone."""
+    here = view.ring.nodeid
+    return (
+        (old.started and not new.started)
+        or (new.request != old.request and new.target not in (0, here))
+        or (new.allow != old.allow and here not in (new.allow or [here]))
+        or not same_parts(old, new)
+        or ((new.failback, new.prefer) != (old.failback, old.prefer) and new.failback and here not in new.prefer[:1])
+        or any(other not in old.apart_from and other in new.apart_from for other in view.owned_by(here))
+    )
+
+
+def check_host() -> None:
+    """Do the same for all that stops with this host's runner. This needs neither quorum nor the shared files."""
+    # A user who cannot read these files cannot stop the runner either.
+    with suppress(PermissionError):
+        for unit, text in host_files.read_guards().items():
+            name = host_files.guarded_service(text)
+            if not host_files.ServiceFiles(name).frozen.exists():
+                check(name, [unit])
+
+
+def _lineage() -> dict[int, str]:
+    """Return the names of this process and its ancestors, by pid."""
+    found: dict[int, str] = {}
+    pid = os.getpid()
+    with suppress(OSError):
+        while pid > 1 and pid not in found:
+            head, _, tail = Path(f"/proc/{pid}/stat").read_text(errors="replace").rpartition(")")
+            found[pid] = head.partition("(")[2]
+            pid = int(tail.split()[1])
+    return found
