@@ -34,6 +34,8 @@ UNITS = {
     "srv-disk.mount": "[Mount]\nWhat=/run/disk\nType=ext4\n",
     "keeper.service": f"{DAEMON}WorkingDirectory=/srv/disk\n",
     "needy.service": f"{DAEMON}[Unit]\nRequires=plain.service\n",
+    "mute.socket": "[Socket]\nListenStream=7008\n",
+    "mute.service": DAEMON,
     "store.service": f"{WRAPPER}[Unit]\nWants=store@main.service\n",
     "store@.service": f"{DAEMON}[Unit]\nPartOf=store.service\n",
     "late.service": f"{DAEMON}[Unit]\nPartOf=store.service\n",
@@ -250,6 +252,16 @@ def test_the_advice_for_a_unit_that_requires_another_service_works(hosts):
         assert pid(first, "needy") == before != 0
     finally:
         sh(first, "totemctl service remove user")
+
+
+def test_a_waiting_client_is_reset_when_a_followed_address_moves(hosts):
+    first, second = hosts
+    for host in hosts:
+        sh(host, "systemctl start mute.socket")
+    add(first, f"--address {NETWORK.format(98)}/24 --follow tcp://127.0.0.1:7008 --grace 30")
+    wait_for(first, "running", 1)
+    client = f"exec 3</dev/tcp/{NETWORK.format(98)}/7008; totemctl service move app 2; timeout 10 cat <&3"
+    assert "reset by peer" in second.run("bash", "-c", client, timeout_s=90)[1]
 
 
 def test_members_that_appear_later_do_not_stay_on_a_standby(hosts):

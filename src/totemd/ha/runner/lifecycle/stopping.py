@@ -45,8 +45,8 @@ class Stopper:
     async def run(self, definition: Definition) -> tuple[Condition, str]:
         """Stop the service. Return HALTED, STOPPED or BLOCKED, and what is in the way."""
         presence, addresses = self._presence, self._presence.addresses
-        if definition.address_last or addresses.failure:
-            addresses.remove()
+        if definition.address_last or definition.follow or addresses.failure:
+            addresses.remove(resets=not addresses.failure)
         if not presence.is_killed:
             # A shortage puts the stop off, because a process that has escaped is found only while its parent lives.
             await self._group.track_escapes()
