@@ -230,6 +230,8 @@ def test_no_command_unmounts_the_directory_of_its_own_shell(hosts):
         assert (code, "would unmount /srv/shop" in text) == (1, True), (command, text)
     assert (status(first)["definition"], pid(first, "shop")) == before
     sh(first, "cd /srv/shop; totemctl service set app --grace 31 && totemctl service restart app && ls /srv/shop")
+    sh(first, "totemctl service set app --unit srv-shop.mount")
+    assert "would unmount" in sh(first, "cd /srv/shop; ! totemctl service restart app 2>&1")
     sh(first, "totemctl service move app 2")
 
 

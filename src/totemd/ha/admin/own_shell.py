@@ -40,12 +40,13 @@ def check_writes(view: View, writes: Mapping[str, object]) -> None:
 
 
 def _takes_down(view: View, old: Definition, new: Definition) -> bool:
-    """A restart does not count, because it leaves the mounts alone."""
+    """A restart leaves the mounts alone, unless there is nothing else to restart."""
     here = view.ring.nodeid
     return (
         (old.started and not new.started)
         or (new.request != old.request and new.target not in (0, here))
         or (new.allow != old.allow and here not in (new.allow or [here]))
+        or (new.restart != old.restart and all(unit.endswith(".mount") for unit in new.resources.units))
         or not same_parts(old, new)
         or ((new.failback, new.prefer) != (old.failback, old.prefer) and new.failback and here not in new.prefer[:1])
         or any(other not in old.apart_from and other in new.apart_from for other in view.owned_by(here))
