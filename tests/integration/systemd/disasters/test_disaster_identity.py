@@ -25,7 +25,6 @@ def assert_idle(site, names, since):
     site.assert_safe()
 
 
-@pytest.mark.gate
 def test_removed_nodes_that_boot_together_stay_out(make_site):
     site = make_site(3)
     faults.power_off(site, site.node("n2"))
