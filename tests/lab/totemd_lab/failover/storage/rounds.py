@@ -10,7 +10,7 @@ from pathlib import Path
 from random import Random
 from typing import NamedTuple
 
-from totemd_lab.booted import NAMES, Image
+from totemd_lab.booted import Image
 from totemd_lab.booted.shared_disk import DEVICE, mount_unit
 from totemd_lab.failover.graphs import DAEMON, Service
 from totemd_lab.failover.rounds import judged
@@ -34,8 +34,8 @@ class Round:
     seed: int
     server: str
     options: str
-    in_fstab: bool
-    """Whether the server requires a `noauto` mount. Otherwise the service lists an enabled mount unit."""
+    requires_mount: bool
+    """Whether the server pulls in the mount unit. Otherwise that is enabled, and the service lists it."""
     events: list[Event]
 
 
@@ -67,7 +67,7 @@ def play(drawn: Round, image: Image, deadline: float = inf, evidence: Path | Non
     with judged(image, evidence=evidence) as judge, ExitStack() as stack:
         disk = judge.cluster.add_shared_disk()
         server = SERVERS[drawn.server](stack, judge.cluster)
-        data = DiskJudge(stack, judge, disk, server, _describe(drawn, judge, server))
+        data = DiskJudge(stack, judge, disk, server, _describe(drawn, server))
         _add(judge, data.service)
         data.settle()
         played = 0
@@ -80,16 +80,13 @@ def play(drawn: Round, image: Image, deadline: float = inf, evidence: Path | Non
     return played
 
 
-def _describe(drawn: Round, judge: Judge, server: Server) -> Service:
-    units = [server.unit] if drawn.in_fstab else [MOUNT, server.unit]
+def _describe(drawn: Round, server: Server) -> Service:
+    units = [server.unit] if drawn.requires_mount else [MOUNT, server.unit]
     service = Service(server.name, units, [server.worker], enabled=units, options=drawn.options)
     service.mounts, service.addresses = [DATA, DEVICE], [f"{ADDRESS}/24"]
-    if drawn.in_fstab:
+    if drawn.requires_mount:
         service.files[f"{server.worker}.d/disk.conf"] = f"[Unit]\nRequiresMountsFor={DATA}\n"
-        for node in NAMES:
-            judge.cluster.shell(node, f"echo {DEVICE} {DATA} ext4 noauto >>/etc/fstab")
-    else:
-        service.files[MOUNT] = mount_unit(DATA)
+    service.files[MOUNT] = mount_unit(DATA)
     return service
 
 
