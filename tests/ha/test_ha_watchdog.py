@@ -88,16 +88,16 @@ def test_a_crash_leaves_it_armed_until_the_next_runner_disarms_it(device):
     assert (successor.feed(0), device.armed) == ("", False)
 
 
-@pytest.mark.parametrize("left", ["", "a", "b", "unfenced"])
-def test_a_dead_runners_device_is_touched_only_when_nothing_is_left_to_fence(device, tmp_path, left):
+def test_a_dead_runners_device_and_its_services_are_found_without_feeding_it(device, tmp_path):
     driver = device.driver()
     for names in (["a"], ["a", "b"]):
         driver.cover(names)
         driver.feed(5)
     device.close()
     feeds = device.feeds
-    assert watchdog.disarm_if_idle(lambda name: name != left, tmp_path, tmp_path) == ""
-    assert device.armed == (device.feeds == feeds) == (left in ("a", "b"))
+    found, covered = watchdog.left_armed(tmp_path, tmp_path)
+    assert (covered, device.armed, device.feeds) == (names, True, feeds)
+    assert (found.feed(0), device.armed, watchdog.left_armed(tmp_path, tmp_path)) == ("", False, None)
 
 
 @pytest.mark.parametrize(

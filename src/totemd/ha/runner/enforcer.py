@@ -29,7 +29,7 @@ from totemd.ha.host_files import ServiceFiles, active_services
 from totemd.ha.runner import cgroups
 from totemd.ha.runner.address_removal import marker_path
 from totemd.ha.runner.footprint import Footprint, Killer, load, rehearse
-from totemd.ha.runner.watchdog import disarm_if_idle
+from totemd.ha.runner.watchdog import left_armed
 from totemd.host.clock import SLOWEST_RATE, clock
 from totemd.host.portability import system_call
 from totemd.host.service_manager import notify_service_manager
@@ -146,11 +146,24 @@ class Enforcer:
             is_over = not (any(one.is_active for one in endings) or self._killer.jobs - {_STOP_JOB})
             # Once systemctl has run, the host can also start a new runner, which reports a stop that has failed.
             has_successor = self._stopper.has_run or all(one.systemd_knows for one in endings)
-            # The device stays busy until the runner has exited.
-            is_settled = not disarm_if_idle(self._has_ended)
-            if (is_over and has_successor and is_settled) or (rounds >= KILL_ROUNDS and (is_over or has_successor)):
+            may_end = (is_over and has_successor) or (rounds >= KILL_ROUNDS and (is_over or has_successor))
+            if self._settle_watchdog(retries=rounds < KILL_ROUNDS) and may_end:
                 return
             time.sleep(self._reserve.timeout_s(KILL_ROUND_S))
+
+    def _settle_watchdog(self, *, retries: bool) -> bool:
+        """Disarm the watchdog if nothing is left to fence. Return whether this process may leave it as it is."""
+        with suppress(OSError, MemoryError, RuntimeError):
+            if (found := left_armed()) is None:
+                return True
+            watchdog, names = found
+            # A successor might not see an unmount that hangs, and would avert the reset.
+            if any(map(self._killer.is_busy, names)):
+                return False
+            # The device is busy until the runner has exited.
+            if not all(map(self._has_ended, names)) or not watchdog.feed(0):
+                return True
+        return not retries
 
     def _has_ended(self, name: str) -> bool:
         """Return whether a reset of the host would add nothing to the end of a service. Raises OSError."""
@@ -160,7 +173,10 @@ class Enforcer:
             return ServiceFiles(name).frozen.exists()
         # Only a runner can tell whether a stop command has worked, or has followed all processes that escape.
         found = watched.footprint
-        if found.spared or found.escaped or not watched.ending.systemd_knows or self._killer.is_busy(name):
+        if found.spared or found.escaped or not watched.ending.systemd_knows:
+            return False
+        # Only the switch itself knows that its unmounts have returned.
+        if found.mounts and not self._is_prepared:
             return False
         return not (found.remains() or any(marker_path(ip).exists() for ip in found.ips))
 

@@ -8,7 +8,6 @@ import fcntl
 import json
 import os
 import struct
-from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -22,17 +21,18 @@ WDIOF_MAGICCLOSE: Final = 0x100
 WDIOC_GETSUPPORT: Final = 0x40285700 if os.uname().machine.startswith(("ppc", "mips", "sparc")) else 0x80285700
 _INFO: Final = struct.Struct("I4x32s")
 _SECONDS: Final = struct.Struct("i")
+_ARMED: Final = "watchdog-armed"
 _SCOPE: Final = "watchdog-scope"
 """A file with the device and the services that rely on it, for whoever ends them after the runner's death."""
 
 
-def disarm_if_idle(has_ended: Callable[[str], bool], sysfs: Path = Path("/sys"), run: Path = RUN) -> str:
-    """Disarm a dead runner's watchdog if all its services have ended. Return an error message, or ""."""
+def left_armed(sysfs: Path = Path("/sys"), run: Path = RUN) -> tuple["Watchdog", list[str]] | None:
+    """Return the watchdog that a dead runner has left armed, and the services that rely on it, if they are known."""
     with suppress(OSError, ValueError):
-        device, names = json.loads((run / _SCOPE).read_bytes())
-        if all(map(has_ended, names)):
-            return Watchdog(Path(device), sysfs, run).feed(0)
-    return ""
+        if (run / _ARMED).exists():
+            device, names = json.loads((run / _SCOPE).read_bytes())
+            return Watchdog(Path(device), sysfs, run), names
+    return None
 
 
 class Watchdog:
@@ -42,7 +42,7 @@ class Watchdog:
         self._configured = device
         self._ipmi = sysfs / "module/ipmi_watchdog/parameters"
         self._sysfs = sysfs
-        self._armed = run / "watchdog-armed"
+        self._armed = run / _ARMED
         """A marker file that exists while totemd has the watchdog armed.
 
         After a restart, it shows that totemd armed the device, not another program, and so must disarm it.
