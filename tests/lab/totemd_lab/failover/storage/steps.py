@@ -226,6 +226,7 @@ class DiskStep(Step):
 
     def _rejoin(self, node: str) -> None:
         ticket = self.cluster.shell(others(node)[0], "totemctl cluster invite")
+        self.cluster.shell(node, "systemctl stop totemd")
         self.cluster.shell(node, "totemctl cluster join --replace && systemctl enable totemd", ticket)
         self._take_back(node)
 
