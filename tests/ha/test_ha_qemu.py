@@ -19,6 +19,7 @@ from totemd.ha.core.documents import encode
 from totemd.ha.core.model import DEFINITIONS, OWNERS, Definition, Resources
 from totemd.ha.core.ownership import Contender, OwnerRecord, Terms
 from totemd.ha.runner.guests.qemu import lifecycle, runs, settings, state
+from totemd.ha.runner.guests.qemu.drives import Drive
 from totemd.ha.runner.guests.qemu.process import QemuError
 
 TOKEN = 7
@@ -35,12 +36,10 @@ class Model:
     pid = 1
 
     def __init__(self, world, incoming):
-        self.world, self.memory, self.state = world, None, "inmigrate"
+        self.world, self.memory, self.state = world, None, "inmigrate" if incoming else "prelaunch"
+        self.may_have_run, self.overlays, self.plugged = False, world.overlays, "nic"
         assert world.qemu is None, "two copies"
         world.qemu = self
-        if not incoming:
-            world.boots += 1
-            self._work()
 
     def _work(self):
         self.memory, self.state = str(next(self.world.numbers)).encode() * 3, "running"
@@ -55,28 +54,40 @@ class Model:
     def writable_disks(self):
         return [self.world.disk_name]
 
+    def drives(self):
+        return (Drive("disk", (*self.overlays, str(self.world.top), *self.world.backing), is_disk=True),)
+
+    def devices(self):
+        return (self.plugged,)
+
     def save(self):
         self.state = "postmigrate"
         yield self.memory[:1]
         yield self.memory[1:]
 
-    def load(self, chunks):
+    def load(self, chunks, stays_paused):
         self.memory = b"".join(chunks)
         if self.world.rejects:
             raise QemuError("QEMU has exited")
 
     def unpause(self):
-        assert self.memory == self.world.disk.read_bytes(), "the memory does not belong to the disk"
+        if self.world.is_locked:
+            raise QemuError("QEMU refuses cont")
+        self.may_have_run = True
+        self.world.boots += self.state == "prelaunch"
+        assert self.state == "prelaunch" or self.memory == self.world.disk.read_bytes(), (
+            "the memory does not belong to the disk"
+        )
         if self.state == "inmigrate":
             assert self.memory not in self.world.resumed, "a state is used twice"
             self.world.resumed.append(self.memory)
         self._work()
 
     def announce(self):
-        assert self.state == "running"
+        assert self.memory
 
     def press_power_button(self):
-        if self.state == "running":
+        if self.state == "running" and not self.world.is_deaf:
             self.world.shutdowns += 1
             self.end()
 
@@ -93,17 +104,20 @@ class World:
     def __init__(self, directory, files, monkeypatch):
         self.files, self.shared, self.disk = files, directory / "shared", directory / "disk"
         self.shared.mkdir()
-        self.guest = lifecycle.Guest("vm", directory)
+        self.guest = lifecycle.Guest("vm", directory, self, "vm")
+        self.top, self.overlays, self.backing = "nbd://storage/vm", (), ()
+        self.is_deaf = self.is_locked = False
         self.qemu, self.numbers, self.resumed = None, count(), []
         self.boots = self.shutdowns = 0
-        self.request = 1
+        self.request, self.started_since = 1, 0
         self.version, self.rejects, self.token, self.disk_name = (7, 2), False, TOKEN, str(self.disk)
         self.durable_names, self.durable_data, self.backups = {}, {}, {}
         self.put = files.put
         files.make_directory("/guests", may_exist=True)
+        files.put(RUN, b"")
         self.define()
         monkeypatch.setattr(lifecycle.Qemu, "launch", lambda _, command, incoming: Model(self, incoming))
-        monkeypatch.setattr(lifecycle.shutil, "which", lambda program: program == "kvm")
+        monkeypatch.setattr(settings.shutil, "which", lambda program: program == "kvm")
         monkeypatch.setattr(state, "os", Patched(os, fsync=self.fsync))
         monkeypatch.setattr(runs, "_RETRY_S", 0)
 
@@ -112,7 +126,9 @@ class World:
 
     def get(self, path, consistent=False):
         if path == f"{DEFINITIONS}/vm":
-            data = encode(Definition(Resources(("ha-qemu@vm.service",)), request=self.request))
+            data = encode(
+                Definition(Resources(("ha-qemu@vm.service",)), request=self.request, started_since=self.started_since)
+            )
             return FileEntry(path, "file", 1, len(data), 0o644, "root", "root", 0, 1, data=data)
         if path != f"{OWNERS}/vm":
             return self.files.get(path, consistent=consistent)
@@ -144,12 +160,12 @@ class World:
     def start(self):
         """Return whether the guest has kept its memory."""
         before = self.boots
-        self.guest.start(self, "vm", TOKEN)
+        self.guest.start(TOKEN)
         assert self.qemu.state == "running"
         return self.boots == before
 
     def save(self):
-        self.guest.stop(self.qemu, runs.last_request(self, "vm"), moving=True)
+        self.guest.stop(self.qemu, moving=True)
         assert self.qemu is None
         self.back_up()
 
@@ -267,25 +283,74 @@ def rewrite_keeping_the_time(path):
 
 DOUBTS = {
     "its definition has changed": lambda world: world.define("kvm -m 2G"),
-    "newer QEMU 7.2": lambda world: setattr(world, "version", (7, 1)),
-    "cannot be loaded: QEMU has exited": lambda world: setattr(world, "rejects", True),
     "disk has changed": lambda world: rewrite_keeping_the_time(world.disk),
     "wrong checksum": lambda world: flip(world.state, -1),
     "wrong size": lambda world: os.truncate(world.state, state.HEADER_BYTES + 1),
     "header of its saved state is damaged": lambda world: flip(world.state, 0),
-    "has left no saved state": lambda world: world.state.unlink(),
-    "no earlier run is recorded": lambda world: world.files.put(RUN, b"../\xff"),
+    "is not in the StateDirectory": lambda world: world.state.unlink(),
 }
 
 
 @pytest.mark.parametrize("reason", DOUBTS)
-def test_in_doubt_the_guest_boots_cold_and_the_log_says_why(world, capsys, reason):
+def test_in_doubt_the_start_fails_until_the_state_is_discarded(world, reason):
+    world.save()
+    DOUBTS[reason](world)
+    with pytest.raises(OperatorError, match=f"{reason}.*files rm {RUN}"):
+        world.start()
+    world.files.remove(RUN)
+    assert not world.start()
+    assert list(world.shared.iterdir()) == []
+
+
+def test_a_damaged_record_of_runs_leads_to_a_cold_boot(world, capsys):
     world.save()
     capsys.readouterr()
-    DOUBTS[reason](world)
+    world.files.put(RUN, b"../\xff")
     assert not world.start()
-    assert reason in capsys.readouterr().out.partition("vm boots cold, because ")[2]
-    assert list(world.shared.iterdir()) == []
+    assert "boots cold, because no earlier run is recorded" in capsys.readouterr().out
+
+
+@pytest.mark.parametrize(
+    ("attribute", "value", "reason"),
+    [
+        ("version", (7, 1), "newer QEMU 7.2"),
+        ("rejects", True, "has exited"),
+        ("is_locked", True, "refuses cont"),
+        ("top", "nbd://other", "has opened nbd://other"),
+        ("backing", ("nbd://base",), "has opened nbd://storage/vm on nbd://base"),
+    ],
+)
+def test_a_failed_resume_leaves_the_state_to_another_node(world, monkeypatch, attribute, value, reason):
+    world.save()
+    with monkeypatch.context() as patch:
+        patch.setattr(world, attribute, value)
+        for _ in range(2):
+            with pytest.raises(OperatorError, match=reason):
+                world.start()
+    assert world.start()
+
+
+def test_a_changed_backing_file_does_not_meet_the_memory(world, tmp_path):
+    (base := tmp_path / "base").write_bytes(b"base")
+    world.backing = (str(base),)
+    world.save()
+    rewrite_keeping_the_time(base)
+    with pytest.raises(OperatorError, match="base is not the image"):
+        world.start()
+
+
+@pytest.mark.parametrize("moving", [False, True])
+def test_no_start_leaves_out_a_live_snapshot(world, tmp_path, moving):
+    (overlay := tmp_path / "overlay").touch()
+    world.qemu.overlays = (str(overlay),)
+    with pytest.raises(OperatorError, match="now writes to"):
+        world.guest.stop(world.qemu, moving=True, may_refuse=True)
+    world.guest.stop(world.qemu, moving=moving)
+    with pytest.raises(OperatorError, match="last wrote to"):
+        world.start()
+    world.define(f"kvm -hda {overlay}")
+    world.overlays = (str(overlay),)
+    assert world.start() == moving
 
 
 def test_a_newer_qemu_and_a_new_comment_keep_the_memory(world):
@@ -296,26 +361,27 @@ def test_a_newer_qemu_and_a_new_comment_keep_the_memory(world):
 
 
 @pytest.mark.parametrize("disk", ["file", "nbd://storage/vm"])
-@pytest.mark.parametrize("age_s", [-700, 500, 700])
-def test_a_state_expires_if_its_disk_does_not_show_changes(world, monkeypatch, disk, age_s):
+@pytest.mark.parametrize(("age_s", "limit_s"), [(-700, 0), (500, 0), (700, 0), (700, 800)])
+def test_a_state_expires_if_its_disk_does_not_show_changes(world, monkeypatch, disk, age_s, limit_s):
     world.disk_name = world.disk_name if disk == "file" else disk
     world.save()
+    world.define(f"StateTimeout={limit_s} kvm" if limit_s else "kvm")
     monkeypatch.setattr(state, "time", Patched(time, time=lambda: time.time() + age_s))
-    assert world.start() == (disk == "file" or age_s == 500)
+    assert world.start() == (disk == "file" or 0 < age_s < (limit_s or 600))
 
 
 @pytest.mark.parametrize("disk", ["", "nbd://storage/vm"])
-@pytest.mark.parametrize(("at_save", "at_start"), [(4, 4), (4, 5), (0, 0)])
-def test_a_stop_and_start_since_the_save_end_a_state_unless_the_disk_shows_changes(world, disk, at_save, at_start):
-    world.disk_name, world.request = disk or world.disk_name, at_save
+@pytest.mark.parametrize(("number", "since", "kept"), [(4, 0, True), (5, 0, False), (5, 5, False), (6, 4, True)])
+def test_a_stop_but_no_second_move_ends_a_state_unless_the_disk_shows_changes(world, disk, number, since, kept):
+    world.disk_name, world.request = disk or world.disk_name, 4
     world.save()
-    world.request = at_start
-    assert world.start() == (not disk or at_start == 4)
+    world.request, world.started_since = number, since
+    assert world.start() == (not disk or kept)
 
 
 def test_a_disk_error_at_any_flush_of_a_save_leaves_nothing_unsafe(world, monkeypatch):
     outcomes = []
-    for failing in range(6):
+    for failing in range(8):
 
         def fsync(_, calls=count(failing, -1)):  # noqa: B008
             if next(calls) == 0:
@@ -327,19 +393,42 @@ def test_a_disk_error_at_any_flush_of_a_save_leaves_nothing_unsafe(world, monkey
             world.save()
         monkeypatch.setattr(state.os, "fsync", world.fsync)
         outcomes.append("resumed" if world.start() else "shut down" if world.shutdowns > before else "cut")
-    assert outcomes == ["shut down", "shut down", "cut", "cut", "resumed", "resumed"]
+    assert outcomes == ["shut down"] * 4 + ["resumed"] * 4
 
 
-@pytest.mark.parametrize("cause", ["stop", "definition", "snapshot", "paused"])
-def test_a_guest_whose_state_would_be_useless_is_not_saved(world, cause):
-    if cause == "definition":
-        world.define("kvm -m 2G")
-    elif cause == "snapshot":
-        world.disk_name += ".deleted"
-    elif cause == "paused":
-        world.qemu.state = "io-error"
-    world.guest.stop(world.qemu, moving=cause != "stop")
-    assert (world.qemu, world.shutdowns, list(world.shared.iterdir())) == (None, int(cause != "paused"), [])
+OBSTACLES = {
+    "definition has changed": lambda world: world.define("kvm -m 2G"),
+    "disk.deleted": lambda world: setattr(world, "disk_name", f"{world.disk}.deleted"),
+    "the save in": lambda world: world.shared.rmdir(),
+    "devices or media": lambda world: setattr(world.qemu, "plugged", "nic usb"),
+}
+
+
+@pytest.mark.parametrize("cause", OBSTACLES)
+def test_a_guest_that_cannot_be_saved_shuts_down_or_stays(world, cause):
+    OBSTACLES[cause](world)
+    world.is_deaf = True
+    with pytest.raises(OperatorError, match=cause):
+        world.guest.stop(world.qemu, moving=True, may_refuse=True)
+    assert world.qemu.state == "running"
+    world.is_deaf = False
+    world.guest.stop(world.qemu, moving=True, may_refuse=True)
+    assert (world.qemu, world.shutdowns, list(world.shared.glob("*"))) == (None, 1, [])
+
+
+def test_a_host_shutdown_saves_a_redefined_guest_rather_than_cut_its_power(world):
+    world.is_deaf = True
+    world.define("kvm -m 2G")
+    world.save()
+    world.define()
+    assert world.start()
+
+
+@pytest.mark.parametrize("status", ["running", "paused", "io-error"])
+def test_a_stop_shuts_down_even_a_paused_guest(world, status):
+    world.qemu.state = status
+    world.guest.stop(world.qemu, moving=False)
+    assert (world.qemu, world.shutdowns, list(world.shared.iterdir())) == (None, 1, [])
 
 
 @pytest.mark.parametrize("obstacle", ["does not own", "is not installed", "other users can change", "cannot record"])
@@ -370,13 +459,16 @@ def test_the_record_of_a_run_survives_a_lost_message_and_notices_a_rival(world, 
     def put(*arguments, **options):
         world.put = world.files.put
         if event == "rival":
-            runs.begin(world, "vm", "vm", TOKEN)
+            runs.begin(world, "vm", "vm", TOKEN, runs.latest(world, "vm", "vm", TOKEN)[0].run)
         if event != "lost request":
             world.put(*arguments, **options)
         raise ConnectionLost("the store has restarted")
 
     world.save()
     world.put = put
+    if event == "rival":
+        with pytest.raises(OperatorError, match="has changed during this start"):
+            world.start()
     assert world.start() == (event != "rival")
     world.save()
     assert world.start()
@@ -389,6 +481,7 @@ def test_the_record_of_a_run_survives_a_lost_message_and_notices_a_rival(world, 
         ("-m 1G", "found '-m'"),
         ("virsh start vm", "found 'virsh'"),
         ("State=/srv kvm", "unknown setting 'State'"),
+        ("StateTimeout=0 kvm", "StateTimeout must be"),
         ("StateDirectory=srv kvm", "absolute path"),
         ("kvm\nStateDirectory=/srv", "move StateDirectory before kvm"),
         *((f"ShutdownTimeout={value} kvm", "1 to 600") for value in ("", "0", "601", "1m", "²", "9" * 5000)),

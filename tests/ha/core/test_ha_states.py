@@ -12,7 +12,7 @@ from test_ha_decisions import RunnerWorld, running
 from totemd.ha.core import RUNNER_ENTRY
 from totemd.ha.core.documents import encode
 from totemd.ha.core.failback import FAILBACK_S, PROVEN_S
-from totemd.ha.core.model import DEFINITIONS, POLICY, Policy, Resources
+from totemd.ha.core.model import DEFINITIONS, POLICY, Caveat, Policy, Resources
 from totemd.ha.core.ownership import Terms
 from totemd.ha.core.ports import Condition, Purpose
 from totemd.ha.core.service import AWAIT_S
@@ -34,7 +34,7 @@ def next_conditions(node):
     """What a host can report next, with steps that the core does not see."""
     over = [Condition.STOPPED, Condition.STOPPED, Condition.STRAY]
     if node.condition is Condition.STOPPING:
-        return [*over, Condition.BLOCKED, *[Condition.HALTED] * 3 * (node.purpose is Purpose.RESTART)]
+        return [*over, Condition.BLOCKED, *[Condition.HALTED] * 3 * (node.purpose in (Purpose.RESTART, Purpose.MOVE))]
     if node.condition in (Condition.RUNNING, Condition.PAUSED, Condition.FAILED):
         return [Condition.RUNNING, Condition.PAUSED, Condition.FAILED]
     return [node.condition] if node.condition is Condition.HALTED else over
@@ -93,6 +93,35 @@ def test_what_a_restart_leaves_active_is_stopped_before_a_release(purpose, is_ha
         owner.condition = Condition.HALTED
     assert (cluster.run(), owner.purpose, cluster.record.owner) == ([], purpose, owner.me)
     assert owner.condition is (Condition.RUNNING if is_halted and purpose is Purpose.RESTART else Condition.STOPPING)
+
+
+@pytest.mark.parametrize("cause", ["move", "drain", "failback"])
+def test_a_refused_move_keeps_the_service_until_the_next_request(cause):
+    cluster, owner = running()
+    owner.is_slow = True
+    if cause == "drain":
+        cluster.put(POLICY, encode(Policy(drained=(1,))))
+    else:
+        cluster.change(request=5, **({"target": 2} if cause == "move" else {"prefer": (2,), "failback": True}))
+    cluster.run(FAILBACK_S + 5, 20)
+    assert (owner.condition, owner.purpose) == (Condition.STOPPING, Purpose.MOVE)
+    owner.is_slow, owner.condition = False, Condition.HALTED
+    assert (cluster.run(600, 20), owner.condition) == ([], Condition.RUNNING)
+    assert (cluster.record.state, cluster.record.reason[:18]) == ("running", "a move was refused")
+    cluster.change(request=6, target=2)
+    assert cluster.run(5, 20) == [2]
+
+
+def test_a_node_whose_trial_fails_gets_a_guest_only_as_the_last_resort():
+    cluster, owner = running()
+    for nodeid in (2, 3):
+        for name, workload in cluster.nodes[nodeid].workloads.items():
+            workload.warnings = (Caveat("unstartable:vm", "no bridge"),)
+            cluster.nodes[nodeid].runner.workload_changed(name)
+    cluster.change(prefer=(2,), failback=True)
+    assert (cluster.run(2 * FAILBACK_S, 20), cluster.placement.obstacle(2)) == ([], "no bridge")
+    owner.runner.leave()
+    assert cluster.run(5, 20) == [2]
 
 
 # Order

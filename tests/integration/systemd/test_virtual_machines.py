@@ -1,12 +1,17 @@
 """docs/virtual-machines.md, typed as printed on three booted hosts with Debian's QEMU, and then faults.
 
 The judge is outside the product: the kernel's list of processes, and what tests/lab/counting_guest.s prints.
+TOTEMD_GUEST_MOVES and TOTEMD_GUEST_SEED select the generated moves.
 """
 
+import os
+import random
 import re
 import socket
+import struct
 import subprocess
-from contextlib import ExitStack
+import time
+from contextlib import ExitStack, contextmanager
 from itertools import pairwise
 
 import pytest
@@ -27,6 +32,11 @@ mount --bind /lab/shared /srv/guests
 mknod /dev/net/tun c 10 200
 ip link add br0 up type bridge
 """
+QEMU = "/usr/bin/qemu-system-x86_64"
+WRAPPER = "/usr/local/bin/qemu-system-x86_64"
+MONITOR = re.search(r"`(-monitor .*?)`", PAGE.read_text())[1]
+MOVES = int(os.environ.get("TOTEMD_GUEST_MOVES", "14"))
+SEED = int(os.environ.get("TOTEMD_GUEST_SEED", "1"))
 
 
 class Hypervisors(BootedCluster):
@@ -75,6 +85,32 @@ class Hypervisors(BootedCluster):
 
     def last_log(self, node):
         return self.shell(node, f"journalctl -u {UNIT} -n 12")
+
+    def redefine(self, *options, settings=""):
+        """Boot the guest with these additions to the example. Return its node and boot."""
+        text = "\n".join([settings, (ROOT / "examples/qemu/vm1.qemu").read_text(), *options, ""])
+        self.shell("hake", f"cat >{DEFINITION} && totemctl service restart vm1", text)
+        return self.counts_on(*NAMES)
+
+    def move(self, target="", options=""):
+        """Try a move, and return what the command prints."""
+        return self.shell("hake", f"totemctl service move vm1 {target} {options} 2>&1", check=False)
+
+    def monitor(self, node, command):
+        """Type a command at the guest's own monitor, and return the output."""
+        with socket.socket(socket.AF_UNIX) as monitor:
+            monitor.settimeout(60)
+            monitor.connect(str(self.node(node).path("/run/ha-qemu/vm1/monitor")))
+            monitor.sendall(f"{command}\n".encode())
+            output = b""
+            while output.count(b"(qemu) ") < 2 and (chunk := monitor.recv(65536)):
+                output += chunk
+        return output.decode()
+
+    def wait_for_status(self, text):
+        self.wait(
+            text, lambda: re.search(text, self.shell("hake", "sleep 1; totemctl service status", check=False)), 30
+        )
 
     def states(self):
         return [*self.shared.glob("*.state"), *self.shared.glob("*.partial")]
@@ -134,6 +170,95 @@ def test_the_counter_goes_on_after_a_move_a_drain_and_a_shutdown_of_the_host(sit
     assert site.states() == []
 
 
+@contextmanager
+def broken(site, node, damage, repair):
+    site.shell(node, damage)
+    try:
+        yield
+    finally:
+        site.shell(node, repair)
+
+
+def wrapped(line):
+    """Return the commands that put a line of shell before QEMU, and that remove it."""
+    script = f'#!/bin/sh\n{line}\nexec {QEMU} "$@"'
+    return (
+        f"cat >{WRAPPER}.new <<'EOF'\n{script}\nEOF\nchmod +x {WRAPPER}.new; mv {WRAPPER}.new {WRAPPER}",
+        f"rm {WRAPPER}",
+    )
+
+
+def older_qemu(site):
+    """Copy QEMU, with 7.1 for the 7.2 in the constants from which it builds its version."""
+    program = site.nodes[0].path(QEMU).read_bytes()
+    (site.shared / "qemu-system-old").write_bytes(program.replace(struct.pack("<2q", 7, 2), struct.pack("<2q", 7, 1)))
+    (site.shared / "qemu-system-old").chmod(0o755)
+
+
+# The damage, its repair, and what a move then says.
+BREAKAGES = {
+    "bridge": ("ip link delete br0", "ip link add br0 up type bridge", "cannot move .*bridge"),
+    "CD image": ("mv /opt/cd.iso /opt/away", "mv /opt/away /opt/cd.iso", "cannot move .*/opt/cd.iso"),
+    "older QEMU": (
+        f"cp /srv/guests/qemu-system-old {QEMU}-old; ln -s {QEMU}-old {WRAPPER}",
+        f"rm {WRAPPER}",
+        "cannot move .*QEMU 7.1 is older",
+    ),
+    "typo": (f"echo '-memry 1G' >>{DEFINITION}", f"sed -i /memry/d {DEFINITION}", "cannot move .*invalid option"),
+    "resume": (*wrapped('set -- "$@" -m 512M'), "it is not on"),
+    "other CD": ("echo other >>/opt/cd.iso", "truncate -s 64k /opt/cd.iso", "/opt/cd.iso is not the image"),
+}
+
+
+@contextmanager
+def resuming(site, target):
+    """Begin a move, and enter when the target is about to start QEMU."""
+    site.shell(target, "rm -f /run/resuming")
+    with broken(site, target, *wrapped('[ -z "$TOTEMD_SERVICE" ] || { touch /run/resuming; sleep 3; }')):
+        site.move(target, "--no-wait")
+        site.wait("the resume begins", site.node(target).path("/run/resuming").exists, 60)
+        yield
+
+
+def move_twice(site, rng, node, target):
+    """Move again while the guest is being saved or resumed. Return where it should end up."""
+    final = rng.choice(others(target))
+    with ExitStack() as stack:
+        if rng.random() < 0.75:
+            stack.enter_context(resuming(site, target))
+            time.sleep(rng.uniform(0, 2))
+        else:
+            site.move(target, "--no-wait")
+        assert f"vm1 is running on {final}" in site.move(final), site.last_log(node)
+    return final
+
+
+@pytest.mark.timeout(600 + 30 * MOVES)
+def test_the_counter_never_restarts_in_moves_with_broken_targets_and_second_moves(site):
+    rng, troubles = random.Random(SEED), []
+    while len(troubles) < MOVES // 2:
+        troubles += rng.sample([*BREAKAGES, "second move"], len(BREAKAGES) + 1)
+    moves = rng.sample(troubles[: MOVES // 2] + [""] * (MOVES - MOVES // 2), MOVES)
+    older_qemu(site)
+    for name in NAMES:
+        site.shell(name, "truncate -s 64k /opt/cd.iso")
+    node, boot = site.redefine("-drive file=/opt/cd.iso,format=raw,media=cdrom")
+    for number, trouble in enumerate(moves, 1):
+        target = rng.choice(others(node))
+        print(f"move {number} from {node} to {target}: {trouble or 'plain'}")
+        if trouble in BREAKAGES:
+            damage, repair, expected = BREAKAGES[trouble]
+            with broken(site, target, damage, repair):
+                output = site.move(target)
+        elif trouble:
+            node, output, expected = move_twice(site, rng, node, target), "", ""
+        else:
+            node, output, expected = target, site.move(target), f"vm1 is running on {target}"
+        assert site.counts_on(*NAMES) == (node, boot), output
+        assert re.search(expected, output)
+    assert site.states() == []
+
+
 def test_the_guest_outlasts_the_shared_files_and_does_not_start_on_a_standby(site):
     node, boot = site.counts_on(*NAMES)
     before = site.copies()
@@ -168,12 +293,13 @@ def test_a_full_disk_turns_a_move_into_a_shutdown(site):
 
 
 def park(site, node):
-    """Move the guest while its definition is unusable, so that its state stays on the disk. Return that file."""
-    site.shell(node, f"chmod o+w {DEFINITION}")
-    site.shell(node, "totemctl service move vm1 --timeout 1", check=False)
-    site.wait("the guest is saved", lambda: list(site.shared.glob("*.state")))
-    site.shell(node, "totemctl service stop vm1")
-    site.shell(node, f"chmod o-w {DEFINITION}")
+    """Move the guest while no node can start it, so that its state stays on the disk. Return that file."""
+    with ExitStack() as stack:
+        for name in NAMES:
+            stack.enter_context(broken(site, name, *wrapped('[ -z "$TOTEMD_SERVICE" ] || exit 1')))
+        site.move(options="--no-wait")
+        site.wait("the guest is saved", lambda: list(site.shared.glob("*.state")))
+        site.shell(node, "totemctl service stop vm1")
     (state,) = site.states()
     return state
 
@@ -193,14 +319,133 @@ def test_a_restored_state_is_not_used_again_after_a_power_off(site):
     site.wait_for_runner(node)
 
 
-def test_a_state_that_qemu_rejects_leads_to_a_cold_boot(site):
+def test_a_state_that_qemu_rejects_stays_until_it_is_discarded_as_advised(site):
     node, boot = site.counts_on(*NAMES)
     state = park(site, node)
     state.write_bytes(state.read_bytes().replace(b"pc-q35-7.2", b"pc-q35-7.1", 1))
-    site.shell(node, "totemctl service start vm1")
-    node, following = site.counts_on(*NAMES)
-    assert following == boot + 1
-    assert "Machine type received is 'pc-q35-7.1'" in site.last_log(node)
+    output = site.shell(node, "! totemctl service start vm1", timeout_s=120)
+    assert "Machine type received is 'pc-q35-7.1'" in output
+    assert site.states() == [state]
+    site.shell(node, re.search("totemctl files rm .*", output)[0])
+    assert (site.counts_on(*NAMES)[1], site.states()) == (boot + 1, [])
+
+
+def test_a_guest_that_can_neither_be_saved_nor_shut_down_stays(site):
+    node, boot = site.redefine(MONITOR, settings="ShutdownTimeout=2")
+    # This disables the power button in the chipset.
+    site.monitor(node, "o /h 0x602 0")
+    with broken(site, node, f"echo '-name changed' >>{DEFINITION}", f"sed -i /changed/d {DEFINITION}"):
+        assert re.search("refused.*its definition has changed", site.move())
+    with broken(site, node, "mount -t tmpfs full /srv/guests", "umount /srv/guests"):
+        assert re.search("refused.*the save in", site.shell(node, f"! totemctl node drain {node}"))
+    assert [name for name, _ in site.copies()] == [node]
+    site.shell(node, f"totemctl service move vm1 && totemctl node undrain {node}")
+    assert site.counts_on(*others(node))[1] == boot
+    site.redefine()
+
+
+def test_a_paused_guest_is_reported_and_continues_unless_a_person_has_paused_it(site):
+    node, boot = site.redefine(MONITOR)
+    site.monitor(node, "stop")
+    site.wait_for_status("paused through its monitor")
+    reports = site.reports()
+    for target in (others(node)[0], node):
+        assert f"is running on {target}" in site.move(target)
+    assert "paused" in site.monitor(node, "info status")
+    assert site.reports() == reports
+    # The overlay has room for its header, but not for the guest's next write.
+    site.shell(node, "mkdir /opt/small && mount -t tmpfs -o size=1M small /opt/small")
+    site.monitor(node, "snapshot_blkdev virtio0 /opt/small/top qcow2")
+    with broken(site, node, "! head -c 1M /dev/zero >/opt/small/filler", "rm /opt/small/filler"):
+        site.monitor(node, "cont")
+        site.wait_for_status("no space left for /opt/small/top")
+        assert "no space left for /opt/small/top" in site.shell(node, "! totemctl health")
+    assert site.counts_on(node) == (node, boot)
+    boot_on_the_base(site, node)
+
+
+def boot_on_the_base(site, node):
+    """Commit a live snapshot, crash QEMU, and follow the advice of the start that then fails."""
+    site.monitor(node, "stop")
+    site.monitor(node, "commit virtio0")
+    site.shell(node, f"systemctl kill --signal=KILL {UNIT}")
+    site.wait_for_status("last wrote to")
+    assert site.shell(node, "totemctl service status vm1 | grep -o -m1 'totemctl files rm .*' | sh -e")
+    site.counts_on(*NAMES)
+
+
+def test_after_a_live_snapshot_the_guest_moves_once_its_definition_names_the_new_image(site):
+    node, boot = site.redefine(MONITOR)
+    site.monitor(node, "snapshot_blkdev virtio0 /srv/guests/top.qcow2 qcow2")
+    assert "now writes to /srv/guests/top.qcow2" in site.move()
+    assert site.counts_on(node) == (node, boot)
+    site.shell(node, f"sed -i s/vm1.raw,format=raw/top.qcow2,format=qcow2/ {DEFINITION}")
+    for target in others(node):
+        assert f"is running on {target}" in site.move(target)
+        assert site.counts_on(target) == (target, boot)
+    site.monitor(target, "commit virtio0")
+    site.redefine()
+
+
+def test_the_counter_goes_on_if_the_target_shuts_down_during_the_resume_or_the_source_is_drained(site):
+    node, boot = site.counts_on(*NAMES)
+    target, third = others(node)
+    with ExitStack() as stack:
+        for name in (target, third):
+            stack.enter_context(broken(site, name, *BREAKAGES["resume"][:2]))
+        assert "cannot resume here" in site.shell(node, f"! totemctl node drain {node}", timeout_s=120)
+        site.shell(node, f"totemctl node undrain {node}")
+        site.wait("the guest is back", lambda: site.node(node).property(UNIT, "SubState") == "running", 60)
+    assert site.counts_on(node) == (node, boot)
+    with resuming(site, target):
+        with faults.stopped(site.node(target)):
+            assert site.counts_on(node, third)[1] == boot
+        site.wait_for_runner(target)
+
+
+def test_a_stop_of_the_unit_during_the_resume_shuts_the_guest_down(site):
+    node, boot = site.counts_on(*NAMES)
+    target = others(node)[0]
+    with resuming(site, target):
+        site.shell(target, f"systemctl restart {UNIT}")
+    assert (site.counts_on(target)[1], site.was_shut_down(boot)) == (boot + 1, True)
+
+
+def test_the_counter_goes_on_after_a_poweroff_of_all_hosts(site):
+    _, boot = site.counts_on(*NAMES)
+    for host in site.nodes:
+        host.begin_poweroff()
+    site.wait("all hosts are off", lambda: sum(host.finish_poweroff() for host in site.nodes) == len(NAMES), 90)
+    for host in site.nodes:
+        host.start()
+    assert site.counts_on(*NAMES)[1] == boot
+    for name in NAMES:
+        site.wait_for_runner(name)
+
+
+def test_a_trial_leaves_the_files_of_the_running_guest_alone(site):
+    site.shell("hake", "cd /srv/guests; truncate -s 1M a.raw b.raw c.raw")
+    node, boot = site.redefine(
+        "-blockdev driver=raw,node-name=a,file.driver=file,file.filename=/srv/guests/a.raw",
+        "-device virtio-blk,drive=a,addr=8",
+        """-blockdev '{"driver":"file","node-name":"b","filename":"/srv/guests/b.raw"}'""",
+        "-device virtio-blk,drive=b,addr=9",
+        "-drive file=/srv/guests/c.raw,format=raw,if=none,id=c,auto-read-only=off -device virtio-blk,drive=c,addr=10",
+        "-serial file:/srv/guests/second.log -qmp unix:/srv/guests/qmp,server,nowait -D /srv/guests/debug.log",
+        "-drive if=none,id=empty,media=cdrom -device ide-cd,drive=empty",
+        "-netdev tap,id=t,script=no -device virtio-net,netdev=t -vnc unix:/srv/guests/vnc",
+    )
+    target, third = others(node)
+    # There, any attempt to open a file for writing fails the trial.
+    with broken(site, target, "mount -o remount,bind,ro /srv/guests", "mount -o remount,bind,rw /srv/guests"):
+        assert "is running" in site.move(node)
+        assert re.search(f"On {target}: +ready", site.shell(node, "totemctl service status vm1"))
+    with broken(site, third, *BREAKAGES["bridge"][:2]):
+        site.wait_for_status(f"On {third}: +unavailable: .*bridge")
+    site.wait_for_status(f"On {third}: +ready")
+    assert f"is running on {target}" in site.move(target)
+    assert site.counts_on(target) == (target, boot)
+    site.redefine()
 
 
 def test_a_guest_that_is_cut_off_boots_cold_on_another_node(site):
@@ -212,15 +457,11 @@ def test_a_guest_that_is_cut_off_boots_cold_on_another_node(site):
 
 
 def test_a_kill_at_the_deadline_in_the_middle_of_a_save_leads_to_a_cold_boot(site):
-    option = re.search(r"`(-monitor .*?)`", PAGE.read_text())[1]
-    site.shell("hake", f"echo '{option}' >>{DEFINITION} && totemctl service restart vm1")
-    node, boot = site.counts_on(*NAMES)
-    with socket.socket(socket.AF_UNIX) as monitor:
-        monitor.connect(f"/proc/{site.node(node).pid}/root/run/ha-qemu/vm1/monitor")
-        # This holds the save up before its last part.
-        monitor.sendall(b"migrate_set_capability pause-before-switchover on\n")
-        site.shell(node, "totemctl service move vm1 --timeout 1", check=False)
-        site.wait("the save has begun", site.states)
+    node, boot = site.redefine(MONITOR)
+    # This holds the save up before its last part.
+    site.monitor(node, "migrate_set_capability pause-before-switchover on")
+    site.move(options="--no-wait")
+    site.wait("the save has begun", site.states)
     with faults.cut_off(site, site.node(node)):
         survivor, following = site.counts_on(*others(node))
         assert (following, site.was_shut_down(boot), site.states()) == (boot + 1, False, [])

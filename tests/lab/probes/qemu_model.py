@@ -38,6 +38,9 @@ class Model:
             "query-status": {"status": self.status},
             "query-version": {"qemu": {"major": 7, "minor": 2}},
             "query-named-block-nodes": [{"file": self.disk, "ro": False}],
+            "query-block": [
+                {"device": "disk", "removable": False, "inserted": {"ro": False, "image": {"filename": self.disk}}}
+            ],
             "query-migrate": {"status": "completed"},
         }.get(command, {})
 

@@ -13,8 +13,10 @@ from totemd.ha.core.model import (
     MISSING,
     NO_GATEWAY,
     PACKET_SIZE,
+    PAUSED_GUEST,
     PORT_TAKEN,
     UNREACHABLE,
+    UNSTARTABLE,
 )
 from totemd.ha.status import NodeFitness, Overview, ServiceStatus, problems
 from totemd.record import replace
@@ -23,7 +25,11 @@ NAMED_MAX: Final = 5
 """The maximum number of services that a passed health check lists by name. The rest appear as "and N more"."""
 
 # The kinds of warning that have rules of their own. The first affect clients now.
-_HARMS: Final = {FROZEN_UNIT: "services.frozen", ADDRESS_CONFLICT: "services.address_conflict"}
+_HARMS: Final = {
+    FROZEN_UNIT: "services.frozen",
+    PAUSED_GUEST: "services.paused",
+    ADDRESS_CONFLICT: "services.address_conflict",
+}
 _LACKS: Final = {
     MISSING: "service_failover.missing",
     PORT_TAKEN: "service_failover.port_taken",
@@ -99,7 +105,9 @@ def _path_faults(service: ServiceStatus, nodes: Iterable[NodeFitness]) -> Iterat
 
 
 def _other_warnings(node: NodeFitness) -> str:
-    others = (one for one in node.warnings if one.id.partition(":")[0] not in (*_HARMS, *_LACKS, *_PATHS))
+    # A failed trial is the node's problem already.
+    known = (*_HARMS, *_LACKS, *_PATHS, UNSTARTABLE)
+    others = (one for one in node.warnings if one.id.partition(":")[0] not in known)
     # Runners of release 0.2.0 report one warning, without an id.
     return "; ".join(one.text for one in others if not one.acknowledged) if node.warnings else node.warning
 

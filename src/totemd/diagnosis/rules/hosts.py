@@ -219,6 +219,11 @@ RULES: Final = {
         _RUN + "; if it was frozen, run `systemctl thaw {what:quoted}` there",
         "systemctl kill --signal=CONT {what:quoted}",
     ),
+    "services.paused": Rule(
+        "service {service} does not work on {nodes}: {text}",
+        "remove the cause; if the guest cannot continue, run `{command}`, which loses its memory",
+        "totemctl service restart {service}",
+    ),
     "services.address_conflict": Rule(
         "clients may not reach service {service} on {nodes}: {text}",
         "remove {what} from that other host, or give the service another address",

@@ -2,18 +2,21 @@
 
 import os
 import time
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Final
 
-from totemd.client.errors import TotemdClientError
+from totemd.client.errors import Refused, TotemdClientError
 from totemd.ha.admin.access import Access
 from totemd.ha.core.documents import InvalidDocument, decode, encode
 from totemd.ha.core.model import (
     INQUIRIES,
     LOG_QUESTION,
+    QEMU_UNIT,
     QUESTION,
+    UNSTARTABLE,
     Assessment,
+    Caveat,
     Inquiry,
     LogAnswer,
     LogInquiry,
@@ -30,6 +33,8 @@ ANSWER_S: Final = 30.0
 """How long to wait for the answer of a runner that is connected."""
 VIEW_S: Final = 1.0
 """The interval at which to check which nodes can still answer."""
+REPORTED_S: Final = 3.0
+"""How long to wait for a node's report to say what its answer has said."""
 
 
 @contextmanager
@@ -70,6 +75,31 @@ def collect(access: Access, directory: str, view: View, report: Callable[[str], 
             report(f"waiting for {view.label(*awaited)} to examine the service")
             view, viewed_at = access.view(), time.monotonic()
         time.sleep(min(0.1, 0.01 + spent_s / 10))
+
+
+def try_guests(access: Access, view: View, names: Iterable[str]) -> None:
+    """Have the nodes try the QEMU guests of these services now, and wait until their reports have the results."""
+    for name in sorted(view.snapshot.definitions.keys() & names) if view.ring.quorate else ():
+        units = (unit.name for one in view.placement(name).fitness.values() for unit in one.units)
+        if not any(map(QEMU_UNIT.fullmatch, units)):
+            continue
+        # If the store is full, the nodes' periodic trials have to do.
+        with suppress(Refused), posted(access, Inquiry(name, view.snapshot.definitions[name])) as directory:
+            answers, deadline = collect(access, directory, view, lambda _: None), time.monotonic() + REPORTED_S
+            while not _are_reported(access.view(), name, answers) and time.monotonic() < deadline:
+                time.sleep(0.05)
+
+
+def _are_reported(view: View, name: str, answers: dict[NodeId, Assessment]) -> bool:
+    def failed(warnings: Iterable[Caveat]) -> set[Caveat]:
+        return {one for one in warnings if one.id.partition(":")[0] == UNSTARTABLE}
+
+    reports = view.placement(name).fitness if name in view.snapshot.definitions else {}
+    return all(
+        failed(answer.warnings) == failed(report.warnings) and answer.qemu_version == report.exposure.qemu_version
+        for nodeid, answer in answers.items()
+        if (report := reports.get(nodeid))
+    )
 
 
 def ask_for_log(access: Access, inquiry: LogInquiry) -> LogAnswer | None:

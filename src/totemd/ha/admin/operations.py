@@ -11,6 +11,7 @@ from totemd.client.errors import CannotConnect, ConnectionLost, Refused
 from totemd.ha.admin import own_shell
 from totemd.ha.admin.access import Access, Writes, check_not_frozen
 from totemd.ha.admin.defining import Proposal, submit
+from totemd.ha.admin.inquiry import try_guests
 from totemd.ha.admin.order import check_startable, check_unneeded
 from totemd.ha.admin.preview import Preview
 from totemd.ha.admin.requests import (
@@ -205,7 +206,8 @@ class Admin:
 
         def decide(view: View) -> Writes:
             definition = changeable(view, name, despite="lost")
-            return {f"{DEFINITIONS}/{name}": replace(definition, started=False)} if definition.started else {}
+            stopped = replace(definition, started=False, started_since=0)
+            return {f"{DEFINITIONS}/{name}": stopped} if definition.started else {}
 
         return self._settle(name, decide)
 
@@ -213,6 +215,7 @@ class Admin:
         """Move a service to a node, by default to the best other one. This does not pin the service to that node."""
         target = nodeid
         self._wait_for_report(name, nodeid)
+        try_guests(self._access, self.view(), [name])
 
         def decide(view: View) -> Writes:
             nonlocal target
@@ -275,7 +278,9 @@ class Admin:
 
     def drain(self, nodeid: NodeId) -> Operation:
         """Move all services off a node, and keep them off. Raise Refused if a service could run nowhere else."""
-        moved: list[str] = []
+        before = self.view()
+        moved = before.owned_by(nodeid)
+        try_guests(self._access, before, moved)
 
         def decide(view: View) -> Writes:
             moved[:] = view.owned_by(nodeid)

@@ -8,6 +8,7 @@ from totemd.ha.admin.order import holdup
 from totemd.ha.core.model import (
     DEFINITIONS,
     LOGS,
+    MOVE_REFUSED,
     NODES,
     Definition,
 )
@@ -58,7 +59,9 @@ def request(view: View, name: str, definition: Definition, target: NodeId = 0, *
     found = view.snapshot.owners.get(name)
     number = max(definition.request, found.request if found else 0) + 1
     restart = number if restarts else definition.restart
-    return {f"{DEFINITIONS}/{name}": replace(definition, request=number, target=target, restart=restart)}
+    since = (definition.started_since or number) if definition.started else 0
+    new = replace(definition, request=number, target=target, restart=restart, started_since=since)
+    return {f"{DEFINITIONS}/{name}": new}
 
 
 def successor(view: View, name: str) -> NodeId:
@@ -101,7 +104,11 @@ def why_pending(name: str, written: int, view: View) -> str:
     if found is None or service.state != "running":
         return summary(service)
     placement, owner = view.placement(name), found.owner.nodeid
-    done = found.request == definition.request and owner in placement.fitness and not placement.ban(owner)
+    done = found.request == definition.request and owner in placement.fitness
+    if done and placement.ban(owner):
+        if any(one.id == f"{MOVE_REFUSED}:{name}" for one in placement.fitness[owner].warnings):
+            raise failure(service, f"; `totemctl service move {name}` tries again")
+        done = False
     # Until the owner has given up the addresses, a check that fails there has not had its effect.
     done = done and not placement.fitness[owner].check_fails
     return "" if done else f"waiting for {service.node} to finish starting or moving service {name}"

@@ -2,7 +2,7 @@
 
 from typing import Final
 
-from totemd.ha.core.model import Caveat
+from totemd.ha.core.model import MOVE_REFUSED, Caveat
 from totemd.ha.core.timer import Stopwatch, Timer
 
 FAILURES_MAX: Final = 2
@@ -17,7 +17,7 @@ LATE_STOP: Final = "late-stop"
 
 
 class Incidents:
-    """Recent failures, an abandoned unit, a stray copy and a late stop."""
+    """Recent failures, an abandoned unit, a stray copy, a refused move and a late stop."""
 
     def __init__(self, timer: Timer) -> None:
         self._timer = timer
@@ -36,6 +36,15 @@ class Incidents:
         if len(self.failures) >= FAILURES_MAX:
             return f"the service failed repeatedly: {self.failures[-1][1]}"
         return self._abandoned
+
+    @property
+    def refuses_move(self) -> bool:
+        """Whether a move was refused, and is not to be tried again yet."""
+        return MOVE_REFUSED in self._warnings
+
+    def forget_refusal(self) -> None:
+        """Let the next move be tried."""
+        self._warnings.pop(MOVE_REFUSED, None)
 
     def reset(self) -> None:
         """Begin afresh at an administrator's request. A late stop still calls for a check of the data."""

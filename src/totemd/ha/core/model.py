@@ -46,6 +46,7 @@ QUESTION: Final = "question"
 LOG_QUESTION: Final = "log-question"
 GUESTS: Final = reserved.GUESTS
 """The definitions of containers and virtual machines."""
+QEMU_UNIT: Final = re.compile(r"ha-qemu@(.+)\.service")
 
 RUNNER_LEVEL: Final = 1
 """Rises when runners learn settings that older ones would ignore. Runners of release 0.2.0 have level 0."""
@@ -64,6 +65,11 @@ UNREACHABLE: Final = "unreachable"
 PACKET_SIZE: Final = "packet-size"
 NO_GATEWAY: Final = "no-gateway"
 PORT_TAKEN: Final = "port-taken"
+# The kinds of warning about a guest: it fails its trial, does not execute, writes to a live snapshot, or cannot leave.
+UNSTARTABLE: Final = "unstartable"
+PAUSED_GUEST: Final = "paused"
+DIVERTED: Final = "diverted"
+MOVE_REFUSED: Final = "move-refused"
 
 ASKS_ITSELF: Final = (
     "the followed check asks the floating address {address}, which says nothing about the node that runs the check: "
@@ -266,6 +272,8 @@ class Definition:
     """Whether the addresses are added after the units have started, and removed before they stop."""
     stateful: bool = False
     """Whether a disk or a guest was found when the units were last changed. It only selects the defaults."""
+    started_since: int = 0
+    """A value of `request` since which no administrator has stopped the service; 0 if unknown."""
 
     def validate(self) -> None:
         """Raise InvalidDocument if a limit is exceeded, or if settings are malformed or contradict each other."""
@@ -376,6 +384,8 @@ class Assessment:
     """Why the URL that the service is to follow fails here."""
     disks: tuple[str, ...] = ()
     """Those of `units` that mount a block device."""
+    qemu_version: tuple[int, ...] = ()
+    """As in `Exposure`, if the service exists."""
 
 
 @record
@@ -394,6 +404,8 @@ class Exposure:
     """Empty unless the service runs on the node."""
     default_routes: tuple[int, ...] = ()
     """Those IP versions of the service's addresses for which the node has a default route."""
+    qemu_version: tuple[int, ...] = ()
+    """The major and minor version of the QEMU that would save the service's guest, or load it."""
 
 
 @record

@@ -6,7 +6,7 @@ There is no central manager: every node computes the same result from the same s
 from collections.abc import Iterable, Mapping
 from typing import Final
 
-from totemd.ha.core.model import Definition, Fitness
+from totemd.ha.core.model import UNSTARTABLE, Definition, Fitness
 from totemd.ha.core.ownership import AUTOMATIC, FROZEN
 from totemd.ha.core.ports import Condition
 from totemd.ha.core.signals import Signal, Signals
@@ -56,9 +56,16 @@ class Placement:
             signalled = signals.get(self._reports[nodeid].instance, Signal()).stray
             if signalled or (signalled is None and fitness is not None and fitness.stray):
                 self.strays.append(nodeid)
+        self._doubts: dict[NodeId, str] = {}
         able = [nodeid for nodeid in self.fitness if not self.obstacle(nodeid)]
         found = snapshot.owners.get(name)
         requested = (found.request if found else 0) != definition.request
+        is_held = found is not None and found.owner.instance in present
+        source = found.owner.nodeid if found and (is_held or not requested) else 0
+        doubts = {nodeid: self._doubt(nodeid, source) for nodeid in able if not (is_held and nodeid == source)}
+        # A trial can be wrong, and a failed start costs a guest nothing. So a doubt never leaves it without a node.
+        if is_held or not all(doubts.values()):
+            self._doubts, able = doubts, [nodeid for nodeid in able if not doubts.get(nodeid)]
         self.target = definition.target if requested and definition.target in able else 0
         """The node to which an administrator is moving the service; 0 if none."""
         self.candidates = able
@@ -88,6 +95,17 @@ class Placement:
         """Once planned, those of the services in `Definition.after` that do not run."""
         self.dependents: set[NodeId] = set()
         """Once planned, the nodes that would have to stop a service before this one."""
+
+    def _doubt(self, nodeid: NodeId, source: NodeId) -> str:
+        """Return why a node would probably fail to resume a guest that comes from `source`, or ""."""
+        fitness = self.fitness[nodeid]
+        for warning in fitness.warnings:
+            if warning.id.partition(":")[0] == UNSTARTABLE and warning.id not in self.definition.acknowledged:
+                return warning.text
+        own, needed = fitness.exposure.qemu_version, self.fitness.get(source, fitness).exposure.qemu_version
+        if own and own < needed:
+            return f"its QEMU {'.'.join(map(str, own))} is older than the guest's {'.'.join(map(str, needed))}"
+        return ""
 
     def why_waiting(self) -> str:
         """Name the services in `awaited`."""
@@ -131,4 +149,4 @@ class Placement:
             return fitness.problem if report.level and fitness and fitness.problem else SHUTTING_DOWN
         if report.instance in self.ended:
             return "the node cannot write to the shared files"
-        return fitness.problem if fitness else NOT_EXAMINED
+        return (fitness.problem or self._doubts.get(nodeid, "")) if fitness else NOT_EXAMINED

@@ -31,7 +31,7 @@ class Condition(Enum):
     """
     STOPPING = "stopping"
     HALTED = "halted"
-    """A stop for a restart is complete, and has left some parts active. Only `start` or `stop` ends this."""
+    """A stop for a restart, or a refused move, has left some parts active. Only `start` or `stop` ends this."""
     BLOCKED = "blocked"
     """The service failed to stop. It becomes STOPPED once its remaining units, processes and addresses are gone."""
 
@@ -115,8 +115,9 @@ class Workload(Protocol):
     def stop(self, purpose: Purpose) -> None:
         """Stop the service's units and IP addresses in reverse start order, abandoning any start in progress.
 
-        `condition` becomes STOPPING. Only a stop for a restart may end as HALTED. Another call can overtake such a
-        stop, and a call for the deadline any other.
+        `condition` becomes STOPPING. A stop for a restart may end as HALTED. Another call can overtake such a
+        stop, and a call for the deadline any other. To refuse a move, its stop ends as HALTED too, with the cause in
+        `detail`. A stop that begins at HALTED or FAILED is never refused.
         """
 
     def kill(self) -> None:

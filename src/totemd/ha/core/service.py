@@ -9,7 +9,7 @@ from totemd.ha.core.examination import Examination, was_examined
 from totemd.ha.core.failback import Failback
 from totemd.ha.core.following import FollowedCheck
 from totemd.ha.core.incidents import LATE_STOP, Incidents
-from totemd.ha.core.model import ESCAPES, OWNERS, Caveat, Definition, Fitness, Resources
+from totemd.ha.core.model import ESCAPES, MOVE_REFUSED, OWNERS, Caveat, Definition, Fitness, Resources
 from totemd.ha.core.ownership import (
     AUTOMATIC,
     FROZEN,
@@ -300,6 +300,10 @@ class Service:
             self._host.note(self.name, "started", self._placed_reason)
         elif state is State.BLOCKED:
             self._host.note(self.name, "blocked", self.workload.detail)
+        elif state is State.HALTED and self._stop and self._stop.purpose is Purpose.MOVE:
+            self._placed_reason = f"a move was refused: {self.workload.detail}"
+            self._incidents.warn(Caveat(f"{MOVE_REFUSED}:{self.name}", self._placed_reason))
+            self._stop = Stop(Purpose.RESTART, self._placed_reason)
         elif state is State.HALTED:
             self._host.note(self.name, "stopped", reason)
         elif state in STOPPED and before not in STOPPED:
@@ -360,6 +364,9 @@ class Service:
         if self.placement.awaited:
             self._is_excused = True
             self._incidents.forgive()
+        is_to_move = self.placement.target or self.placement.ban(nodeid) or self.placement.reason_to_move
+        if self.stopped or (self.state is State.RUNNING and not is_to_move):
+            self._incidents.forget_refusal()
         self._incidents.expire(
             stopped=self.stopped,
             moved=found is not None and bool(found.owner.instance) and found.owner.nodeid != nodeid,
@@ -467,7 +474,8 @@ class Service:
         assert self.ownership.record is not None
         if self._followed.problem or (self._escapes() and self.ownership.record.terms.mode == AUTOMATIC):
             return False
-        if (self.placement.awaited or situation.starts_nothing) and self.state not in FOREIGN:
+        is_active = self.state in FOREIGN or self._incidents.refuses_move
+        if (self.placement.awaited or situation.starts_nothing) and not is_active:
             return False
         # The definition that led to the claim may have been outdated, so it is read again first.
         return self.ownership.reread and self._is_stopped_elsewhere() and self._is_watchdog_ready(situation)
@@ -488,10 +496,13 @@ class Service:
         because = f"node {nodeid} released the service because"
         if self.removed or not self.definition.started:
             return _STOPPED_BY_ADMINISTRATOR
-        if placement.target not in (0, nodeid):
+        stays = self._incidents.refuses_move and not self._incidents.problem
+        if placement.target not in (0, nodeid) and not stays:
             return Stop(Purpose.MOVE, "an administrator moved it")
         if situation.leaving:
             return Stop(situation.leaving.purpose, f"{because} {situation.leaving.reason}")
+        if stays:
+            return self._resignation
         # A running service stays where it is while, for example, a package upgrade replaces its unit file.
         problem = self._problem() if self.state in {*STOPPED, State.HALTED} else self._incidents.problem
         if obstacle := placement.ban(nodeid) or problem or self._followed.failure:
@@ -531,6 +542,7 @@ class Service:
         # The list of runners is up to one poll old, so a target that seems absent may just have connected.
         is_recent = self._requested_at is not None and not self._timer.reached(self._requested_at + TURN_S)
         moving = (self.definition if is_recent else self.placement).target not in (0, self._me.nodeid)
+        moving = moving and not self._incidents.refuses_move
         request = found.request if moving or self._must_restart() else self.definition.request
         self.ownership.hold(self._record(terms, *self._published(), request), now)
 

@@ -127,7 +127,7 @@ def _tls_context() -> "ssl.SSLContext":
 async def _check_command(supervision: Supervision, environment: Mapping[str, str]) -> str:
     output = bytearray()
     try:
-        status = await _run(supervision.check_command, environment, supervision.check_timeout_s, output)
+        status = await run_command(supervision.check_command, environment, supervision.check_timeout_s, output)
         # The shell may have got the last task, and failed to fork.
         if status != 0 and not await _launch(partial(has_free_tasks, _PIPELINE_TASKS)):
             return NOT_TRIED
@@ -156,7 +156,7 @@ def _log_once(name: str, output: str, _period: float) -> None:
         print(f"{name}: output of the failed check command: {output!r}", file=sys.stderr, flush=True)
 
 
-async def _run(command: str, environment: Mapping[str, str], timeout_s: float, output: bytearray) -> int | None:
+async def run_command(command: str, environment: Mapping[str, str], timeout_s: float, output: bytearray) -> int | None:
     """Return a command's exit status, or None after the timeout. Its process group is killed in any case."""
     reader, writer = os.pipe()
     with open(reader, "rb", buffering=0), open(writer, "wb", buffering=0):

@@ -312,6 +312,10 @@ class RunnerProcess:
         objections = units.objections + addresses.objections
         if name in self._workloads and (failure := await self._workloads[name].try_check(definition)):
             objections += (f"the running service would fail, because {failure}",)
+        if (workload := self._workloads.get(name)) and workload.resources.units == resources.units:
+            guests = workload.guests
+            await guests.examine(afresh=True)
+            units = replace(units, warnings=units.warnings + guests.warnings, qemu_version=guests.qemu_version)
         check_failure = ""
         if definition.follow and (not definition.allow or self._me.nodeid in definition.allow):
             objection, check_failure = await review.try_followed_check(definition)

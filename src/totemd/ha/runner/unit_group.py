@@ -163,6 +163,12 @@ class UnitGroup:
                     cgroups.kill(cgroup)
                 await self._wait_for_exit(unit, KILL_WAIT_S)
 
+    async def finish_starts(self, names: Iterable[str]) -> None:
+        """Wait until none of these units is starting, for as long as their own timeouts allow."""
+        if states := [self.states[name] for name in names]:
+            with suppress(Silent):
+                await self._wait_until(lambda: all(state.active != "activating" for state in states))
+
     async def _stop_unit(self, unit: Unit, state: UnitState, limit_s: float) -> None:
         if unit.needs_stop_command and state.active == "activating":
             # systemd skips the stop command after an interrupted start.

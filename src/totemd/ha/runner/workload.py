@@ -16,6 +16,7 @@ from totemd.ha.runner.addresses import Network
 from totemd.ha.runner.bus import SILENT
 from totemd.ha.runner.deadman import Deadman
 from totemd.ha.runner.footprint import Footprint
+from totemd.ha.runner.guests.qemu.attendant import Attendant
 from totemd.ha.runner.inventory import Inventory
 from totemd.ha.runner.lifecycle.mount_watch import MountWatch
 from totemd.ha.runner.lifecycle.presence import Leftover, Presence
@@ -36,6 +37,7 @@ BIND_WAIT_S: Final = 10.0
 ESCAPE_CHECK_S: Final = 1.0, 300.0
 """The first and the longest interval between searches for processes that have left their unit."""
 
+_ALIVE: Final = (Condition.STARTING, Condition.RUNNING, Condition.PAUSED)
 _EXPIRED: Final = "the service was killed at its deadline, which totemd-services did not renew in time"
 
 
@@ -79,6 +81,7 @@ class SystemdWorkload:
             self._presence, self._systemd, self._watch, host.kill, lambda text: host.log(f"service {name}: {text}")
         )
         self._follower = CheckFollower(name, host.nodeid, definition, lambda: host.changed(name))
+        self.guests = Attendant(host.nodeid, lambda: self._definition, self._guests_changed)
 
         self.condition = Condition.UNKNOWN
         self.detail = self.problem = self.unconfirmed = ""
@@ -136,7 +139,8 @@ class SystemdWorkload:
         if self.condition is Condition.STOPPING:
             return
         self._stopper.kept = self._group.scope.kept_in_restart(self._culprits)
-        moving = purpose in (Purpose.MOVE, Purpose.SHUTDOWN) and self.condition is Condition.RUNNING
+        moving = purpose in (Purpose.MOVE, Purpose.SHUTDOWN) and self.condition in _ALIVE
+        self._stopper.may_refuse = moving
         self.condition = Condition.STOPPING
         if moving:
             # systemd reads the file again for each stop command.
@@ -169,6 +173,7 @@ class SystemdWorkload:
         self._group.follow(Scope())
         self._addresses.close()
         self._follower.close()
+        self.guests.close()
         self._activity.cancel()
 
     async def try_check(self, definition: Definition) -> str:
@@ -190,6 +195,7 @@ class SystemdWorkload:
         if is_standby:
             unaccepted = (one for one in caveats if one.id not in self._definition.acknowledged)
             self._taken_port = _first(one.text for one in unaccepted if one.id.partition(":")[0] == PORT_TAKEN)
+        exposure = replace(exposure, qemu_version=self.guests.qemu_version)
         if (exposure, caveats) != (self.exposure, self._surveyed):
             self.exposure, self._surveyed = exposure, caveats
             self._group.wake()
@@ -209,6 +215,7 @@ class SystemdWorkload:
         self._scoped.set()
         if is_new:
             self._group.follow(scope)
+            self.guests.follow(scope)
             self._group.wake()
             if self.condition not in (Condition.UNKNOWN, Condition.STOPPED):
                 self._presence.record()
@@ -219,6 +226,11 @@ class SystemdWorkload:
             self._group.wake()
 
     # State
+
+    def _guests_changed(self) -> None:
+        self.exposure = replace(self.exposure, qemu_version=self.guests.qemu_version)
+        self._update_attributes()
+        self._host.changed(self._name)
 
     def _mounts_changed(self) -> None:
         # A unit may take long to start, and the dead man's switch must know its disk by then.
@@ -248,6 +260,7 @@ class SystemdWorkload:
             *(Caveat(f"failed:{name}", f"the optional unit {name} has failed to start") for name in self._broken),
             *self._addresses.warnings,
             *self._watch.warnings,
+            *self.guests.warnings,
             *self._audited,
             *self._surveyed,
         ]
@@ -273,6 +286,7 @@ class SystemdWorkload:
         """Manage the service until `close` is called."""
         async with trio.open_nursery() as tasks:
             tasks.start_soon(self._follower.run)
+            tasks.start_soon(self.guests.run)
             tasks.start_soon(self._watch.run)
             await self._manage()
             tasks.cancel_scope.cancel()
@@ -449,11 +463,11 @@ class SystemdWorkload:
                 pause_s = ESCAPE_CHECK_S[0]
 
     async def _stop(self) -> None:
-        await self._enter(*await self._stopper.run(self._definition))
+        await self._enter(*await self._stopper.run(self._definition, self.guests, self._environment))
 
     async def _stay_halted(self) -> None:
         await self._group.wait()
-        await self._enter(Condition.HALTED)
+        await self._enter(Condition.HALTED, self.detail)
 
 
 class _Pause:

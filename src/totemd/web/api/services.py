@@ -37,7 +37,7 @@ _Acknowledge = Annotated[Risk, Meta(description="Mount a block device although t
 
 # The fields of a GET response that are not settings: the cluster's own, and those that other operations change.
 _STATUS: Final = frozenset(field.name for field in fields(ServiceStatus)) - {"definition"}
-_INTERNAL: Final = frozenset({"revision", "request", "target", "adopt", "restart", "mode", "stateful"})
+_INTERNAL: Final = frozenset({"revision", "request", "target", "adopt", "restart", "mode", "stateful", "started_since"})
 _CHANGED_ELSEWHERE: Final = {
     "started": "use POST start or stop",
     "maintenance": "use PUT or DELETE maintenance",

@@ -1,6 +1,6 @@
 """The one way in which a service stops. The purpose decides how far the stop goes, and how patient it is."""
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from typing import Final
 
@@ -10,6 +10,7 @@ from totemd.ha.core.model import Definition
 from totemd.ha.core.ports import Condition, Purpose
 from totemd.ha.mounts import table
 from totemd.ha.runner.footprint import Footprint
+from totemd.ha.runner.guests.qemu.attendant import Attendant
 from totemd.ha.runner.lifecycle.eviction import Evictor
 from totemd.ha.runner.lifecycle.mount_watch import MountWatch
 from totemd.ha.runner.lifecycle.presence import Presence
@@ -41,10 +42,19 @@ class Stopper:
         self.purpose = Purpose.DEADLINE
         self.kept: Collection[str] = ()
         """The units that a stop for a restart leaves active."""
+        self.may_refuse = False
+        """Whether the service could go on here instead of moving."""
 
-    async def run(self, definition: Definition) -> tuple[Condition, str]:
+    async def run(
+        self, definition: Definition, guests: Attendant, environment: Mapping[str, str]
+    ) -> tuple[Condition, str]:
         """Stop the service. Return HALTED, STOPPED or BLOCKED, and what is in the way."""
         presence, addresses = self._presence, self._presence.addresses
+        if not presence.is_killed:
+            await self._group.finish_starts(guests.units)
+            if self._is_optional() and (refusal := await guests.leave(environment)) and self._is_optional():
+                self.kept = ()
+                return Condition.HALTED, refusal
         if definition.address_last or definition.follow or addresses.failure:
             addresses.remove(resets=not addresses.failure)
         if not presence.is_killed:
@@ -64,6 +74,9 @@ class Stopper:
         if remains := await self._end(definition.supervision.stop_limit_s):
             return Condition.BLOCKED, remains + await self.name_mount_users()
         return Condition.STOPPED, ""
+
+    def _is_optional(self) -> bool:
+        return self.purpose is Purpose.MOVE and self.may_refuse
 
     def _may_halt(self) -> bool:
         return self.purpose is Purpose.RESTART and bool(self.kept) and not self._watch.failure

@@ -1,53 +1,72 @@
 """Starts a guest by resuming or booting it, and stops it by saving it or shutting it down.
 
-Either may be killed at any point. The next start then boots the guest cold, unless a state was published and no start
-has been recorded since.
+Either may be killed at any point. A published state stays usable until the next run is recorded, which happens only
+when a new QEMU is ready to execute the guest.
 """
 
 import os
-import shutil
-from contextlib import closing, suppress
+import signal
+from collections.abc import Callable, Sequence
+from contextlib import ExitStack, closing, suppress
+from functools import partial
 from pathlib import Path
+from typing import Final
 
 from totemd.admin.service_units import systemctl
 from totemd.client._files import Files, files_at
 from totemd.errors import OperatorError, printable
-from totemd.ha.core.documents import decode, encode
+from totemd.ha.core.documents import encode
 from totemd.ha.runner.guests import definition
-from totemd.ha.runner.guests.qemu import runs, settings, state
+from totemd.ha.runner.guests.qemu import drives, runs, runtime, settings, state
 from totemd.ha.runner.guests.qemu.process import Qemu, QemuError
-from totemd.ha.runner.guests.qemu.runs import Run
+from totemd.ha.runner.guests.qemu.runs import Note, Run
+from totemd.ha.runner.guests.qemu.runtime import Started
 from totemd.ha.runner.guests.qemu.settings import KIND, Settings
-from totemd.ha.runner.guests.qemu.state import StateFile, Unusable
-from totemd.record import record
+from totemd.ha.runner.guests.qemu.state import Header, Obsolete, StateFile, Unusable
+from totemd.record import replace
 
-
-@record
-class Started:
-    """What the start leaves for the stop, in the unit's runtime directory."""
-
-    run: Run
-    settings: Settings
+BUTTON_S: Final = 10
+"""How often the power button is pressed. A guest that is still booting misses it."""
 
 
 def main(action: str, name: str) -> None:
-    """Run the unit's start or stop command. Raises OperatorError or OSError."""
+    """Run the unit's start or stop command, or the runner's `leave`. Raises OperatorError or OSError."""
     definition.require_service(KIND, name)
-    directory, token = os.environ.get("RUNTIME_DIRECTORY"), os.environ.get("TOTEMD_FENCING_TOKEN", "")
-    if not (directory and token.isdecimal()):
+    place, token = os.environ.get("RUNTIME_DIRECTORY"), os.environ.get("TOTEMD_FENCING_TOKEN", "")
+    if not (place and token.isdecimal()):
         raise OperatorError(f"only ha-{KIND}@{name}.service runs this command; use: totemctl service {action}")
-    guest = Guest(name, Path(directory))
-    service = os.environ["TOTEMD_SERVICE"]
-    if action == "start":
-        with files_at(None, "totemd-services") as files:
-            guest.start(files, service, int(token))
-    # systemd also runs the stop command after QEMU has exited, but then without MAINPID.
-    elif pid := os.environ.get("MAINPID"):
-        # At a host's shutdown, systemd may stop the unit before the runner does.
-        moving = "TOTEMD_MOVING" in os.environ or systemctl("is-system-running").stdout.strip() == "stopping"
-        with files_at(None, "totemd-services") as files:
-            request = runs.last_request(files, service) if moving else 0
-        guest.stop(Qemu(Path(directory), int(pid)), request, moving=moving)
+    directory, lines = Path(place), list[str]()
+    with runtime.turn(directory), files_at(None, "totemd-services") as files:
+        guest = Guest(name, directory, files, os.environ["TOTEMD_SERVICE"], lines.append if action == "leave" else _log)
+        if action == "start":
+            _start(guest, int(token))
+        elif action == "leave":
+            if pid := runtime.read_pid(directory):
+                guest.stop(Qemu(directory, pid), moving=True, may_refuse=True)
+                # The stop command, which is waiting for its turn, copies this to the unit's log.
+                with suppress(OSError):
+                    (directory / "left").write_text("\n".join(map(printable, lines)))
+        elif (directory / "left").exists():
+            print((directory / "left").read_text())
+        # systemd also runs the stop command after QEMU has exited, but then without MAINPID.
+        elif pid := int(os.environ.get("MAINPID") or 0):
+            guest.stop(Qemu(directory, pid), moving=_is_moving())
+
+
+def _start(guest: "Guest", token: int) -> None:
+    # To stop a unit that is starting, systemd signals this process instead of running the stop command.
+    signals = []
+    signal.signal(signal.SIGTERM, lambda number, _: signals.append(number))
+    qemu = guest.start(token)
+    if signals:
+        guest.stop(qemu, moving=_is_moving())
+    # A signal during the interpreter's shutdown would be lost.
+    os._exit(0)
+
+
+def _is_moving() -> bool:
+    # At a host's shutdown, systemd may stop the unit before the runner does.
+    return "TOTEMD_MOVING" in os.environ or systemctl("is-system-running").stdout.strip() == "stopping"
 
 
 def _log(text: str) -> None:
@@ -55,110 +74,206 @@ def _log(text: str) -> None:
 
 
 class Guest:
-    """The guest `name` on this host, with the runtime directory of its unit."""
+    """The guest `name` of a service on this host, with the runtime directory of its unit."""
 
-    def __init__(self, name: str, directory: Path) -> None:
-        self._name, self._directory = name, directory
+    def __init__(
+        self, name: str, directory: Path, files: Files, service: str, log: Callable[[str], object] = _log
+    ) -> None:
+        self._name, self._directory, self._files, self._service, self._log = name, directory, files, service, log
 
-    def start(self, files: Files, service: str, token: int) -> None:
-        """Return once the guest runs."""
+    def _state(self, chosen: Settings, run: Run) -> StateFile:
+        return StateFile(Path(chosen.state_directory), self._name, run)
+
+    # Starting
+
+    def start(self, token: int) -> Qemu:
+        """Return once the guest runs. A failure leaves its saved state to the next start."""
         wanted = settings.read(self._name)
-        # These failures come before the run is recorded, so that another node can still resume the guest.
-        if not shutil.which(wanted.command[0]):
-            raise OperatorError(f"{wanted.command[0]} is not installed on this node")
-        if wanted.state_directory and not Path(wanted.state_directory).is_dir():
-            raise OperatorError(f"the StateDirectory {wanted.state_directory} does not exist on this node")
-        previous, run = runs.begin(files, self._name, service, token)
-        (self._directory / "started").write_bytes(encode(Started(run, wanted)))
-        qemu = self._resume(wanted, previous, runs.last_request(files, service)) or self._boot(wanted)
+        wanted.check_host()
+        note, service = runs.latest(self._files, self._name, self._service, token)
+        saved, header = self._state(wanted, note.run), None
+        with ExitStack() as undo:
+            try:
+                try:
+                    header = self._find_state(wanted, saved, note)
+                    state.check(header, wanted, service)
+                except Obsolete as cause:
+                    header = None
+                    self._log(f"{self._name} boots cold, because {cause}")
+                qemu = Qemu.launch(self._directory, wanted.command, incoming=header is not None)
+                undo.callback(qemu.end)
+                opened, devices = qemu.drives(), qemu.devices()
+                self._check_images(note, opened)
+                if header:
+                    state.check_process(header, qemu)
+                    qemu.load(saved.stream(header), stays_paused=header.paused)
+            except (Unusable, OSError) as error:
+                raise self._failure(error, has_state=header is not None or isinstance(error, Unusable)) from None
+            run = runs.begin(self._files, self._name, self._service, token, note.run)
+            started = Started(run, wanted, service.request, opened, devices)
+            if header:
+                self._resume(qemu, started, saved, header)
+            else:
+                self._record(qemu, started)
+                qemu.unpause()
+            undo.pop_all()
+        with suppress(OSError):
+            for path in saved.all_runs() if wanted.state_directory else ():
+                self._log(f"deleting {path}, which is {'incomplete' if path.suffix == '.partial' else 'outdated'}")
+                path.unlink()
+        return qemu
+
+    def _find_state(self, wanted: Settings, saved: StateFile, note: Note) -> Header:
+        if not note.run.ident:
+            raise Obsolete("no earlier run is recorded")
+        if wanted.state_directory and (header := saved.header()):
+            return header
+        if note.state:
+            raise Unusable(f"its state {note.state} is not in the StateDirectory on this node")
+        if not wanted.state_directory:
+            raise Obsolete("its definition has no StateDirectory")
+        raise Obsolete("its previous run has left no saved state")
+
+    def _check_images(self, note: Note, opened: Sequence[drives.Drive]) -> None:
+        if lost := set(note.images).difference(*(drive.images for drive in opened)):
+            raise OperatorError(
+                f"{self._name} last wrote to {', '.join(sorted(lost))}: name that image in "
+                f"{definition.path_of(KIND, self._name)}, or boot without it: {self._how_to_discard()}"
+            )
+
+    def _how_to_discard(self) -> str:
+        return f"totemctl files rm {definition.path_of('run', self._name)} && totemctl service start {self._service}"
+
+    def _failure(self, error: Exception, *, has_state: bool) -> OperatorError:
+        if not has_state:
+            return OperatorError(f"{error}; see its messages above, and check {definition.path_of(KIND, self._name)}")
+        return OperatorError(
+            f"{self._name} cannot resume here: {error}. "
+            f"If no node can, discard its memory and boot it: {self._how_to_discard()}"
+        )
+
+    def _record(self, qemu: Qemu, started: Started) -> None:
+        (self._directory / "started").write_bytes(encode(started))
         (self._directory / "pid").write_text(f"{qemu.pid}\n")
 
-    def _boot(self, wanted: Settings) -> Qemu:
-        qemu = Qemu.launch(self._directory, wanted.command, incoming=False)
+    def _resume(self, qemu: Qemu, started: Started, saved: StateFile, header: Header) -> None:
+        taken = self._state(started.settings, started.run)
         try:
-            qemu.status()
-        except QemuError as error:
-            path = definition.path_of(KIND, self._name)
-            raise OperatorError(f"{error}; see its messages above, and check {path}") from None
-        return qemu
-
-    def _resume(self, wanted: Settings, previous: Run, request: int) -> Qemu | None:
-        qemu = None
-        try:
-            if not wanted.state_directory:
-                raise Unusable("its definition has no StateDirectory")
-            saved = StateFile(Path(wanted.state_directory), self._name, previous)
-            for path in saved.others():
-                _log(f"deleting {path}, which is {'incomplete' if path.suffix == '.partial' else 'outdated'}")
-                with suppress(OSError):
-                    path.unlink()
-            if not previous.ident:
-                raise Unusable("no earlier run is recorded")
-            with saved.take() as file:
-                header = state.check(file, previous, wanted.digest, request)
-                qemu = Qemu.launch(self._directory, wanted.command, incoming=True)
-                if qemu.version() < header.qemu_version:
-                    raise Unusable(f"its state is from the newer QEMU {'.'.join(map(str, header.qemu_version))}")
-                qemu.load(state.stream(file, header))
-            qemu.unpause()
-        except (Unusable, OSError) as error:
-            cause = error if isinstance(error, Unusable) else f"its saved state cannot be loaded: {error}"
-            _log(f"{self._name} boots cold, because {cause}")
-            if qemu is not None:
+            taken.take_from(saved)
+            self._record(qemu, started)
+            if not header.paused:
+                qemu.unpause()
+        except OSError as error:
+            # QEMU takes write access to the disks only now. If it is refused, the state becomes that of this run.
+            if not qemu.may_have_run:
                 qemu.end()
-            return None
+                taken.seal(header)
+                self._publish(taken, Note(started.run))
+            raise self._failure(error, has_state=not qemu.may_have_run) from None
         with suppress(QemuError):
             qemu.announce()
-        _log(f"{self._name} has resumed from its saved state")
-        return qemu
+        taken.abandon()
+        self._log(f"{self._name} has resumed from its saved state{', and is still paused' if header.paused else ''}")
 
-    def stop(self, qemu: Qemu, request: int = 0, *, moving: bool) -> None:
-        """Return once QEMU has ended. `request` is from `runs.last_request`."""
-        started = decode(Started, (self._directory / "started").read_bytes())
-        if not (moving and self._save(qemu, started, request)):
-            self._shut_down(qemu, started.settings.shutdown_timeout_s)
+    def _publish(self, saved: StateFile, note: Note) -> None:
+        saved.publish()
+        runs.write_note(self._files, self._name, replace(note, state=str(saved.path)))
 
-    def _obstacle(self, qemu: Qemu, running: Settings) -> str:
-        """Return why a saved state would be of no use, or ""."""
-        if not running.state_directory:
-            return "its definition has no StateDirectory"
-        # If the definition cannot be read now, the next start compares it.
-        with suppress(OperatorError):
-            if settings.read(self._name, wait_s=0).digest != running.digest:
-                return "its definition has changed"
-        return "" if (status := qemu.status()) == "running" else f"its state in QEMU is {status}"
+    # Stopping
 
-    def _save(self, qemu: Qemu, started: Started, request: int) -> bool:
-        """Save the guest and end QEMU. Return False if QEMU is left running."""
-        saved = StateFile(Path(started.settings.state_directory), self._name, started.run)
+    def stop(self, qemu: Qemu, *, moving: bool, may_refuse: bool = False) -> None:
+        """Return once QEMU has ended. With `may_refuse`, raise OperatorError rather than lose anything."""
+        started = runtime.read_started(self._directory)
+        note, timeout_s = Note(started.run), started.settings.shutdown_timeout_s
+        with suppress(OSError):
+            note = Note(started.run, started.new_images(qemu.drives()))
+            # Without quorum this waits, and the little time that is left then belongs to the guest.
+            if note.images:
+                runs.write_note(self._files, self._name, note)
+        if may_refuse and note.images and (text := settings.omission(self._name, note.images)):
+            raise OperatorError(text)
+        save = partial(self._save, qemu, started, note)
+        is_redefined = moving and not note.images and self._is_redefined(started.settings)
+        obstacle = ""
+        if moving:
+            if not (obstacle := "its definition has changed" if is_redefined else save()):
+                return
+            self._log(f"{self._name} is not saved, because {obstacle}")
+        if self._shut_down(qemu, timeout_s, unpauses=not may_refuse):
+            return
+        if may_refuse:
+            raise OperatorError(f"{self._name} ignores its power button, and cannot be saved, because {obstacle}")
+        # Such a state resumes once the change is undone.
+        if not is_redefined or save():
+            self._log(f"{self._name} has not shut down within its ShutdownTimeout of {timeout_s} s: cutting its power")
+            qemu.end()
+
+    def _is_redefined(self, running: Settings) -> bool:
         try:
-            if obstacle := self._obstacle(qemu, started.settings):
-                _log(f"{self._name} is not saved, because {obstacle}")
-                return False
-            version, disks = qemu.version(), qemu.writable_disks()
+            return settings.read(self._name, wait_s=0).digest != running.digest
+        except OperatorError:
+            # The next start compares it.
+            return False
+
+    def _obstacle(self, qemu: Qemu, started: Started, note: Note) -> str:
+        """Return why no QEMU could load the guest's state, or ""."""
+        if (status := qemu.status()) not in ("running", "paused", "io-error"):
+            return f"its state in QEMU is {status}"
+        before = {one.device: one.images[0] for one in started.drives}
+        now = {one.device: one.images[0] for one in qemu.drives()}
+        has_other_media = any(now.get(key) not in (before.get(key), *note.images) for key in {*before, *now})
+        if started.devices and (has_other_media or qemu.devices() != started.devices):
+            return "its devices or media have changed since its start"
+        return ""
+
+    def _save(self, qemu: Qemu, started: Started, note: Note) -> str:
+        """Save the guest and end QEMU. Return why QEMU is left running instead, or ""."""
+        if not started.settings.state_directory:
+            return "its definition has no StateDirectory"
+        saved, was_paused = self._state(started.settings, started.run), False
+        try:
+            if saved.is_incomplete():
+                qemu.unpause()
+                saved.abandon()
+            if obstacle := self._obstacle(qemu, started, note):
+                return obstacle
+            was_paused = qemu.status() == "paused"
+            # After a live snapshot the definition has to change, and the images decide alone.
+            digest = "" if note.images else started.settings.digest
+            request = runs.last_request(self._files, self._service) or started.request
+            describe = partial(saved.describe, digest, request, qemu.version(), qemu.writable_disks(), qemu.drives())
             # The temporary image of snapshot=on is gone already, and fails here.
-            for disk in disks:
-                state.examine_disk(disk)
+            describe(paused=was_paused)
             with closing(qemu.save()) as chunks:
                 saved.write(chunks)
+            saved.seal(describe(paused=was_paused))
             if qemu.status() == "running":
                 raise QemuError("another monitor has let the guest continue")
         except OSError as error:
-            _log(f"{self._name} cannot be saved in {saved.path.parent}: {error}")
             with suppress(OSError):
-                qemu.unpause()
-            return False
+                if not was_paused:
+                    qemu.unpause()
+            saved.abandon()
+            return f"the save in {saved.path.parent} has failed: {error}"
         qemu.end()
-        saved.publish(started.settings.digest, request, version, disks)
-        _log(f"{self._name} is saved in {saved.path} ({saved.size / 2**20:.1f} MiB)")
-        return True
-
-    def _shut_down(self, qemu: Qemu, timeout_s: int) -> None:
-        _log(f"asking {self._name} to shut down")
+        # QEMU may write to an image as it closes it.
         with suppress(OSError):
-            qemu.press_power_button()
-        if qemu.wait_for_exit(timeout_s):
-            _log(f"{self._name} has shut down")
-        else:
-            _log(f"{self._name} has not shut down within its ShutdownTimeout of {timeout_s} s: cutting its power")
-            qemu.end()
+            saved.seal(describe(paused=was_paused))
+        self._publish(saved, note)
+        self._log(f"{self._name} is saved in {saved.path} ({saved.size / 2**20:.1f} MiB)")
+        return ""
+
+    def _shut_down(self, qemu: Qemu, timeout_s: int, *, unpauses: bool) -> bool:
+        self._log(f"asking {self._name} to shut down")
+        for left_s in range(timeout_s, 0, -BUTTON_S):
+            with suppress(OSError):
+                if qemu.status() != "running":
+                    # It would find the button pressed whenever it continues.
+                    if not unpauses:
+                        return False
+                    qemu.unpause()
+                qemu.press_power_button()
+            if qemu.wait_for_exit(min(left_s, BUTTON_S)):
+                self._log(f"{self._name} has shut down")
+                return True
+        return False

@@ -1,15 +1,17 @@
 """Starts a QEMU process, and controls it through its machine protocol, QMP."""
 
 import json
+import os
 import socket
 import subprocess
 import time
 from collections.abc import Generator, Iterable, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, Final
+from typing import IO, Any, Final
 
 from totemd.ha.runner import cgroups
+from totemd.ha.runner.guests.qemu.drives import Drive, is_url, parse
 
 CHUNK_BYTES: Final = 1 << 20
 SILENCE_MAX_S: Final = 120.0
@@ -23,6 +25,10 @@ class QemuError(OSError):
     """QEMU has refused a command, or does not answer."""
 
 
+class _Refusal(QemuError):
+    """The command has had no effect."""
+
+
 class Qemu:
     """One QEMU process, whose socket is in `directory`. Its methods raise OSError."""
 
@@ -31,46 +37,68 @@ class Qemu:
         self._started = cgroups.start_time(pid)
         self._path = directory / "qmp"
         self._socket: socket.socket | None = None
+        self._is_silent = False
+        self.silence_s = SILENCE_MAX_S
+        self.may_have_run = False
+        """Whether `unpause` may have had an effect."""
 
     @classmethod
-    def launch(cls, directory: Path, command: Sequence[str], *, incoming: bool) -> "Qemu":
-        """Start QEMU. With `incoming`, the guest waits for `load` and `unpause`."""
+    def launch(cls, directory: Path, command: Sequence[str], *, incoming: bool, log: IO[bytes] | None = None) -> "Qemu":
+        """Start QEMU. The guest waits for `unpause`, and with `incoming` first for `load`."""
         (directory / "qmp").unlink(missing_ok=True)
         with socket.socket(socket.AF_UNIX) as listener:
             listener.bind(str(directory / "qmp"))
             listener.listen()
             options = ["-chardev", f"socket,id=totemd,fd={listener.fileno()},server=on,wait=off"]
-            options += ["-mon", "totemd,mode=control", *(("-S", "-incoming", "defer") if incoming else ())]
+            options += ["-mon", "totemd,mode=control", "-S", *(("-incoming", "defer") if incoming else ())]
             child = subprocess.Popen(
-                [command[0], *options, *command[1:]], stdin=subprocess.DEVNULL, pass_fds=[listener.fileno()]
+                [command[0], *options, *command[1:]],
+                stdin=subprocess.DEVNULL,
+                stdout=log,
+                stderr=log,
+                pass_fds=[listener.fileno()],
             )
         # QEMU outlives this process, and systemd then collects its status.
         child.returncode = 0
         return cls(directory, child.pid)
 
+    def close(self) -> None:
+        """Disconnect. QEMU serves one client at a time."""
+        if self._socket is not None:
+            self._replies.close()
+            self._socket.close()
+            self._socket = None
+
     def _ask(self, command: str, arguments: dict[str, object] | None = None, fds: Sequence[int] = ()) -> Any:
+        # QEMU may still owe a reply to an earlier client.
+        ident = os.urandom(8).hex()
         try:
+            if self._is_silent:
+                raise TimeoutError
             if self._socket is None:
                 self._socket = socket.socket(socket.AF_UNIX)
-                self._socket.settimeout(SILENCE_MAX_S)
+                self._socket.settimeout(self.silence_s)
                 self._replies = self._socket.makefile("rb")
                 self._socket.connect(str(self._path))
                 # QEMU greets first.
                 self._replies.readline(_LINE_BYTES_MAX)
                 self._ask("qmp_capabilities")
-            request = json.dumps({"execute": command, "arguments": arguments or {}}).encode()
+            request = json.dumps({"execute": command, "arguments": arguments or {}, "id": ident}).encode()
             if fds:
                 socket.send_fds(self._socket, [request], fds)
             else:
                 self._socket.sendall(request)
             while line := self._replies.readline(_LINE_BYTES_MAX):
                 reply = json.loads(line)
+                if reply.get("id", ident) != ident:
+                    continue
                 if "error" in reply:
-                    raise QemuError(f"QEMU refuses {command}: {reply['error']['desc']}")
+                    raise _Refusal(f"QEMU refuses {command}: {reply['error']['desc']}")
                 if "return" in reply:
                     return reply["return"]
         except TimeoutError:
-            raise QemuError(f"QEMU has not answered for {SILENCE_MAX_S:g} s") from None
+            self._is_silent = True
+            raise QemuError(f"QEMU has not answered for {self.silence_s:g} s") from None
         except ValueError:
             raise QemuError("QEMU's reply is not JSON") from None
         except ConnectionError:
@@ -90,6 +118,24 @@ class Qemu:
         """Return the paths or URLs of the images that the guest can write."""
         return sorted({node["file"] for node in self._ask("query-named-block-nodes") if not node["ro"]})
 
+    def drives(self) -> tuple[Drive, ...]:
+        """Return the drives that have a medium."""
+        return tuple(parse(block) for block in self._ask("query-block") if "inserted" in block)
+
+    def devices(self) -> tuple[str, ...]:
+        """Return a list that changes when a device is plugged in or removed. It is never empty."""
+        paths = ("/machine/peripheral", "/machine/peripheral-anon")
+        return tuple(" ".join(sorted(one["name"] for one in self._ask("qom-list", {"path": path}))) for path in paths)
+
+    def io_failure(self) -> str:
+        """Say what has caused the state "io-error"."""
+        for block in self._ask("query-block"):
+            if "inserted" in block and (status := block.get("io-status", "ok")) != "ok":
+                # A URL may have a password.
+                image = "a network disk" if is_url(name := parse(block).images[0]) else name
+                return f"there is no space left for {image}" if status == "nospace" else f"{image} has an IO error"
+        return "a disk has an IO error"
+
     def save(self) -> Generator[bytes, None, None]:
         """Pause the guest, and yield its state."""
         self._ask("stop")
@@ -99,8 +145,10 @@ class Qemu:
                 yield chunk
         self._check_migration()
 
-    def load(self, chunks: Iterable[bytes]) -> None:
-        """Load what `save` has yielded. The guest stays paused."""
+    def load(self, chunks: Iterable[bytes], *, stays_paused: bool) -> None:
+        """Load what `save` has yielded. The disks are untouched until `unpause`, unless none is to follow."""
+        late = {"capability": "late-block-activate", "state": not stays_paused}
+        self._ask("migrate-set-capabilities", {"capabilities": [late]})
         with self._open_stream("migrate-incoming") as stream:
             for chunk in chunks:
                 # QEMU may hang up early, but the caller verifies the state only at its end.
@@ -129,9 +177,14 @@ class Qemu:
             raise QemuError(f"QEMU's migration has failed: {found.get('error-desc', 'see its messages above')}")
 
     def unpause(self) -> None:
-        """Let the guest run, after `load` or an abandoned `save`."""
+        """Let the guest run, once a `load` or an abandoned `save` has ended."""
         self._wait_for_migration()
-        self._ask("cont")
+        before, self.may_have_run = self.may_have_run, True
+        try:
+            self._ask("cont")
+        except _Refusal:
+            self.may_have_run = before
+            raise
 
     def announce(self) -> None:
         """Tell the switches where the guest's MAC addresses are now. The times are QEMU's defaults, in ms."""

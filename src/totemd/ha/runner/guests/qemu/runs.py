@@ -1,24 +1,30 @@
 """Numbers the runs of a guest, in the shared file /guests/NAME.run.
 
-Every start replaces that file by compare-and-set before QEMU opens a disk. So exactly one start learns of each run as
-its predecessor, and only that start may resume the run's saved state. A run is identified by the file's version too,
+Every start replaces that file by compare-and-set before the guest executes. So each run has exactly one
+successor, and only that one may continue from the run's saved state. A run is identified by the file's version too,
 which a restore from a backup does not bring back.
+
+/guests/NAME.note says what else the next start must know. Release 0.3.0 would not accept that in the first file.
 """
 
 import re
 import secrets
 import time
-from typing import Final
+from collections.abc import Callable
+from contextlib import suppress
+from typing import Final, TypeVar
 
 from totemd.client import NotApplied, TotemdClientError
 from totemd.client._files import Files
 from totemd.client.files import FileEntry
 from totemd.errors import OperatorError
-from totemd.ha.core.documents import InvalidDocument, decode
+from totemd.ha.core.documents import InvalidDocument, decode, encode
 from totemd.ha.core.model import DEFINITIONS, OWNERS, Definition
 from totemd.ha.core.ownership import OwnerRecord
 from totemd.ha.runner.guests import definition
 from totemd.record import record
+
+T = TypeVar("T")
 
 IDENT: Final = "[0-9a-f]{32}"
 PATIENCE_S: Final = 30.0
@@ -33,23 +39,64 @@ class Run:
     version: int = 0
 
 
-def begin(files: Files, name: str, service: str, token: int) -> tuple[Run, Run]:
-    """Record a new run by the owner of `service` that has this fencing token. Return the previous run and the new one.
+@record
+class Note:
+    """What a run leaves to its successor."""
 
-    Raises OperatorError.
-    """
-    path, ident, previous = definition.path_of("run", name), secrets.token_hex(16), Run()
+    run: Run
+    images: tuple[str, ...] = ()
+    """The images that the guest writes to in place of those in its definition."""
+    state: str = ""
+    """The path of its saved state, so that a node which does not see that file does not boot the guest."""
+
+
+def latest(files: Files, name: str, service: str, token: int) -> tuple[Note, Definition]:
+    """Return the latest run and the service's definition, to the owner with this token. Raises OperatorError."""
+    path = definition.path_of("run", name)
+
+    def attempt() -> tuple[Note, Definition]:
+        note = Note(_read_run(files, path))
+        _check_owner(files, service, token)
+        with suppress(InvalidDocument):
+            entry = _get(files, definition.path_of("note", name))
+            if entry and (found := decode(Note, entry.data or b"")).run == note.run:
+                note = found
+        return note, _read_service(files, service)
+
+    return _persist(path, attempt)
+
+
+def write_note(files: Files, name: str, note: Note) -> bool:
+    """Return whether the note is stored."""
+    try:
+        return bool(files.put(definition.path_of("note", name), encode(note), mode=0o600))
+    except TotemdClientError:
+        return False
+
+
+def begin(files: Files, name: str, service: str, token: int, previous: Run) -> Run:
+    """Record the run that follows `previous`, for the owner with this token. Raises OperatorError."""
+    path, ident = definition.path_of("run", name), secrets.token_hex(16)
+
+    def attempt() -> Run:
+        found = _read_run(files, path)
+        # The owner is read second, so a newer owner's start either shows here or makes the write fail.
+        _check_owner(files, service, token)
+        # An earlier attempt may have succeeded without an answer.
+        if found.ident == ident:
+            return found
+        if found != previous:
+            raise OperatorError(f"{path} has changed during this start")
+        return Run(ident, files.put(path, f"{ident}\n".encode(), if_version=found.version, mode=0o644))
+
+    return _persist(path, attempt)
+
+
+def _persist(path: str, attempt: Callable[[], T]) -> T:
     deadline = time.monotonic() + PATIENCE_S
     while True:
         try:
-            found = _read_run(files, path)
-            # The owner is read second, so a newer owner's start either shows here or makes the write fail.
-            _check_owner(files, service, token)
-            # An earlier attempt may have succeeded without an answer.
-            if found.ident == ident:
-                return previous, found
-            previous = found
-            return previous, Run(ident, files.put(path, f"{ident}\n".encode(), if_version=found.version, mode=0o644))
+            return attempt()
         except TotemdClientError as error:
             if time.monotonic() > deadline:
                 raise OperatorError(f"cannot record the start in the shared file {path}: {error}") from None
@@ -59,9 +106,13 @@ def begin(files: Files, name: str, service: str, token: int) -> tuple[Run, Run]:
 def last_request(files: Files, service: str) -> int:
     """Return the number of the latest request to start, move or change a service, or 0 if it cannot be read."""
     try:
-        return decode(Definition, files.get(f"{DEFINITIONS}/{service}").data or b"").request
+        return _read_service(files, service).request
     except (TotemdClientError, InvalidDocument):
         return 0
+
+
+def _read_service(files: Files, service: str) -> Definition:
+    return decode(Definition, files.get(f"{DEFINITIONS}/{service}").data or b"")
 
 
 def _get(files: Files, path: str) -> FileEntry | None:

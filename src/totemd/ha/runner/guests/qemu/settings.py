@@ -2,7 +2,10 @@
 
 import hashlib
 import json
+import os
 import re
+import shutil
+from collections.abc import Iterable
 from typing import Final
 
 from totemd.errors import OperatorError
@@ -13,6 +16,7 @@ KIND: Final = "qemu"
 SHUTDOWN_TIMEOUT_S: Final = 60
 SHUTDOWN_TIMEOUT_MAX_S: Final = 600
 """Below the unit's TimeoutStopSec=."""
+STATE_TIMEOUT_S: Final = 600
 
 _RESERVED: Final = {
     **dict.fromkeys(("daemonize", "pidfile"), "systemd supervises QEMU"),
@@ -29,11 +33,32 @@ class Settings:
     command: tuple[str, ...]
     state_directory: str = ""
     shutdown_timeout_s: int = SHUTDOWN_TIMEOUT_S
+    state_timeout_s: int = STATE_TIMEOUT_S
+    """How long a state stays usable if a disk does not show whether it has been written."""
 
     @property
     def digest(self) -> str:
         """Identifies the settings that must stay the same from a save to its resume."""
         return hashlib.sha256(json.dumps([self.state_directory, *self.command]).encode()).hexdigest()
+
+    def names(self, text: str) -> bool:
+        """Return whether a path, an address or an option occurs in the command."""
+        pattern = re.compile(rf"{re.escape(text)}(?![\w./-])")
+        return any(pattern.search(word.replace(",,", ",")) for word in self.command)
+
+    def check_host(self, absent: tuple[str, ...] = ()) -> None:
+        """Raise OperatorError if this host lacks QEMU, or a StateDirectory that is not below one of `absent`."""
+        if not shutil.which(self.command[0]):
+            raise OperatorError(f"{self.command[0]} is not installed on this node")
+        if (path := self.state_directory) and not (f"{path}/".startswith(absent) or os.path.isdir(path)):
+            raise OperatorError(f"the StateDirectory {path} does not exist on this node")
+
+
+def omission(name: str, images: Iterable[str]) -> str:
+    """Say which of the files that a guest writes to its definition lacks, or return "". Raises OperatorError."""
+    wanted, path = read(name, wait_s=0), definition.path_of(KIND, name)
+    lacking = ", ".join(image for image in images if image.startswith("/") and not wanted.names(image))
+    return lacking and f"{name} now writes to {lacking}: name that image in {path}, with its format"
 
 
 def read(name: str, *, wait_s: float = definition.STORE_WAIT_S) -> Settings:
@@ -48,7 +73,7 @@ def parse(name: str, text: str) -> Settings:
         return OperatorError(f"{definition.path_of(KIND, name)}: {problem}")
 
     words = definition.words(KIND, name, text)
-    directory, timeout_s = "", SHUTDOWN_TIMEOUT_S
+    directory, timeout_s, state_s = "", SHUTDOWN_TIMEOUT_S, STATE_TIMEOUT_S
     while words and re.match(r"\w+=", words[0]):
         key, _, value = words.pop(0).partition("=")
         if key == "StateDirectory":
@@ -59,14 +84,18 @@ def parse(name: str, text: str) -> Settings:
             if not (re.fullmatch(r"[0-9]{1,3}", value) and 1 <= int(value) <= SHUTDOWN_TIMEOUT_MAX_S):
                 raise invalid(f"ShutdownTimeout must be 1 to {SHUTDOWN_TIMEOUT_MAX_S} seconds, not {value!r}")
             timeout_s = int(value)
+        elif key == "StateTimeout":
+            if not re.fullmatch(r"[1-9][0-9]{0,8}", value):
+                raise invalid(f"StateTimeout must be 1 to 999999999 seconds, not {value!r}")
+            state_s = int(value)
         else:
-            raise invalid(f"unknown setting {key!r}; the settings are StateDirectory and ShutdownTimeout")
+            raise invalid(f"unknown setting {key!r}; the settings are StateDirectory, StateTimeout and ShutdownTimeout")
     if not words or not re.fullmatch(r"(/.*/)?(qemu[\w.-]*|kvm)", words[0]):
         found = repr(words[0]) if words else "nothing"
         raise invalid(f"expected QEMU's program, such as qemu-system-x86_64, but found {found}")
     for word in words[1:]:
         if word.startswith("-") and (reason := _RESERVED.get(word.lstrip("-"))):
             raise invalid(f"remove the option {word}: {reason}")
-        if word.startswith(("StateDirectory=", "ShutdownTimeout=")):
+        if word.startswith(("StateDirectory=", "StateTimeout=", "ShutdownTimeout=")):
             raise invalid(f"move {word.partition('=')[0]} before {words[0]}")
-    return Settings(tuple(words), directory, timeout_s)
+    return Settings(tuple(words), directory, timeout_s, state_s)

@@ -1,6 +1,6 @@
 """A guest's saved state: the file NAME.RUN.state on the shared disk, with a header and then QEMU's migration stream.
 
-The file gets that name only when it is complete and durable, and QEMU has ended. It loses it before QEMU reads it.
+The file gets that name only when it is complete and durable, and QEMU has ended. It loses it before the guest runs.
 """
 
 import os
@@ -15,17 +15,22 @@ from typing import BinaryIO, Final
 
 from totemd.errors import OperatorError
 from totemd.ha.core.documents import InvalidDocument, decode, encode
-from totemd.ha.runner.guests.qemu.process import CHUNK_BYTES
+from totemd.ha.core.model import Definition
+from totemd.ha.runner.guests.qemu.drives import Drive, differences, is_url, marked
+from totemd.ha.runner.guests.qemu.process import CHUNK_BYTES, Qemu
 from totemd.ha.runner.guests.qemu.runs import IDENT, Run
-from totemd.record import record
+from totemd.ha.runner.guests.qemu.settings import Settings
+from totemd.record import record, replace
 
 HEADER_BYTES: Final = 65536
-UNVERIFIED_AGE_MAX_S: Final = 600
-"""How long a state stays usable if a disk does not show whether it has been written."""
 
 
 class Unusable(OperatorError):
-    """A state must not be resumed. The text completes "the guest boots cold, because"."""
+    """This node must not resume a state. Another one may be able to, or this one after a repair."""
+
+
+class Obsolete(OperatorError):
+    """There is nothing that any node could resume. The text completes "the guest boots cold, because"."""
 
 
 @record
@@ -42,17 +47,22 @@ class Header:
 
     run: Run
     digest: str
+    """Empty if any definition will do that opens the same `drives`."""
     qemu_version: tuple[int, ...]
     disks: tuple[Disk, ...]
     saved_at: int
     request: int
     size: int
     checksum: int
+    drives: tuple[Drive, ...] = ()
+    """Release 0.3.0 records only `disks`."""
+    paused: bool = False
+    """Whether a person had paused the guest."""
 
 
 def examine_disk(path: str) -> Disk:
     """Flush a disk, and return its stamp. Raises OSError."""
-    if not path.startswith("/") and ":" in path:
+    if is_url(path):
         return Disk(path, "")
     # NFS refreshes a file's times when it is opened.
     descriptor = os.open(path, os.O_RDONLY | os.O_NONBLOCK)
@@ -83,81 +93,116 @@ class StateFile:
 
     def write(self, chunks: Iterable[bytes]) -> None:
         """Store the stream under a temporary name."""
-        try:
-            with open(os.open(self._partial, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
-                file.write(bytes(HEADER_BYTES))
-                for chunk in chunks:
-                    file.write(chunk)
-                    self.size, self._checksum = self.size + len(chunk), zlib.crc32(chunk, self._checksum)
-                file.flush()
-                os.fsync(file.fileno())
-        except OSError:
-            with suppress(OSError):
-                self._partial.unlink()
-            raise
-
-    def publish(self, digest: str, request: int, qemu_version: tuple[int, ...], disks: Sequence[str]) -> None:
-        """Make the written state usable. QEMU must have ended."""
-        stamped = tuple(map(examine_disk, disks))
-        now = int(time.time())
-        header = encode(Header(self._run, digest, qemu_version, stamped, now, request, self.size, self._checksum))
-        if len(header) > HEADER_BYTES:
-            raise OSError("the guest has too many disks")
-        with open(os.open(self._partial, os.O_WRONLY | os.O_NOFOLLOW), "wb") as file:
-            file.write(header.ljust(HEADER_BYTES))
+        with open(os.open(self._partial, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
+            file.write(bytes(HEADER_BYTES))
+            for chunk in chunks:
+                file.write(chunk)
+                self.size, self._checksum = self.size + len(chunk), zlib.crc32(chunk, self._checksum)
             file.flush()
             os.fsync(file.fileno())
+
+    def describe(
+        self,
+        digest: str,
+        request: int,
+        version: tuple[int, ...],
+        disks: Sequence[str],
+        drives: Sequence[Drive],
+        *,
+        paused: bool,
+    ) -> Header:
+        """Return the header for what is written, with the disks as they are now."""
+        stamped, now, stream = tuple(map(examine_disk, disks)), int(time.time()), (self.size, self._checksum)
+        return Header(self._run, digest, version, stamped, now, request, *stream, marked(drives), paused)
+
+    def seal(self, header: Header) -> None:
+        """Complete the temporary file, and make it durable."""
+        data = encode(replace(header, run=self._run))
+        if len(data) > HEADER_BYTES:
+            raise OSError("the guest has too many disks")
+        with open(os.open(self._partial, os.O_WRONLY | os.O_NOFOLLOW), "wb") as file:
+            file.write(data.ljust(HEADER_BYTES))
+            file.flush()
+            os.fsync(file.fileno())
+
+    def publish(self) -> None:
+        """Make the sealed state usable. QEMU must have ended."""
         self._partial.rename(self.path)
         _sync(self.path.parent)
 
-    def others(self) -> list[Path]:
-        """Return the guest's incomplete states, and those of other runs."""
+    def take_from(self, previous: "StateFile") -> None:
+        """Make the previous run's state this run's temporary file."""
+        previous.path.rename(self._partial)
+        _sync(self.path.parent)
+
+    def is_incomplete(self) -> bool:
+        """Return whether a save was interrupted."""
+        return self._partial.exists()
+
+    def abandon(self) -> None:
+        """Delete the temporary file, if possible."""
+        with suppress(OSError):
+            self._partial.unlink()
+
+    def all_runs(self) -> list[Path]:
+        """Return all states of the guest, complete or not."""
         pattern = re.compile(rf"{re.escape(self._name)}\.{IDENT}\.(state|partial)")
-        return sorted(one for one in self.path.parent.iterdir() if pattern.fullmatch(one.name) and one != self.path)
+        return sorted(one for one in self.path.parent.iterdir() if pattern.fullmatch(one.name))
 
-    def take(self) -> BinaryIO:
-        """Open the state and delete it. Raises Unusable if there is none."""
+    def _open(self) -> BinaryIO:
+        # For writing, so that a read-only mount shows before the state is used up.
+        return open(os.open(self.path, os.O_RDWR | os.O_NOFOLLOW | os.O_NONBLOCK), "rb")
+
+    def header(self) -> Header | None:
+        """Return the header, or None if there is no state. Raises Unusable or Obsolete."""
         try:
-            file = open(os.open(self.path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK), "rb")  # noqa: SIM115
+            with self._open() as file:
+                header, size = decode(Header, file.read(HEADER_BYTES)), os.fstat(file.fileno()).st_size
         except FileNotFoundError:
-            raise Unusable("its previous run has left no saved state") from None
-        try:
-            self.path.unlink()
-            _sync(self.path.parent)
-        except OSError:
-            file.close()
-            raise
-        return file
+            return None
+        except InvalidDocument:
+            raise Unusable("the header of its saved state is damaged") from None
+        except OSError as error:
+            raise Unusable(str(error)) from None
+        if header.run != self._run:
+            raise Obsolete("its saved state is not that of its latest run")
+        if size != HEADER_BYTES + header.size:
+            raise Unusable("its saved state has the wrong size")
+        return header
+
+    def stream(self, header: Header) -> Iterator[bytes]:
+        """Yield the stream. Raise Unusable at its end if it is damaged."""
+        checksum = 0
+        with self._open() as file:
+            file.seek(HEADER_BYTES)
+            while chunk := file.read(CHUNK_BYTES):
+                checksum = zlib.crc32(chunk, checksum)
+                yield chunk
+        if checksum != header.checksum:
+            raise Unusable("its saved state has the wrong checksum")
 
 
-def check(file: BinaryIO, run: Run, digest: str, request: int) -> Header:
-    """Read a state's header. Raise Unusable unless it is that of `run`, and nothing has changed since."""
-    try:
-        header = decode(Header, file.read(HEADER_BYTES))
-    except InvalidDocument:
-        raise Unusable("the header of its saved state is damaged") from None
-    if header.run != run:
-        raise Unusable("its saved state is not that of its latest run")
-    if header.digest != digest:
+def check(header: Header, wanted: Settings, service: Definition) -> None:
+    """Raise Unusable or Obsolete if the definition or a disk may have changed since the save."""
+    if header.digest not in ("", wanted.digest):
         raise Unusable("its definition has changed since its state was saved")
-    if os.fstat(file.fileno()).st_size != HEADER_BYTES + header.size:
-        raise Unusable("its saved state has the wrong size")
+    # After `service stop`, an administrator may work on the disk.
+    stayed_started = 0 < (service.started_since or service.request) <= header.request <= service.request
     for disk in header.disks:
         if examine_disk(disk.path) != disk:
             raise Unusable(f"{disk.path} has changed since its state was saved")
-        if not disk.stamp and abs(time.time() - header.saved_at) > UNVERIFIED_AGE_MAX_S:
-            raise Unusable(f"its state is over {UNVERIFIED_AGE_MAX_S} s old, and {disk.path} may have changed since")
-        # After `service stop`, an administrator may work on the disk. The `service start` shows as a new request.
-        if not disk.stamp and not 0 < header.request == request:
-            raise Unusable(f"its service may have been stopped since the save, and {disk.path} changed")
-    return header
+        if not disk.stamp and abs(time.time() - header.saved_at) > wanted.state_timeout_s:
+            raise Obsolete(f"its state is over {wanted.state_timeout_s} s old, and {disk.path} may have changed since")
+        if not (disk.stamp or stayed_started):
+            raise Obsolete(f"its service may have been stopped since the save, and {disk.path} changed")
 
 
-def stream(file: BinaryIO, header: Header) -> Iterator[bytes]:
-    """Yield the stream after `check`. Raise Unusable at its end if it is damaged."""
-    checksum = 0
-    while chunk := file.read(CHUNK_BYTES):
-        checksum = zlib.crc32(chunk, checksum)
-        yield chunk
-    if checksum != header.checksum:
-        raise Unusable("its saved state has the wrong checksum")
+def check_process(header: Header, qemu: Qemu) -> None:
+    """Raise Unusable unless a new QEMU is recent enough, and has opened the images that the state was saved with."""
+    if qemu.version() < header.qemu_version:
+        raise Unusable(f"its state is from the newer QEMU {'.'.join(map(str, header.qemu_version))}")
+    if header.drives:
+        if difference := next(differences(header.drives, marked(qemu.drives())), ""):
+            raise Unusable(difference)
+    elif (saved := [disk.path for disk in header.disks]) != (opened := qemu.writable_disks()):
+        raise Unusable(f"it was saved with {', '.join(saved)}, but QEMU has opened {', '.join(opened)}")

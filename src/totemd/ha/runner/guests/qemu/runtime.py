@@ -1,0 +1,63 @@
+"""What the commands of a guest's unit and the runner share on one host."""
+
+import fcntl
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager
+from pathlib import Path
+from typing import Final
+
+from totemd.ha.core.documents import decode
+from totemd.ha.runner.guests.qemu.drives import Drive
+from totemd.ha.runner.guests.qemu.runs import Run
+from totemd.ha.runner.guests.qemu.settings import Settings
+from totemd.record import record
+
+DIRECTORIES: Final = Path("/run/ha-qemu")
+"""Has the runtime directory of each active unit, under the guest's name."""
+
+
+@record
+class Started:
+    """What the start leaves in the runtime directory. Release 0.3.0 writes only the first two fields."""
+
+    run: Run
+    settings: Settings
+    request: int = 0
+    drives: tuple[Drive, ...] = ()
+    devices: tuple[str, ...] = ()
+
+    def new_images(self, drives: Sequence[Drive]) -> tuple[str, ...]:
+        """Return the images to which a live snapshot or a mirror has diverted the guest's writes since the start."""
+        first = {one.device: one.images[0] for one in self.drives} or {
+            one.device: next(filter(self.settings.names, one.images), one.images[0]) for one in drives
+        }
+        tops = ((one.device, one.images[0]) for one in drives if one.is_disk)
+        return tuple(image for device, image in tops if first.get(device, image) != image)
+
+
+def read_started(directory: Path) -> Started:
+    """Raises OSError."""
+    return decode(Started, (directory / "started").read_bytes())
+
+
+def read_pid(directory: Path) -> int:
+    """Return QEMU's pid, or 0 if no start has succeeded."""
+    try:
+        return int((directory / "pid").read_text() or 0)
+    except FileNotFoundError:
+        return 0
+
+
+@contextmanager
+def turn(directory: Path, *, wait: bool = True) -> Iterator[None]:
+    """Exclude other operations on the guest with this runtime directory. Without `wait`, raise BlockingIOError."""
+    directory.parent.mkdir(exist_ok=True)
+    path = directory.with_name(f"{directory.name}.lock")
+    path.touch(0o600)
+    with path.open() as file:
+        fcntl.flock(file, fcntl.LOCK_EX | (0 if wait else fcntl.LOCK_NB))
+        try:
+            yield
+        finally:
+            # A forked child may have the descriptor too.
+            fcntl.flock(file, fcntl.LOCK_UN)

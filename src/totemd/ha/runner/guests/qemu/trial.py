@@ -1,0 +1,184 @@
+"""Tries whether this host can start a guest that may be running on another one.
+
+QEMU starts as for an incoming migration, builds the machine, and is ended. In that mode it neither locks nor writes
+the disks, and with auto-read-only it opens them only for reading. Its other outputs go to a scratch directory, and
+what would disturb a device or another program is left out.
+"""
+
+import json
+import os
+import re
+import shutil
+import socket
+import subprocess
+from collections.abc import Iterator, Sequence
+from contextlib import closing, suppress
+from itertools import count
+from pathlib import Path
+from typing import Final
+
+from totemd.errors import OperatorError
+from totemd.ha.runner.guests.qemu.process import Qemu, QemuError
+from totemd.ha.runner.guests.qemu.settings import Settings
+from totemd.record import record
+
+ANSWER_S: Final = 15.0
+
+_VALUE: Final = r'(?:[^,"]|,,)+'
+_CHARACTER_DEVICES: Final = ("chardev", "serial", "parallel", "monitor", "qmp", "qmp-pretty", "debugcon", "gdb")
+_PEER: Final = re.compile(r"(^|mon:|backend=)(/dev/|(socket|unix|tcp|telnet|udp|pipe|serial|parallel)[,:])")
+_SERVER: Final = re.compile(r",server(=on|=yes|=true)?(,|$)")
+_EXCLUSIVE_DEVICE: Final = re.compile(r"(^|driver\W+)(vfio-|vhost-user-|vhost-scsi|tpm-|usb-host|ivshmem-doorbell)")
+_OUTPUT: Final = re.compile(rf'(\b(?:file:|unix:|(?:path|logfile|file)(?:=|":\s*")|addr=(?=/)))({_VALUE})')
+_WRITERS: Final = (*_CHARACTER_DEVICES, "vnc", "display", "spice", "trace", "audiodev", "audio")
+_SWITCH: Final = re.compile(r'\b(prealloc|mem-lock|snapshot|wait)(=|":\s*)(?:on|yes|true)\b')
+
+
+@record
+class Provided:
+    """What the guest's service brings along, and a standby therefore lacks."""
+
+    mounts: tuple[str, ...] = ()
+    """Each ends with a slash."""
+    addresses: tuple[str, ...] = ()
+    has_helpers: bool = False
+    """Whether other programs start before QEMU. They may create anything."""
+
+
+def circumstances(wanted: Settings) -> object:
+    """Return a value that changes with the usual causes of a failed trial. It is much cheaper than one."""
+    text = ",".join([wanted.state_directory, *wanted.command])
+    programs = (shutil.which(wanted.command[0]) or "", "/etc/qemu/bridge.conf")
+    return (
+        wanted,
+        [os.stat(path).st_ctime_ns for path in programs if os.path.exists(path)],
+        [os.path.exists(path) for path in ("/dev/kvm", *re.findall(f"/{_VALUE}", text))],
+        [name for _, name in socket.if_nameindex() if name in text],
+    )
+
+
+def run(directory: Path, wanted: Settings, provided: Provided) -> tuple[int, ...]:
+    """Return QEMU's version, or raise OperatorError or OSError. `directory` is the unit's runtime directory."""
+    wanted.check_host(provided.mounts)
+    scratch = directory.with_name(f"{directory.name}.trial")
+    shutil.rmtree(scratch, ignore_errors=True)
+    scratch.mkdir(0o700)
+    try:
+        is_opaque = provided.has_helpers or any(map(wanted.names, ("-readconfig", *provided.addresses)))
+        rewriter = Rewriter(scratch, ("/",) if is_opaque else (f"{directory}/", *provided.mounts))
+        command = [wanted.command[0], *rewriter.arguments(wanted.command[1:])]
+        return (None if is_opaque else _build_machine(scratch, command, provided.mounts)) or _parse_options(command)
+    finally:
+        shutil.rmtree(scratch, ignore_errors=True)
+
+
+def _build_machine(scratch: Path, command: Sequence[str], mounts: Sequence[str]) -> tuple[int, ...] | None:
+    """Return None if QEMU needs one of the `mounts` to get further."""
+    with (scratch / "log").open("w+b") as log, closing(Qemu.launch(scratch, command, incoming=True, log=log)) as qemu:
+        try:
+            qemu.silence_s = ANSWER_S
+            # It must not inherit the runner's priority, or its protection from the OOM killer.
+            with suppress(OSError):
+                os.setpriority(os.PRIO_PROCESS, qemu.pid, 0)
+                Path(f"/proc/{qemu.pid}/oom_score_adj").write_text("1000")
+            return qemu.version()
+        except QemuError as error:
+            log.seek(0)
+            complaint = _complaint(command, log.read(1 << 16))
+            if any(mount in complaint for mount in mounts):
+                return None
+            raise OperatorError(complaint or str(error)) from None
+        finally:
+            qemu.end()
+            os.waitpid(qemu.pid, 0)
+
+
+def _parse_options(command: Sequence[str]) -> tuple[int, ...]:
+    try:
+        done = subprocess.run([*command, "-version"], input=b"", capture_output=True, timeout=ANSWER_S, check=False)
+    except subprocess.TimeoutExpired:
+        raise OperatorError(f"QEMU has not answered for {ANSWER_S:g} s") from None
+    if not (found := re.search(rb"version (\d+)\.(\d+)", done.stdout)):
+        raise OperatorError(_complaint(command, done.stderr) or "QEMU has exited")
+    return int(found[1]), int(found[2])
+
+
+def _complaint(command: Sequence[str], output: bytes) -> str:
+    text = re.sub(r"(?m)^(qemu|kvm)\S*: ", "", output.decode(errors="replace"))
+    # QEMU repeats the option's value, which may have a password, and every user can read a node's report.
+    for word in command:
+        text = text.replace(f" {word}: ", ": ")
+    lines = [line for line in text.splitlines() if line[:1].strip() and "warning: " not in line.lower()]
+    return "; ".join(lines[-2:])
+
+
+class Rewriter:
+    """Makes QEMU's arguments harmless. Nothing below the paths in `absent` needs to exist."""
+
+    def __init__(self, scratch: Path, absent: tuple[str, ...]) -> None:
+        self._absent = absent
+        self._names = (f"{scratch}/{number}" for number in count())
+
+    def arguments(self, words: Sequence[str]) -> Iterator[str]:
+        """Yield the trial's arguments. Raise OperatorError if a path that they no longer name is missing."""
+        rest = list(words)
+        while rest:
+            word = rest.pop(0)
+            option = word.lstrip("-")
+            if option in ("mem-prealloc", "snapshot"):
+                continue
+            if option == word or not rest or rest[0].startswith("-"):
+                yield word
+            elif (value := self._value(option, rest.pop(0))) is not None:
+                yield from (word, value)
+
+    def _value(self, option: str, value: str) -> str | None:
+        value = _SWITCH.sub(lambda match: f"{match[1]}{match[2]}{'off' if match[2] == '=' else 'false'}", value)
+        if option == "tpmdev" or (option == "device" and _EXCLUSIVE_DEVICE.search(value)):
+            return None
+        if option in ("drive", "blockdev"):
+            return self._disk(option, value)
+        if option in ("netdev", "nic", "net"):
+            return self._network(option, value)
+        if option in ("D", "mem-path", "dump-vmstate"):
+            return self._divert(value)
+        if option in _CHARACTER_DEVICES and _PEER.search(value):
+            if not _SERVER.search(value):
+                return _with_backend("null", value, "id|mux")
+            value += ",wait=off"
+        if option in _WRITERS or (option == "object" and re.search("filter-dump|memory-backend-file", value)):
+            return _OUTPUT.sub(lambda match: match[1] + self._divert(match[2]), value)
+        return value
+
+    def _disk(self, option: str, value: str) -> str:
+        value = re.sub(r'(auto-read-only(?:=|":\s*))\w+', r"\1true", value)
+        if value.startswith("{"):
+            with suppress(ValueError):
+                return json.dumps(json.loads(value) | {"auto-read-only": True})
+        found = re.search(f"(?:^|,)file=({_VALUE})", value)
+        if option == "drive" and found and found[1].startswith(self._absent) and "pflash" not in value:
+            return _with_backend("driver=null-co", value, "id|if|index|bus|unit|media|readonly|node-name")
+        # It is the default of -drive.
+        return value if option == "drive" else f"{value.removesuffix(',')},auto-read-only=on"
+
+    def _network(self, option: str, value: str) -> str | None:
+        if re.search(r"(^|type=)(socket|stream|dgram|l2tpv3|vde|vhost-user|vhost-vdpa),", value):
+            return None if option == "net" else _with_backend("hubport,hubid=0", value, "id|model|mac")
+        if re.search(r"(^|type=)tap(,|$)", value) and not re.search(r"\b(helper|br|fds?)=", value):
+            # A script could draw the running guest's traffic to this host.
+            for script in re.findall(rf"\bscript=(/{_VALUE})", value):
+                self._require(script)
+            return f"{value},script=no,downscript=no"
+        return value
+
+    def _divert(self, path: str) -> str:
+        self._require(f"{os.path.dirname(path)}/")
+        return next(self._names)
+
+    def _require(self, path: str) -> None:
+        if not (path.startswith(self._absent) or os.path.exists(path.replace(",,", ","))):
+            raise OperatorError(f"{path} is missing")
+
+
+def _with_backend(backend: str, value: str, kept_keys: str) -> str:
+    return ",".join([backend, *re.findall(f"(?:^|,)((?:{kept_keys})={_VALUE})", value)])
