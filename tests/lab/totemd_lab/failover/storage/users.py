@@ -28,7 +28,7 @@ PROGRAMS = {
     "exe": 'cp /usr/bin/perl "$D"; exec "$D/perl" -e "$IDLE"',
     "socket": """exec perl -MIO::Socket -e '$s = IO::Socket::UNIX->new(Local => "$ENV{D}/s") or die;' -e "$IDLE" """,
     "namespace": 'exec unshare --mount --propagation private perl -e "$IDLE"',
-    "stubborn": 'cd "$D"; exec env --ignore-signal=TERM perl -e "$IDLE"',
+    "stubborn": 'cd "$D"; exec env --ignore-signal=TERM,HUP perl -e "$IDLE"',
     "slow": f"""cd "$D"; exec perl -e '$SIG{{TERM}} = sub {{ mkdir "{ASKED}"; sleep 5 }};' -e "$IDLE" """,
 }
 _BYSTANDER = f'mkdir -p {DATA}2; cd {DATA}2; exec unshare --mount --propagation slave perl -e "$IDLE"'
