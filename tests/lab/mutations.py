@@ -82,6 +82,7 @@ from totemd.ha.core.daemon_restart import DaemonRestart
 from totemd.ha.core.ownership import Ownership, Terms
 from totemd.ha.core.runner import Runner
 from totemd.ha.core.service import Service
+from totemd.ha.core.shutdown import Shutdown as RunnerShutdown
 from totemd.node.contenders import Contenders
 from totemd.sim.schedules.faults import PRESETS, Faults
 from totemd.totem.ordering import flow, gaps, old_ring
@@ -1489,6 +1490,30 @@ MUTATIONS = (
         " and not self.placement.strays",
         "",
         "slow-runner",
+    ),
+    _ownership(
+        "a going node waits for nobody (OWN-19)",
+        RunnerShutdown.finish,
+        "self.awaited or ",
+        "",
+        "poweroff",
+        "a shutdown is clean",
+    ),
+    _ownership(
+        "a going node does not wait to be heard (OWN-19)",
+        RunnerShutdown._is_heard,
+        "is_announced and not self._agreed.silent",
+        "True",
+        "poweroff",
+        "a shutdown is clean",
+    ),
+    _ownership(
+        "a going node trusts a witness that has not voted (OWN-20)",
+        RunnerShutdown.finish,
+        "bool(agreed.claimants) or ",
+        "",
+        "poweroff-witness",
+        "a shutdown is clean",
     ),
     _ownership(
         "a planned restart keeps the short terms (OWN-13)",
