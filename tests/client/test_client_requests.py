@@ -35,6 +35,7 @@ NO_METHOD = {
     "authenticate": "it holds for one connection only, and clients may reconnect",
     "cpg_leave": "the end of a group's `with`",
     "cpg_multicast": "Group.multicast and Group.post",
+    "cluster_shutdown": "only `totemctl cluster shutdown` sends it",
     "lease_poll": "only the service runner and leader elections send it",
     "presence_watch": "only the file store sends it",
     "presence_confirm": "only the file store sends it",

@@ -2,6 +2,7 @@
 
 import pytest
 
+from totemd.admin.errors import CommandError
 from totemd.admin.nodes import power
 from totemd.admin.session import Session
 from totemd_lab.loopback import retry_until
@@ -16,6 +17,10 @@ def web(site):
     site.changes("service add web --unit nginx.service --prefer hake")
     yield
     assert not any(host.task and host.task.done() for host in site.hosts), "a host has powered off"
+
+
+def session_of(host, progress):
+    return Session(str(host.node.socket), str(host.store.socket), token=None, progress=progress)
 
 
 def test_a_refusal_stops_nothing(site, monkeypatch):
@@ -42,11 +47,19 @@ def test_the_wait_is_explained_and_an_interruption_undoes_it(site):
             assert site.active() == []
             raise KeyboardInterrupt
 
-    session = Session(str(site.ling.node.socket), str(site.ling.store.socket), token=None, progress=progress)
-    with session, pytest.raises(KeyboardInterrupt):
+    with session_of(site.ling, progress) as session, pytest.raises(KeyboardInterrupt):
         power.shut_down_cluster(session)
     assert "services start again" in session.warnings[0]
     retry_until("the service runs", lambda: site.services()["web"]["state"] == "running")
+
+
+def test_the_conditions_are_checked_again_before_the_poweroff(site):
+    def progress(text):
+        if text == "waiting for totemd-services on all nodes":
+            site.changes("service maintenance on")
+
+    with session_of(site.ling, progress) as session, pytest.raises(CommandError, match="in maintenance"):
+        power.shut_down_cluster(session)
 
 
 def test_a_timeout_undoes_it(site, monkeypatch):

@@ -8,8 +8,9 @@ from test_ha_decisions import Node, RunnerWorld, Workload
 from totemd.ha.core.documents import encode
 from totemd.ha.core.marks import STEPS, Mark
 from totemd.ha.core.model import DEFINITIONS
+from totemd.ha.core.ownership import Terms
 from totemd.ha.core.ports import Condition, Purpose
-from totemd.ha.core.shutdown import ANSWER_S, STAY_S
+from totemd.ha.core.shutdown import ANSWER_S, OLD_RUNNER_S, STAY_S
 from totemd.record import replace
 
 TICK_S = 0.25
@@ -18,14 +19,14 @@ CHAIN = ("web", "s1", "s2")
 
 
 def seeds(count):
-    return pytest.mark.parametrize("seed", [pytest.param(n, marks=[pytest.mark.slow] * (n > 1)) for n in range(count)])
+    return pytest.mark.parametrize("seed", [pytest.param(n, marks=[pytest.mark.slow] * (n != 1)) for n in range(count)])
 
 
 class Site(RunnerWorld):
     """Stops take time, marks and replies are late, and a daemon votes for a while after its runner has exited."""
 
-    def __init__(self, seed=0, votes=(1, 1, 1), homes=(1, 1, 1), stop_s=3.0):
-        super().__init__(len(CHAIN))
+    def __init__(self, seed=0, votes=(1, 1, 1), homes=(1, 1, 1), stop_s=3.0, **settings):
+        super().__init__(len(CHAIN), **settings)
         self.draw, self.votes, self.stop_s = random.Random(seed), dict(enumerate(votes, 1)), stop_s
         self.nodes = {nodeid: Node(self, nodeid) for nodeid in self.votes}
         self.marks, self.orders, self.off_at, self.stops, self.log = dict.fromkeys(self.votes, 0), {}, {}, {}, []
@@ -173,11 +174,25 @@ def test_votes_and_order_need_no_store(without_store):
     site.check_stopped_cleanly()
 
 
+@pytest.mark.parametrize("after_s", [0, 3])
+def test_the_votes_outlast_a_stall_of_the_owners_runner(after_s):
+    site = Site(stop_s=6, terms=Terms(10, 2))
+    site.power_off(2, 3)
+    site.wait(after_s)
+    site.nodes[1].term = ""
+    site.wait(6)
+    site.nodes[1].term = "next"
+    site.wait(30, lambda: len(site.off_at) == 2)
+    assert (sorted(site.off_at), site.log) == ([2, 3], IN_ORDER)
+    site.check_stopped_cleanly()
+
+
 def test_a_node_keeps_its_vote_for_an_older_runner_that_is_leaving():
     site = Site(stop_s=20)
     site.nodes[1].has_entry = False
-    site.nodes[1].runner.leave()
     site.power_off(2, 3)
+    site.wait(20)
+    site.nodes[1].runner.leave()
     site.wait(40, lambda: not site.marks)
     assert not site.marks
     site.check_stopped_cleanly()
@@ -188,7 +203,7 @@ def test_a_node_keeps_its_vote_for_an_older_runner_that_is_leaving():
     [
         ("blocked", 8),
         ("frozen", 3),
-        ("old", 3),
+        ("old", OLD_RUNNER_S),
         ("no quorum", ANSWER_S + 2),
         pytest.param("endless", STAY_S, marks=pytest.mark.slow),
     ],

@@ -66,6 +66,8 @@ def shut_down_cluster(
     try:
         order.announce()
         order.await_services(timeout_s)
+        # A node that has been cut off meanwhile sees nobody who still has services.
+        order.check()
     except KeyboardInterrupt:
         session.warn(_UNDONE)
         raise
@@ -115,7 +117,7 @@ class _Order:
     def check(self) -> None:
         view = self.view
         if not view.ring.quorate:
-            raise CommandError(f"this node has no quorum: {_BY_HAND}", "no_resources")
+            raise CommandError(f"no host was powered off, because this node has no quorum: {_BY_HAND}", "no_resources")
         if frozen := next(filter(view.in_maintenance, view.names), ""):
             scope = "" if view.snapshot.policy.maintenance else f" {frozen}"
             raise CommandError(
@@ -161,20 +163,22 @@ class _Order:
 
     def power_off(self, others: Collection[NodeId]) -> None:
         session, view = self._session, self.view
-        if others:
-            self._switch_off("others", others)
-            if slow := _remaining(lambda: {one.nodeid for one in session.daemon.status().members} & {*others}, LEAVE_S):
-                session.warn(f"still shutting down after {LEAVE_S:g} s: {view.label(*slow)}")
-        self._switch_off("self", [view.ring.nodeid])
+        staying = self._switch_off("others", others) if others else []
+        going = set(others).difference(staying)
+        if slow := _remaining(lambda: going & {one.nodeid for one in session.daemon.status().members}, LEAVE_S):
+            session.warn(f"still shutting down after {LEAVE_S:g} s: {view.label(*slow)}")
+        if staying := staying + self._switch_off("self", [view.ring.nodeid]):
+            raise CommandError(
+                f"{view.label(*staying)} did not begin to power off: see `journalctl -u totemd-services` there, "
+                f"and {_BY_HAND} that is still on",
+                "timeout",
+            )
 
-    def _switch_off(self, step: str, nodeids: Collection[NodeId]) -> None:
+    def _switch_off(self, step: str, nodeids: Collection[NodeId]) -> list[NodeId]:
+        """Return the nodes that do not react."""
         self._session.progress(f"powering off {self.view.label(*nodeids)}")
         self._session.ask(requests.cluster_shutdown(step))
         # The local daemon may stop before its mark is seen.
         with suppress(ConnectionLost) if step == "self" else nullcontext():
-            if staying := _remaining(lambda: self._lacking(Mark.GOING).intersection(nodeids), ANSWER_S):
-                raise CommandError(
-                    f"{self.view.label(*staying)} did not begin to power off: see `journalctl -u totemd-services` "
-                    f"there, and {_BY_HAND} that is still on",
-                    "timeout",
-                )
+            return _remaining(lambda: self._lacking(Mark.GOING).intersection(nodeids), ANSWER_S)
+        return []

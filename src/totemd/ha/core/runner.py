@@ -5,13 +5,13 @@ from itertools import count
 
 from totemd.ha.core.daemon_restart import RESTART_GRACE_S, DaemonRestart
 from totemd.ha.core.model import DEFINITIONS, OWNERS, POLICY
-from totemd.ha.core.ownership import POLL_MAX_S, Contender, LeaseState
+from totemd.ha.core.ownership import FROZEN, POLL_MAX_S, Contender, LeaseState
 from totemd.ha.core.placement import SHUTTING_DOWN, Placement
 from totemd.ha.core.plan import plan
 from totemd.ha.core.ports import Host, Purpose
 from totemd.ha.core.reporter import Reporter
 from totemd.ha.core.service import Process, Service, Situation
-from totemd.ha.core.shutdown import Phase, Shutdown
+from totemd.ha.core.shutdown import OLD_RUNNER_S, Phase, Shutdown
 from totemd.ha.core.signals import Signal, Signals, as_entry, as_groups, has_distinct_keys
 from totemd.ha.core.snapshot import Snapshot
 from totemd.ha.core.states import Stop
@@ -179,8 +179,22 @@ class Runner:
             is_busy=any(one.has_yet_to_stop(self._situation) for one in services),
             owns=bool(services and self.owned(now)),
             old_owners={one.placement.host for one in services if self._stops_unmarked(one.placement)},
+            mute=self._mute_owners(services),
         )
         return min(next_at, shutdown.timer.next_at)
+
+    def _mute_owners(self, services: Collection[Service]) -> dict[NodeId, float]:
+        """Return how long to wait for owners that are old, or absent: a stalled runner's services are still alive."""
+        waits: list[tuple[NodeId, float]] = []
+        for one in services:
+            found = one.ownership.record
+            if found is None or not found.owner.instance or found.terms.mode == FROZEN:
+                continue
+            if found.owner.instance not in self._present:
+                waits.append((found.owner.nodeid, found.terms.grace_s + found.terms.stop_s))
+            elif one.placement.can_stop and found.owner.nodeid in self._announced.without_entry:
+                waits.append((found.owner.nodeid, OLD_RUNNER_S))
+        return dict(sorted(waits))
 
     def _stops_unmarked(self, placement: Placement) -> bool:
         """Return whether a runner of release 0.3.0 or older is stopping the service in order to exit."""

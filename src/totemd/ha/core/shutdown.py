@@ -1,6 +1,6 @@
 """Decides when a runner gives up all its services, and how long its node then keeps its vote (OWN-18 to OWN-21)."""
 
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from enum import Enum, auto
 from typing import Final
 
@@ -15,6 +15,8 @@ STAY_S: Final = 900.0
 """The longest wait for other nodes' services. systemd forces a poweroff after 30 minutes."""
 ANSWER_S: Final = 10.0
 """The longest wait for a mark, or for the return of quorum."""
+OLD_RUNNER_S: Final = 30.0
+"""How long to wait for an owner of release 0.3.0 or older to begin its own shutdown."""
 RELEASE_S: Final = 5.0
 """How long a runner tries to record that its services have stopped."""
 TOGETHER_S: Final = 2.0
@@ -71,6 +73,8 @@ class Shutdown:
         self._latest = self._agreed = _Outlook(self._lease)
         """The second is from the last reply in a synchronized, quorate ring."""
         self._is_done = False
+        self._stopping_at: dict[NodeId, float] = {}
+        """When each node was last seen stopping services, since this one began to go."""
         self._quorate_at: float | None = None
         self.timer = timer = Timer()
         self._in_phase, self._going, self._idle, self._unanswered = (Stopwatch(timer) for _ in range(4))
@@ -146,17 +150,32 @@ class Shutdown:
         ):
             self._enter(Phase.STOPPING)
 
-    def finish(self, *, is_busy: bool, owns: bool, old_owners: Collection[NodeId]) -> None:
-        """Decide whether the runner may exit. `old_owners` set no marks, but report that they are stopping services."""
+    def finish(
+        self, *, is_busy: bool, owns: bool, old_owners: Collection[NodeId], mute: Mapping[NodeId, float]
+    ) -> None:
+        """Decide whether the runner may exit.
+
+        `old_owners` set no marks, but report that they are stopping services. `mute` has the other owners that cannot
+        answer, with the time to give them.
+        """
+        stopping = self._agreed.stopping.union(old_owners, self._still_expected(mute)) if self.is_going else frozenset()
         is_idle, agreed = self.phase is Phase.STOPPING and not is_busy, self._agreed
         self._idle.run_if(is_idle)
         self._is_done = is_idle and (not owns or self._idle.reached(RELEASE_S))
         votes = self.is_going and self._is_done and self._has_had_quorum() and not self._going.reached(STAY_S)
-        self.awaited = agreed.stopping.union(old_owners) - {self._nodeid} if votes else frozenset()
+        self.awaited = stopping - {self._nodeid} if votes else frozenset()
         is_unanswered = votes and (bool(agreed.claimants) or not self._is_heard())
         self._unanswered.run_if(is_unanswered)
         stays = self.awaited or (is_unanswered and not self._unanswered.reached(ANSWER_S))
         self.may_exit = self._exit is not None and self._is_done and not stays
+
+    def _still_expected(self, mute: Mapping[NodeId, float]) -> set[NodeId]:
+        agreed, seen_at = self._agreed, self._stopping_at
+        seen_at.update(dict.fromkeys(agreed.stopping, self.timer.now))
+        for nodeid in self._lease.members if agreed.end else agreed.going:
+            seen_at.setdefault(nodeid, self.timer.now)
+        expected = (mute.keys() & seen_at.keys()) - agreed.having(Mark.DONE)
+        return {nodeid for nodeid in expected if not self.timer.elapsed(seen_at[nodeid], mute[nodeid])}
 
     def _has_had_quorum(self) -> bool:
         return self._quorate_at is not None and not self.timer.elapsed(self._quorate_at, ANSWER_S)
