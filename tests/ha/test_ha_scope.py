@@ -87,3 +87,15 @@ def test_a_unit_stops_before_those_that_it_is_ordered_after(names, pairs):
     order = [unit.name for unit in scope.stop_order()]
     assert sorted(order) == sorted(OWN)
     assert all(order.index(later) < order.index(earlier) for later, _, earlier in ordered)
+
+
+@given(graphs, st.lists(st.sampled_from(OWN), min_size=1, unique=True), st.data())
+def test_a_restart_keeps_all_mounts_or_nothing_and_no_binding_is_circular(edges, listed, data):
+    scope = trio.run(resolve, [Request("web", Resources(tuple(listed)))], describer(edges))["web"]
+    failed = data.draw(st.sets(st.sampled_from(sorted(scope.members)), max_size=2))
+    kept = scope.kept_in_restart(failed)
+    assert kept.isdisjoint(failed)
+    assert not kept or kept >= {name for name in scope.members if name.endswith(".mount")}
+    for one, kind, other in edges:
+        assert not (kind in ("Requires", "PartOf") and one in kept and other in scope.members.keys() - kept)
+        assert not (kind == "Requires" and one in scope.bindings.get(other, ()))
