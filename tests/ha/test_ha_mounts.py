@@ -9,6 +9,7 @@ import pytest
 
 from totemd.ha.mounts import stack, table
 from totemd.ha.runner.lifecycle.mount_watch import fault
+from totemd_lab.requirements import refuse
 
 PRELUDE = """
 import os, subprocess, sys, time
@@ -68,7 +69,7 @@ assert [one.poll() for one in others] == [None] * len(others), [one.poll() for o
 
 def run(kind, code):
     if "mkfs" in MOUNTS[kind] and not shutil.which(f"mkfs.{kind}"):
-        pytest.skip(f"needs mkfs.{kind}")
+        refuse(f"needs mkfs.{kind}")
     setup = f"mount -t tmpfs run /run; mount --make-shared /run; mkdir -p '/run/a b/sub' '/run/a b2'; {MOUNTS[kind]}"
     found = r"D = '/run/a b'; found = Footprint('web', [r'run-a\x20b.mount'], disks=table.disks([D]))"
     words = ["unshare", "--mount", "--pid", "--kill-child", "--mount-proc", sys.executable, "-c"]

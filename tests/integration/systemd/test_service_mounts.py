@@ -1,6 +1,7 @@
 """A service with a disk on one booted host: restarts, other users of the mount, a lost mount, and removed guards."""
 
 import re
+import time
 
 import pytest
 from test_service_runner import DROP_INS, RUNNER, eventually, sh
@@ -156,6 +157,19 @@ def test_a_released_disk_is_not_mounted_until_the_administrator_allows_it(host, 
     sh(host, f"systemctl start totemd-services.path; {ADD} --replace")
     host.wait_active("app")
     assert host.attachment.mounted()
+
+
+def test_a_disk_that_outlasts_the_takeover_is_reported(host):
+    sh(host, "totemctl service set web --grace 3 --stop-timeout 1")
+    # No kill reaches the cluster's own units.
+    sh(host, "systemd-run --unit totemd-visitor sh -c 'cd /srv/data; exec sleep infinity'; sleep 2")
+    sh(host, "systemctl kill -s STOP totemd")
+    eventually(host, lambda: "could not stop" in host.journal())
+    time.sleep(3)
+    sh(host, "systemctl stop totemd-visitor; systemctl kill -s CONT totemd")
+    for command in ("health", "history"):
+        eventually(host, lambda command=command: "on two nodes for up to" in host.run("totemctl", command)[1])
+    sh(host, "totemctl files wait --no-mount --timeout 80; totemctl service set web --grace 60")
 
 
 def test_a_mount_can_be_taken_out_of_its_service(host):

@@ -189,12 +189,12 @@ class UnitGroup:
             times_itself = unit.has_stop_timeout and state.active == "deactivating"
             return not state.has_job or (clock() >= until and not times_itself)
 
-        # A shutdown may begin while the job waits for its turn.
-        while mode != _AT_ONCE and await self.refresh() and state.is_up and not is_over():
-            if await self._systemd.is_shutting_down():
+        while True:
+            await self._wait_until(lambda: is_over() or (state.is_up and mode != _AT_ONCE))
+            # A shutdown may begin while the job waits for its turn.
+            if is_over() or (await self._systemd.is_shutting_down() and state.is_up):
                 return
             await self.wait(RECHECK_S)
-        await self._wait_until(is_over)
 
     async def unblock_jobs(self) -> None:
         """At a host shutdown, let the next stop job run, which would otherwise wait for the runner to exit."""

@@ -336,7 +336,8 @@ class SystemdWorkload:
             if self._stopper.kept and self._has_new_token:
                 # A unit learns the token only at its start.
                 self._stopper.kept = self._group.scope.kept_in_restart(())
-                await self._stopper.halt(self._definition)
+                if not await self._stopper.halt(self._definition):
+                    raise OSError("the units with the previous fencing token did not stop")
             self._presence.record()
             update(self._files.environment, "".join(f"{key}={value}\n" for key, value in self._environment.items()))
             await self._host.deadman.confirm()
