@@ -5,7 +5,7 @@ from itertools import pairwise
 import trio
 from hypothesis import given
 from hypothesis import strategies as st
-from unit_models import REVERSE, describer
+from unit_models import REVERSE, describer, make_unit
 
 from totemd.ha.core.model import Resources
 from totemd.ha.runner.scope import Request, resolve
@@ -72,6 +72,15 @@ def test_an_encrypted_disk_is_closed_with_its_mount():
     chain = ["a.service", "srv-a.mount", "dev-mapper-a.device", "systemd-cryptsetup@a.service"]
     (scope,) = scopes([(one, "Requires", other) for one, other in pairwise(chain)], "a.service")
     assert [unit.name for unit in scope.stop_order()] == [name for name in chain if not name.endswith(".device")]
+
+
+def test_services_on_one_disk_are_reported():
+    async def describe(name):
+        return make_unit(name, What=f"/dev/sd{name[0]}", Type="btrfs")
+
+    found = trio.run(resolve, [Request(name, Resources((f"{name}.mount",))) for name in ("a1", "a2", "b")], describe)
+    ids = [caveat.id for scope in found.values() for caveat in scope.caveats]
+    assert ids == ["common-disk:a1.mount", "common-disk:a2.mount"]
 
 
 def test_a_mount_that_the_host_automounts_is_reported():

@@ -8,6 +8,7 @@ from totemd.admin.errors import CommandError
 from totemd.admin.operation import Declaration, Field, Name, NodeName, operation
 from totemd.admin.session import Session, find_node
 from totemd.client.errors import Refused, TotemdClientError
+from totemd.errors import printable
 from totemd.ha.admin import Operation as Change
 from totemd.ha.admin import Proposal, find_service, order, own_shell
 from totemd.ha.admin.preview import Preview, warning_lines
@@ -119,11 +120,15 @@ def set_service(
 def _define(session: Session, proposal: Proposal, wait_s: float, show: Callable[[Preview], None]) -> ServiceChange:
     name, admin = proposal.name, session.services
     before = admin.view()
+    before = admin.view()
 
     def previewed(preview: Preview) -> None:
         show(preview)
         for text in _preview_warnings(name, preview, forced=proposal.force):
             session.warn(text)
+        kept = {unit.name for node in preview.nodes for unit in node.units}.union(settings.get("shared") or ())
+        if (released := _mounts(before, name) - kept) and not all(node.unchecked for node in preview.nodes):
+            session.warn(_about_holds(name, released))
         for node in preview.nodes:
             if session.is_local and node.nodeid == before.ring.nodeid:
                 own_shell.check(name, node.stops)
@@ -133,6 +138,20 @@ def _define(session: Session, proposal: Proposal, wait_s: float, show: Callable[
     if proposal.dry_run:
         return _finish(session, change, 0, [name])
     return _finish(session, change, wait_s, [name], "", lambda view: _final_warnings(view, name, waited=wait_s > 0))
+
+
+def _mounts(view: View, name: str) -> set[str]:
+    units = {unit.name for node in view.snapshot.fitness.values() if name in node for unit in node[name].units}
+    if definition := view.snapshot.definitions.get(name):
+        units.update(definition.resources.units)
+    return {printable(unit) for unit in units if unit.endswith(".mount")}
+
+
+def _about_holds(name: str, mounts: Iterable[str]) -> str:
+    return (
+        f"on a node that would start {', '.join(sorted(mounts))} or its users by itself, the units that leave {name} "
+        f"stay blocked. To allow them, on one node: rm -f {hold_path(name)}"
+    )
 
 
 def _spelled_out(view: View, settings: Settings) -> Iterator[tuple[str, Any]]:
@@ -240,7 +259,7 @@ def acknowledge_warnings(session: Session, name: Name, ids: tuple[str, ...] = ()
         "service remove NAME",
         "DELETE /services/{name}",
         "the removal of service {name}",
-        "Units that are enabled will start at boot again, on every node, unless they need one of its mounts.",
+        "Units that are enabled will start at boot again, on every node, unless the service has a mount.",
         typed=True,
     )
 )
@@ -249,8 +268,6 @@ def remove_service(session: Session, name: Name, stop: bool = False, wait_s: Wai
     admin = session.services
     view = admin.view()
     definition = view.snapshot.definitions.get(name)
-    members = {unit.name for node in view.snapshot.fitness.values() if name in node for unit in node[name].units}
-    members.update(definition.resources.units if definition else ())
     if definition and stop:
         order.check_unneeded(view, name)
         try:
@@ -265,12 +282,8 @@ def remove_service(session: Session, name: Name, stop: bool = False, wait_s: Wai
             f"\nIts units stay stopped. To run them by hand, on one node: systemctl start {shlex.join(units)}"
             "\nUnits that are enabled will start at boot again, on every node."
         )
-    if any(unit.endswith(".mount") for unit in members):
-        holds = shlex.join(str(hold_path(unit)) for unit in sorted(members))
-        advice += (
-            "\nBut where a node would mount its file system by itself, the mount and the units that need it "
-            f"stay blocked. To allow them, on one node: rm -f {holds}"
-        )
+    if mounts := _mounts(view, name):
+        advice += f"\nBut {_about_holds(name, mounts)}"
     return _finish(session, removal, 0, (), advice)
 
 

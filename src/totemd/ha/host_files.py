@@ -1,7 +1,7 @@
 """The local files that enforce the decisions of totemd-services, even if that process has died.
 
 /etc/systemd/system/UNIT.d/zz-totemd-service.conf   the guard: lets the unit start only while NAME.owner exists
-/etc/systemd/system/UNIT.d/zz-totemd-hold.conf      blocks a unit that has lost its guard (`mounts.holds`)
+/etc/systemd/system/UNIT.d/zz-totemd-hold.NAME.conf blocks a unit that has lost its guard (`mounts.holds`)
 /run/totemd-services/NAME.owner                     exists while this node may start the service NAME
 /run/totemd-services/NAME.env                       the environment of the service's units
 /run/totemd-services/NAME.resources                 what may be active, and is killed if the runner dies
@@ -16,6 +16,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from totemd.ha.mounts.table import mount_point
+
 RUN: Final = Path("/run/totemd-services")
 LEAVE_REASON: Final = RUN / "leave-reason"
 """Whoever stops the runner may say why here, in a clause that follows "because"."""
@@ -26,8 +28,9 @@ RESTART_SOCKET: Final = RUN / "restart.sock"
 UNITS: Final = Path("/etc/systemd/system")
 DROP_IN: Final = "zz-totemd-service.conf"
 """The file name of totemd's systemd drop-in. It sorts after override.conf, and so takes precedence over it."""
-HOLD: Final = "zz-totemd-hold.conf"
+HOLD_PREFIX: Final = "zz-totemd-hold."
 
+_STOPS_WITH: Final = "StopPropagatedFrom="
 _HEADING: Final = "# The cluster decides where this unit runs: totemctl service status "
 
 
@@ -83,8 +86,14 @@ def guard_path(unit: str) -> Path:
     return UNITS / f"{unit}.d" / DROP_IN
 
 
-def hold_path(unit: str) -> Path:
-    return guard_path(unit).with_name(HOLD)
+def hold_path(name: str, unit: str = "*") -> Path:
+    """Return the drop-in that blocks a former unit of service `name`, or a shell pattern for all of them."""
+    return guard_path(unit).with_name(f"{HOLD_PREFIX}{name}.conf")
+
+
+def remove_holds(unit: str) -> None:
+    for file in guard_path(unit).parent.glob(f"{HOLD_PREFIX}*"):
+        file.unlink(missing_ok=True)
 
 
 def guard_text(name: str, unit: str, *, watched: bool, after: str = "", mounts: Sequence[str] = ()) -> str:
@@ -98,7 +107,9 @@ def guard_text(name: str, unit: str, *, watched: bool, after: str = "", mounts: 
     if watched:
         text += "StartLimitIntervalSec=0\n"
     for mount in mounts:
-        text += f"BindsTo={mount}\nAfter={mount}\n"
+        # BindsTo= would make a standby wait for the mount's device. PartOf= also passes on a restart.
+        text += f"{_STOPS_WITH}{mount}\n" + ("" if "@." in unit else f"PartOf={mount}\n")
+        text += f"After={mount}\nAssertPathIsMountPoint={mount_point(mount).replace('%', '%%')}\n"
     if unit.endswith(".service"):
         # After= keeps the order at a host shutdown. For unit types that start before basic.target it makes a cycle.
         text += f"After={after}\n\n[Service]\nEnvironmentFile=-{RUN}/{name}.env\n"
@@ -124,7 +135,7 @@ def guarded_service(text: str) -> str:
 
 def bound_mounts(text: str) -> list[str]:
     """Return the mounts that a drop-in binds its unit to."""
-    return [line.removeprefix("BindsTo=") for line in text.splitlines() if line.startswith("BindsTo=")]
+    return [line.removeprefix(_STOPS_WITH) for line in text.splitlines() if line.startswith(_STOPS_WITH)]
 
 
 def remove_guard(unit: str) -> None:

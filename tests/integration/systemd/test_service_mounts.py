@@ -29,6 +29,7 @@ UNITS = {
     "ExecStart=sh -c 'sleep infinity | script -c \"cd /srv/data; exec bash -i\" /dev/null'\n",
 }
 PARTS = ["volume", MOUNT, "db", "app"]
+ALL = " ".join(PARTS)
 ADD = f"totemctl service add web --unit {' --unit '.join(PARTS)} --address {IP}/24 --grace 60 --stop-limit 5"
 ADD += " --acknowledge unfenced-disk"
 
@@ -96,8 +97,12 @@ def test_the_units_stop_and_return_with_their_mount(host):
     before = starts(host)
     sh(host, f"systemctl stop {MOUNT}")
     assert [host.property(unit, "ActiveState") for unit in ("db", "app")] == ["inactive"] * 2
-    sh(host, "systemctl start db; mountpoint /srv/data")
+    sh(host, f"systemctl start {MOUNT}")
     assert restarted(host, before) == PARTS[1:]
+    before = starts(host)
+    sh(host, f"systemctl restart {MOUNT}")
+    assert restarted(host, before) == PARTS[1:]
+    assert "Assertion failed" in sh(host, f"systemctl stop {MOUNT}; ! systemctl start db")
 
 
 def test_nothing_is_written_under_a_lazily_unmounted_disk(host):
@@ -149,8 +154,8 @@ def test_a_poweroff_waits_only_for_the_job_in_the_directory(cluster, host):
 def test_a_released_disk_is_not_mounted_until_the_administrator_allows_it(host, enable, release):
     undo = re.search(r"rm -f .*", sh(host, f"{enable}; {release}"))[0]
     eventually(host, lambda: host.run("sh", "-c", DROP_INS)[0] != 0)
-    sh(host, f"systemctl disable {MOUNT} db; : >/etc/fstab; systemctl daemon-reload; systemctl start {MOUNT} db")
-    assert (host.attachment.mounted(), host.property("db", "ActiveState")) == (False, "inactive")
+    sh(host, f"systemctl disable {MOUNT} db; : >/etc/fstab; systemctl daemon-reload; systemctl start {ALL}")
+    assert {host.property(unit, "ActiveState") for unit in PARTS} == {"inactive"}
     if MOUNT not in enable:
         sh(host, f"{undo}; systemctl start {MOUNT} db; mountpoint /srv/data; systemctl is-active db")
         sh(host, f"systemctl stop db {MOUNT}")
@@ -173,8 +178,9 @@ def test_a_disk_that_outlasts_the_takeover_is_reported(host):
 
 
 def test_a_mount_can_be_taken_out_of_its_service(host):
-    sh(host, "totemctl service stop web; totemctl service add web --replace --unit db --unit app")
-    sh(host, "totemctl service start web")
+    assert "rm -f" not in sh(host, "totemctl service set web --grace 50")
+    assert "rm -f" in sh(host, "totemctl service add web --replace --unit db --unit app")
+    host.wait_active("app")
     eventually(host, lambda: MOUNT not in sh(host, DROP_INS))
     assert not host.attachment.mounted()
     sh(host, f"systemctl start {MOUNT}; mountpoint /srv/data")

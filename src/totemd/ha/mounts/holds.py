@@ -1,6 +1,7 @@
 """Removes guards without letting this host mount a disk that another may be using.
 
-A mount that the host would start by itself gets a hold in place of its guard, and so do the units that need it.
+A mount that the host would start by itself gets a hold in place of its guard, and so do the units that leave its
+service with it. systemd would otherwise still run fsck on the disk, and the servers in the bare directory.
 """
 
 import os
@@ -17,9 +18,10 @@ from totemd.ha.mounts import seal, table
 FSTAB: Final = Path("/etc/fstab")
 QUERY_S: Final = 10.0
 
-_STARTED_BY: Final = ("WantedBy", "RequiredBy", "BoundBy", "UpheldBy", "TriggeredBy", "OnSuccessOf")
+_STARTED_BY: Final = ("WantedBy", "RequiredBy", "BoundBy", "UpheldBy", "TriggeredBy", "OnSuccessOf", "ConsistsOf")
+"""The last are the units that their guards tie to the mount."""
 _TEXT: Final = """\
-# totemd no longer manages this unit, and another host may have mounted {path}.
+# totemd no longer manages this unit, and another host may be using the disk of {mount}.
 # To use it on this host, delete this file.
 [Unit]
 ConditionPathExists=!{file}
@@ -31,43 +33,42 @@ def release(units: Collection[str], shared: Collection[str] = ()) -> list[str]:
 
     All hosts may have the mounts in `shared`. systemd must reload afterwards.
     """
+    services = {unit: host_files.guarded_service(text) for unit, text in host_files.read_guards().items()}
     notices = []
-    for mount in sorted(unit for unit in units if unit.endswith(".mount")):
-        path = table.mount_point(mount)
+    for mount in sorted(unit for unit in services.keys() & units if unit.endswith(".mount")):
+        name, path = services[mount], table.mount_point(mount)
         seal.unseal(path)
-        if mount in shared:
-            continue
-        try:
-            starters, is_automatic = _starters(mount)
-        except (OSError, subprocess.SubprocessError):
-            starters, is_automatic = set(units), True
-        if is_automatic or _is_automatic_in_fstab(path):
-            # A skipped mount satisfies Requires=, so its users would run in the bare directory.
-            files = [host_files.hold_path(unit) for unit in sorted(starters.intersection(units))]
-            for file in files:
-                host_files.update(file, _TEXT.format(path=path, file=file), durably=True)
+        if mount not in shared and (_is_automatic_in_fstab(path) or _may_start_by_itself(mount)):
+            for unit in units:
+                # A template's drop-in would also block the instances that join a service later.
+                if services.get(unit) == name and unit not in shared and "@." not in unit:
+                    file = host_files.hold_path(name, unit)
+                    host_files.update(file, _TEXT.format(mount=mount, file=file), durably=True)
             notices.append(
-                f"this host would mount {path} by itself, while another may be using it, so {mount} and the units "
-                f"that need it stay blocked here. To allow them on this host, run: rm -f {shlex.join(map(str, files))}"
+                f"another host may be using {path}, so the former units of service {name} stay blocked here, also at "
+                f"boot. To allow them on this host, run: rm -f {host_files.hold_path(name)}"
             )
     for unit in units:
         host_files.remove_guard(unit)
     return notices
 
 
-def _starters(mount: str) -> tuple[set[str], bool]:
-    """Return the units whose start leads to the mount's, and whether one of them starts without an administrator."""
-    found, new, is_automatic = {mount}, {mount}, False
+def _may_start_by_itself(mount: str) -> bool:
+    """Return False only if systemd confirms that nothing but an administrator starts the mount or its users."""
+    found, new = {mount}, {mount}
     while new:
         words = ["systemctl", "show", f"--property=UnitFileState,{','.join(_STARTED_BY)}", "--", *new]
-        shown = subprocess.run(words, capture_output=True, text=True, timeout=QUERY_S, check=True).stdout
-        if not shown:
-            raise OSError("systemd is not running")
+        try:
+            shown = subprocess.run(words, capture_output=True, text=True, timeout=QUERY_S, check=True).stdout
+        except (OSError, subprocess.SubprocessError):
+            return True
         rows = [line.partition("=") for line in shown.splitlines()]
         new = {name for key, _, value in rows if key in _STARTED_BY for name in _names(value)} - found
         found |= new
-        is_automatic |= ("UnitFileState", "=", "enabled") in rows
-    return found, is_automatic or not all(name.endswith((".mount", ".service")) for name in found)
+        has_trigger = not all(name.endswith((".mount", ".service")) for name in new)
+        if has_trigger or not rows or ("UnitFileState", "=", "enabled") in rows:
+            return True
+    return False
 
 
 def _names(value: str) -> list[str]:

@@ -80,6 +80,11 @@ def disks(paths: Collection[str]) -> set[str]:
     return {_identify(mount.disk) for mount in first.values() if mount.path in paths and mount.disk}
 
 
+def all_disks(paths: Collection[str]) -> set[str]:
+    """Like `disks`, but include those of the host."""
+    return {_identify(mount.disk) for mount in _each() if mount.path in paths and mount.disk} if paths else set()
+
+
 def _identify(disk: str) -> str:
     # The kernel reuses the numbers of loop and device-mapper devices, but not their sequence numbers.
     with suppress(FileNotFoundError):
@@ -101,11 +106,31 @@ def of_disks(known: Collection[str]) -> list[str]:
 
 def in_use(known: Collection[str]) -> list[str]:
     """Name the disks whose file system is live, even if only in another mount namespace or after a lazy unmount."""
-    names = [Path(f"/sys/dev/block/{disk}").resolve().name for disk in unchanged(known) if not disk.startswith(_ZFS)]
+    names = _names(known)
     places = ["ext4", "xfs", "f2fs"]
     with suppress(FileNotFoundError):
         places += [f"btrfs/{uuid}/devices" for uuid in (os.listdir("/sys/fs/btrfs") if names else ())]
-    return [name for name in names if any(Path("/sys/fs", place, name).exists() for place in places)]
+    # A file system leaves /sys/fs before its last writes.
+    return [
+        name
+        for name in names
+        if any(Path("/sys/fs", place, name).exists() for place in places) or _counter(name, "inflight", 1)
+    ]
+
+
+def writes(known: Collection[str]) -> int:
+    """Return how many writes the disks have completed."""
+    return sum(_counter(name, "stat", 4) for name in _names(known))
+
+
+def _names(known: Collection[str]) -> list[str]:
+    return [Path(f"/sys/dev/block/{disk}").resolve().name for disk in unchanged(known) if not disk.startswith(_ZFS)]
+
+
+def _counter(name: str, file: str, column: int) -> int:
+    with suppress(FileNotFoundError):
+        return int(Path("/sys/class/block", name, file).read_bytes().split()[column])
+    return 0
 
 
 def remains(paths: Collection[str], known: Collection[str]) -> str:

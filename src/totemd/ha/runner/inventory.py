@@ -5,7 +5,6 @@ import re
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import suppress
-from functools import partial
 from pathlib import Path
 from typing import Final, Protocol
 
@@ -297,7 +296,7 @@ class Inventory:
                 self._complain(f"cannot remove the systemd drop-ins of {', '.join(released)}: {error}")
         for unit in {*shared, *(installed.keys() & wanted.keys())}:
             if unit in self._units and self._units[unit].is_held:
-                await in_thread(partial(host_files.hold_path(unit).unlink, missing_ok=True), essential=True)
+                await in_thread(host_files.remove_holds, unit, essential=True)
         if changed:
             self._guards, self._may_reload = None, True
             self._uncache([*changed, *(name for name in self._units if template_of(name) in changed)])
@@ -317,7 +316,7 @@ class Inventory:
 def _install(unit: str, text: str) -> None:
     # After a power cut, a lost guard would let an enabled unit start at boot.
     host_files.update(host_files.guard_path(unit), text, durably=True)
-    host_files.hold_path(unit).unlink(missing_ok=True)
+    host_files.remove_holds(unit)
 
 
 def _loaded_units(scopes: Mapping[str, Scope]) -> Iterator[tuple[str, Unit]]:

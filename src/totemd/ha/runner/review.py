@@ -72,7 +72,8 @@ async def assess(inventory: Inventory, name: str, definition: Definition) -> Ass
     workers = [unit.name for unit in members if not unit.is_wrapper and not unit.kind.endswith("mount")]
     # Without a worker of its own, the service consists of just the units that would be left running everywhere.
     is_hollow = not (workers or any(unit.has_stop_command for unit in members))
-    unsafe = (ESCAPES, "unmanaged-mount", *(("unmanaged-service", "unmanaged-target") if is_hollow else ()))
+    unsafe = [ESCAPES, "unmanaged-mount", "common-disk"]
+    unsafe += ("unmanaged-service", "unmanaged-target") if is_hollow else ()
     wrappers = [unit.name for unit in members if unit.kind == "service"]
     guests = await in_thread(lambda: [text for _, text in faults(scope.members)], abandon_on_cancel=True)
     return Assessment(

@@ -89,18 +89,18 @@ class Scope:
             names = [other for name in new for other in edges(self.members[name].unit)]
         return found
 
-    def started_before(self, names: Collection[str]) -> set[str]:
+    def started_before(self, names: Collection[str], edges: Callable[[Unit], Iterable[str]]) -> set[str]:
         """Return the members that are started before any of these; none if the runner starts none of these."""
         for index, name in enumerate(self.start_order):
-            if not self.reach([name], _brought).isdisjoint(names):
-                return self.reach(self.start_order[:index], _brought)
+            if not self.reach([name], edges).isdisjoint(names):
+                return self.reach(self.start_order[:index], edges)
         return set()
 
     def kept_in_restart(self, failed: Collection[str]) -> set[str]:
         """Return the members that stay active when the service restarts, because these have failed or for no unit."""
         if self.has_former_members or not self.storage.isdisjoint(failed):
             return set()
-        kept = self.storage | self.started_before(failed)
+        kept = self.storage | self.started_before(failed, _brought)
         # systemd passes a stop on, and a trigger must not go on starting a unit that its guard holds back.
         kept -= self.reach(
             {*failed, *(self.members.keys() - kept)}, lambda unit: (*unit.dependents, *unit.triggered_by)
@@ -295,6 +295,7 @@ class _Search:
                 scope.also_guarded[name], self._owners[name] = template, scope
         await self._guard_mount_users()
         self._plan_storage()
+        self._note_common_disks()
         for name, member in self._members.items():
             unit = member.unit
             stops_with_others = not self._members.keys().isdisjoint((*unit.part_of, *unit.requires))
@@ -315,18 +316,26 @@ class _Search:
     def _plan_storage(self) -> None:
         scope, units = self._scope, {name: member.unit for name, member in self._members.items()}
         for mount in (name for name, unit in units.items() if unit.kind.endswith("mount")):
-            earlier = scope.started_before([mount])
+            earlier = scope.started_before([mount], lambda unit: unit.pulls)
             # An earlier pair of commands may activate the disk without saying so.
             below = [name for name in earlier if units[name].type == "oneshot" and units[name].needs_stop_command]
             below += (name for name, unit in units.items() if unit.makes_device or unit.is_early)
             base = scope.reach([mount, *below], lambda unit: (*unit.requires, *unit.after))
             scope.storage |= base
             if units[mount].kind == "mount" and self._members[mount].role is Role.WORKER:
-                # A job that an earlier timer or socket starts does need the mount.
-                free = scope.reach(earlier.intersection(scope.start_order), lambda unit: (*unit.pulls, *unit.parts))
+                free = scope.reach(earlier, lambda unit: (*unit.pulls, *unit.parts))
                 for name, unit in units.items():
-                    if unit.kind == "service" and name not in base | free and mount not in unit.binds_to:
+                    if unit.kind == "service" and name not in base | free and mount not in unit.part_of:
                         scope.bindings.setdefault(name, []).append(mount)
+
+    def _note_common_disks(self) -> None:
+        own = {member.unit.source: name for name, member in self._members.items() if member.unit.is_disk}
+        for other, service in self._names.items() if own else ():
+            for unit in (member.unit for member in other.members.values() if other is not self._scope):
+                if name := own.get(unit.source):
+                    text = f"{name} is on the same disk as {unit.name} of service {service}, so a stop of one service "
+                    text += "may end the other, and two nodes may mount the disk: make them one service"
+                    self._scope.caveats.append(Caveat(f"common-disk:{name}", text))
 
     def _plan_start(self) -> None:
         scope, members = self._scope, self._members

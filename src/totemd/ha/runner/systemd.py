@@ -174,8 +174,15 @@ class Systemd:
     async def describe(self, name: str, guards: Mapping[str, str] | None = None) -> Unit:
         """Return the configuration of a unit or template, without the bindings that only its guard adds."""
         found = await self.properties(name.replace("@.", f"@{PROBE}.") if name == template_of(name) else name)
-        added = bound_mounts((guards or {}).get(found["Id"].replace(f"@{PROBE}.", "@."), ""))
-        return Unit(found | {"BindsTo": [one for one in found.get("BindsTo", ()) if one not in added]})
+        texts, own = guards or {}, found["Id"]
+
+        def is_added(unit: str, mount: str) -> bool:
+            return mount in bound_mounts(texts.get(unit) or texts.get(template_of(unit), ""))
+
+        for key, reverse in (("PartOf", "ConsistsOf"), ("StopPropagatedFrom", "PropagatesStopTo")):
+            found[key] = [mount for mount in found.get(key, ()) if not is_added(own, mount)]
+            found[reverse] = [unit for unit in found.get(reverse, ()) if not is_added(unit, own)]
+        return Unit(found)
 
     async def instances(self, template: str) -> list[str]:
         """Return the instances of a template that are not down."""

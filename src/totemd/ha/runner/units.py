@@ -4,7 +4,7 @@ import re
 from collections.abc import Mapping
 from typing import Any, Final
 
-from totemd.ha.host_files import HOLD
+from totemd.ha.host_files import HOLD_PREFIX
 
 PROBE: Final = "totemdprobe"
 """systemd cannot load a template, so this instance stands in for it."""
@@ -75,7 +75,7 @@ class Unit:
         self.refuses_stop = bool(properties.get("RefuseManualStop"))
         self.refuses_start = bool(properties.get("RefuseManualStart"))
         self.conditions = tuple(one[3] for one in properties.get("Conditions", ()) if not (one[1] or one[2]))
-        self.is_held = any(file.endswith(f"/{HOLD}") for file in self.files)
+        self.is_held = any(HOLD_PREFIX in file for file in self.files)
 
         self.requires = names("Requires", "BindsTo")
         self.binds_to = names("BindsTo")
@@ -97,6 +97,7 @@ class Unit:
 
         self.type: str = properties.get("Type", "") if self.kind == "service" else ""
         self.is_disk = self.kind == "mount" and _mounts_disk(properties)
+        self.source: str = properties.get("What", "")
         self.remains = bool(properties.get("RemainAfterExit"))
         self.has_stop_command = bool(properties.get("ExecStop") or properties.get("ExecStopPost"))
         self.has_stop_timeout = properties.get("TimeoutStopUSec", properties.get("TimeoutUSec")) not in _NO_TIMEOUT

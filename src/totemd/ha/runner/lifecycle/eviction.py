@@ -43,8 +43,10 @@ class Evictor:
         began = progress_at = clock()
         asked: list[int] = []
         logged: set[str] = set()
+        written = table.writes(disks)
         while table.remains([path], disks) and clock() < progress_at + KILL_WAIT_S:
             done = await in_thread(self._dismantle, path, disks, abandon_on_cancel=True)
+            has_removed = not logged.issuperset(done)
             pids = await self._users([path], disks) if table.remains([path], disks) else []
             is_late = clock() >= began + patience_s()
             for pid in pids:
@@ -60,7 +62,8 @@ class Evictor:
                 if text not in logged:
                     logged.add(text)
                     self._log(text)
-            if pids and not is_late:
+            before, written = written, table.writes(disks)
+            if has_removed or written != before or (pids and not is_late):
                 progress_at = clock()
             with trio.move_on_after(min(SEARCH_AGAIN_S, inf if is_late else max(began + patience_s() - clock(), 0))):
                 await trio.sleep(POLL_S)

@@ -53,6 +53,8 @@ class Presence:
         self._deadman = deadman
         self._shared = leftover.deadline
         """The deadline as the dead man's switch sees it; None while the service is stopped."""
+        self._disks_of_host: set[str] = set()
+        """The sources of bind mounts. They stay the host's, also if it unmounts them for a while."""
         self.group, self.addresses = group, addresses
         self.files = ServiceFiles(self._name)
         self.recorded = leftover.footprint
@@ -79,7 +81,9 @@ class Presence:
             self._deadman.watch(self.footprint())
         self.mark_frozen()
         current = self.footprint()
-        current = current._replace(disks=sorted({*current.disks, *table.disks(current.mounts)}))
+        seen, own = table.all_disks(current.mounts), table.disks(current.mounts)
+        self._disks_of_host |= seen - own
+        current = current._replace(disks=sorted({*current.disks, *(own - self._disks_of_host)}))
         self._deadman.watch(current, is_new=False)
         update(self.files.resources, json.dumps(asdict(self._resources) | {"footprint": current._asdict()}))
         self.recorded = current
@@ -124,6 +128,7 @@ class Presence:
         self.addresses.remove()
         self.files.remove()
         self.group.escaped.clear()
+        self._disks_of_host.clear()
         shared, self._shared = self._shared, None
         self.is_killed, self.recorded = False, Footprint(self._name)
         return shared.overdue_s if shared else 0.0

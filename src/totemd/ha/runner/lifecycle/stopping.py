@@ -8,7 +8,7 @@ import trio
 
 from totemd.ha.core.model import Definition
 from totemd.ha.core.ports import Condition, Purpose
-from totemd.ha.mounts import table
+from totemd.ha.mounts import seal, table
 from totemd.ha.runner.footprint import Footprint
 from totemd.ha.runner.guests.qemu.attendant import Attendant
 from totemd.ha.runner.lifecycle.eviction import Evictor
@@ -17,6 +17,7 @@ from totemd.ha.runner.lifecycle.presence import Presence
 from totemd.ha.runner.systemd import Systemd
 from totemd.ha.runner.unit_group import KILL_WAIT_S, RECHECK_S
 from totemd.host.clock import clock
+from totemd.host.shortage.threads import in_thread
 
 KILL_AGAIN_S: Final = 0.1
 USERS_WAIT_S: Final = 10.0
@@ -99,12 +100,18 @@ class Stopper:
         for unit in self._group.scope.stop_order():
             if unit.name in self.kept:
                 continue
+            if unit.is_disk:
+                # Clients of a server outside the service, such as the kernel's nfsd, must not reach the bare directory.
+                self._presence.addresses.remove()
             await self._group.stop(unit, limit_s)
             if unit.kind == "mount":
                 later.remove(path := table.mount_point(unit.name))
                 disks = set(self._presence.recorded.disks) - table.disks(later)
                 with trio.move_on_after(patience_s() + limit_s):
                     await self._evictor.free(path, disks, patience_s)
+                    if table.is_below(path, later):
+                        # This directory goes away with the outer mount.
+                        await in_thread(seal.unseal, path, abandon_on_cancel=True)
 
     async def _end(self, limit_s: float) -> str:
         """Kill whatever is left, and return what survives that."""
@@ -113,9 +120,12 @@ class Stopper:
         async with trio.open_nursery() as tasks:
             tasks.start_soon(self._keep_killing)
             began = progress_at = clock()
+            written = 0
             while (remains := await self.remains()) and clock() < progress_at + KILL_WAIT_S:
                 is_busy = any(state.has_job for state in group.states.values()) and not self._systemd.silent_s
-                if is_busy and clock() < began + limit_s:
+                # An unmount may have much to flush.
+                before, written = written, table.writes(self._presence.recorded.disks)
+                if (is_busy or written != before) and clock() < began + limit_s:
                     progress_at = clock()
                     await group.unblock_jobs()
                 await group.wait(RECHECK_S if is_busy else KILL_AGAIN_S)
