@@ -109,7 +109,8 @@ def test_a_kill_removes_what_is_stacked_on_the_disk(kind):
 @pytest.mark.root
 @pytest.mark.parametrize("kind", ["ext4", "xfs"])
 def test_users_are_found_after_a_lazy_unmount(kind):
-    run(kind, f"users, others = {started(USERS[:5])}, []; sh('umount -l /run/a?b'){KILL}")
+    script = "cd /run/a?b; mkfs.ext4 -q image 4M; mount --mkdir -o loop image /run/inner; umount -l /run/a?b"
+    run(kind, f"users, others = {started(USERS[:5])}, []; sh({script!r}){KILL}")
 
 
 @pytest.mark.root

@@ -22,6 +22,7 @@ SWAPS: Final = Path("/proc/swaps")
 NFSD: Final = Path("/proc/fs/nfsd")
 RPC_CACHES: Final = Path("/proc/net/rpc")
 
+_REMOTE: Final = ("nfs", "cifs", "smb", "ceph", "9p", "fuse")
 _LAYERS: Final = re.compile(r"[=:](/[^:,]*)")
 _LOOP_CLR_FD: Final = 0x4C01
 _LOOP_GET_STATUS64: Final = 0x4C05
@@ -51,34 +52,40 @@ class Stack:
         self.paths: set[str] = set()
         self.loops: list[str] = []
         self._own_paths = paths
+        if self.disks - {mount.disk for mount in self.host} and table.in_use(disks):
+            # After a lazy unmount, a file's path says nothing. But asking about one on a dead server would hang.
+            remote = [mount.path for mount in self.host if mount.kind.startswith(_REMOTE)]
+            self._add_loops(lambda path: not is_below(path, remote))
         while len(found := _with_submounts(self.host, self._belongs)) > len(self.mounts):
             self.mounts, self.paths = found, {mount.path for mount in found}
-            self._add_loops()
+            self._add_loops(lambda path: is_below(path, self.paths))
 
     def _belongs(self, mount: Mount) -> bool:
         layers = _LAYERS.findall(mount.super_options) if mount.kind == "overlay" and mount.path != "/" else ()
         is_stacked = any(is_below(layer, {*self._own_paths, *self.paths}) for layer in layers)
         return is_stacked or mount.path in self._own_paths or mount.disk in self.disks
 
-    def _add_loops(self) -> None:
+    def _add_loops(self, is_suspect: Callable[[str], bool]) -> None:
         with suppress(FileNotFoundError):
             for name in os.listdir("/sys/block"):
                 with suppress(OSError):
-                    if name.startswith("loop") and f"/dev/{name}" not in self.loops and self._backs(name):
+                    if name.startswith("loop") and f"/dev/{name}" not in self.loops and self._backs(name, is_suspect):
                         self.loops.append(f"/dev/{name}")
                         partitions = [one for one in os.listdir(f"/sys/block/{name}") if one.startswith(name)]
                         for one in (name, *partitions):
                             self.disks.add(Path(f"/sys/class/block/{one}/dev").read_bytes().decode().strip())
 
-    def _backs(self, loop: str) -> bool:
+    def _backs(self, loop: str, is_suspect: Callable[[str], bool]) -> bool:
         path = os.fsdecode(Path(f"/sys/block/{loop}/loop/backing_file").read_bytes()[:-1])
-        if not is_below(path, self.paths):
+        if not is_suspect(path):
             return False
         # The path may be that of another mount namespace.
         with opened(f"/dev/{loop}") as descriptor:
             device, inode = _LOOP_INFO.unpack(fcntl.ioctl(descriptor, _LOOP_GET_STATUS64, bytes(_LOOP_INFO.size)))
         if table.device_text(device) in self.disks:
             return True
+        if not is_below(path, self.paths):
+            return False
         file = os.stat(path)
         return (file.st_dev, file.st_ino) == (device, inode)
 

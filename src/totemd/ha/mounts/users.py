@@ -53,7 +53,7 @@ def find(stack: Stack, pids: Collection[int] | None = None, *, thorough: bool = 
 
 
 def ask_to_end(pid: int) -> None:
-    """Send SIGTERM, and to an interactive shell SIGHUP. That would cut short the clean-up of other programs."""
+    """Send SIGTERM, and SIGHUP if the process ignores signals as a shell does. Others may need to clean up."""
     with suppress(OSError):
         is_shell = int(_status(pid)[30]) & _IGNORED_BY_SHELLS
         os.kill(pid, signal.SIGTERM)
