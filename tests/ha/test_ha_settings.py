@@ -60,13 +60,15 @@ def test_every_field_of_a_definition_is_declared_or_known_not_to_be_a_setting():
 
 
 def test_the_defaults_for_a_disk_fit_every_watchdog_that_the_plain_ones_fit():
-    disk = applied(dict.fromkeys(DEFAULTS), with_values(BLANK, {"stateful": True}))
+    disk = applied(dict.fromkeys(DEFAULTS), None, stateful=True)
     for own, other in product(range(3, 15), repeat=2):
         others = [BLANK, with_values(BLANK, {"watchdog_s": other})]
         for settings in ({}, {"stop_s": None}):
-            assert applied({**settings, "watchdog_s": own}, disk, others).terms.stop_s == min(10, own - 1, other - 1)
-        assert applied({"stop_s": 10, "watchdog_s": own}, disk, others).terms.stop_s == 10
-        assert applied({}, disk, others) == disk
+            assert applied({**settings, "watchdog_s": own}, disk, others, stateful=True).terms.stop_s == min(
+                10, own - 1, other - 1
+            )
+        assert applied({"stop_s": 10, "watchdog_s": own}, disk, others, stateful=True).terms.stop_s == 10
+        assert applied({}, disk, others, stateful=True) == disk
 
 
 @given(st.lists(st.tuples(st.sampled_from("abcdefg"), st.sampled_from("abcdefg")), max_size=20))

@@ -38,12 +38,11 @@ def assessment(faults, resources):
     disks = tuple(unit for unit in resources.units if unit.endswith("disk.mount"))
     unfenced = (Caveat(f"mount:{unit}", f"{unit} is a mount") for unit in disks)
     return Assessment(
-        disks=disks,
         problem="the unit is not installed" if "missing" in faults else "",
         objections=("ssh would stop\x1b",) if "harms" in faults else (),
         hazards=("the payload escapes",) if "escapes" in faults else (),
         warnings=(*(caveat for fault, caveat in WARNINGS.items() if fault in faults), *unfenced),
-        units=(*map(ManagedUnit, resources.units), *members),
+        units=(*(ManagedUnit(unit, disk=unit in disks) for unit in resources.units), *members),
         active=resources.units if "active" in faults else (),
         running="active" in faults,
         check_failure="HTTP status 503" if "replica" in faults else "",

@@ -100,3 +100,27 @@ def test_a_guest_gets_the_longer_defaults_and_a_stored_service_keeps_its_own(sit
     site.changes("service set db --unit disk.mount --unit db")
     assert times(site) == (3, 2)
     assert "[mount:disk.mount, acknowledged]" in site.ctl("service acknowledge db unfenced-disk").out
+    site.changes("service set db --clear grace --clear stop-timeout")
+    assert times(site) == (10, 10)
+    for watchdog in (6, 4):
+        site.changes(f"service set db --watchdog {watchdog}")
+        assert times(site) == (10, watchdog - 1)
+    assert site.changes("service acknowledge db unfenced-disk --undo")
+    assert ACCEPT in site.ctl("service set db --clear watchdog", 1).err
+
+
+def test_a_mount_that_no_allowed_node_has_examined_counts_as_a_disk(site):
+    site.hake.faults.add("buggy")
+    add = "service add db --unit a.mount --force --no-wait"
+    assert site.changes(f"{add} --dry-run")
+    assert ACCEPT in site.ctl(f"{add} --allow hake", 1).err
+    site.changes(f"{add} --allow hake {ACCEPT}")
+    assert times(site) == (10, 10)
+
+
+def test_an_add_can_be_repeated_after_the_watchdog_that_shortened_its_stop_has_gone(site):
+    site.changes("service add a --unit a --watchdog 5 --grace 60")
+    add = "service add db --unit disk.mount --watchdog 30"
+    site.changes(add)
+    site.changes("service remove a")
+    assert (site.changes(add), times(site)) == (False, (10, 4))

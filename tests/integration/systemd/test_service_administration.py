@@ -230,6 +230,9 @@ def test_no_command_unmounts_the_directory_of_its_own_shell(hosts):
         assert (code, "would unmount /srv/shop" in text) == (1, True), (command, text)
     assert (status(first)["definition"], pid(first, "shop")) == before
     sh(first, "cd /srv/shop; totemctl service set app --grace 31 && totemctl service restart app && ls /srv/shop")
+    sh(first, "cd /srv/shop; totemctl node drain 2; totemctl service set app --prefer 2 --failback")
+    assert "would unmount" in sh(first, "cd /srv/shop; ! totemctl node undrain 2 2>&1")
+    sh(first, "totemctl service set app --clear failback; totemctl node undrain 2")
     sh(first, "totemctl service set app --unit srv-shop.mount")
     assert "would unmount" in sh(first, "cd /srv/shop; ! totemctl service restart app 2>&1")
     sh(first, "totemctl service move app 2")
@@ -238,6 +241,7 @@ def test_no_command_unmounts_the_directory_of_its_own_shell(hosts):
 def test_a_disk_that_a_unit_pulls_in_needs_fencing(hosts):
     assert "without fencing (srv-disk.mount)" in refused(hosts[0], "add app --unit keeper")
     assert "(grace 10 s, stop timeout 10 s)" in add(hosts[0], "--unit keeper --acknowledge unfenced-disk --dry-run")
+    assert "without fencing" in refused(hosts[0], "add app --unit absent.mount --force")
 
 
 def test_the_advice_for_a_unit_that_requires_another_service_works(hosts):

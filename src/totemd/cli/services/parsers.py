@@ -32,7 +32,7 @@ Each service has these keys:
   nodes             each node's ability to run the service:
                     [{nodeid, name, problem, warning, failures, last_failure,
                       warnings: [{id, text, acknowledged}],
-                      units: [{name, origin}], log, check_fails}]"""
+                      units: [{name, origin, disk}], log, check_fails}]"""
 
 _OPERATIONS: Final = {
     "start": "start_service",

@@ -18,7 +18,7 @@ from totemd.ha.core.model import (
     Inquiry,
 )
 from totemd.ha.core.ownership import reservation
-from totemd.ha.settings import BLANK, DEFAULTS, Settings
+from totemd.ha.settings import DEFAULTS, Settings
 from totemd.ha.status import View
 from totemd.ids import NodeId
 from totemd.record import record, replace
@@ -102,13 +102,18 @@ def _definition(view: View, proposal: Proposal, answers: Mapping[NodeId, Assessm
     name = proposal.name
     old = view.snapshot.definitions.get(name) if proposal.creates else changeable(view, name)
     settings = proposal.settings if old else {**dict.fromkeys(DEFAULTS), **proposal.settings}
-    base, draft = old or BLANK, applied(settings, old)
-    if not same_parts(base, draft):
-        base = replace(base, stateful=storage.is_stateful(draft, answers) or (base.stateful and not answers))
-    new = applied(settings, base, (one for other, one in view.snapshot.definitions.items() if other != name))
+    draft = applied(settings, old)
+    stateful = storage.is_stateful(view, name, draft, answers)
+    if stateful and old and proposal.creates and same_parts(old, draft):
+        settings = storage.keeping_times(settings, old, replaces=proposal.replaces)
+    elif old and not (answers or stateful):
+        # Until the nodes have answered, assume that the disk stays.
+        stateful = storage.is_stateful(view, name, old, {})
+    others = (one for other, one in view.snapshot.definitions.items() if other != name)
+    new = applied(settings, old, others, stateful=stateful)
     is_same = new == old
     if proposal.accepts_unfenced:
-        ids = storage.mount_warnings([*answers.values(), *(view.service(name).nodes if old else ())])
+        ids = storage.mount_warnings(view, name, new, answers)
         new = replace(new, acknowledged=tuple(sorted(ids.union(new.acknowledged))))
     validate(view, name, new)
     if new == old:

@@ -26,10 +26,10 @@ from totemd.ha.admin.requests import (
     summary,
     why_pending,
 )
-from totemd.ha.admin.storage import mount_warnings
 from totemd.ha.core.model import (
     DEFINITIONS,
     ESCAPES,
+    MOUNT,
     OWNERS,
     POLICY,
     UNFENCED_DISK,
@@ -180,7 +180,8 @@ class Admin:
         def decide(view: View) -> Writes:
             definition, nodes = _valid_definition(view, name), view.service(name).nodes
             before, current = set(definition.acknowledged), {one.id for node in nodes for one in node.warnings}
-            named = {each for one in ids for each in (mount_warnings(nodes) if one == UNFENCED_DISK else [one])}
+            mounts = [one for one in current | before if one.startswith(f"{MOUNT}:")]
+            named = {each for one in ids for each in (mounts if one == UNFENCED_DISK else [one])}
             if unknown := sorted(named - current - before):
                 known = ", ".join(sorted(current)) or "none"
                 raise Refused("not_found", f"{name} has no warning {unknown[0]!r}; its warnings: {known}")

@@ -11,6 +11,7 @@ from totemd.ha import host_files
 from totemd.ha.admin.settings import same_parts
 from totemd.ha.core.model import DEFINITIONS, POLICY, Definition, Policy
 from totemd.ha.status import View
+from totemd.ids import NodeId
 
 
 def check(name: str, units: Iterable[str]) -> None:
@@ -31,10 +32,16 @@ def check(name: str, units: Iterable[str]) -> None:
 def check_writes(view: View, writes: Mapping[str, object]) -> None:
     """Do the same for the services that these new definitions and this policy would take down on this node."""
     here, policy = view.ring.nodeid, writes.get(POLICY)
-    drains = isinstance(policy, Policy) and here in policy.drained and here not in view.snapshot.policy.drained
+    before = set(view.snapshot.policy.drained)
+    after = set(policy.drained) if isinstance(policy, Policy) else before
     for name in view.owned_by(here):
-        old, new = view.snapshot.definitions.get(name), writes.get(f"{DEFINITIONS}/{name}")
-        if old and (drains or (isinstance(new, Definition) and _takes_down(view, old, new))):
+        old = view.snapshot.definitions.get(name)
+        new = writes.get(f"{DEFINITIONS}/{name}", old)
+        if old is None or not isinstance(new, Definition):
+            continue
+        able = set(view.placement(name).candidates)
+        moves_soon = _has_better(view, new, able | (before - after)) and not _has_better(view, old, able)
+        if moves_soon or here in after - before or _takes_down(view, old, new):
             managed = (unit.name for node in view.service(name).nodes if node.nodeid == here for unit in node.units)
             check(name, sorted({*old.resources.units, *managed}))
 
@@ -48,9 +55,16 @@ def _takes_down(view: View, old: Definition, new: Definition) -> bool:
         or (new.allow != old.allow and here not in (new.allow or [here]))
         or (new.restart != old.restart and all(unit.endswith(".mount") for unit in new.resources.units))
         or not same_parts(old, new)
-        or ((new.failback, new.prefer) != (old.failback, old.prefer) and new.failback and here not in new.prefer[:1])
-        or any(other not in old.apart_from and other in new.apart_from for other in view.owned_by(here))
     )
+
+
+def _has_better(view: View, definition: Definition, able: set[NodeId]) -> bool:
+    """Return whether the service may move to one of these nodes, for failback or to be apart."""
+    here, ranking = view.ring.nodeid, (*definition.prefer, view.ring.nodeid)
+    others, partners = (able & view.members).intersection(definition.allow or able) - {here}, set(definition.apart_from)
+    if not partners.isdisjoint(view.owned_by(here)) and any(partners.isdisjoint(view.owned_by(one)) for one in others):
+        return True
+    return definition.failback and not others.isdisjoint(ranking[: ranking.index(here)])
 
 
 def check_host() -> None:

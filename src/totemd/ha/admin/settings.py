@@ -30,17 +30,19 @@ from totemd.ha.status import View
 from totemd.record import replace
 
 
-def applied(settings: Settings, old: Definition | None, others: Iterable[Definition] = ()) -> Definition:
+def applied(
+    settings: Settings, old: Definition | None, others: Iterable[Definition] = (), *, stateful: bool = False
+) -> Definition:
     """Return `old` with `settings`. Everything else stays, or has its default in a new service.
 
-    `others` are the services with which it may have to share a watchdog.
+    `others` are the services with which it may have to share a watchdog. A `stateful` one has a disk or a guest.
     """
     assert settings.keys() <= DEFAULTS.keys()
     old = old or BLANK
-    defaults = DEFAULTS | {one.key: one.stateful for one in SETTINGS if old.stateful and one.stateful}
+    defaults = DEFAULTS | {one.key: one.stateful for one in SETTINGS if stateful and one.stateful}
     new = with_values(old, {key: defaults[key] if value is None else value for key, value in settings.items()})
-    # A stop timeout that nobody has chosen gives way to the watchdog.
-    is_default = settings["stop_s"] is None if "stop_s" in settings else old.terms.stop_s == defaults["stop_s"]
+    # A stop timeout that is not given, and is no longer than the default, gives way to the watchdog.
+    is_default = settings["stop_s"] is None if "stop_s" in settings else old.terms.stop_s <= defaults["stop_s"]
     if is_default and new.terms.watchdog_s:
         room_s = min(filter(None, (one.terms.watchdog_s for one in (new, *others)))) - 1.0
         new = with_values(new, {"stop_s": max(DEFAULTS["stop_s"], min(new.terms.stop_s, room_s))})
@@ -137,7 +139,8 @@ def validate(view: View, name: str, settings: Definition) -> None:
                 "invalid",
                 f"the --watchdog timeout of service {short} ({terms.watchdog_s} s) must be "
                 f"at least 1 s longer than the --stop-timeout of service {slow} ({other.stop_s:g} s), "
-                "or the watchdog, which they share, could reset the host while a service is still stopping",
+                "or the watchdog, which they share, could reset the host while a service is still stopping: "
+                f"lengthen the first, or give service {slow} --stop-timeout {terms.watchdog_s - 1}",
             )
     for node in view.nodes:
         for address in (node.address, *(link.address for link in node.links)):

@@ -1,41 +1,66 @@
 """What a disk or a guest means for a proposed definition: other defaults, and the need for fencing. No IO."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping
 from typing import Final
 
 from totemd.client.errors import Refused
 from totemd.errors import printable
 from totemd.ha.admin.settings import same_parts
-from totemd.ha.core.model import MOUNT, UNFENCED_DISK, Assessment, Definition
-from totemd.ha.status import NodeFitness, View
+from totemd.ha.core.model import MOUNT, UNFENCED_DISK, Assessment, Definition, ManagedUnit
+from totemd.ha.settings import DEFAULTS, SETTINGS, Settings, settings_of
+from totemd.ha.status import View
 from totemd.ids import NodeId
 
 _GUEST_UNITS: Final = ("ha-qemu@", "ha-nspawn@", "ha-podman@")
 
 
-def is_stateful(new: Definition, answers: Mapping[NodeId, Assessment]) -> bool:
+def _units(view: View, name: str, definition: Definition, answers: Mapping[NodeId, Assessment]) -> list[ManagedUnit]:
+    """Return a definition's units on its allowed nodes. A mount that none of them has judged counts as a disk."""
+    old = view.snapshot.definitions.get(name)
+    reports = view.snapshot.fitness if old and same_parts(old, definition) else {}
+    known = {nodeid: one[name].units for nodeid, one in reports.items() if name in one}
+    known |= {nodeid: one.units for nodeid, one in answers.items()}
+    allowed = known.keys() & (definition.allow or known)
+    judged = [unit for nodeid in allowed - view.announced.without_entry for unit in known[nodeid]]
+    names = {*definition.resources.units, *(unit.name for nodeid in allowed for unit in known[nodeid])}
+    return judged + [ManagedUnit(one, disk=one.endswith(".mount")) for one in names - {unit.name for unit in judged}]
+
+
+def is_stateful(view: View, name: str, new: Definition, answers: Mapping[NodeId, Assessment]) -> bool:
     """Return whether the service has a disk or a guest, listed or pulled in."""
-    units = (*new.resources.units, *(unit.name for answer in answers.values() for unit in answer.units))
-    return any(answer.disks for answer in answers.values()) or any(unit.startswith(_GUEST_UNITS) for unit in units)
+    return any(unit.disk or unit.name.startswith(_GUEST_UNITS) for unit in _units(view, name, new, answers))
 
 
-def mount_warnings(nodes: Iterable[Assessment | NodeFitness]) -> set[str]:
+def keeping_times(settings: Settings, old: Definition, *, replaces: bool) -> Settings:
+    """Fill in the omitted times that an earlier run of the same `service add` may have stored.
+
+    An earlier release had only the plain defaults, and a watchdog may have shortened the others.
+    """
+    kept, stored = dict(settings), settings_of(old)
+    for one in SETTINGS:
+        if one.stateful and kept.get(one.key, 0) is None:
+            plain = DEFAULTS[one.key]
+            if plain <= stored[one.key] <= (plain if replaces else one.stateful):
+                kept[one.key] = stored[one.key]
+    return kept
+
+
+def mount_warnings(view: View, name: str, new: Definition, answers: Mapping[NodeId, Assessment]) -> set[str]:
     """Return the ids of the warnings for which UNFENCED_DISK stands."""
-    return {one.id for node in nodes for one in node.warnings if one.id.partition(":")[0] == MOUNT}
+    return {f"{MOUNT}:{unit.name}" for unit in _units(view, name, new, answers) if unit.name.endswith(".mount")}
 
 
 def check_fenced(view: View, name: str, new: Definition, answers: Mapping[NodeId, Assessment]) -> None:
     """Raise Refused if the change leaves a disk without a watchdog, unless that is accepted or was so before."""
     old = view.snapshot.definitions.get(name)
-    disks = {disk for nodeid, one in answers.items() if not new.allow or nodeid in new.allow for disk in one.disks}
+    disks = {unit.name for unit in _units(view, name, new, answers) if unit.disk}
     if old and not old.terms.watchdog_s:
-        managed = (unit.name for node in view.service(name).nodes for unit in node.units)
-        disks = set() if same_parts(old, new) else disks.difference(old.resources.units, managed)
+        disks -= {unit.name for unit in _units(view, name, old, answers if same_parts(old, new) else {})}
     unaccepted = sorted(disk for disk in disks if f"{MOUNT}:{disk}" not in new.acknowledged)
     if unaccepted and not new.terms.watchdog_s:
         raise Refused(
             "invalid",
-            f"nothing was changed: {name} would mount a block device without fencing "
+            f"nothing was changed: {name} may mount a block device without fencing "
             f"({printable(', '.join(unaccepted))}). If an unmount hangs during a failover, two nodes write to it: "
             f"add --watchdog SECONDS, or accept the risk with --acknowledge {UNFENCED_DISK}",
         )

@@ -270,8 +270,6 @@ class Definition:
     """The services that must run, on any node, before this one starts. One that does not exist is ignored."""
     address_last: bool = False
     """Whether the addresses are added after the units have started, and removed before they stop."""
-    stateful: bool = False
-    """Whether a disk or a guest was found when the units were last changed. It only selects the defaults."""
     started_since: int = 0
     """A value of `request` since which no administrator has stopped the service; 0 if unknown."""
 
@@ -360,6 +358,8 @@ class ManagedUnit:
     name: str
     origin: str = ""
     """Why it belongs to the service, such as "part of postgresql.service"; empty if it is listed by this name."""
+    disk: bool = False
+    """Whether it mounts a block device, or is a mount that is not installed."""
 
 
 @record
@@ -382,8 +382,6 @@ class Assessment:
     """Whether a unit that does the service's work is active, as opposed to only a mount or a wrapper."""
     check_failure: str = ""
     """Why the URL that the service is to follow fails here."""
-    disks: tuple[str, ...] = ()
-    """Those of `units` that mount a block device."""
     qemu_version: tuple[int, ...] = ()
     """As in `Exposure`, if the service exists."""
 

@@ -8,6 +8,7 @@ from urllib.parse import urlsplit
 import trio
 
 from totemd.ha.core.model import ASKS_ITSELF, ESCAPES, MOUNT, Assessment, Caveat, Definition, Supervision
+from totemd.ha.mounts import table
 from totemd.ha.runner import cgroups, escapes
 from totemd.ha.runner.checks import check
 from totemd.ha.runner.guests.review import faults
@@ -15,6 +16,7 @@ from totemd.ha.runner.inventory import Inventory
 from totemd.ha.runner.scope import Scope
 from totemd.ha.runner.units import Unit
 from totemd.host.shortage.threads import in_thread
+from totemd.record import replace
 
 TRIAL_S: Final = 5.0
 """The longest timeout of a followed check during an inquiry."""
@@ -81,12 +83,17 @@ async def assess(inventory: Inventory, name: str, definition: Definition) -> Ass
         objections=(*scope.conflicts, *objections),
         hazards=tuple(caveat.text for caveat in warnings.values() if caveat.id.partition(":")[0] in unsafe),
         warnings=tuple(warnings.values()),
-        units=scope.managed,
+        units=tuple(replace(one, disk=one.disk and not _is_bound(one.name)) for one in scope.managed),
         active=tuple(unit.name for unit in members if unit.name in active),
         dependents=tuple(unit.name for unit in dependents),
         running=not active.isdisjoint(workers or scope.listed) or any(cgroups.populated(wrappers)),
-        disks=tuple(unit.name for unit in members if unit.is_disk),
     )
+
+
+def _is_bound(unit: str) -> bool:
+    """Return whether this is an active bind mount, for which systemd reports the device instead of the directory."""
+    paths = [table.mount_point(unit)]
+    return bool(table.mounted(paths)) and not table.disks(paths)
 
 
 async def _dependents(inventory: Inventory, members: Collection[Unit]) -> list[Unit]:

@@ -73,7 +73,10 @@ class Scope:
     @property
     def managed(self) -> tuple[ManagedUnit, ...]:
         """The members, for reports."""
-        return tuple(ManagedUnit(name, member.origin) for name, member in self.members.items())
+        return tuple(
+            ManagedUnit(name, member.origin, member.unit.is_disk if member.unit.loaded else name.endswith(".mount"))
+            for name, member in self.members.items()
+        )
 
     def ends_by_itself(self, name: str) -> bool:
         """Return whether a member is a command that the runner starts, and that leaves nothing running."""

@@ -37,7 +37,7 @@ _Acknowledge = Annotated[Risk, Meta(description="Mount a block device although t
 
 # The fields of a GET response that are not settings: the cluster's own, and those that other operations change.
 _STATUS: Final = frozenset(field.name for field in fields(ServiceStatus)) - {"definition"}
-_INTERNAL: Final = frozenset({"revision", "request", "target", "adopt", "restart", "mode", "stateful", "started_since"})
+_INTERNAL: Final = frozenset({"revision", "request", "target", "adopt", "restart", "mode", "started_since"})
 _CHANGED_ELSEWHERE: Final = {
     "started": "use POST start or stop",
     "maintenance": "use PUT or DELETE maintenance",
@@ -63,7 +63,9 @@ def _body(reset: Collection[str]) -> Any:
 
     def field(setting: Setting) -> tuple[str, Any, Any]:
         key = setting.key
-        kind: Any = Annotated[_TYPES[setting.kind], Meta(description=explained(setting))]
+        # Where there are two, the schema names the plain one, and the description the other.
+        schema = {"default": DEFAULTS[key]} if key in reset and setting.stateful else None
+        kind: Any = Annotated[_TYPES[setting.kind], Meta(description=explained(setting), extra_json_schema=schema)]
         return (key, kind, DEFAULTS[key]) if key in reset and not setting.stateful else (key, kind | UnsetType, UNSET)
 
     return msgspec.defstruct("Settings", [field(one) for one in SETTINGS if not one.root_only], bases=(Body,))
@@ -184,8 +186,8 @@ async def put_service(
     """Define and start a service, or replace its settings.
 
     The nodes are asked first, and nothing is changed if they object. A stopped service stays stopped. Omitted settings
-    that have no default value in the schema stay as they are, except for `grace_s` and `stop_s`. So does a check
-    command, which only root on a node can set.
+    that have no `default` in the schema stay as they are. So does a check command,
+    which only root on a node can set.
 
     The body may also be what GET returns, of which only `definition` counts.
     """
