@@ -330,6 +330,22 @@ def test_a_failed_resume_leaves_the_state_to_another_node(world, monkeypatch, at
     assert world.start()
 
 
+@pytest.mark.parametrize("phase", ["save", "resume"])
+def test_a_failed_rename_does_not_cost_the_memory(world, monkeypatch, phase):
+    def rename(*_):
+        raise OSError("IO error")
+
+    if phase == "resume":
+        world.save()
+    with monkeypatch.context() as patch:
+        patch.setattr(Path, "rename", rename)
+        if phase == "resume":
+            assert world.start()
+        with pytest.raises(OSError, match="IO error"):
+            world.save()
+    assert world.start()
+
+
 def test_a_changed_backing_file_does_not_meet_the_memory(world, tmp_path):
     (base := tmp_path / "base").write_bytes(b"base")
     world.backing = (str(base),)

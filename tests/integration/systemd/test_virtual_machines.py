@@ -344,6 +344,19 @@ def test_a_guest_that_can_neither_be_saved_nor_shut_down_stays(site):
     site.redefine()
 
 
+def test_a_save_that_is_killed_refuses_the_move(site):
+    node, boot = site.redefine(MONITOR)
+    site.monitor(node, "migrate_set_capability pause-before-switchover on")
+    site.move(options="--no-wait")
+    site.wait("the save is held up", lambda: "pre-switchover" in site.monitor(node, "info migrate"))
+    runner = "/sys/fs/cgroup/system.slice/totemd-services.service/cgroup.procs"
+    site.shell(node, f"for p in $(cat {runner}); do ! grep -qzx leave /proc/$p/cmdline || kill -9 $p; done")
+    site.monitor(node, "migrate_cancel")
+    site.wait_for_status("refused: the save of vm1 was interrupted")
+    assert (site.counts_on(node), site.states()) == ((node, boot), [])
+    site.redefine()
+
+
 def test_a_paused_guest_is_reported_and_continues_unless_a_person_has_paused_it(site):
     node, boot = site.redefine(MONITOR)
     site.monitor(node, "stop")

@@ -59,7 +59,9 @@ def request(view: View, name: str, definition: Definition, target: NodeId = 0, *
     found = view.snapshot.owners.get(name)
     number = max(definition.request, found.request if found else 0) + 1
     restart = number if restarts else definition.restart
-    since = (definition.started_since or number) if definition.started else 0
+    stored, since = view.snapshot.definitions.get(name), number if definition.started else 0
+    if stored and stored.started and definition.started:
+        since = stored.started_since or stored.request
     new = replace(definition, request=number, target=target, restart=restart, started_since=since)
     return {f"{DEFINITIONS}/{name}": new}
 

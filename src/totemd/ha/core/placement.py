@@ -36,7 +36,8 @@ class Placement:
         self.definition = definition
         self._drained = snapshot.policy.drained
         self._reports = {nodeid: one for nodeid, one in snapshot.reports.items() if present.get(one.instance) == nodeid}
-        signals = (announced or Signals(present)).about(name)
+        self._announced = announced or Signals(present)
+        signals = self._announced.about(name)
         self.ended = {instance: one.ended for instance, one in signals.items() if one.ended}
         """For each runner that cannot record its release of the service, the last tenure that it has ended."""
         self.strays: list[NodeId] = []
@@ -99,10 +100,12 @@ class Placement:
     def _doubt(self, nodeid: NodeId, source: NodeId) -> str:
         """Return why a node would probably fail to resume a guest that comes from `source`, or ""."""
         fitness = self.fitness[nodeid]
-        for warning in fitness.warnings:
-            if warning.id.partition(":")[0] == UNSTARTABLE and warning.id not in self.definition.acknowledged:
-                return warning.text
+        if failed := [one for one in fitness.warnings if one.id.partition(":")[0] == UNSTARTABLE]:
+            return next((one.text for one in failed if one.id not in self.definition.acknowledged), "")
         own, needed = fitness.exposure.qemu_version, self.fitness.get(source, fitness).exposure.qemu_version
+        # Runners up to release 0.3.0 never try, and a rolling upgrade needs them.
+        if needed and not own and nodeid not in self._announced.without_entry:
+            return "the node has not yet tried to start the guest"
         if own and own < needed:
             return f"its QEMU {'.'.join(map(str, own))} is older than the guest's {'.'.join(map(str, needed))}"
         return ""

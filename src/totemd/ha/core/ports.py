@@ -117,7 +117,7 @@ class Workload(Protocol):
 
         `condition` becomes STOPPING. A stop for a restart may end as HALTED. Another call can overtake such a
         stop, and a call for the deadline any other. To refuse a move, its stop ends as HALTED too, with the cause in
-        `detail`. A stop that begins at HALTED or FAILED is never refused.
+        `detail`. A service that has failed never refuses.
         """
 
     def kill(self) -> None:

@@ -303,7 +303,7 @@ class Service:
         elif state is State.HALTED and self._stop and self._stop.purpose is Purpose.MOVE:
             self._placed_reason = f"a move was refused: {self.workload.detail}"
             self._incidents.warn(Caveat(f"{MOVE_REFUSED}:{self.name}", self._placed_reason))
-            self._stop = Stop(Purpose.RESTART, self._placed_reason)
+            self._stop, self._resignation = Stop(Purpose.RESTART, self._placed_reason), None
         elif state is State.HALTED:
             self._host.note(self.name, "stopped", reason)
         elif state in STOPPED and before not in STOPPED:
@@ -500,7 +500,10 @@ class Service:
         if placement.target not in (0, nodeid) and not stays:
             return Stop(Purpose.MOVE, "an administrator moved it")
         if situation.leaving:
-            return Stop(situation.leaving.purpose, f"{because} {situation.leaving.reason}")
+            # Nothing can stay without a runner, and a shutdown cannot be refused.
+            return Stop(
+                Purpose.SHUTDOWN if stays else situation.leaving.purpose, f"{because} {situation.leaving.reason}"
+            )
         if stays:
             return self._resignation
         # A running service stays where it is while, for example, a package upgrade replaces its unit file.

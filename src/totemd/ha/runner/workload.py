@@ -81,7 +81,9 @@ class SystemdWorkload:
             self._presence, self._systemd, self._watch, host.kill, lambda text: host.log(f"service {name}: {text}")
         )
         self._follower = CheckFollower(name, host.nodeid, definition, lambda: host.changed(name))
-        self.guests = Attendant(host.nodeid, lambda: self._definition, self._guests_changed)
+        self.guests = Attendant(
+            host.nodeid, lambda: self._definition, lambda: self.condition is Condition.STOPPED, self._guests_changed
+        )
 
         self.condition = Condition.UNKNOWN
         self.detail = self.problem = self.unconfirmed = ""
@@ -140,7 +142,8 @@ class SystemdWorkload:
             return
         self._stopper.kept = self._group.scope.kept_in_restart(self._culprits)
         moving = purpose in (Purpose.MOVE, Purpose.SHUTDOWN) and self.condition in _ALIVE
-        self._stopper.may_refuse = moving
+        if self.condition is not Condition.HALTED:
+            self._stopper.may_refuse = moving
         self.condition = Condition.STOPPING
         if moving:
             # systemd reads the file again for each stop command.

@@ -4,6 +4,7 @@ import shlex
 import time
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import closing, suppress
+from pathlib import Path
 from typing import Final
 
 import trio
@@ -17,20 +18,21 @@ from totemd.ha.runner.checks import run_command
 from totemd.ha.runner.guests import definition
 from totemd.ha.runner.guests.qemu import runs, runtime, settings, trial
 from totemd.ha.runner.guests.qemu.process import Qemu
+from totemd.ha.runner.guests.qemu.state import StateFile
 from totemd.ha.runner.scope import Scope
 from totemd.host.clock import clock
+from totemd.host.shortage.failures import lacking
 from totemd.host.shortage.threads import in_thread
 from totemd.ids import NodeId
-from totemd.presentation.terminal.command_line import EXIT_ERROR
 from totemd.record import record
 
 LOOK_S: Final = 5.0
-PASSED_TRIAL_S: Final = 3600.0
+PASSED_TRIAL_S: Final = 600.0
 FAILED_TRIAL_S: Final = 30.0
 """How long the result of a trial holds, unless its circumstances change or an administrator asks."""
 HUNG_S: Final = 20.0
-LEAVE_S: Final = 1800.0
-"""After this long, a save is left to the unit's stop command and its timeout."""
+LEAVE_S: Final = 3600.0
+"""After this long, a save is given up, and the move refused."""
 
 _ANSWER_S: Final = 2.0
 _RETRIED_IO_S: Final = 0.5
@@ -47,8 +49,14 @@ class _Result:
 class Attendant:
     """Attends to the QEMU guests among one service's units. `changed` is called when its attributes change."""
 
-    def __init__(self, nodeid: NodeId, service: Callable[[], Definition], changed: Callable[[], object]) -> None:
-        self._nodeid, self._service, self._changed = nodeid, service, changed
+    def __init__(
+        self,
+        nodeid: NodeId,
+        service: Callable[[], Definition],
+        is_stopped: Callable[[], bool],
+        changed: Callable[[], object],
+    ) -> None:
+        self._nodeid, self._service, self._is_stopped, self._changed = nodeid, service, is_stopped, changed
         self._provided = trial.Provided()
         self._round, self._closed = trio.CancelScope(), False
         self.units: dict[str, _Guest] = {}
@@ -84,7 +92,9 @@ class Attendant:
         is_allowed = self._nodeid in (self._service().allow or (self._nodeid,))
         guests = [guest for guest in self.units.values() if is_allowed or guest.directory.exists()]
         for guest in guests:
-            await guest.examine(self._provided, afresh=afresh)
+            # During a stop, a trial could keep the service's mount busy.
+            if self._is_stopped() or guest.directory.exists():
+                await guest.examine(self._provided, afresh=afresh)
         warnings = tuple(caveat for guest in guests for caveat in guest.result.caveats)
         version = max((guest.result.qemu_version for guest in guests), default=())
         if (warnings, version) != (self.warnings, self.qemu_version):
@@ -99,8 +109,9 @@ class Attendant:
         for guest in self.units.values():
             command, output = f"exec totemd-services qemu leave {shlex.quote(guest.name)}", bytearray()
             variables = {**environment, "RUNTIME_DIRECTORY": str(guest.directory)}
-            if await run_command(command, variables, LEAVE_S, output) == EXIT_ERROR:
-                return output.decode(errors="replace").strip().rpartition("\n")[2].removeprefix("totemd-services: ")
+            if await run_command(command, variables, LEAVE_S, output) != 0:
+                last_line = output.decode(errors="replace").strip().rpartition("\n")[2]
+                return last_line.removeprefix("totemd-services: ") or f"the save of {guest.name} was interrupted"
         return ""
 
 
@@ -143,7 +154,9 @@ class _Guest:
                     return self.result
                 try:
                     self._verdict, holds_s = _Result((), trial.run(self.directory, wanted, provided)), PASSED_TRIAL_S
-                except OperatorError as error:
+                except (OperatorError, OSError) as error:
+                    if lacking(error):
+                        raise
                     self._verdict, holds_s = self._failure(error), FAILED_TRIAL_S
             self._circumstances, self._expires_at = circumstances, clock() + holds_s
         return self._verdict
@@ -153,7 +166,7 @@ class _Guest:
         with runtime.turn(directory, wait=False), closing(Qemu(directory, runtime.read_pid(directory))) as qemu:
             qemu.silence_s = _ANSWER_S
             started = runtime.read_started(directory)
-            caveats = (*self._diversion(qemu, started), *self._pause(qemu))
+            caveats = (*self._diversion(qemu, started), *self._pause(qemu, started))
             # Without a saved state, any QEMU will do.
             return _Result(caveats, qemu.version() if started.settings.state_directory else ())
 
@@ -165,7 +178,9 @@ class _Guest:
         if note.images and (text := settings.omission(self.name, note.images)):
             yield Caveat(f"{DIVERTED}:{self.name}", f"the guest can neither move nor start again, because {text}")
 
-    def _pause(self, qemu: Qemu) -> Iterator[Caveat]:
+    def _pause(self, qemu: Qemu, started: runtime.Started) -> Iterator[Caveat]:
+        if qemu.status() in ("paused", "postmigrate"):
+            StateFile(Path(started.settings.state_directory), self.name, started.run).undo_interrupted(qemu)
         if (status := qemu.status()) == "io-error":
             # QEMU repeats the request, and pauses again if it still fails.
             qemu.unpause()

@@ -126,6 +126,10 @@ class Guest:
     def _find_state(self, wanted: Settings, saved: StateFile, note: Note) -> Header:
         if not note.run.ident:
             raise Obsolete("no earlier run is recorded")
+        if note.state == str(saved.path):
+            # The save is complete, but its last step may have failed.
+            with suppress(OSError):
+                saved.publish()
         if wanted.state_directory and (header := saved.header()):
             return header
         if note.state:
@@ -158,8 +162,10 @@ class Guest:
 
     def _resume(self, qemu: Qemu, started: Started, saved: StateFile, header: Header) -> None:
         taken = self._state(started.settings, started.run)
-        try:
+        # The record of the run has used the state up already, so a failure here must not cost the memory.
+        with suppress(OSError):
             taken.take_from(saved)
+        try:
             self._record(qemu, started)
             if not header.paused:
                 qemu.unpause()
@@ -176,8 +182,10 @@ class Guest:
         self._log(f"{self._name} has resumed from its saved state{', and is still paused' if header.paused else ''}")
 
     def _publish(self, saved: StateFile, note: Note) -> None:
-        saved.publish()
-        runs.write_note(self._files, self._name, replace(note, state=str(saved.path)))
+        try:
+            saved.publish()
+        finally:
+            runs.write_note(self._files, self._name, replace(note, state=str(saved.path)))
 
     # Stopping
 
@@ -232,9 +240,7 @@ class Guest:
             return "its definition has no StateDirectory"
         saved, was_paused = self._state(started.settings, started.run), False
         try:
-            if saved.is_incomplete():
-                qemu.unpause()
-                saved.abandon()
+            saved.undo_interrupted(qemu)
             if obstacle := self._obstacle(qemu, started, note):
                 return obstacle
             was_paused = qemu.status() == "paused"

@@ -135,9 +135,11 @@ class StateFile:
         previous.path.rename(self._partial)
         _sync(self.path.parent)
 
-    def is_incomplete(self) -> bool:
-        """Return whether a save was interrupted."""
-        return self._partial.exists()
+    def undo_interrupted(self, qemu: Qemu) -> None:
+        """Let the guest continue if a save has paused it, and was then killed."""
+        if self._partial.exists():
+            qemu.unpause()
+            self.abandon()
 
     def abandon(self) -> None:
         """Delete the temporary file, if possible."""
