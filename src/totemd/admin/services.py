@@ -120,7 +120,6 @@ def set_service(
 def _define(session: Session, proposal: Proposal, wait_s: float, show: Callable[[Preview], None]) -> ServiceChange:
     name, admin = proposal.name, session.services
     before = admin.view()
-    before = admin.view()
 
     def previewed(preview: Preview) -> None:
         show(preview)
