@@ -23,6 +23,8 @@ LEAVE_REASON: Final = RUN / "leave-reason"
 """Whoever stops the runner may say why here, in a clause that follows "because"."""
 GOING: Final = RUN / "going"
 """Whoever stops the runner creates this first if the daemon is to stop too."""
+POWEROFF: Final = RUN / "poweroff"
+"""Precedes GOING if the host is to stay off."""
 RESTART_SOCKET: Final = RUN / "restart.sock"
 """A connection announces a restart of the daemon. The runner closes it when its services can outlast that."""
 UNITS: Final = Path("/etc/systemd/system")

@@ -7,10 +7,10 @@ from test_ha_decisions import Node, RunnerWorld, Workload
 
 from totemd.ha.core.documents import encode
 from totemd.ha.core.marks import STEPS, Mark
-from totemd.ha.core.model import DEFINITIONS
+from totemd.ha.core.model import DEFINITIONS, ManagedUnit
 from totemd.ha.core.ownership import Terms
 from totemd.ha.core.ports import Condition, Purpose
-from totemd.ha.core.shutdown import ANSWER_S, OLD_RUNNER_S, STAY_S
+from totemd.ha.core.shutdown import ANSWER_S, LINGER_S, OLD_RUNNER_S, STAY_S
 from totemd.record import replace
 
 TICK_S = 0.25
@@ -119,6 +119,26 @@ def test_all_hosts_power_off_at_any_offsets_and_the_services_return(seed):
         if not site.suffice(site.marks):
             site.boot(nodeid)
     assert len(site.wait(20, lambda: len(site.homes()) == len(CHAIN))) == len(CHAIN)
+
+
+@seeds(30)
+def test_no_guest_moves_to_a_host_that_powers_off_seconds_later(seed):
+    site, starts = drawn(seed), []
+    for node in site.draw.sample(list(site.nodes.values()), len(site.nodes)):
+        node.units, node.runner.shutdown.is_poweroff = (ManagedUnit("ha-qemu@web.service"),), True
+        site.power_off(node.nodeid)
+        starts += site.wait(20 / len(site.nodes))
+    starts += site.wait(3 * site.stop_s + 25, lambda: not site.marks)
+    assert (starts, site.marks, site.log) == ([], {}, IN_ORDER)
+    site.check_stopped_cleanly()
+
+
+def test_services_run_on_while_a_host_waits_in_vain_for_others_to_follow():
+    site = Site(homes=(2, 2, 1))
+    site.nodes[1].runner.shutdown.is_poweroff = True
+    site.power_off(1)
+    assert (site.wait(LINGER_S - 1), site.log) == ([], [])
+    assert site.wait(site.stop_s + 4) == [3]
 
 
 @seeds(30)

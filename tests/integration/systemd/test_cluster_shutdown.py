@@ -86,7 +86,10 @@ def test_the_command(cluster, log):
     assert log.read_text().splitlines() == STOPS
 
 
-@pytest.mark.parametrize("delays_s", [{"n2": 0, "n3": 0, "n1": 0}, {"n3": 0, "n1": 5, "n2": 8}, {"n3": 0, "n2": 5}])
+@pytest.mark.parametrize(
+    "delays_s",
+    [{"n2": 0, "n3": 0, "n1": 0}, {"n3": 0, "n1": 5, "n2": 8}, {"n3": 0, "n2": 5}, {"n1": 0, "n3": 12, "n2": 15}],
+)
 def test_poweroff(cluster, log, delays_s):
     cluster.poweroff(delays_s)
     assert log.read_text().splitlines() == STOPS, cluster.node("n1").last_journal

@@ -1,7 +1,6 @@
 """What a disk or a guest means for a proposed definition: other defaults, and the need for fencing. No IO."""
 
 from collections.abc import Mapping
-from typing import Final
 
 from totemd.client.errors import Refused
 from totemd.errors import printable
@@ -10,8 +9,6 @@ from totemd.ha.core.model import MOUNT, UNFENCED_DISK, Assessment, Definition, M
 from totemd.ha.settings import DEFAULTS, SETTINGS, Settings, settings_of
 from totemd.ha.status import View
 from totemd.ids import NodeId
-
-_GUEST_UNITS: Final = ("ha-qemu@", "ha-nspawn@", "ha-podman@")
 
 
 def _units(view: View, name: str, definition: Definition, answers: Mapping[NodeId, Assessment]) -> list[ManagedUnit]:
@@ -28,7 +25,7 @@ def _units(view: View, name: str, definition: Definition, answers: Mapping[NodeI
 
 def is_stateful(view: View, name: str, new: Definition, answers: Mapping[NodeId, Assessment]) -> bool:
     """Return whether the service has a disk or a guest, listed or pulled in."""
-    return any(unit.disk or unit.name.startswith(_GUEST_UNITS) for unit in _units(view, name, new, answers))
+    return any(unit.is_stateful for unit in _units(view, name, new, answers))
 
 
 def keeping_times(settings: Settings, old: Definition, *, replaces: bool) -> Settings:

@@ -46,6 +46,7 @@ QUESTION: Final = "question"
 LOG_QUESTION: Final = "log-question"
 GUESTS: Final = reserved.GUESTS
 """The definitions of containers and virtual machines."""
+_GUEST_UNITS: Final = ("ha-qemu@", "ha-nspawn@", "ha-podman@")
 QEMU_UNIT: Final = re.compile(r"ha-qemu@(.+)\.service")
 
 RUNNER_LEVEL: Final = 1
@@ -360,6 +361,11 @@ class ManagedUnit:
     """Why it belongs to the service, such as "part of postgresql.service"; empty if it is listed by this name."""
     disk: bool = False
     """Whether it mounts a block device, or is a mount that is not installed."""
+
+    @property
+    def is_stateful(self) -> bool:
+        """Whether it is a disk or a guest."""
+        return bool(self.disk) or self.name.startswith(_GUEST_UNITS)
 
 
 @record

@@ -212,6 +212,7 @@ class Runner:
             self.shutdown.leaving,
             grace_s,
             going=self.shutdown.stopping_nodes(),
+            lingers=self.shutdown.lingers(),
             starts_nothing=self.shutdown.phase is not Phase.SERVING,
         )
         situation = self._feed_watchdog(situation, now)

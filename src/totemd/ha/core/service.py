@@ -84,6 +84,8 @@ class Situation:
     going: frozenset[NodeId] = frozenset()
     """The nodes that are stopping all their services for a shutdown."""
     starts_nothing: bool = False
+    lingers: bool = False
+    """Whether this host powers off, and the others may yet follow."""
 
 
 def _same_parts(one: Resources, other: Resources) -> bool:
@@ -432,7 +434,7 @@ class Service:
         if stop := self._reason_to_leave(situation):
             if self.state in STOPPED:
                 self._release(stop, now)
-            elif not self._serves_dependents(stop, situation):
+            elif not self._is_put_off(stop, situation):
                 self._begin_stop(stop)
         elif stop := self._reason_to_restart(situation):
             self._begin_stop(stop)
@@ -443,10 +445,15 @@ class Service:
         assert self.ownership.record is not None
         self.ownership.release(stop.reason[:REASON_LENGTH_MAX], now, self._failback.counted(self.ownership.record))
 
-    def _serves_dependents(self, stop: Stop, situation: Situation) -> bool:
-        """Return whether a shutdown has yet to stop a service that needs this one."""
+    def _is_put_off(self, stop: Stop, situation: Situation) -> bool:
+        """Return whether a shutdown waits for other hosts to follow, or for a service that needs this one."""
+        if stop.purpose is not Purpose.SHUTDOWN:
+            return False
+        is_costly = self.placement.dependents or any(unit.is_stateful for unit in self.workload.units)
+        if situation.lingers and is_costly and self.state is State.RUNNING:
+            return True
         is_needed = self.state in SUPERVISED and not self.placement.dependents.isdisjoint(situation.going)
-        return stop.purpose is Purpose.SHUTDOWN and is_needed and not self._shutdown.reached(DEPENDENTS_S)
+        return is_needed and not self._shutdown.reached(DEPENDENTS_S)
 
     def _reason_to_restart(self, situation: Situation) -> Stop | None:
         """Return a stop after which the service stays here, unless this has counted one failure too many."""

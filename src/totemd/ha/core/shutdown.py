@@ -21,6 +21,8 @@ RELEASE_S: Final = 5.0
 """How long a runner tries to record that its services have stopped."""
 TOGETHER_S: Final = 2.0
 """Nodes that begin or abandon a shutdown within this time count as doing so together."""
+LINGER_S: Final = 25.0
+"""How long a host that powers off waits for others to follow, as on a UPS, before it moves a disk or guest to them."""
 
 _LOSING_QUORUM: Final = Stop(Purpose.SHUTDOWN, "the nodes that are shutting down take quorum with them")
 
@@ -64,6 +66,8 @@ class Shutdown:
         self._nodeid = nodeid
         self.phase = Phase.SERVING
         self.may_exit = self.must_power_off = False
+        self.is_poweroff = False
+        """Whether this host is going off, rather than rebooting. The caller sets this."""
         self.is_ordered = False
         """Whether this runner takes part in a `totemctl cluster shutdown`."""
         self.awaited: frozenset[NodeId] = frozenset()
@@ -112,6 +116,11 @@ class Shutdown:
         if self.phase is not Phase.STOPPING:
             return None
         return self._exit if self.is_going else self._agreed.end or self._exit
+
+    def lingers(self) -> bool:
+        """Return whether it is too early to tell if the other hosts stay."""
+        all_stop = self._agreed.end and not self._agreed.silent
+        return self.is_going and self.is_poweroff and not (all_stop or self._going.reached(LINGER_S))
 
     def stopping_nodes(self) -> frozenset[NodeId]:
         """Return the nodes whose services stop before those that they start after."""

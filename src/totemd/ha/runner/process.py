@@ -166,6 +166,7 @@ class RunnerProcess:
             self._due = trio.Event()
             # A host's shutdown sends no second signal to a runner that is leaving already.
             if self._leaving and os.access(host_files.GOING, os.F_OK):
+                self._runner.shutdown.is_poweroff = os.access(host_files.POWEROFF, os.F_OK)
                 self._runner.leave(SHUTTING_DOWN, Purpose.SHUTDOWN)
             next_at = self._runner.step(clock())
             if self._to_kill:
