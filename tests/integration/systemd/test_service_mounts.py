@@ -171,7 +171,10 @@ def test_a_disk_that_outlasts_the_takeover_is_reported(host):
     sh(host, "systemctl kill -s STOP totemd")
     eventually(host, lambda: "could not stop" in host.journal())
     time.sleep(3)
-    sh(host, "systemctl stop totemd-visitor; systemctl reset-failed; systemctl kill -s CONT totemd")
+    sh(host, "systemctl stop totemd-visitor; systemctl reset-failed")
+    # An owner that records its blocked service in time has ruled a takeover out, and so reports none.
+    eventually(host, lambda: "web stopped" in host.property(RUNNER, "StatusText"))
+    sh(host, "systemctl kill -s CONT totemd")
     for command in ("health", "history"):
         eventually(host, lambda command=command: "on two nodes for up to" in host.run("totemctl", command)[1])
     sh(host, "totemctl files wait --no-mount --timeout 80; totemctl service set web --grace 60")
