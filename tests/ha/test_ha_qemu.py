@@ -508,3 +508,14 @@ def test_the_record_of_a_run_survives_a_lost_message_and_notices_a_rival(world, 
 def test_a_mistyped_definition_names_its_file_and_the_fault(text, error):
     with pytest.raises(OperatorError, match=f"^/guests/vm.qemu: .*{error}"):
         settings.parse("vm", text)
+
+
+@pytest.mark.parametrize("is_deaf", [False, True])
+@pytest.mark.parametrize("expires", [False, True])
+def test_a_cluster_shutdown_prefers_the_button_to_a_state_that_expires(world, monkeypatch, tmp_path, expires, is_deaf):
+    monkeypatch.setattr(lifecycle, "ENDING", tmp_path)
+    if expires:
+        world.disk_name = world.top
+    world.is_deaf = is_deaf
+    world.save()
+    assert world.start() == (is_deaf or not expires)

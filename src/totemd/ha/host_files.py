@@ -25,6 +25,8 @@ GOING: Final = RUN / "going"
 """Whoever stops the runner creates this first if the daemon is to stop too."""
 POWEROFF: Final = RUN / "poweroff"
 """Precedes GOING if the host is to stay off."""
+ENDING: Final = RUN / "ending"
+"""Exists while the whole cluster shuts down, so that a stopped service may stay down for long."""
 RESTART_SOCKET: Final = RUN / "restart.sock"
 """A connection announces a restart of the daemon. The runner closes it when its services can outlast that."""
 UNITS: Final = Path("/etc/systemd/system")

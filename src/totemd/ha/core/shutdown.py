@@ -104,6 +104,11 @@ class Shutdown:
         return self._exit is not None and self._exit.purpose is Purpose.SHUTDOWN
 
     @property
+    def is_ending(self) -> bool:
+        """Whether all nodes stop their services."""
+        return self._agreed.end is not None
+
+    @property
     def marks(self) -> Mark:
         """What this runner announces."""
         if self.phase in (Phase.SERVING, Phase.RESUMING):

@@ -82,8 +82,8 @@ async def serve(watchdog: Watchdog, deadman: Deadman) -> None:
         with HOST_ID.open("w") as file:
             print(os.urandom(16).hex(), file=file, flush=True)
             os.fsync(file)
-    host_files.LEAVE_REASON.unlink(missing_ok=True)
-    host_files.GOING.unlink(missing_ok=True)
+    for file in (host_files.LEAVE_REASON, host_files.GOING, host_files.POWEROFF, host_files.ENDING):
+        file.unlink(missing_ok=True)
     notify_service_manager("READY=1", "STATUS=waiting for totemd")
     me = Contender(os.urandom(8).hex(), await _wait_for_nodeid(deadman), HOST_ID.read_text().strip())
     # History notes have their own nursery, so that the last ones are still sent.
@@ -375,7 +375,11 @@ class RunnerProcess:
             self._network.announce_all()
         self._members = lease.members if lease.quorate else ()
         was_told = self._runner.shutdown.must_power_off
+        was_ending = self._runner.shutdown.is_ending
         self._runner.polled(lease, sent_at, now)
+        if self._runner.shutdown.is_ending != was_ending:
+            with suppress(OSError):
+                (host_files.ENDING.unlink if was_ending else host_files.ENDING.touch)()
         if self._runner.shutdown.must_power_off and not was_told:
             self._tasks.start_soon(self._power_off)
         self._wake()

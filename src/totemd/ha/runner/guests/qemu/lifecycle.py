@@ -16,6 +16,7 @@ from totemd.admin.service_units import systemctl
 from totemd.client._files import Files, files_at
 from totemd.errors import OperatorError, printable
 from totemd.ha.core.documents import encode
+from totemd.ha.host_files import ENDING
 from totemd.ha.runner.guests import definition
 from totemd.ha.runner.guests.qemu import drives, runs, runtime, settings, state
 from totemd.ha.runner.guests.qemu.process import Qemu, QemuError
@@ -201,20 +202,29 @@ class Guest:
         if may_refuse and note.images and (text := settings.omission(self._name, note.images)):
             raise OperatorError(text)
         save = partial(self._save, qemu, started, note)
-        is_redefined = moving and not note.images and self._is_redefined(started.settings)
+        doubt = self._doubt(qemu, started, note) if moving else ""
         obstacle = ""
         if moving:
-            if not (obstacle := "its definition has changed" if is_redefined else save()):
+            if not (obstacle := doubt or save()):
                 return
             self._log(f"{self._name} is not saved, because {obstacle}")
         if self._shut_down(qemu, timeout_s, unpauses=not may_refuse):
             return
         if may_refuse:
             raise OperatorError(f"{self._name} ignores its power button, and cannot be saved, because {obstacle}")
-        # Such a state resumes once the change is undone.
-        if not is_redefined or save():
+        # Such a state resumes once the change is undone, or if the cluster returns in time.
+        if not doubt or save():
             self._log(f"{self._name} has not shut down within its ShutdownTimeout of {timeout_s} s: cutting its power")
             qemu.end()
+
+    def _doubt(self, qemu: Qemu, started: Started, note: Note) -> str:
+        """Return why a saved state might never be resumed, which would amount to a power cut, or ""."""
+        if not note.images and self._is_redefined(started.settings):
+            return "its definition has changed"
+        with suppress(OSError):
+            if ENDING.exists() and not all(state.examine_disk(path).stamp for path in qemu.writable_disks()):
+                return "the cluster is shutting down, perhaps for longer than its StateTimeout"
+        return ""
 
     def _is_redefined(self, running: Settings) -> bool:
         try:
