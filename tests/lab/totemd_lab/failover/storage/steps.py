@@ -22,7 +22,7 @@ UNFENCED = "unfenced-disk"
 SPREAD_S = 20
 """The longest time between the poweroffs of two hosts."""
 _SHUTDOWN_S = 100
-"""How long a shutdown may take, beyond the server's stop."""
+"""How long a shutdown may take, beyond the server's stop. It includes the owner's wait for other hosts to follow."""
 _NOTICE_S = 5
 """How long after the beginning of its shutdown a host may still mount the disk."""
 
@@ -103,6 +103,9 @@ class DiskStep(Step):
 
     def poweroff_all(self) -> None:
         with self._off(self._offsets(3)):
+            for sample in self.judge.holders.samples()[self._first_sample :]:
+                if takers := [node for node in others(self.owner) if DEVICE in sample.held[node]]:
+                    raise Violation("disturbed", f"the disk moved to {takers} at {sample.at:.1f}, with all hosts going")
             self.data.check_file_system()
 
     def cluster_shutdown(self) -> None:

@@ -1,0 +1,30 @@
+"""Debian's servers on a shared disk. For longer runs: python -m totemd_lab.failover --disk samba postgresql."""
+
+from contextlib import ExitStack
+
+import pytest
+
+from totemd_lab.builds import snapshot
+from totemd_lab.failover.storage.rounds import draw, play
+from totemd_lab.failover.storage.servers import SERVERS
+from totemd_lab.failover.storage.steps import STEPS
+from totemd_lab.failover.storage.users import USERS
+
+pytestmark = [pytest.mark.root, pytest.mark.systemd, pytest.mark.timeout(900), pytest.mark.long]
+
+
+@pytest.mark.parametrize("server", SERVERS)
+def test_four_seeds_give_each_server_all_events_and_users(server):
+    events = [event for drawn in map(draw, range(4)) if drawn.server == server for event in drawn.events]
+    assert {event.name for event in events} == set(STEPS)
+    assert {user for event in events for user in event.users} == set(USERS)
+
+
+@pytest.mark.parametrize(
+    ("server", "events", "users"),
+    [("samba", ["move", "cut"], USERS), ("postgresql", ["io-errors", "poweroff-all"], ["slow"])],
+    ids=list(SERVERS),
+)
+def test_a_short_round_has_no_violation(tmp_path, server, events, users):
+    with ExitStack() as stack:
+        assert play(draw(2, [server], events, users), snapshot(stack), evidence=tmp_path) == len(events)
