@@ -81,6 +81,19 @@ def set_attribute(file: Path | int, name: str, value: bytes) -> None:
     os.setxattr(file, name, value)
 
 
+def drop_cached_pages(descriptor: int) -> None:
+    """Make the next read of a file go to the disk. Do nothing if this Python lacks `os.posix_fadvise`."""
+    with suppress(AttributeError):
+        os.posix_fadvise(descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
+
+
+def require_attribute(path: str, name: str) -> None:
+    """Raise OSError unless a file has this extended attribute."""
+    if _C_LIBRARY.getxattr(os.fsencode(path), name.encode(), None, ctypes.c_size_t(0)) < 0:
+        number = ctypes.get_errno()
+        raise OSError(number, os.strerror(number))
+
+
 class Wakeup:
     """A file descriptor for waking an event loop: an eventfd, or a pipe where eventfd is unavailable."""
 

@@ -11,7 +11,7 @@ from typing import Final
 
 from totemd.ha.mounts import table
 from totemd.ha.mounts.stack import opened
-from totemd.host.portability import is_immutable, set_immutable
+from totemd.host.portability import is_immutable, require_attribute, set_attribute, set_immutable, system_call
 
 DIRECTORIES_MAX: Final = 1000
 
@@ -33,7 +33,7 @@ def seal(mount: table.Mount) -> None:
         for path in hidden:
             with opened(path, os.O_DIRECTORY | os.O_NOFOLLOW) as directory:
                 if not is_immutable(directory):
-                    os.setxattr(directory, _MARK, b"")
+                    set_attribute(directory, _MARK, b"")
                     set_immutable(directory, immutable=True)
 
 
@@ -42,9 +42,9 @@ def unseal(mount_point: str) -> None:
     with suppress(OSError), ExitStack() as stack:
         for path in _directories(_uncovered(mount_point, stack)):
             with suppress(OSError), opened(path, os.O_DIRECTORY | os.O_NOFOLLOW) as directory:
-                os.getxattr(directory, _MARK)
+                require_attribute(f"/proc/self/fd/{directory}", _MARK)
                 set_immutable(directory, immutable=False)
-                os.removexattr(directory, _MARK)
+                system_call("fremovexattr", directory, _MARK.encode())
 
 
 def _uncovered(mount_point: str, stack: ExitStack) -> str:

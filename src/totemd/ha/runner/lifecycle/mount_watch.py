@@ -1,7 +1,6 @@
 """Watches an active service's file systems, and keeps the directories under them sealed."""
 
 import errno
-import os
 from collections.abc import Callable, Collection
 from contextlib import suppress
 from math import inf
@@ -11,6 +10,7 @@ import trio
 
 from totemd.ha.core.model import Caveat
 from totemd.ha.mounts import seal, table
+from totemd.host.portability import require_attribute
 from totemd.host.shortage.failures import SHORTAGES, lacking
 from totemd.host.shortage.threads import in_thread
 
@@ -28,7 +28,7 @@ def fault(mount: table.Mount, host: list[table.Mount]) -> str:
     if "emergency_ro" in options or ("ro" in options and is_meant_writable):
         return f"the file system at {mount.path} has become read-only after an error"
     try:
-        os.getxattr(mount.path, "user.totemd")
+        require_attribute(mount.path, "user.totemd")
     except OSError as error:
         if error.errno in (errno.EIO, errno.ENOTCONN):
             return f"the file system at {mount.path} has shut down, or cannot be read"

@@ -7,6 +7,7 @@ import zlib
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Any, Final
 
+from totemd.host.portability import drop_cached_pages
 from totemd.record import record, replace
 
 SAMPLE_BYTES: Final = 1 << 20
@@ -65,7 +66,7 @@ def _mark(drive: Drive, image: str) -> str:
         if stat.S_ISCHR(found.st_mode):
             return ""
         # Another node may have written to a block device since this one read it.
-        os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+        drop_cached_pages(file.fileno())
         mark = f"{zlib.crc32(file.read(SAMPLE_BYTES))} {file.seek(0, os.SEEK_END)}"
     # Each node may have its own copy of a CD image, with another time. A backing file can be changed by a commit.
     return f"{mark} {int(found.st_mtime)}" if image != drive.images[0] and stat.S_ISREG(found.st_mode) else mark
