@@ -133,6 +133,18 @@ def test_no_guest_moves_to_a_host_that_powers_off_seconds_later(seed):
     site.check_stopped_cleanly()
 
 
+@pytest.mark.parametrize("homes", [(2, 2, 1), (1, 1, 1)])
+def test_a_host_that_loses_quorum_in_its_poweroff_uses_the_grace_period_to_stop(homes):
+    site = Site(homes=homes, stop_s=15, terms=Terms(10, 10))
+    site.nodes[1].runner.shutdown.is_poweroff = True
+    site.power_off(1)
+    site.wait(3)
+    for nodeid in (2, 3):
+        site.nodes[nodeid].has_runner, site.off_at[nodeid] = False, site.now
+    site.wait(25)
+    assert {(one.condition, one.killed) for one in site.nodes[1].workloads.values()} == {(Condition.STOPPED, False)}
+
+
 def test_services_run_on_while_a_host_waits_in_vain_for_others_to_follow():
     site = Site(homes=(2, 2, 1))
     site.nodes[1].runner.shutdown.is_poweroff = True
@@ -203,7 +215,8 @@ def test_the_votes_outlast_a_stall_of_the_owners_runner(after_s):
     site.wait(6)
     site.nodes[1].term = "next"
     site.wait(30, lambda: len(site.off_at) == 2)
-    assert (sorted(site.off_at), site.log) == ([2, 3], IN_ORDER)
+    # A runner that cannot confirm quorum stops all at once, to finish before the deadline.
+    assert (sorted(site.off_at), sorted(site.log)) == ([2, 3], sorted(IN_ORDER))
     site.check_stopped_cleanly()
 
 

@@ -330,7 +330,8 @@ def test_a_state_that_qemu_rejects_stays_until_it_is_discarded_as_advised(site):
     assert (site.counts_on(*NAMES)[1], site.states()) == (boot + 1, [])
 
 
-def test_a_guest_that_can_neither_be_saved_nor_shut_down_stays(site):
+@pytest.mark.parametrize("retry", ["move", "new runner"])
+def test_a_guest_that_can_neither_be_saved_nor_shut_down_stays(site, retry):
     node, boot = site.redefine(MONITOR, settings="ShutdownTimeout=2")
     # This disables the power button in the chipset.
     site.monitor(node, "o /h 0x602 0")
@@ -339,8 +340,13 @@ def test_a_guest_that_can_neither_be_saved_nor_shut_down_stays(site):
     with broken(site, node, "mount -t tmpfs full /srv/guests", "umount /srv/guests"):
         assert re.search("refused.*the save in", site.shell(node, f"! totemctl node drain {node}"))
     assert [name for name, _ in site.copies()] == [node]
-    site.shell(node, f"totemctl service move vm1 && totemctl node undrain {node}")
+    if retry == "move":
+        site.shell(node, "totemctl service move vm1")
+    else:
+        site.shell(node, "totemctl service maintenance on && systemctl restart totemd-services")
+        site.shell(node, "totemctl service maintenance off")
     assert site.counts_on(*others(node))[1] == boot
+    site.shell(node, f"totemctl node undrain {node}")
     site.redefine()
 
 

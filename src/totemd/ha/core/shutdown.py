@@ -23,6 +23,8 @@ TOGETHER_S: Final = 2.0
 """Nodes that begin or abandon a shutdown within this time count as doing so together."""
 LINGER_S: Final = 25.0
 """How long a host that powers off waits for others to follow, as on a UPS, before it moves a disk or guest to them."""
+HURRY_S: Final = 1.0
+"""After this long without quorum, services stop without waiting for anything: their deadline is running."""
 
 _LOSING_QUORUM: Final = Stop(Purpose.SHUTDOWN, "the nodes that are shutting down take quorum with them")
 
@@ -125,11 +127,16 @@ class Shutdown:
     def lingers(self) -> bool:
         """Return whether it is too early to tell if the other hosts stay."""
         all_stop = self._agreed.end and not self._agreed.silent
-        return self.is_going and self.is_poweroff and not (all_stop or self._going.reached(LINGER_S))
+        return (
+            self.is_going
+            and self.is_poweroff
+            and self._has_had_quorum(HURRY_S)
+            and not (all_stop or self._going.reached(LINGER_S))
+        )
 
     def stopping_nodes(self) -> frozenset[NodeId]:
         """Return the nodes whose services stop before those that they start after."""
-        if self.phase is not Phase.STOPPING:
+        if self.phase is not Phase.STOPPING or not self._has_had_quorum(HURRY_S):
             return frozenset()
         is_early = self.is_going and not self._going.reached(TOGETHER_S)
         return (self._agreed.unfinished if is_early else self._agreed.stopping) | {self._nodeid}
@@ -191,5 +198,5 @@ class Shutdown:
         expected = (mute.keys() & seen_at.keys()) - agreed.having(Mark.DONE)
         return {nodeid for nodeid in expected if not self.timer.elapsed(seen_at[nodeid], mute[nodeid])}
 
-    def _has_had_quorum(self) -> bool:
-        return self._quorate_at is not None and not self.timer.elapsed(self._quorate_at, ANSWER_S)
+    def _has_had_quorum(self, within_s: float = ANSWER_S) -> bool:
+        return self._quorate_at is not None and not self.timer.elapsed(self._quorate_at, within_s)

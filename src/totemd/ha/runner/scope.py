@@ -92,8 +92,9 @@ class Scope:
             names = [other for name in new for other in edges(self.members[name].unit)]
         return found
 
-    def started_before(self, names: Collection[str], edges: Callable[[Unit], Iterable[str]]) -> set[str]:
+    def started_before(self, names: Collection[str], edges: Callable[[Unit], Iterable[str]] | None = None) -> set[str]:
         """Return the members that are started before any of these; none if the runner starts none of these."""
+        edges = edges or _brought
         for index, name in enumerate(self.start_order):
             if not self.reach([name], edges).isdisjoint(names):
                 return self.reach(self.start_order[:index], edges)
@@ -103,7 +104,7 @@ class Scope:
         """Return the members that stay active when the service restarts, because these have failed or for no unit."""
         if self.has_former_members or not self.storage.isdisjoint(failed):
             return set()
-        kept = self.storage | self.started_before(failed, _brought)
+        kept = self.storage | self.started_before(failed)
         # systemd passes a stop on, and a trigger must not go on starting a unit that its guard holds back.
         kept -= self.reach(
             {*failed, *(self.members.keys() - kept)}, lambda unit: (*unit.dependents, *unit.triggered_by)

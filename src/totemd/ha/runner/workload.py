@@ -141,7 +141,7 @@ class SystemdWorkload:
         if self.condition is Condition.STOPPING:
             return
         self._stopper.kept = self._group.scope.kept_in_restart(self._culprits)
-        moving = purpose in (Purpose.MOVE, Purpose.SHUTDOWN) and self.condition in _ALIVE
+        moving = purpose in (Purpose.MOVE, Purpose.SHUTDOWN) and (self.condition in _ALIVE or self._inherit_start())
         if self.condition is not Condition.HALTED:
             self._stopper.may_refuse = moving
         self.condition = Condition.STOPPING
@@ -151,6 +151,14 @@ class SystemdWorkload:
                 update(self._files.environment, f"{self._files.environment.read_text()}TOTEMD_MOVING=1\n")
         self._presence.close_guards()
         self._activity.cancel()
+
+    def _inherit_start(self) -> bool:
+        """Return whether an earlier runner has left the service running in maintenance, and take its environment."""
+        with suppress(OSError, ValueError):
+            if self.condition is Condition.STRAY and self._files.owner.exists():
+                self._environment = dict(line.split("=", 1) for line in self._files.environment.read_text().split())
+                return True
+        return False
 
     def kill(self) -> None:
         if not self._presence.is_killed:

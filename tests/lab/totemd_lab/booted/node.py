@@ -278,6 +278,7 @@ class BootedNode(Node):
 
     def begin_poweroff(self) -> None:
         """Do what `systemctl poweroff` does. Unlike `stop`, it also stops mounts."""
+        assert self.running(), "the pid may belong to another process by now"
         self.must("systemctl", "start", "--no-block", "--job-mode=replace-irreversibly", "poweroff.target")
 
     def finish_poweroff(self) -> bool:

@@ -94,6 +94,8 @@ class DiskJudge:
         first[self.judge.owner(self.service)] -= 1
         yield
         owner = self.judge.owner(self.service)
+        if self._runs(owner)[-1:] != ["started"]:
+            raise Violation("unclean stop", f"the start of {self._server.worker} on {owner} was not recorded")
         for node in NAMES:
             runs = self._runs(node)[first[node] :] + ([] if node == owner else ["killed"])
             if any(one == "started" and then != "success" for one, then in itertools.pairwise(runs)):

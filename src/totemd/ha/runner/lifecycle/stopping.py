@@ -54,7 +54,8 @@ class Stopper:
         if not presence.is_killed:
             await self._group.finish_starts(guests.units)
             if self._is_optional() and (refusal := await guests.leave(environment)) and self._is_optional():
-                self.kept = ()
+                # A task that prepares the guest's disk must not run again under it.
+                self.kept = self._group.scope.started_before(guests.units)
                 return Condition.HALTED, refusal
         if definition.address_last or definition.follow or addresses.failure:
             addresses.remove(resets=not addresses.failure)

@@ -96,8 +96,7 @@ class DiskStep(Step):
             self.judge.wait_running(others(self.owner))
 
     def poweroff_two(self) -> None:
-        """The third host loses quorum, so its stop has a deadline."""
-        self.data.delay_stops(0)
+        """The third host loses quorum, but only after its stop."""
         with self._off(self._offsets(2)):
             self.judge.watch(self.random.uniform(0, 10))
 
