@@ -967,7 +967,7 @@ MOVED_NAMES = {
         "ha.runner.enforcer": "KILL_ROUNDS KILL_ROUND_S WATCHDOG_LATE_S",
         "host.shortage.deadline": "SLEEP_MAX_S",
     },
-    "ha.runner.process": {"ha.runner.deadman": "HANG_S"},
+    "ha.runner.process": {"ha.core.shutdown": "RELEASE_S", "ha.runner.deadman": "HANG_S"},
     "ha.runner.units": {"ha.mounts.table": "mount_point"},
     "ha.runner.workload": {
         "ha.runner.lifecycle.eviction": "SEARCH_S",
