@@ -11,6 +11,8 @@ from totemd.ha.mounts import stack, table
 from totemd.ha.runner.lifecycle.mount_watch import fault
 from totemd_lab.requirements import refuse
 
+pytestmark = pytest.mark.realtime
+
 PRELUDE = """
 import os, subprocess, sys, time
 def sh(script):

@@ -82,8 +82,8 @@ async def serve(watchdog: Watchdog, deadman: Deadman) -> None:
         with HOST_ID.open("w") as file:
             print(os.urandom(16).hex(), file=file, flush=True)
             os.fsync(file)
-    for file in (host_files.LEAVE_REASON, host_files.GOING, host_files.POWEROFF, host_files.ENDING):
-        file.unlink(missing_ok=True)
+    for marker in (host_files.LEAVE_REASON, host_files.GOING, host_files.POWEROFF, host_files.ENDING):
+        marker.unlink(missing_ok=True)
     notify_service_manager("READY=1", "STATUS=waiting for totemd")
     me = Contender(os.urandom(8).hex(), await _wait_for_nodeid(deadman), HOST_ID.read_text().strip())
     # History notes have their own nursery, so that the last ones are still sent.
