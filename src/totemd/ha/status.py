@@ -369,7 +369,7 @@ def shown_warnings(caveats: Iterable[Caveat], definition: Definition) -> tuple[S
 
 def shown_units(units: Iterable[ManagedUnit]) -> tuple[ManagedUnit, ...]:
     """Return a node's managed units in printable form."""
-    return tuple(ManagedUnit(printable(one.name), printable(one.origin), one.disk) for one in units)
+    return tuple(replace(one, name=printable(one.name), origin=printable(one.origin)) for one in units)
 
 
 def by_text(texts: Iterable[tuple[str, str]]) -> list[str]:

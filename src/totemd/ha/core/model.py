@@ -360,7 +360,9 @@ class ManagedUnit:
     origin: str = ""
     """Why it belongs to the service, such as "part of postgresql.service"; empty if it is listed by this name."""
     disk: bool = False
-    """Whether it mounts a block device, or is a mount that is not installed."""
+    """Whether it mounts a block device."""
+    missing: bool = False
+    """Whether systemd cannot load it, so that `disk` says nothing."""
 
     @property
     def is_stateful(self) -> bool:

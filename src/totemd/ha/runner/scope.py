@@ -74,7 +74,7 @@ class Scope:
     def managed(self) -> tuple[ManagedUnit, ...]:
         """The members, for reports."""
         return tuple(
-            ManagedUnit(name, member.origin, member.unit.is_disk if member.unit.loaded else name.endswith(".mount"))
+            ManagedUnit(name, member.origin, member.unit.is_disk, missing=not member.unit.loaded)
             for name, member in self.members.items()
         )
 
