@@ -20,7 +20,7 @@ COMPILED = totemd.ids.__file__.endswith(".so")
 
 def test_failing(): assert not COMPILED, "the reason"
 def test_crashing(): os._exit(3)
-@pytest.mark.timeout(0.1)
+@pytest.mark.timeout(0.1, func_only=True)
 def test_hanging(): time.sleep(60)
 def test_compiled(): assert COMPILED
 def test_patching(monkeypatch): assert not COMPILED
