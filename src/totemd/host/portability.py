@@ -40,10 +40,19 @@ _ONE: Final = (1).to_bytes(8, sys.byteorder)
 _C_LIBRARY: Final = ctypes.CDLL(None, use_errno=True)
 
 
-def system_call(name: str, *arguments: object) -> None:
-    """Call a function of the C library. Raises OSError."""
-    if getattr(_C_LIBRARY, name)(*arguments) != 0:
+def system_result(name: str, *arguments: object) -> int:
+    """Call a function of the C library that returns a size or a descriptor. Raises OSError."""
+    result: int = getattr(_C_LIBRARY, name)(*arguments)
+    if result < 0:
         number = ctypes.get_errno()
+        raise OSError(number, os.strerror(number))
+    return result
+
+
+def system_call(name: str, *arguments: object) -> None:
+    """Call a function of the C library that returns 0 on success. Raises OSError."""
+    # posix_spawnp returns its error instead of setting errno.
+    if number := system_result(name, *arguments):
         raise OSError(number, os.strerror(number))
 
 
@@ -89,9 +98,7 @@ def drop_cached_pages(descriptor: int) -> None:
 
 def require_attribute(path: str, name: str) -> None:
     """Raise OSError unless a file has this extended attribute."""
-    if _C_LIBRARY.getxattr(os.fsencode(path), name.encode(), None, ctypes.c_size_t(0)) < 0:
-        number = ctypes.get_errno()
-        raise OSError(number, os.strerror(number))
+    system_result("getxattr", os.fsencode(path), name.encode(), None, ctypes.c_size_t(0))
 
 
 class Wakeup:

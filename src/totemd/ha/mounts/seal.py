@@ -3,7 +3,6 @@
 systemd stops the units when it sees `umount -l`, but until then they would write to the host's own disk.
 """
 
-import ctypes
 import os
 from collections.abc import Iterator
 from contextlib import ExitStack, suppress
@@ -11,7 +10,14 @@ from typing import Final
 
 from totemd.ha.mounts import table
 from totemd.ha.mounts.stack import opened
-from totemd.host.portability import is_immutable, require_attribute, set_attribute, set_immutable, system_call
+from totemd.host.portability import (
+    is_immutable,
+    require_attribute,
+    set_attribute,
+    set_immutable,
+    system_call,
+    system_result,
+)
 
 DIRECTORIES_MAX: Final = 1000
 
@@ -50,9 +56,7 @@ def unseal(mount_point: str) -> None:
 def _uncovered(mount_point: str, stack: ExitStack) -> str:
     """Return a path to the directory itself, through a copy of its parent's mount that has no submounts."""
     parent, name = os.path.split(mount_point)
-    call = ctypes.CDLL(None, use_errno=True).syscall
-    if (copy := call(_SYS_OPEN_TREE, -1, os.fsencode(parent), _OPEN_TREE_CLONE | os.O_CLOEXEC)) < 0:
-        raise OSError(ctypes.get_errno(), os.strerror(ctypes.get_errno()))
+    copy = system_result("syscall", _SYS_OPEN_TREE, -1, os.fsencode(parent), _OPEN_TREE_CLONE | os.O_CLOEXEC)
     stack.callback(os.close, copy)
     return f"/proc/self/fd/{copy}/{name}"
 
