@@ -2,7 +2,6 @@
 
 from collections.abc import Callable
 from contextlib import suppress
-from math import inf
 from typing import Any, Final, TypeAlias
 
 import trio
@@ -57,7 +56,7 @@ class Bus:
         self._outgoing = bytearray()
         self._queued = trio.Event()
         self._serial = self._missed_pings = 0
-        self.silent_since = inf
+        self.silent_since: float | None = None
 
     def send(self, address: DBusAddress, method: str, signature: str = "", *arguments: object) -> bytes:
         """Queue a call whose reply does not matter, and return the encoded message."""
@@ -77,7 +76,7 @@ class Bus:
     ) -> Body:
         """Call a method, and return the reply or raise OSError. `apply` sees the reply before any later signal."""
         await trio.lowlevel.checkpoint_if_cancelled()
-        if self.silent_since < inf:
+        if self.silent_since is not None:
             raise Silent(SILENT)
         call = _Call(self.send(address, method, signature, *arguments), apply)
         serial = self._serial
@@ -120,7 +119,7 @@ class Bus:
         reply, _, rest = bytes(await stream.receive_some(_READ_BYTES)).partition(b"\r\n")
         if not reply.startswith(b"OK "):
             return
-        self._missed_pings, self.silent_since = 0, inf
+        self._missed_pings, self.silent_since = 0, None
         self._reset()
         async with trio.open_nursery() as tasks:
             tasks.start_soon(self._write, stream)
@@ -138,8 +137,8 @@ class Bus:
         with suppress(trio.BrokenResourceError):
             while data := await stream.receive_some(_READ_BYTES):
                 self._missed_pings = 0
-                if self.silent_since < inf:
-                    self.silent_since = inf
+                if self.silent_since is not None:
+                    self.silent_since = None
                     self._reset()
                 buffer += data
                 while len(buffer) >= _FIXED_HEADER_BYTES and len(buffer) >= (size := calc_msg_size(buffer)):

@@ -4,7 +4,6 @@ import re
 import subprocess
 from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
-from math import inf
 from typing import Any, Final
 
 import trio
@@ -102,7 +101,7 @@ class Systemd:
     @property
     def silent_s(self) -> float:
         """For how long systemd has counted as unresponsive; 0 while it responds."""
-        return 0.0 if self._bus.silent_since == inf else clock() - self._bus.silent_since
+        return 0.0 if self._bus.silent_since is None else clock() - self._bus.silent_since
 
     # States
 
