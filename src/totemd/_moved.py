@@ -970,8 +970,6 @@ MOVED_NAMES = {
     "ha.runner.process": {"ha.core.shutdown": "RELEASE_S", "ha.runner.deadman": "HANG_S"},
     "ha.runner.units": {"ha.mounts.table": "mount_point"},
     "ha.runner.workload": {
-        "ha.runner.lifecycle.eviction": "SEARCH_S",
-        "ha.runner.lifecycle.presence": "read_leftovers",
         "ha.runner.lifecycle.stopping": "KILL_AGAIN_S",
         "ha.runner.monitor": "RETRY_S",
         "ha.runner.unit_group": "KILL_WAIT_S",
