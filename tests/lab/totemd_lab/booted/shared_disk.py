@@ -3,6 +3,7 @@
 Each host has its own loop device on the one image, and so its own cache: mounting it twice damages it.
 """
 
+import errno
 import fcntl
 import os
 import struct
@@ -15,7 +16,7 @@ from totemd_lab.places import LabError, Machine, Namespace, run
 from totemd_lab.waiting import wait_until
 
 DEVICE = "/dev/shared"
-_LOOP_SET_STATUS64, _LOOP_GET_STATUS64, _BLKFLSBUF = 0x4C04, 0x4C05, 0x1261
+_LOOP_CLR_FD, _LOOP_SET_STATUS64, _LOOP_GET_STATUS64, _BLKFLSBUF = 0x4C01, 0x4C04, 0x4C05, 0x1261
 _STATUS_BYTES, _SIZE_LIMIT_OFFSET = 232, 32
 
 
@@ -30,6 +31,18 @@ def _open_loop(file: Path, *options: str) -> tuple[Path, int]:
     # Takes effect at the last close, so even a killed run leaves no device behind.
     run(Machine(), ["losetup", "--detach", device])
     return Path(device), descriptor
+
+
+def _detach_if_on(device: Path, disk_number: int) -> None:
+    """Detach a loop device if its file is on that disk. Until it is open, its name can pass to another test."""
+    try:
+        with device.open("rb", buffering=0) as opened:
+            (backing,) = struct.unpack_from("Q", fcntl.ioctl(opened, _LOOP_GET_STATUS64, bytes(_STATUS_BYTES)))
+            if backing == disk_number:
+                fcntl.ioctl(opened, _LOOP_CLR_FD)
+    except OSError as error:
+        if error.errno not in (errno.ENXIO, errno.ENOENT):
+            raise
 
 
 class Attachment:
@@ -67,7 +80,7 @@ class Attachment:
         table = run(Machine(), ["losetup", "--list", "--noheadings", "--output=NAME,BACK-MAJ:MIN"]).stdout
         for device, *backing in map(str.split, table.splitlines()):
             if backing == [f"{os.major(number)}:{os.minor(number)}"]:
-                run(Machine(), ["losetup", "--detach", device], check=False)
+                _detach_if_on(Path(device), number)
 
     def forget(self) -> None:
         """Wait until the mounts of a killed host have ended, and empty its cache."""

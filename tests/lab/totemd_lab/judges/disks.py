@@ -101,6 +101,19 @@ class DiskJudge:
             if any(one == "started" and then != "success" for one, then in itertools.pairwise(runs)):
                 raise Violation("unclean stop", f"{self._server.worker} on {node}: {self._runs(node)[first[node] :]}")
 
+    @contextmanager
+    def restarting(self, cause: str) -> Iterator[None]:
+        """Require that the server starts anew, on any host."""
+
+        def starts() -> int:
+            return sum(self._runs(node).count("started") for node in NAMES)
+
+        before = starts()
+        yield
+        self.settle()
+        if starts() == before:
+            raise Violation("false status", f"{self._server.worker} was not restarted after {cause}")
+
     def _runs(self, node: str) -> list[str]:
         """Return "started" for each start, and systemd's result for each stop. A kill may leave no result."""
         return (self.judge.cluster.node(node).out / "runs").read_text().splitlines()

@@ -50,7 +50,8 @@ class DiskStep(Step):
             raise Violation("disturbed", f"a move from within {DATA} was not refused: status {status}: {output}")
 
     def restart(self) -> None:
-        self._service("restart")
+        with self.data.restarting("`service restart`"):
+            self._service("restart")
 
     def stop(self) -> None:
         self._service("stop")
@@ -132,13 +133,15 @@ class DiskStep(Step):
         self._without_mount(f"systemctl stop {MOUNT}")
 
     def unmount(self) -> None:
-        self._without_mount(f"umount {DATA} || umount --lazy {DATA}")
+        self._without_mount(f"umount {DATA}")
 
     def _without_mount(self, command: str) -> None:
-        # It fails while the mount is busy, as during an upload.
-        self.host.run("sh", "-c", f"for try in 1 2 3 4 5; do {command} && break; sleep 0.1; done", timeout_s=60)
-        self.judge.watch(self.random.uniform(3, 6))
-        self.host.run("systemctl", "start", MOUNT, *self.service.listed, *self.service.workers, timeout_s=60)
+        # It fails while the mount is busy: briefly during an upload, or for good with other users.
+        script = f"for try in 1 2 3 4 5; do {command} && exit; sleep 0.1; done; umount --lazy {DATA}"
+        with self.data.restarting(f"`{command}`"):
+            self.host.run("sh", "-c", script, timeout_s=60)
+            self.judge.watch(self.random.uniform(3, 6))
+            self.host.run("systemctl", "start", MOUNT, *self.service.listed, *self.service.workers, timeout_s=60)
 
     def io_errors(self) -> None:
         """The owner's path to the disk returns after ext4 has aborted."""
