@@ -1,0 +1,1 @@
+"""The disks of highly available services."""

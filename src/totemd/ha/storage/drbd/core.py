@@ -1,0 +1,202 @@
+"""Decides which disk of a DRBD resource has all acknowledged writes (protocol/32-drbd.md). No IO, and no clock.
+
+Every change takes three steps, in this order: read the `Record`, take a `Look` at DRBD, and write the result of
+`claim`, `fence`, `refresh` or `accept_loss` by compare-and-set. After a conflict it starts again.
+"""
+
+from typing import Final
+
+from totemd.errors import OperatorError
+from totemd.record import record
+
+PRIMARY: Final = "Primary"
+UP_TO_DATE: Final = "UpToDate"
+OUTDATED: Final = "Outdated"
+UNKNOWN: Final = "Unknown"
+_USABLE: Final = (UP_TO_DATE, "Consistent")
+_ATTACHED: Final = (*_USABLE, OUTDATED, "Inconsistent")
+
+
+class NotCurrent(OperatorError):
+    """This host must not write to the resource."""
+
+
+@record
+class Generation:
+    """A volume's UUIDs in the order of `drbdadm get-gi`, without the role's bit. Zero is the empty string."""
+
+    current: str = ""
+    bitmap: str = ""
+    """Set while the disk is ahead: from when DRBD goes on without the peer's disk, until the resync has ended."""
+    history: str = ""
+    older: str = ""
+
+    @property
+    def base(self) -> tuple[str, str]:
+        """What both disks had when they were last equal. Every resync changes it, and nothing else does."""
+        return self.bitmap or self.current, self.history
+
+
+@record
+class Volume:
+    """One device, in the words of /proc/drbd."""
+
+    connection: str
+    role: str
+    peer_role: str
+    disk: str
+    peer_disk: str
+    frozen: bool = False
+    generation: Generation = Generation()
+
+    @property
+    def is_connected(self) -> bool:
+        return self.peer_role != UNKNOWN
+
+    @property
+    def is_in_sync(self) -> bool:
+        return self.disk == self.peer_disk == UP_TO_DATE
+
+
+@record
+class Look:
+    """A resource as one host sees it. What it says about the peer may be out of date."""
+
+    host: str
+    volumes: tuple[Volume, ...]
+    unbroken: bool = False
+    """The result of `is_unbroken` for this look."""
+    is_safe: bool = True
+    """Whether DRBD's settings are those that the rules rely on."""
+    time: float = 0.0
+    """Only for messages."""
+
+    @property
+    def is_primary(self) -> bool:
+        return any(one.role == PRIMARY for one in self.volumes)
+
+    @property
+    def peer_is_primary(self) -> bool:
+        return any(one.peer_role == PRIMARY for one in self.volumes)
+
+    @property
+    def is_connected(self) -> bool:
+        return all(one.is_connected for one in self.volumes)
+
+    @property
+    def is_in_sync(self) -> bool:
+        return all(one.is_in_sync for one in self.volumes)
+
+    @property
+    def is_frozen(self) -> bool:
+        return any(one.frozen for one in self.volumes)
+
+
+@record
+class Record:
+    """What the host that was promoted last has recorded in the shared files."""
+
+    host: str
+    alone: bool
+    """Whether only that host's disk is current."""
+    generations: tuple[Generation, ...]
+    since: float = 0.0
+    """When `host` or `alone` last changed."""
+
+
+def is_unbroken(was_unbroken: bool, volumes: tuple[Volume, ...]) -> bool:
+    """Return whether the disks have been UpToDate ever since they were seen to get all writes. A boot resets this.
+
+    UpToDate alone says less: an outdated disk becomes UpToDate by connecting to a peer that has no disk.
+    """
+    return all(
+        one.disk == UP_TO_DATE and (was_unbroken or one.is_in_sync or PRIMARY in (one.role, one.peer_role))
+        for one in volumes
+    )
+
+
+def obstacle(found: Record | None, look: Look) -> str:
+    """Return why this host's disk may lack acknowledged writes, now or if the Primary were lost; or "" (DRBD-2)."""
+    assert look.volumes
+    if found and found.alone and found.host != look.host:
+        return f"only the disk of {found.host} is current"
+    for one in look.volumes:
+        if one.disk not in _USABLE:
+            return f"the disk is {one.disk}"
+    if look.is_primary and (found or not look.is_frozen):
+        return ""
+    recorded = dict(enumerate(found.generations if found else ()))
+    alone = bool(found and found.alone)
+    if all(_is_current(one, recorded.get(n), look, alone=alone) for n, one in enumerate(look.volumes)):
+        return ""
+    if look.peer_is_primary:
+        return "the Primary has yet to record that this disk is current"
+    if alone and look.is_in_sync:
+        return "the only current disk was replaced or overwritten"
+    return "the disk may be outdated, and waits to be compared with its peer"
+
+
+def _is_current(volume: Volume, recorded: Generation | None, look: Look, *, alone: bool) -> bool:
+    own = volume.generation
+    is_compared = volume.is_connected and volume.peer_disk in _ATTACHED and not look.peer_is_primary
+    if recorded is None:
+        return is_compared
+    # DRBD also fills a blank disk from an outdated one.
+    if is_compared and (not alone or recorded.current in (own.current, own.bitmap, own.history, own.older)):
+        return True
+    is_recorded = own.base == recorded.base
+    if own.bitmap:
+        return alone or is_recorded or look.unbroken
+    return is_recorded and look.unbroken
+
+
+def _recorded(found: Record | None, look: Look, *, alone: bool) -> Record:
+    since = found.since if found and (found.host, found.alone) == (look.host, alone) else look.time
+    return Record(look.host, alone, tuple(one.generation for one in look.volumes), since)
+
+
+def claim(found: Record | None, look: Look) -> Record:
+    """Return what the service's owner must write before it promotes, or raise NotCurrent (DRBD-3)."""
+    if reason := "the peer is still Primary" if look.peer_is_primary else obstacle(found, look):
+        raise NotCurrent(reason)
+    return _recorded(found, look, alone=not (look.is_in_sync and look.is_safe))
+
+
+def fence(found: Record | None, look: Look) -> Record:
+    """Return what `fence-peer` must write before it consents, even if unchanged; or raise NotCurrent (DRBD-4)."""
+    if look.is_connected:
+        raise NotCurrent("the peer has returned")
+    new = claim(found, look)
+    if not (look.is_primary or (found and found.alone)):
+        raise NotCurrent("only the cluster may promote a disk that is cut off from its peer")
+    assert new.alone
+    return new
+
+
+def refresh(found: Record | None, look: Look) -> Record | None:
+    """Return what `unfence-peer` or the runner should write, if anything (DRBD-5)."""
+    is_own = found is None or found.host == look.host
+    may_write = look.is_primary or (is_own and (look.is_in_sync or bool(found and found.alone)))
+    if look.peer_is_primary or not may_write:
+        return None
+    if not obstacle(found, look):
+        new = claim(found, look)
+    elif found and found.alone and is_own and look.is_primary and any(map(_relies_on_peer, look.volumes)):
+        new = Record(look.host, False, (Generation(),) * len(look.volumes), look.time)
+    else:
+        return None
+    return None if new == found else new
+
+
+def _relies_on_peer(volume: Volume) -> bool:
+    return volume.disk != UP_TO_DATE and volume.peer_disk == UP_TO_DATE
+
+
+def accept_loss(found: Record | None, look: Look) -> Record:
+    """Return the record that gives up the peer's disk, or raise NotCurrent. A forced promotion follows (DRBD-7)."""
+    if look.peer_is_primary:
+        raise NotCurrent("the peer is connected and Primary")
+    for one in look.volumes:
+        if one.disk not in (*_USABLE, OUTDATED):
+            raise NotCurrent(f"the disk is {one.disk}, so it has no usable copy of the data")
+    return _recorded(found, look, alone=True)
