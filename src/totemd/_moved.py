@@ -967,6 +967,8 @@ MOVED_NAMES = {
         "ha.runner.enforcer": "KILL_ROUNDS KILL_ROUND_S WATCHDOG_LATE_S",
         "host.shortage.deadline": "SLEEP_MAX_S",
     },
+    "ha.runner.guests.definition": {"ha.definitions": "BYTES_MAX"},
+    "ha.runner.guests.review": {"ha.runner.lifecycle.drivers": "faults"},
     "ha.runner.process": {"ha.core.shutdown": "RELEASE_S", "ha.runner.deadman": "HANG_S"},
     "ha.runner.units": {"ha.mounts.table": "mount_point"},
     "ha.runner.workload": {

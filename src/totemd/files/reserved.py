@@ -14,6 +14,7 @@ OWNERS: Final = f"{SERVICES}/owners"
 NODES: Final = f"{SERVICES}/nodes"
 INQUIRIES: Final = "/totemd-inquiries"
 GUESTS: Final = "/guests"
+AGENTS: Final = "/agents"
 FIREWALL: Final = "/totemd-firewall"
 WEB: Final = "/totemd-web"
 WEB_KEY: Final = "/private/totemd-web-authority.pem"
@@ -54,6 +55,7 @@ RESERVED: Final = (
     Subtree(NODES, Writers.RUNNERS, "totemctl service"),
     Subtree(INQUIRIES, Writers.REVIEWED, "totemctl service"),
     Subtree(GUESTS, Writers.LOCAL, "totemctl files"),
+    Subtree(AGENTS, Writers.LOCAL, "totemctl files"),
     Subtree(FIREWALL, Writers.LOCAL, "totemctl firewall"),
     Subtree(WEB, Writers.LOCAL, "totemctl web enable"),
     Subtree(WEB_KEY, Writers.LOCAL, "totemctl web enable"),

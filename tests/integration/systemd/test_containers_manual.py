@@ -113,7 +113,7 @@ def test_a_standby_does_not_start_a_container_by_hand(cluster):
     assert {cluster.node("hake").property(unit, "ActiveState") for unit in UNITS.values()} == {"inactive"}
     cluster.define("idle.nspawn", ROOT_FS, "/bin/sleep 100")
     assert cluster.node("hake").systemctl("start", "ha-nspawn@idle")[0]
-    cluster.wait("the log says why", lambda: "only the cluster starts this guest" in cluster.node("hake").journal())
+    cluster.wait("the log says why", lambda: "only the cluster starts this unit" in cluster.node("hake").journal())
 
 
 def test_containers_outlast_a_restart_of_the_shared_files(cluster):

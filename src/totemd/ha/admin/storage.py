@@ -6,9 +6,14 @@ from totemd.client.errors import Refused
 from totemd.errors import printable
 from totemd.ha.admin.settings import same_parts
 from totemd.ha.core.model import MOUNT, UNFENCED_DISK, Assessment, Definition, ManagedUnit
+from totemd.ha.core.templates import Payload, payload_of
 from totemd.ha.settings import DEFAULTS, SETTINGS, Settings, settings_of
 from totemd.ha.status import View
 from totemd.ids import NodeId
+
+
+def _may_be_disk(unit: str) -> bool:
+    return unit.endswith(".mount") or payload_of(unit) is Payload.DEVICE
 
 
 def _units(view: View, name: str, definition: Definition, answers: Mapping[NodeId, Assessment]) -> list[ManagedUnit]:
@@ -20,7 +25,7 @@ def _units(view: View, name: str, definition: Definition, answers: Mapping[NodeI
     allowed = known.keys() & (definition.allow or known)
     judged = [unit for nodeid in allowed - view.announced.without_entry for unit in known[nodeid] if not unit.missing]
     names = {*definition.resources.units, *(unit.name for nodeid in allowed for unit in known[nodeid])}
-    return judged + [ManagedUnit(one, disk=one.endswith(".mount")) for one in names - {unit.name for unit in judged}]
+    return judged + [ManagedUnit(one, disk=_may_be_disk(one)) for one in names - {unit.name for unit in judged}]
 
 
 def is_stateful(view: View, name: str, new: Definition, answers: Mapping[NodeId, Assessment]) -> bool:
@@ -44,7 +49,7 @@ def keeping_times(settings: Settings, old: Definition, *, replaces: bool) -> Set
 
 def mount_warnings(view: View, name: str, new: Definition, answers: Mapping[NodeId, Assessment]) -> set[str]:
     """Return the ids of the warnings for which UNFENCED_DISK stands."""
-    return {f"{MOUNT}:{unit.name}" for unit in _units(view, name, new, answers) if unit.name.endswith(".mount")}
+    return {f"{MOUNT}:{unit.name}" for unit in _units(view, name, new, answers) if _may_be_disk(unit.name)}
 
 
 def check_fenced(view: View, name: str, new: Definition, answers: Mapping[NodeId, Assessment]) -> None:

@@ -29,6 +29,7 @@ from totemd.files import reserved
 from totemd.ha.core import RUNNERS as RUNNERS
 from totemd.ha.core.documents import InvalidDocument
 from totemd.ha.core.ownership import Terms
+from totemd.ha.core.templates import payload_of
 from totemd.ids import NodeId
 from totemd.limits import SERVICE_ACKNOWLEDGED_MAX, SERVICE_COMMAND_MAX, SERVICE_PARTS_MAX, SERVICES_MAX
 from totemd.record import record
@@ -46,7 +47,6 @@ QUESTION: Final = "question"
 LOG_QUESTION: Final = "log-question"
 GUESTS: Final = reserved.GUESTS
 """The definitions of containers and virtual machines."""
-_GUEST_UNITS: Final = ("ha-qemu@", "ha-nspawn@", "ha-podman@")
 QEMU_UNIT: Final = re.compile(r"ha-qemu@(.+)\.service")
 
 RUNNER_LEVEL: Final = 1
@@ -360,14 +360,14 @@ class ManagedUnit:
     origin: str = ""
     """Why it belongs to the service, such as "part of postgresql.service"; empty if it is listed by this name."""
     disk: bool = False
-    """Whether it mounts a block device."""
+    """Whether it mounts or activates a block device."""
     missing: bool = False
     """Whether systemd cannot load it, so that `disk` says nothing."""
 
     @property
     def is_stateful(self) -> bool:
-        """Whether it is a disk or a guest."""
-        return bool(self.disk) or self.name.startswith(_GUEST_UNITS)
+        """Whether it is a disk, a guest or an agent."""
+        return bool(self.disk or payload_of(self.name))
 
 
 @record

@@ -9,6 +9,7 @@ from typing import Final
 import trio
 
 from totemd.ha.core.model import ESCAPES, Caveat
+from totemd.ha.core.templates import Payload, payload_of
 from totemd.ha.runner import cgroups
 from totemd.ha.runner.systemd import Systemd
 from totemd.ha.runner.units import Unit
@@ -44,6 +45,9 @@ _LOGS_IN: Final = re.compile(rf"{_COMMAND}(su|runuser (?:-l?|--login)) ")
 
 def caveat(name: str, cause: str) -> Caveat:
     """Return the warning about the unit `name`."""
+    if payload_of(name) is Payload.FOREIGN:
+        text = f"a kill of {name} does not end what its agent has set up, so two nodes could have it: use --watchdog"
+        return Caveat(f"{ESCAPES}:{name}", text)
     return Caveat(
         f"{ESCAPES}:{name}",
         f"the payload of {name} escapes its cgroup ({cause}), so killing the unit may leave it running: "
@@ -66,6 +70,8 @@ async def examine(units: Iterable[Unit]) -> None:
 
 def predict(unit: Unit, lines: Iterable[str]) -> str:
     """Return how these command lines hand a unit's payload to another cgroup, or "" if they are not known to."""
+    if unit.payload is Payload.FOREIGN:
+        return "an agent starts it"
     if unit.pam_name and _has_login_sessions():
         return "PAMName= opens a login session"
     for line in lines:

@@ -11,8 +11,8 @@ from totemd.ha.core.model import ASKS_ITSELF, ESCAPES, MOUNT, Assessment, Caveat
 from totemd.ha.mounts import table
 from totemd.ha.runner import cgroups, escapes
 from totemd.ha.runner.checks import check
-from totemd.ha.runner.guests.review import faults
 from totemd.ha.runner.inventory import Inventory
+from totemd.ha.runner.lifecycle import drivers
 from totemd.ha.runner.scope import Scope
 from totemd.ha.runner.units import Unit
 from totemd.host.shortage.threads import in_thread
@@ -46,6 +46,9 @@ def caveats(scope: Scope, *, has_watchdog: bool) -> Iterator[Caveat]:
                 f"{name} is a mount. If unmounting it hangs during a failover, it is active on two nodes: "
                 "use --watchdog for a shared disk",
             )
+        elif unit.is_device:
+            text = f"{name} activates a disk. If its stop hangs during a failover, two nodes have it: use --watchdog"
+            yield Caveat(f"{MOUNT}:{name}", text)
         elif unit.needs_stop_command:
             yield Caveat(
                 f"stop-command:{name}",
@@ -77,11 +80,12 @@ async def assess(inventory: Inventory, name: str, definition: Definition) -> Ass
     unsafe = [ESCAPES, "unmanaged-mount", "common-disk"]
     unsafe += ("unmanaged-service", "unmanaged-target") if is_hollow else ()
     wrappers = [unit.name for unit in members if unit.kind == "service"]
-    guests = await in_thread(lambda: [text for _, text in faults(scope.members)], abandon_on_cancel=True)
+    faults = await in_thread(lambda: [fault for _, fault in drivers.faults(scope.members)], abandon_on_cancel=True)
+    hazards = [caveat.text for caveat in warnings.values() if caveat.id.partition(":")[0] in unsafe]
     return Assessment(
-        problem=next(iter((*scope.problems, *guests)), ""),
+        problem=next(iter((*scope.problems, *(fault.text for fault in faults))), ""),
         objections=(*scope.conflicts, *objections),
-        hazards=tuple(caveat.text for caveat in warnings.values() if caveat.id.partition(":")[0] in unsafe),
+        hazards=(*hazards, *(fault.text for fault in faults if fault.is_unsafe)),
         warnings=tuple(warnings.values()),
         units=tuple(replace(one, disk=one.disk and not _is_bound(one.name)) for one in scope.managed),
         active=tuple(unit.name for unit in members if unit.name in active),
@@ -93,7 +97,7 @@ async def assess(inventory: Inventory, name: str, definition: Definition) -> Ass
 def _is_bound(unit: str) -> bool:
     """Return whether this is an active bind mount, for which systemd reports the device instead of the directory."""
     paths = [table.mount_point(unit)]
-    return bool(table.mounted(paths)) and not table.disks(paths)
+    return unit.endswith(".mount") and bool(table.mounted(paths)) and not table.disks(paths)
 
 
 async def _dependents(inventory: Inventory, members: Collection[Unit]) -> list[Unit]:

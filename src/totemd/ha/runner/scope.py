@@ -9,6 +9,7 @@ from enum import IntEnum
 from typing import TypeAlias
 
 from totemd.ha.core.model import Caveat, ManagedUnit, Resources
+from totemd.ha.core.templates import Payload
 from totemd.ha.runner.units import Unit, is_manageable, template_of
 from totemd.record import record, replace
 
@@ -66,7 +67,7 @@ class Scope:
         self.caveats: list[Caveat] = []
         self.has_former_members = False
         self.storage: set[str] = set()
-        """The mounts, and the units that they stand on."""
+        """The mounts and devices, and the units that they stand on."""
         self.bindings: dict[str, list[str]] = {}
         """The mounts without which each unit must not run."""
 
@@ -281,6 +282,7 @@ class _Search:
         scope, request = self._scope, self._request
         missing = list(filter(None, (self._members[name].unit.load_problem() for name in scope.listed)))
         scope.problems[:0] = missing
+        self._put_devices_first()
         self._plan_start()
         # A missing unit no longer tells what it brought with it, and that may still be installed or running.
         for name in sorted({*request.started, *(request.guarded if missing else ())}):
@@ -319,10 +321,11 @@ class _Search:
 
     def _plan_storage(self) -> None:
         scope, units = self._scope, {name: member.unit for name, member in self._members.items()}
-        for mount in (name for name, unit in units.items() if unit.kind.endswith("mount")):
+        for mount in (name for name, unit in units.items() if unit.kind.endswith("mount") or unit.is_device):
             earlier = scope.started_before([mount], lambda unit: unit.pulls)
             # An earlier pair of commands may activate the disk without saying so.
             below = [name for name in earlier if units[name].type == "oneshot" and units[name].needs_stop_command]
+            below += (name for name in earlier if units[name].payload is Payload.FOREIGN)
             below += (name for name, unit in units.items() if unit.makes_device or unit.is_early)
             base = scope.reach([mount, *below], lambda unit: (*unit.requires, *unit.after))
             scope.storage |= base
@@ -340,6 +343,15 @@ class _Search:
                     text = f"{name} is on the same disk as {unit.name} of service {service}, so a stop of one service "
                     text += "may end the other, and two nodes may mount the disk: make them one service"
                     self._scope.caveats.append(Caveat(f"common-disk:{name}", text))
+
+    def _put_devices_first(self) -> None:
+        """Move each listed device before the first unit that may need it: a guest, or one that brings a mount."""
+        scope, units = self._scope, {name: member.unit for name, member in self._members.items()}
+        users = {name for name, unit in units.items() if unit.is_disk or unit.payload is Payload.GUEST}
+        for index, name in enumerate(scope.listed):
+            if any(not units[one].is_device for one in scope.reach([name], _brought) & users):
+                scope.listed[index:] = sorted(scope.listed[index:], key=lambda one: not units[one].is_device)
+                return
 
     def _plan_start(self) -> None:
         scope, members = self._scope, self._members

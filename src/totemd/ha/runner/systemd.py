@@ -212,6 +212,10 @@ class Systemd:
         """Queue a start job."""
         await self._bus.call(MANAGER, "StartUnit", "ss", name, "replace")
 
+    def start_soon(self, name: str) -> None:
+        """Like `start`, without waiting for systemd's answer."""
+        self._bus.send(MANAGER, "StartUnit", "ss", name, "replace")
+
     def stop(self, name: str, mode: str = "replace") -> None:
         """Queue a stop job, even while systemd is silent. Only the state afterwards tells whether it has worked."""
         self._bus.send(MANAGER, "StopUnit", "ss", name, mode)

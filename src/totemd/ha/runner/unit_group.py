@@ -9,6 +9,7 @@ import trio
 
 from totemd.ha.runner import cgroups, escapes
 from totemd.ha.runner.bus import SILENCE_MAX_S, SILENT, Silent
+from totemd.ha.runner.lifecycle.payloads import Payloads
 from totemd.ha.runner.monitor import Findings
 from totemd.ha.runner.scope import Role, Scope
 from totemd.ha.runner.systemd import Systemd, UnitState
@@ -33,6 +34,7 @@ class UnitGroup:
         self.escaped: dict[str, dict[int, int]] = {}
         """By unit, the processes that were last seen outside its cgroup, with their start times."""
         self._woken = trio.Event()
+        self.payloads = Payloads(systemd, self.wake)
 
     def follow(self, scope: Scope) -> None:
         """Replace the scope."""
@@ -41,6 +43,7 @@ class UnitGroup:
             self._systemd.unwatch(name, self.states[name])
         self.scope = scope
         self.states = {name: self.states.get(name) or self._systemd.watch(name, self.wake) for name in names}
+        self.payloads.follow(unit.name for unit in scope.stop_order())
 
     def wake(self) -> None:
         """End the current or next `wait`."""
@@ -55,7 +58,7 @@ class UnitGroup:
     async def refresh(self) -> bool:
         """Confirm the units' states, including the effects of earlier requests. Return False if systemd is silent."""
         try:
-            await self._systemd.refresh(self.states)
+            await self._systemd.refresh([*self.states, *self.payloads.cleanups])
         except Silent:
             return False
         return True
@@ -239,7 +242,12 @@ class UnitGroup:
         return not wait.cancelled_caught and others.issuperset((*found.failed, *found.stopped, *found.starting))
 
     async def remains(self, kept: Collection[str] = ()) -> str:
-        """Return why systemd's view does not allow calling the service stopped, or ""."""
+        """Return why the units or their payloads do not allow calling the service stopped, or ""."""
+        if found := await self._units_remain(kept):
+            return found
+        return next((text for name, text in self.payloads.remains().items() if name not in kept), "")
+
+    async def _units_remain(self, kept: Collection[str]) -> str:
         unkillable = self.needing_stop_command()
         if not await self.refresh():
             # The kernel's view suffices, unless systemd has a stop command to run or a start to continue.
@@ -251,7 +259,8 @@ class UnitGroup:
             # A pending start does not matter, because the guard makes systemd skip it.
             if not (state.is_down or name in kept):
                 return f"{name} is still {state.active}"
-            if name in unkillable and state.active == "failed" and await self._has_stopped_uncleanly(name):
+            is_in_doubt = name in unkillable and name not in self.payloads.units
+            if is_in_doubt and state.active == "failed" and await self._has_stopped_uncleanly(name):
                 return (
                     f"{name} did not stop cleanly; stop by hand whatever the unit started, "
                     f"then run: systemctl reset-failed {name}"

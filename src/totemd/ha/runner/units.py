@@ -4,6 +4,7 @@ import re
 from collections.abc import Mapping
 from typing import Any, Final
 
+from totemd.ha.core.templates import Payload, instance_of, payload_of
 from totemd.ha.host_files import HOLD_PREFIX
 
 PROBE: Final = "totemdprobe"
@@ -67,6 +68,8 @@ class Unit:
         self.name: str = properties["Id"].replace(f"@{PROBE}.", "@.")
         self.kind = self.name.rpartition(".")[2]
         self.is_template = self.name == template_of(self.name)
+        self.payload = payload_of(self.name)
+        self.is_device = self.payload is Payload.DEVICE
         self.load_state: str = properties["LoadState"]
         self.loaded = self.load_state == "loaded"
         self.files: tuple[str, ...] = tuple(filter(None, (properties["FragmentPath"], *names("DropInPaths"))))
@@ -96,8 +99,8 @@ class Unit:
             self.triggers = (f"{self.name.removesuffix('.socket').partition('@')[0]}@.service",)
 
         self.type: str = properties.get("Type", "") if self.kind == "service" else ""
-        self.is_disk = self.kind == "mount" and _mounts_disk(properties)
-        self.source: str = properties.get("What", "")
+        self.is_disk = self.is_device or (self.kind == "mount" and _mounts_disk(properties))
+        self.source: str = properties.get("What", ":".join(instance_of(self.name) or ()))
         self.remains = bool(properties.get("RemainAfterExit"))
         self.has_stop_command = bool(properties.get("ExecStop") or properties.get("ExecStopPost"))
         self.has_stop_timeout = properties.get("TimeoutStopUSec", properties.get("TimeoutUSec")) not in _NO_TIMEOUT
@@ -144,7 +147,7 @@ class Unit:
     @property
     def needs_stop_command(self) -> bool:
         """Whether the unit may control something that killing its processes does not end."""
-        return self.remains and self.has_stop_command
+        return self.is_device or (self.remains and self.has_stop_command)
 
     def load_problem(self) -> str:
         """Return why systemd cannot use the unit's file, or ""."""

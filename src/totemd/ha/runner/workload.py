@@ -323,9 +323,11 @@ class SystemdWorkload:
 
     async def _stand_by(self) -> None:
         """Watch a service that this process has not started, or could not stop."""
+        await self._group.payloads.probe()
         if not (remains := await self._stopper.remains()):
             await self._enter(Condition.STOPPED)
-            await self._group.wait(WATCHDOG_RECHECK_S if self._definition.terms.watchdog_s else inf)
+            must_poll = self._definition.terms.watchdog_s or self._group.payloads.units
+            await self._group.wait(WATCHDOG_RECHECK_S if must_poll else inf)
         elif self.condition is Condition.BLOCKED:
             await self._enter(Condition.BLOCKED, remains + await self._stopper.name_mount_users())
             # The obstacle may go away, as when a disk answers again.

@@ -10,7 +10,7 @@ from typing import Final
 from totemd.ha.core.model import FROZEN_UNIT, MISSING, Caveat
 from totemd.ha.mounts.table import mount_point
 from totemd.ha.runner import cgroups
-from totemd.ha.runner.guests.review import faults
+from totemd.ha.runner.lifecycle.drivers import faults
 from totemd.ha.runner.scope import Role, Scope
 from totemd.ha.runner.units import INSTALLED, Unit
 from totemd.host.processes import is_frozen
@@ -41,8 +41,8 @@ def _remote_mounts() -> Iterator[str]:
 
 def _caveats(scope: Scope, frozen: set[str], exempt: tuple[str, ...]) -> Iterator[Caveat]:
     exempt += tuple(f"{mount_point(name)}/" for name in scope.members if name.endswith(".mount"))
-    for path, fault in faults(scope.members):
-        yield Caveat(f"{MISSING}:{path}", f"the guest cannot start again, because {fault}")
+    for name, found in faults(scope.members, afresh=False):
+        yield Caveat(f"{MISSING}:{found.subject}", f"{name} cannot start again, because {found.text}")
     # Such a unit may mount a disk or create files for the others.
     preparing = {name for name, member in scope.members.items() if member.unit.type == "oneshot"}
     for name, member in scope.members.items():

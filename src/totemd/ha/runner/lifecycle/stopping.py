@@ -124,6 +124,7 @@ class Stopper:
             written = 0
             while (remains := await self.remains()) and clock() < progress_at + KILL_WAIT_S:
                 is_busy = any(state.has_job for state in group.states.values()) and not self._systemd.silent_s
+                is_busy |= self._clean_up()
                 # An unmount may have much to flush.
                 before, written = written, table.writes(self._presence.recorded.disks)
                 if (is_busy or written != before) and clock() < began + limit_s:
@@ -146,6 +147,12 @@ class Stopper:
             self._kill(found)
         if not self._systemd.silent_s and not all(state.is_down for state in self._group.states.values()):
             self._group.stop_all()
+        self._clean_up()
+
+    def _clean_up(self) -> bool:
+        if not self._group.payloads.units:
+            return False
+        return self._group.payloads.clean_up(self._group.states, is_in_use=bool(self._presence.footprint().remains()))
 
     async def remains(self) -> str:
         """Describe a part of the service that is still active, or return ""."""

@@ -1,0 +1,1 @@
+"""Resource agents, and the formats that fence agents share with them."""

@@ -1,0 +1,79 @@
+"""Reads the definitions of guests and agents from the shared files. Root runs them, so only root may write them."""
+
+import os
+import time
+from pathlib import PurePosixPath
+from typing import Final
+
+from totemd.client._files import Files, files_at
+from totemd.client.errors import Refused, TotemdClientError
+from totemd.errors import OperatorError, printable
+
+BYTES_MAX: Final = 65536
+STORE_WAIT_S: Final = 10.0
+"""How long a start waits for a store that is restarting."""
+
+_ANSWER_S: Final = 2.0
+_RETRY_S: Final = 0.2
+
+
+class StoreUnavailable(OperatorError):
+    """The shared files cannot be read now, which says nothing about the definition."""
+
+
+class Unsafe(OperatorError):
+    """A configuration could lose data or harm the host, so one node that has it makes `service add` refuse."""
+
+
+def require_service(kind: str, name: str) -> None:
+    """Raise OperatorError unless the unit has a guard. Without one, every node could start it."""
+    if not os.environ.get("TOTEMD_SERVICE"):
+        raise OperatorError(
+            f"only the cluster starts this unit: totemctl service add {name} --unit ha-{kind}@{name}.service"
+        )
+
+
+def read(path: str, *, wait_s: float = STORE_WAIT_S, is_secret: bool = False) -> str:
+    """Return the text of a definition, or raise OperatorError. This needs the local store, but not the mount."""
+    deadline = time.monotonic() + wait_s
+    with files_at(None, "definition", _ANSWER_S) as files:
+        while True:
+            try:
+                return read_from(files, path, is_secret=is_secret)
+            except TotemdClientError as error:
+                if isinstance(error, Refused) and error.code == "not_found":
+                    advice = f"totemctl files mkdir -p {os.path.dirname(path)} && totemctl files put {path} FILE"
+                    raise OperatorError(f"{path} is not in the shared files; to create it, run: {advice}") from None
+                if time.monotonic() >= deadline:
+                    raise StoreUnavailable(f"cannot read {path}: {error}") from None
+            time.sleep(_RETRY_S)
+
+
+def read_from(files: Files, path: str, *, is_secret: bool = False) -> str:
+    """Like `read`, but try once, and pass on the client's errors."""
+    is_hidden = False
+    for place, kind in (*((str(one), "directory") for one in reversed(PurePosixPath(path).parents)), (path, "file")):
+        entry = files.stat(place)
+        if entry.kind == kind == "file":
+            # The rights must be those of the version that is used.
+            entry = files.get(place)
+        if entry.kind != kind or entry.path != place:
+            raise OperatorError(f"{place} in the shared files must be a {kind}, not a {entry.kind}")
+        if entry.owner != "root" or entry.mode & 0o022:
+            raise OperatorError(
+                f"{path} runs as root, but other users can change {place} (owner {printable(entry.owner)}, mode "
+                f"{entry.mode:o}): check the definition, then run: "
+                f"totemctl files chmod --owner root {entry.mode & ~0o022:o} {place}"
+            )
+        is_hidden |= not entry.mode & 0o055
+    if is_secret and not is_hidden:
+        raise OperatorError(f"{path} holds a secret that other users can read; run: totemctl files chmod 600 {path}")
+    data = entry.data or b""
+    if len(data) > BYTES_MAX:
+        raise OperatorError(f"{path} has {len(data)} bytes; the limit is {BYTES_MAX}")
+    try:
+        if b"\0" not in data:
+            return data.decode().removeprefix("\ufeff")
+    except UnicodeDecodeError:
+        pass
+    raise OperatorError(f"{path} is not UTF-8 text")

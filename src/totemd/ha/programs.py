@@ -1,0 +1,54 @@
+"""Runs agents and storage tools, which may hang."""
+
+import os
+import signal
+import subprocess
+from collections.abc import Mapping, Sequence
+from contextlib import suppress
+from typing import Final, NamedTuple
+
+from totemd.errors import OperatorError
+from totemd.host.shortage.failures import lacking
+
+OUTPUT_BYTES_MAX: Final = 1 << 20
+_ENVIRONMENT: Final = {"PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL": "C.UTF-8"}
+_REAP_S: Final = 1.0
+
+
+class Outcome(NamedTuple):
+    status: int
+    output: str
+    errors: str
+
+
+def run(
+    words: Sequence[str], timeout_s: float, environment: Mapping[str, str] | None = None, *, captures: bool = True
+) -> Outcome:
+    """Run a program in a clean environment. Raise OperatorError if it cannot start or is late, or OSError."""
+    # Not pipes, which the program's children could keep open.
+    with open(os.memfd_create("output"), "rb") as output, open(os.memfd_create("errors"), "rb") as errors:
+        try:
+            process = subprocess.Popen(
+                words,
+                stdin=subprocess.DEVNULL,
+                stdout=output if captures else None,
+                stderr=errors if captures else None,
+                env={**_ENVIRONMENT, **(environment or {})},
+                process_group=0,
+            )
+        except OSError as error:
+            if lacking(error):
+                raise
+            raise OperatorError(f"cannot run {words[0]}: {error.strerror}") from None
+        try:
+            status = process.wait(timeout_s)
+        except subprocess.TimeoutExpired:
+            raise OperatorError(f"`{' '.join(words[:2])}` did not finish within {timeout_s:g} s") from None
+        finally:
+            if process.returncode is None:
+                # A process that waits for a dead disk outlasts SIGKILL.
+                with suppress(ProcessLookupError, subprocess.TimeoutExpired):
+                    os.killpg(process.pid, signal.SIGKILL)
+                    process.wait(_REAP_S)
+        texts = (os.pread(file.fileno(), OUTPUT_BYTES_MAX, 0).decode(errors="replace") for file in (output, errors))
+        return Outcome(status, *texts)
