@@ -33,7 +33,10 @@ AREAS: Final[dict[str, tuple[str, ...]]] = {
         "files.importing",
         "files.replicas",
     ),
-    "services": ("services",),
+    "services": (
+        "services",
+        "disasters.lost_disk",
+    ),
 }
 """The modules below `totemd.admin` that declare operations, by their tag in the OpenAPI document.
 

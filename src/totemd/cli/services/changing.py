@@ -11,7 +11,7 @@ from totemd.ha.admin import find_service, summary
 from totemd.ha.admin.preview import warning_lines
 from totemd.presentation.render import jsonable
 from totemd.presentation.terminal.command import CommandError, ask_yes_no, print_result
-from totemd.presentation.terminal.command_line import EXIT_OK
+from totemd.presentation.terminal.command_line import EXIT_ERROR, EXIT_OK
 from totemd.presentation.terminal.operations import call
 from totemd.record import replace
 
@@ -50,6 +50,18 @@ def takeover(arguments: Namespace) -> int:
     if service.nodeid and not (arguments.yes or ask_yes_no(question)):
         raise CommandError(f"nothing was changed: {risk}. Make sure that {service.node} is off, then add --yes")
     return _run(arguments, services.take_over_service, nodeid=service.nodeid or 0)
+
+
+def accept_data_loss(arguments: Namespace) -> int:
+    """Run `totemctl service accept-data-loss`."""
+    from totemd.admin.disasters import lost_disk
+
+    with open_session(arguments) as session:
+        done = lost_disk.accept_data_loss(session, arguments.name, arguments.yes)
+    needs_yes = done.losses and not done.changed
+    advice = " If the other disk is lost for good, add --yes." if needs_yes else ""
+    print_result(arguments, f"{done}{advice}", **jsonable(done))
+    return EXIT_ERROR if needs_yes else EXIT_OK
 
 
 def _run(arguments: Namespace, operation: Operation[..., ServiceChange], **further: object) -> int:

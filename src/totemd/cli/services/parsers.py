@@ -172,8 +172,19 @@ example:
         action="store_true",
         help="confirm that the service's previous node is powered off, instead of being asked",
     )
+    loss = commands.add(
+        "accept-data-loss",
+        "cli.services.changing:accept_data_loss",
+        "continue with this node's outdated DRBD disk",
+        "Let a service run with this node's DRBD disk, after the only current disk is lost for good. Without --yes, "
+        "only say what would be lost, and exit with status 1.",
+        "With --json: {service, changed, losses: [{resource, host, since}]}\n\n"
+        "example:\n  totemctl service accept-data-loss data --yes",
+    )
+    loss.add_argument("--yes", action="store_true", help="give up the writes that only the other disk has")
+    add_files_socket(loss)
     remove.set_defaults(stop=True)
-    for parser in (add, change, start, stop, restart, acknowledge, move, remove, takeover):
+    for parser in (add, change, start, stop, restart, acknowledge, move, remove, takeover, loss):
         parser.add_argument("name", metavar="NAME", help="the service's name")
     acknowledge.add_argument(
         "ids", metavar="ID", nargs="*", default=[], help="a warning's id (default: all current warnings)"

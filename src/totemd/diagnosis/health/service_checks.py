@@ -9,12 +9,14 @@ from totemd.diagnosis.health.model import Measured
 from totemd.ha.admin import summary
 from totemd.ha.core.model import (
     ADDRESS_CONFLICT,
+    FROZEN_DISK,
     FROZEN_UNIT,
     MISSING,
     NO_GATEWAY,
     PACKET_SIZE,
     PAUSED_GUEST,
     PORT_TAKEN,
+    REPLICATION,
     UNREACHABLE,
     UNSTARTABLE,
 )
@@ -27,11 +29,13 @@ NAMED_MAX: Final = 5
 # The kinds of warning that have rules of their own. The first affect clients now.
 _HARMS: Final = {
     FROZEN_UNIT: "services.frozen",
+    FROZEN_DISK: "services.frozen_disk",
     PAUSED_GUEST: "services.paused",
     ADDRESS_CONFLICT: "services.address_conflict",
 }
 _LACKS: Final = {
     MISSING: "service_failover.missing",
+    REPLICATION: "service_failover.replication",
     PORT_TAKEN: "service_failover.port_taken",
     NO_GATEWAY: "service_failover.no_gateway",
 }

@@ -219,6 +219,16 @@ RULES: Final = {
         _RUN + "; if it was frozen, run `systemctl thaw {what:quoted}` there",
         "systemctl kill --signal=CONT {what:quoted}",
     ),
+    "services.frozen_disk": Rule(
+        "service {service} cannot write on {nodes}: {text}",
+        "repair the replication link, or what keeps the shared files read-only; see `{command}`",
+        "totemctl files status",
+    ),
+    "service_failover.replication": Rule(
+        "the data of service {service} are not mirrored; on {nodes}, {text}",
+        "repair the link or the disk, and wait for the resync; `{command}` there shows its progress",
+        "drbdadm status {what:quoted}",
+    ),
     "services.paused": Rule(
         "service {service} does not work on {nodes}: {text}",
         "remove the cause; if the guest cannot continue, run `{command}`, which loses its memory",

@@ -11,6 +11,7 @@ from totemd.ha.core.model import (
     ManagedUnit,
 )
 from totemd.ha.status import NodeFitness, ServiceWarning, View, by_text, shown_units, shown_warnings
+from totemd.ha.storage.drbd.core import resources_of
 from totemd.ids import NodeId
 from totemd.record import record, replace
 
@@ -74,6 +75,9 @@ def conclude(view: View, name: str, new: Definition, answers: Mapping[NodeId, As
             stops = () if stays else (*(tuple(current) or old.resources.units), *stops)
         nodes[index] = replace(node, stops=tuple(dict.fromkeys(stops)))
     refusals = list(_refusals(view, nodes, answers, recent_features(old, new)))
+    units = (*new.resources.units, *(unit.name for node in nodes for unit in node.units))
+    if len(nodes) == 2 and not view.ring.witness and resources_of(units):
+        refusals.append("DRBD would freeze whenever one of the two nodes fails: add a witness first")
     if found and old and new.follow not in ("", old.follow):
         failures = [(view.label(nodeid), printable(answers[nodeid].check_failure)) for nodeid in able]
         if failures and all(failure for _, failure in failures):

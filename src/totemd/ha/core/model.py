@@ -71,6 +71,9 @@ UNSTARTABLE: Final = "unstartable"
 PAUSED_GUEST: Final = "paused"
 DIVERTED: Final = "diverted"
 MOVE_REFUSED: Final = "move-refused"
+# The kinds of warning about a replicated disk: it is not redundant, or its writes wait.
+REPLICATION: Final = "replication"
+FROZEN_DISK: Final = "frozen-disk"
 
 ASKS_ITSELF: Final = (
     "the followed check asks the floating address {address}, which says nothing about the node that runs the check: "

@@ -12,6 +12,7 @@ from typing import Final
 
 from totemd.admin.service_units import RUNNER_UNIT, release_managed_units, stop_runner, systemctl
 from totemd.errors import OperatorError
+from totemd.ha.core.templates import unescape
 from totemd.ha.host_files import RESTART_SOCKET
 from totemd.ha.runner.deadman import Deadman, kill_services
 from totemd.ha.runner.watchdog import DEVICE, Watchdog
@@ -39,6 +40,7 @@ _COMMANDS: Final = {
     "kill": "kill the services that a dead totemd-services has left (for use by systemd only)",
     "container": "start a container, or clean up after it (for use by systemd only)",
     "qemu": "start or stop a virtual machine (for use by systemd only)",
+    "drbd": "promote or demote a DRBD resource, or record its current disks (for use by systemd and DRBD only)",
     "cleanup": "stop totemd-services, and allow the units that it managed to be started by hand",
 }
 
@@ -64,6 +66,9 @@ def build_parser() -> argparse.ArgumentParser:
     qemu = commands.choices["qemu"]
     qemu.add_argument("action", choices=("start", "stop", "leave"), help="what to do")
     qemu.add_argument("name", metavar="NAME", help="the guest that /guests/NAME.qemu defines")
+    drbd = commands.choices["drbd"]
+    drbd.add_argument("action", choices=("start", "stop", "fence-peer", "unfence-peer"), help="what to do")
+    drbd.add_argument("name", metavar="RESOURCE", nargs="?", help="the resource (default: $DRBD_RESOURCE)")
     return parser
 
 
@@ -90,6 +95,8 @@ def main() -> int:
             from totemd.ha.runner.guests.qemu import lifecycle
 
             lifecycle.main(arguments.action, arguments.name)
+        elif arguments.command == "drbd":
+            return _drbd(arguments.action, arguments.name or os.environ.get("DRBD_RESOURCE", ""))
         elif arguments.command == "kill":
             if "SERVICE_RESULT" not in os.environ:
                 raise OperatorError("only systemd runs this command; to stop a service, use: totemctl service stop")
@@ -116,6 +123,15 @@ def _run(device: Path) -> None:
     from totemd.ha.runner.process import serve
 
     trio.run(serve, Watchdog(device), deadman)
+
+
+def _drbd(action: str, name: str) -> int:
+    # DRBD sends no writes to the peer while it waits for this handler, whose result it ignores.
+    if action == "unfence-peer" and os.fork():
+        return 0
+    from totemd.ha.storage.drbd import commands
+
+    return commands.main(action, unescape(name))
 
 
 def _announce_restart() -> None:

@@ -26,6 +26,7 @@ from totemd.ha.runner.review import caveats
 from totemd.ha.runner.scope import Scope
 from totemd.ha.runner.unit_group import RECHECK_S, UnitGroup
 from totemd.ha.runner.watchdog import Watchdog
+from totemd.ha.storage.drbd.watch import ServiceWatch
 from totemd.host.clock import clock
 from totemd.host.shortage.failures import SHORTAGES
 from totemd.ids import NodeId
@@ -80,6 +81,7 @@ class SystemdWorkload:
         self._stopper = Stopper(
             self._presence, self._systemd, self._watch, host.kill, lambda text: host.log(f"service {name}: {text}")
         )
+        self._drbd = ServiceWatch(self._drbd_changed, host.log)
         self._follower = CheckFollower(name, host.nodeid, definition, lambda: host.changed(name))
         self.guests = Attendant(
             host.nodeid, lambda: self._definition, lambda: self.condition is Condition.STOPPED, self._guests_changed
@@ -227,6 +229,7 @@ class SystemdWorkload:
         if is_new:
             self._group.follow(scope)
             self.guests.follow(scope)
+            self._drbd.follow(scope.members)
             self._group.wake()
             if self.condition not in (Condition.UNKNOWN, Condition.STOPPED):
                 self._presence.record()
@@ -243,6 +246,10 @@ class SystemdWorkload:
         self._update_attributes()
         self._host.changed(self._name)
 
+    def _drbd_changed(self) -> None:
+        self._update_attributes()
+        self._host.changed(self._name)
+
     def _mounts_changed(self) -> None:
         # A unit may take long to start, and the dead man's switch must know its disk by then.
         if self.condition not in (Condition.UNKNOWN, Condition.STOPPING, Condition.BLOCKED, Condition.STOPPED):
@@ -256,7 +263,7 @@ class SystemdWorkload:
     def _update_attributes(self, error: str = "") -> None:
         scope, has_watchdog = self._group.scope, bool(self._definition.terms.watchdog_s)
         watchdog = self._host.watchdog.problem() if has_watchdog else ""
-        of_host = watchdog or self._host.deadman.problem
+        of_host = watchdog or self._host.deadman.problem or self._drbd.problem
         self.problem = _first([*scope.problems, *scope.conflicts, self._addresses.problem, of_host, error])
         self.unconfirmed = SILENT if self._systemd.silent_s and scope.members else error
         # During maintenance, a new runner goes on publishing the state in which the previous one left the service.
@@ -272,6 +279,7 @@ class SystemdWorkload:
             *self._addresses.warnings,
             *self._watch.warnings,
             *self.guests.warnings,
+            *self._drbd.warnings,
             *self._audited,
             *self._surveyed,
         ]
@@ -280,6 +288,7 @@ class SystemdWorkload:
     async def _enter(self, condition: Condition, detail: str = "") -> None:
         if condition is Condition.STOPPED:
             await self._watch_mounts(is_active=False)
+            await self._drbd.wait_for_result()
         # A call of `start`, `stop` or `kill` during the last await has made this finding obsolete.
         await trio.lowlevel.checkpoint_if_cancelled()
         if condition is Condition.STOPPED and self.condition is not condition:
@@ -299,6 +308,7 @@ class SystemdWorkload:
             tasks.start_soon(self._follower.run)
             tasks.start_soon(self.guests.run)
             tasks.start_soon(self._watch.run)
+            tasks.start_soon(self._drbd.run)
             await self._manage()
             tasks.cancel_scope.cancel()
 

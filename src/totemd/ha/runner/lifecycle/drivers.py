@@ -9,6 +9,8 @@ from totemd.ha.core.templates import Instance, instance_of
 from totemd.ha.definitions import StoreUnavailable, Unsafe
 from totemd.ha.runner.guests import definition
 from totemd.ha.runner.guests import review as guests
+from totemd.ha.storage.drbd import resource as drbd
+from totemd.ha.storage.drbd import settings as drbd_settings
 from totemd.host.clock import clock
 from totemd.limits import SERVICES_MAX
 from totemd.record import record
@@ -38,6 +40,7 @@ DRIVERS: Final[Mapping[str, Driver]] = {
         kind: Driver(partial(guests.review, kind), subject=partial(definition.path_of, kind), review_s=1.0)
         for kind in guests.PARSERS
     },
+    "drbd": Driver(drbd_settings.review, drbd.remains, drbd.probe),
 }
 
 

@@ -4,9 +4,11 @@ Every change takes three steps, in this order: read the `Record`, take a `Look` 
 `claim`, `fence`, `refresh` or `accept_loss` by compare-and-set. After a conflict it starts again.
 """
 
+from collections.abc import Iterable
 from typing import Final
 
 from totemd.errors import OperatorError
+from totemd.ha.core.templates import instance_of
 from totemd.record import record
 
 PRIMARY: Final = "Primary"
@@ -14,7 +16,7 @@ UP_TO_DATE: Final = "UpToDate"
 OUTDATED: Final = "Outdated"
 UNKNOWN: Final = "Unknown"
 _USABLE: Final = (UP_TO_DATE, "Consistent")
-_ATTACHED: Final = (*_USABLE, OUTDATED, "Inconsistent")
+ATTACHED: Final = (*_USABLE, OUTDATED, "Inconsistent")
 
 
 class NotCurrent(OperatorError):
@@ -104,15 +106,17 @@ class Record:
     """When `host` or `alone` last changed."""
 
 
+def resources_of(units: Iterable[str]) -> list[str]:
+    """Return the DRBD resources that these units promote."""
+    return sorted({one.name for one in map(instance_of, units) if one and one.kind == "drbd"})
+
+
 def is_unbroken(was_unbroken: bool, volumes: tuple[Volume, ...]) -> bool:
     """Return whether the disks have been UpToDate ever since they were seen to get all writes. A boot resets this.
 
     UpToDate alone says less: an outdated disk becomes UpToDate by connecting to a peer that has no disk.
     """
-    return all(
-        one.disk == UP_TO_DATE and (was_unbroken or one.is_in_sync or PRIMARY in (one.role, one.peer_role))
-        for one in volumes
-    )
+    return all(one.disk == UP_TO_DATE and (was_unbroken or one.is_in_sync or one.role == PRIMARY) for one in volumes)
 
 
 def obstacle(found: Record | None, look: Look) -> str:
@@ -138,11 +142,12 @@ def obstacle(found: Record | None, look: Look) -> str:
 
 def _is_current(volume: Volume, recorded: Generation | None, look: Look, *, alone: bool) -> bool:
     own = volume.generation
-    is_compared = volume.is_connected and volume.peer_disk in _ATTACHED and not look.peer_is_primary
+    is_compared = volume.is_connected and volume.peer_disk in ATTACHED and not look.peer_is_primary
     if recorded is None:
         return is_compared
     # DRBD also fills a blank disk from an outdated one.
-    if is_compared and (not alone or recorded.current in (own.current, own.bitmap, own.history, own.older)):
+    is_refilled = recorded.bitmap and recorded.current not in (own.current, own.bitmap, own.history, own.older)
+    if is_compared and not is_refilled:
         return True
     is_recorded = own.base == recorded.base
     if own.bitmap:
@@ -190,6 +195,11 @@ def refresh(found: Record | None, look: Look) -> Record | None:
 
 def _relies_on_peer(volume: Volume) -> bool:
     return volume.disk != UP_TO_DATE and volume.peer_disk == UP_TO_DATE
+
+
+def must_stay_apart(look: Look) -> bool:
+    """Return whether to disconnect: an outdated disk that meets a diskless Primary takes itself for ahead (DRBD-6)."""
+    return any(one.role == PRIMARY and one.disk not in ATTACHED and not one.is_connected for one in look.volumes)
 
 
 def accept_loss(found: Record | None, look: Look) -> Record:

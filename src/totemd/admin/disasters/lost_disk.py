@@ -1,0 +1,91 @@
+"""Lets a service continue with an outdated DRBD disk, after the only current one is lost."""
+
+import time
+from contextlib import closing
+
+from totemd.admin.errors import CommandError
+from totemd.admin.operation import Declaration, Name, operation
+from totemd.admin.session import Session
+from totemd.errors import OperatorError, printable
+from totemd.ha.admin import find_service
+from totemd.ha.status import View
+from totemd.ha.storage.drbd import commands, core
+from totemd.ha.storage.drbd.ledger import Ledger
+from totemd.ha.storage.drbd.resource import Resource
+from totemd.record import record
+
+
+@record
+class Loss:
+    """What a resource loses. `host` has had the only current disk `since` a Unix time, if that was recorded."""
+
+    resource: str
+    host: str | None
+    since: float | None
+
+    def __str__(self) -> str:
+        if self.host is None:
+            return f"{self.resource} loses any writes that only the other disk has; it is unknown whether there are any"
+        since = time.strftime("%Y-%m-%d %H:%M:%S %Z", time.localtime(self.since))
+        return f"{self.resource} loses all that was written on {self.host} since about {since}"
+
+
+@record
+class DataLoss:
+    """The losses of a service, and whether they have been accepted."""
+
+    service: str
+    losses: tuple[Loss, ...]
+    changed: bool
+
+    def __str__(self) -> str:
+        if not self.losses:
+            return f"Nothing to do: this node's disks of {self.service} are current."
+        end = f"{self.service} can now run on this node." if self.changed else "Nothing was changed."
+        return "\n".join([*(f"DRBD resource {one}." for one in self.losses), end])
+
+
+@operation(
+    Declaration(
+        "Accept data loss",
+        "service accept-data-loss NAME",
+        risk="The writes that only the other disk has are lost.",
+        local="It forces this host's disk, and only someone who knows that the other is lost for good may do that.",
+    )
+)
+def accept_data_loss(session: Session, name: Name, yes: bool = False) -> DataLoss:
+    """Make this node's DRBD disks the current ones. Without `yes`, only say what would be lost."""
+    view = session.services.view()
+    try:
+        losses = tuple(filter(None, map(_loss, _resources(view, name))))
+        reports = view.placement(name).fitness if losses else {}
+        if able := [nodeid for nodeid, one in reports.items() if nodeid != view.ring.nodeid and not one.problem]:
+            raise OperatorError(f"{view.label(*able)} has a current disk, and can run the service without a loss")
+        for loss in losses if yes else ():
+            with closing(Ledger(loss.resource)) as ledger:
+                commands.accept_loss(Resource(loss.resource), ledger)
+    except (OperatorError, OSError) as error:
+        raise CommandError(f"cannot continue {name} with this node's disk: {error}") from None
+    return DataLoss(name, losses, yes and bool(losses))
+
+
+def _resources(view: View, name: str) -> list[str]:
+    service = find_service(view, name)
+    units = [unit.name for node in service.nodes for unit in node.units]
+    units += service.definition.resources.units if service.definition else ()
+    if names := core.resources_of(units):
+        return names
+    raise OperatorError("the service has no unit ha-drbd@RESOURCE.service")
+
+
+def _loss(name: str) -> Loss | None:
+    resource = Resource(name)
+    resource.show()
+    with closing(Ledger(name)) as ledger:
+        (found, _), look = ledger.read(consistent=True), resource.look()
+    if not core.obstacle(found, look):
+        return None
+    # This raises now what the change would raise.
+    core.accept_loss(found, look)
+    is_known = found and found.alone and (found.host != look.host or look.is_in_sync)
+    return Loss(name, printable(found.host), found.since) if found and is_known else Loss(name, None, None)

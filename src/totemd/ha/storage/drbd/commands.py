@@ -1,0 +1,104 @@
+"""The commands of ha-drbd@.service, and DRBD's handlers."""
+
+import os
+import syslog
+import time
+from collections.abc import Callable
+from contextlib import closing, suppress
+from typing import Final
+
+from totemd.client.errors import TotemdClientError
+from totemd.errors import OperatorError
+from totemd.ha.definitions import require_service
+from totemd.ha.storage.drbd import core, settings
+from totemd.ha.storage.drbd.ledger import Ledger
+from totemd.ha.storage.drbd.resource import Resource
+
+PEER_IS_OUTDATED: Final = 4
+"""The exit status with which `fence-peer` consents."""
+START_S: Final = 45.0
+"""How long a start waits for the store, and for DRBD to notice that the old Primary is gone."""
+FROZEN_S: Final = 500.0
+"""drbdadm abandons a handler after 600 s. The runner has it called again (DRBD-6)."""
+BRIEFLY_S: Final = 10.0
+RETRY_S: Final = 0.5
+
+
+def _log(text: str) -> None:
+    # The kernel discards a handler's output.
+    syslog.openlog("ha-drbd", facility=syslog.LOG_DAEMON)
+    syslog.syslog(syslog.LOG_NOTICE, text)
+
+
+def _persist(
+    attempt: Callable[[], object], limit_s: float, is_final: Callable[[Exception], bool] | None = None
+) -> None:
+    deadline, logged = time.monotonic() + limit_s, ""
+    while True:
+        try:
+            attempt()
+            return
+        except (OSError, OperatorError, TotemdClientError) as error:
+            if time.monotonic() >= deadline or (is_final and is_final(error)):
+                raise OperatorError(str(error)) from None
+            if str(error) != logged:
+                _log(f"waiting, because {(logged := str(error))}")
+        time.sleep(RETRY_S)
+
+
+def _start(resource: Resource, ledger: Ledger) -> None:
+    def attempt() -> None:
+        ledger.change(core.claim, resource.look)
+        resource.promote()
+
+    require_service("drbd", resource.name)
+    settings.check(resource)
+    with resource.changing_role():
+        _persist(attempt, START_S)
+
+
+def _stop(resource: Resource, _ledger: Ledger) -> None:
+    with suppress(OperatorError):
+        resource.show()
+    # udev opens the device for a moment after each change.
+    _persist(resource.demote, BRIEFLY_S)
+
+
+def _fence(resource: Resource, ledger: Ledger) -> None:
+    def is_final(error: Exception) -> bool:
+        return isinstance(error, core.NotCurrent) or all(one.is_connected for one in resource.volumes().values())
+
+    resource.show()
+    is_frozen = any(one.frozen for one in resource.volumes().values())
+    _persist(lambda: ledger.change(core.fence, resource.look), FROZEN_S if is_frozen else BRIEFLY_S, is_final)
+    _log(f"recorded that only this host's disk of {resource.name} is current")
+
+
+def _unfence(resource: Resource, ledger: Ledger) -> None:
+    settings.check(resource)
+    _persist(lambda: ledger.change(core.refresh, resource.look), BRIEFLY_S)
+
+
+def accept_loss(resource: Resource, ledger: Ledger) -> None:
+    """Make this host's disk the only current one (DRBD-7)."""
+    with resource.changing_role():
+        ledger.change(core.accept_loss, resource.look)
+        if not resource.look().is_primary:
+            try:
+                resource.promote("--force")
+            finally:
+                _stop(resource, ledger)
+
+
+def main(action: str, name: str) -> int:
+    """Run `totemd-services drbd` and return its exit status. Raises OperatorError."""
+    actions = {"start": _start, "stop": _stop, "fence-peer": _fence, "unfence-peer": _unfence}
+    resource = Resource(name)
+    try:
+        with closing(Ledger(name)) as ledger:
+            actions[action](resource, ledger)
+    except (OSError, OperatorError) as error:
+        if "JOURNAL_STREAM" not in os.environ:
+            _log(f"{action} of {name} failed: {error}")
+        raise
+    return PEER_IS_OUTDATED if action == "fence-peer" else 0

@@ -1,0 +1,50 @@
+"""Keeps the record of a DRBD resource in the shared files."""
+
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import PurePosixPath
+from typing import Final
+
+from totemd.client._files import Files, connector
+from totemd.client.errors import Refused
+from totemd.files.reserved import NODES, RUNNER_ROLE
+from totemd.ha.core.documents import InvalidDocument, decode, encode
+from totemd.ha.storage.drbd.core import Look, Record
+
+DIRECTORY: Final = f"{NODES}/drbd"
+"""Below NODES, which users cannot edit, and no release restores from a backup."""
+ANSWER_S: Final = 10.0
+
+
+class Ledger:
+    """The record of one resource. The methods block, and raise TotemdClientError."""
+
+    def __init__(self, name: str) -> None:
+        self._path = f"{DIRECTORY}/{name}"
+        # Stores up to 0.3.0 know a runner only by this name.
+        self._files = Files(connector(None, "contender", ANSWER_S, RUNNER_ROLE), ANSWER_S)
+
+    def close(self) -> None:
+        self._files.close()
+
+    def read(self, *, consistent: bool = False) -> tuple[Record | None, int]:
+        """Return the record and its version. An invalid one counts as missing."""
+        try:
+            entry = self._files.get(self._path, consistent=consistent)
+        except Refused as error:
+            if error.code != "not_found":
+                raise
+            return None, 0
+        with suppress(InvalidDocument):
+            return decode(Record, entry.data or b""), entry.version
+        return None, entry.version
+
+    def change(self, rule: Callable[[Record | None, Look], Record | None], look: Callable[[], Look]) -> Record | None:
+        """Try one of the core's rules once, and return the record afterwards."""
+        found, version = self.read(consistent=True)
+        # The look follows the read, so that a fence after it makes the write fail.
+        if new := rule(found, look()):
+            for parent in () if version else reversed(PurePosixPath(self._path).parents[:-1]):
+                self._files.make_directory(str(parent), may_exist=True, mode=0o755)
+            self._files.put(self._path, encode(new), if_version=version, mode=0o644)
+        return new or found
