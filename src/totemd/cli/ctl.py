@@ -897,6 +897,7 @@ Fault sets for long runs (minutes), with production timeouts:
   bulk                 bulk through slow ports; measures waste and waiting
   budgets              one disturbance under CPU quotas; measures the recovery
                        (these two combine only with the sets on-...)
+  drbd                 two hosts with a model of DRBD; combines with no other
   admin                nodes join, leave and change; forced quorum, recovery,
                        rolled-back disks, clones; best combined with others
   everything           combines all, wills, cuts, machines, services, lossy,

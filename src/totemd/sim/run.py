@@ -8,13 +8,14 @@ from totemd.record import record
 from totemd.sim.administrator.world import AdministeredWorld
 from totemd.sim.checkers import check_all
 from totemd.sim.device import configured_votes
+from totemd.sim.drbd.world import DrbdWorld
 from totemd.sim.health import GRACE_TIMEOUTS
 from totemd.sim.history import History, Limits, Violation
 from totemd.sim.impairments import IMPAIRMENT_ACTIONS
 from totemd.sim.scarcity.allowances import scarce_delivery_s, slow_port_periods
 from totemd.sim.schedules.faults import Faults
 from totemd.sim.schedules.generate import generate
-from totemd.sim.schedules.schedule import LONG_RUN_S, Schedule
+from totemd.sim.schedules.schedule import DRBD_VERBS, LONG_RUN_S, Schedule
 from totemd.sim.schedules.timeouts import timeouts_of
 from totemd.sim.trace import Trace
 from totemd.sim.world import World
@@ -73,10 +74,16 @@ def run_seed(
     """
     if schedule is None:
         schedule = generate(seed, nodes, faults)
-    bound_s = settle_bound_s(schedule)
-    world = (AdministeredWorld if schedule.founders else World)(schedule, trace)
-    world.play(bound_s)
-    violations = [*world.violations, *_check_final_state(world), *check_all(world.history, limits_of(world))]
+    world: World | DrbdWorld
+    if any(action.verb in DRBD_VERBS for action in schedule.actions):
+        world = DrbdWorld(schedule, trace)
+        world.play()
+        violations = world.violations
+    else:
+        bound_s = settle_bound_s(schedule)
+        world = (AdministeredWorld if schedule.founders else World)(schedule, trace)
+        world.play(bound_s)
+        violations = [*world.violations, *_check_final_state(world), *check_all(world.history, limits_of(world))]
     return Outcome(
         seed=schedule.seed,
         schedule=schedule,

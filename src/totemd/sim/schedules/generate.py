@@ -5,6 +5,7 @@ from typing import Final
 
 from totemd.sim.schedules.admin_runs import AdminRun
 from totemd.sim.schedules.disturbances import disturbed
+from totemd.sim.schedules.drbd_runs import drbd_run
 from totemd.sim.schedules.faults import PRESETS, Faults
 from totemd.sim.schedules.generator import Generator
 from totemd.sim.schedules.lock_runs import LockRun
@@ -23,6 +24,8 @@ _SCARCE_SHARES: Final = {"scarce": 1.0, "sometimes scarce": 0.3}
 
 def generate(seed: int, nodes: tuple[int, int], faults: Faults) -> Schedule:
     """Generate the faults and workload of a simulation from `seed`. `nodes` is the (min, max) cluster size."""
+    if "drbd" in faults.additions:
+        return drbd_run(seed)
     if faults.additions & {"bulk", "budgets"}:
         return (bulk_run if "bulk" in faults.additions else budget_run)(seed, nodes, faults)
     if scarce := faults.additions & _SCARCE_SHARES.keys():

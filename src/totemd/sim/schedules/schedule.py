@@ -240,6 +240,10 @@ ADMIN_VERBS: Final[dict[str, tuple[bool, int]]] = {
 }
 """The syntax of the administrator's actions, which `totemd.sim.administrator.world` describes."""
 
+_DRBD_FAULTS: Final = "move power shutdown cable link disconnect witness disk kill store lossy stray"
+DRBD_VERBS: Final = {f"drbd_{fault}": (True, 1) for fault in _DRBD_FAULTS.split()}
+"""The syntax of the actions that `drbd_runs.py` describes."""
+
 ARGUMENTS: Final[dict[str, tuple[bool, int]]] = {
     "start": (True, 0),
     "send": (True, 3),
@@ -325,6 +329,7 @@ ARGUMENTS: Final[dict[str, tuple[bool, int]]] = {
     "survivor": (False, 1),
     **SERVICE_VERBS,
     **ADMIN_VERBS,
+    **DRBD_VERBS,
 }
 """The syntax of each schedule action by name: whether it takes a node id, and how many further arguments follow."""
 

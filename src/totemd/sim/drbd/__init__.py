@@ -1,0 +1,1 @@
+"""A simulated pair of hosts with a DRBD disk, for `totemctl simulate --faults drbd`."""

@@ -1,0 +1,171 @@
+"""The processes that totemd runs for DRBD on one simulated host, around the real decisions of `ha.storage.drbd.core`.
+
+A process is a generator that yields how long it sleeps. Anything can happen between two of its steps.
+"""
+
+from collections.abc import Callable, Generator
+from typing import Any, Final, TypeAlias
+
+from totemd.ha.storage.drbd import core
+from totemd.sim.drbd.kernel import Disk, Kernel, Link
+from totemd.sim.drbd.site import Machine, Site
+
+Process: TypeAlias = Generator[float, None, Any]
+Rule: TypeAlias = Callable[[core.Record | None, core.Look], core.Record | None]
+
+# As in `ha.storage.drbd`, whose IO the simulator does not import.
+POLL_S: Final = 1.0
+RETRY_S: Final = 0.5
+BRIEFLY_S: Final = 10.0
+REPAIR_S: Final = 20.0
+FROZEN_S: Final = 500.0
+
+WATCHDOG_S: Final = 30.0
+
+
+class Server(Machine):
+    """A host with its runner, unit and handlers."""
+
+    def __init__(self, world: Site, kernel: Kernel) -> None:
+        super().__init__(kernel)
+        self.world = world
+        self.must_stop = self.unbroken = False
+        self.stays_apart = False
+        """Whether DRBD was disconnected on purpose."""
+        self.processes: list[Process] = []
+        self.kills = 0
+        """How often the handlers were killed."""
+
+    def look(self) -> core.Look:
+        state = self.kernel.state
+        uuids = self.kernel.generations if state.disk != Disk.Diskless else ()
+        volume = core.Volume(
+            state.link.name,
+            "Primary" if state.primary else "Secondary",
+            "Primary" if state.peer_primary else "Secondary" if state.connected else "Unknown",
+            state.disk.name,
+            state.peer_disk.name,
+            self.kernel.frozen,
+            core.Generation(*(f"{uuid:X}" if uuid else "" for uuid in uuids)),
+        )
+        self.unbroken = core.is_unbroken(self.unbroken, (volume,))
+        return core.Look(f"n{self.kernel.number}", (volume,), self.unbroken)
+
+    def is_ready(self) -> bool:
+        return self.world.has_store(self) and not core.obstacle(self.world.record, self.look())
+
+    def update(self, rule: Rule) -> Process:
+        """Read, look, and write by compare-and-set. Return whether the rule agreed, or None if the store failed."""
+        world = self.world
+        yield world.delay()
+        if not world.has_store(self):
+            return None
+        found, version = world.record, world.version
+        yield world.delay()
+        try:
+            new = rule(found, self.look())
+        except core.NotCurrent as error:
+            world.say(self, f"{rule.__name__} is refused: {error}")
+            return False
+        if new is None:
+            return True
+        self.unsettled += 1
+        replies: list[bool] = []
+        # The request outlives a sender that times out or dies.
+        delay_s = world.delay() * (20 if self.faults["lossy"] else 1)
+        world.at(world.now + delay_s, world.commit, self, new, version, replies)
+        yield min(delay_s, BRIEFLY_S) + world.delay()
+        return True if replies else None
+
+    def persist(self, rule: Rule, limit_s: float) -> Process:
+        """Repeat `update` as a handler does, which may be killed."""
+        kills, deadline = self.kills, self.world.now + limit_s
+        while (done := (yield from self.update(rule))) is None and kills == self.kills and self.world.now < deadline:
+            yield RETRY_S
+        return done and kills == self.kills
+
+    def fence_peer(self, connections: int) -> Process:
+        consents = yield from self.persist(core.fence, FROZEN_S if self.kernel.frozen else BRIEFLY_S)
+        self.kernel.fence_peer_exited(4 if consents else 1, connections)
+
+    def unfence_peer(self) -> Process:
+        yield from self.persist(core.refresh, BRIEFLY_S)
+
+    def watch(self) -> Process:
+        """Do the runner's periodic work."""
+        world, kernel = self.world, self.kernel
+        well_at = world.now
+        while True:
+            look = self.look()
+            needs_consent = kernel.frozen and kernel.state.peer_disk == Disk.DUnknown
+            if core.must_stay_apart(look):
+                self.disconnect()
+            elif not needs_consent and (kernel.state.link != Link.StandAlone or self.stays_apart):
+                well_at = world.now
+            elif world.now > well_at + REPAIR_S:
+                well_at = world.now
+                if not needs_consent or (yield from self.update(core.fence)):
+                    self.disconnect()
+                    yield world.delay()
+                    self.connect()
+            if core.refresh(world.record, look):
+                yield from self.update(core.refresh)
+            if self.is_ready():
+                world.judge_ready(kernel)
+            yield POLL_S
+
+    def disconnect(self) -> None:
+        if self.kernel.state.link != Link.StandAlone:
+            self.stays_apart = self.kernel.state.link != Link.WFReportParams
+            self.kernel.lose_connection(Link.StandAlone)
+
+    def connect(self) -> None:
+        self.stays_apart = False
+        if self.kernel.state.link == Link.StandAlone:
+            self.kernel.up(attach=False)
+
+    def promote(self) -> Process:
+        """Run `drbdadm primary`."""
+        kernel = self.kernel
+        while kernel.state.link >= Link.WFReportParams and not self.world.can_agree:
+            yield self.world.delay()
+        if kernel.needs_consent:
+            yield from self.fence_peer(kernel.connections)
+        if not kernel.state.connected or self.world.can_agree:
+            kernel.promote()
+
+    def stop(self) -> Process:
+        """Stop the unit. Frozen writes block that, until the watchdog resets the host."""
+        deadline = self.world.now + WATCHDOG_S
+        while self.kernel.pending:
+            if self.world.now > deadline:
+                self.world.inject("power", self.kernel.number, POLL_S)
+            yield 0.5
+        if self.kernel.state.primary:
+            self.kernel.demote()
+
+    def run(self) -> Process:
+        """Own the service whenever it is free, and write to the disk."""
+        world, kernel = self.world, self.kernel
+        while not self.faults["shutdown"]:
+            yield 3 * POLL_S * world.random.random()
+            if not world.owner and self.is_ready():
+                world.owner = kernel.number
+            elif not (self.faults["stray"] and kernel.needs_consent):
+                continue
+            self.must_stop = bool(self.faults["shutdown"])
+            if world.owner != kernel.number or (yield from self.update(core.claim)):
+                yield from self.promote()
+            while kernel.state.primary and kernel.state.has_data and not self.must_stop:
+                kernel.write(world.next_write())
+                self.must_stop = not (world.is_quorate(self) if world.owner == kernel.number else self.faults["stray"])
+                yield world.write_gap_s * world.random.random()
+            yield from self.stop()
+            if world.owner == kernel.number:
+                world.owner = 0
+            yield POLL_S
+        while kernel.state.link >= Link.WFReportParams and not world.can_agree:
+            yield world.delay()
+        kernel.disconnect()
+        kernel.detach()
+        world.inject("power", self.kernel.number, POLL_S)
