@@ -230,6 +230,9 @@ def test_a_primary_whose_fencing_is_turned_off_records_that_it_is_alone(tools, l
     tools.disk = ""
     assert "runs without" in poll(watch.EXAMINE_S)[0]
     assert ledger.read()[0].alone
+    commands.main("stop", tools.name)
+    poll(watch.EXAMINE_S)
+    assert not ledger.read()[0].alone
 
 
 def test_the_handler_does_not_consent_without_the_store(tools, tmp_path, monkeypatch):

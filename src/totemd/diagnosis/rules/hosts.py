@@ -221,12 +221,12 @@ RULES: Final = {
     ),
     "services.frozen_disk": Rule(
         "service {service} cannot write on {nodes}: {text}",
-        "repair the replication link, or what keeps the shared files read-only; see `{command}`",
+        "fix the replication link, or what keeps the shared files read-only; see `{command}`",
         "totemctl files status",
     ),
     "service_failover.replication": Rule(
         "the data of service {service} are not mirrored; on {nodes}, {text}",
-        "repair the link or the disk, and wait for the resync; `{command}` there shows its progress",
+        "fix the link or the disk, and wait for the resync; `{command}` there shows its progress",
         "drbdadm status {what:quoted}",
     ),
     "services.paused": Rule(

@@ -164,7 +164,7 @@ def claim(found: Record | None, look: Look) -> Record:
     """Return what the service's owner must write before it promotes, or raise NotCurrent (DRBD-3)."""
     if reason := "the peer is still Primary" if look.peer_is_primary else obstacle(found, look):
         raise NotCurrent(reason)
-    return _recorded(found, look, alone=not (look.is_in_sync and look.is_safe))
+    return _recorded(found, look, alone=not look.is_in_sync or (look.is_primary and not look.is_safe))
 
 
 def fence(found: Record | None, look: Look) -> Record:
