@@ -44,9 +44,9 @@ class Tools:
         self.net, self.disk = "", "fencing\tresource-and-stonith;"
         self.become(IN_SYNC)
 
-    def become(self, state):
-        self.state, line = state, "{:2}: cs:{} ro:{} ds:{} C {}-----\n    ns:0 nr:0 wo:f oos:0\n"
-        lines = (line.format(minor, *one.split()) for minor, one in ((0, FROZEN), (3, state), (12, state)))
+    def become(self, state, received=40):
+        self.state, line = state, "{:2}: cs:{} ro:{} ds:{} C {}-----\n    ns:0 nr:{} wo:f oos:0\n"
+        lines = (line.format(minor, *one.split(), received) for minor, one in ((0, FROZEN), (3, state), (12, state)))
         resource.PROC.write_text("version: 8.4.11 (api:1/proto:86-101)\nsrcversion: 0\n" + "\n".join(lines))
 
     def run(self, words, timeout_s):
@@ -178,7 +178,7 @@ def test_a_host_without_the_resource_or_with_version_9_cannot_run_it(tools):
 
 def test_a_standby_is_promoted_only_while_it_is_current(tools, ledger, poll):
     tools.become(STANDBY)
-    assert "yet to record" in poll(0)[0]
+    assert "yet to be confirmed" in poll(0)[0]
     peer_records(ledger, alone=False)
     assert poll(1) == ("", [])
     tools.become(CUT_OFF)
@@ -205,6 +205,12 @@ def test_a_disk_that_was_outdated_does_not_become_current_beside_a_diskless_peer
     peer_records(ledger, alone=False)
     states = STANDBY, CUT_OFF.replace("UpToDate", "Outdated"), "Connected Secondary/Secondary UpToDate/Diskless r"
     assert [bool(tools.become(state) or poll(0)[0]) for state in (*states, CUT_OFF)] == [False, True, True, True]
+
+
+def test_a_connection_without_data_counts_only_once_it_has_lasted(tools, ledger, poll):
+    peer_records(ledger, alone=False)
+    tools.become(STANDBY, received=0)
+    assert [bool(poll(now)[0]) for now in (100, 101, 125, 131)] == [True, True, True, False]
 
 
 def test_a_late_unfence_loses_and_the_runner_makes_up_for_it(tools, ledger, poll):

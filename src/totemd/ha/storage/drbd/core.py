@@ -15,6 +15,8 @@ PRIMARY: Final = "Primary"
 UP_TO_DATE: Final = "UpToDate"
 OUTDATED: Final = "Outdated"
 UNKNOWN: Final = "Unknown"
+HANDSHAKE_S: Final = 30.0
+"""How long DRBD may take to notice a dead connection. With its defaults, it takes 10.5 s."""
 _USABLE: Final = (UP_TO_DATE, "Consistent")
 ATTACHED: Final = (*_USABLE, OUTDATED, "Inconsistent")
 
@@ -50,6 +52,8 @@ class Volume:
     peer_disk: str
     frozen: bool = False
     generation: Generation = Generation()
+    has_received: bool = False
+    """Whether the peer has sent data since the disk was attached."""
 
     @property
     def is_connected(self) -> bool:
@@ -111,12 +115,19 @@ def resources_of(units: Iterable[str]) -> list[str]:
     return sorted({one.name for one in map(instance_of, units) if one and one.kind == "drbd"})
 
 
-def is_unbroken(was_unbroken: bool, volumes: tuple[Volume, ...]) -> bool:
+def is_unbroken(was_unbroken: bool, volumes: tuple[Volume, ...], in_sync_s: float = 0.0) -> bool:
     """Return whether the disks have been UpToDate ever since they were seen to get all writes. A boot resets this.
 
     UpToDate alone says less: an outdated disk becomes UpToDate by connecting to a peer that has no disk.
+    `in_sync_s` is for how long every look has found them in sync.
     """
-    return all(one.disk == UP_TO_DATE and (was_unbroken or one.is_in_sync or one.role == PRIMARY) for one in volumes)
+    # A frozen Primary aborts the handshake with a rebooted peer, which believes in it until its next ping.
+    is_mutual = in_sync_s >= HANDSHAKE_S or any(one.has_received for one in volumes)
+    is_mutual = is_mutual or all(one.peer_role != PRIMARY for one in volumes)
+    return all(
+        one.disk == UP_TO_DATE and (was_unbroken or one.role == PRIMARY or (one.is_in_sync and is_mutual))
+        for one in volumes
+    )
 
 
 def obstacle(found: Record | None, look: Look) -> str:
@@ -134,7 +145,7 @@ def obstacle(found: Record | None, look: Look) -> str:
     if all(_is_current(one, recorded.get(n), look, alone=alone) for n, one in enumerate(look.volumes)):
         return ""
     if look.peer_is_primary:
-        return "the Primary has yet to record that this disk is current"
+        return "the disk has yet to be confirmed as current"
     if alone and look.is_in_sync:
         return "the only current disk was replaced or overwritten"
     return "the disk may be outdated, and waits to be compared with its peer"
@@ -182,19 +193,10 @@ def refresh(found: Record | None, look: Look) -> Record | None:
     """Return what `unfence-peer` or the runner should write, if anything (DRBD-5)."""
     is_own = found is None or found.host == look.host
     may_write = look.is_primary or (is_own and (look.is_in_sync or bool(found and found.alone)))
-    if look.peer_is_primary or not may_write:
+    if look.peer_is_primary or not may_write or obstacle(found, look):
         return None
-    if not obstacle(found, look):
-        new = claim(found, look)
-    elif found and found.alone and is_own and look.is_primary and any(map(_relies_on_peer, look.volumes)):
-        new = Record(look.host, False, (Generation(),) * len(look.volumes), look.time)
-    else:
-        return None
+    new = claim(found, look)
     return None if new == found else new
-
-
-def _relies_on_peer(volume: Volume) -> bool:
-    return volume.disk != UP_TO_DATE and volume.peer_disk == UP_TO_DATE
 
 
 def must_stay_apart(look: Look) -> bool:

@@ -20,7 +20,9 @@ QUERY_S: Final = 30.0
 CHANGE_S: Final = 120.0
 
 _LOOKS_MAX: Final = 5
-_DEVICE: Final = re.compile(r"^ *(\d+): cs:(\w+) ro:(\w+)/(\w+) ds:(\w+)/(\w+) . ([rs])", re.MULTILINE)
+_DEVICE: Final = re.compile(
+    r"^ *(\d+): cs:(\w+) ro:(\w+)/(\w+) ds:(\w+)/(\w+) . ([rs]).*\s+ns:\d+ nr:(\d+)", re.MULTILINE
+)
 
 
 def run(*words: str, timeout_s: float = QUERY_S) -> str:
@@ -39,7 +41,10 @@ def _proc() -> str:
 
 def devices() -> dict[str, Volume]:
     """Return all of this host's devices by minor number, without their generations. Does not block."""
-    return {one[1]: Volume(one[2], one[3], one[4], one[5], one[6], one[7] == "s") for one in _DEVICE.finditer(_proc())}
+    return {
+        one[1]: Volume(one[2], one[3], one[4], one[5], one[6], one[7] == "s", has_received=one[8] != "0")
+        for one in _DEVICE.finditer(_proc())
+    }
 
 
 def _with_generation(minor: str, volume: Volume) -> Volume:
@@ -80,11 +85,11 @@ class Resource:
             return {minor: found.get(minor, down) for minor in self._minors.read_text().split()}
         return {}
 
-    def look(self, *, is_safe: bool = True) -> Look:
+    def look(self, *, is_safe: bool = True, in_sync_s: float = 0.0) -> Look:
         """Return the present state of those devices, or raise OperatorError."""
         for _ in range(_LOOKS_MAX):
             states = self.volumes()
-            if unbroken := bool(states) and is_unbroken(self._unbroken.exists(), tuple(states.values())):
+            if unbroken := bool(states) and is_unbroken(self._unbroken.exists(), tuple(states.values()), in_sync_s):
                 self._unbroken.touch()
             else:
                 self._unbroken.unlink(missing_ok=True)

@@ -33,15 +33,20 @@ class ResourceWatch:
         self._fault = ""
         self._inputs: object = None
         self._examine_at = 0.0
+        self._in_sync_since: float | None = None
         self._repair_at: float | None = None
 
     def poll(self, now: float) -> tuple[str, list[Caveat]]:
         """Return why this host cannot promote the resource, and the warnings. Raises OSError in a shortage."""
         with suppress(TotemdClientError):
             self._record, _ = self.ledger.read()
-        inputs = self._record, devices()
+        volumes = self._resource.volumes().values()
+        since = now if self._in_sync_since is None else self._in_sync_since
+        self._in_sync_since = since if volumes and all(one.is_in_sync for one in volumes) else None
+        in_sync_s = 0.0 if self._in_sync_since is None else now - since
+        inputs = self._record, devices(), in_sync_s >= core.HANDSHAKE_S
         if inputs != self._inputs or now >= self._examine_at:
-            self._examine()
+            self._examine(in_sync_s)
             # DRBD changes its UUIDs a moment after its state, so a change is examined twice.
             self._inputs, self._examine_at = inputs, now + (EXAMINE_S if inputs == self._inputs else 0)
         if not (look := self._look):
@@ -54,14 +59,14 @@ class ResourceWatch:
         name, reason = self._resource.name, core.obstacle(self._record, look)
         return self._fault or (reason and f"DRBD resource {name}: {reason}"), list(_warnings(name, look, reason))
 
-    def _examine(self) -> None:
+    def _examine(self, in_sync_s: float) -> None:
         fault, look = None, None
         try:
             settings.check(self._resource)
         except OperatorError as error:
             fault = error
         try:
-            look = self._resource.look(is_safe=not isinstance(fault, Unsafe))
+            look = self._resource.look(is_safe=not isinstance(fault, Unsafe), in_sync_s=in_sync_s)
         except OperatorError as error:
             fault = fault or error
         self._fault, self._look = str(fault or ""), look
