@@ -1,11 +1,12 @@
 """Runs agents and storage tools, which may hang."""
 
+import fcntl
 import os
 import signal
 import subprocess
-from collections.abc import Mapping, Sequence
-from contextlib import suppress
-from typing import Final, NamedTuple
+from collections.abc import Iterator, Mapping, Sequence
+from contextlib import contextmanager, suppress
+from typing import BinaryIO, Final, NamedTuple
 
 from totemd.errors import OperatorError
 from totemd.host.shortage.failures import lacking
@@ -21,18 +22,25 @@ class Outcome(NamedTuple):
     errors: str
 
 
-def run(
-    words: Sequence[str], timeout_s: float, environment: Mapping[str, str] | None = None, *, captures: bool = True
-) -> Outcome:
+@contextmanager
+def _capture() -> Iterator[BinaryIO]:
+    """Yield a file in memory. A daemon that the program leaves would keep a pipe open, and must not fill this."""
+    with open(os.memfd_create("output", os.MFD_CLOEXEC | os.MFD_ALLOW_SEALING), "rb") as file:
+        try:
+            yield file
+        finally:
+            fcntl.fcntl(file, fcntl.F_ADD_SEALS, fcntl.F_SEAL_GROW)
+
+
+def run(words: Sequence[str], timeout_s: float, environment: Mapping[str, str] | None = None) -> Outcome:
     """Run a program in a clean environment. Raise OperatorError if it cannot start or is late, or OSError."""
-    # Not pipes, which the program's children could keep open.
-    with open(os.memfd_create("output"), "rb") as output, open(os.memfd_create("errors"), "rb") as errors:
+    with _capture() as output, _capture() as errors:
         try:
             process = subprocess.Popen(
                 words,
                 stdin=subprocess.DEVNULL,
-                stdout=output if captures else None,
-                stderr=errors if captures else None,
+                stdout=output,
+                stderr=errors,
                 env={**_ENVIRONMENT, **(environment or {})},
                 process_group=0,
             )

@@ -14,6 +14,7 @@ from totemd.admin.service_units import RUNNER_UNIT, release_managed_units, stop_
 from totemd.errors import OperatorError
 from totemd.ha.core.templates import unescape
 from totemd.ha.host_files import RESTART_SOCKET
+from totemd.ha.runner import cgroups
 from totemd.ha.runner.deadman import Deadman, kill_services
 from totemd.ha.runner.watchdog import DEVICE, Watchdog
 from totemd.host.service_manager import notify_service_manager
@@ -41,6 +42,8 @@ _COMMANDS: Final = {
     "container": "start a container, or clean up after it (for use by systemd only)",
     "qemu": "start or stop a virtual machine (for use by systemd only)",
     "drbd": "promote or demote a DRBD resource, or record its current disks (for use by systemd and DRBD only)",
+    "lvm": "activate or deactivate a volume group (for use by systemd only)",
+    "ocf": "run a resource agent (for use by systemd only)",
     "cleanup": "stop totemd-services, and allow the units that it managed to be started by hand",
 }
 
@@ -59,6 +62,11 @@ def build_parser() -> argparse.ArgumentParser:
         default=DEVICE,
         help=f"the watchdog device, for services with watchdog fencing (default: {DEVICE})",
     )
+    lvm, ocf = commands.choices["lvm"], commands.choices["ocf"]
+    lvm.add_argument("action", choices=("start", "stop"), help="what to do")
+    lvm.add_argument("name", metavar="GROUP", type=unescape, help="the volume group")
+    ocf.add_argument("action", choices=("start", "stop", "ended"), help="what to do")
+    ocf.add_argument("name", metavar="NAME", help="the resource that /agents/NAME.ocf defines")
     container = commands.choices["container"]
     container.add_argument("action", choices=("start", "clean"), help="what to do")
     container.add_argument("kind", choices=("nspawn", "podman"), help="the program that runs the container")
@@ -87,6 +95,12 @@ def main() -> int:
             stop_runner(is_going="SERVICE_RESULT" in os.environ)
         elif arguments.command == "hold":
             _announce_restart()
+        elif arguments.command == "lvm":
+            from totemd.ha.storage import lvm
+
+            (lvm.start if arguments.action == "start" else lvm.stop)(arguments.name)
+        elif arguments.command == "ocf":
+            _run_agent(arguments.action, arguments.name)
         elif arguments.command == "container":
             from totemd.ha.runner.guests import containers
 
@@ -132,6 +146,18 @@ def _drbd(action: str, name: str) -> int:
     from totemd.ha.storage.drbd import commands
 
     return commands.main(action, unescape(name))
+
+
+def _run_agent(action: str, instance: str) -> None:
+    if action == "ended":
+        if os.environ.get("EXIT_CODE") not in ("killed", "dumped"):
+            return
+        # A start that has lost its parent must not outlast the stop.
+        for cgroup in cgroups.find([f"ha-ocf@{instance}.service"]):
+            cgroups.kill_each(cgroup)
+    from totemd.ha.agents import ocf
+
+    (ocf.run if action == "start" else ocf.stop)(unescape(instance))
 
 
 def _announce_restart() -> None:

@@ -8,6 +8,7 @@ from urllib.parse import urlsplit
 import trio
 
 from totemd.ha.core.model import ASKS_ITSELF, ESCAPES, MOUNT, Assessment, Caveat, Definition, Supervision
+from totemd.ha.definitions import StoreUnavailable
 from totemd.ha.mounts import table
 from totemd.ha.runner import cgroups, escapes
 from totemd.ha.runner.checks import check
@@ -18,6 +19,7 @@ from totemd.ha.runner.units import Unit
 from totemd.host.shortage.threads import in_thread
 from totemd.record import replace
 
+PROBE_S: Final = 10.0
 TRIAL_S: Final = 5.0
 """The longest timeout of a followed check during an inquiry."""
 
@@ -30,7 +32,7 @@ def caveats(scope: Scope, *, has_watchdog: bool) -> Iterator[Caveat]:
         if scope.ends_by_itself(name):
             text = f"{name} has Type=oneshot, so it counts as failed when its command ends: set RemainAfterExit=yes"
             yield Caveat(f"oneshot:{name}", text)
-        if unit.kill_mode in ("none", "process"):
+        if unit.kill_mode in ("none", "process") and not unit.payload:
             yield Caveat(
                 f"kill-mode:{name}",
                 f"{name} has KillMode={unit.kill_mode}, "
@@ -65,6 +67,11 @@ async def assess(inventory: Inventory, name: str, definition: Definition) -> Ass
     dependents = await _dependents(inventory, members)
     states = await systemd.refresh(unit.name for unit in (*members, *dependents))
     active = {key for key, state in states.items() if state not in ("inactive", "failed")}
+    # A device that is active on several nodes does not tell where the service runs.
+    devices = {unit.name for unit in members if unit.is_device} - active
+    active.update(drivers.remains(scope.members))
+    with trio.move_on_after(PROBE_S), suppress(StoreUnavailable):
+        active.update(await drivers.probe(scope.members, adopts=False))
     dependents = [unit for unit in dependents if unit.name in active]
     for unit in (*members, *dependents):
         if vital := unit.vital or (unit.sets_up_network and "the network"):
@@ -90,7 +97,7 @@ async def assess(inventory: Inventory, name: str, definition: Definition) -> Ass
         units=tuple(replace(one, disk=one.disk and not _is_bound(one.name)) for one in scope.managed),
         active=tuple(unit.name for unit in members if unit.name in active),
         dependents=tuple(unit.name for unit in dependents),
-        running=not active.isdisjoint(workers or scope.listed) or any(cgroups.populated(wrappers)),
+        running=not (active - devices).isdisjoint(workers or scope.listed) or any(cgroups.populated(wrappers)),
     )
 
 

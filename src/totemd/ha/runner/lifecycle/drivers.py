@@ -5,13 +5,16 @@ from functools import lru_cache, partial
 from typing import Final
 
 from totemd.errors import OperatorError
+from totemd.ha.agents import ocf
 from totemd.ha.core.templates import Instance, instance_of
 from totemd.ha.definitions import StoreUnavailable, Unsafe
 from totemd.ha.runner.guests import definition
 from totemd.ha.runner.guests import review as guests
+from totemd.ha.storage import lvm
 from totemd.ha.storage.drbd import resource as drbd
 from totemd.ha.storage.drbd import settings as drbd_settings
 from totemd.host.clock import clock
+from totemd.host.shortage.threads import in_thread
 from totemd.limits import SERVICES_MAX
 from totemd.record import record
 
@@ -27,8 +30,8 @@ class Driver:
 
     A template with this needs ha-KIND-cleanup@.service, which ends such a payload.
     """
-    probe: Callable[[str], object] | None = None
-    """Makes `remains` aware of a payload that the unit has not started. Runs in a thread."""
+    probe: Callable[[str, bool], bool] | None = None
+    """Finds a payload that `remains` does not know; with True, it does from then on. Runs in a thread."""
     subject: Callable[[str], str] = str
     """For the id of a warning."""
     review_s: float = 60.0
@@ -36,6 +39,8 @@ class Driver:
 
 
 DRIVERS: Final[Mapping[str, Driver]] = {
+    "lvm": Driver(lvm.review, lvm.remains),
+    "ocf": Driver(ocf.read, ocf.remains, ocf.probe, ocf.path_of, review_s=1.0),
     **{
         kind: Driver(partial(guests.review, kind), subject=partial(definition.path_of, kind), review_s=1.0)
         for kind in guests.PARSERS
@@ -90,5 +95,10 @@ def remains(units: Iterable[str]) -> dict[str, str]:
     return {unit: text for unit, text in found if text}
 
 
-def probes(units: Iterable[str]) -> list[Callable[[], object]]:
-    return [partial(driver.probe, instance.name) for _, instance, driver in _instances(units) if driver.probe]
+async def probe(units: Iterable[str], *, adopts: bool) -> list[str]:
+    """Return the units whose payload someone else has started. Raises OSError and StoreUnavailable."""
+    return [
+        unit
+        for unit, instance, driver in _instances(units)
+        if driver.probe and await in_thread(driver.probe, instance.name, adopts, abandon_on_cancel=True)
+    ]

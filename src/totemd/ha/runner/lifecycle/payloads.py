@@ -9,7 +9,6 @@ from totemd.ha.definitions import StoreUnavailable
 from totemd.ha.runner.lifecycle import drivers
 from totemd.ha.runner.systemd import Systemd, UnitState
 from totemd.host.clock import clock
-from totemd.host.shortage.threads import in_thread
 
 PROBE_S: Final = 60.0
 RETRY_S: Final = 10.0
@@ -38,8 +37,7 @@ class Payloads:
         """Look for payloads that someone else has started, if that is due. Raises OSError."""
         if clock() >= self._probe_at:
             with suppress(StoreUnavailable):
-                for probe in drivers.probes(self.units):
-                    await in_thread(probe, abandon_on_cancel=True)
+                await drivers.probe(self.units, adopts=True)
                 self._probe_at = clock() + PROBE_S
 
     def remains(self) -> dict[str, str]:
@@ -48,9 +46,9 @@ class Payloads:
         self._retry_at = {unit: at for unit, at in self._retry_at.items() if unit in found}
         return found
 
-    def clean_up(self, states: Mapping[str, UnitState], *, is_in_use: bool) -> bool:
-        """Begin to end the next payload. Return whether that is under way. `is_in_use` makes devices wait."""
-        unit = next(iter(self.remains()), "")
+    def clean_up(self, states: Mapping[str, UnitState], *, is_in_use: bool = False) -> bool:
+        """Begin to end these units' next payload. Return whether that is under way. `is_in_use` makes devices wait."""
+        unit = next((unit for unit in self.remains() if unit in states), "")
         if not unit or not states[unit].is_down or self._systemd.silent_s:
             return False
         if not self.cleanups[cleanup_of(unit)].has_job:
