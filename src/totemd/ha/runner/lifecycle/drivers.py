@@ -100,5 +100,5 @@ async def probe(units: Iterable[str], *, adopts: bool) -> list[str]:
     return [
         unit
         for unit, instance, driver in _instances(units)
-        if driver.probe and await in_thread(driver.probe, instance.name, adopts, abandon_on_cancel=True)
+        if driver.probe is not None and await in_thread(driver.probe, instance.name, adopts, abandon_on_cancel=True)
     ]
