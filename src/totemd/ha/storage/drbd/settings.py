@@ -73,7 +73,7 @@ def _configured(name: str) -> list[dict[str, str]]:
 
 
 def _handler_corrections(options: Mapping[str, str]) -> list[str]:
-    beside = os.pathsep.join(["/usr/local/bin", os.path.dirname(sys.executable)])
+    beside = os.pathsep.join(["/usr/local/sbin", os.path.dirname(sys.executable)])
     ours = _PROGRAM if shutil.which(_PROGRAM, path=HANDLER_PATH) else shutil.which(_PROGRAM, path=beside) or _PROGRAM
     lines = []
     for handler in ("fence-peer", "unfence-peer"):
