@@ -79,6 +79,7 @@ import totemd.totem.ordering.hold
 import totemd.totem.ordering.token
 import totemd.totem.ring
 from totemd.ha.core.daemon_restart import DaemonRestart
+from totemd.ha.core.fencing import Fencer
 from totemd.ha.core.ownership import Ownership, Terms
 from totemd.ha.core.runner import Runner
 from totemd.ha.core.service import Service
@@ -1533,6 +1534,32 @@ MUTATIONS = (
     ),
     _ownership(
         "a payload that escapes its unit is taken over (OWN-14)", Service._escapes, "== ESCAPES", "== ''", "escapes"
+    ),
+    _ownership(
+        "a disk is taken over by time (OWN-22)",
+        Service._outlasts_deadline,
+        " or self._needs_power_off()",
+        "",
+        "fence-failed",
+    ),
+    _ownership(
+        "an owner releases despite an intent to fence (OWN-24)",
+        Ownership._may_write,
+        " or self.is_locked(now)",
+        "",
+        "fence-release",
+        "only owners are fenced",
+    ),
+    _ownership(
+        "an intent ends with its failed agent (OWN-25)",
+        Fencer._fail,
+        "now + SETTLE_S",
+        "now",
+        "fence-late",
+        "only owners are fenced",
+    ),
+    _ownership(
+        "a failed agent allows the takeover (OWN-25)", Fencer._call, " and power is Power.OFF", "", "fence-failed"
     ),
     # knet
     _knet(

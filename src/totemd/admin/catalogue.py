@@ -12,6 +12,7 @@ AREAS: Final[dict[str, tuple[str, ...]]] = {
         "nodes.nodelist",
         "nodes.daemons",
         "nodes.power",
+        "nodes.fencing",
         "nodes.tokens",
         "hosts",
         "web_access",

@@ -146,7 +146,17 @@ examples:
 
 
 _COMMAND_GROUPS: Final = {
-    "cluster management": ("cluster", "node", "service", "firewall", "witness", "reload", "token", "replace-corosync"),
+    "cluster management": (
+        "cluster",
+        "node",
+        "service",
+        "fence",
+        "firewall",
+        "witness",
+        "reload",
+        "token",
+        "replace-corosync",
+    ),
     "monitoring": ("health", "why", "doctor", "top", "watch", "history", "stats", "alerts", "web", "report"),
     "shared data": ("files", "lock", "cpg", "cmap"),
     "like corosync-quorumtool": ("status", "nodes", "expected"),
@@ -192,6 +202,7 @@ def build_parser(words: Collection[str] | None = None, *, old_spellings: bool = 
     cluster = _add_cluster_commands(commands, common, fill=words is None or "cluster" in words)
     node = _add_node_commands(commands, common, fill=words is None or not _NEED_NODE_COMMANDS.isdisjoint(words))
     _add_service_commands(commands, common, fill=words is None or "service" in words)
+    _add_fence_commands(commands, common, fill=words is None or "fence" in words)
     _add_firewall_commands(commands, common, fill=words is None or "firewall" in words)
     _add_files_commands(commands, fill=words is None or not {"files", "lock"}.isdisjoint(words))
     _add_web_commands(commands, fill=words is None or "web" in words)
@@ -764,6 +775,20 @@ def _add_service_commands(commands: Commands, common: argparse.ArgumentParser, *
         from totemd.cli.services.parsers import add_commands
 
         add_commands(Commands(service, common, "actions"))
+
+
+def _add_fence_commands(commands: Commands, common: argparse.ArgumentParser, *, fill: bool) -> None:
+    fence = commands.add(
+        "fence",
+        None,
+        "set up the devices that power failed nodes off",
+        "With a fence device, the other nodes power a node off before they take over its disks.",
+        "example:\n  totemctl fence set ling ling.fence",
+    )
+    if fill:
+        from totemd.cli.services.fence_parsers import add_commands
+
+        add_commands(Commands(fence, common, "actions"))
 
 
 def _add_firewall_commands(commands: Commands, common: argparse.ArgumentParser, *, fill: bool) -> None:

@@ -12,6 +12,8 @@ from totemd.record import record
 SERVICES: Final = "/totemd-services"
 OWNERS: Final = f"{SERVICES}/owners"
 NODES: Final = f"{SERVICES}/nodes"
+FENCE_DEVICES: Final = f"{SERVICES}/fence-devices"
+FENCE_SECRETS: Final = "/totemd-fencing"
 INQUIRIES: Final = "/totemd-inquiries"
 GUESTS: Final = "/guests"
 AGENTS: Final = "/agents"
@@ -22,7 +24,10 @@ WEB_FEATURE: Final = "web_certificates"
 """The store's feature of signing certificates with WEB_KEY, and guarding it."""
 
 SECRET_LABEL: Final = b"# The web authority of a totemd cluster. Not for API tokens.\n"
-"""No API token may read content that begins with this. A rule by path would miss copies and renamed files."""
+"""No API token may read content that begins with this. A rule by path would miss copies and renamed files.
+
+Other secrets have the same text, since released stores know no other.
+"""
 
 # The roles that a client can declare in its hello. They prevent accidents, and are no credentials.
 RUNNER_ROLE: Final = "runner"
@@ -53,6 +58,8 @@ RESERVED: Final = (
     Subtree(SERVICES, Writers.REVIEWED, "totemctl service"),
     Subtree(OWNERS, Writers.RUNNERS, "totemctl service"),
     Subtree(NODES, Writers.RUNNERS, "totemctl service"),
+    Subtree(FENCE_DEVICES, Writers.LOCAL, "totemctl fence"),
+    Subtree(FENCE_SECRETS, Writers.LOCAL, "totemctl fence"),
     Subtree(INQUIRIES, Writers.REVIEWED, "totemctl service"),
     Subtree(GUESTS, Writers.LOCAL, "totemctl files"),
     Subtree(AGENTS, Writers.LOCAL, "totemctl files"),

@@ -32,13 +32,16 @@ def _capture() -> Iterator[BinaryIO]:
             fcntl.fcntl(file, fcntl.F_ADD_SEALS, fcntl.F_SEAL_GROW)
 
 
-def run(words: Sequence[str], timeout_s: float, environment: Mapping[str, str] | None = None) -> Outcome:
+def run(
+    words: Sequence[str], timeout_s: float, environment: Mapping[str, str] | None = None, *, text_in: str = ""
+) -> Outcome:
     """Run a program in a clean environment. Raise OperatorError if it cannot start or is late, or OSError."""
-    with _capture() as output, _capture() as errors:
+    with _capture() as output, _capture() as errors, _capture() as given:
+        os.pwrite(given.fileno(), text_in.encode(), 0)
         try:
             process = subprocess.Popen(
                 words,
-                stdin=subprocess.DEVNULL,
+                stdin=given if text_in else subprocess.DEVNULL,
                 stdout=output,
                 stderr=errors,
                 env={**_ENVIRONMENT, **(environment or {})},

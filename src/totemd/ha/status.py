@@ -38,6 +38,7 @@ EXPOSED: Final = f"users other than root can write the file: run `chown -R root`
 
 
 ESCAPING: Final = "the service's payload runs outside its units, where totemd cannot be sure to stop it"
+_NO_DEVICE: Final = "the service needs fencing, and its node has no device (see `totemctl fence set`)"
 
 
 @record
@@ -94,6 +95,18 @@ class ServiceStatus:
 
 
 @record
+class DeviceStatus:
+    """A node's fence device. `problem` names the nodes on which its last test has failed, and why."""
+
+    nodeid: NodeId
+    name: str
+    agent: str
+    timeout_s: float
+    tested: bool
+    problem: str
+
+
+@record
 class Overview:
     """The state of all highly available services.
 
@@ -105,6 +118,7 @@ class Overview:
     maintenance: bool
     drained: tuple[NodeId, ...]
     invalid: Mapping[str, str]
+    fence_devices: tuple[DeviceStatus, ...] = ()
 
 
 class View:
@@ -133,6 +147,7 @@ class View:
         self.present = present
         self.announced = Signals(present, entries)
         self.members = {member.nodeid for member in ring.members}
+        self.fenceable = snapshot.fence_devices.keys() - self.announced.without_entry
         self._read_only = read_only
         self._absent_stores = absent_stores
         self._logs = logs or {}
@@ -182,7 +197,48 @@ class View:
         policy = self.snapshot.policy
         drained = tuple(node.nodeid for node in self.nodes if node.nodeid in policy.drained)
         invalid = {printable(path): printable(error) for path, error in self.snapshot.invalid.items()}
-        return Overview(tuple(map(self.service, self.names)), policy.maintenance, drained, invalid)
+        return Overview(
+            tuple(map(self.service, self.names)), policy.maintenance, drained, invalid, self.fence_devices()
+        )
+
+    def fence_devices(self) -> tuple[DeviceStatus, ...]:
+        """Return the state of all fence devices."""
+        rows = []
+        for nodeid, device in sorted(self.snapshot.fence_devices.items()):
+            reports = self.snapshot.device_reports(nodeid, self.present)
+            problem = "; ".join(
+                by_text((self.label(tester), printable(one.problem)) for tester, one in reports.items())
+            )
+            tested = any(one.tested for one in reports.values())
+            rows.append(
+                DeviceStatus(nodeid, self.label(nodeid), printable(device.agent), device.timeout_s, tested, problem)
+            )
+        return tuple(rows)
+
+    def relies_on_device(self, name: str, nodeid: NodeId) -> bool:
+        """Return whether a node may run a service that only fence devices protect."""
+        definition = self.snapshot.definitions[name]
+        if definition.terms.watchdog_s or nodeid not in (definition.allow or [node.nodeid for node in self.nodes]):
+            return False
+        return any(one[name].power_fenced for one in self.snapshot.fitness.values() if name in one)
+
+    def _why_unfenceable(self, nodeid: NodeId) -> str:
+        reports = self.snapshot.device_reports(nodeid, self.present).values()
+        if reports and (all(one.problem for one in reports) or any(one.lies for one in reports)):
+            return f"the fence device of {self.label(nodeid)} is broken"
+        return "" if nodeid in self.fenceable else _NO_DEVICE
+
+    def _fencing(self, name: str, found: OwnerRecord) -> str:
+        """Say how far the fencing of a blocked or lost owner is; empty if none is to be expected."""
+        nodeid, owner = found.owner.nodeid, self.label(found.owner.nodeid)
+        if nodeid not in self.fenceable or self.ring.quorum_overlap:
+            return ""
+        if not self.placement(name).gains_without(nodeid):
+            others = (one for one in self._fitness(name, self.snapshot.definitions[name]) if one.nodeid != nodeid)
+            return f"{owner} is not fenced, because no other node can run the service ({problems(others)})"
+        reports = self.snapshot.device_reports(nodeid, self.present).values()
+        holdups = "; ".join(dict.fromkeys(one.holdup for one in reports if one.holdup))
+        return f"the service waits for the fencing of {owner}" + (holdups and f", which fails because {holdups}")
 
     def service(self, name: str) -> ServiceStatus:
         """Return the status of the highly available service `name`, which must exist."""
@@ -206,7 +262,9 @@ class View:
             state, reason = self._with_absent_owner(name, found, nodes)
         nodeid = found.owner.nodeid if found else None
         no_takeover = "maintenance is on" if self.in_maintenance(name) else self.ring.quorum_overlap
-        if found and found.escapes:
+        if found and found.power_fenced:
+            no_takeover = no_takeover or self._why_unfenceable(found.owner.nodeid)
+        elif found and found.escapes:
             no_takeover = no_takeover or ESCAPING
         if nodes and all(node.problem and not node.check_fails for node in nodes if node.nodeid != nodeid):
             no_takeover = no_takeover or "no other node can run the service"
@@ -280,6 +338,8 @@ class View:
 
     def _without_owner(self, name: str, nodes: Sequence[NodeFitness]) -> tuple[str, str]:
         placement = self.placement(name)
+        if (last := self.snapshot.owners.get(name)) and last.fencer.instance and placement.definition.started:
+            return "waiting", f"an attempt to fence {self.label(last.owner.nodeid)} has yet to end"
         if placement.strays:
             return "waiting", _ACTIVE_ELSEWHERE.format(nodes=self.label(*placement.strays))
         if not self.snapshot.definitions[name].started:
@@ -312,6 +372,8 @@ class View:
         if state := placement.signalled_state:
             found, reason = replace(found, state=state), f"{owner} cannot write the details to the shared files"
         if found.state == "blocked":
+            if not found.terms.watchdog_s and (fencing := self._fencing(name, found)):
+                reason = f"{reason}; {fencing}"
             return "blocked", (
                 f"the service did not stop on {owner}: {reason}; "
                 "clean up its remaining units and addresses on that node and run `systemctl reset-failed`, "
@@ -337,6 +399,8 @@ class View:
                 "waiting",
                 f"{gone}; the service might still be running there, and maintenance mode prevents a failover",
             )
+        if not found.terms.allows_takeover and (fencing := self._fencing(name, found)):
+            return "waiting", f"{gone}; {fencing}; if {owner} is powered off, run `totemctl service takeover {name}`"
         if self.ring.quorum_overlap or not found.terms.allows_takeover:
             cause = self.ring.quorum_overlap or f"{owner} might still run the service in a second quorate partition"
             if found.state == "blocked":
@@ -345,6 +409,8 @@ class View:
                 cause = f"{owner} was lost during maintenance, and might still run the service"
             elif found.owner.instance == RESERVED:
                 cause = f"the units were running on {owner} when the service was added"
+            elif found.power_fenced:
+                cause = _NO_DEVICE
             elif found.escapes:
                 cause = ESCAPING
             return "lost", (

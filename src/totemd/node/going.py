@@ -62,4 +62,16 @@ class GoingNodes:
         marks = {nodeid: self._marks_of(nodeid) for nodeid in self._context.members}
         staying = [nodeid for nodeid, its in marks.items() if not its & _GOING]
         keeps_quorum = len(staying) == len(marks) or (staying and self._core.detector.voting.suffice(staying))
-        return {"marks": list(marks.values()), "loses_quorum": not keeps_quorum}
+        return {
+            "marks": list(marks.values()),
+            "loses_quorum": not keeps_quorum,
+            "dispensable": self._dispensable(staying),
+        }
+
+    def _dispensable(self, staying: list[NodeId]) -> list[NodeId]:
+        """Return the nodes of which any one could be fenced without a loss of quorum (OWN-23)."""
+        suffice, votes = self._core.detector.voting.suffice, self._context.configuration.votes
+        # One question is enough for a large ring, unless it is about to lose quorum.
+        if len(staying) > 4 and suffice(sorted(staying, key=lambda nodeid: votes.get(nodeid, 1))[:-2]):
+            return staying
+        return [nodeid for nodeid in staying if len(staying) > 1 and suffice({*staying} - {nodeid})]

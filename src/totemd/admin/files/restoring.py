@@ -99,7 +99,7 @@ def restore_files(
         )
     if is_runtime_state(path):
         raise CommandError(
-            f"cannot restore {printable(path)}: it records where highly available services run, "
+            f"cannot restore {printable(path)}: it records where highly available services run or how they are fenced, "
             "so an old version could start a service on two nodes",
             "access",
         )

@@ -19,6 +19,7 @@ With --json, the output has these keys:
   maintenance  whether maintenance mode is on
   drained      the ids of the nodes that are drained of services
   invalid      an error message for each file that could not be parsed
+  fence_devices  [{nodeid, name, agent, timeout_s, tested, problem}]
   services     a list with one object per service
 
 Each service has these keys:

@@ -93,6 +93,8 @@ def _details(view: View, service: ServiceStatus) -> str:
         beside = ", ".join(service.shares_node_with)
         watchdog = f"watchdog {terms.watchdog_s} s" if terms.watchdog_s else "no watchdog"
         automatic = f"automatic, {terms.takeover_s:.1f} s after the service's node is found to have failed"
+        if service.nodeid and view.relies_on_device(service.name, service.nodeid):
+            automatic += ", by powering it off"
         rows += [
             *status_rows(definition, view.names, view.label),
             *(("Manages", f"on {line}") for line in unit_lines(service.nodes)),

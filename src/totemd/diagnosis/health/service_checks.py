@@ -129,6 +129,8 @@ def running(overview: Overview) -> list[Finding]:
 def failover(overview: Overview) -> list[Finding]:
     """Check that each running highly available service could fail over to another node."""
     risks = [found("service_failover.invalid", path=path, error=error) for path, error in overview.invalid.items()]
+    broken = (one for one in overview.fence_devices if one.problem)
+    risks += [found("service_failover.fence_device", (one.nodeid,), text=one.problem, id=one.nodeid) for one in broken]
     if overview.maintenance:
         return [*risks, found("service_failover.maintenance")]
     risks += [

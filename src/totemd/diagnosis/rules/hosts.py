@@ -244,6 +244,11 @@ RULES: Final = {
         "restore what is missing there; if the service provides it itself, run `{command}`",
         "totemctl service acknowledge {service} {warning:quoted}",
     ),
+    "service_failover.fence_device": Rule(
+        "the fence device of {nodes} fails its test on {text}",
+        "repair the device, or correct it with `totemctl fence set`; `{command}` tries it at once",
+        "totemctl fence test {id}",
+    ),
     "service_failover.port_taken": Rule(
         "service {service} could not start on {nodes}: {text}",
         "stop that program (`ss -ltnp sport = :{what:quoted}` names it there); if both can share the port, "

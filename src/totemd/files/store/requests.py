@@ -115,7 +115,7 @@ class Handler:
     def _check_content(self, data: bytes) -> None:
         """Raise FileError if `data` is withheld from the client."""
         if self._is_withheld(data):
-            raise FileError("access", "only root on a node may read the key of the web UI's certificate authority")
+            raise FileError("access", "only root on a node may read this secret")
 
     async def _commit(
         self,

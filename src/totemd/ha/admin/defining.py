@@ -83,6 +83,7 @@ def submit(
                 if not proposal.force:
                     raise Refused("full", f"cannot ask the nodes: {error.message}; --force skips that") from None
             view = access.current_view()
+            answers = storage.with_fence_devices(view, answers)
             # After an identical add in parallel, the nodes may have objected to the service itself.
             if (informed := _definition(view, proposal, answers)) is None:
                 return Submission(changes=False)

@@ -273,7 +273,9 @@ class Admin:
                 f"node {nodeid} was declared powered off by an administrator",
             )
             previous = view.snapshot.versions[path]
-            return {path: OwnerRecord(owner, found.terms, previous, reason=reason, request=found.request)}
+            released = OwnerRecord(owner, found.terms, previous, reason=reason, request=found.request)
+            # OWN-24: an agent may still be running.
+            return {path: replace(released, fencer=found.fencer, fencer_s=found.fencer_s)}
 
         return Operation(bool(self._access.write(decide)), partial(why_pending, name, 0))
 

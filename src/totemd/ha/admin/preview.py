@@ -87,7 +87,8 @@ def conclude(view: View, name: str, new: Definition, answers: Mapping[NodeId, As
         is_banned = new.allow and found.owner.nodeid not in new.allow
         if is_banned or not same_parts(old, new):
             refusals.append(f"{name} would stop, and cannot start again without {cause}")
-    return Preview(tuple(nodes), new.resources.addresses, adopt, tuple(refusals), _failover(new))
+    failover = _failover(new) + (", by powering it off" if any(one.power_fenced for one in answers.values()) else "")
+    return Preview(tuple(nodes), new.resources.addresses, adopt, tuple(refusals), failover)
 
 
 def _failover(new: Definition) -> str:

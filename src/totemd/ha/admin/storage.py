@@ -5,11 +5,12 @@ from collections.abc import Mapping
 from totemd.client.errors import Refused
 from totemd.errors import printable
 from totemd.ha.admin.settings import same_parts
-from totemd.ha.core.model import MOUNT, UNFENCED_DISK, Assessment, Definition, ManagedUnit
+from totemd.ha.core.model import FENCEABLE, MOUNT, UNFENCED_DISK, Assessment, Definition, ManagedUnit
 from totemd.ha.core.templates import Payload, payload_of
 from totemd.ha.settings import DEFAULTS, SETTINGS, Settings, settings_of
 from totemd.ha.status import View
 from totemd.ids import NodeId
+from totemd.record import replace
 
 
 def _may_be_disk(unit: str) -> bool:
@@ -52,17 +53,35 @@ def mount_warnings(view: View, name: str, new: Definition, answers: Mapping[Node
     return {f"{MOUNT}:{unit.name}" for unit in _units(view, name, new, answers) if _may_be_disk(unit.name)}
 
 
+def with_fence_devices(view: View, answers: Mapping[NodeId, Assessment]) -> dict[NodeId, Assessment]:
+    """Return the answers without the warnings and hazards that a node's fence device lifts."""
+    result = dict(answers)
+    for nodeid in answers.keys() & view.fenceable:
+        answer = answers[nodeid]
+        lifted = {one.text for one in answer.warnings if one.id.startswith(FENCEABLE)}
+        warnings = tuple(one for one in answer.warnings if one.text not in lifted)
+        hazards = tuple(text for text in answer.hazards if text not in lifted)
+        result[nodeid] = replace(answer, warnings=warnings, hazards=hazards, power_fenced=bool(lifted))
+    return result
+
+
+def _is_fenced(view: View, definition: Definition) -> bool:
+    allowed = {node.nodeid for node in view.nodes if not definition.allow or node.nodeid in definition.allow}
+    return bool(definition.terms.watchdog_s or (allowed and allowed <= view.fenceable))
+
+
 def check_fenced(view: View, name: str, new: Definition, answers: Mapping[NodeId, Assessment]) -> None:
-    """Raise Refused if the change leaves a disk without a watchdog, unless that is accepted or was so before."""
+    """Raise Refused if the change leaves a disk without fencing, unless that is accepted or was so before."""
     old = view.snapshot.definitions.get(name)
     disks = {unit.name for unit in _units(view, name, new, answers) if unit.disk}
-    if old and not old.terms.watchdog_s:
+    if old and not _is_fenced(view, old):
         disks -= {unit.name for unit in _units(view, name, old, answers if same_parts(old, new) else {})}
     unaccepted = sorted(disk for disk in disks if f"{MOUNT}:{disk}" not in new.acknowledged)
-    if unaccepted and not new.terms.watchdog_s:
+    if unaccepted and not _is_fenced(view, new):
         raise Refused(
             "invalid",
             f"nothing was changed: {name} may mount a block device without fencing "
             f"({printable(', '.join(unaccepted))}). If an unmount hangs during a failover, two nodes write to it: "
+            "give each allowed node a device with `totemctl fence set`, "
             f"add --watchdog SECONDS, or accept the risk with --acknowledge {UNFENCED_DISK}",
         )

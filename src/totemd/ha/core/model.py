@@ -4,6 +4,7 @@ The files are in the replicated file system, under /totemd-services. An administ
 
 - definitions/NAME: the settings of one service (`Definition`).
 - policy: the settings for all services (`Policy`).
+- fence-devices/ID: that a node can be powered off (`FenceDevice`). The parameters are in /totemd-fencing/ID.
 
 The totemd-services process on each node writes the state:
 
@@ -38,6 +39,7 @@ ROOT: Final = reserved.SERVICES
 DEFINITIONS: Final = f"{ROOT}/definitions"
 OWNERS: Final = reserved.OWNERS
 NODES: Final = reserved.NODES
+FENCE_DEVICES: Final = reserved.FENCE_DEVICES
 POLICY: Final = f"{ROOT}/policy"
 # Below NODES, which release 0.2.0 does not restore either.
 LOGS: Final = f"{NODES}/logs"
@@ -55,6 +57,8 @@ ESCAPES: Final = "escapes"
 """The kind of warning about a unit whose payload runs outside its cgroup, where a kill may not reach it."""
 MOUNT: Final = "mount"
 """The kind of warning about a mount that no watchdog fences."""
+FENCEABLE: Final = (f"{ESCAPES}:", f"{MOUNT}:", "stop-command:")
+"""How the ids of the warnings begin that a watchdog or a fence device lifts."""
 UNFENCED_DISK: Final = "unfenced-disk"
 """In an acknowledgement, this stands for all of a service's warnings of that kind."""
 # The kinds of warning about an active unit that does not run, what a unit needs to start, and an address in use.
@@ -96,8 +100,10 @@ def is_runtime_state(path: str) -> bool:
     """Return whether the file `path` holds the runtime state of highly available services, rather than settings.
 
     Such files record where services run or can run. Restoring them from a backup could start a service on two nodes.
+    So could a fence device whose node id now stands for another host.
     """
-    return f"{path}/".startswith((f"{OWNERS}/", f"{NODES}/", f"{INQUIRIES}/"))
+    tops = OWNERS, NODES, INQUIRIES, FENCE_DEVICES, reserved.FENCE_SECRETS
+    return f"{path}/".startswith(tuple(f"{top}/" for top in tops))
 
 
 def is_transient(path: str) -> bool:
@@ -347,6 +353,33 @@ class Policy:
 
 
 @record
+class FenceDevice:
+    """What all users may know about the device that powers a node off."""
+
+    agent: str
+    timeout_s: float
+
+    def validate(self) -> None:
+        """Raise InvalidDocument if the timeout is out of range."""
+        if not 1 <= self.timeout_s <= 600:
+            raise InvalidDocument(f"invalid timeout {self.timeout_s:g} s: expected 1 to 600 s")
+
+
+@record
+class DeviceReport:
+    """One node's experience with a version of another node's fence device."""
+
+    nodeid: NodeId
+    version: int
+    tested: bool = False
+    problem: str = ""
+    lies: bool = False
+    """Whether it has said "off" about a running node, and not "on" since."""
+    holdup: str = ""
+    """Why the node is not fenced, although a service waits for that."""
+
+
+@record
 class Caveat:
     """A warning about a service on one node."""
 
@@ -395,6 +428,8 @@ class Assessment:
     """Why the URL that the service is to follow fails here."""
     qemu_version: tuple[int, ...] = ()
     """As in `Exposure`, if the service exists."""
+    power_fenced: bool = False
+    """As in `Fitness`. The asking node sets it."""
 
 
 @record
@@ -436,6 +471,8 @@ class Fitness:
     exposure: Exposure = Exposure()
     check_fails: bool = False
     """Whether `problem` is only that the followed check fails, which is normal on a standby."""
+    power_fenced: bool = False
+    """Whether the node's fence device lifts any warnings."""
 
 
 @record
@@ -451,3 +488,6 @@ class NodeReport:
     services: tuple[Fitness, ...] = ()
     level: int = 0
     """The writer's RUNNER_LEVEL."""
+    heeds_fencing: bool = False
+    """Whether the writer follows OWN-24. The member record cannot say so, because it ends when the node is lost."""
+    devices: tuple[DeviceReport, ...] = ()

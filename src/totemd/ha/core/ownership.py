@@ -37,6 +37,8 @@ SOFTDOG_RATE: Final = 0.9
 """NTP can slow a watchdog that is a kernel timer to this rate."""
 KILL_MARGIN_S: Final = 0.5
 """The time allowed for killed processes to exit before another node takes over."""
+SETTLE_S: Final = 5.0
+"""How long a fence device may still act after its agent has failed or was killed."""
 POLL_MAX_S: Final = 0.2
 RETRY_S: Final = 0.1
 
@@ -130,6 +132,11 @@ class OwnerRecord:
     failbacks: int = 0
     """The number of automatic moves to a better node since the last one that has lasted."""
     failback_to: NodeId = 0
+    power_fenced: bool = False
+    """Whether the mode is manual because a takeover needs the owner's power to be off (OWN-22)."""
+    fencer: Contender = Contender()
+    """The runner that intends to power the owner off, within `fencer_s` of writing this (OWN-24)."""
+    fencer_s: float = 0.0
 
     def followed_by(self, owner: Contender, terms: Terms, reason: str) -> "OwnerRecord":
         """Return the next record, with what outlasts an owner."""
@@ -177,6 +184,8 @@ class LeaseState:
     """The marks for shutdowns of each of `members`; None for an election, and up to release 0.3.0."""
     loses_quorum: bool = False
     """Whether the members that are not going would lack quorum."""
+    dispensable: tuple[NodeId, ...] = ()
+    """Those of them without which the rest would still have quorum."""
 
 
 Done: TypeAlias = Callable[[int, float], None]
@@ -239,7 +248,7 @@ class Ownership:
         self._lease = LeaseState()
         self._polled_at = self._read_at = self._written_at = self._failed_at = self._retry_at = -inf
         self._has_read = self._is_writing = False
-        self._seen_at = -inf
+        self._seen_at = self._locked_until = -inf
         self._absent_at: float | None = None
         """When a poll first showed that the owner in this version of the record is absent."""
         self._distrust_until = -inf
@@ -289,6 +298,10 @@ class Ownership:
 
     def _adopt(self, found: OwnerRecord | None, version: int, now: float) -> None:
         self.record, self.version, self._seen_at, self._absent_at = found, version, now, None
+        self._locked_until = -inf
+        if found is not None and found.fencer.instance:
+            # The agent's deadline is on a clock that NTP can slow.
+            self._locked_until = now + DRIFT * (found.fencer_s / SOFTDOG_RATE + SETTLE_S)
 
     def polled(self, lease: LeaseState, sent_at: float, now: float) -> bool:
         """Record totemd's reply to a quorum query that was sent at `sent_at`.
@@ -347,13 +360,22 @@ class Ownership:
         return bool(self.token) or self._submitted is not None
 
     @property
+    def may_overlap(self) -> bool:
+        """Whether two partitions can have quorum."""
+        return bool(self._lease.overlap)
+
+    @property
     def write_failed(self) -> bool:
         """Whether a write has failed, and the record could not be read since."""
         return self._read_at < self._failed_at
 
+    def is_locked(self, now: float) -> bool:
+        """Return whether the record has an intent to fence that may still take effect (OWN-24)."""
+        return now < self._locked_until
+
     def moments(self) -> tuple[float, ...]:
         """Return the times at which a claim or a write becomes possible without further input."""
-        moments = self._retry_at, self._distrust_until, self._takeover_at()
+        moments = self._retry_at, self._distrust_until, self._locked_until, self._takeover_at()
         return tuple(moment for moment in moments if moment is not None)
 
     def _takeover_at(self) -> float | None:
@@ -395,7 +417,7 @@ class Ownership:
     # Writes. The caller repeats them at every step; they do nothing while an earlier one is in progress.
 
     def _may_write(self, now: float) -> bool:
-        return now >= self._retry_at and not (self._is_writing or self.write_failed)
+        return now >= self._retry_at and not (self._is_writing or self.write_failed or self.is_locked(now))
 
     def hold(self, wanted: OwnerRecord, now: float) -> None:
         """Claim or keep ownership of the service, by writing `wanted` to the shared file that names the owner.
@@ -406,6 +428,9 @@ class Ownership:
         assert wanted.owner == self._me
         assert self.token or self.may_claim(now) or self.may_inherit(now), "another owner may still be running"
         terms, term = wanted.terms, self._lease.term
+        if wanted.power_fenced:
+            # OWN-22: after an absence, only a write shows that no intent stands.
+            terms = replace(terms, mode=AUTOMATIC)
         if not self._may_write(now) or not self._confirms(terms, term):
             return
         # OWN-15: after the deadline, nodes whose writes are now lost may have had an owner with a larger token.
@@ -468,7 +493,7 @@ class Ownership:
             # OWN-1: only an acknowledged write makes an owner.
             if submitted is not None:
                 self.token = written.token or version
-                self._promises = {written.terms: submitted}
+                self._promises = {submitted.terms: submitted}
                 self._set_deadlines()
 
         self._is_writing = True

@@ -34,6 +34,8 @@ class Placement:
         `present` maps the random id of each connected totemd-services process to its node id.
         """
         self.definition = definition
+        self.fenceable = snapshot.fence_devices.keys()
+        """The nodes that have a fence device."""
         self._drained = snapshot.policy.drained
         self._reports = {nodeid: one for nodeid, one in snapshot.reports.items() if present.get(one.instance) == nodeid}
         self._announced = announced or Signals(present)
@@ -109,6 +111,10 @@ class Placement:
         if own and own < needed:
             return f"its QEMU {'.'.join(map(str, own))} is older than the guest's {'.'.join(map(str, needed))}"
         return ""
+
+    def gains_without(self, owner: NodeId) -> bool:
+        """Return whether fencing the owner would let the service stop as requested, or run elsewhere."""
+        return not self.definition.started or any(nodeid != owner for nodeid in self.candidates)
 
     def why_waiting(self) -> str:
         """Name the services in `awaited`."""

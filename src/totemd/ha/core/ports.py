@@ -4,11 +4,13 @@ It has one implementation for systemd and one for the simulator. No method block
 returns.
 """
 
+from collections.abc import Callable
 from enum import Enum
-from typing import Protocol
+from typing import Protocol, TypeAlias
 
 from totemd.ha.core.model import Caveat, Definition, Exposure, ManagedUnit, Resources
 from totemd.ha.core.ownership import Done
+from totemd.ids import NodeId
 
 
 class Condition(Enum):
@@ -49,6 +51,18 @@ class Purpose(Enum):
     """This node or the whole cluster is going down. It goes on elsewhere, or later."""
     DEADLINE = "deadline"
     """This node has no right to run it, and a kill may follow."""
+
+
+class Power(Enum):
+    """What a fence agent has confirmed."""
+
+    ON = "on"
+    OFF = "off"
+    UNKNOWN = "unknown"
+
+
+Answered: TypeAlias = Callable[[Power, str, float], None]
+"""Receives a fence agent's result, the error if that is UNKNOWN, and the current time."""
 
 
 class Workload(Protocol):
@@ -157,8 +171,14 @@ class Host(Protocol):
         Return an error message, or "" on success.
         """
 
+    def call_agent(self, nodeid: NodeId, action: str, deadline: float, done: Answered) -> None:
+        """Start a node's fence agent with the action "status" or "off", and call `done` exactly once.
+
+        The agent must not run after `deadline`, even if this process hangs or dies.
+        """
+
     def note(self, name: str, event: str, text: str) -> None:
         """Record an event of service `name` in the log and in the cluster history.
 
-        `event` is "started", "stopped", "failed" or "blocked".
+        `event` is "started", "stopped", "failed", "blocked", "fenced" or "unfenced".
         """

@@ -4,7 +4,7 @@ from math import inf
 from typing import Final
 
 from totemd.ha.core.documents import encode
-from totemd.ha.core.model import NODES, RUNNER_LEVEL, Caveat, Fitness, ManagedUnit, NodeReport
+from totemd.ha.core.model import NODES, RUNNER_LEVEL, Caveat, DeviceReport, Fitness, ManagedUnit, NodeReport
 from totemd.ha.core.ownership import RETRY_S, Contender
 from totemd.ha.core.ports import Host
 from totemd.ha.core.signals import SIGNAL_AFTER_S
@@ -48,6 +48,7 @@ class Reporter:
         self._short_entries: dict[str, Fitness] = {}
         self._stored: NodeReport | None = None
         self._heading = False, ""
+        self._devices: tuple[DeviceReport, ...] = ()
         self._is_due, self._is_invalid = True, False
         self._write_at = self._read_at = self._written_at = self._failed_at = -inf
         self._is_writing = False
@@ -69,6 +70,11 @@ class Reporter:
         self._entries[name] = fitness
         if fitness.stray:
             self._strays.add(name)
+
+    def update_devices(self, devices: tuple[DeviceReport, ...]) -> None:
+        """Set the entries about fence devices."""
+        if devices != self._devices:
+            self._devices, self._is_due = devices, True
 
     def observe(self, snapshot: Snapshot, read_at: float) -> None:
         """Take note of the stored report."""
@@ -92,6 +98,7 @@ class Reporter:
 
     def _compose(self) -> tuple[NodeReport, bytes]:
         report = NodeReport(self._me.instance, *self._heading, tuple(self._entries.values()), RUNNER_LEVEL)
+        report = replace(report, heeds_fencing=True, devices=self._devices)
         if len(data := encode(report)) <= REPORT_BYTES_MAX:
             return report, data
         for name in self._entries.keys() - self._short_entries.keys():

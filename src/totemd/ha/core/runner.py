@@ -4,6 +4,7 @@ from collections.abc import Collection, Mapping
 from itertools import count
 
 from totemd.ha.core.daemon_restart import RESTART_GRACE_S, DaemonRestart
+from totemd.ha.core.fencing import Fencer
 from totemd.ha.core.model import DEFINITIONS, OWNERS, POLICY
 from totemd.ha.core.ownership import FROZEN, POLL_MAX_S, Contender, LeaseState
 from totemd.ha.core.placement import SHUTTING_DOWN, Placement
@@ -36,6 +37,7 @@ class Runner:
         self._host = host
         self._reporter = Reporter(me, host)
         self.services: dict[str, Service] = {}
+        self._fencer = Fencer(me, host, self.services)
         self.poll_s = POLL_MAX_S
         """The interval at which to ask the daemon whether this node still has quorum."""
         self._snapshot: Snapshot | None = None
@@ -60,6 +62,7 @@ class Runner:
             snapshot.policy = self._snapshot.policy
         before, self._snapshot = self._snapshot or snapshot, snapshot
         self._reporter.observe(snapshot, read_at)
+        self._fencer.observe(snapshot, read_at)
         is_placed = False
         for name, definition in snapshot.definitions.items():
             if name not in self.services:
@@ -91,7 +94,10 @@ class Runner:
 
     def _affected(self, old: Snapshot, new: Snapshot) -> Collection[str]:
         """Return the names of the services whose definition or placement may differ between two snapshots."""
-        if old.policy != new.policy or old.reports.keys() != new.reports.keys():
+        if (old.policy, old.fence_devices) != (
+            new.policy,
+            new.fence_devices,
+        ) or old.reports.keys() != new.reports.keys():
             return self.services
         names = _differing(old.definitions, new.definitions) | _differing(old.owners, new.owners)
         for nodeid, report in new.reports.items():
@@ -213,8 +219,10 @@ class Runner:
             grace_s,
             going=self.shutdown.stopping_nodes(),
             lingers=self.shutdown.lingers(),
-            starts_nothing=self.shutdown.phase is not Phase.SERVING,
+            starts_nothing=self.shutdown.phase is not Phase.SERVING or self._fencer.is_target(now),
         )
+        self._fencer.step(situation, now)
+        self._reporter.update_devices(self._fencer.reports)
         situation = self._feed_watchdog(situation, now)
         changed, self._situation = situation != self._situation, situation
         due = [service for service in self.services.values() if changed or now >= service.due_at]

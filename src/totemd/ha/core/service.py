@@ -9,7 +9,7 @@ from totemd.ha.core.examination import Examination, was_examined
 from totemd.ha.core.failback import Failback
 from totemd.ha.core.following import FollowedCheck
 from totemd.ha.core.incidents import LATE_STOP, Incidents
-from totemd.ha.core.model import ESCAPES, MOVE_REFUSED, OWNERS, Caveat, Definition, Fitness, Resources
+from totemd.ha.core.model import ESCAPES, FENCEABLE, MOVE_REFUSED, OWNERS, Caveat, Definition, Fitness, Resources
 from totemd.ha.core.ownership import (
     AUTOMATIC,
     FROZEN,
@@ -237,6 +237,9 @@ class Service:
         problem = situation.leaving.reason if situation.leaving else self._problem()
         # The open warnings go first, because a report that is too large loses the last ones.
         warnings = sorted((*workload.warnings, *self._incidents.warnings), key=lambda one: one.id in accepted)
+        power_fenced = self._me.nodeid in self.placement.fenceable and self._needs_power_off()
+        if power_fenced:
+            warnings = [one for one in warnings if not one.id.startswith(FENCEABLE)]
         return Fitness(
             self.name,
             self.definition.revision,
@@ -249,6 +252,7 @@ class Service:
             units=workload.units,
             exposure=workload.exposure,
             check_fails=bool(self._followed.failure) and not problem,
+            power_fenced=power_fenced,
         )
 
     def _is_outdated(self) -> bool:
@@ -278,6 +282,16 @@ class Service:
             for one in self.workload.warnings
         )
 
+    def _needs_power_off(self) -> bool:
+        """Return whether a takeover must wait until this host is off (OWN-22)."""
+        if self.definition.terms.watchdog_s or not self.placement.fenceable:
+            return False
+        risks = {one.id for one in self.workload.warnings if one.id.startswith(FENCEABLE)}
+        return bool(risks if self._me.nodeid in self.placement.fenceable else risks - set(self.definition.acknowledged))
+
+    def _outlasts_deadline(self) -> bool:
+        return self._escapes() or self._needs_power_off()
+
     def _terms(self, situation: Situation) -> Terms:
         terms = self.definition.terms
         grace_s = max(terms.grace_s, situation.grace_s)
@@ -286,7 +300,7 @@ class Service:
         # OWN-6: after a failed stop, only the watchdog or an administrator can tell that the service is gone.
         if self._is_blocked() and not self.ownership.watchdog_s:
             return Terms(grace_s, terms.stop_s, 0, MANUAL)
-        manual = situation.lease.overlap or self._escapes() or self._is_reserved
+        manual = situation.lease.overlap or self._outlasts_deadline() or self._is_reserved
         return Terms(grace_s, terms.stop_s, terms.watchdog_s, MANUAL if manual else AUTOMATIC)
 
     # Transitions
@@ -479,7 +493,7 @@ class Service:
 
     def _may_start(self, situation: Situation) -> bool:
         assert self.ownership.record is not None
-        if self._followed.problem or (self._escapes() and self.ownership.record.terms.mode == AUTOMATIC):
+        if self._followed.problem or (self._outlasts_deadline() and self.ownership.record.terms.mode == AUTOMATIC):
             return False
         is_active = self.state in FOREIGN or self._incidents.refuses_move
         if (self.placement.awaited or situation.starts_nothing) and not is_active:
@@ -565,6 +579,7 @@ class Service:
             examined=self.definition.revision if self._examination.complete else found.examined,
             boot_id=self._boot_id,
             escapes=terms.mode == MANUAL and self._escapes(),
+            power_fenced=terms.mode == MANUAL and not self.ownership.may_overlap and self._needs_power_off(),
             ran_on=self._me.nodeid if self.state is State.RUNNING else found.ran_on,
         )
 
@@ -574,7 +589,7 @@ class Service:
         """Give up a stopped service that this process can neither start nor release."""
         ownership = self.ownership
         may_be_named = ownership.token or ownership.unrecorded_since is not None
-        is_idle = self.state in {*STOPPED, State.HALTED}
+        is_idle = self.state in {*STOPPED, State.HALTED} and not ownership.is_locked(now)
         if not (is_idle and may_be_named and situation.lease.quorate) or self._in_maintenance(situation):
             self._idle.reset()
             return

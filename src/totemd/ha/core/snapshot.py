@@ -6,10 +6,13 @@ from typing import TypeAlias
 from totemd.ha.core.documents import InvalidDocument, decode
 from totemd.ha.core.model import (
     DEFINITIONS,
+    FENCE_DEVICES,
     NODES,
     OWNERS,
     POLICY,
     Definition,
+    DeviceReport,
+    FenceDevice,
     Fitness,
     NodeReport,
     Policy,
@@ -20,7 +23,7 @@ from totemd.ha.core.ownership import OwnerRecord
 from totemd.ids import NodeId
 from totemd.limits import SERVICES_MAX
 
-Document: TypeAlias = Definition | OwnerRecord | NodeReport | Policy
+Document: TypeAlias = Definition | OwnerRecord | NodeReport | Policy | FenceDevice
 
 
 class _File:
@@ -45,6 +48,8 @@ class _File:
             elif directory == NODES and self.name.isdigit():
                 self.document = report = decode(NodeReport, data)
                 self.fitness = {one.name: one for one in report.services}
+            elif directory == FENCE_DEVICES and self.name.isdigit() and self.name[0] != "0":
+                self.document = decode(FenceDevice, data)
             elif directory == DEFINITIONS:
                 self.document = definition = decode(Definition, data)
                 self.exclusive = sorted(definition.resources.exclusive)
@@ -64,6 +69,7 @@ class Snapshot:
         self.fitness: dict[NodeId, Mapping[str, Fitness]] = {}
         """The entries of each report, by service name."""
         self.policy = Policy()
+        self.fence_devices: dict[NodeId, FenceDevice] = {}
         self.invalid: dict[str, str] = {}
         """An error message for each file that failed to parse or validate, by path."""
         self._users: dict[str, str] = {}
@@ -92,7 +98,15 @@ class Snapshot:
             self.reports[int(name)], self.fitness[int(name)] = document, file.fitness
         elif isinstance(document, Policy):
             self.policy = document
+        elif isinstance(document, FenceDevice):
+            self.fence_devices[int(name)] = document
         return ""
+
+    def device_reports(self, nodeid: NodeId, present: Mapping[str, NodeId]) -> dict[NodeId, DeviceReport]:
+        """Return what each present runner says about the current fence device of a node."""
+        key = nodeid, self.versions.get(f"{FENCE_DEVICES}/{nodeid}")
+        reports = ((tester, one) for tester, one in sorted(self.reports.items()) if one.instance in present)
+        return {tester: one for tester, report in reports for one in report.devices if (one.nodeid, one.version) == key}
 
     def _conflict(self, name: str, parts: list[str]) -> str:
         if name not in self.definitions and len(self.definitions) >= SERVICES_MAX:

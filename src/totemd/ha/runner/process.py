@@ -24,9 +24,10 @@ from totemd.ha import host_files
 from totemd.ha.core.model import DEFINITIONS, ROOT, RUNNERS, Assessment, Definition, LogAnswer, LogInquiry
 from totemd.ha.core.ownership import Contender, Done, LeaseState
 from totemd.ha.core.placement import SHUTTING_DOWN
-from totemd.ha.core.ports import Condition, Purpose
+from totemd.ha.core.ports import Answered, Condition, Purpose
 from totemd.ha.core.runner import Runner
 from totemd.ha.core.snapshot import Snapshot
+from totemd.ha.fencing.agent import call_stored
 from totemd.ha.flag import FLAG
 from totemd.ha.logs import bounded
 from totemd.ha.runner import review
@@ -45,7 +46,7 @@ from totemd.host.clock import clock, sleep_s
 from totemd.host.service_manager import notify_service_manager, one_line
 from totemd.host.shortage.preparation import prepare_for_shortage
 from totemd.host.shortage.sockets import accept, resolve_in_reserved_threads
-from totemd.host.shortage.threads import retry_in_thread
+from totemd.host.shortage.threads import in_thread, retry_in_thread
 from totemd.record import replace
 
 HOST_ID: Final = Path("/var/lib/totemd-services/host-id")
@@ -64,7 +65,11 @@ _EVENTS: Final = {
     "stopped": "stopped service {}",
     "failed": "saw service {} fail",
     "blocked": "could not stop service {}",
+    "fenced": "fenced the owner of service {}",
+    "unfenced": "could not free service {}",
 }
+_KINDS: Final = {"fenced": "stopped", "unfenced": "blocked"}
+"""Fencing uses the kinds of history event that all releases know."""
 
 
 def _log(text: str) -> None:
@@ -410,10 +415,20 @@ class RunnerProcess:
             self._watchdog.cover([name for name, service in self._runner.services.items() if service.is_fenced])
         return self._watchdog.feed(timeout_s)
 
+    def call_agent(self, nodeid: int, action: str, deadline: float, done: Answered) -> None:
+        async def call() -> None:
+            power, error = await in_thread(call_stored, nodeid, action, deadline, abandon_on_cancel=True)
+            done(power, error, clock())
+            self._wake()
+
+        if action == "off":
+            self._log_rate_limited(f"powering off node {nodeid}")
+        self._tasks.start_soon(call)
+
     def note(self, name: str, event: str, text: str) -> None:
         message = _EVENTS[event].format(name) + (text and f": {text}")
         _log(message)
-        self._notes.start_soon(self._add_to_history, f"service_{event}", message, name)
+        self._notes.start_soon(self._add_to_history, f"service_{_KINDS.get(event, event)}", message, name)
 
     async def _add_to_history(self, kind: str, text: str, service: str) -> None:
         with trio.move_on_after(NOTE_TIMEOUT_S), suppress(TotemdClientError):

@@ -8,7 +8,8 @@ from random import Random
 from typing import Final
 
 from totemd.ha.core.daemon_restart import RESTART_GRACE_S
-from totemd.ha.core.ownership import Terms
+from totemd.ha.core.fencing import PAUSE_S
+from totemd.ha.core.ownership import SETTLE_S, Terms
 from totemd.ha.core.signals import SIGNAL_AFTER_S
 from totemd.ids import NodeId
 from totemd.sim.schedules.schedule import Action, NetworkPath, Schedule
@@ -122,6 +123,54 @@ class ServiceRun:
             offset_s = random.uniform(0, spread_s)
             self._add("witness_stop", 0, within_s - offset_s, 0, after_s=offset_s)
         return replace(self._schedule(self._now + within_s + 1.0), locks=1)
+
+    def _add_devices(self, timeout_s: float) -> Terms:
+        for nodeid in self._nodes:
+            self._add("fence_device", nodeid, timeout_s)
+            self._add("unit_disk", nodeid)
+        terms = self._random.choice([one for one in TERMS if not one.watchdog_s])
+        for number in range(self._random.randint(1, 2)):
+            self._add("service_add", 0, number, terms.grace_s, terms.stop_s, 0, self._owner, 0, after_s=3.0)
+        self._now = BEGIN_S + 2.0
+        return terms
+
+    def timed_fencing(self) -> Schedule:
+        """Return a schedule in which a hung owner must be fenced in time, even if one node's agents fail."""
+        random, owner = self._random, self._owner
+        within_s = self._add_devices(4.0).takeover_s + 2 * DETECTION_S + HANDOVER_S
+        if len(self._others) > 1 and random.random() < 0.5:
+            within_s += SETTLE_S + PAUSE_S + len(self._others)
+            self._add("agent_fail", random.choice(self._others), within_s)
+        self._add("unit_jam", owner, within_s)
+        if (how := random.choice(("off", "down", "drain"))) == "drain":
+            self._add("service_policy", 0, 0, owner)
+        else:
+            self._fault(how, owner, within_s + 0.1)
+        self._add("service_leaves", owner, within_s)
+        return replace(self._schedule(self._now + within_s + 4.0), locks=1)
+
+    def fencing_races(self) -> Schedule:
+        """Return a schedule in which owners recover, and agents and their callers fail, just as the fencing begins."""
+        random, calm_s = self._random, 60.0
+        wait_s = self._add_devices(random.choice((2.0, 10.0))).takeover_s
+        while self._now < calm_s - 20.0:
+            for nodeid in self._nodes:
+                if verb := random.choice(("", "agent_slow", "agent_slow", "agent_fail", "agent_late")):
+                    self._add(verb, nodeid, 12.0)
+                if nodeid == self._owner or random.random() < 0.3:
+                    self._add("unit_jam", nodeid, wait_s + random.uniform(0.5, random.choice((3.0, 12.0))))
+            if verb := random.choice(("", "", "split", "split", "off", "crash", "respawn")):
+                self._fault(verb, self._owner, wait_s + random.uniform(0.0, 4.0))
+            self._owner = random.choice(self._nodes)
+            for number in range(2):
+                self._add("service_start", 0, number, self._owner)
+            self._now += wait_s + random.uniform(0.5, 3.0)
+            if verb := random.choice(("", "", "runner_kill", "runner_hang", "split", "freeze", "pause")):
+                self._fault(verb, random.choice(self._nodes), random.uniform(0.2, 10.0))
+            elif random.random() < 0.5:
+                self._command(0, self._owner, 3.0)
+            self._now += random.uniform(4.0, 12.0)
+        return self._schedule(calm_s)
 
     def _follow_checks(self, count: int, calm_s: float) -> None:
         random = Random(f"followed checks {self._base.seed}")
@@ -253,4 +302,6 @@ def service_run(seed: int, nodes: tuple[int, int]) -> Schedule:
         return run.poweroffs()
     if seed % 15 == 12:
         return run.switchovers()
+    if seed % 7 == 5:
+        return run.timed_fencing() if is_timed else run.fencing_races()
     return run.timed() if is_timed else run.mixed(node_faults=True)

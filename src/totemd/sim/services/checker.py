@@ -3,6 +3,7 @@
 - A service never runs on two nodes at once.
 - Each new owner of a service has a higher fencing token than the previous owner.
 - A service is not stopped because of a fault on another host.
+- A node is not fenced after it has released its services.
 - Hosts that shut down leave each other the time to stop their services.
 """
 
@@ -34,6 +35,8 @@ class OwnerChecker:
         self.steady_until = 0.0
         """The simulated time before which it counts as a violation if any highly available service stops."""
         self.clean_until = 0.0
+        self.disks: set[NodeId] = set()
+        """The nodes whose services must be fenced, so that a failed kill excuses nothing."""
         self.starts = self.excused = 0
         self._active: set[tuple[str, NodeId]] = set()
         self._blocked: set[tuple[str, NodeId]] = set()
@@ -77,7 +80,7 @@ class OwnerChecker:
         self.takeover_s = max(self.takeover_s, Terms(terms.grace_s, terms.stop_s, terms.watchdog_s).takeover_s)
         if old is None or not old.owner.instance or old.owner.nodeid == new.owner.nodeid:
             return
-        if old.terms.mode == AUTOMATIC and not old.terms.watchdog_s:
+        if old.terms.mode == AUTOMATIC and not old.terms.watchdog_s and old.owner.nodeid not in self.disks:
             self._presumed_dead |= {(name, old.owner.nodeid)} & (self._active - self._blocked)
 
     def acknowledged(self, name: str, new: OwnerRecord) -> None:
@@ -111,6 +114,15 @@ class OwnerChecker:
         """Check a stop by a deadline, or by the loss of the host."""
         if self._sim.now < self.clean_until:
             self._sim.violated("a shutdown is clean", "OWN-19", f"service {name} was forced to stop on node {nodeid}")
+
+    def fenced(self, caller: NodeId, target: NodeId, *, owns: bool) -> None:
+        """Check that a device may power off `target` now."""
+        sim, text = self._sim, f"node {caller} powered off node {target}"
+        self.read_clocks()
+        if sim.trace is not None:
+            sim.trace.line(sim.now, NETWORK, text)
+        if not (owns or self._has_wrong_time(caller)):
+            sim.violated("only owners are fenced", "OWN-24", f"{text}, which had released its services")
 
     def _check_start(self, nodeid: NodeId, name: str, token: int, text: str) -> None:
         sim = self._sim

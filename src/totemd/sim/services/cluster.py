@@ -29,6 +29,11 @@ A simulation's schedule can contain the actions below. S is a service's number. 
     unit_pause N SECONDS           someone stops a unit of each running service, and starts it after SECONDS
     unit_runs N S ADOPT            S is active before it is added; if ADOPT is 1, N is to adopt it
     unit_escapes N                 only an orderly stop ends a service, and the runner knows that; precedes service_add
+    unit_disk N                    the services have a disk, which needs fencing; precedes service_add
+    fence_device N SECONDS         N gets a fence device with this timeout; a fenced host is soon switched on again
+    agent_slow N SECONDS           the fence agents that N calls take up to twice their timeout
+    agent_fail N SECONDS           they fail
+    agent_late N SECONDS           they fail, but the device acts a little later
     unit_jam N SECONDS             no process can be stopped or killed for SECONDS
     unit_slow N SECONDS            from now on a stop takes SECONDS unless the processes are killed
 """
@@ -39,11 +44,12 @@ from itertools import count
 from random import Random
 from typing import Final
 
-from totemd.ha.core.ownership import AUTOMATIC
+from totemd.ha.core.ownership import AUTOMATIC, SETTLE_S
 from totemd.ha.core.ports import Condition
 from totemd.ids import NodeId
 from totemd.sim.schedules.schedule import SERVICE_VERBS, Action
 from totemd.sim.services.checker import OwnerChecker
+from totemd.sim.services.fencing import FenceAgents
 from totemd.sim.services.files import Administrator
 from totemd.sim.services.process import SimulatedRunner
 from totemd.sim.services.systemd import JOB_S, UNMANAGED, Systemd
@@ -87,6 +93,7 @@ class ServiceCluster:
         self._files = files
         self._act = act
         self.checker = OwnerChecker(sim)
+        self._agents = FenceAgents(sim, files, self.checker, self._switch_off)
         self._admin = Administrator(sim, files)
         self._hosts = {
             nodeid: Systemd(sim, host, partial(self.checker.changed, nodeid), partial(self._reset, nodeid))
@@ -110,18 +117,29 @@ class ServiceCluster:
                 self._power_off(nodeid)
             elif runner is None or (not runner.alive and self._sim.now >= runner.restart_at):
                 number = next(self._numbers)
-                self._runners[nodeid] = SimulatedRunner(systemd, self._lives, self._files, self.checker, number)
+                self._runners[nodeid] = SimulatedRunner(
+                    systemd, self._lives, self._files, self.checker, self._agents, number
+                )
 
     def _power_off(self, nodeid: NodeId) -> None:
         if nodeid in self._runners:
             self._runners.pop(nodeid).kill()
             self._hosts[nodeid].power_off()
 
+    def _may_reboot(self, nodeid: NodeId) -> bool:
+        # The other checkers require that daemons stay up after the last fault.
+        return max(self._sim.now, self._sim.hosts[nodeid].busy_until) + REBOOT_S < self._sim.schedule.calm_s
+
+    def _switch_off(self, nodeid: NodeId) -> bool:
+        if self._lives[nodeid].alive and not self._may_reboot(nodeid):
+            return False
+        self._reset(nodeid)
+        return True
+
     def _reset(self, nodeid: NodeId) -> None:
         sim = self._sim
         self._power_off(nodeid)
-        # The other checkers require that daemons stay up after the last fault.
-        if self._lives[nodeid].alive and max(sim.now, sim.hosts[nodeid].busy_until) + REBOOT_S < sim.schedule.calm_s:
+        if self._lives[nodeid].alive and self._may_reboot(nodeid):
             back_at = max(sim.now, sim.hosts[nodeid].busy_until) + REBOOT_S
             self._act(Action(sim.now, "off", nodeid, ("0",)))
             sim.at(back_at, self._act, Action(back_at, "start", nodeid))
@@ -153,6 +171,8 @@ class ServiceCluster:
             _COMMANDS[action.verb](self._admin, f"s{first:.0f}", *rest)
         elif action.verb == "service_policy":
             self._admin.set_policy(first, *rest)
+        elif action.verb == "fence_device":
+            self._admin.set_device(action.node, first)
         elif action.verb == "service_steady":
             self._expect_running("some services were not running at the start of a period in which all must stay up")
             self.checker.steady_until = sim.now + first
@@ -195,6 +215,11 @@ class ServiceCluster:
                 systemd.check_fails_until = until
             case "unit_escapes":
                 systemd.escapes = True
+            case "unit_disk":
+                systemd.has_disk = True
+                self.checker.disks.add(nodeid)
+            case "agent_slow" | "agent_fail" | "agent_late":
+                self._agents.faults[verb, nodeid] = until
             case "unit_pause":
                 for workload in runner.workloads.values():
                     workload.pause(seconds)
@@ -250,6 +275,7 @@ class ServiceCluster:
                     self._update_runners()
                     admin.take_over(name)
             within_s = RECOVERY_S + self.checker.takeover_s
+            within_s += max((2 * one.timeout_s + SETTLE_S for one in snapshot.fence_devices.values()), default=0)
             sim.run_until(sim.now + within_s, lambda: not (admin.pending or self._not_running()))
             self._expect_running(f"some services were still not running {within_s:.1f} s after the cluster had settled")
         self._is_finished, self.checker.steady_until = True, 0.0

@@ -9,8 +9,18 @@ from typing import Final
 from totemd.files.core.operations import Change
 from totemd.files.core.steps import MakeDirectory, Put, Remove, Step
 from totemd.ha.core.documents import encode
-from totemd.ha.core.model import DEFINITIONS, NODES, OWNERS, POLICY, ROOT, Definition, Resources
-from totemd.ha.core.ownership import Contender, OwnerRecord, Terms, reservation
+from totemd.ha.core.model import (
+    DEFINITIONS,
+    FENCE_DEVICES,
+    NODES,
+    OWNERS,
+    POLICY,
+    ROOT,
+    Definition,
+    FenceDevice,
+    Resources,
+)
+from totemd.ha.core.ownership import OwnerRecord, Terms, reservation
 from totemd.ha.core.snapshot import Snapshot
 from totemd.ids import NodeId
 from totemd.record import replace
@@ -139,9 +149,15 @@ class Administrator:
             found, path = snapshot.owners.get(name), f"{OWNERS}/{name}"
             if found is None or not found.owner.instance or self._sim.hosts[found.owner.nodeid].is_on:
                 return []
-            return _put(snapshot, path, OwnerRecord(Contender(), found.terms, snapshot.versions[path]))
+            released = OwnerRecord(replace(found.owner, instance=""), found.terms, snapshot.versions[path])
+            return _put(snapshot, path, replace(released, fencer=found.fencer, fencer_s=found.fencer_s))
 
         self._change(plan)
+
+    def set_device(self, nodeid: NodeId, timeout_s: float) -> None:
+        """Give a node a fence device."""
+        put = Put(f"{FENCE_DEVICES}/{nodeid}", encode(FenceDevice("fence_simulated", timeout_s)))
+        self._change(lambda _: [*(MakeDirectory(path, may_exist=True) for path in (ROOT, FENCE_DEVICES)), put])
 
     def set_policy(self, maintenance: float, drained: float) -> None:
         """Turn maintenance mode on or off, and set the one node that services must stay off (`drained`; 0 for none)."""

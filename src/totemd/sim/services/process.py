@@ -17,13 +17,14 @@ from totemd.ha.core import RUNNER_ENTRY
 from totemd.ha.core.documents import decode
 from totemd.ha.core.model import OWNERS, RUNNERS, Definition
 from totemd.ha.core.ownership import Contender, Done, LeaseState, OwnerRecord
-from totemd.ha.core.ports import Purpose
+from totemd.ha.core.ports import Answered, Power, Purpose
 from totemd.ha.core.runner import Runner
 from totemd.ha.core.snapshot import Snapshot
 from totemd.ids import NodeId
 from totemd.services.cpg import EndpointState
 from totemd.sim.process import Guest
 from totemd.sim.services.checker import OwnerChecker
+from totemd.sim.services.fencing import FenceAgents
 from totemd.sim.services.files import is_writable, read
 from totemd.sim.services.systemd import SimulatedWorkload, Systemd
 from totemd.sim.simulation import Daemon
@@ -50,13 +51,20 @@ class SimulatedRunner:
     """
 
     def __init__(
-        self, systemd: Systemd, lives: Mapping[NodeId, Daemon], files: FileChecker, checker: OwnerChecker, number: int
+        self,
+        systemd: Systemd,
+        lives: Mapping[NodeId, Daemon],
+        files: FileChecker,
+        checker: OwnerChecker,
+        agents: FenceAgents,
+        number: int,
     ) -> None:
         self._sim = systemd.sim
         self._systemd = systemd
         self._lives = lives
         self._files = files
         self._checker = checker
+        self._agents = agents
         self._random = Random(f"{self._sim.schedule.seed} runner {number}")
         self._me = Contender(f"r{number}", systemd.host.nodeid, f"m{systemd.host.nodeid}")
         self._core = Runner(self._me, self, f"b{systemd.boots}")
@@ -238,6 +246,12 @@ class SimulatedRunner:
         self._has_watchdog = True
         self._systemd.feed_watchdog(timeout_s)
         return ""
+
+    def call_agent(self, nodeid: NodeId, action: str, deadline: float, done: Answered) -> None:
+        def answered(power: Power) -> None:
+            self._soon(lambda: done(power, "a simulated fault" * (power is Power.UNKNOWN), self._systemd.now))
+
+        self._agents.call(self._systemd, nodeid, action, deadline, answered)
 
     def note(self, name: str, event: str, text: str) -> None:
         if event == "stopped" and self.workloads[name].purpose is Purpose.DEADLINE:

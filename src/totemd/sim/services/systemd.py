@@ -4,7 +4,7 @@ from collections.abc import Callable
 from math import inf
 from typing import Final
 
-from totemd.ha.core.model import ESCAPES, Caveat, Definition, Exposure
+from totemd.ha.core.model import ESCAPES, MOUNT, Caveat, Definition, Exposure
 from totemd.ha.core.ports import Condition, Purpose
 from totemd.sim.host import CLOCK_GRAIN_S, Host
 from totemd.sim.simulation import Simulation
@@ -49,6 +49,7 @@ class Systemd:
         self._reset = reset
         self.units: dict[str, Units] = {}
         self.stop_s = JOB_S
+        self.has_disk = False
         self.escapes = False
         """Whether the services' processes are outside their units, so that only an orderly stop ends them."""
         self.fails_until = self.jammed_until = self.check_fails_until = 0.0
@@ -167,7 +168,8 @@ class SimulatedWorkload:
 
     @property
     def warnings(self) -> tuple[Caveat, ...]:
-        return (Caveat(f"{ESCAPES}:{self._name}", self.detail),) if self._systemd.escapes else ()
+        kinds = {ESCAPES: self._systemd.escapes, MOUNT: self._systemd.has_disk}
+        return tuple(Caveat(f"{kind}:{self._name}", self.detail) for kind, applies in kinds.items() if applies)
 
     def configure(self, definition: Definition) -> None:
         if self._follows != bool(definition.follow):

@@ -1,0 +1,151 @@
+"""The operations on the nodes' fence devices."""
+
+import os
+import sys
+from pathlib import Path
+from typing import Final
+
+from totemd.admin.errors import CommandError
+from totemd.admin.operation import Declaration, NodeName, Timeout, operation
+from totemd.admin.session import Session, find_node
+from totemd.files.reserved import FENCE_SECRETS, SECRET_LABEL
+from totemd.ha import definitions
+from totemd.ha.core.documents import encode
+from totemd.ha.core.fence_devices import SAYS_OFF
+from totemd.ha.core.model import FENCE_DEVICES, ROOT, FenceDevice
+from totemd.ha.core.ports import Power
+from totemd.ha.fencing.agent import Agent
+from totemd.ha.status import DeviceStatus, View
+from totemd.ha.trust import private_directory
+from totemd.host.clock import clock
+from totemd.ids import NodeId
+from totemd.record import record
+
+DESCRIPTION_BYTES_MAX: Final = 16384
+
+_LOCAL: Final = "The agent runs as root, and its parameters are secret."
+
+
+@record
+class FenceDevices:
+    """All fence devices, with the results of the nodes' regular tests."""
+
+    devices: tuple[DeviceStatus, ...]
+
+    def __str__(self) -> str:
+        lines = []
+        for one in self.devices:
+            state = f"broken on {one.problem}" if one.problem else "works" if one.tested else "no regular test yet"
+            lines.append(f"{one.name}: {one.agent}, timeout {one.timeout_s:g} s, {state}")
+        return "\n".join(lines) or "No node has a fence device. See `totemctl fence set --help`."
+
+
+@record
+class DeviceResult:
+    """The result of an operation on one node's fence device."""
+
+    nodeid: NodeId
+    summary: str
+
+    def __str__(self) -> str:
+        return self.summary
+
+
+@operation(Declaration("List the fence devices", "fence list", local="The API has them in the state of the services."))
+def list_devices(session: Session) -> FenceDevices:
+    """Show each node's fence agent, and whether the other nodes can use it."""
+    return FenceDevices(session.services.view().fence_devices())
+
+
+@operation(Declaration("Set a fence device", "fence set NODE FILE", "The node can then be powered off.", local=_LOCAL))
+def set_device(
+    session: Session, node: NodeName, file: str, timeout_s: Timeout = 60.0, force: bool = False
+) -> DeviceResult:
+    """Check and test the description of a node's fence device, and store it."""
+    view = _current(session)
+    nodeid, text = find_node(view.nodes, node).nodeid, _read(file)
+    if old := sorted(view.announced.without_entry):
+        raise CommandError(f"totemd-services on {view.label(*old)} is too old for fencing: upgrade it first", "invalid")
+    agent = Agent(file, text)
+    device = FenceDevice(agent.name, timeout_s)
+    device.validate()
+    agent.check(timeout_s)
+    if not force:
+        _test(view, nodeid, agent, timeout_s, ". Nothing was changed; --force skips this test")
+    session.store.change(
+        [
+            *private_directory(FENCE_SECRETS),
+            {"do": "put", "path": f"{FENCE_SECRETS}/{nodeid}", "data": SECRET_LABEL + text.encode(), "mode": 0o600},
+            *({"do": "directory", "path": path, "may_exist": True} for path in (ROOT, FENCE_DEVICES)),
+            {"do": "put", "path": f"{FENCE_DEVICES}/{nodeid}", "data": encode(device), "mode": 0o644},
+        ]
+    )
+    if view.ring.quorum_overlap:
+        session.warn(f"no node will be fenced, because {view.ring.quorum_overlap}")
+    summary = f"{view.label(nodeid)} is now fenced with {agent.name}."
+    if others := sorted({one.nodeid for one in view.nodes} - {nodeid, *view.snapshot.fence_devices}):
+        summary += f" Still without a device: {view.label(*others)}."
+    return DeviceResult(nodeid, summary)
+
+
+@operation(Declaration("Test a fence device", "fence test NODE", local=_LOCAL))
+def try_device(session: Session, node: NodeName) -> DeviceResult:
+    """Ask a node's fence device from this host whether the node is on. Nothing is switched."""
+    view = _current(session)
+    nodeid = _with_device(view, node)
+    path = f"{FENCE_SECRETS}/{nodeid}"
+    agent = Agent(path, definitions.read_from(session.store, path))
+    power = _test(view, nodeid, agent, view.snapshot.fence_devices[nodeid].timeout_s)
+    return DeviceResult(nodeid, f"{agent.name} says that {view.label(nodeid)} is {power.value}.")
+
+
+@operation(Declaration("Remove a fence device", "fence remove NODE", "Services can lose their fencing.", local=_LOCAL))
+def remove_device(session: Session, node: NodeName, force: bool = False) -> DeviceResult:
+    """Forget a node's fence device, unless a service relies on it."""
+    view = _current(session)
+    nodeid = _with_device(view, node)
+    relying = ", ".join(name for name in view.snapshot.definitions if view.relies_on_device(name, nodeid))
+    if relying and not force:
+        raise CommandError(
+            f"nothing was changed: the device protects {relying}. First use `totemctl service set` to add --watchdog, "
+            f"or to leave {view.label(nodeid)} out of --allow; --force overrides this",
+            "invalid",
+        )
+    session.store.change([{"do": "remove", "path": f"{top}/{nodeid}"} for top in (FENCE_DEVICES, FENCE_SECRETS)])
+    return DeviceResult(nodeid, f"{view.label(nodeid)} has no fence device now.")
+
+
+def _current(session: Session) -> View:
+    if os.geteuid():
+        raise CommandError("only root may use fence devices: use sudo", "access")
+    session.store.barrier()
+    return session.services.view()
+
+
+def _with_device(view: View, node: str) -> NodeId:
+    # A removed node has only its id.
+    nodeid = int(node) if node in map(str, view.snapshot.fence_devices) else find_node(view.nodes, node).nodeid
+    if nodeid not in view.snapshot.fence_devices:
+        raise CommandError(f"{view.label(nodeid)} has no fence device: see `totemctl fence set --help`", "not_exist")
+    return nodeid
+
+
+def _read(file: str) -> str:
+    try:
+        with sys.stdin.buffer if file == "-" else Path(file).open("rb") as opened:
+            data = opened.read(DESCRIPTION_BYTES_MAX + 1)
+    except OSError as error:
+        raise CommandError(f"cannot read {file}: {error.strerror}", "not_exist") from None
+    text = data.decode("utf-8-sig", "replace")
+    if len(data) > DESCRIPTION_BYTES_MAX or "\0" in text or "\ufffd" in text:
+        raise CommandError(f"{file} must be UTF-8 text of at most {DESCRIPTION_BYTES_MAX} bytes", "invalid")
+    return text
+
+
+def _test(view: View, nodeid: NodeId, agent: Agent, timeout_s: float, advice: str = "") -> Power:
+    power, error = agent.call("status", clock() + timeout_s)
+    if error and nodeid == view.ring.nodeid:
+        error += "; many hosts cannot reach their own management board, so try this on another node"
+    if error or (power is Power.OFF and nodeid in view.members):
+        raise CommandError(f"the fence device of {view.label(nodeid)} fails its test: {error or SAYS_OFF}{advice}")
+    return power

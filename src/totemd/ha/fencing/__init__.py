@@ -1,0 +1,1 @@
+"""Calls the standard fence agents. `totemd.ha.core.fencing` decides when."""

@@ -1,0 +1,85 @@
+"""Checks the description of a fence device, and runs its agent. All functions block."""
+
+import re
+import shutil
+import sys
+import time
+from pathlib import Path
+from typing import Final
+
+from totemd.errors import OperatorError, printable
+from totemd.files.reserved import FENCE_SECRETS
+from totemd.ha import definitions, programs
+from totemd.ha.agents.parameters import Metadata, parse
+from totemd.ha.core.ports import Power
+from totemd.ha.fencing.deadline import LATE
+from totemd.host.clock import clock
+from totemd.ids import NodeId
+
+ERROR_LENGTH_MAX: Final = 200
+
+_DIRECTORIES: Final = "/usr/local/sbin:/usr/sbin"
+_LAUNCHER: Final = (sys.executable, "-I", "-S", str(Path(__file__).with_name("deadline.py")))
+_VERDICTS: Final = {("off", 0): Power.OFF, ("status", 0): Power.ON, ("status", 2): Power.OFF}
+_REFUSED: Final = {
+    **dict.fromkeys(("action", "option", "method"), "the cluster always switches the node off"),
+    **dict.fromkeys(("help", "version", "missing_as_off"), "the agent could succeed without switching anything"),
+    **dict.fromkeys(("verbose", "verbose_level", "debug", "debug_file"), "the agent would log its secrets"),
+}
+_SECRET: Final = re.compile("pass|secret|token|key|community", re.IGNORECASE)
+_LOG_PREFIX: Final = re.compile(r"^[\d\s:,-]*(ERROR|WARNING): ")
+
+
+class Agent:
+    """An agent with its parameters. No error message shows their values."""
+
+    def __init__(self, path: str, text: str) -> None:
+        """Raises OperatorError."""
+        self._path = path
+        self.name, self._values = parse(path, text)
+        if not re.fullmatch(r"fence_\w{1,60}", self.name):
+            raise OperatorError(f"{path}: the first line must name a fence agent, such as fence_ipmilan")
+        for name in self._values:
+            if reason := _REFUSED.get(name.lower().replace("-", "_")):
+                raise OperatorError(f"{path}: remove the line {name}=, because {reason}")
+        self._program = shutil.which(self.name, path=_DIRECTORIES) or ""
+        if not self._program:
+            raise OperatorError(f"{self.name} is not installed in /usr/sbin or /usr/local/sbin")
+
+    def check(self, timeout_s: float) -> None:
+        """Raise OperatorError unless the agent switches power and knows the parameters."""
+        metadata = Metadata(self.name, programs.run([self._program, "-o", "metadata"], timeout_s).output)
+        # Agents that only cut off a disk or a switch port cannot reboot.
+        if not metadata.actions.keys() >= {"off", "status", "reboot"}:
+            raise OperatorError(f"{self.name} cannot switch a host's power and report its state")
+        metadata.check(self._path, self._values, supplied=("action",))
+
+    def call(self, action: str, deadline: float) -> tuple[Power, str]:
+        """Return the state that the agent confirms before `deadline`, or why it confirms none."""
+        kill_at = time.monotonic() + deadline - clock()
+        lines = "".join(f"{name}={value}\n" for name, value in {**self._values, "action": action}.items())
+        words = [*_LAUNCHER, repr(kill_at), self._program]
+        status, output, errors = programs.run(words, max(0, deadline - clock()) + 5, text_in=lines)
+        if (action, status) in _VERDICTS:
+            return _VERDICTS[action, status], ""
+        if status == LATE:
+            return Power.UNKNOWN, f"{self.name} did not finish in time"
+        said = [line for line in self._redacted(errors or output).splitlines() if line.strip() and "'-h'" not in line]
+        remark = f" ({printable(_LOG_PREFIX.sub('', said[-1]).strip())[:ERROR_LENGTH_MAX]})" if said else ""
+        return Power.UNKNOWN, f"{self.name} ended with status {status}{remark}"
+
+    def _redacted(self, text: str) -> str:
+        for name, value in sorted(self._values.items(), key=lambda one: -len(one[1])):
+            if len(value) > 3 or (value and _SECRET.search(name)):
+                for form in (value, repr(value)[1:-1], value.replace("'", "'\"'\"'")):
+                    text = text.replace(form, f"<{name}>")
+        return text
+
+
+def call_stored(nodeid: NodeId, action: str, deadline: float) -> tuple[Power, str]:
+    """Call the agent that the shared files have for a node."""
+    path = f"{FENCE_SECRETS}/{nodeid}"
+    try:
+        return Agent(path, definitions.read(path)).call(action, deadline)
+    except (OperatorError, OSError, MemoryError) as error:
+        return Power.UNKNOWN, str(error) or "this host is out of memory"

@@ -1,0 +1,36 @@
+"""A program that runs an agent, and kills its process group at a time on the monotonic clock (OWN-24).
+
+timeout(1) would count from its own start, which a stalled caller can delay without limit.
+"""
+
+import os
+import signal
+import sys
+import time
+from contextlib import suppress
+
+LATE = 124
+
+
+def main(deadline: float, agent: str) -> int:
+    """Return the agent's exit status, or LATE."""
+    # An agent must not compete with the daemon at the runner's priority.
+    os.nice(max(0, -os.nice(0)))
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    pid = 0
+    try:
+        while time.monotonic() < deadline:
+            pid = pid or os.posix_spawn(agent, [agent], os.environ, setpgroup=0)
+            if ended := os.waitid(os.P_PID, pid, os.WEXITED | os.WNOHANG | os.WNOWAIT):
+                return ended.si_status if ended.si_code == os.CLD_EXITED else 1
+            time.sleep(0.05)
+        return LATE
+    finally:
+        # A tool that outlives its agent could still switch the host.
+        if pid:
+            with suppress(ProcessLookupError):
+                os.killpg(pid, signal.SIGKILL)
+
+
+if __name__ == "__main__":
+    sys.exit(main(float(sys.argv[1]), sys.argv[2]))

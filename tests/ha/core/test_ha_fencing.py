@@ -1,0 +1,208 @@
+"""When runners power a node off (OWN-22 to OWN-26). The simulator adds the races with real daemons and stores."""
+
+import pytest
+from test_ha_decisions import Node, RunnerWorld
+
+from totemd.ha.core.documents import encode
+from totemd.ha.core.fence_devices import RETEST_S, SAYS_OFF, TEST_S
+from totemd.ha.core.fencing import START_S
+from totemd.ha.core.marks import Mark
+from totemd.ha.core.model import DEFINITIONS, FENCE_DEVICES, NODES, POLICY, Caveat, FenceDevice, Policy
+from totemd.ha.core.ownership import AUTOMATIC, MANUAL, SETTLE_S, Terms
+from totemd.ha.core.ports import Condition, Power
+from totemd.record import replace
+
+TIMEOUT_S = 20.0
+
+
+class Server(Node):
+    is_member = True
+
+    def call_agent(self, nodeid, action, deadline, done):
+        site = self.cluster
+        if action == "off":
+            site.calls.append((self.nodeid, nodeid))
+            site.confirm = lambda power=Power.OFF: done(power, "no route" * (power is Power.UNKNOWN), site.now)
+        else:
+            self.writes.append((lambda _, now: done(*site.answers.get(nodeid, (Power.ON, "")), now), 0))
+
+    def leave(self):
+        self.is_member = self.has_runner = False
+
+    def boot(self):
+        self.restart("later")
+        self.is_member, self.has_runner, self.condition = True, True, Condition.STOPPED
+
+    def block(self, name="web"):
+        workload = self.workloads[name]
+        workload.is_slow, workload.condition = True, Condition.FAILED
+        self.cluster.run(0.1, 1)
+        workload.condition = Condition.BLOCKED
+
+
+class Site(RunnerWorld):
+    """The services run on node 1. The test answers each call for "off"."""
+
+    def __init__(self, count=1, warning="mount:srv.mount", devices=(1, 2, 3), **settings):
+        super().__init__(count, revision=1, prefer=(1,), **settings)
+        self.nodes = {nodeid: Server(self, nodeid) for nodeid in self.nodes}
+        self.calls, self.answers, self.told, self.owner = [], {}, {}, self.nodes[1]
+        for nodeid in devices:
+            self.set_device(nodeid)
+        self.run(0.1, 1)
+        for workload in (one for node in self.nodes.values() for one in node.workloads.values() if warning):
+            workload.warnings = (Caveat(warning, "text"),)
+        assert self.run(2, 8) == [1] * count
+
+    def set_device(self, nodeid):
+        self.put(f"{FENCE_DEVICES}/{nodeid}", encode(FenceDevice("fence_test", TIMEOUT_S)))
+
+    def lease(self, node):
+        members = tuple(nodeid for nodeid, one in self.nodes.items() if one.is_member)
+        return replace(super().lease(node), **{"members": members, "dispensable": members, **self.told})
+
+    def reported(self):
+        return self.snapshot.device_reports(1, self.present)[2]
+
+
+@pytest.mark.parametrize(("warning", "grace_s"), [("mount:a", 1), ("escapes:a", 7), ("stop-command:a", 40)])
+def test_one_confirmed_poweroff_frees_all_services(warning, grace_s):
+    site = Site(3, warning, terms=Terms(grace_s, 2))
+    assert (site.record.terms.mode, site.snapshot.fitness[1]["web"].warnings) == (MANUAL, ())
+    site.owner.leave()
+    assert site.run(grace_s + 2) == site.calls == []
+    assert site.run(10) == []
+    site.confirm()
+    assert (len(site.run(5)), site.calls) == (3, [(2, 1)])
+
+
+@pytest.mark.parametrize("settings", [{"warning": ""}, {"terms": Terms(1, 1, 2)}, {"devices": ()}])
+def test_other_services_are_taken_over_by_time(settings):
+    site = Site(**settings)
+    assert site.record.terms.mode == AUTOMATIC
+    site.owner.leave()
+    assert (site.run(10), site.calls) == ([2], [])
+
+
+def test_a_node_without_a_device_keeps_its_warning_and_its_disk():
+    site = Site(devices=(2, 3))
+    site.owner.leave()
+    assert site.run(100) == site.calls == []
+    assert site.snapshot.fitness[1]["web"].warning
+
+
+@pytest.mark.parametrize("case", ["maintenance", "one in maintenance", "overlap", "no successor", "old runner"])
+def test_a_lost_owner_is_spared(case):
+    site = Site(2)
+    site.owner.leave()
+    site.overlap = "two_node" * (case == "overlap")
+    site.put(POLICY, encode(Policy(case == "maintenance", (2, 3) * (case == "no successor"))))
+    site.change(maintenance=case == "one in maintenance")
+    site.put(f"{NODES}/1", encode(replace(site.snapshot.reports[1], heeds_fencing=case != "old runner")))
+    assert site.run(100) == site.calls == []
+
+
+@pytest.mark.parametrize("is_cold_start", [False, True])
+def test_a_runner_or_host_gets_time_to_start(is_cold_start):
+    site = Site()
+    site.owner.has_runner, site.owner.is_member = False, not is_cold_start
+    for node in site.nodes.values() if is_cold_start else ():
+        node.restart()
+    assert site.run(START_S) == site.calls == []
+    assert (site.run(15), site.calls) == ([], [(2, 1)])
+
+
+@pytest.mark.parametrize(
+    ("told", "holdup"),
+    [
+        ({}, ""),
+        ({"dispensable": (), "marks": (0, Mark.WITNESS_READY, 0)}, ""),
+        ({"dispensable": (), "marks": (Mark.WITNESS_READY, 0, 0)}, "quorum"),
+        ({"dispensable": (), "marks": (Mark.WITNESS_HELD, Mark.WITNESS_READY, 0)}, "quorum"),
+        ({"marks": (Mark.GOING, 0, 0)}, "shutting down"),
+    ],
+)
+def test_a_blocked_member_is_fenced_if_the_others_can_go_on(told, holdup):
+    site = Site(warning="")
+    site.told = told
+    site.owner.block()
+    assert (site.run(10), site.calls) == ([], [] if holdup else [(2, 1)])
+    assert holdup in site.reported().holdup
+
+
+def test_two_blocked_nodes_do_not_fence_each_other_at_once():
+    site = Site(2)
+    site.put(f"{DEFINITIONS}/s1", encode(replace(site.snapshot.definitions["s1"], request=1, target=2)))
+    assert site.run() == [2]
+    site.owner.block()
+    site.nodes[2].block("s1")
+    for seconds, hangs in ((2, False), (6, True), (12, False)):
+        for node in site.nodes.values():
+            node.store_hangs = hangs
+        site.run(seconds)
+    assert len(site.calls) == 1
+
+
+def test_a_wrong_outlet_frees_nothing():
+    site = Site()
+    site.owner.block()
+    site.run(10)
+    site.confirm()
+    assert site.run(START_S + 5) == []
+    assert site.reported().holdup == SAYS_OFF
+
+
+def test_the_next_node_tries_after_a_failure():
+    site = Site()
+    site.owner.leave()
+    site.run(10)
+    site.confirm(Power.UNKNOWN)
+    assert (site.run(15), site.calls, site.reported().holdup) == ([], [(2, 1), (3, 1)], "no route")
+
+
+def test_a_returned_owner_waits_for_a_hung_fencer_whose_late_confirmation_frees_nothing():
+    site = Site()
+    site.owner.leave()
+    site.run(8)
+    site.nodes[2].has_runner = False
+    site.owner.boot()
+    assert site.run(TIMEOUT_S + SETTLE_S) == []
+    assert site.run(5) == [1]
+    site.owner.leave()
+    site.confirm()
+    site.nodes[2].has_runner = True
+    assert (site.run(3), site.record.owner) == ([], site.owner.me)
+
+
+def test_a_finding_ends_with_its_cause():
+    site = Site()
+    site.answers[1] = Power.UNKNOWN, "no route"
+    site.run(4 * TEST_S)
+    assert site.reported().problem == "no route"
+    site.answers.clear()
+    site.run(4 * RETEST_S)
+    assert site.reported().problem == ""
+
+
+def test_a_device_that_lies_is_not_used_until_it_is_set_again():
+    site = Site()
+    site.answers[1] = Power.OFF, ""
+    site.set_device(1)
+    site.run(4 * RETEST_S)
+    site.owner.leave()
+    for node in site.nodes.values():
+        node.restart()
+    assert site.run(100) == site.calls == []
+    assert site.reported().problem == SAYS_OFF
+    site.set_device(1)
+    assert (site.run(5), site.calls) == ([], [(2, 1)])
+
+
+def test_a_test_just_after_a_power_cut_does_not_discredit_the_device():
+    site = Site()
+    site.answers[1] = Power.OFF, ""
+    site.set_device(1)
+    site.run(10)
+    site.owner.leave()
+    site.run(4 * TEST_S)
+    assert not site.reported().lies
