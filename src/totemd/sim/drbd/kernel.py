@@ -84,7 +84,7 @@ class Kernel:
     def power_off(self) -> None:
         """Forget all that is not on the disk."""
         self.state = State()
-        self.frozen = False
+        self.frozen = self.has_received = False
         self.connections = 0
         self.pending = 0
         """The writes that wait for the peer."""
@@ -96,6 +96,7 @@ class Kernel:
 
     def up(self, *, attach: bool = True) -> None:
         """Attach the disk (drbd_adm_attach), and wait for the peer."""
+        self.has_received = False
         if attach:
             stored = self._stored
             self._crashed_primary |= stored.primary or (stored.peer_primary and stored.peer_disk == Disk.Diskless)
@@ -218,6 +219,7 @@ class Kernel:
     def finish_resync(self) -> None:
         """End the resync on the target. The source ends it when it hears of that (drbd_resync_finished)."""
         if self.state.link == Link.SyncTarget and self.in_step:
+            self.has_received |= self.data != self.peer.data
             self.data = self.peer.data
             self.generations = self._peer_generations.with_bitmap(self.generations.current).with_bitmap(0)
             self._set(link=Link.Connected, disk=Disk.UpToDate)
@@ -235,6 +237,7 @@ class Kernel:
             case "write", writes if self.state.disk == Disk.Diskless:
                 self._send("written", writes, 0)
             case "write", writes:
+                self.has_received |= writes != 0
                 self.data |= writes
                 self._send("written", writes, writes)
             case "written", writes, stored:

@@ -36,7 +36,7 @@ class Server(Machine):
         self.kills = 0
         """How often the handlers were killed."""
 
-    def look(self) -> core.Look:
+    def look(self, in_sync_s: float = 0.0) -> core.Look:
         state = self.kernel.state
         uuids = self.kernel.generations if state.disk != Disk.Diskless else ()
         volume = core.Volume(
@@ -47,8 +47,9 @@ class Server(Machine):
             state.peer_disk.name,
             self.kernel.frozen,
             core.Generation(*(f"{uuid:X}" if uuid else "" for uuid in uuids)),
+            self.kernel.has_received,
         )
-        self.unbroken = core.is_unbroken(self.unbroken, (volume,))
+        self.unbroken = core.is_unbroken(self.unbroken, (volume,), in_sync_s)
         return core.Look(f"n{self.kernel.number}", (volume,), self.unbroken)
 
     def is_ready(self) -> bool:
@@ -95,8 +96,10 @@ class Server(Machine):
         """Do the runner's periodic work."""
         world, kernel = self.world, self.kernel
         well_at = world.now
+        in_sync_at: float | None = None
         while True:
-            look = self.look()
+            look = self.look(world.now - (in_sync_at or world.now))
+            in_sync_at = (in_sync_at or world.now) if look.is_in_sync else None
             needs_consent = kernel.frozen and kernel.state.peer_disk == Disk.DUnknown
             if core.must_stay_apart(look):
                 self.disconnect()

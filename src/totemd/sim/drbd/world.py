@@ -95,6 +95,9 @@ class DrbdWorld(Site):
 
     def inject(self, fault: str, node: int, seconds: float) -> None:
         server = self.servers[node - 1]
+        if fault == "disk" and server.kernel.state.primary and not self._is_in_sync():
+            return
+        fault = fault.removeprefix("any")
         self.say(server, f"FAULT {fault}")
         server.faults[fault] += 1
         self.at(self.now + seconds, self._repair, fault, server)

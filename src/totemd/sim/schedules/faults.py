@@ -270,6 +270,7 @@ PRESETS: Final[dict[str, Faults]] = {
     "bulk": Faults(additions=frozenset({"bulk"})),
     "budgets": Faults(additions=frozenset({"budgets"})),
     "drbd": Faults(additions=frozenset({"drbd"})),
+    "drbd-gaps": Faults(additions=frozenset({"drbd", "gaps"})),
     "admin": Faults(additions=frozenset({"admin"}), long_run=True, replicated=True, sealed=True, files=True),
     "on-udp": Faults(long_run=True, transport="udp"),
     "on-udpu": Faults(long_run=True, transport="udpu"),
@@ -311,7 +312,7 @@ def _conflict(union: Faults, chosen: dict[str, Faults]) -> str:
     if union.locks and union != PRESETS["locks"]:
         # It checks the timing of lock renewal and failover, which other faults would upset.
         return "'locks' must be the only fault set in a simulation"
-    if "drbd" in chosen and len(chosen) > 1:
+    if "drbd" in union.additions and len(chosen) > 1:
         # It runs no ring.
         return "'drbd' must be the only fault set in a simulation"
     judged = min(chosen.keys() & {"bulk", "budgets"}, default="")
