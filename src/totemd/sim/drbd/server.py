@@ -4,10 +4,11 @@ A process is a generator that yields how long it sleeps. Anything can happen bet
 """
 
 from collections.abc import Callable, Generator
+from functools import lru_cache
 from typing import Any, Final, TypeAlias
 
 from totemd.ha.storage.drbd import core
-from totemd.sim.drbd.kernel import Disk, Kernel, Link
+from totemd.sim.drbd.kernel import Disk, Kernel, Link, State
 from totemd.sim.drbd.site import Machine, Site
 
 Process: TypeAlias = Generator[float, None, Any]
@@ -21,6 +22,20 @@ REPAIR_S: Final = 20.0
 FROZEN_S: Final = 500.0
 
 WATCHDOG_S: Final = 30.0
+
+
+@lru_cache(maxsize=256)
+def _volume(state: State, uuids: tuple[int, ...], frozen: bool, has_received: bool) -> core.Volume:
+    return core.Volume(
+        state.link.name,
+        "Primary" if state.primary else "Secondary",
+        "Primary" if state.peer_primary else "Secondary" if state.connected else "Unknown",
+        state.disk.name,
+        state.peer_disk.name,
+        frozen,
+        core.Generation(*(f"{uuid:X}" if uuid and state.disk != Disk.Diskless else "" for uuid in uuids)),
+        has_received,
+    )
 
 
 class Server(Machine):
@@ -37,18 +52,8 @@ class Server(Machine):
         """How often the handlers were killed."""
 
     def look(self, in_sync_s: float = 0.0) -> core.Look:
-        state = self.kernel.state
-        uuids = self.kernel.generations if state.disk != Disk.Diskless else ()
-        volume = core.Volume(
-            state.link.name,
-            "Primary" if state.primary else "Secondary",
-            "Primary" if state.peer_primary else "Secondary" if state.connected else "Unknown",
-            state.disk.name,
-            state.peer_disk.name,
-            self.kernel.frozen,
-            core.Generation(*(f"{uuid:X}" if uuid else "" for uuid in uuids)),
-            self.kernel.has_received,
-        )
+        kernel = self.kernel
+        volume = _volume(kernel.state, kernel.generations, kernel.frozen, kernel.has_received)
         self.unbroken = core.is_unbroken(self.unbroken, (volume,), in_sync_s)
         return core.Look(f"n{self.kernel.number}", (volume,), self.unbroken)
 
@@ -134,7 +139,8 @@ class Server(Machine):
             yield self.world.delay()
         if kernel.needs_consent:
             yield from self.fence_peer(kernel.connections)
-        if not kernel.state.connected or self.world.can_agree:
+        # DRBD asks no handler while it is connected, so nothing could refuse a promotion by hand.
+        if not kernel.state.connected or (self.world.can_agree and self.world.owner == kernel.number):
             kernel.promote()
 
     def stop(self) -> Process:

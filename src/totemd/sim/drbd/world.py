@@ -7,7 +7,7 @@ from totemd.sim.drbd.kernel import Disk, Kernel, Link, pair
 from totemd.sim.drbd.server import Process, Server
 from totemd.sim.drbd.site import Site
 from totemd.sim.schedules.drbd_runs import RECOVERY_S
-from totemd.sim.schedules.schedule import DRBD_VERBS, Schedule
+from totemd.sim.schedules.schedule import DRBD_VERBS, Action, Schedule
 from totemd.sim.trace import Trace
 
 
@@ -21,6 +21,9 @@ class DrbdWorld(Site):
         self.servers: list[Server] = [Server(self, kernel) for kernel in pair()]
         self.settled_s: float | None = None
         self.figures: dict[str, float] = {}
+        self._planned: list[Action] = []
+        self._haste = self.random.choice((0.0, 0.1, 0.25))
+        """The chance that an event in a kernel brings the next fault forward, into the middle of a transition."""
         self._due: set[Server] = set()
 
     def play(self) -> None:
@@ -31,9 +34,10 @@ class DrbdWorld(Site):
         if not self._recovers("starts", self._is_redundant):
             return
         begin = end = self.now
+        self._planned = list(actions)
         for action in actions:
-            fault, seconds = action.verb.removeprefix("drbd_"), float(action.arguments[0])
-            self.at(begin + action.at_s, self.inject, fault, action.node, seconds)
+            seconds = float(action.arguments[0])
+            self.at(begin + action.at_s, self._strike, action)
             end = max(end, begin + action.at_s + seconds)
         if len(actions) == 1 and seconds > RECOVERY_S:
             self.run_until(end - RECOVERY_S)
@@ -93,6 +97,11 @@ class DrbdWorld(Site):
 
     # Faults
 
+    def _strike(self, action: Action) -> None:
+        if action in self._planned:
+            self._planned.remove(action)
+            self.inject(action.verb.removeprefix("drbd_"), action.node, float(action.arguments[0]))
+
     def inject(self, fault: str, node: int, seconds: float) -> None:
         server = self.servers[node - 1]
         if fault == "disk" and server.kernel.state.primary and not self._is_in_sync():
@@ -148,7 +157,9 @@ class DrbdWorld(Site):
             return
         if sleep_s is not None:
             self.at(self.now + sleep_s, self._resume, server, process)
-        self._react()
+        kernel = server.kernel
+        if kernel.log or kernel.peer.inbox or kernel.peer.state.primary == kernel.state.primary:
+            self._react()
 
     def _react(self) -> None:
         """Start the handlers that the kernels call, schedule the kernels' next steps, and judge."""
@@ -163,6 +174,8 @@ class DrbdWorld(Site):
                     self._spawn(server, server.unfence_peer())
                 elif event == "split-brain":
                     self._violated("disks never diverge", "DRBD reports a split brain")
+            if kernel.log and self._planned and self.random.random() < self._haste:
+                self.at(self.now + self.delay(), self._strike, self._planned[0])
             kernel.log.clear()
             if server not in self._due and (step := self._kernel_step(server)):
                 self._due.add(server)

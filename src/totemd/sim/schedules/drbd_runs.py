@@ -1,7 +1,7 @@
 """Generates the faults for two hosts with DRBD (see `sim/drbd`).
 
 Every action is `drbd_FAULT N SECONDS`: the fault hits node N, and is repaired after SECONDS. Times count from when the
-service first runs with a ready standby.
+service first runs with a ready standby. In some runs, a state change of DRBD can trigger the next fault early.
 
     move          the service stops, if it runs there
     power         a power cut
@@ -36,12 +36,12 @@ def drbd_run(seed: int, *, gaps: bool = False) -> Schedule:
     verbs += ["drbd_power", "drbd_link", *["drbd_anydisk"] * gaps]
     actions = []
     at_s = 0.0
-    for _ in range(random.randint(2, 12)):
+    for _ in range(random.randint(2, 24)):
         at_s = round(at_s + 20 * random.random() ** 3, 2)
         verb, node = random.choice(verbs), random.randint(1, 2)
         both = verb in ("drbd_power", "drbd_shutdown", "drbd_store") and random.random() < 0.25
         for each in (1, 2) if both else (node,):
-            actions.append(Action(at_s, verb, each, (f"{0.1 + 40 * random.random() ** 2:.2f}",)))
+            actions.append(Action(at_s, verb, each, (f"{0.1 + 40 * random.random() ** 4:.2f}",)))
     if seed % 10 == 0:
         actions = [Action(actions[0].at_s, verbs[0], node, (f"{RECOVERY_S + 30:g}",))]
     calm_s = max(action.at_s + float(action.arguments[0]) for action in actions)

@@ -123,7 +123,6 @@ def is_unbroken(was_unbroken: bool, volumes: tuple[Volume, ...], in_sync_s: floa
     """
     # A frozen Primary aborts the handshake with a rebooted peer, which believes in it until its next ping.
     is_mutual = in_sync_s >= HANDSHAKE_S or any(one.has_received for one in volumes)
-    is_mutual = is_mutual or all(one.peer_role != PRIMARY for one in volumes)
     return all(
         one.disk == UP_TO_DATE and (was_unbroken or one.role == PRIMARY or (one.is_in_sync and is_mutual))
         for one in volumes
