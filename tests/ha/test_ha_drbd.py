@@ -213,6 +213,15 @@ def test_a_connection_without_data_counts_only_once_it_has_lasted(tools, ledger,
     assert [bool(poll(now)[0]) for now in (100, 101, 125, 131)] == [True, True, True, False]
 
 
+def test_a_start_is_undone_if_the_disk_has_become_the_target_of_a_resync(tools, ledger, monkeypatch):
+    syncing = "SyncTarget Primary/Secondary Inconsistent/UpToDate r"
+    monkeypatch.setattr(resource.Resource, "promote", lambda _: tools.become(syncing))
+    tools.become(IN_SYNC.replace("Primary", "Secondary"))
+    with pytest.raises(OperatorError, match="no longer UpToDate"):
+        commands.main("start", tools.name)
+    assert not resource.remains(tools.name)
+
+
 def test_a_late_unfence_loses_and_the_runner_makes_up_for_it(tools, ledger, poll):
     def break_link():
         seen = resource.Resource(tools.name).look()

@@ -50,6 +50,10 @@ def _start(resource: Resource, ledger: Ledger) -> None:
     def attempt() -> None:
         ledger.change(core.claim, resource.look)
         resource.promote()
+        # The peer may have returned since the claim. DRBD promotes the target of a resync, but would not freeze it.
+        if any(one.disk != core.UP_TO_DATE for one in resource.volumes().values()):
+            _stop(resource, ledger)
+            raise core.NotCurrent("the disk is no longer UpToDate")
 
     require_service("drbd", resource.name)
     settings.check(resource)

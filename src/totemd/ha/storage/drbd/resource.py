@@ -127,10 +127,11 @@ class Resource:
         return bool(before) and before[-1] not in ("WFReportParams", "NetworkFailure", "ProtocolError", "BrokenPipe")
 
 
-def probe(name: str) -> None:
+def probe(name: str, _adopts: bool) -> bool:
     """Make `remains` aware of the resource's devices. The watch reports any failure."""
     with suppress(OperatorError):
         Resource(name).show()
+    return bool(remains(name))
 
 
 def remains(name: str) -> str:
