@@ -18,7 +18,7 @@ from totemd.client._contending import Follower, poll_lease
 from totemd.files.reserved import RUNNER_ROLE
 from totemd.ha.core.model import ROOT, RUNNER_LEVEL, RUNNERS, Assessment, Caveat, Exposure, LogAnswer, ManagedUnit
 from totemd.ha.core.ownership import Contender
-from totemd.ha.core.ports import Condition, Purpose
+from totemd.ha.core.ports import Condition, Power, Purpose
 from totemd.ha.core.runner import Runner
 from totemd.ha.core.snapshot import Snapshot
 from totemd.ha.runner.inquiries import Inquiries
@@ -161,6 +161,9 @@ class FakeHost:
     def workload(self, name, definition):
         self.workloads[name] = FakeWorkload(self.faults, definition, partial(self.inquiries.publish_log, name))
         return self.workloads[name]
+
+    def call_agent(self, nodeid, action, deadline, done):
+        done(Power.UNKNOWN, "no route", clock())
 
     feed_watchdog = note = lambda *_: ""
 

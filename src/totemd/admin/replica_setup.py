@@ -18,8 +18,9 @@ from totemd.admin.service_units import (
 )
 from totemd.admin.session import Session
 from totemd.client import Files, open_files
-from totemd.client.errors import TotemdClientError
+from totemd.client.errors import Refused, TotemdClientError
 from totemd.files.core.entry import PRIVATE
+from totemd.files.reserved import FENCE_SECRETS
 from totemd.host.configuration import DEFAULT_FILE
 from totemd.host.web.settings import KEY as WEB_KEY
 
@@ -121,7 +122,11 @@ def wait_until_counted(config: str | Path, timeout_s: float = COUNTED_TIMEOUT_S)
 def secrets(session: Session) -> tuple[str, ...]:
     """Return the paths of the secret shared files (those under /private), or () if totemd-files cannot list them."""
     try:
-        entries = session.connect_store(REPLY_TIMEOUT_S).list(f"/{PRIVATE}", whole=True)
+        store = session.connect_store(REPLY_TIMEOUT_S)
+        with suppress(Refused):
+            if store.list(FENCE_SECRETS):
+                session.warn("The node's disk has the passwords of the fence devices. Wipe the disk, or change them.")
+        entries = store.list(f"/{PRIVATE}", whole=True)
         paths = tuple(entry.path for entry in entries if entry.kind == "file")
     except (TotemdClientError, TypeError, ValueError):
         # The node has already been removed, so no error here may fail the command.

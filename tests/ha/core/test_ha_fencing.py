@@ -195,7 +195,8 @@ def test_a_device_that_lies_is_not_used_until_it_is_set_again():
     assert site.run(100) == site.calls == []
     assert site.reported().problem == SAYS_OFF
     site.set_device(1)
-    assert (site.run(5), site.calls) == ([], [(2, 1)])
+    assert site.run(START_S) == site.calls == []
+    assert (site.run(15), site.calls) == ([], [(2, 1)])
 
 
 def test_a_test_just_after_a_power_cut_does_not_discredit_the_device():

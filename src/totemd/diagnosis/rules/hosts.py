@@ -246,7 +246,7 @@ RULES: Final = {
     ),
     "service_failover.fence_device": Rule(
         "the fence device of {nodes} fails its test on {text}",
-        "repair the device, or correct it with `totemctl fence set`; `{command}` tries it at once",
+        "fix the device, or store its right parameters (`totemctl fence set NODE FILE`); `{command}` tests it",
         "totemctl fence test {id}",
     ),
     "service_failover.port_taken": Rule(

@@ -157,13 +157,14 @@ class Fencer:
             if found is None or (cause := self._cause(service, found)) is None:
                 continue
             target, key = found.owner.nodeid, (name, found.owner.instance, found.tenure, cause)
-            self._since[key] = since.get(key, now)
             obstacle = self._obstacle(target)
+            # The end of maintenance, say, must not power off a node that is just coming back.
+            self._since[key] = now if obstacle else since.get(key, now)
             self._holdups[target] = obstacle or self._failures.get(target, "")
             wait_s = replace(found.terms, mode=AUTOMATIC).takeover_s
             if cause is Cause.NO_RUNNER or target not in self._met:
                 wait_s += START_S
-            if service.placement.gains_without(target) and not obstacle and now >= self._since[key] + wait_s:
+            if service.placement.gains_without(target) and now >= self._since[key] + wait_s:
                 due[name] = cause
         self._failures = {target: text for target, text in self._failures.items() if target in self._holdups}
         return due

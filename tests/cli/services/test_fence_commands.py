@@ -1,0 +1,70 @@
+"""`totemctl fence` against real daemons and stores, with an agent whose device always fails to switch."""
+
+import json
+
+import pytest
+
+from totemd.client import open_files
+from totemd.client.api_tokens import authenticate
+from totemd.client.errors import Refused
+from totemd.files.reserved import FENCE_DEVICES, FENCE_SECRETS
+from totemd.ha.fencing import agent
+from totemd_lab.loopback import retry_until
+
+pytestmark = [pytest.mark.realtime, pytest.mark.forked, pytest.mark.root]
+
+ADD = "service add web --unit disk.mount --prefer hake --grace 2 --stop-timeout 1"
+AGENT = """\
+#!/bin/sh
+echo '<a><parameters><parameter name="password"/></parameters>
+<actions><action name="off"/><action name="status"/><action name="reboot"/></actions></a>'
+"""
+
+
+@pytest.fixture(autouse=True)
+def devices(site, tmp_path, monkeypatch):
+    monkeypatch.setattr(agent, "_DIRECTORIES", str(tmp_path))
+    (tmp_path / "fence_test").write_text(AGENT)
+    (tmp_path / "fence_test").chmod(0o755)
+    (tmp_path / "device").write_text("\ufefffence_test\r\npassword=hunter2\r\n")
+    retry_until("all runners", lambda: not site.ctl(f"fence set hake {tmp_path}/device", None).err)
+    assert "without a device: tope" in site.ctl(f"fence set ling {tmp_path}/device").out
+
+
+def test_a_disk_needs_a_device_on_every_allowed_node(site):
+    assert "totemctl fence set" in site.ctl(ADD, 1).err
+    site.changes(f"{ADD} --allow hake,ling")
+    assert "without fencing" in site.ctl("service set web --clear allow", 1).err
+    assert "protects web" in site.ctl("fence remove ling", 1).err
+    site.changes("service set web --allow hake")
+    site.ctl("fence remove ling")
+    assert "has no fence device" in site.ctl("fence test ling", 1).err
+
+
+def test_the_advice_for_a_failing_device_works(site):
+    site.changes(f"{ADD} --allow hake,ling")
+    site.hake.faults.add("hangs")
+    site.ctl("service move web ling --no-wait")
+    site.wait_for("waits for the fencing of hake, which fails because no route")
+    assert "broken on ling, tope: no route" in site.ctl("fence list").out
+    site.hake.halt()
+    site.wait_for("has disconnected")
+    site.changes("service takeover web --yes")
+    assert site.active() == ["ling"]
+
+
+def test_an_admin_token_can_neither_read_nor_change_a_device(site):
+    secret = f"{FENCE_SECRETS}/1"
+    with open_files(site.tope.store.socket) as files:
+        assert b"hunter2" in files.get(secret).data
+        assert (files.stat(FENCE_SECRETS).mode, files.stat(secret).mode) == (0o700, 0o600)
+        files.call(authenticate(json.loads(site.ctl("token create fence --role admin --json").out)["token"]))
+        assert "hunter2" not in repr(files.read_tree("/").entries) + site.ctl("fence list --json").out
+        for attempt in (
+            lambda: files.get(secret),
+            lambda: files.put(secret, b""),
+            lambda: files.rename(FENCE_SECRETS, "/other"),
+            lambda: files.remove(f"{FENCE_DEVICES}/1"),
+        ):
+            with pytest.raises(Refused, match="only root on a node"):
+                attempt()
