@@ -27,10 +27,12 @@ from totemd.ha.status import (
 from totemd.ha.trust import private_directory, root_only
 from totemd.ids import NodeId
 
-START_S: Final = 10.0
-"""How long to wait for a member's runner to start and to report."""
-ANSWER_S: Final = 30.0
+START_S: Final = 30.0
+"""How long to wait for a member's runner to start. A service is added unchecked after that, so allow for slow hosts."""
+ANSWER_S: Final = 50.0
 """How long to wait for the answer of a runner that is connected."""
+LOG_S: Final = 10.0
+"""How long to wait for a unit's log."""
 VIEW_S: Final = 1.0
 """The interval at which to check which nodes can still answer."""
 REPORTED_S: Final = 3.0
@@ -105,7 +107,7 @@ def _are_reported(view: View, name: str, answers: dict[NodeId, Assessment]) -> b
 def ask_for_log(access: Access, inquiry: LogInquiry) -> LogAnswer | None:
     """Return the node's answer, or None if none arrives in time."""
     with posted(access, inquiry) as directory:
-        deadline, path = time.monotonic() + START_S, f"{directory}/{inquiry.nodeid}"
+        deadline, path = time.monotonic() + LOG_S, f"{directory}/{inquiry.nodeid}"
         while time.monotonic() < deadline:
             if any(entry.path == path for entry in root_only(access.files.list(directory))):
                 with suppress(InvalidDocument):
