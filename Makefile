@@ -22,14 +22,15 @@ INSTALL := -m pip install --disable-pip-version-check --constraint constraints.t
 # $(call logged,FILE,COMMAND): write the command's output to the file, and show it only if the command fails.
 logged = mkdir -p $(dir $1) && { $2; } >$1 2>&1 || { cat $1 >&2; exit 1; }
 
-.PHONY: help demo test test-gate test-system test-all test-bytecode before-tests quick lint lock compiled bench fuzz mutate chaos man pages docs install deb image image-test clean FORCE
+.PHONY: help demo test test-gate test-system test-all test-kernels test-bytecode before-tests before-kernels debian-image quick lint lock compiled bench fuzz mutate chaos man pages docs install deb image image-test clean FORCE
 
 help:
 	@echo "make demo    run three local daemons: ordered messages, a crash, quorum lost and regained (no root)"
 	@echo "make test    run lint and the basic tests of every package, with real daemons on loopback (no root, 5 minutes)"
-	@echo "make test-system  run all other tests: booted hosts, packages, real corosync, chaos, long simulations (root)"
+	@echo "make test-system  run the system tests: booted hosts, packages, real corosync, chaos, long simulations (root)"
 	@echo "make test-gate    run the part of test-system that CI runs for every change (root)"
-	@echo "make test-all     run basic and system tests together, for example PYTEST_ARGS=tests/witness (root)"
+	@echo "make test-kernels run the storage recipes on emulated hosts with their own kernels (root, Debian on x86-64, two idle CPUs, half an hour)"
+	@echo "make test-all     run all suites together, for example PYTEST_ARGS=tests/witness (root)"
 	@echo "make quick   run lint and the fast tests that start no daemon (about a minute)"
 	@echo "make lint    run ruff, mypy and import-linter"
 	@echo "make lock    update constraints.txt, the versions of tools and libraries for development (needs uv)"
@@ -101,6 +102,17 @@ test-all: SELECTION :=
 test-gate test-system test-all: .venv-compiled/installed test-bytecode
 	TOTEMD_LAB_PYTHON=$(CURDIR)/.venv-compiled/bin/python $(BIN)/pytest -n $(or $(WORKERS),5) $(SELECTION) $(PYTEST_ARGS)
 
+debian-image: $(VENV)/installed
+	PYTHONPATH=tests/lab $(BIN)/python -c 'from totemd_lab.kernels.image import build_debian; build_debian()'
+
+# The emulated hosts run the compiled build with Debian's Python.
+before-kernels:
+	@$(MAKE) --jobs=2 --no-print-directory PYTHON=/usr/bin/python3 .venv-compiled/installed debian-image
+
+# The tests share one cluster, so the first failure ends the run.
+test-kernels: before-kernels
+	TOTEMD_LAB_PYTHON=$(CURDIR)/.venv-compiled/bin/python $(BIN)/pytest --suite kernels --exitfirst $(PYTEST_ARGS)
+
 fuzz: $(VENV)/fuzz-installed
 	$(BIN)/python tests/fuzz/run_fuzz.py --seconds $(SECONDS)
 
@@ -161,4 +173,4 @@ image-test: $(VENV)/installed
 	PYTHONPATH=tests/lab $(BIN)/python packaging/image/try_cluster.py
 
 clean:
-	rm -rf $(VENV) .venv-compiled build/man build/completion build/site build/mutate build/*.deb .mypy_cache .pytest_cache .ruff_cache .hypothesis
+	rm -rf $(VENV) .venv-compiled build/man build/completion build/site build/mutate build/kernels build/*.deb .mypy_cache .pytest_cache .ruff_cache .hypothesis

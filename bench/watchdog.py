@@ -1,16 +1,18 @@
 """Test the service runner's watchdog code against a real kernel driver, in a QEMU guest with an emulated i6300esb.
 
-Needs qemu-system-x86, busybox-static, cpio, and an unpacked Debian kernel package (dpkg-deb -x). It needs neither root
-nor KVM. The guest has no disk and no network, and this host's own watchdog is never opened.
+Needs root on Debian to build the lab's kernel once, and no KVM. The guest has no disk and no network, and this host's
+own watchdog is never opened.
 """
 
-import argparse
 import shutil
 import subprocess
 import sys
 import time
 from pathlib import Path
 from tempfile import TemporaryDirectory
+
+from bench_script import parser_for
+from totemd_lab.kernels.image import KERNEL_OPTIONS, QEMU, build_debian, pack_initramfs
 
 SOURCE = Path(__file__).resolve().parents[1] / "src"
 PYTHON = "/usr/bin/python3"
@@ -37,7 +39,7 @@ def expect(what, error, fails=False):
 RUN.mkdir(parents=True)
 case, watchdog = os.environ["scenario"], Watchdog()
 expect("without a driver", watchdog.problem(), fails=True)
-os.system("for name in watchdog i6300esb; do insmod /$name.ko*; done")
+os.system("for module in /*.ko*; do insmod $module; done")
 expect("with the driver", watchdog.problem())
 if case == "disarm":
     # The driver rejects the second timeout, which must not interrupt the feeding.
@@ -58,9 +60,9 @@ time.sleep(dict(crash=0, late_crash={TIMEOUT_S - 1}).get(case, {3 * TIMEOUT_S}))
 os.kill(os.getpid(), 9)
 """
 
-INIT = f"""#!/bin/sh
-/bin/busybox --install -s /bin
-mkdir -p /proc /sys /dev
+INIT = f"""#!/busybox sh
+/busybox mkdir -p /bin /proc /sys /dev
+/busybox --install -s /bin
 mount -t proc proc /proc; mount -t sysfs sys /sys; mount -t devtmpfs dev /dev
 {PYTHON} -IS /guest.py
 sleep {3 * TIMEOUT_S}
@@ -78,30 +80,20 @@ def python_files() -> set[Path]:
     return {Path(word) for word in words if word.startswith("/") and Path(word).is_file()}
 
 
-def build_initramfs(kernel: Path, directory: Path) -> Path:
-    root, image = directory / "root", directory / "initramfs"
-    for path in (*python_files(), Path("/bin/busybox")):
+def build_initramfs(directory: Path) -> Path:
+    root = directory / "root"
+    for path in python_files():
         target = root / path.relative_to("/")
         target.parent.mkdir(parents=True, exist_ok=True)
         shutil.copy2(path, target)
-    for module in (*kernel.rglob("watchdog.ko*"), *kernel.rglob("i6300esb.ko*")):
-        shutil.copy(module, root)
-    (root / "bin/sh").symlink_to("busybox")
     (root / "guest.py").write_text(GUEST)
-    (root / "init").write_text(INIT)
-    (root / "init").chmod(0o755)
-    names = "\n".join(str(path.relative_to(root)) for path in sorted(root.rglob("*")))
-    subprocess.run(["cpio", "--quiet", "-oH", "newc", "-O", image], cwd=root, input=names, text=True, check=True)
-    return image
+    return pack_initramfs(root, INIT, "i6300esb")
 
 
-def time_to_reset(kernel: Path, initramfs: Path, case: str) -> float | None:
+def time_to_reset(initramfs: Path, case: str) -> float | None:
     """Boot a guest, and return the seconds from its last feed to QEMU's exit, or None if it did not get that far."""
-    command = (
-        f"timeout {BOOT_MAX_S} qemu-system-x86_64 -m 192 -nodefaults -nic none -display none -serial stdio".split()
-    )
-    command += ["-device", "i6300esb", "-no-reboot", "-kernel", str(kernel), "-initrd", str(initramfs)]
-    command += ["-append", f"console=ttyS0 quiet panic=-1 no_timer_check cryptomgr.notests scenario={case}"]
+    command = ["timeout", str(BOOT_MAX_S), *QEMU, "-m", "192", "-serial", "stdio", "-initrd", str(initramfs)]
+    command += ["-append", f"{KERNEL_OPTIONS} scenario={case}"]
     fed_at = None
     with subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=subprocess.PIPE, errors="replace") as qemu:
         for line in qemu.stdout or ():
@@ -114,18 +106,13 @@ def time_to_reset(kernel: Path, initramfs: Path, case: str) -> float | None:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("kernel", type=Path, help="the directory of the unpacked kernel package")
-    package = parser.parse_args().kernel
-    if not (kernel := next(package.glob("boot/vmlinuz*"), None)):
-        parser.error(f"{package} has no boot/vmlinuz*: unpack a kernel there with dpkg-deb -x")
-    if missing := [name for name in ("qemu-system-x86_64", "busybox", "cpio") if not shutil.which(name)]:
-        parser.error(f"not installed: {', '.join(missing)}")
+    parser_for(__doc__).parse_args()
+    build_debian()
     failed = False
     with TemporaryDirectory() as directory:
-        initramfs = build_initramfs(package, Path(directory))
+        initramfs = build_initramfs(Path(directory))
         for case, (description, timeouts) in CASES.items():
-            took_s, limit_s = time_to_reset(kernel, initramfs, case), timeouts * TIMEOUT_S
+            took_s, limit_s = time_to_reset(initramfs, case), timeouts * TIMEOUT_S
             passed = took_s is not None and TIMEOUT_S - 1 <= took_s <= limit_s + SLACK_S
             result = (
                 "the guest did not finish"

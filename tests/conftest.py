@@ -94,8 +94,8 @@ def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool 
         return None
     if config.getoption("markexpr") == "gate":
         return not markers.may_be_gated(collection_path) or None
-    if config.getoption("--suite") == "basic":
-        return markers.suite(markers.of_file(collection_path)) == "system" or None
+    if (suite := config.getoption("--suite")) in ("basic", "kernels"):
+        return markers.suite(markers.of_file(collection_path)) != suite or None
     return None
 
 

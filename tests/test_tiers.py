@@ -61,7 +61,7 @@ def test_the_full_tier_runs_every_test_once():
 @pytest.mark.slow
 @pytest.mark.gate
 def test_the_short_tier_has_the_basic_suite_and_system_tests_of_each_main_area():
-    (basic, gate), (full_basic, system) = pytest_arguments(), pytest_arguments("--full")
+    (basic, gate), (full_basic, system, _) = pytest_arguments(), pytest_arguments("--full")
     assert basic == full_basic
     assert set(collected(*gate)) < set(collected(*system))
     assert [area for area, part in GATED.items() if not any(part in test for test in collected(*gate))] == []

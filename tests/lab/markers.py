@@ -1,8 +1,8 @@
 """What the tests' markers mean. pyproject.toml describes each, and CONTRIBUTING.md the two tiers.
 
 `make test` runs the "basic" suite, which needs neither root nor system packages, and ends within five minutes on two
-CPUs. `make test-system` runs the rest. Mark a test `slow` if it takes more than about two seconds and another test
-covers the same code in the basic suite.
+CPUs. `make test-system` runs the rest, except for `make test-kernels`. Mark a test `slow` if it takes more than about
+two seconds and another test covers the same code in the basic suite.
 """
 
 import re
@@ -14,7 +14,7 @@ from typing import Final
 import pytest
 
 ROOT: Final = Path(__file__).parents[2]
-SUITES: Final = ("basic", "system")
+SUITES: Final = ("basic", "system", "kernels")
 NEEDS: Final = frozenset({"root", "corosync", "qdevice", "systemd"})
 
 _PYTESTMARK: Final = re.compile(r"^pytestmark = (\[\n.*?\n\]|[^\n]*)", re.MULTILINE | re.DOTALL)
@@ -51,6 +51,8 @@ def slow(*cases: object) -> list[object]:
 
 def suite(markers: Set[str]) -> str:
     """Return the one suite that runs a test."""
+    if "kernels" in markers:
+        return "kernels"
     return "system" if markers & NEEDS or "slow" in markers else "basic"
 
 

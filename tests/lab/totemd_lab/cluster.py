@@ -1,4 +1,4 @@
-"""The interface that the lab's three back ends share."""
+"""The interface that the lab's four back ends share."""
 
 import json
 from abc import ABC, abstractmethod

@@ -6,7 +6,8 @@ interpreter and packages are under /lab, where an unprivileged user can read the
 `Image.own_hardware`, the overlay's upper layer is a disk instead; see `hardware`.
 """
 
-from totemd_lab.booted.cluster import NAMES, NETWORK, BootedCluster, others
+from totemd_lab.booted.cluster import NETWORK, BootedCluster
+from totemd_lab.booted.hosts import NAMES, others
 from totemd_lab.booted.image import ROOT, WORK_TREE, Image
 from totemd_lab.booted.node import BootedNode
 

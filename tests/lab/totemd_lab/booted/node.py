@@ -2,7 +2,6 @@
 
 import fnmatch
 import hashlib
-import json
 import os
 import re
 import shutil
@@ -14,12 +13,11 @@ import time
 from collections.abc import Sequence
 from contextlib import ExitStack, suppress
 from pathlib import Path
-from typing import Any
 
 from totemd_lab.booted.hardware import Hardware
+from totemd_lab.booted.hosts import Host
 from totemd_lab.booted.image import BOOT, ROOT, Image
 from totemd_lab.booted.shared_disk import Attachment, SharedDisk
-from totemd_lab.cluster import Node, View
 from totemd_lab.places import BOUND_TO_US, SLOWNESS, Bridge, LabError, Machine, Namespace, run
 from totemd_lab.waiting import wait_until
 
@@ -35,7 +33,7 @@ for deb in *.deb; do
 done | xargs -r dpkg --install --force-depends --no-triggers"""
 
 
-class BootedNode(Node):
+class BootedNode(Host):
     """A booted host, usable as a `Place`. The directory `out` is mounted in it as /lab/out."""
 
     def __init__(self, nodeid: int, name: str, address: str, bridge: Bridge, image: Image) -> None:
@@ -187,44 +185,16 @@ class BootedNode(Node):
                     return pid
         raise LabError(f"{unit} has no main process on {self.name}")
 
-    def connect(self, master: str) -> None:
-        """Move the host's port to this bridge of the switch, or to none. The carrier stays up."""
-        if master != self._master:
-            run(self._bridge.place, ["ip", "link", "set", self.port, *(["master", master] if master else ["nomaster"])])
-            self._master = master
-
-    def run(self, *argv: str, timeout_s: float = 20.0) -> tuple[int, str]:
-        """Run a command on the host as root, and return its exit status and output."""
-        done = self._run(argv, None, timeout_s)
-        return done.returncode, done.stdout + done.stderr
-
     def _run(self, argv: Sequence[str], text_in: str | None, timeout_s: float) -> subprocess.CompletedProcess[str]:
         path, limit_s = {"PATH": "/lab/bin:/usr/sbin:/usr/bin:/sbin:/bin"}, timeout_s * SLOWNESS
         return subprocess.run(
             self.command(argv), input=text_in, capture_output=True, text=True, timeout=limit_s, check=False, env=path
         )
 
-    def _totemctl(self, words: Sequence[str], text_in: str, timeout_s: float) -> subprocess.CompletedProcess[str]:
-        return self._run(["totemctl", *words], text_in, timeout_s)
-
-    def must(self, *argv: str, timeout_s: float = 60.0) -> str:
-        """Run a command and return its output. Raise LabError if it fails."""
-        status, output = self.run(*argv, timeout_s=timeout_s)
-        if status:
-            raise LabError(f"{self.name}# {argv}: status {status}: {output}\n{self.journal()[-6000:]}")
-        return output
-
     def script(self, text: str, text_in: str = "") -> list[str]:
         """Return the arguments of `run` or `must` for a shell script with this input."""
         (self.out / "input").write_text(text_in)
         return ["sh", "-c", f"exec </lab/out/input; {text}"]
-
-    def status(self) -> Any:
-        """Return the output of `totemctl status --json`."""
-        return json.loads(self._totemctl(["status", "--json"], "", 60).stdout or "{}")
-
-    def view(self) -> View | None:
-        return View.of(status) if "ring" in (status := self.status()) else None
 
     def log_text(self, whole: bool = False) -> str:
         """Return the journal, which never outlasts a boot."""
@@ -252,19 +222,6 @@ class BootedNode(Node):
         """Write a file on the host, and create its directory."""
         self.path(path).parent.mkdir(parents=True, exist_ok=True)
         self.path(path).write_text(text)
-
-    def systemctl(self, *argv: str) -> tuple[int, str]:
-        """Run systemctl on the host."""
-        return self.run("systemctl", "--no-pager", *argv)
-
-    def property(self, unit: str, name: str) -> str:
-        """Return a unit's property from `systemctl show`."""
-        return self.systemctl("show", "--value", f"--property={name}", unit)[1].strip()
-
-    def wait_active(self, unit: str, timeout_s: float = 30.0) -> None:
-        """Wait until a unit is active. Raises LabError with the journal on timeout."""
-        if not wait_until(lambda: self.property(unit, "ActiveState") == "active", timeout_s):
-            raise LabError(f"{unit} does not start:\n{self.journal()}")
 
     def journal(self) -> str:
         """Return the console output and the journal."""

@@ -1,0 +1,18 @@
+# shellcheck shell=bash
+# Runs in the image, and removes work from its boot: under emulation, each process costs up to a second.
+# All of udev's handling of block devices stays, and with it LVM's activation at boot.
+[ -x /lab/busybox ] || exit 1
+shopt -s extglob
+cd /usr/lib/systemd
+rm system-generators/!(systemd-fstab-*|nfs-*|rpc-*)
+rm system/sysinit.target.wants/!(systemd-@(journald|modules-load|sysctl|tmpfiles-setup|udev*).service)
+rm system/{multi-user,graphical}.target.wants/!(dbus.service)
+rm ../udev/rules.d/!(*udev-default*|*-dm*|*lvm*|*block*|*storage.rules|*drbd*|*nfs*|*systemd*)
+rm ../tmpfiles.d/!(totemd*|lvm2*|tmp.conf|legacy.conf)
+sed -i '/^ExecStart=.*udevadm/s/--type=all.*/--action=add --subsystem-match=block/' system/systemd-udev-trigger.service
+# The NFS server's units are enabled when a test types the line that installs it.
+cd /etc/systemd/system
+rm ./*.wants/@(*.timer|e2scrub*|*pstore*|nfs*|rpcbind*|lvm2-monitor*|blk-*)
+# Nothing here waits for quorum or mounts the shared files.
+ln -s /dev/null totemd-quorum.service
+ln -s /dev/null totemd-files-guard.service
