@@ -10,22 +10,26 @@ from contextlib import closing
 import pytest
 import trio
 from anyio.from_thread import start_blocking_portal
+from hypothesis import given
+from hypothesis import strategies as st
 
 from service_site import FakeHost
 from totemd.cli import ctl
+from totemd.client._files import Files
 from totemd.client.errors import Refused
 from totemd.errors import OperatorError
 from totemd.ha import programs
 from totemd.ha.definitions import Unsafe
 from totemd.ha.storage.drbd import commands, core, resource, settings, watch
 from totemd.ha.storage.drbd.ledger import DIRECTORY, Ledger
+from totemd.wire import epochs
 from totemd_lab.loopback import LoopbackCluster
 
 pytestmark = pytest.mark.realtime
 
 ME = os.uname().nodename
 DRBDADM = shutil.which("drbdadm-84", path=f"/lib/drbd:{os.environ['PATH']}")
-FENCING = "disk { fencing resource-and-stonith; }"
+FENCING = "options { on-no-data-accessible suspend-io; } disk { fencing resource-and-stonith; }"
 HANDLERS = (
     'handlers { fence-peer "totemd-services drbd fence-peer"; unfence-peer "totemd-services drbd unfence-peer"; }'
 )
@@ -41,7 +45,7 @@ class Tools:
 
     def __init__(self, name):
         self.name, self.changes, self.dmesg, self.file = name, [], "", None
-        self.net, self.disk = "", "fencing\tresource-and-stonith;"
+        self.net, self.disk = "on-no-data-accessible\tsuspend-io;", "fencing\tresource-and-stonith;"
         self.become(IN_SYNC)
 
     def become(self, state, received=40):
@@ -120,6 +124,8 @@ def peer_records(ledger, *, alone):
 UNSAFE = [
     ("net", "protocol A"),
     ("net", "protocol B"),
+    ("net", "ping-int 21"),
+    ("net", "ping-timeout 51"),
     ("net", "allow-two-primaries yes"),
     ("net", "after-sb-0pri discard-younger-primary"),
     ("net", "after-sb-1pri discard-secondary"),
@@ -187,7 +193,7 @@ def test_a_standby_is_promoted_only_while_it_is_current(tools, ledger, poll):
     peer_records(ledger, alone=True)
     problem, warnings = poll(2)
     assert "only the disk of peer is current" in problem
-    assert "no connection" in warnings[0].text
+    assert "no connection" in warnings[-1].text
     with pytest.raises(OperatorError, match="only the disk of peer"):
         commands.main("start", tools.name)
     assert not tools.changes
@@ -220,6 +226,32 @@ def test_a_start_is_undone_if_the_disk_has_become_the_target_of_a_resync(tools, 
     with pytest.raises(OperatorError, match="no longer UpToDate"):
         commands.main("start", tools.name)
     assert not resource.remains(tools.name)
+
+
+@given(st.integers(1, 2**52), st.integers(0, 3 * 10**18))
+def test_every_recovery_is_noticed(version, time_ns):
+    assert epochs.may_span_recovery(version, epochs.beyond_lost(version, time_ns))
+
+
+def test_the_record_is_renewed_in_each_epoch_and_void_after_a_recovery(tools, ledger, poll, monkeypatch):
+    poll(0)
+    found, version = ledger.read()
+    monkeypatch.setattr(Files, "status", lambda _: {"version": epochs.next_epoch(version, narrow=True)})
+    poll(1)
+    assert ledger.read()[0] == found
+    assert ledger.read()[1] > version
+    tools.become(CUT_OFF)
+    assert not poll(2)[0]
+    monkeypatch.setattr(Files, "status", lambda _: {"version": epochs.beyond_lost(version, 0)})
+    assert "may be outdated" in poll(3)[0]
+
+
+def test_a_skipped_resync_is_made_up_for(tools, ledger, poll):
+    resource.PROC.write_text(resource.PROC.read_text().replace("oos:0", "oos:8"))
+    assert "blocks that differ" in poll(0)[1][0].text
+    assert ledger.read()[0].alone
+    poll(watch.REPAIR_S)
+    assert tools.changes == ["disconnect", "connect"]
 
 
 def test_a_late_unfence_loses_and_the_runner_makes_up_for_it(tools, ledger, poll):
@@ -291,6 +323,12 @@ def test_a_service_learns_its_problem_before_it_reports(tools, ledger):
     trio.run(examine)
     assert "Inconsistent" in service.problem
     assert "resynchronizing" in service.warnings[0].text
+    assert not service.failure
+
+    tools.become("Connected Primary/Secondary Diskless/UpToDate r")
+    service = watch.ServiceWatch(lambda: None, print)
+    trio.run(examine)
+    assert "lost its disk" in service.failure
 
 
 def test_accepting_the_loss_needs_yes(node, tools, ledger, capsys):

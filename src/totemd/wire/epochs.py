@@ -102,6 +102,11 @@ def beyond_lost(known: int, time_ns: int, last_write_ns: int = 0) -> int:
     return min(EPOCH_MAX, known - position + blocks * BLOCK + _WIDE_ONLY + epochs * NARROW)
 
 
+def may_span_recovery(earlier: int, later: int) -> bool:
+    """Return whether two versions are far enough apart for a recovery to lie between them."""
+    return _narrow_epochs_before(later) - _narrow_epochs_before(earlier) >= _LEAST_EPOCHS
+
+
 def _epochs_by_clock(time_ns: int) -> int:
     return (time_ns - _ORIGIN_S * 10**9) * EPOCHS_PER_S // 10**9
 

@@ -8,6 +8,7 @@ from totemd.admin.operation import Declaration, Name, operation
 from totemd.admin.session import Session
 from totemd.errors import OperatorError, printable
 from totemd.ha.admin import find_service
+from totemd.ha.core.model import OUTDATED_DISK, REPLICATION, Fitness
 from totemd.ha.status import View
 from totemd.ha.storage.drbd import commands, core
 from totemd.ha.storage.drbd.ledger import Ledger
@@ -58,15 +59,26 @@ def accept_data_loss(session: Session, name: Name, yes: bool = False) -> DataLos
     view = session.services.view()
     try:
         losses = tuple(filter(None, map(_loss, _resources(view, name))))
-        reports = view.placement(name).fitness if losses else {}
-        if able := [nodeid for nodeid, one in reports.items() if nodeid != view.ring.nodeid and not one.problem]:
-            raise OperatorError(f"{view.label(*able)} has a current disk, and can run the service without a loss")
+        for nodeid, report in view.placement(name).fitness.items():
+            if nodeid != view.ring.nodeid and any(_is_current(report, loss.resource) for loss in losses):
+                raise OperatorError(f"the disk of {view.label(nodeid)} is current: run the service there, or resync")
+        if (
+            losses
+            and (held := view.held(name))
+            and view.present.get(held.owner.instance) not in (None, view.ring.nodeid)
+        ):
+            raise OperatorError(f"{view.label(held.owner.nodeid)} still has it: run `totemctl service stop {name}`")
         for loss in losses if yes else ():
             with closing(Ledger(loss.resource)) as ledger:
                 commands.accept_loss(Resource(loss.resource), ledger)
     except (OperatorError, OSError) as error:
         raise CommandError(f"cannot continue {name} with this node's disk: {error}") from None
     return DataLoss(name, losses, yes and bool(losses))
+
+
+def _is_current(report: Fitness, resource: str) -> bool:
+    ids = {one.id for one in report.warnings}
+    return not report.problem or (f"{REPLICATION}:{resource}" in ids and f"{OUTDATED_DISK}:{resource}" not in ids)
 
 
 def _resources(view: View, name: str) -> list[str]:

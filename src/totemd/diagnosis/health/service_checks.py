@@ -13,6 +13,7 @@ from totemd.ha.core.model import (
     FROZEN_UNIT,
     MISSING,
     NO_GATEWAY,
+    OUTDATED_DISK,
     PACKET_SIZE,
     PAUSED_GUEST,
     PORT_TAKEN,
@@ -109,8 +110,8 @@ def _path_faults(service: ServiceStatus, nodes: Iterable[NodeFitness]) -> Iterat
 
 
 def _other_warnings(node: NodeFitness) -> str:
-    # A failed trial is the node's problem already.
-    known = (*_HARMS, *_LACKS, *_PATHS, UNSTARTABLE)
+    # An outdated disk or a failed trial is the node's problem already.
+    known = (*_HARMS, *_LACKS, *_PATHS, OUTDATED_DISK, UNSTARTABLE)
     others = (one for one in node.warnings if one.id.partition(":")[0] not in known)
     # Runners of release 0.2.0 report one warning, without an id.
     return "; ".join(one.text for one in others if not one.acknowledged) if node.warnings else node.warning

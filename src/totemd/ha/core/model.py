@@ -75,8 +75,9 @@ UNSTARTABLE: Final = "unstartable"
 PAUSED_GUEST: Final = "paused"
 DIVERTED: Final = "diverted"
 MOVE_REFUSED: Final = "move-refused"
-# The kinds of warning about a replicated disk: it is not redundant, or its writes wait.
+# The kinds of warning about a replicated disk: it is not redundant, must not be used, or its writes wait.
 REPLICATION: Final = "replication"
+OUTDATED_DISK: Final = "outdated-disk"
 FROZEN_DISK: Final = "frozen-disk"
 
 ASKS_ITSELF: Final = (

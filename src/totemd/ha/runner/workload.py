@@ -247,6 +247,7 @@ class SystemdWorkload:
         self._host.changed(self._name)
 
     def _drbd_changed(self) -> None:
+        self._group.wake()
         self._update_attributes()
         self._host.changed(self._name)
 
@@ -436,8 +437,8 @@ class SystemdWorkload:
         failure, self._culprits = failure or self._add_last_addresses(findings, check), culprits
         if self._presence.is_killed:
             failure = _EXPIRED
-        elif self._watch.failure:
-            failure = self._watch.failure
+        elif of_disk := self._watch.failure or self._drbd.failure:
+            failure = of_disk
         elif culprits:
             failure = await group.describe_failure(culprits[0])
         elif findings.stopped and responds and not failure:

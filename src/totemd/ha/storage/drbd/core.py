@@ -54,6 +54,8 @@ class Volume:
     generation: Generation = Generation()
     has_received: bool = False
     """Whether the peer has sent data since the disk was attached."""
+    out_of_sync: bool = False
+    """Whether the bitmap has blocks to resync. Two breaks at the end of a resync can make DRBD skip them."""
 
     @property
     def is_connected(self) -> bool:
@@ -61,7 +63,11 @@ class Volume:
 
     @property
     def is_in_sync(self) -> bool:
-        return self.disk == self.peer_disk == UP_TO_DATE
+        return self.disk == self.peer_disk == UP_TO_DATE and not self.out_of_sync
+
+    @property
+    def has_skipped_resync(self) -> bool:
+        return self.connection == "Connected" and self.disk == self.peer_disk == UP_TO_DATE and self.out_of_sync
 
 
 @record
@@ -190,12 +196,17 @@ def fence(found: Record | None, look: Look) -> Record:
 
 def refresh(found: Record | None, look: Look) -> Record | None:
     """Return what `unfence-peer` or the runner should write, if anything (DRBD-5)."""
+    new = renew(found, look)
+    return None if new == found else new
+
+
+def renew(found: Record | None, look: Look) -> Record | None:
+    """Like `refresh`, but also return an unchanged record (DRBD-8)."""
     is_own = found is None or found.host == look.host
     may_write = look.is_primary or (is_own and (look.is_in_sync or bool(found and found.alone)))
     if look.peer_is_primary or not may_write or obstacle(found, look):
         return None
-    new = claim(found, look)
-    return None if new == found else new
+    return claim(found, look)
 
 
 def must_stay_apart(look: Look) -> bool:

@@ -10,6 +10,7 @@ from totemd.client.errors import Refused
 from totemd.files.reserved import NODES, RUNNER_ROLE
 from totemd.ha.core.documents import InvalidDocument, decode, encode
 from totemd.ha.storage.drbd.core import Look, Record
+from totemd.wire.epochs import epoch_of, may_span_recovery
 
 DIRECTORY: Final = f"{NODES}/drbd"
 """Below NODES, which users cannot edit, and no release restores from a backup."""
@@ -23,20 +24,26 @@ class Ledger:
         self._path = f"{DIRECTORY}/{name}"
         # Stores up to 0.3.0 know a runner only by this name.
         self._files = Files(connector(None, "contender", ANSWER_S, RUNNER_ROLE), ANSWER_S)
+        self.is_aging = False
+        """Whether the record that was read last is from an earlier epoch of the store."""
 
     def close(self) -> None:
         self._files.close()
 
     def read(self, *, consistent: bool = False) -> tuple[Record | None, int]:
-        """Return the record and its version. An invalid one counts as missing."""
+        """Return the record and its version. It counts as missing if it is invalid, or under DRBD-8."""
         try:
             entry = self._files.get(self._path, consistent=consistent)
         except Refused as error:
             if error.code != "not_found":
                 raise
             return None, 0
+        latest = self._files.status()["version"]
+        self.is_aging = entry.version < epoch_of(latest)
         with suppress(InvalidDocument):
-            return decode(Record, entry.data or b""), entry.version
+            found = decode(Record, entry.data or b"")
+            if any(one.bitmap for one in found.generations) or not may_span_recovery(entry.version, latest):
+                return found, entry.version
         return None, entry.version
 
     def change(self, rule: Callable[[Record | None, Look], Record | None], look: Callable[[], Look]) -> Record | None:

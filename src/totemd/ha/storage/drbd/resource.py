@@ -21,7 +21,7 @@ CHANGE_S: Final = 120.0
 
 _LOOKS_MAX: Final = 5
 _DEVICE: Final = re.compile(
-    r"^ *(\d+): cs:(\w+) ro:(\w+)/(\w+) ds:(\w+)/(\w+) . ([rs]).*\s+ns:\d+ nr:(\d+)", re.MULTILINE
+    r"^ *(\d+): cs:(\w+) ro:(\w+)/(\w+) ds:(\w+)/(\w+) . ([rs]).*\s+ns:\d+ nr:(\d+).* oos:(\d+)", re.MULTILINE
 )
 
 
@@ -42,7 +42,9 @@ def _proc() -> str:
 def devices() -> dict[str, Volume]:
     """Return all of this host's devices by minor number, without their generations. Does not block."""
     return {
-        one[1]: Volume(one[2], one[3], one[4], one[5], one[6], one[7] == "s", has_received=one[8] != "0")
+        one[1]: Volume(
+            one[2], one[3], one[4], one[5], one[6], one[7] == "s", has_received=one[8] != "0", out_of_sync=one[9] != "0"
+        )
         for one in _DEVICE.finditer(_proc())
     }
 

@@ -14,7 +14,8 @@ from totemd.ha.storage.drbd.resource import Resource, run
 
 HANDLER_PATH: Final = "/sbin:/usr/sbin:/bin:/usr/bin"
 """The PATH that the kernel gives to handlers."""
-SAFE: Final = {
+SAFE: Final[Mapping[str, Mapping[str, tuple[str, ...]]]] = {
+    "options": {"on-no-data-accessible": ("suspend-io",)},
     "net": {
         "protocol": ("C",),
         "allow-two-primaries": ("no",),
@@ -23,6 +24,9 @@ SAFE: Final = {
         "after-sb-2pri": ("disconnect",),
         "rr-conflict": ("disconnect",),
         "on-congestion": ("block",),
+        # In seconds and in tenths. Together they stay below HANDSHAKE_S.
+        "ping-int": ("10", *map(str, range(1, 21))),
+        "ping-timeout": ("5", *map(str, range(1, 51))),
     },
     "disk": {
         "fencing": ("resource-and-stonith",),
@@ -31,14 +35,15 @@ SAFE: Final = {
         "md-flushes": ("yes",),
     },
 }
-"""The allowed values by section. The first is DRBD's default, except for `fencing`."""
+"""The allowed values by section. The first is DRBD's default, except for these:"""
+_UNSAFE_DEFAULTS: Final = {"fencing": "dont-care", "on-no-data-accessible": "io-error"}
 
 _PROGRAM: Final = "totemd-services"
 
 
 def _corrections(volumes: Iterable[Mapping[str, str]]) -> list[str]:
     """Return the sections that would make these volumes' options safe."""
-    given, lines = [{"fencing": "dont-care", **one} for one in volumes], []
+    given, lines = [{**_UNSAFE_DEFAULTS, **one} for one in volumes], []
     for section, options in SAFE.items():
         wrong = [key for key, safe in options.items() if any(one.get(key, safe[0]) not in safe for one in given)]
         if wrong:

@@ -8,7 +8,7 @@ import trio
 
 from totemd.client.errors import TotemdClientError
 from totemd.errors import OperatorError
-from totemd.ha.core.model import FROZEN_DISK, REPLICATION, Caveat
+from totemd.ha.core.model import FROZEN_DISK, OUTDATED_DISK, REPLICATION, Caveat
 from totemd.ha.definitions import Unsafe
 from totemd.ha.storage.drbd import core, settings
 from totemd.ha.storage.drbd.ledger import Ledger
@@ -54,10 +54,18 @@ class ResourceWatch:
         with suppress(TotemdClientError, OperatorError):
             self._repair(look, now)
         with suppress(TotemdClientError, OperatorError):
-            if core.refresh(self._record, look):
-                self._record = self.ledger.change(core.refresh, lambda: self._resource.look(is_safe=look.is_safe))
+            rule = core.renew if self.ledger.is_aging else core.refresh
+            if rule(self._record, look):
+                self._record = self.ledger.change(rule, lambda: self._resource.look(is_safe=look.is_safe))
         name, reason = self._resource.name, core.obstacle(self._record, look)
         return self._fault or (reason and f"DRBD resource {name}: {reason}"), list(_warnings(name, look, reason))
+
+    @property
+    def failure(self) -> str:
+        """Why a service must not go on running here. Without its own disk, it is one fault away from having no data."""
+        volumes = self._look.volumes if self._look and self._look.is_primary else ()
+        is_lost = any(one.disk not in core.ATTACHED for one in volumes)
+        return f"DRBD resource {self._resource.name} has lost its disk" if is_lost else ""
 
     def _examine(self, in_sync_s: float) -> None:
         fault, look = None, None
@@ -75,11 +83,13 @@ class ResourceWatch:
         # Implements rule DRBD-6.
         name, is_given_up = self._resource.name, look.volumes[0].connection == "StandAlone"
         needs_consent = look.is_frozen and any(one.peer_disk == "DUnknown" for one in look.volumes)
+        # A graceful disconnect gives the Primary a new UUID, so that a resync follows.
+        needs_resync = any(one.has_skipped_resync and core.PRIMARY in (one.role, one.peer_role) for one in look.volumes)
         if core.must_stay_apart(look):
             if not is_given_up:
                 self._log(f"disconnecting DRBD resource {name}, which has lost both its disk and its peer")
                 run("drbdadm", "disconnect", "--force", name)
-        elif self._fault or not (is_given_up or needs_consent):
+        elif self._fault or not (is_given_up or needs_consent or needs_resync):
             self._repair_at = None
         elif self._repair_at is None:
             self._repair_at = now + REPAIR_S
@@ -87,11 +97,11 @@ class ResourceWatch:
             self._repair_at = None
             if needs_consent:
                 self.ledger.change(core.fence, self._resource.look)
-            elif self._resource.was_disconnected_by_hand():
+            elif is_given_up and self._resource.was_disconnected_by_hand():
                 return
-            self._log(f"reconnecting DRBD resource {name}, which is {'frozen' if needs_consent else 'StandAlone'}")
+            self._log(f"reconnecting DRBD resource {name}, which is {'frozen' if needs_consent else 'not in sync'}")
             if not is_given_up:
-                run("drbdadm", "disconnect", "--force", name)
+                run("drbdadm", "disconnect", *["--force"] * needs_consent, name)
             run("drbdadm", "connect", name)
 
 
@@ -101,6 +111,9 @@ def _warnings(name: str, look: core.Look, obstacle: str) -> Iterator[Caveat]:
         if obstacle:
             text = f"and {obstacle}: reset the host with `reboot --force --no-sync`"
         yield Caveat(f"{FROZEN_DISK}:{name}", f"DRBD resource {name} is frozen {text}")
+    if obstacle and not look.peer_is_primary:
+        text = "if the current disk is lost for good, see `totemctl service accept-data-loss`"
+        yield Caveat(f"{OUTDATED_DISK}:{name}", f"DRBD resource {name} cannot be promoted; {text}")
     for one in look.volumes:
         if one.is_in_sync:
             continue
@@ -108,6 +121,8 @@ def _warnings(name: str, look: core.Look, obstacle: str) -> Iterator[Caveat]:
             text = f"is StandAlone: run `drbdadm adjust {name}`, and look for a split brain in the kernel's log"
         elif not one.is_connected:
             text = "has no connection to its peer"
+        elif one.has_skipped_resync:
+            text = "has blocks that differ, and is resynchronized once the service has run for a moment"
         elif one.connection == "Connected":
             text = f"is not redundant: this disk is {one.disk}, and the peer's is {one.peer_disk}"
         else:
@@ -124,7 +139,7 @@ class ServiceWatch:
         self._watches: dict[str, ResourceWatch] = {}
         self._due = trio.Event()
         self._examined = trio.Event()
-        self.problem = ""
+        self.problem = self.failure = ""
         self.warnings: list[Caveat] = []
 
     def follow(self, units: Iterable[str]) -> None:
@@ -151,8 +166,9 @@ class ServiceWatch:
             self._due = trio.Event()
             if self._names or self._watches or self.problem:
                 found = await in_thread(self._poll, self._names, abandon_on_cancel=True)
-                if found != (self.problem, self.warnings):
-                    self.problem, self.warnings = found
+                failure = "; ".join(one.failure for one in self._watches.values() if one.failure)
+                if (*found, failure) != (self.problem, self.warnings, self.failure):
+                    self.problem, self.warnings, self.failure = *found, failure
                     self._changed()
                 self._examined.set()
                 await trio.sleep(POLL_S)
