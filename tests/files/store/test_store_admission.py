@@ -32,7 +32,9 @@ def changes_of(path):
     return *created, Remove(path), Rename(path, "/x"), SetRights(path, 0o777)
 
 
-@pytest.mark.parametrize("top", ["/guests", "/totemd-firewall", "/totemd-web", "/private/totemd-web-authority.pem"])
+@pytest.mark.parametrize(
+    "top", ["/guests", "/agents", "/totemd-firewall", "/totemd-web", "/private/totemd-web-authority.pem"]
+)
 def test_a_token_changes_nothing_that_is_reserved_for_local_users(top):
     tree = State().tree
     for step in (*changes_of(top), *changes_of(f"/{top}/a/b")):

@@ -1,0 +1,174 @@
+"""Definitions of agents, and the units that activate devices. test_resource_agents.py runs agents on booted hosts."""
+
+import tempfile
+from itertools import permutations
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+import trio
+from hypothesis import given, settings
+from hypothesis import strategies as st
+from unit_models import make_unit
+
+from totemd.errors import OperatorError
+from totemd.ha import definitions, programs
+from totemd.ha.agents import ocf, parameters
+from totemd.ha.core.model import Resources
+from totemd.ha.runner.scope import Request, resolve
+from totemd.ha.storage import lvm
+
+AGENT = """\
+#!/bin/sh
+[ $1 = meta-data ] || { echo "login with $OCF_RESKEY_password"; exit $OCF_RESKEY_status; }
+echo '<resource-agent><parameters>
+<parameter name="status" required="1"><content type="integer"/></parameter>
+<parameter name="force"><longdesc>Can be "safe".</longdesc><content type="boolean"/></parameter>
+<parameter name="password"/>
+</parameters><actions><action name="start" timeout="2m"/></actions></resource-agent>'
+"""
+
+
+@pytest.fixture
+def agent(tmp_path, monkeypatch):
+    program = tmp_path / "resource.d/lab/A"
+    program.parent.mkdir(parents=True)
+    program.write_text(AGENT)
+    program.chmod(0o755)
+    monkeypatch.setattr(ocf, "OCF_ROOT", tmp_path)
+    monkeypatch.setattr(ocf, "RUN", tmp_path / "run")
+
+
+@settings(max_examples=50)
+@given(
+    st.dictionaries(st.text("aB_", min_size=1), st.text("a #='$\\é")),
+    st.sampled_from(["\n", "\r\n", "\r", " # c\n\n\t", "\xa0\n"]),
+    st.sampled_from(["", "\ufeff", "\ufeff# c\n"]),
+)
+def test_quoted_values_arrive_unchanged(values, end, start):
+    text = start + end.join(["a:B", *(f'{name} = "{value}"' for name, value in values.items())])
+    assert parameters.parse("f", text) == ("a:B", values)
+
+
+@pytest.mark.parametrize(
+    ("text", "complaint"),
+    [
+        ("# hush", "names no agent"),
+        ("password=hush", "line 1: the first line"),
+        ("hush", "PROVIDER:TYPE"),
+        ("lab:../lab/A", "the first line"),
+        ("lab:B", "is not installed"),
+        ("lab:A\nstatus=", "needs a line status="),
+        ("lab:A\nhush", "line 2: expected name=value"),
+        ("lab:A\nstatus=hush", "must be a number"),
+        ("lab:A\nforce=hush", "must be true or false"),
+        ("lab:A\npasword=hush", "did you mean password"),
+        ("lab:A\npassword='hush", "straight quote"),
+        ("lab:A\npassword=hush status=1", "one name=value on each line"),
+        ("lab:A\npassword=hush\npassword=hush", "line 3: password is set twice"),
+        ("lab:A\nstop-timeout=0", "stop-timeout must be a time"),
+    ],
+)
+def test_a_fault_is_named_without_its_value(agent, text, complaint):
+    with pytest.raises(OperatorError, match=complaint) as raised:
+        ocf.parse("a", text)
+    assert "hush" not in str(raised.value)
+
+
+def test_times_come_from_the_definition_or_the_agent(agent):
+    found = ocf.parse("a", "ocf:lab:A\nstatus=0 # c\nforce=safe\npassword=#a=b\nstop-timeout=500ms")
+    assert found.values == {"status": "0", "force": "safe", "password": "#a=b"}
+    assert found.times_s == ocf.TIMES_S | {"start-timeout": 120, "stop-timeout": 0.5}
+
+
+@pytest.mark.parametrize("status", [0, 1, 5, 7, 8, 190])
+def test_a_resource_remains_from_its_discovery_until_its_stop_succeeds(agent, monkeypatch, capsys, status):
+    monkeypatch.setattr(definitions, "read", lambda *_, **__: f"lab:A\nstatus={status}\npassword=hush")
+    is_active = status in (0, 8, 190)
+    assert (ocf.probe("a", False), ocf.remains("a")) == (is_active, "")
+    assert ocf.probe("a", True) == bool(ocf.remains("a")) == is_active
+    monkeypatch.delattr(definitions, "read")
+    if is_active and status:
+        with pytest.raises(OperatorError, match=f"status {status}"):
+            ocf.stop("a")
+        assert ocf.remains("a")
+    else:
+        ocf.stop("a")
+        assert not ocf.remains("a")
+    assert capsys.readouterr().err == "login with ***\n" * is_active
+
+
+@pytest.mark.parametrize(("directory", "file"), [(0o755, 0o644), (0o711, 0o640), (0o775, 0o600)])
+def test_other_users_must_neither_read_a_secret_nor_replace_it(directory, file):
+    def entry(path):
+        kind, mode = {"/": ("directory", 0o755), "/agents": ("directory", directory)}.get(path, ("file", file))
+        return SimpleNamespace(path=path, kind=kind, mode=mode, owner="root", data=b"")
+
+    with pytest.raises(OperatorError, match="other users can"):
+        definitions.read_from(SimpleNamespace(stat=entry, get=entry), "/agents/a.ocf", is_secret=True)
+
+
+def test_a_program_that_hangs_is_given_up():
+    with pytest.raises(OperatorError, match="did not finish"):
+        programs.run(["sleep", "100"], 0.01)
+
+
+@pytest.mark.parametrize("device", ["ha-lvm@a-b.service", "ha-drbd@r0.service"])
+def test_a_device_surrounds_its_mount_and_stays_in_a_restart(device):
+    async def describe(name):
+        return make_unit(name, **({"What": "/dev/a"} if name == "srv.mount" else {}))
+
+    for listed in permutations([device, "srv.mount", "app.service"]):
+        scope = trio.run(resolve, [Request("a", Resources(units=listed))], describe)["a"]
+        assert scope.start_order.index(device) < scope.start_order.index("srv.mount")
+        assert [unit.name for unit in scope.stop_order()] == ["app.service", "srv.mount", device]
+        assert scope.kept_in_restart(()) == {unit.name for unit in scope.managed if unit.disk} == {device, "srv.mount"}
+
+
+def add_volume(device, group, volume):
+    (device / "dm").mkdir(parents=True)
+    (device / "dm/name").write_text(f"{group.replace('-', '--')}-{volume.replace('-', '--')}\n")
+    (device / "dm/uuid").write_text("LVM-x\n")
+
+
+@settings(max_examples=50)
+@given(st.lists(st.text("a-.", max_size=3).map("a".__add__), min_size=3, max_size=3))
+def test_a_volume_belongs_to_one_group(names):
+    group, volume, other = names
+    with tempfile.TemporaryDirectory() as block, pytest.MonkeyPatch.context() as patch:
+        patch.setattr(lvm, "BLOCK", Path(block))
+        add_volume(Path(block, "dm-0"), group, volume)
+        for asked in (group, other, f"{group}-", f"{group}-{volume}", group.partition("-")[0]):
+            assert bool(lvm.remains(asked)) == (asked == group)
+
+
+def test_a_group_below_the_root_file_system_is_neither_accepted_nor_stopped(tmp_path, monkeypatch):
+    monkeypatch.setattr(lvm, "BLOCK", tmp_path)
+    monkeypatch.delattr(programs, "run")
+    source = next(row[0] for row in map(str.split, Path("/proc/mounts").read_text().splitlines()) if row[1] == "/")
+    add_volume(tmp_path / "dm-999", "host-vg", "encrypted")
+    (tmp_path / "dm-999/holders" / Path(source).resolve().name).mkdir(parents=True)
+    for action in (lvm.review, lvm.stop):
+        with pytest.raises(definitions.Unsafe, match="holds this host's /"):
+            action("host-vg")
+
+
+@pytest.mark.parametrize(
+    ("row", "complaint"),
+    [("1,,0,0,1", "--setautoactivation n"), ("0,hake,0,0,1", "--systemid"), ("0,,0,1,1", "lacks 1"), ("0,,0,0,1", "")],
+)
+def test_a_group_is_activated_only_after_its_review(tmp_path, monkeypatch, row, complaint):
+    def run(words, _):
+        if "--activate=y" in words:
+            add_volume(tmp_path / "dm-999", "san", "a")
+        return programs.Outcome(0, f"  {row}\n", "")
+
+    monkeypatch.setenv("TOTEMD_SERVICE", "a")
+    monkeypatch.setattr(lvm, "BLOCK", tmp_path)
+    monkeypatch.setattr(lvm, "STOP_PAUSES_S", [0])
+    monkeypatch.setattr(programs, "run", run)
+    if not complaint:
+        lvm.start("san")
+    with pytest.raises(OperatorError, match=complaint or "still active"):
+        (lvm.start if complaint else lvm.stop)("san")
+    assert bool(lvm.remains("san")) != bool(complaint)
