@@ -1,6 +1,7 @@
 """Definitions of agents, and the units that activate devices. test_resource_agents.py runs agents on booted hosts."""
 
 import tempfile
+from contextlib import nullcontext
 from itertools import permutations
 from pathlib import Path
 from types import SimpleNamespace
@@ -85,7 +86,8 @@ def test_times_come_from_the_definition_or_the_agent(agent):
 def test_a_resource_remains_from_its_discovery_until_its_stop_succeeds(agent, monkeypatch, capsys, status):
     monkeypatch.setattr(definitions, "read", lambda *_, **__: f"lab:A\nstatus={status}\npassword=hush")
     is_active = status in (0, 8, 190)
-    assert (ocf.probe("a", False), ocf.remains("a")) == (is_active, "")
+    with pytest.raises(definitions.Unsafe) if status == 1 else nullcontext():
+        assert (ocf.probe("a", False), ocf.remains("a")) == (is_active, "")
     assert ocf.probe("a", True) == bool(ocf.remains("a")) == is_active
     monkeypatch.delattr(definitions, "read")
     if is_active and status:
@@ -123,6 +125,8 @@ def test_a_device_surrounds_its_mount_and_stays_in_a_restart(device):
         assert scope.start_order.index(device) < scope.start_order.index("srv.mount")
         assert [unit.name for unit in scope.stop_order()] == ["app.service", "srv.mount", device]
         assert scope.kept_in_restart(()) == {unit.name for unit in scope.managed if unit.disk} == {device, "srv.mount"}
+    listed = "srv.mount", "ha-ocf@iscsi.service", device, "ha-qemu@a.service"
+    assert trio.run(resolve, [Request("a", Resources(units=listed))], describe)["a"].start_order == [*listed]
 
 
 def add_volume(device, group, volume):

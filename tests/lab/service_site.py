@@ -44,6 +44,7 @@ def assessment(faults, resources):
         warnings=(*(caveat for fault, caveat in WARNINGS.items() if fault in faults), *unfenced),
         units=(*(ManagedUnit(unit, disk=unit in disks) for unit in resources.units), *members),
         active=resources.units if "active" in faults else (),
+        shared_disks=("san is B" if "local disk" in faults else "san is A",),
         running="active" in faults,
         check_failure="HTTP status 503" if "replica" in faults else "",
     )

@@ -1,6 +1,5 @@
 """Runs agents and storage tools, which may hang."""
 
-import fcntl
 import os
 import signal
 import subprocess
@@ -9,6 +8,7 @@ from contextlib import contextmanager, suppress
 from typing import BinaryIO, Final, NamedTuple
 
 from totemd.errors import OperatorError
+from totemd.host.portability import anonymous_file, stop_growth
 from totemd.host.shortage.failures import lacking
 
 OUTPUT_BYTES_MAX: Final = 1 << 20
@@ -22,14 +22,26 @@ class Outcome(NamedTuple):
     errors: str
 
 
+class Late(OperatorError):
+    """A program was killed at its timeout, after it had written `output`."""
+
+    def __init__(self, message: str, output: str) -> None:
+        super().__init__(message)
+        self.output = output
+
+
+def _text(file: BinaryIO) -> str:
+    return os.pread(file.fileno(), OUTPUT_BYTES_MAX, 0).decode(errors="replace")
+
+
 @contextmanager
 def _capture() -> Iterator[BinaryIO]:
     """Yield a file in memory. A daemon that the program leaves would keep a pipe open, and must not fill this."""
-    with open(os.memfd_create("output", os.MFD_CLOEXEC | os.MFD_ALLOW_SEALING), "rb") as file:
+    with open(anonymous_file("output", sealable=True), "rb") as file:
         try:
             yield file
         finally:
-            fcntl.fcntl(file, fcntl.F_ADD_SEALS, fcntl.F_SEAL_GROW)
+            stop_growth(file.fileno())
 
 
 def run(
@@ -54,12 +66,13 @@ def run(
         try:
             status = process.wait(timeout_s)
         except subprocess.TimeoutExpired:
-            raise OperatorError(f"`{' '.join(words[:2])}` did not finish within {timeout_s:g} s") from None
+            raise Late(
+                f"`{' '.join(words[:2])}` did not finish within {timeout_s:g} s", _text(output) + _text(errors)
+            ) from None
         finally:
             if process.returncode is None:
                 # A process that waits for a dead disk outlasts SIGKILL.
                 with suppress(ProcessLookupError, subprocess.TimeoutExpired):
                     os.killpg(process.pid, signal.SIGKILL)
                     process.wait(_REAP_S)
-        texts = (os.pread(file.fileno(), OUTPUT_BYTES_MAX, 0).decode(errors="replace") for file in (output, errors))
-        return Outcome(status, *texts)
+        return Outcome(status, _text(output), _text(errors))

@@ -56,10 +56,10 @@ def system_call(name: str, *arguments: object) -> None:
         raise OSError(number, os.strerror(number))
 
 
-def anonymous_file(name: str) -> int:
+def anonymous_file(name: str, *, sealable: bool = False) -> int:
     """Open an empty file that has no path, in memory if possible, and return its descriptor. Raises OSError."""
     with suppress(AttributeError, OSError):
-        return os.memfd_create(name)
+        return os.memfd_create(name, os.MFD_CLOEXEC | os.MFD_ALLOW_SEALING * sealable)
     # Imported here: it would slow down every start.
     import tempfile
 
@@ -67,6 +67,12 @@ def anonymous_file(name: str) -> int:
     descriptor, path = tempfile.mkstemp(prefix=name, dir=directory)
     os.unlink(path)
     return descriptor
+
+
+def stop_growth(descriptor: int) -> None:
+    """Keep all processes from extending a sealable `anonymous_file`, where that is possible."""
+    with suppress(AttributeError, OSError):
+        fcntl.fcntl(descriptor, fcntl.F_ADD_SEALS, fcntl.F_SEAL_GROW)
 
 
 def write_durably(descriptor: int, data: memoryview, offset: int) -> int:

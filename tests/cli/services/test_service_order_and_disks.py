@@ -69,6 +69,14 @@ def test_a_runner_that_would_ignore_the_order_prevents_it(site):
     for option in ("--after db", "--address-last"):
         error = site.ctl(f"service add app --unit app --address 192.0.2.1/24 --force {option}", 1).err
         assert f"on ling is too old for {option.split()[0]}" in error
+    assert "until you upgrade ling" in site.ctl("service add app --unit ha-ocf@app.service", 1).err
+
+
+def test_volume_groups_that_share_only_their_name_are_refused(site):
+    site.ling.faults.add("local disk")
+    add = f"service add db --unit ha-lvm@san.service --grace 60 {ACCEPT}"
+    assert "ling: san is B" in site.ctl(add, 1).err
+    site.changes(f"{add} --allow hake")
 
 
 def test_each_new_disk_needs_a_watchdog_or_an_acknowledgement(site):

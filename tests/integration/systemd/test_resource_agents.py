@@ -39,6 +39,10 @@ class Servers(BootedCluster):
         super().__init__(NAMES, {"setup@.service": SETUP})
         stack.enter_context(self)
         self.add_shared_disk()
+        for name in SERVERS:
+            self.node(name).add_fuse()
+            # Filesystem insists on this program, but the hosts have no kernel of their own.
+            self.shell(name, "ln -sf /bin/true /usr/local/sbin/modprobe")
         self.watchdogs = {name: Watchdog(stack, self.node(name)) for name in SERVERS}
         self.create_cluster(SERVERS, failure_timeout_s=2)
         self.add_witness("tope", via="hake")
@@ -172,12 +176,14 @@ def test_a_file_system_and_an_address_fail_over(cluster):
 
 
 def test_the_stop_follows_the_kill_at_a_deadline(cluster):
-    add_faulty(cluster, "--grace 5 --stop-timeout 1 --watchdog 30")
+    cluster.define("user", "lab:Faulty", "state=/run/user-state")
+    add_faulty(cluster, "--unit ha-ocf@user.service --grace 5 --stop-timeout 1 --watchdog 30")
     cluster.rejoin("hake")
-    cluster.node("hake").write("/run/before-stop", 'sleep 2; echo "$SERVICE_RESULT" >/run/result')
+    slow = "[ $OCF_RESOURCE_INSTANCE = it ] || sleep 3; echo $OCF_RESOURCE_INSTANCE $SERVICE_RESULT >>/run/result"
+    cluster.node("hake").write("/run/before-stop", slow)
     with faults.cut_off(cluster, cluster.node("hake")):
         cluster.wait("the resource has stopped", lambda: not cluster.having())
-    assert cluster.shell("hake", "cat /run/result") == "signal\n"
+    assert cluster.shell("hake", "cat /run/result") == "user signal\nit signal\n"
     cluster.rejoin("hake")
 
 

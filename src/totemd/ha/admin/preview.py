@@ -3,6 +3,7 @@
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from totemd.errors import printable
+from totemd.files.reserved import AGENTS
 from totemd.ha.admin.order import holdup
 from totemd.ha.admin.settings import recent_features, same_parts
 from totemd.ha.core.model import (
@@ -10,6 +11,7 @@ from totemd.ha.core.model import (
     Definition,
     ManagedUnit,
 )
+from totemd.ha.core.templates import Payload, payload_of
 from totemd.ha.status import NodeFitness, ServiceWarning, View, by_text, shown_units, shown_warnings
 from totemd.ha.storage.drbd.core import resources_of
 from totemd.ids import NodeId
@@ -142,6 +144,12 @@ def _refusals(
         harms += [(node.name, printable(text)) for text in answer.objections + (answer.hazards if node.allowed else ())]
     yield from (f"on {line}" for line in by_text(harms))
     allowed = [node for node in nodes if node.allowed]
+    has_agent = any(payload_of(unit.name) is Payload.FOREIGN for one in answers.values() for unit in one.units)
+    if has_agent and (older := [node.name for node in nodes if node.nodeid in view.announced.without_entry]):
+        yield f"admin API tokens can write {AGENTS}, which runs as root, until you upgrade {', '.join(older)}"
+    disks = {one.name: ", ".join(answers.get(one.nodeid, Assessment()).shared_disks) for one in allowed}
+    if len(set(disks.values()) - {""}) > 1:
+        yield f"the nodes see different disks under one name ({printable('; '.join(by_text(disks.items())))})"
     usable = [node for node in allowed if node.nodeid not in view.snapshot.policy.drained]
     # Old nodes get the benefit of the doubt, unless a node that could be asked has found a problem.
     in_doubt = all(node.unchecked for node in usable) and any(_may_be_old(view, node) for node in usable)

@@ -10,6 +10,7 @@ import os
 import re
 import signal
 import sys
+import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from functools import lru_cache
@@ -31,6 +32,8 @@ TIMES_S: Final = {"start-timeout": 20.0, "stop-timeout": 20.0, "monitor-timeout"
 TIME_MAX_S: Final = 3600.0
 METADATA_S: Final = 20.0
 
+_CHECK_LEVEL: Final = "OCF_CHECK_LEVEL"
+_STOPPED: Final = 7
 _WORKING: Final = (0, 190)
 _ACTIVE: Final = (*_WORKING, 8, 9, 191)
 _UNUSABLE: Final = {
@@ -78,7 +81,13 @@ class Resource(NamedTuple):
             "HA_debug": "0",
             "HOME": os.path.expanduser("~root"),
         }
-        return programs.run([str(self.program), action], timeout_s, environment)
+        if _CHECK_LEVEL in self.values:
+            level = self.values[_CHECK_LEVEL] if interval_s else "0"
+            environment[_CHECK_LEVEL] = environment[f"OCF_RESKEY_{_CHECK_LEVEL}"] = level
+        try:
+            return programs.run([str(self.program), action], timeout_s, environment)
+        except programs.Late as error:
+            return programs.Outcome(-signal.SIGKILL, error.output, f"{error}\n")
 
     def conclude(self, action: str, done: programs.Outcome) -> None:
         """Log an action's output, and raise OperatorError if it has failed."""
@@ -121,7 +130,7 @@ def parse(name: str, text: str) -> Resource:
         resource.times_s[key] = parameters.seconds(values.pop(key)) if key in values else advised_s or default_s
         if not 0 < resource.times_s[key] <= TIME_MAX_S:
             raise OperatorError(f"{path}: {key} must be a time of up to 1h, such as 30s")
-    metadata.check(path, values)
+    metadata.check(path, {key: value for key, value in values.items() if key != _CHECK_LEVEL})
     return resource
 
 
@@ -164,19 +173,28 @@ def remains(name: str) -> str:
 
 
 def probe(name: str, adopts: bool) -> bool:
-    """Return whether the agent reports a resource that we have not started. If `adopts`, it then `remains`."""
+    """Return whether the agent reports a resource that we have not started. If `adopts`, it then `remains`.
+
+    Without `adopts`, raise Unsafe if the agent cannot tell.
+    """
     try:
         with _locked(name, fcntl.LOCK_NB):
-            if remains(name) or (resource := read(name)).call("monitor").status not in _ACTIVE:
+            if remains(name):
                 return False
-            if adopts:
+            resource = read(name)
+            status = resource.call("monitor").status
+            if adopts and status in _ACTIVE:
                 update(RUN / name, json.dumps(resource))
-            return True
     except definitions.StoreUnavailable:
         raise
     except (BlockingIOError, OperatorError):
-        # Many agents fail on a standby, which lacks the service's disk.
         return False
+    # Many agents are unusable on a standby, which lacks the service's disk.
+    if not adopts and status not in (*_ACTIVE, _STOPPED, *_UNUSABLE):
+        raise definitions.Unsafe(
+            f"{name} may be active, because its monitor fails with status {status}: stop it by hand"
+        )
+    return status in _ACTIVE
 
 
 def run(name: str) -> None:
@@ -196,6 +214,9 @@ def run(name: str) -> None:
             resource.conclude("probe", found)
         if signals.empty():
             update(RUN / name, json.dumps(resource))
+            (RUN / f".{name}.service").write_text(os.environ["TOTEMD_SERVICE"])
+            if found.status not in (*_WORKING, _STOPPED):
+                resource.conclude("stop", resource.call("stop"))
             if found.status not in _WORKING:
                 resource.conclude("start", resource.call("start"))
             _monitor(resource, signals)
@@ -210,6 +231,18 @@ def _monitor(resource: Resource, signals: SimpleQueue[int]) -> None:
         notify_service_manager("READY=1", f"STATUS={'degraded' if found.status else 'running'}")
         with suppress(Empty):
             signals.put(signals.get(timeout=interval_s))
+
+
+def wait_for_users(name: str) -> None:
+    """Let the service's later resources stop first. A kill ends all units at once, and systemd orders only jobs."""
+    with suppress(FileNotFoundError):
+        own = RUN / f".{name}.service"
+        for other in RUN.glob(".*.service"):
+            is_later = other.stat().st_mtime_ns > own.stat().st_mtime_ns and other.read_text() == own.read_text()
+            if is_later and (user := _recorded(other.stem[1:])):
+                deadline = time.monotonic() + user.times_s["stop-timeout"]
+                while remains(user.name) and time.monotonic() < deadline:
+                    time.sleep(0.05)
 
 
 def stop(name: str) -> None:

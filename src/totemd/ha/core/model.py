@@ -431,6 +431,8 @@ class Assessment:
     """As in `Exposure`, if the service exists."""
     power_fenced: bool = False
     """As in `Fitness`. The asking node sets it."""
+    shared_disks: tuple[str, ...] = ()
+    """The names and UUIDs of its volume groups, on which the nodes must agree."""
 
 
 @record

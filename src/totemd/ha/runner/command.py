@@ -157,6 +157,8 @@ def _run_agent(action: str, instance: str) -> None:
             cgroups.kill_each(cgroup)
     from totemd.ha.agents import ocf
 
+    if action == "ended":
+        ocf.wait_for_users(unescape(instance))
     (ocf.run if action == "start" else ocf.stop)(unescape(instance))
 
 

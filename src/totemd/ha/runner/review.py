@@ -7,8 +7,9 @@ from urllib.parse import urlsplit
 
 import trio
 
+from totemd.errors import OperatorError
 from totemd.ha.core.model import ASKS_ITSELF, ESCAPES, MOUNT, Assessment, Caveat, Definition, Supervision
-from totemd.ha.definitions import StoreUnavailable
+from totemd.ha.definitions import StoreUnavailable, Unsafe
 from totemd.ha.mounts import table
 from totemd.ha.runner import cgroups, escapes
 from totemd.ha.runner.checks import check
@@ -19,7 +20,7 @@ from totemd.ha.runner.units import Unit
 from totemd.host.shortage.threads import in_thread
 from totemd.record import replace
 
-PROBE_S: Final = 10.0
+PROBE_S: Final = 20.0
 TRIAL_S: Final = 5.0
 """The longest timeout of a followed check during an inquiry."""
 
@@ -70,8 +71,11 @@ async def assess(inventory: Inventory, name: str, definition: Definition) -> Ass
     # A device that is active on several nodes does not tell where the service runs.
     devices = {unit.name for unit in members if unit.is_device} - active
     active.update(drivers.remains(scope.members))
-    with trio.move_on_after(PROBE_S), suppress(StoreUnavailable):
-        active.update(await drivers.probe(scope.members, adopts=False))
+    try:
+        with trio.fail_after(PROBE_S), suppress(StoreUnavailable):
+            active.update(await drivers.probe(scope.members, adopts=False))
+    except (Unsafe, trio.TooSlowError) as error:
+        objections.append(str(error) or f"a resource may be active, because the agents took over {PROBE_S:g} s to tell")
     dependents = [unit for unit in dependents if unit.name in active]
     for unit in (*members, *dependents):
         if vital := unit.vital or (unit.sets_up_network and "the network"):
@@ -89,7 +93,12 @@ async def assess(inventory: Inventory, name: str, definition: Definition) -> Ass
     wrappers = [unit.name for unit in members if unit.kind == "service"]
     faults = await in_thread(lambda: [fault for _, fault in drivers.faults(scope.members)], abandon_on_cancel=True)
     hazards = [caveat.text for caveat in warnings.values() if caveat.id.partition(":")[0] in unsafe]
+    shared_disks: tuple[str, ...] = ()
+    # `faults` has the reason.
+    with suppress(OperatorError):
+        shared_disks = await in_thread(drivers.identities, scope.members, abandon_on_cancel=True)
     return Assessment(
+        shared_disks=shared_disks,
         problem=next(iter((*scope.problems, *(fault.text for fault in faults))), ""),
         objections=(*scope.conflicts, *objections),
         hazards=(*hazards, *(fault.text for fault in faults if fault.is_unsafe)),

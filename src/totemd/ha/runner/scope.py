@@ -345,13 +345,13 @@ class _Search:
                     self._scope.caveats.append(Caveat(f"common-disk:{name}", text))
 
     def _put_devices_first(self) -> None:
-        """Move each listed device before the first unit that may need it: a guest, or one that brings a mount."""
+        """Correct a list that has a device after all of its possible users: the guests, and what brings a mount."""
         scope, units = self._scope, {name: member.unit for name, member in self._members.items()}
-        users = {name for name, unit in units.items() if unit.is_disk or unit.payload is Payload.GUEST}
-        for index, name in enumerate(scope.listed):
-            if any(not units[one].is_device for one in scope.reach([name], _brought) & users):
-                scope.listed[index:] = sorted(scope.listed[index:], key=lambda one: not units[one].is_device)
-                return
+        devices = {name for name, unit in units.items() if unit.is_device}
+        users = {name for name, unit in units.items() if unit.is_disk or unit.payload is Payload.GUEST} - devices
+        places = [index for index, name in enumerate(scope.listed) if scope.reach([name], _brought) & users]
+        if places and not devices.isdisjoint(scope.listed[places[-1] :]):
+            scope.listed[places[0] :] = sorted(scope.listed[places[0] :], key=lambda name: name not in devices)
 
     def _plan_start(self) -> None:
         scope, members = self._scope, self._members

@@ -156,7 +156,8 @@ class UnitGroup:
             await self._stop_unit(unit, state, limit_s)
         if unit.name in self.payloads.units:
             # The unit may have failed or never have run, and later units may have to wait for its payload.
-            with trio.move_on_after(limit_s):
+            # An agent has its own timeout.
+            with trio.move_on_after(limit_s if unit.is_device else inf):
                 await self._wait_until(lambda: not self.payloads.clean_up({unit.name: self.states[unit.name]}))
         # Leftover processes could keep a later unit, such as a mount, from stopping.
         if unit.kind == "service":

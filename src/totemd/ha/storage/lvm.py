@@ -1,9 +1,9 @@
 """The commands of ha-lvm@.service, which activates a volume group on a shared disk."""
 
+import errno
 import re
 import sys
 import time
-from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -27,10 +27,14 @@ def _active(group: str) -> dict[str, str]:
     # The names are GROUP-VOLUME, with each "-" in either part doubled.
     own, found = re.compile(re.escape(group.replace("-", "--")) + "-[^-]"), {}
     for device in BLOCK.iterdir():
-        with suppress(FileNotFoundError):
+        try:
             name = (device / "dm/name").read_text(errors="replace").strip()
             if own.match(name) and (device / "dm/uuid").read_bytes().startswith(b"LVM-"):
                 found[device.name] = name
+        except OSError as error:
+            # It is of another kind, or being removed.
+            if error.errno not in (errno.ENOENT, errno.ENODEV, errno.EINVAL, errno.EIO):
+                raise
     return found
 
 
@@ -80,6 +84,10 @@ def review(group: str) -> None:
         raise Unsafe(f"every host activates {group} at boot; run on one: vgchange --setautoactivation n {group}")
     if volumes == "0":
         raise OperatorError(f"the volume group {group} has no volume; create one with lvcreate")
+
+
+def identity(group: str) -> str:
+    return _lvm("vgs", group, "--readonly", "--noheadings", "--options=vg_uuid", timeout_s=QUERY_S).strip()
 
 
 def start(group: str) -> None:

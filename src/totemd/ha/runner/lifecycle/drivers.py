@@ -34,12 +34,14 @@ class Driver:
     """Finds a payload that `remains` does not know; with True, it does from then on. Runs in a thread."""
     subject: Callable[[str], str] = str
     """For the id of a warning."""
+    identity: Callable[[str], str] | None = None
+    """Identifies a disk that all nodes must share. Runs in a thread."""
     review_s: float = 60.0
     """For how long the periodic audit reuses a review."""
 
 
 DRIVERS: Final[Mapping[str, Driver]] = {
-    "lvm": Driver(lvm.review, lvm.remains),
+    "lvm": Driver(lvm.review, lvm.remains, identity=lvm.identity),
     "ocf": Driver(ocf.read, ocf.remains, ocf.probe, ocf.path_of, review_s=1.0),
     **{
         kind: Driver(partial(guests.review, kind), subject=partial(definition.path_of, kind), review_s=1.0)
@@ -84,6 +86,12 @@ def _review(instance: Instance, _period: float) -> Fault | None:
     return None
 
 
+def identities(units: Iterable[str]) -> tuple[str, ...]:
+    """Return `Assessment.shared_disks`. Blocks, and raises OperatorError."""
+    found = _instances(sorted(units))
+    return tuple(f"{one.name} is {driver.identity(one.name)}" for _, one, driver in found if driver.identity)
+
+
 def verifiable(units: Iterable[str]) -> list[str]:
     """Return the units for which `remains` decides whether a stop has worked."""
     return [unit for unit, _, driver in _instances(units) if driver.remains]
@@ -96,7 +104,7 @@ def remains(units: Iterable[str]) -> dict[str, str]:
 
 
 async def probe(units: Iterable[str], *, adopts: bool) -> list[str]:
-    """Return the units whose payload someone else has started. Raises OSError and StoreUnavailable."""
+    """Return the units whose payload someone else has started. Raises OSError, StoreUnavailable and Unsafe."""
     return [
         unit
         for unit, instance, driver in _instances(units)
