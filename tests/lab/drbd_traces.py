@@ -55,6 +55,8 @@ def events(text: str) -> list[Event]:
         elif "drbd: initialized" in line:
             state = State()
             found.append("boot")
+        elif "Forced to consider local data" in line:
+            found.insert(-1, "force")
         elif ": new current UUID" in line:
             found.append("new generation")
         elif helper := _HELPER.search(line):
@@ -86,6 +88,8 @@ class _Host:
         kernel, state, expected = self.kernel, self.kernel.state, self.expected
         if expected == "boot":
             yield lambda host: host.boot()
+        elif expected == "force":
+            yield lambda host: host.force()
         elif expected == "fence-peer" and kernel.needs_consent and not state.primary:
             yield lambda host: host.kernel.log.append("fence-peer")
         elif isinstance(expected, str) and expected.startswith("exit"):
@@ -94,6 +98,7 @@ class _Host:
         elif isinstance(expected, State):
             if state.link == Link.StandAlone:
                 yield lambda host: host.kernel.up(attach=expected.disk != state.disk)
+                yield lambda host: host.kernel._set(disk=Disk.Inconsistent)  # drbdadm invalidate
             elif state.link == Link.WFConnection or kernel.in_step:
                 yield lambda host: host.kernel.disconnect()
             if state.link >= Link.WFReportParams:
@@ -109,6 +114,12 @@ class _Host:
         self.position += 1
         self.handlers = ()
         self.kernel.power_off()
+
+    def force(self) -> None:
+        """Run `drbdadm primary --force` on a disconnected host, which the simulator never does."""
+        self.position += 1
+        self.kernel._set(primary=True, disk=Disk.UpToDate, peer_disk=Disk.Outdated)
+        self.kernel._new_generation()
 
     def exit(self, index: int) -> None:
         self.kernel.fence_peer_exited(int(str(self.expected).split()[1]), self.handlers[index])

@@ -1,4 +1,4 @@
-"""A model of DRBD 8.4 in Linux 6.1, with one volume, protocol C and `fencing resource-and-stonith`.
+"""A model of DRBD 8.4 in Linux 6.1, with one volume, protocol C, `resource-and-stonith` and `suspend-io`.
 
 It follows drivers/block/drbd, whose functions the docstrings name, and knows nothing of totemd. It has no clock: the
 caller decides when a packet arrives, a handler exits or a broken connection is noticed.
@@ -74,6 +74,8 @@ class Kernel:
         """State changes and handler calls that the caller has not yet taken."""
         self.acknowledged = 0
         self.data = 0
+        self.out_of_sync = False
+        """Whether the bitmap marks blocks that the peer lacks."""
         self.generations = Generations(1 << 16)
         self._last_generation = number << 48
         self._stored = State(disk=Disk.UpToDate)
@@ -84,7 +86,9 @@ class Kernel:
     def power_off(self) -> None:
         """Forget all that is not on the disk."""
         self.state = State()
-        self.frozen = self.has_received = False
+        self.has_received = False
+        self._freezes: frozenset[str] = frozenset()
+        """What frozen IO waits for: "fence" or "data"."""
         self.connections = 0
         self.pending = 0
         """The writes that wait for the peer."""
@@ -127,7 +131,7 @@ class Kernel:
         if self.state.unfenced and self.state.disk >= Disk.Consistent:
             self.log.append("fence-peer")
         elif self.state.unfenced:
-            self._freeze(False)
+            self._freeze(self._freezes - {"fence"})
         if not self.frozen:
             self._complete_locally()
 
@@ -187,8 +191,8 @@ class Kernel:
             return
         if status in (3, 4, 7) or (status == 5 and self.state.disk == Disk.UpToDate):
             self._set(peer_disk=Disk.Inconsistent if status == 3 else Disk.Outdated)
-            if self.frozen:
-                self.resume()
+            if "fence" in self._freezes:
+                self._resume()
         elif status == 6:
             self.outdate()
 
@@ -196,11 +200,11 @@ class Kernel:
         if not self.state.primary and self.state.disk > Disk.Outdated:
             self._set(disk=Disk.Outdated)
 
-    def resume(self) -> None:
+    def _resume(self) -> None:
         """Thaw IO without the peer."""
         if self._generation_due:
             self._new_generation()
-        self._freeze(False)
+        self._freeze(self._freezes - {"fence"})
         self._complete_locally()
 
     def write(self, write: int) -> None:
@@ -215,12 +219,14 @@ class Kernel:
             self._send("write", write)
         else:
             self.acknowledged |= write
+            self.out_of_sync = True
 
     def finish_resync(self) -> None:
         """End the resync on the target. The source ends it when it hears of that (drbd_resync_finished)."""
         if self.state.link == Link.SyncTarget and self.in_step:
             self.has_received |= self.data != self.peer.data
             self.data = self.peer.data
+            self.out_of_sync = self.peer.out_of_sync = False
             self.generations = self._peer_generations.with_bitmap(self.generations.current).with_bitmap(0)
             self._set(link=Link.Connected, disk=Disk.UpToDate)
             self._report()
@@ -240,7 +246,8 @@ class Kernel:
                 self.has_received |= writes != 0
                 self.data |= writes
                 self._send("written", writes, writes)
-            case "written", writes, stored:
+            case "written", writes, stored if not self.frozen:
+                self.out_of_sync |= writes != stored
                 self.acknowledged |= self.pending & writes & (stored | self.data)
                 self.pending &= ~writes
             case ("bitmap",) if link == Link.WFBitMapT:
@@ -308,12 +315,14 @@ class Kernel:
         if new.disk != Disk.Diskless:
             self._stored = new
             if new.unfenced and not old.unfenced:
-                self._freeze(True)
+                self._freeze(self._freezes | {"fence"})
+        if new.primary and old.has_data and not new.has_data:
+            self._freeze(self._freezes | {"data"})
         if new.disk == new.peer_disk == Disk.UpToDate:
             self._crashed_primary = False
-        if self.frozen and new.connected:
+        if self.frozen and new.connected and not old.connected:
             self._generation_due = False
-            self._freeze(False)
+            self._freeze(frozenset())
             self._send("write", self.pending)
         lost = old.peer_disk not in (new.peer_disk, Disk.Diskless, Disk.Outdated) and new.peer_disk in _OUT_OF_REACH
         lost |= new.peer_disk == Disk.Diskless and new.peer_primary and not old.peer_primary
@@ -322,12 +331,17 @@ class Kernel:
             if not self.frozen:
                 self._new_generation()
 
-    def _freeze(self, frozen: bool) -> None:
-        if frozen != self.frozen:
-            self.frozen = frozen
-            self.log.append("frozen" if frozen else "thawed")
+    @property
+    def frozen(self) -> bool:
+        return bool(self._freezes)
+
+    def _freeze(self, reasons: frozenset[str]) -> None:
+        if bool(reasons) != self.frozen:
+            self.log.append("frozen" if reasons else "thawed")
+        self._freezes = reasons
 
     def _complete_locally(self) -> None:
+        self.out_of_sync |= self.pending != 0
         self.acknowledged |= self.pending & self.data
         self.pending = 0
 

@@ -25,7 +25,7 @@ WATCHDOG_S: Final = 30.0
 
 
 @lru_cache(maxsize=256)
-def _volume(state: State, uuids: tuple[int, ...], frozen: bool, has_received: bool) -> core.Volume:
+def _volume(state: State, uuids: tuple[int, ...], frozen: bool, has_received: bool, out_of_sync: bool) -> core.Volume:
     return core.Volume(
         state.link.name,
         "Primary" if state.primary else "Secondary",
@@ -35,6 +35,7 @@ def _volume(state: State, uuids: tuple[int, ...], frozen: bool, has_received: bo
         frozen,
         core.Generation(*(f"{uuid:X}" if uuid and state.disk != Disk.Diskless else "" for uuid in uuids)),
         has_received,
+        out_of_sync and state.disk != Disk.Diskless,
     )
 
 
@@ -44,7 +45,7 @@ class Server(Machine):
     def __init__(self, world: Site, kernel: Kernel) -> None:
         super().__init__(kernel)
         self.world = world
-        self.must_stop = self.unbroken = False
+        self.must_stop = self.is_leaving = self.unbroken = False
         self.stays_apart = False
         """Whether DRBD was disconnected on purpose."""
         self.processes: list[Process] = []
@@ -53,7 +54,7 @@ class Server(Machine):
 
     def look(self, in_sync_s: float = 0.0) -> core.Look:
         kernel = self.kernel
-        volume = _volume(kernel.state, kernel.generations, kernel.frozen, kernel.has_received)
+        volume = _volume(kernel.state, kernel.generations, kernel.frozen, kernel.has_received, kernel.out_of_sync)
         self.unbroken = core.is_unbroken(self.unbroken, (volume,), in_sync_s)
         return core.Look(f"n{self.kernel.number}", (volume,), self.unbroken)
 
@@ -108,6 +109,10 @@ class Server(Machine):
             needs_consent = kernel.frozen and kernel.state.peer_disk == Disk.DUnknown
             if core.must_stay_apart(look):
                 self.disconnect()
+            elif look.volumes[0].has_skipped_resync and (look.is_primary or look.peer_is_primary):
+                if world.now > well_at + REPAIR_S and world.can_agree:
+                    kernel.disconnect()
+                    self.connect()
             elif not needs_consent and (kernel.state.link != Link.StandAlone or self.stays_apart):
                 well_at = world.now
             elif world.now > well_at + REPAIR_S:
@@ -165,14 +170,16 @@ class Server(Machine):
             self.must_stop = bool(self.faults["shutdown"])
             if world.owner != kernel.number or (yield from self.update(core.claim)):
                 yield from self.promote()
-            while kernel.state.primary and kernel.state.has_data and not self.must_stop:
+            while kernel.state.primary and kernel.state.disk == Disk.UpToDate and not self.must_stop:
                 kernel.write(world.next_write())
                 self.must_stop = not (world.is_quorate(self) if world.owner == kernel.number else self.faults["stray"])
                 yield world.write_gap_s * world.random.random()
+            self.must_stop = True
             yield from self.stop()
             if world.owner == kernel.number:
                 world.owner = 0
             yield POLL_S
+        self.is_leaving = True
         while kernel.state.link >= Link.WFReportParams and not world.can_agree:
             yield world.delay()
         kernel.disconnect()

@@ -39,6 +39,8 @@ class Site(Simulation):
         self._slowest_s = self.random.choice((0.3, 3.0))
         self.record: Record | None = None
         self.version = self._writes = 0
+        self.unrecorded_resyncs = 0
+        """How many resyncs have begun since the record was written."""
         self.owner = 0
         """The node that owns the service, or 0."""
 
@@ -87,6 +89,7 @@ class Site(Simulation):
         server.unsettled -= 1
         if version == self.version and self.has_store(server):
             self.record, self.version = new, version + 1
+            self.unrecorded_resyncs = 0
             self.say(server, new)
             if not server.faults["lossy"] or self.random.random() < 0.5:
                 replies.append(True)

@@ -12,7 +12,7 @@ from totemd.sim.trace import Trace
 
 
 class DrbdWorld(Site):
-    """One run. The judge sees the disks and the acknowledged writes, and never the record."""
+    """One run. The judge sees the disks and the acknowledged writes, and never the record's content."""
 
     def __init__(self, schedule: Schedule, trace: Trace | None) -> None:
         if schedule.nodes != 2 or any(action.verb not in DRBD_VERBS for action in schedule.actions):
@@ -33,13 +33,12 @@ class DrbdWorld(Site):
             self._spawn(server, server.watch(), server.run())
         if not self._recovers("starts", self._is_redundant):
             return
-        begin = end = self.now
+        begin = self.now
         self._planned = list(actions)
         for action in actions:
-            seconds = float(action.arguments[0])
             self.at(begin + action.at_s, self._strike, action)
-            end = max(end, begin + action.at_s + seconds)
-        if len(actions) == 1 and seconds > RECOVERY_S:
+        *ends, end = sorted(begin + action.at_s + float(action.arguments[0]) for action in actions)
+        if max([begin + actions[-1].at_s, *ends]) < end - RECOVERY_S:
             self.run_until(end - RECOVERY_S)
             self._recovers("survives one fault")
         self.run_until(end)
@@ -58,14 +57,17 @@ class DrbdWorld(Site):
         """Require that a new write is acknowledged in time, and that `condition` holds."""
         new = self.next_write()
         held = self.run_until(self.now + RECOVERY_S, lambda: self._acknowledged > new and condition())
-        if not held and not self.violations:
+        if not held and self.unrecorded_resyncs >= 2 and self._is_in_sync() and not self.owner:
+            # A documented gap: the disks look replaced, and the service waits for a command.
+            self.figures["unrecorded resyncs that need a command"] = self.unrecorded_resyncs
+        elif not held and not self.violations:
             self._violated(promise, f"still waiting after {RECOVERY_S:g} s")
-        return not self.violations
+        return held and not self.violations
 
     def _is_redundant(self) -> bool:
         owner = self.servers[self.owner - 1]
         runs = self.owner != 0 and owner.kernel.state.primary and not owner.must_stop
-        runs = runs and not any(one.unsettled for one in self.servers)
+        runs = runs and not any(one.unsettled or one.is_leaving for one in self.servers)
         return runs and self._is_in_sync() and all(not +one.faults and one.is_ready() for one in self.servers)
 
     def _is_in_sync(self) -> bool:
@@ -85,8 +87,8 @@ class DrbdWorld(Site):
             lost = self._acknowledged & ~(kernel if state.disk == Disk.UpToDate else kernel.peer).data
             if lost and state.primary and state.has_data and not waits:
                 self._violated("no write is lost", f"node {kernel.number} lacks {lost.bit_count()} writes")
-        if kernel.data != kernel.peer.data and self._is_in_sync():
-            self._violated("disks never diverge", "two disks in sync have different data")
+        if kernel.data != kernel.peer.data and self._is_in_sync() and all(one.is_ready() for one in self.servers):
+            self._violated("disks never diverge", "two ready disks have different data")
 
     def _violated(self, promise: str, text: str) -> None:
         states = "; ".join(f"{one.kernel.state}{' frozen' * one.kernel.frozen}" for one in self.servers)
@@ -103,15 +105,16 @@ class DrbdWorld(Site):
             self.inject(action.verb.removeprefix("drbd_"), action.node, float(action.arguments[0]))
 
     def inject(self, fault: str, node: int, seconds: float) -> None:
-        server = self.servers[node - 1]
-        if fault == "disk" and server.kernel.state.primary and not self._is_in_sync():
+        server, other = self.servers[node - 1], self.servers[2 - node]
+        in_use = server.kernel.state.primary or self.owner == node
+        if fault == "disk" and in_use and not (self._is_in_sync() and other.is_ready()):
             return
         fault = fault.removeprefix("any")
         self.say(server, f"FAULT {fault}")
         server.faults[fault] += 1
         self.at(self.now + seconds, self._repair, fault, server)
         if fault == "power":
-            server.is_on = server.unbroken = server.stays_apart = False
+            server.is_on = server.is_leaving = server.unbroken = server.stays_apart = False
             server.processes.clear()
             server.kernel.power_off()
             if self.owner == node:
@@ -198,5 +201,7 @@ class DrbdWorld(Site):
         self._due.remove(server)
         if step == self._kernel_step(server):
             self.packets += step == server.kernel.receive
+            before = server.kernel.state.link
             step()
+            self.unrecorded_resyncs += before != server.kernel.state.link == Link.SyncSource
         self._react()

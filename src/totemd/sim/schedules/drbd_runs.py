@@ -10,8 +10,8 @@ service first runs with a ready standby. In some runs, a state change of DRBD ca
     link          the replication link breaks; each side notices by itself, or not at all if it is brief
     disconnect    `drbdadm disconnect`, and later `drbdadm connect`
     witness       the witness is down
-    disk          the disk is detached after an IO error, and returns with its old data at a reset; this spares a
-                  primary unless its peer is connected and has every write
+    disk          the disk is detached after an IO error, and returns with its old data at a reset; this spares the
+                  owner unless its peer is connected, ready and has every write
     anydisk       the same without that exception, which can lose writes (the gaps in protocol/32-drbd.md)
     kill          the running handlers are killed
     store         the host cannot use the shared files
