@@ -27,3 +27,5 @@ class Row:
     refusal: tuple[int, int, str] | None = None
     """The exit status, the HTTP status and part of the message."""
     slow: bool = False
+    exit_status: Callable = lambda result: 0
+    """That of a command that is not refused."""

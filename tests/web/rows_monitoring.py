@@ -20,6 +20,13 @@ def network_results(cluster, values, result):
     return [(each["verdict"], each["text"]) for each in result["findings"] if each["check"] == "network"]
 
 
+def doctor_status(result):
+    problems = [each["text"] for each in result["findings"] if each["verdict"] == "PROBLEM"]
+    # On a busy machine, this one is true.
+    assert all("short of CPU time" in text for text in problems), problems
+    return 1 if problems else 0
+
+
 def shared_parts(cluster, values, result):
     packed = result if isinstance(result, bytes) else Path(result["file"]).read_bytes()
     with tarfile.open(fileobj=io.BytesIO(packed)) as archive:
@@ -38,6 +45,7 @@ ROWS = (
         {"seconds": 0.1},
         host_files,
         network_results,
+        exit_status=doctor_status,
     ),
     Row(
         "download_report",

@@ -85,7 +85,7 @@ def check(cluster, row, values, got, *, is_api):
         assert row.refusal[2] in got.error
         effect = None
     else:
-        assert got.status in ((200, 204) if is_api else (0,)), str(got)
+        assert got.status in ((200, 204) if is_api else (row.exit_status(got.result),)), str(got)
         assert row.warning in "\n".join(got.warnings) if row.warning else not got.warnings, got
         effect = row.effect(cluster, values, got.result)
         assert effect, got
