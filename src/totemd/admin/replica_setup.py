@@ -20,7 +20,7 @@ from totemd.admin.session import Session
 from totemd.client import Files, open_files
 from totemd.client.errors import Refused, TotemdClientError
 from totemd.files.core.entry import PRIVATE
-from totemd.files.reserved import FENCE_SECRETS
+from totemd.files.reserved import FENCE_DEVICES, FENCE_SECRETS
 from totemd.host.configuration import DEFAULT_FILE
 from totemd.host.web.settings import KEY as WEB_KEY
 
@@ -117,6 +117,22 @@ def wait_until_counted(config: str | Path, timeout_s: float = COUNTED_TIMEOUT_S)
                 return True
         time.sleep(POLL_S)
     return False
+
+
+def device_removal(nodeid: int) -> list[dict[str, object]]:
+    """Return the steps that delete a node's fence device."""
+    return [{"do": "remove", "path": f"{top}/{nodeid}"} for top in (FENCE_DEVICES, FENCE_SECRETS)]
+
+
+def forget_device(session: Session, nodeid: int) -> None:
+    """Delete a removed node's fence device. An API token may not, and a node that has left cannot."""
+    with suppress(TotemdClientError, TypeError, ValueError):
+        store = session.connect_store(REPLY_TIMEOUT_S)
+        store.stat(f"{FENCE_DEVICES}/{nodeid}")
+        try:
+            store.change(device_removal(nodeid))
+        except TotemdClientError:
+            session.warn(f"The node's fence device remains. On another node, run `totemctl fence remove {nodeid}`.")
 
 
 def secrets(session: Session) -> tuple[str, ...]:

@@ -147,7 +147,9 @@ class View:
         self.present = present
         self.announced = Signals(present, entries)
         self.members = {member.nodeid for member in ring.members}
-        self.fenceable = snapshot.fence_devices.keys() - self.announced.without_entry
+        too_old = {nodeid for nodeid, report in snapshot.reports.items() if not report.heeds_fencing}
+        too_old = too_old.difference(present.values()) | self.announced.without_entry
+        self.fenceable = snapshot.fence_devices.keys() - too_old
         self._read_only = read_only
         self._absent_stores = absent_stores
         self._logs = logs or {}
@@ -338,8 +340,6 @@ class View:
 
     def _without_owner(self, name: str, nodes: Sequence[NodeFitness]) -> tuple[str, str]:
         placement = self.placement(name)
-        if (last := self.snapshot.owners.get(name)) and last.fencer.instance and placement.definition.started:
-            return "waiting", f"an attempt to fence {self.label(last.owner.nodeid)} has yet to end"
         if placement.strays:
             return "waiting", _ACTIVE_ELSEWHERE.format(nodes=self.label(*placement.strays))
         if not self.snapshot.definitions[name].started:
@@ -351,6 +351,8 @@ class View:
             return "waiting", placement.why_waiting()
         if placement.candidates and (unexamined := placement.unexamined(sorted(self.members))):
             return "waiting", f"the service has not yet been examined on {self.label(*unexamined)}"
+        if (last := self.snapshot.owners.get(name)) and last.fencer.instance and placement.candidates:
+            return "waiting", f"an attempt to fence {self.label(last.owner.nodeid)} has yet to end"
         if placement.candidates:
             return "waiting", f"{self.label(placement.candidates[0])} is about to start the service"
         if self.awaits_check(name):

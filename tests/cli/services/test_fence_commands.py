@@ -4,11 +4,15 @@ import json
 
 import pytest
 
+from totemd.admin.replica_setup import forget_device
+from totemd.admin.session import Session
 from totemd.client import open_files
 from totemd.client.api_tokens import authenticate
 from totemd.client.errors import Refused
 from totemd.files.reserved import FENCE_DEVICES, FENCE_SECRETS
+from totemd.ha.core.ports import Power
 from totemd.ha.fencing import agent
+from totemd.host.clock import clock
 from totemd_lab.loopback import retry_until
 
 pytestmark = [pytest.mark.realtime, pytest.mark.forked, pytest.mark.root]
@@ -68,3 +72,14 @@ def test_an_admin_token_can_neither_read_nor_change_a_device(site):
         ):
             with pytest.raises(Refused, match="only root on a node"):
                 attempt()
+
+
+def test_a_removed_node_loses_its_device(site, monkeypatch):
+    monkeypatch.setenv("TOTEMD_FILES_SOCKET", str(site.tope.store.socket))
+    assert agent.call_stored(2, "off", clock() + 30) == (Power.OFF, "")
+    with Session(store_socket=str(site.tope.store.socket), token=None) as session:
+        for nodeid in (2, 3):
+            forget_device(session, nodeid)
+        assert session.warnings == []
+        assert [one.path for one in session.store.list(FENCE_SECRETS)] == [f"{FENCE_SECRETS}/1"]
+    assert agent.call_stored(2, "off", clock() + 30)[0] is Power.UNKNOWN

@@ -5,7 +5,7 @@ from test_ha_decisions import Node, RunnerWorld
 
 from totemd.ha.core.documents import encode
 from totemd.ha.core.fence_devices import RETEST_S, SAYS_OFF, TEST_S
-from totemd.ha.core.fencing import START_S
+from totemd.ha.core.fencing import BACKOFF_S, START_S
 from totemd.ha.core.marks import Mark
 from totemd.ha.core.model import DEFINITIONS, FENCE_DEVICES, NODES, POLICY, Caveat, FenceDevice, Policy
 from totemd.ha.core.ownership import AUTOMATIC, MANUAL, SETTLE_S, Terms
@@ -207,3 +207,12 @@ def test_a_test_just_after_a_power_cut_does_not_discredit_the_device():
     site.owner.leave()
     site.run(4 * TEST_S)
     assert not site.reported().lies
+
+
+def test_a_broken_device_leaves_a_blocked_member_time_for_its_other_services():
+    site = Site()
+    site.owner.block()
+    site.run(BACKOFF_S + 2 * TIMEOUT_S, 80)
+    assert site.calls == [(2, 1), (3, 1)]
+    site.run(2 * TIMEOUT_S)
+    assert len(site.calls) == 3

@@ -7,12 +7,13 @@ from typing import Final
 
 from totemd.admin.errors import CommandError
 from totemd.admin.operation import Declaration, NodeName, Timeout, operation
+from totemd.admin.replica_setup import device_removal
 from totemd.admin.session import Session, find_node
 from totemd.files.reserved import FENCE_SECRETS, SECRET_LABEL
 from totemd.ha import definitions
 from totemd.ha.core.documents import encode
 from totemd.ha.core.fence_devices import SAYS_OFF
-from totemd.ha.core.model import FENCE_DEVICES, ROOT, FenceDevice
+from totemd.ha.core.model import FENCE_DEVICES, FENCEABLE, ROOT, FenceDevice
 from totemd.ha.core.ports import Power
 from totemd.ha.fencing.agent import Agent
 from totemd.ha.status import DeviceStatus, View
@@ -85,6 +86,17 @@ def set_device(
     summary = f"{view.label(nodeid)} is now fenced with {agent.name}."
     if others := sorted({one.nodeid for one in view.nodes} - {nodeid, *view.snapshot.fence_devices}):
         summary += f" Still without a device: {view.label(*others)}."
+        reports = (one for other in others for one in view.snapshot.fitness.get(other, {}).values())
+        exposed = {
+            one.name
+            for one in reports
+            for risk in one.warnings
+            if risk.id.startswith(FENCEABLE) and risk.text in one.warning
+        }
+        if names := ", ".join(sorted(exposed.intersection(view.names))):
+            session.warn(f"from a node without a device, these services no longer fail over automatically: {names}")
+    if nodeid not in {*view.present.values(), *view.snapshot.reports, *view.members}:
+        session.warn(f"{view.label(nodeid)} is down. If it has release 0.3.0 or older, upgrade it, or it is not fenced")
     return DeviceResult(nodeid, summary)
 
 
@@ -111,7 +123,7 @@ def remove_device(session: Session, node: NodeName, force: bool = False) -> Devi
             f"or to leave {view.label(nodeid)} out of --allow; --force overrides this",
             "invalid",
         )
-    session.store.change([{"do": "remove", "path": f"{top}/{nodeid}"} for top in (FENCE_DEVICES, FENCE_SECRETS)])
+    session.store.change(device_removal(nodeid))
     return DeviceResult(nodeid, f"{view.label(nodeid)} has no fence device now.")
 
 

@@ -115,7 +115,9 @@ def remove_node(
                     unknown.exit_status = error.exit_status
                     raise unknown from None
             raise
-    return decode(Removal, found, secrets=replica_setup.secrets(session))
+    removal = decode(Removal, found, secrets=replica_setup.secrets(session))
+    replica_setup.forget_device(session, removal.nodeid)
+    return removal
 
 
 @operation(
@@ -138,7 +140,9 @@ def leave(session: Session, timeout_s: Timeout = 60.0) -> Departure:
         for notice in release_managed_units():
             session.warn(notice)
     unload_after_leaving(session)
-    return decode(Departure, found, secrets=replica_setup.secrets(session), ended=ended)
+    departure = decode(Departure, found, secrets=replica_setup.secrets(session), ended=ended)
+    replica_setup.forget_device(session, departure.nodeid)
+    return departure
 
 
 @operation(

@@ -29,6 +29,8 @@ START_S: Final = 60.0
 """The extra wait for a runner or a host that may be starting."""
 PAUSE_S: Final = 5.0
 """The time between two attempts on one node, in which it can take its services back."""
+BACKOFF_S: Final = 120.0
+"""The same after a failure against a node with a runner, whose other services cannot start during an attempt."""
 
 
 class Cause(Enum):
@@ -200,7 +202,8 @@ class Fencer:
         """Return when this node may try. The nodes take turns, since only some may reach the device."""
         tried_at, last = self._tried.get(target, (-inf, 0))
         order = sorted({self._me.nodeid, *self._lease.members} - {target}, key=lambda one: (one <= last, one))
-        return tried_at + PAUSE_S + TURN_S * order.index(self._me.nodeid)
+        backs_off = target in self._failures and target in (self._lease.present or {}).values()
+        return tried_at + (BACKOFF_S if backs_off else PAUSE_S) + TURN_S * order.index(self._me.nodeid)
 
     def _begin(self, due: Mapping[str, Cause], now: float) -> None:
         turn_at, name = min((self._turn_at(self._record(name).owner.nodeid), name) for name in due)
@@ -226,7 +229,7 @@ class Fencer:
                 attempt.stage = Stage.RELEASING
                 self._host.note(attempt.service, "fenced", f"node {attempt.target} is off; {attempt.cause.value}")
             case Stage.CONFIRMING if is_late:
-                self._fail(attempt, SAYS_OFF, now)
+                self._fail(attempt, SAYS_OFF if self._lease.quorate else "the fencing node has lost quorum", now)
             case Stage.RELEASING:
                 self._release(attempt)
             case Stage.SETTLING if is_late:

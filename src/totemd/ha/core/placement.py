@@ -113,8 +113,8 @@ class Placement:
         return ""
 
     def gains_without(self, owner: NodeId) -> bool:
-        """Return whether fencing the owner would let the service stop as requested, or run elsewhere."""
-        return not self.definition.started or any(nodeid != owner for nodeid in self.candidates)
+        """Return whether another node could run the service if the owner were fenced."""
+        return any(nodeid != owner for nodeid in self.candidates)
 
     def why_waiting(self) -> str:
         """Name the services in `awaited`."""

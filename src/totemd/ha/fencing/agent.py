@@ -4,9 +4,12 @@ import re
 import shutil
 import sys
 import time
+from collections.abc import Mapping
 from pathlib import Path
-from typing import Final
+from typing import Any, Final
 
+from totemd.client._files import files_at
+from totemd.client.errors import TotemdClientError
 from totemd.errors import OperatorError, printable
 from totemd.files.reserved import FENCE_SECRETS
 from totemd.ha import definitions, programs
@@ -25,6 +28,7 @@ _REFUSED: Final = {
     **dict.fromkeys(("action", "option", "method"), "the cluster always switches the node off"),
     **dict.fromkeys(("help", "version", "missing_as_off"), "the agent could succeed without switching anything"),
     **dict.fromkeys(("verbose", "verbose_level", "debug", "debug_file"), "the agent would log its secrets"),
+    "delay": "it could use up the timeout, and two nodes never fence each other anyway",
 }
 _SECRET: Final = re.compile("pass|secret|token|key|community", re.IGNORECASE)
 _LOG_PREFIX: Final = re.compile(r"^[\d\s:,-]*(ERROR|WARNING): ")
@@ -76,10 +80,22 @@ class Agent:
         return text
 
 
+def is_needed_for_writes(nodeid: NodeId, status: Mapping[str, Any]) -> bool:
+    """Return whether a store's status shows that the files would be read-only without a node (OWN-23)."""
+    working = {copy["nodeid"] for copy in status["copies"] if copy["here"] and not copy["damaged"]}
+    # Of two replicas, one can continue with the witness.
+    needed = 1 if status["witness"] == "ready" and len(status["copies"]) == 2 else len(status["copies"]) // 2 + 1
+    return nodeid in working and len(working) <= needed
+
+
 def call_stored(nodeid: NodeId, action: str, deadline: float) -> tuple[Power, str]:
     """Call the agent that the shared files have for a node."""
     path = f"{FENCE_SECRETS}/{nodeid}"
     try:
-        return Agent(path, definitions.read(path)).call(action, deadline)
-    except (OperatorError, OSError, MemoryError) as error:
+        with files_at(None, "fencing") as files:
+            if action == "off" and is_needed_for_writes(nodeid, files.status()):
+                return Power.UNKNOWN, "the shared files would be read-only without that node"
+            agent = Agent(path, definitions.read_from(files, path))
+        return agent.call(action, deadline)
+    except (TotemdClientError, OperatorError, OSError, MemoryError) as error:
         return Power.UNKNOWN, str(error) or "this host is out of memory"
