@@ -26,7 +26,8 @@ def cluster():
     require_compiled()
     (ROOT / "build").mkdir(exist_ok=True)
     with KernelCluster(ROOT / "build/kernels.log") as cluster:
-        cluster.create_cluster(["hake", "ling"], FAILURE_TIMEOUT_S)
+        # With the defaults, an idle ring would take a fifth of each server's CPU.
+        cluster.create_cluster(["hake", "ling"], FAILURE_TIMEOUT_S, token=8000, merge=1000, seqno_unchanged_const=3)
         cluster.add_witness("tope", "hake")
         yield cluster
 

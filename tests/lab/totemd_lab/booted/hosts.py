@@ -106,12 +106,13 @@ class HostCluster(cluster.WiredCluster[H]):
             if not node.running():
                 node.start()
 
-    def create_cluster(self, names: Sequence[str], failure_timeout_s: float) -> None:
-        """Create a managed cluster whose nodes start totemd at boot."""
+    def create_cluster(self, names: Sequence[str], failure_timeout_s: float, **totem: int) -> None:
+        """Create a managed cluster whose nodes start totemd at boot. `totem` has further options of that section."""
         first, *others = names
         self.shell(first, f"totemctl cluster create sea --address {self.node(first).address}")
-        silence = f"/^totem {{/a silence: {failure_timeout_s * 1000:.0f}"
-        self.shell(first, f"sed -i '{silence}' /etc/corosync/corosync.conf && systemctl enable --now totemd")
+        totem["silence"] = round(failure_timeout_s * 1000)
+        edits = " ".join(f"-e '/^totem {{/a {key}: {value}'" for key, value in totem.items())
+        self.shell(first, f"sed -i {edits} /etc/corosync/corosync.conf && systemctl enable --now totemd")
         join = "totemctl cluster join && systemctl enable totemd && totemctl files wait --no-mount"
         for name in others:
             self.shell(name, join, self.shell(first, "totemctl cluster invite"))

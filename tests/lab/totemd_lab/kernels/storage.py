@@ -56,7 +56,7 @@ class Writer:
         """Wait until `node`, or any host, acknowledges several new writes. Return that host."""
         now, names = time.monotonic(), node.name if node else "|".join(self._hosts)
         find = self.cluster.timeline.find
-        self.cluster.wait(f"{names} writes", lambda: len(find(names, "writes", since=now)) >= 5, PATIENCE_S)
+        self.cluster.wait(f"{names} writes", lambda: len(find(names, "writes", since=now)) >= 3, PATIENCE_S)
         return self._hosts[find(names, "writes", since=now)[-1].host]
 
     def check(self, owner: KernelNode) -> None:

@@ -18,7 +18,7 @@ def write(path: str) -> None:
         os.write(file, line)
         os.fsync(file)
         os.write(1, line)
-        time.sleep(0.25)
+        time.sleep(0.5)
 
 
 if __name__ == "__main__":
