@@ -968,7 +968,6 @@ MOVED_NAMES = {
         "host.shortage.deadline": "SLEEP_MAX_S",
     },
     "ha.runner.guests.definition": {"ha.definitions": "BYTES_MAX"},
-    "ha.runner.guests.review": {"ha.runner.lifecycle.drivers": "faults"},
     "ha.runner.process": {"ha.core.shutdown": "RELEASE_S", "ha.runner.deadman": "HANG_S"},
     "ha.runner.units": {"ha.mounts.table": "mount_point"},
     "ha.runner.workload": {

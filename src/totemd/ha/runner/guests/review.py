@@ -1,8 +1,10 @@
 """Finds faults in the definitions of guests before a start runs into them."""
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Final
 
+from totemd.errors import OperatorError
+from totemd.ha.core.templates import instance_of
 from totemd.ha.runner.guests import containers, definition
 from totemd.ha.runner.guests.qemu import settings
 
@@ -17,3 +19,15 @@ PARSERS: Final[Mapping[str, Callable[[str, str], object]]] = {
 def review(kind: str, name: str) -> None:
     """Raise OperatorError if a guest's definition is unusable. Blocks on the local store."""
     PARSERS[kind](name, definition.read(kind, name, wait_s=0))
+
+
+def faults(units: Iterable[str]) -> Iterator[tuple[str, str]]:
+    """Yield the path and the fault of each unusable definition of these units' guests. Kept for users of 0.3.0."""
+    for instance in map(instance_of, units):
+        if instance and instance.kind in PARSERS:
+            try:
+                review(*instance)
+            except definition.StoreUnavailable:
+                return
+            except OperatorError as error:
+                yield definition.path_of(*instance), str(error)
