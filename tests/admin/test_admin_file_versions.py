@@ -15,6 +15,7 @@ from totemd.admin.session import Session
 from totemd.cli.ctl import main
 from totemd.client import open_files
 from totemd.client.errors import Refused
+from totemd.ha import definitions
 
 
 @pytest.fixture
@@ -45,6 +46,17 @@ def test_each_version_names_who_made_it_also_after_a_restart(lonely, session):
     assert authors(session, "/a") == ["the mount on n1", "alice on n1", "root on n1"]
     found = diff_file(session, "/a", first)
     assert (found.author, found.to_author) == ("root on n1", "x" * 61)
+
+
+def test_root_approves_a_definition_with_the_printed_command(lonely, session, monkeypatch):
+    files = session.store
+    files.put("/a", b"1", mode=0o666)
+    files.change([{"do": "put", "path": "/a", "data": b"2"}], caller=("token ci", "staff"))
+    with pytest.raises(definitions.Unsafe, match="an API token has written") as raised:
+        definitions.check_author(files, files.get("/a"), must_be_known=False)
+    monkeypatch.setenv("TOTEMD_FILES_SOCKET", str(lonely.socket))
+    assert main(str(raised.value).partition("run: totemctl ")[2].split()) == 0
+    definitions.check_author(files, files.get("/a"), must_be_known=True)
 
 
 def test_a_history_without_authors_still_opens(lonely, session):

@@ -13,9 +13,11 @@ from hypothesis import strategies as st
 from unit_models import make_unit
 
 from totemd.errors import OperatorError
+from totemd.files.reserved import SECRET_LABEL
 from totemd.ha import definitions, programs
 from totemd.ha.agents import ocf, parameters
 from totemd.ha.core.model import Resources
+from totemd.ha.runner.guests import review
 from totemd.ha.runner.scope import Request, resolve
 from totemd.ha.storage import lvm
 
@@ -108,6 +110,41 @@ def test_other_users_must_neither_read_a_secret_nor_replace_it(directory, file):
 
     with pytest.raises(OperatorError, match="other users can"):
         definitions.read_from(SimpleNamespace(stat=entry, get=entry), "/agents/a.ocf", is_secret=True)
+
+
+def store(monkeypatch, data, author="root on hake"):
+    def entry(path):
+        kind = "file" if "." in path else "directory"
+        return SimpleNamespace(path=path, kind=kind, mode=0o700, owner="root", data=data, version=1)
+
+    files = SimpleNamespace(stat=entry, get=entry, call=lambda _: author)
+    monkeypatch.setattr(definitions, "files_at", lambda *_: nullcontext(files))
+
+
+@pytest.mark.parametrize("start", [b"", b"\xef\xbb\xbf" + SECRET_LABEL, SECRET_LABEL.replace(b"\n", b"\r\n")])
+def test_a_secret_needs_the_label_that_the_error_prints(agent, monkeypatch, start):
+    text = b"lab:A\nstatus=0\npassword=hush"
+    store(monkeypatch, start + text)
+    with pytest.raises(OperatorError, match="API tokens can read") as raised:
+        ocf.read("a")
+    store(monkeypatch, str(raised.value).split("'")[1].encode() + b"\n" + text)
+    assert ocf.read("a").secrets == ["hush"]
+
+
+@pytest.mark.parametrize("author", ["token ci on ling", ""])
+def test_an_inquiry_runs_no_agent_for_a_doubtful_author(agent, monkeypatch, author):
+    store(monkeypatch, b"lab:A\nstatus=0", author)
+    with monkeypatch.context() as patch:
+        patch.delattr(programs, "run")
+        with pytest.raises(definitions.Unsafe, match="check the definition"):
+            ocf.probe("a", False)
+    assert ocf.probe("a", True) == (not author)
+
+
+def test_the_released_review_yields_paths_and_texts_of_guests(monkeypatch):
+    store(monkeypatch, b"\0")
+    found = review.faults(["a.service", "ha-ocf@a.service", "ha-qemu@a.service"])
+    assert list(found) == [("/guests/a.qemu", "/guests/a.qemu is not UTF-8 text")]
 
 
 def test_a_program_that_hangs_is_given_up():

@@ -2,12 +2,16 @@
 
 import os
 import time
+from collections.abc import Callable
+from contextlib import suppress
 from pathlib import PurePosixPath
 from typing import Final
 
 from totemd.client._files import Files, files_at
 from totemd.client.errors import Refused, TotemdClientError
+from totemd.client.files import FileEntry, author
 from totemd.errors import OperatorError, printable
+from totemd.files.reserved import SECRET_LABEL
 
 BYTES_MAX: Final = 65536
 STORE_WAIT_S: Final = 10.0
@@ -15,6 +19,8 @@ STORE_WAIT_S: Final = 10.0
 
 _ANSWER_S: Final = 2.0
 _RETRY_S: Final = 0.2
+
+Check = Callable[[Files, FileEntry], None]
 
 
 class StoreUnavailable(OperatorError):
@@ -33,13 +39,26 @@ def require_service(kind: str, name: str) -> None:
         )
 
 
-def read(path: str, *, wait_s: float = STORE_WAIT_S, is_secret: bool = False) -> str:
+def check_author(files: Files, entry: FileEntry, *, must_be_known: bool) -> None:
+    """Raise Unsafe if an API token has written the entry, which a store of 0.3.0 or older may have allowed."""
+    who = ""
+    # The history needs the local disk, whose faults must not prevent a start.
+    with suppress(TotemdClientError):
+        who = files.call(author(entry.path, entry.version))
+    if who.startswith("token ") or (must_be_known and not who):
+        raise Unsafe(
+            f"{entry.path} runs as root, but {'an API token has' if who else 'this node did not see who has'} written "
+            f"it: check the definition, then run: totemctl files chmod {entry.mode:o} {entry.path}"
+        )
+
+
+def read(path: str, *, wait_s: float = STORE_WAIT_S, is_secret: bool = False, check: Check | None = None) -> str:
     """Return the text of a definition, or raise OperatorError. This needs the local store, but not the mount."""
     deadline = time.monotonic() + wait_s
     with files_at(None, "definition", _ANSWER_S) as files:
         while True:
             try:
-                return read_from(files, path, is_secret=is_secret)
+                return read_from(files, path, is_secret=is_secret, check=check)
             except TotemdClientError as error:
                 if isinstance(error, Refused) and error.code == "not_found":
                     advice = f"totemctl files mkdir -p {os.path.dirname(path)} && totemctl files put {path} FILE"
@@ -49,7 +68,7 @@ def read(path: str, *, wait_s: float = STORE_WAIT_S, is_secret: bool = False) ->
             time.sleep(_RETRY_S)
 
 
-def read_from(files: Files, path: str, *, is_secret: bool = False) -> str:
+def read_from(files: Files, path: str, *, is_secret: bool = False, check: Check | None = None) -> str:
     """Like `read`, but try once, and pass on the client's errors."""
     is_hidden = False
     for place, kind in (*((str(one), "directory") for one in reversed(PurePosixPath(path).parents)), (path, "file")):
@@ -66,9 +85,16 @@ def read_from(files: Files, path: str, *, is_secret: bool = False) -> str:
                 f"totemctl files chmod --owner root {entry.mode & ~0o022:o} {place}"
             )
         is_hidden |= not entry.mode & 0o055
+    if check:
+        check(files, entry)
     if is_secret and not is_hidden:
         raise OperatorError(f"{path} holds a secret that other users can read; run: totemctl files chmod 600 {path}")
     data = entry.data or b""
+    if is_secret and not data.startswith(SECRET_LABEL):
+        raise OperatorError(
+            f"{path} holds a secret that admin API tokens can read; "
+            f"make exactly this its first line: '{SECRET_LABEL.decode().strip()}'"
+        )
     if len(data) > BYTES_MAX:
         raise OperatorError(f"{path} has {len(data)} bytes; the limit is {BYTES_MAX}")
     try:

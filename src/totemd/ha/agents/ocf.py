@@ -13,7 +13,7 @@ import sys
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from functools import lru_cache
+from functools import lru_cache, partial
 from pathlib import Path
 from queue import Empty, SimpleQueue
 from typing import Final, NamedTuple
@@ -134,10 +134,12 @@ def parse(name: str, text: str) -> Resource:
     return resource
 
 
-def read(name: str, wait_s: float = 0) -> Resource:
+def read(name: str, wait_s: float = 0, *, is_proposed: bool = False) -> Resource:
     """Return a checked definition from the shared files. Raises OperatorError."""
     _check_name(name)
-    resource = parse(name, definitions.read(path_of(name), wait_s=wait_s))
+    # A node may have missed the write, and must be able to take over all the same.
+    check = partial(definitions.check_author, must_be_known=is_proposed)
+    resource = parse(name, definitions.read(path_of(name), wait_s=wait_s, check=check))
     if resource.secrets:
         definitions.read(path_of(name), wait_s=wait_s, is_secret=True)
     return resource
@@ -175,19 +177,21 @@ def remains(name: str) -> str:
 def probe(name: str, adopts: bool) -> bool:
     """Return whether the agent reports a resource that we have not started. If `adopts`, it then `remains`.
 
-    Without `adopts`, raise Unsafe if the agent cannot tell.
+    Without `adopts`, raise Unsafe if the agent cannot tell, or must not be asked.
     """
     try:
         with _locked(name, fcntl.LOCK_NB):
             if remains(name):
                 return False
-            resource = read(name)
+            resource = read(name, is_proposed=not adopts)
             status = resource.call("monitor").status
             if adopts and status in _ACTIVE:
                 update(RUN / name, json.dumps(resource))
     except definitions.StoreUnavailable:
         raise
-    except (BlockingIOError, OperatorError):
+    except (BlockingIOError, OperatorError) as error:
+        if isinstance(error, definitions.Unsafe) and not adopts:
+            raise
         return False
     # Many agents are unusable on a standby, which lacks the service's disk.
     if not adopts and status not in (*_ACTIVE, _STOPPED, *_UNUSABLE):
