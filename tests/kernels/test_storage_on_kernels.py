@@ -43,7 +43,7 @@ def data(cluster):
     cluster.type(recipe("DRBD"))
     data.settle()
     yield data
-    cluster.shell("hake", "totemctl service stop data")
+    cluster.ask(cluster.servers[0], "service", "stop", "data")
 
 
 @pytest.fixture(scope="class")
@@ -97,18 +97,6 @@ class TestDrbd:
         cluster.set_replication(up=True)
         data.settle()
 
-    def test_the_owners_cable(self, cluster, data):
-        """One cable carries both networks, so the owner can neither write nor unmount."""
-        owner, standby = data.roles()
-        began = time.monotonic()
-        owner.connect("")
-        cluster.set_replication(up=False)
-        cluster.wait("the owner is reset", lambda: not owner.running())
-        assert not cluster.timeline.find(standby.name, "log", r"role\( Secondary -> Primary", began)
-        with cluster.booting_unseen(owner):
-            data.check(data.wait_for_writes(standby))
-        data.settle()
-
     def test_both_lose_power_and_the_outdated_one_returns_first(self, cluster, data):
         owner, standby = data.outdate_standby()
         cluster.power_off(owner)
@@ -117,23 +105,6 @@ class TestDrbd:
         with cluster.booting_unseen(owner):
             data.wait_for_runner(standby)
             expect_waiting(data, standby, owner, time.monotonic())
-        data.settle()
-
-    def test_the_only_current_disk_is_given_up(self, cluster, data):
-        began = time.monotonic()
-        owner, standby = data.outdate_standby()
-        cluster.power_off(owner)
-        (broken,) = cluster.timeline.find("both", "lab", "replication down", began)
-        with cluster.booting_unseen(owner):
-            cluster.wait_logged(standby, f"formed: members {standby.nodeid};", began)
-            data.given_up |= set(data.acknowledged(broken.at))
-            preview = standby.ctl("service", "accept-data-loss", "data", check=None)
-            assert f"loses all that was written on {owner.name} since" in preview.stdout + preview.stderr
-            assert not cluster.timeline.find(standby.name, "log", r"role\( Secondary -> Primary", began)
-            standby.ctl("service", "accept-data-loss", "data", "--yes")
-            data.check(data.wait_for_writes(standby))
-        cluster.wait("DRBD sees a split brain", lambda: cluster.timeline.find("", "log", "Split-Brain", began))
-        cluster.shell(owner.name, commands_in_prose("reports a split brain"))
         data.settle()
 
     def test_an_nfs_client_writes_through_a_move_and_the_owners_power_cut(self, cluster, data):
@@ -160,8 +131,38 @@ class TestDrbd:
         cluster.power_off(client)
         data.settle()
 
+    def test_the_owners_cable(self, cluster, data):
+        """One cable carries both networks, so the owner can neither write nor unmount."""
+        owner, standby = data.roles()
+        began = time.monotonic()
+        owner.connect("")
+        cluster.set_replication(up=False)
+        cluster.wait("the owner is reset", lambda: not owner.running())
+        assert not cluster.timeline.find(standby.name, "log", r"role\( Secondary -> Primary", began)
+        with cluster.booting_unseen(owner):
+            data.check(data.wait_for_writes(standby))
+        data.settle()
+
     def test_the_simulators_model_reproduces_what_the_kernels_did(self, data):
+        """The model lacks `drbdadm down`, which the next test needs."""
         assert drbd_traces.check(data.kernel_logs())
+
+    def test_the_only_current_disk_is_given_up(self, cluster, data):
+        began = time.monotonic()
+        owner, standby = data.outdate_standby()
+        cluster.power_off(owner)
+        (broken,) = cluster.timeline.find("both", "lab", "replication down", began)
+        with cluster.booting_unseen(owner):
+            cluster.wait_logged(standby, f"formed: members {standby.nodeid};", began)
+            data.given_up |= set(data.acknowledged(broken.at))
+            preview = standby.ctl("service", "accept-data-loss", "data", check=None)
+            assert f"loses all that was written on {owner.name} since" in preview.stdout + preview.stderr
+            assert not cluster.timeline.find(standby.name, "log", r"role\( Secondary -> Primary", began)
+            standby.ctl("service", "accept-data-loss", "data", "--yes")
+            data.check(data.wait_for_writes(standby))
+        cluster.wait("DRBD sees a split brain", lambda: cluster.timeline.find("", "log", "Split-Brain", began))
+        cluster.shell(owner.name, commands_in_prose("reports a split brain"))
+        data.settle()
 
 
 def mount_count(node):

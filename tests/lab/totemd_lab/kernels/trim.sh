@@ -16,3 +16,6 @@ rm ./*.wants/@(*.timer|e2scrub*|*pstore*|nfs*|rpcbind*|lvm2-monitor*|blk-*)
 # Nothing here waits for quorum or mounts the shared files.
 ln -s /dev/null totemd-quorum.service
 ln -s /dev/null totemd-files-guard.service
+# nfsdcld logs errors in a busy loop from the NFS server's stop until its own.
+mkdir nfsdcld.service.d
+printf '[Service]\nLogLevelMax=crit\n' >nfsdcld.service.d/lab.conf
