@@ -38,18 +38,20 @@ def _heading(cluster, request):
 
 
 @pytest.fixture(scope="class")
-def data(cluster):
+def data(cluster, request):
     data = MirroredService(cluster, "data")
-    cluster.type(recipe("DRBD"))
+    cluster.type(recipe("DRBD"), timeout_s=PATIENCE_S)
     data.settle()
     yield data
-    cluster.ask(cluster.servers[0], "service", "stop", "data")
+    # After a failure, the cluster may be unable to stop it.
+    if not request.session.testsfailed:
+        cluster.shell("hake", "totemctl service remove data")
 
 
 @pytest.fixture(scope="class")
 def files(cluster):
     files = Service(cluster, "files")
-    cluster.type(recipe("LVM on a shared disk"))
+    cluster.type(recipe("LVM on a shared disk"), timeout_s=PATIENCE_S)
     files.settle()
     return files
 
@@ -110,7 +112,7 @@ class TestDrbd:
     def test_an_nfs_client_writes_through_a_move_and_the_owners_power_cut(self, cluster, data):
         client = cluster.add_host(4, "pike")
         client.start()
-        cluster.type(recipe("An NFS server"))
+        cluster.type(recipe("An NFS server"), timeout_s=PATIENCE_S)
         remote = Writer(cluster, [client], "/srv/data/export/lines")
         (mount,) = re.findall("`(mount -t nfs4 .*?) /mnt`", PAGE.read_text().replace("192.0.2.", NETWORK.format("")))
         cluster.shell("pike", f"mkdir /srv/nfs && {mount} /srv/nfs && systemctl start writer@nfs")

@@ -30,6 +30,7 @@ from totemd.ha.trust import root_only
 
 ATTEMPTS_MAX: Final = 20
 """Maximum number of attempts for a read that conflicts with other clients' changes."""
+PAUSE_MAX_S: Final = 2.0
 CONFLICTS_S: Final = 30.0
 """How long a write is retried while it conflicts with other clients' changes."""
 
@@ -37,6 +38,11 @@ _DIRECTORIES: Final = (ROOT, DEFINITIONS, OWNERS, NODES)
 
 Writes: TypeAlias = Mapping[str, Definition | Policy | OwnerRecord | None]
 """A set of changes to the replicated files: maps each path to its new content, or to None to delete it."""
+
+
+def pause(polled_at: float, least_s: float) -> None:
+    """Sleep after a poll that began at `polled_at`, so that a slow host has time for the work that is awaited."""
+    time.sleep(max(least_s, min(PAUSE_MAX_S, 4 * (time.monotonic() - polled_at))))
 
 
 class Access:

@@ -7,7 +7,7 @@ from contextlib import contextmanager, suppress
 from typing import Final
 
 from totemd.client.errors import Refused, TotemdClientError
-from totemd.ha.admin.access import Access
+from totemd.ha.admin.access import Access, pause
 from totemd.ha.core.documents import InvalidDocument, decode, encode
 from totemd.ha.core.model import (
     INQUIRIES,
@@ -64,6 +64,7 @@ def collect(access: Access, directory: str, view: View, report: Callable[[str], 
     answers: dict[NodeId, Assessment] = {}
     began = viewed_at = time.monotonic()
     while True:
+        polled_at = time.monotonic()
         for entry in root_only(access.files.list(directory)):
             name = entry.path.rpartition("/")[2]
             if name.isdecimal() and int(name) not in answers:
@@ -76,7 +77,7 @@ def collect(access: Access, directory: str, view: View, report: Callable[[str], 
         if time.monotonic() >= viewed_at + VIEW_S:
             report(f"waiting for {view.label(*awaited)} to examine the service")
             view, viewed_at = access.view(), time.monotonic()
-        time.sleep(min(0.1, 0.01 + spent_s / 10))
+        pause(polled_at, min(0.1, 0.01 + spent_s / 10))
 
 
 def try_guests(access: Access, view: View, names: Iterable[str]) -> None:

@@ -9,7 +9,7 @@ from totemd.client import Files
 from totemd.client.blocking import BlockingClient
 from totemd.client.errors import CannotConnect, ConnectionLost, Refused
 from totemd.ha.admin import own_shell
-from totemd.ha.admin.access import Access, Writes, check_not_frozen
+from totemd.ha.admin.access import Access, Writes, check_not_frozen, pause
 from totemd.ha.admin.defining import Proposal, submit
 from totemd.ha.admin.inquiry import try_guests
 from totemd.ha.admin.order import check_startable, check_unneeded
@@ -104,6 +104,7 @@ class Admin:
         """Wait until the nodes have carried out `operation`. `report` receives progress messages."""
         deadline = time.monotonic() + timeout_s
         while True:
+            polled_at = time.monotonic()
             try:
                 view = self.view()
                 if not (pending := operation.pending(view)):
@@ -117,7 +118,7 @@ class Admin:
                     "timeout", f"not finished after {timeout_s:g} s, but the nodes will keep trying: {pending}"
                 )
             report(pending)
-            time.sleep(POLL_S)
+            pause(polled_at, POLL_S)
 
     # Operations
 
