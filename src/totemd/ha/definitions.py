@@ -39,7 +39,7 @@ def require_service(kind: str, name: str) -> None:
         )
 
 
-def check_author(files: Files, entry: FileEntry, *, must_be_known: bool) -> None:
+def check_author(files: Files, entry: FileEntry, *, must_be_known: bool = False) -> None:
     """Raise Unsafe if an API token has written the entry, which a store of 0.3.0 or older may have allowed."""
     who = ""
     # The history needs the local disk, whose faults must not prevent a start.

@@ -106,7 +106,7 @@ def try_device(session: Session, node: NodeName) -> DeviceResult:
     view = _current(session)
     nodeid = _with_device(view, node)
     path = f"{FENCE_SECRETS}/{nodeid}"
-    agent = Agent(path, definitions.read_from(session.store, path))
+    agent = Agent(path, definitions.read_from(session.store, path, check=definitions.check_author))
     power = _test(view, nodeid, agent, view.snapshot.fence_devices[nodeid].timeout_s)
     return DeviceResult(nodeid, f"{agent.name} says that {view.label(nodeid)} is {power.value}.")
 

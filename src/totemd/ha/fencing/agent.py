@@ -95,7 +95,7 @@ def call_stored(nodeid: NodeId, action: str, deadline: float) -> tuple[Power, st
         with files_at(None, "fencing") as files:
             if action == "off" and is_needed_for_writes(nodeid, files.status()):
                 return Power.UNKNOWN, "the shared files would be read-only without that node"
-            agent = Agent(path, definitions.read_from(files, path))
+            agent = Agent(path, definitions.read_from(files, path, check=definitions.check_author))
         return agent.call(action, deadline)
     except (TotemdClientError, OperatorError, OSError, MemoryError) as error:
         return Power.UNKNOWN, str(error) or "this host is out of memory"
