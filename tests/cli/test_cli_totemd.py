@@ -372,6 +372,19 @@ def test_daemon_lifecycle(make: MakeTotemd) -> None:
     assert sorted(os.listdir(daemon.state)) == ["history_1", "lease_bound", "ringid_1"]
 
 
+def test_a_signal_while_trio_closes_its_sockets_prints_nothing() -> None:
+    program = """if True:
+        import signal, socket, trio
+        from totemd.cli.running import run
+        signal.signal(signal.SIGTERM, lambda *_: print("handled"))
+        close = socket.socket.close
+        socket.socket.close = lambda self: (close(self), signal.raise_signal(signal.SIGTERM))
+        run(trio.lowlevel.checkpoint)
+    """
+    done = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, timeout=WAIT_S, check=True)
+    assert ("handled" in done.stdout, done.stderr) == (True, "")
+
+
 def test_reload_under_a_name_that_no_longer_resolves_to_us(make: MakeTotemd) -> None:
     daemon = make().start()
     daemon.wait_quorate()
