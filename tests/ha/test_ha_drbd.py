@@ -29,10 +29,9 @@ pytestmark = pytest.mark.realtime
 
 ME = os.uname().nodename
 DRBDADM = shutil.which("drbdadm-84", path=f"/lib/drbd:{os.environ['PATH']}")
-FENCING = "options { on-no-data-accessible suspend-io; } disk { fencing resource-and-stonith; }"
-HANDLERS = (
-    'handlers { fence-peer "totemd-services drbd fence-peer"; unfence-peer "totemd-services drbd unfence-peer"; }'
-)
+DISK = "fencing resource-and-stonith;\n on-io-error call-local-io-error;"
+FENCING = f"options {{ on-no-data-accessible suspend-io; }} disk {{ {DISK} }}"
+HANDLERS = "".join(f' {one} "totemd-services drbd {one}";' for one in ("fence-peer", "unfence-peer", "local-io-error"))
 IN_SYNC = "Connected Primary/Secondary UpToDate/UpToDate r"
 FROZEN = "WFConnection Primary/Unknown UpToDate/DUnknown s"
 STANDBY = "Connected Secondary/Primary UpToDate/UpToDate r"
@@ -45,7 +44,7 @@ class Tools:
 
     def __init__(self, name):
         self.name, self.changes, self.dmesg, self.file = name, [], "", None
-        self.net, self.disk = "on-no-data-accessible\tsuspend-io;", "fencing\tresource-and-stonith;"
+        self.net, self.disk = "on-no-data-accessible\tsuspend-io;", DISK
         self.become(IN_SYNC)
 
     def become(self, state, received=40):
@@ -60,7 +59,7 @@ class Tools:
         match words:
             case "drbdsetup", "show", "all":
                 volume = "volume {} {{\n device\t\t\tminor {};\n meta-disk\tinternal;\n disk {{\n {}\n }}\n}}\n"
-                volumes = volume.format(0, 3, "fencing resource-and-stonith;") + volume.format(1, 12, self.disk)
+                volumes = volume.format(0, 3, DISK) + volume.format(1, 12, self.disk)
                 other = f"resource {self.name}x {{\n{volume.format(0, 0, '')}}}\n"
                 return f"{other}resource {self.name} {{\n net {{\n {self.net}\n }}\n _this_host {{\n{volumes}}}\n}}\n"
             case "drbdsetup", "get-gi", _:
@@ -134,6 +133,7 @@ UNSAFE = [
     ("net", "on-congestion pull-ahead"),
     ("disk", "fencing resource-only"),
     ("disk", "on-io-error pass_on"),
+    ("disk", "on-io-error detach"),
     ("disk", "disk-flushes no"),
     ("disk", "md-flushes no"),
 ]
@@ -308,6 +308,18 @@ def test_repairs(tools, ledger, poll, state, before, is_replaced, changes):
     assert not tools.changes
     poll(watch.REPAIR_S)
     assert tools.changes == changes
+
+
+@pytest.mark.parametrize("before", [IN_SYNC, FROZEN, "WFBitMapS Primary/Secondary UpToDate/Consistent r"])
+def test_a_primary_whose_disk_fails_uses_only_a_peer_that_was_in_sync(tools, monkeypatch, before):
+    monkeypatch.setattr(commands, "RETRY_S", 0)
+    closing_state = "Disconnecting Primary/Unknown Failed/DUnknown s"
+    monkeypatch.setattr(subprocess, "run", lambda *_, **__: tools.become(closing_state))
+    for state in (IN_SYNC, before, "Connected Primary/Secondary Failed/UpToDate r"):
+        tools.become(state)
+        settings.review(tools.name)
+    commands.main("local-io-error", tools.name)
+    assert (tools.state == closing_state) == (before != IN_SYNC)
 
 
 def test_a_service_learns_its_problem_before_it_reports(tools, ledger):

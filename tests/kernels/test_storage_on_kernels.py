@@ -10,8 +10,8 @@ import pytest
 
 import drbd_traces
 from totemd_lab.booted import NETWORK, ROOT
-from totemd_lab.kernels.cluster import KernelCluster
-from totemd_lab.kernels.node import SHARED_DISK
+from totemd_lab.kernels.cluster import DISK_BYTES, KernelCluster
+from totemd_lab.kernels.node import OWN_DISK, SHARED_DISK
 from totemd_lab.kernels.storage import FAILURE_TIMEOUT_S, PAGE, PATIENCE_S, MirroredService, Service, Writer, recipe
 from totemd_lab.requirements import require_compiled
 
@@ -146,8 +146,38 @@ class TestDrbd:
         data.settle()
 
     def test_the_simulators_model_reproduces_what_the_kernels_did(self, data):
-        """The model lacks `drbdadm down`, which the next test needs."""
+        """The model lacks `drbdadm down`, which a later test needs."""
         assert drbd_traces.check(data.kernel_logs())
+
+    def test_the_owners_disk_fails(self, cluster, data):
+        owner, standby = data.roles()
+        owner.fail_disk(OWN_DISK)
+        data.check(data.wait_for_writes(standby))
+        assert owner.running()
+        cluster.power_off(owner)
+        owner.start()
+        data.settle()
+
+    def test_the_owners_disk_fails_just_before_a_resync(self, cluster, data):
+        """DRBD then calls the outdated disk UpToDate. A slow handler on the owner prolongs that moment."""
+        owner, standby = data.outdate_standby()
+        began, file = time.monotonic(), "/etc/drbd.d/r0.res"
+        delay = "timeout 90 sh -c 'while grep -q WFBitMapS /proc/drbd; do sleep 0.3; done'"
+        owner.must("sed", "-i", f'/handlers/a before-resync-source "{delay}";', file)
+        cluster.set_replication(up=True)
+        cluster.wait_logged(owner, "before-resync-source", began)
+        outdated = standby.disks[OWN_DISK].read_bytes()[: DISK_BYTES - (1 << 20)]
+        cluster.shell(owner.name, f"sed -i /before-resync-source/d {file} && sync /etc/drbd.d {file}")
+        owner.fail_disk(OWN_DISK)
+        cluster.wait_logged(owner, r"-> Failed \) pdsk\( Consistent -> UpToDate", began)
+        cluster.wait_logged(owner, r"local-io-error \S+ exit code 0", began)
+        assert " ds:Diskless/UpToDate" not in owner.must("cat", "/proc/drbd")
+        cluster.power_off(owner)
+        with cluster.booting_unseen(owner):
+            data.wait_for_status(standby, f"only the disk of {owner.name} is current")
+            assert not cluster.timeline.find(standby.name, "log", r"disk\( Outdated -> UpToDate|new current", began)
+            assert standby.disks[OWN_DISK].read_bytes().startswith(outdated)
+        data.settle()
 
     def test_the_only_current_disk_is_given_up(self, cluster, data):
         began = time.monotonic()

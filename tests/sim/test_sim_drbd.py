@@ -22,9 +22,9 @@ UNSAFE = (LOST, DIVERGED, READY)
 STUCK = ("redundant after repairs", "survives one fault")
 
 
-def violated(seed: int, *actions: str, faults: str = "drbd") -> set[str]:
+def violated(seed: int, *actions: str) -> set[str]:
     text = "\nat ".join([f"seed {seed}\nnodes 2\ncalm 0", *actions])
-    outcome = run_seed(seed, nodes=(2, 2), faults=preset(faults), schedule=decode_schedule(text) if actions else None)
+    outcome = run_seed(seed, nodes=(2, 2), faults=preset("drbd"), schedule=decode_schedule(text) if actions else None)
     return {violation.property for violation in outcome.violations}
 
 
@@ -64,17 +64,20 @@ PLANTED = [
     Mutation("fencing records nothing", core.fence, "return new", "return found", UNSAFE),
     Mutation("a standby refreshes", core.renew, "not may_write", "False", UNSAFE + STUCK),
     Mutation("nothing is refreshed", core.refresh, "new == found", "True", STUCK),
-    Mutation("a diskless primary reconnects", core.must_stay_apart, "one.role == PRIMARY", "False", UNSAFE),
+    Mutation("a failed disk calls no handler", Server.local_io_error, "self.disconnect()", "pass", UNSAFE),
+    Mutation("a diskless primary believes DRBD", core.is_mirrored, "was_mirrored and ", "", UNSAFE),
     Mutation("a write compares no version", Site.commit, "version == self.version", "True", UNSAFE + STUCK),
     Mutation("a skipped resync is in sync", core.Volume.is_in_sync, "not self.out_of_sync", "True", UNSAFE),
     Mutation("a killed handler is not rerun", Server.watch, "kernel.frozen and", "False and", STUCK),
 ]
 
 _NO_STORE = "0 drbd_store 1 90"
+_BEFORE_A_RESYNC = "1 drbd_link 1 19", "20.2 drbd_disk 1 60"
 AIMED = {
     "a diskless peer is a comparison": (_NO_STORE, "1 drbd_shutdown 2 50", "20 drbd_power 1 5", "21 drbd_disk 1 99"),
     "a primary is a comparison": ("0 drbd_store 1 9", "1 drbd_shutdown 2 5"),
-    "a diskless primary reconnects": ("1 drbd_link 1 22", "20 drbd_anydisk 1 60"),
+    "a failed disk calls no handler": _BEFORE_A_RESYNC,
+    "a diskless primary believes DRBD": _BEFORE_A_RESYNC,
     "a handshake is trusted": (_NO_STORE, "1 drbd_power 2 15", "17 drbd_power 1 60"),
     "unbroken is enough": (_NO_STORE, "1 drbd_disconnect 2 5", "8 drbd_link 1 60"),
     "anyone may promote": ("0 drbd_stray 2 50", "1 drbd_link 1 50"),
@@ -95,8 +98,9 @@ def test_a_planted_fault_is_found(mutation: Mutation) -> None:
 
 
 @pytest.mark.slow
-def test_the_documented_gaps_exist() -> None:
-    assert any(violated(seed, faults="drbd-gaps") & set(UNSAFE) for seed in range(2000))
+def test_the_only_current_disk_fails_around_the_return_of_its_peer() -> None:
+    for seed in range(300):
+        assert not violated(seed, "1 drbd_link 1 19", f"{19.5 + seed / 200} drbd_disk {1 + seed % 2} 60"), seed
 
 
 def test_drbd_does_not_mix_with_a_ring() -> None:

@@ -923,7 +923,6 @@ Fault sets for long runs (minutes), with production timeouts:
   budgets              one disturbance under CPU quotas; measures the recovery
                        (these two combine only with the sets on-...)
   drbd                 two hosts with a model of DRBD; combines with no other
-  drbd-gaps            adds the disk failures that are known to lose writes
   admin                nodes join, leave and change; forced quorum, recovery,
                        rolled-back disks, clones; best combined with others
   everything           combines all, wills, cuts, machines, services, lossy,

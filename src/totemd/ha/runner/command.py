@@ -75,7 +75,9 @@ def build_parser() -> argparse.ArgumentParser:
     qemu.add_argument("action", choices=("start", "stop", "leave"), help="what to do")
     qemu.add_argument("name", metavar="NAME", help="the guest that /guests/NAME.qemu defines")
     drbd = commands.choices["drbd"]
-    drbd.add_argument("action", choices=("start", "stop", "fence-peer", "unfence-peer"), help="what to do")
+    drbd.add_argument(
+        "action", choices=("start", "stop", "fence-peer", "unfence-peer", "local-io-error"), help="what to do"
+    )
     drbd.add_argument("name", metavar="RESOURCE", nargs="?", help="the resource (default: $DRBD_RESOURCE)")
     return parser
 

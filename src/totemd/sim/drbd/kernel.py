@@ -87,6 +87,8 @@ class Kernel:
         """Forget all that is not on the disk."""
         self.state = State()
         self.has_received = False
+        self.stalled = False
+        """Whether the worker, which sends requests and state changes, waits for the local-io-error handler."""
         self._freezes: frozenset[str] = frozenset()
         """What frozen IO waits for: "fence" or "data"."""
         self.connections = 0
@@ -110,11 +112,23 @@ class Kernel:
         self._set(link=Link.WFConnection)
 
     def detach(self) -> None:
-        """Drop the disk, as after an IO error. Its metadata stays as it was."""
+        """Drop the disk. Its metadata stays as it was."""
         if self.state.disk != Disk.Diskless:
             self._exposed = self.generations.current
             self._set(disk=Disk.Diskless)
-            self._report()
+            if not self.stalled:
+                self._report()
+
+    def fail_disk(self) -> None:
+        """Detach after an IO error. The handler is modelled only on a primary."""
+        if self.state.primary and self.state.disk != Disk.Diskless:
+            self.stalled = True
+            self.log.append("local-io-error")
+        self.detach()
+
+    def local_io_error_exited(self) -> None:
+        self.stalled = False
+        self._report()
 
     def connect(self) -> None:
         """Open a connection if both sides wait for one. Each side evaluates the other's report by itself."""
@@ -138,7 +152,7 @@ class Kernel:
     @property
     def in_step(self) -> bool:
         """Whether both sides are connected and have read all packets, so that they can agree on a change."""
-        return self.state.connected and self.peer.state.connected and not self.inbox and not self.peer.inbox
+        return all(side.state.connected and not side.inbox and not side.stalled for side in (self, self.peer))
 
     def disconnect(self) -> None:
         """Disconnect gracefully, which outdates a primary's peer without a handler (conn_try_disconnect)."""
@@ -210,7 +224,7 @@ class Kernel:
     def write(self, write: int) -> None:
         """Submit a write, unless IO is frozen or fails."""
         state = self.state
-        if not state.primary or self.frozen or not state.has_data:
+        if not state.primary or self.frozen or self.stalled or not state.has_data:
             return
         if state.disk != Disk.Diskless:
             self.data |= write

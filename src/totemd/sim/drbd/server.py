@@ -45,7 +45,7 @@ class Server(Machine):
     def __init__(self, world: Site, kernel: Kernel) -> None:
         super().__init__(kernel)
         self.world = world
-        self.must_stop = self.is_leaving = self.unbroken = False
+        self.must_stop = self.is_leaving = self.unbroken = self.mirrored = False
         self.stays_apart = False
         """Whether DRBD was disconnected on purpose."""
         self.processes: list[Process] = []
@@ -56,6 +56,7 @@ class Server(Machine):
         kernel = self.kernel
         volume = _volume(kernel.state, kernel.generations, kernel.frozen, kernel.has_received, kernel.out_of_sync)
         self.unbroken = core.is_unbroken(self.unbroken, (volume,), in_sync_s)
+        self.mirrored = core.is_mirrored(self.mirrored, (volume,))
         return core.Look(f"n{self.kernel.number}", (volume,), self.unbroken)
 
     def is_ready(self) -> bool:
@@ -98,6 +99,12 @@ class Server(Machine):
     def unfence_peer(self) -> Process:
         yield from self.persist(core.refresh, BRIEFLY_S)
 
+    def local_io_error(self) -> Process:
+        if core.must_stay_apart(self.look().volumes, mirrored=self.mirrored):
+            yield self.world.delay()
+            self.disconnect()
+        self.kernel.local_io_error_exited()
+
     def watch(self) -> Process:
         """Do the runner's periodic work."""
         world, kernel = self.world, self.kernel
@@ -107,7 +114,7 @@ class Server(Machine):
             look = self.look(world.now - (in_sync_at or world.now))
             in_sync_at = (in_sync_at or world.now) if look.is_in_sync else None
             needs_consent = kernel.frozen and kernel.state.peer_disk == Disk.DUnknown
-            if core.must_stay_apart(look):
+            if core.must_stay_apart(look.volumes, mirrored=self.mirrored):
                 self.disconnect()
             elif look.volumes[0].has_skipped_resync and (look.is_primary or look.peer_is_primary):
                 if world.now > well_at + REPAIR_S and world.can_agree:
@@ -151,7 +158,7 @@ class Server(Machine):
     def stop(self) -> Process:
         """Stop the unit. Frozen writes block that, until the watchdog resets the host."""
         deadline = self.world.now + WATCHDOG_S
-        while self.kernel.pending:
+        while self.kernel.pending or self.kernel.stalled:
             if self.world.now > deadline:
                 self.world.inject("power", self.kernel.number, POLL_S)
             yield 0.5

@@ -25,6 +25,7 @@ class DrbdWorld(Site):
         self._haste = self.random.choice((0.0, 0.1, 0.25))
         """The chance that an event in a kernel brings the next fault forward, into the middle of a transition."""
         self._due: set[Server] = set()
+        self._lost_only_disk = self._is_split = False
 
     def play(self) -> None:
         """Inject the faults, repair them, and prove the redundancy by cutting the owner's power."""
@@ -60,6 +61,8 @@ class DrbdWorld(Site):
         if not held and self.unrecorded_resyncs >= 2 and self._is_in_sync() and not self.owner:
             # A documented gap: the disks look replaced, and the service waits for a command.
             self.figures["unrecorded resyncs that need a command"] = self.unrecorded_resyncs
+        elif not held and self._is_split:
+            self.figures["returns of the only current disk that need a command"] = 1
         elif not held and not self.violations:
             self._violated(promise, f"still waiting after {RECOVERY_S:g} s")
         return held and not self.violations
@@ -79,13 +82,19 @@ class DrbdWorld(Site):
         if knows and (kernel.state.disk < Disk.Consistent or self._acknowledged & ~kernel.data):
             self._violated("ready is promotable", f"node {kernel.number} is ready without a current disk")
 
+    def _judge_split(self) -> None:
+        """DRBD may wrongly report a split brain if the only current disk has failed, and works again."""
+        self._is_split = True
+        if not self._lost_only_disk or all(self._acknowledged & ~one.kernel.data for one in self.servers):
+            self._violated("disks never diverge", "DRBD reports a split brain")
+
     def _judge(self) -> None:
         for server in self.servers:
             kernel, state = server.kernel, server.kernel.state
             # A primary that has yet to notice the loss of its peer completes no write either.
             waits = kernel.frozen or (state.peer_disk == Disk.UpToDate and not kernel.peer.state.connected)
             lost = self._acknowledged & ~(kernel if state.disk == Disk.UpToDate else kernel.peer).data
-            if lost and state.primary and state.has_data and not waits:
+            if lost and state.primary and state.has_data and not waits and not kernel.stalled:
                 self._violated("no write is lost", f"node {kernel.number} lacks {lost.bit_count()} writes")
         if kernel.data != kernel.peer.data and self._is_in_sync() and all(one.is_ready() for one in self.servers):
             self._violated("disks never diverge", "two ready disks have different data")
@@ -107,14 +116,12 @@ class DrbdWorld(Site):
     def inject(self, fault: str, node: int, seconds: float) -> None:
         server, other = self.servers[node - 1], self.servers[2 - node]
         in_use = server.kernel.state.primary or self.owner == node
-        if fault == "disk" and in_use and not (self._is_in_sync() and other.is_ready()):
-            return
-        fault = fault.removeprefix("any")
+        self._lost_only_disk |= fault == "disk" and in_use and not (self._is_in_sync() and other.is_ready())
         self.say(server, f"FAULT {fault}")
         server.faults[fault] += 1
         self.at(self.now + seconds, self._repair, fault, server)
         if fault == "power":
-            server.is_on = server.is_leaving = server.unbroken = server.stays_apart = False
+            server.is_on = server.is_leaving = server.unbroken = server.mirrored = server.stays_apart = False
             server.processes.clear()
             server.kernel.power_off()
             if self.owner == node:
@@ -122,7 +129,7 @@ class DrbdWorld(Site):
         elif fault in ("move", "shutdown"):
             server.must_stop = True
         elif fault == "disk":
-            server.kernel.detach()
+            server.kernel.fail_disk()
         elif fault == "kill":
             server.kills += 1
         elif fault == "disconnect" and self.can_agree:
@@ -176,7 +183,9 @@ class DrbdWorld(Site):
                 elif event == "unfence-peer":
                     self._spawn(server, server.unfence_peer())
                 elif event == "split-brain":
-                    self._violated("disks never diverge", "DRBD reports a split brain")
+                    self._judge_split()
+                elif event == "local-io-error":
+                    self._spawn(server, server.local_io_error())
             if kernel.log and self._planned and self.random.random() < self._haste:
                 self.at(self.now + self.delay(), self._strike, self._planned[0])
             kernel.log.clear()

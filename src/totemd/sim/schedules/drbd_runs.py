@@ -10,9 +10,7 @@ service first runs with a ready standby. In some runs, a state change of DRBD ca
     link          the replication link breaks; each side notices by itself, or not at all if it is brief
     disconnect    `drbdadm disconnect`, and later `drbdadm connect`
     witness       the witness is down
-    disk          the disk is detached after an IO error, and returns with its old data at a reset; this spares the
-                  owner unless its peer is connected, ready and has every write
-    anydisk       the same without that exception, which can lose writes (the gaps in protocol/32-drbd.md)
+    disk          the disk is detached after an IO error, and returns with its old data at a reset
     kill          the running handlers are killed
     store         the host cannot use the shared files
     lossy         its writes to the shared files commit late, and half of the replies are lost
@@ -28,12 +26,12 @@ RECOVERY_S: Final = 300.0
 """The time in which the service must run again. It allows for many slow steps in a row."""
 
 
-def drbd_run(seed: int, *, gaps: bool = False) -> Schedule:
+def drbd_run(seed: int) -> Schedule:
     """Generate one lasting fault, or several that overlap each other and the recoveries."""
     random = Random(f"drbd {seed}")
     # With few kinds of fault in a run, their rare combinations come up more often.
-    verbs = random.sample([verb for verb in DRBD_VERBS if verb != "drbd_anydisk"], random.randint(1, 5))
-    verbs += ["drbd_power", "drbd_link", *["drbd_anydisk"] * gaps]
+    verbs = random.sample(list(DRBD_VERBS), random.randint(1, 5))
+    verbs += ["drbd_power", "drbd_link"]
     actions = []
     at_s = 0.0
     for _ in range(random.randint(2, 24)):

@@ -270,7 +270,6 @@ PRESETS: Final[dict[str, Faults]] = {
     "bulk": Faults(additions=frozenset({"bulk"})),
     "budgets": Faults(additions=frozenset({"budgets"})),
     "drbd": Faults(additions=frozenset({"drbd"})),
-    "drbd-gaps": Faults(additions=frozenset({"drbd", "gaps"})),
     "admin": Faults(additions=frozenset({"admin"}), long_run=True, replicated=True, sealed=True, files=True),
     "on-udp": Faults(long_run=True, transport="udp"),
     "on-udpu": Faults(long_run=True, transport="udpu"),

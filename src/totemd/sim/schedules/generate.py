@@ -25,7 +25,7 @@ _SCARCE_SHARES: Final = {"scarce": 1.0, "sometimes scarce": 0.3}
 def generate(seed: int, nodes: tuple[int, int], faults: Faults) -> Schedule:
     """Generate the faults and workload of a simulation from `seed`. `nodes` is the (min, max) cluster size."""
     if "drbd" in faults.additions:
-        return drbd_run(seed, gaps="gaps" in faults.additions)
+        return drbd_run(seed)
     if faults.additions & {"bulk", "budgets"}:
         return (bulk_run if "bulk" in faults.additions else budget_run)(seed, nodes, faults)
     if scarce := faults.additions & _SCARCE_SHARES.keys():

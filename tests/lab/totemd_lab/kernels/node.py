@@ -112,6 +112,11 @@ class KernelNode(Host):
         unlimited = dict.fromkeys(("bps_rd", "bps_wr", "iops", "iops_rd", "iops_wr"), 0)
         self._control("block_set_io_throttle", device=Path(device).name, bps=1, **unlimited)
 
+    def fail_disk(self, device: str) -> None:
+        """Answer all requests to a disk with an error, until the host is switched off."""
+        self._timeline.add(self.name, "lab", f"{device} fails")
+        self._control("human-monitor-command", **{"command-line": f"drive_del {Path(device).name}"})
+
     def running(self) -> bool:
         return self._qemu is not None and self._qemu.poll() is None
 

@@ -1,6 +1,7 @@
 """The commands of ha-drbd@.service, and DRBD's handlers."""
 
 import os
+import subprocess
 import syslog
 import time
 from collections.abc import Callable
@@ -83,6 +84,29 @@ def _unfence(resource: Resource, ledger: Ledger) -> None:
     _persist(lambda: ledger.change(core.refresh, resource.look), BRIEFLY_S)
 
 
+def _isolate(resource: Resource, _ledger: Ledger) -> None:
+    """Handle the failure of this host's disk. DRBD sends no request to the peer until this returns (DRBD-9)."""
+
+    def require_closing() -> None:
+        if any(one.connection not in ("Disconnecting", "StandAlone") for one in resource.volumes().values()):
+            raise OperatorError("DRBD has not disconnected")
+
+    def disconnect() -> None:
+        # The command ends only after this handler.
+        words = ["setsid", "--fork", "drbdadm", "disconnect", "--force", resource.name]
+        subprocess.run(words, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, check=False)
+        _persist(require_closing, BRIEFLY_S)
+
+    def is_demoted(_error: Exception) -> bool:
+        return not resource.must_stay_apart()
+
+    if resource.must_stay_apart():
+        _persist(disconnect, FROZEN_S, is_demoted)
+        _log(f"disconnected {resource.name}: its disk has failed, and the peer's may lack writes")
+        # Another thread of DRBD closes the sockets.
+        time.sleep(RETRY_S)
+
+
 def accept_loss(resource: Resource, ledger: Ledger) -> None:
     """Make this host's disk the only current one (DRBD-7)."""
     with resource.changing_role():
@@ -96,7 +120,13 @@ def accept_loss(resource: Resource, ledger: Ledger) -> None:
 
 def main(action: str, name: str) -> int:
     """Run `totemd-services drbd` and return its exit status. Raises OperatorError."""
-    actions = {"start": _start, "stop": _stop, "fence-peer": _fence, "unfence-peer": _unfence}
+    actions = {
+        "start": _start,
+        "stop": _stop,
+        "fence-peer": _fence,
+        "unfence-peer": _unfence,
+        "local-io-error": _isolate,
+    }
     resource = Resource(name)
     try:
         with closing(Ledger(name)) as ledger:

@@ -146,8 +146,8 @@ def obstacle(found: Record | None, look: Look) -> str:
     if look.is_primary and (found or not look.is_frozen):
         return ""
     recorded = dict(enumerate(found.generations if found else ()))
-    alone = bool(found and found.alone)
-    if all(_is_current(one, recorded.get(n), look, alone=alone) for n, one in enumerate(look.volumes)):
+    alone, is_own = bool(found and found.alone), bool(found and found.host == look.host)
+    if all(_is_current(one, recorded.get(n), look, alone=alone, is_own=is_own) for n, one in enumerate(look.volumes)):
         return ""
     if look.peer_is_primary:
         return "the disk has yet to be confirmed as current"
@@ -156,7 +156,7 @@ def obstacle(found: Record | None, look: Look) -> str:
     return "the disk may be outdated, and waits to be compared with its peer"
 
 
-def _is_current(volume: Volume, recorded: Generation | None, look: Look, *, alone: bool) -> bool:
+def _is_current(volume: Volume, recorded: Generation | None, look: Look, *, alone: bool, is_own: bool) -> bool:
     own = volume.generation
     is_compared = volume.is_connected and volume.peer_disk in ATTACHED and not look.peer_is_primary
     if recorded is None:
@@ -167,7 +167,8 @@ def _is_current(volume: Volume, recorded: Generation | None, look: Look, *, alon
         return True
     is_recorded = own.base == recorded.base
     if own.bitmap:
-        return alone or is_recorded or look.unbroken
+        # An outdated disk becomes ahead by meeting a Primary that has no disk.
+        return alone or (is_recorded and is_own) or look.unbroken
     return is_recorded and look.unbroken
 
 
@@ -209,9 +210,16 @@ def renew(found: Record | None, look: Look) -> Record | None:
     return claim(found, look)
 
 
-def must_stay_apart(look: Look) -> bool:
-    """Return whether to disconnect: an outdated disk that meets a diskless Primary takes itself for ahead (DRBD-6)."""
-    return any(one.role == PRIMARY and one.disk not in ATTACHED and not one.is_connected for one in look.volumes)
+def is_mirrored(was_mirrored: bool, volumes: Iterable[Volume]) -> bool:
+    """Return whether the peer has every write. Once this host's disk has failed, DRBD says so of an outdated one too."""
+    return all(
+        one.is_in_sync if one.disk in ATTACHED else was_mirrored and one.peer_disk == UP_TO_DATE for one in volumes
+    )
+
+
+def must_stay_apart(volumes: Iterable[Volume], *, mirrored: bool) -> bool:
+    """Return whether to disconnect, because a Primary without a disk would use its peer's old data (DRBD-9)."""
+    return not mirrored and any(one.role == PRIMARY and one.disk not in ATTACHED for one in volumes)
 
 
 def accept_loss(found: Record | None, look: Look) -> Record:

@@ -11,7 +11,8 @@ from typing import Final
 
 from totemd.errors import OperatorError, printable
 from totemd.ha import programs
-from totemd.ha.storage.drbd.core import ATTACHED, PRIMARY, Generation, Look, Volume, is_unbroken
+from totemd.ha.storage.drbd import core
+from totemd.ha.storage.drbd.core import ATTACHED, PRIMARY, Generation, Look, Volume
 from totemd.record import replace
 
 PROC: Final = Path("/proc/drbd")
@@ -57,6 +58,13 @@ def _with_generation(minor: str, volume: Volume) -> Volume:
     return replace(volume, generation=Generation(*(f"{int(one, 16) & ~1:X}".lstrip("0") for one in match.groups())))
 
 
+def _set_flag(path: Path, value: bool) -> None:
+    if value:
+        path.touch()
+    else:
+        path.unlink(missing_ok=True)
+
+
 class Resource:
     """One resource. Roles are changed by minor number, which works whatever has become of the configuration file."""
 
@@ -65,6 +73,7 @@ class Resource:
             raise OperatorError(f"'{printable(name)}' cannot name a DRBD resource")
         self.name = name
         self._minors, self._unbroken = RUN / f"{name}.minors", RUN / f"{name}.unbroken"
+        self._mirrored = RUN / f"{name}.mirrored"
 
     def show(self) -> str:
         """Return the running configuration, which is empty if the resource is down. Note its devices for `volumes`."""
@@ -91,10 +100,9 @@ class Resource:
         """Return the present state of those devices, or raise OperatorError."""
         for _ in range(_LOOKS_MAX):
             states = self.volumes()
-            if unbroken := bool(states) and is_unbroken(self._unbroken.exists(), tuple(states.values()), in_sync_s):
-                self._unbroken.touch()
-            else:
-                self._unbroken.unlink(missing_ok=True)
+            unbroken = bool(states) and core.is_unbroken(self._unbroken.exists(), tuple(states.values()), in_sync_s)
+            _set_flag(self._unbroken, unbroken)
+            _set_flag(self._mirrored, bool(states) and core.is_mirrored(self._mirrored.exists(), states.values()))
             if not states:
                 raise OperatorError(
                     f"DRBD resource {self.name} is not up; run `systemctl enable --now drbd@{self.name}.target` "
@@ -104,6 +112,11 @@ class Resource:
             if self.volumes() == states:
                 return Look(os.uname().nodename, volumes, unbroken, is_safe, time.time())
         raise OperatorError(f"the state of DRBD resource {self.name} keeps changing")
+
+    def must_stay_apart(self) -> bool:
+        """Apply the core's rule to the present state. Does not block."""
+        volumes = self.volumes().values()
+        return core.must_stay_apart(volumes, mirrored=core.is_mirrored(self._mirrored.exists(), volumes))
 
     @contextmanager
     def changing_role(self) -> Iterator[None]:

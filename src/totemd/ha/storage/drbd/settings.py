@@ -30,13 +30,13 @@ SAFE: Final[Mapping[str, Mapping[str, tuple[str, ...]]]] = {
     },
     "disk": {
         "fencing": ("resource-and-stonith",),
-        "on-io-error": ("detach", "call-local-io-error"),
+        "on-io-error": ("call-local-io-error",),
         "disk-flushes": ("yes",),
         "md-flushes": ("yes",),
     },
 }
 """The allowed values by section. The first is DRBD's default, except for these:"""
-_UNSAFE_DEFAULTS: Final = {"fencing": "dont-care", "on-no-data-accessible": "io-error"}
+_UNSAFE_DEFAULTS: Final = {"fencing": "dont-care", "on-no-data-accessible": "io-error", "on-io-error": "detach"}
 
 _PROGRAM: Final = "totemd-services"
 
@@ -54,7 +54,8 @@ def _corrections(volumes: Iterable[Mapping[str, str]]) -> list[str]:
 def _running(shown: str) -> list[dict[str, str]]:
     head, *volumes = re.split(r"\bvolume \d+ \{", shown)
     # A detached disk has no options.
-    texts = (head + (one if "meta-disk" in one else "\nfencing resource-and-stonith;") for one in volumes)
+    detached = "".join(f"\n{key} {safe[0]};" for key, safe in SAFE["disk"].items())
+    texts = (head + (one if "meta-disk" in one else detached) for one in volumes)
     return [{key: value or "yes" for key, value in re.findall(r"(?m)^\s*([\w-]+)\s*([\w-]*);", one)} for one in texts]
 
 
@@ -81,7 +82,7 @@ def _handler_corrections(options: Mapping[str, str]) -> list[str]:
     beside = os.pathsep.join(["/usr/local/sbin", os.path.dirname(sys.executable)])
     ours = _PROGRAM if shutil.which(_PROGRAM, path=HANDLER_PATH) else shutil.which(_PROGRAM, path=beside) or _PROGRAM
     lines = []
-    for handler in ("fence-peer", "unfence-peer"):
+    for handler in ("fence-peer", "unfence-peer", "local-io-error"):
         match = re.fullmatch(rf"\s*((?:/\S*/)?{_PROGRAM})\s+drbd\s+{handler}\s*", options.get(handler, ""))
         if not (match and shutil.which(match[1], path=HANDLER_PATH)):
             lines.append(f'{handler} "{ours} drbd {handler}";')

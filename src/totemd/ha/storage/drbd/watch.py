@@ -80,14 +80,14 @@ class ResourceWatch:
         self._fault, self._look = str(fault or ""), look
 
     def _repair(self, look: core.Look, now: float) -> None:
-        # Implements rule DRBD-6.
+        # Implements rules DRBD-6 and DRBD-9.
         name, is_given_up = self._resource.name, look.volumes[0].connection == "StandAlone"
         needs_consent = look.is_frozen and any(one.peer_disk == "DUnknown" for one in look.volumes)
         # A graceful disconnect gives the Primary a new UUID, so that a resync follows.
         needs_resync = any(one.has_skipped_resync and core.PRIMARY in (one.role, one.peer_role) for one in look.volumes)
-        if core.must_stay_apart(look):
+        if self._resource.must_stay_apart():
             if not is_given_up:
-                self._log(f"disconnecting DRBD resource {name}, which has lost both its disk and its peer")
+                self._log(f"disconnecting DRBD resource {name}, which has lost its disk, and has no current peer")
                 run("drbdadm", "disconnect", "--force", name)
         elif self._fault or not (is_given_up or needs_consent or needs_resync):
             self._repair_at = None
