@@ -1,7 +1,9 @@
 """Calls of fence agents: what counts as confirmed, the deadline, and the secrecy of parameters."""
 
 import subprocess
+import threading
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -52,6 +54,18 @@ def test_parameters_cannot_change_what_success_means(make_agent, line):
 def test_a_late_call_starts_no_agent(make_agent, tmp_path):
     assert make_agent("touch ran").call("off", clock()) == (Power.UNKNOWN, "fence_test did not finish in time")
     assert not (tmp_path / "ran").exists()
+
+
+def test_a_withdrawal_ends_the_agent_and_its_children(make_agent, tmp_path):
+    withdrawn, slow = threading.Event(), make_agent("flock held sh -c 'touch ran; sleep 100' & wait")
+    with ThreadPoolExecutor() as pool:
+        call = pool.submit(slow.call, "off", clock() + 50, withdrawn)
+        while not (call.done() or (tmp_path / "ran").exists()):
+            time.sleep(0.01)
+        withdrawn.set()
+        assert call.result(20)[0] is Power.UNKNOWN
+    assert (tmp_path / "ran").exists()
+    subprocess.run(["flock", "--timeout", "10", tmp_path / "held", "true"], check=True)
 
 
 @pytest.mark.slow

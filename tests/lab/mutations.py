@@ -1551,6 +1551,14 @@ MUTATIONS = (
         "only owners are fenced",
     ),
     _ownership(
+        "an agent goes on although its target has signalled the release (OWN-24)",
+        Fencer._continue,
+        "if self._has_recovered(attempt)",
+        "if False",
+        "fence-no-store",
+        "only owners are fenced",
+    ),
+    _ownership(
         "an intent ends with its failed agent (OWN-25)",
         Fencer._fail,
         "now + SETTLE_S",

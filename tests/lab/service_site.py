@@ -165,6 +165,7 @@ class FakeHost:
 
     def call_agent(self, nodeid, action, deadline, done):
         done(Power.UNKNOWN, "no route", clock())
+        return lambda: None
 
     feed_watchdog = note = lambda *_: ""
 

@@ -3,8 +3,10 @@
 import os
 import signal
 import subprocess
+import time
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
+from threading import Event
 from typing import BinaryIO, Final, NamedTuple
 
 from totemd.errors import OperatorError
@@ -14,6 +16,7 @@ from totemd.host.shortage.failures import lacking
 OUTPUT_BYTES_MAX: Final = 1 << 20
 _ENVIRONMENT: Final = {"PATH": "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin", "LC_ALL": "C.UTF-8"}
 _REAP_S: Final = 1.0
+_POLL_S: Final = 0.02
 
 
 class Outcome(NamedTuple):
@@ -44,10 +47,27 @@ def _capture() -> Iterator[BinaryIO]:
             stop_growth(file.fileno())
 
 
+def _wait(process: subprocess.Popen[bytes], timeout_s: float, stop: Event | None) -> int:
+    deadline = time.monotonic() + timeout_s
+    while stop and process.poll() is None and time.monotonic() < deadline:
+        if stop.wait(_POLL_S):
+            process.terminate()
+            break
+    return process.wait(max(0, deadline - time.monotonic()))
+
+
 def run(
-    words: Sequence[str], timeout_s: float, environment: Mapping[str, str] | None = None, *, text_in: str = ""
+    words: Sequence[str],
+    timeout_s: float,
+    environment: Mapping[str, str] | None = None,
+    *,
+    text_in: str = "",
+    stop: Event | None = None,
 ) -> Outcome:
-    """Run a program in a clean environment. Raise OperatorError if it cannot start or is late, or OSError."""
+    """Run a program in a clean environment. Raise OperatorError if it cannot start or is late, or OSError.
+
+    The program gets SIGTERM once `stop` is set.
+    """
     with _capture() as output, _capture() as errors, _capture() as given:
         os.pwrite(given.fileno(), text_in.encode(), 0)
         try:
@@ -64,7 +84,7 @@ def run(
                 raise
             raise OperatorError(f"cannot run {words[0]}: {error.strerror}") from None
         try:
-            status = process.wait(timeout_s)
+            status = _wait(process, timeout_s, stop)
         except subprocess.TimeoutExpired:
             raise Late(
                 f"`{' '.join(words[:2])}` did not finish within {timeout_s:g} s", _text(output) + _text(errors)

@@ -25,6 +25,7 @@ class Server(Node):
             site.confirm = lambda power=Power.OFF: done(power, "no route" * (power is Power.UNKNOWN), site.now)
         else:
             self.writes.append((lambda _, now: done(*site.answers.get(nodeid, (Power.ON, "")), now), 0))
+        return lambda: site.killed.append(action)
 
     def leave(self):
         self.is_member = self.has_runner = False
@@ -47,6 +48,7 @@ class Site(RunnerWorld):
         super().__init__(count, revision=1, prefer=(1,), **settings)
         self.nodes = {nodeid: Server(self, nodeid) for nodeid in self.nodes}
         self.calls, self.answers, self.told, self.owner = [], {}, {}, self.nodes[1]
+        self.killed = []
         for nodeid in devices:
             self.set_device(nodeid)
         self.run(0.1, 1)
@@ -141,6 +143,22 @@ def test_two_blocked_nodes_do_not_fence_each_other_at_once():
             node.store_hangs = hangs
         site.run(seconds)
     assert len(site.calls) == 1
+
+
+@pytest.mark.parametrize("was_blocked", [False, True])
+def test_the_agent_is_killed_when_a_target_without_a_store_recovers(was_blocked):
+    site = Site()
+    (site.owner.block if was_blocked else site.owner.leave)()
+    site.run(1)
+    site.owner.has_store = False
+    assert (site.run(9), site.calls, site.killed) == ([], [(2, 1)], [])
+    site.change(request=1, target=2)
+    site.owner.is_member = site.owner.has_runner = True
+    site.owner.problem, site.owner.condition = "broken", Condition.STOPPED
+    assert (site.run(2 * SETTLE_S), site.killed) == ([], ["off"])
+    site.confirm(Power.UNKNOWN)
+    assert site.run(SETTLE_S - 0.5) == []
+    assert (site.run(5), site.calls, site.reported().holdup) == ([2], [(2, 1)], "")
 
 
 def test_a_wrong_outlet_frees_nothing():

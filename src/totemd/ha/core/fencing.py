@@ -1,6 +1,6 @@
 """Decides when this node powers off another, and then frees that node's services (OWN-22 to OWN-25)."""
 
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from enum import Enum, auto
 from math import inf
 from typing import Final
@@ -45,11 +45,13 @@ class Stage(Enum):
     ANNOUNCING = auto()
     """The intent is being written and read back."""
     CALLING = auto()
+    WITHDRAWING = auto()
+    """The target has recovered, and the agent is being killed."""
     CONFIRMING = auto()
     """The agent has confirmed. With a wrong outlet, the node would stay in the ring."""
     RELEASING = auto()
     SETTLING = auto()
-    """The attempt has failed, but the device may still act on it."""
+    """The attempt has failed or was withdrawn, but the device may still act on it."""
 
 
 class _Attempt:
@@ -63,6 +65,7 @@ class _Attempt:
         """When the stage ends at the latest."""
         self.versions: dict[str, int] = {}
         """The versions of the target's owner records before the agent was called."""
+        self.kill_agent: Callable[[], None] = lambda: None
 
 
 class Fencer:
@@ -223,7 +226,10 @@ class Fencer:
                     self._call(attempt)
                 else:
                     self._attempt = None
-            case Stage.CALLING if is_late:
+            case Stage.CALLING if self._has_recovered(attempt):
+                attempt.stage = Stage.WITHDRAWING
+                attempt.kill_agent()
+            case Stage.CALLING | Stage.WITHDRAWING if is_late:
                 self._fail(attempt, "the agent did not finish in time", now)
             case Stage.CONFIRMING if self._lease.quorate and attempt.target not in self._lease.members:
                 attempt.stage = Stage.RELEASING
@@ -235,16 +241,25 @@ class Fencer:
             case Stage.SETTLING if is_late:
                 self._attempt = None
 
+    def _has_recovered(self, attempt: _Attempt) -> bool:
+        """Return whether the ring shows that the cause has ended. This does not need the target's store."""
+        if attempt.target not in (self._lease.present or {}).values():
+            return False
+        service = self._services.get(attempt.service)
+        return not (service and (found := service.ownership.record) and self._cause(service, found))
+
     def _call(self, attempt: _Attempt) -> None:
         def done(power: Power, error: str, now: float) -> None:
-            if attempt.stage is Stage.CALLING and power is Power.OFF:
+            if attempt.stage in (Stage.CALLING, Stage.WITHDRAWING) and power is Power.OFF:
                 attempt.stage, attempt.deadline = Stage.CONFIRMING, now + START_S
             elif attempt.stage is Stage.CALLING:
                 self._fail(attempt, error, now)
+            elif attempt.stage is Stage.WITHDRAWING:
+                attempt.stage, attempt.deadline = Stage.SETTLING, now + SETTLE_S
 
         attempt.stage = Stage.CALLING
         attempt.versions = {name: one.version for name, one in self._owned_by(attempt.target).items()}
-        self._host.call_agent(attempt.target, "off", attempt.deadline, done)
+        attempt.kill_agent = self._host.call_agent(attempt.target, "off", attempt.deadline, done)
 
     def _fail(self, attempt: _Attempt, error: str, now: float) -> None:
         if attempt.target not in self._failures:

@@ -171,10 +171,10 @@ class Host(Protocol):
         Return an error message, or "" on success.
         """
 
-    def call_agent(self, nodeid: NodeId, action: str, deadline: float, done: Answered) -> None:
+    def call_agent(self, nodeid: NodeId, action: str, deadline: float, done: Answered) -> Callable[[], None]:
         """Start a node's fence agent with the action "status" or "off", and call `done` exactly once.
 
-        The agent must not run after `deadline`, even if this process hangs or dies.
+        The agent must not run after `deadline`, even if this process hangs or dies. Return what kills it sooner.
         """
 
     def note(self, name: str, event: str, text: str) -> None:

@@ -6,6 +6,7 @@ import sys
 import time
 from collections.abc import Mapping
 from pathlib import Path
+from threading import Event
 from typing import Any, Final
 
 from totemd.client._files import files_at
@@ -58,12 +59,14 @@ class Agent:
             raise OperatorError(f"{self.name} cannot switch a host's power and report its state")
         metadata.check(self._path, self._values, supplied=("action",))
 
-    def call(self, action: str, deadline: float) -> tuple[Power, str]:
+    def call(self, action: str, deadline: float, withdrawn: Event | None = None) -> tuple[Power, str]:
         """Return the state that the agent confirms before `deadline`, or why it confirms none."""
+        if withdrawn and withdrawn.is_set():
+            return Power.UNKNOWN, "the call was withdrawn"
         kill_at = time.monotonic() + deadline - clock()
         lines = "".join(f"{name}={value}\n" for name, value in {**self._values, "action": action}.items())
         words = [*_LAUNCHER, repr(kill_at), self._program]
-        status, output, errors = programs.run(words, max(0, deadline - clock()) + 5, text_in=lines)
+        status, output, errors = programs.run(words, max(0, deadline - clock()) + 5, text_in=lines, stop=withdrawn)
         if (action, status) in _VERDICTS:
             return _VERDICTS[action, status], ""
         if status == LATE:
@@ -88,7 +91,7 @@ def is_needed_for_writes(nodeid: NodeId, status: Mapping[str, Any]) -> bool:
     return nodeid in working and len(working) <= needed
 
 
-def call_stored(nodeid: NodeId, action: str, deadline: float) -> tuple[Power, str]:
+def call_stored(nodeid: NodeId, action: str, deadline: float, withdrawn: Event | None = None) -> tuple[Power, str]:
     """Call the agent that the shared files have for a node."""
     path = f"{FENCE_SECRETS}/{nodeid}"
     try:
@@ -96,6 +99,6 @@ def call_stored(nodeid: NodeId, action: str, deadline: float) -> tuple[Power, st
             if action == "off" and is_needed_for_writes(nodeid, files.status()):
                 return Power.UNKNOWN, "the shared files would be read-only without that node"
             agent = Agent(path, definitions.read_from(files, path, check=definitions.check_author))
-        return agent.call(action, deadline)
+        return agent.call(action, deadline, withdrawn)
     except (TotemdClientError, OperatorError, OSError, MemoryError) as error:
         return Power.UNKNOWN, str(error) or "this host is out of memory"

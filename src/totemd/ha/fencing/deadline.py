@@ -1,4 +1,4 @@
-"""A program that runs an agent, and kills its process group at a time on the monotonic clock (OWN-24).
+"""A program that runs an agent, and kills its process group at SIGTERM or a time on the monotonic clock (OWN-24).
 
 timeout(1) would count from its own start, which a stalled caller can delay without limit.
 """
@@ -16,10 +16,12 @@ def main(deadline: float, agent: str) -> int:
     """Return the agent's exit status, or LATE."""
     # An agent must not compete with the daemon at the runner's priority.
     os.nice(max(0, -os.nice(0)))
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    # An exception could come between the agent's start and the assignment of its pid.
+    signals: list[int] = []
+    signal.signal(signal.SIGTERM, lambda number, _: signals.append(number))
     pid = 0
     try:
-        while time.monotonic() < deadline:
+        while time.monotonic() < deadline and not signals:
             pid = pid or os.posix_spawn(agent, [agent], os.environ, setpgroup=0)
             if ended := os.waitid(os.P_PID, pid, os.WEXITED | os.WNOHANG | os.WNOWAIT):
                 return ended.si_status if ended.si_code == os.CLD_EXITED else 1

@@ -7,7 +7,8 @@ import os
 import signal
 import socket
 import sys
-from collections.abc import Mapping
+import threading
+from collections.abc import Callable, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -415,15 +416,22 @@ class RunnerProcess:
             self._watchdog.cover([name for name, service in self._runner.services.items() if service.is_fenced])
         return self._watchdog.feed(timeout_s)
 
-    def call_agent(self, nodeid: int, action: str, deadline: float, done: Answered) -> None:
+    def call_agent(self, nodeid: int, action: str, deadline: float, done: Answered) -> Callable[[], None]:
+        withdrawn = threading.Event()
+
+        def withdraw() -> None:
+            withdrawn.set()
+            _log(f"no longer powering off node {nodeid}, which has recovered")
+
         async def call() -> None:
-            power, error = await in_thread(call_stored, nodeid, action, deadline, abandon_on_cancel=True)
+            power, error = await in_thread(call_stored, nodeid, action, deadline, withdrawn, abandon_on_cancel=True)
             done(power, error, clock())
             self._wake()
 
         if action == "off":
             self._log_rate_limited(f"powering off node {nodeid}")
         self._tasks.start_soon(call)
+        return withdraw
 
     def note(self, name: str, event: str, text: str) -> None:
         message = _EVENTS[event].format(name) + (text and f": {text}")

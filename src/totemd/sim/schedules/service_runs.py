@@ -161,6 +161,9 @@ class ServiceRun:
                     self._add("unit_jam", nodeid, wait_s + random.uniform(0.5, random.choice((3.0, 12.0))))
             if verb := random.choice(("", "", "split", "split", "off", "crash", "respawn")):
                 self._fault(verb, self._owner, wait_s + random.uniform(0.0, 4.0))
+            elif random.random() < 0.7:
+                # The owner learns of the move, but not of the intent to fence it.
+                self._add("respawn", self._owner, wait_s + 10.0, 0, after_s=random.uniform(0.5, wait_s + 0.5))
             self._owner = random.choice(self._nodes)
             for number in range(2):
                 self._add("service_start", 0, number, self._owner)

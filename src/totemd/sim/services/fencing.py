@@ -3,8 +3,9 @@
 from collections.abc import Callable
 from random import Random
 
-from totemd.ha.core.ownership import SETTLE_S
+from totemd.ha.core.ownership import SETTLE_S, LeaseState, OwnerRecord
 from totemd.ha.core.ports import Power
+from totemd.ha.core.signals import Signals
 from totemd.ids import NodeId
 from totemd.sim.services.checker import OwnerChecker
 from totemd.sim.services.files import read
@@ -28,32 +29,64 @@ class FenceAgents:
         """When each fault ends, by its verb and the node that calls the agent."""
 
     def call(
-        self, caller: Systemd, target: NodeId, action: str, deadline: float, done: Callable[[Power], None]
-    ) -> None:
-        """Run an agent. It outlives its runner, but neither its host nor the deadline."""
+        self,
+        caller: Systemd,
+        heard: Callable[[], LeaseState],
+        target: NodeId,
+        action: str,
+        deadline: float,
+        done: Callable[[Power], None],
+    ) -> Callable[[], None]:
+        """Run an agent, and return what kills it. It outlives its runner, but neither its host nor the deadline.
+
+        `heard` returns the last reply that this runner has had from its daemon.
+        """
         sim, random, nodeid = self._sim, self._random, caller.host.nodeid
         slow, fails, late = (sim.now < self.faults.get((f"agent_{one}", nodeid), 0) for one in ("slow", "fail", "late"))
         send_s, reply_s = (random.uniform(0, deadline - caller.now) if slow else JOB_S for _ in range(2))
+
+        waiting = [done]
+
+        def end(power: Power = Power.UNKNOWN) -> None:
+            if waiting:
+                waiting.pop()(power)
 
         def act_late() -> None:
             self._act(nodeid, target)
 
         def send() -> None:
             power = Power.UNKNOWN
-            if caller.now < deadline and not fails:
+            if waiting and caller.now < deadline and not fails:
+                if action == "off" and self._has_signalled_release(target, heard()):
+                    text = f"node {nodeid} told the device to power off node {target}, which had signalled its release"
+                    sim.violated("only owners are fenced", "OWN-24", text)
                 if action == "status":
                     power = Power.ON if sim.hosts[target].is_on else Power.OFF
                 elif late:
                     sim.at(sim.now + random.uniform(0, 0.95 * SETTLE_S), act_late)
                 elif self._act(nodeid, target):
                     power = Power.OFF
-            caller.after(reply_s, lambda: done(power if caller.now < deadline else Power.UNKNOWN))
+            caller.after(reply_s, lambda: end(power if caller.now < deadline else Power.UNKNOWN))
 
         caller.after(send_s, send)
+        return end
 
-    def _act(self, caller: NodeId, target: NodeId) -> bool:
+    def _records_of(self, target: NodeId) -> dict[str, OwnerRecord]:
         newest = max(self._files.stores.values(), key=lambda store: store.replica.reads.view.version)
         # After `service takeover`, only the intent is left.
-        owners = {one.owner.nodeid for one in read(newest).owners.values() if one.owner.instance or one.fencer.instance}
-        self._checker.fenced(caller, target, owns=target in owners)
+        return {
+            name: one
+            for name, one in read(newest).owners.items()
+            if one.owner.nodeid == target and (one.owner.instance or one.fencer.instance)
+        }
+
+    def _has_signalled_release(self, target: NodeId, lease: LeaseState) -> bool:
+        signals, records = Signals(lease.present or {}, lease.entries), self._records_of(target)
+        return bool(records) and all(
+            found.has_ended({instance: one.ended for instance, one in signals.about(name).items()})
+            for name, found in records.items()
+        )
+
+    def _act(self, caller: NodeId, target: NodeId) -> bool:
+        self._checker.fenced(caller, target, owns=bool(self._records_of(target)))
         return self._switch_off(target)

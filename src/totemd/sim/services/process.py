@@ -79,6 +79,7 @@ class SimulatedRunner:
         self._signals: dict[str, Guest] = {}
         self._snapshot: Snapshot | None = None
         self._read_version = -1
+        self._lease = LeaseState()
         self._step_at = inf
         self._poll()
         self._watch()
@@ -187,7 +188,8 @@ class SimulatedRunner:
                 self._send_signals(life)
 
         def replied() -> None:
-            self._core.polled(LeaseState(**reply), sent_at, self._systemd.now)
+            self._lease = LeaseState(**reply)
+            self._core.polled(self._lease, sent_at, self._systemd.now)
             self._later(self._core.poll_s, self._poll, steps=False)
 
         self._in_daemon(handle, partial(self._soon, replied))
@@ -247,11 +249,11 @@ class SimulatedRunner:
         self._systemd.feed_watchdog(timeout_s)
         return ""
 
-    def call_agent(self, nodeid: NodeId, action: str, deadline: float, done: Answered) -> None:
+    def call_agent(self, nodeid: NodeId, action: str, deadline: float, done: Answered) -> Callable[[], None]:
         def answered(power: Power) -> None:
             self._soon(lambda: done(power, "a simulated fault" * (power is Power.UNKNOWN), self._systemd.now))
 
-        self._agents.call(self._systemd, nodeid, action, deadline, answered)
+        return self._agents.call(self._systemd, lambda: self._lease, nodeid, action, deadline, answered)
 
     def note(self, name: str, event: str, text: str) -> None:
         if event == "stopped" and self.workloads[name].purpose is Purpose.DEADLINE:
