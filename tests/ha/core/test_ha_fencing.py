@@ -154,7 +154,7 @@ def test_the_agent_is_killed_when_a_target_without_a_store_recovers(was_blocked)
     assert (site.run(9), site.calls, site.killed) == ([], [(2, 1)], [])
     site.change(request=1, target=2)
     site.owner.is_member = site.owner.has_runner = True
-    site.owner.problem, site.owner.condition = "broken", Condition.STOPPED
+    site.owner.problem, site.owner.condition = "broken", Condition.STOPPED if was_blocked else Condition.FAILED
     assert (site.run(2 * SETTLE_S), site.killed) == ([], ["off"])
     site.confirm(Power.UNKNOWN)
     assert site.run(SETTLE_S - 0.5) == []

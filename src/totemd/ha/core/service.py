@@ -696,6 +696,8 @@ class Service:
         able = self.state in STOPPED and not problem and self._me.nodeid in placement.candidates
         informed = not placement.unexamined(situation.lease.members) or self._warm.reached(WARM_UP_S)
         is_free = wanted and able and informed and self._is_stopped_elsewhere() and self.ownership.may_claim(now)
+        # Turns that passed during an intent to fence would let all nodes claim at once.
+        is_free = is_free and not self.ownership.is_locked(now)
         self._claimable.run_if(is_free)
         turn = placement.candidates.index(self._me.nodeid) if is_free else 0
         return self._claimable.reached(TURN_S * (turn + MOVE_TURNS if turn and placement.target else turn))
