@@ -53,20 +53,43 @@ def test_root_approves_a_definition_with_the_printed_command(lonely, session, mo
     files.put("/a", b"1", mode=0o666)
     files.change([{"do": "put", "path": "/a", "data": b"2"}], caller=("token ci", "staff"))
     with pytest.raises(definitions.Unsafe, match="an API token has written") as raised:
-        definitions.check_author(files, files.get("/a"), must_be_known=False)
+        definitions.check_author(files, files.get("/a"))
     monkeypatch.setenv("TOTEMD_FILES_SOCKET", str(lonely.socket))
     assert main(str(raised.value).partition("run: totemctl ")[2].split()) == 0
-    definitions.check_author(files, files.get("/a"), must_be_known=True)
+    definitions.check_author(files, files.get("/a"))
+
+
+def forget_authors(lonely):
+    lonely.stop()
+    with closing(sqlite3.connect(lonely.directory / "state/files.sqlite")) as database:
+        database.execute("DROP TABLE authors")
+    lonely.start()
+
+
+@pytest.mark.parametrize("top", ["/agents", "/totemd-fencing"])
+def test_a_node_that_knows_no_authors_accepts_only_what_another_saw_root_write(lonely, session, top):
+    def read(files, name):
+        return definitions.read_from(files, f"{top}/{name}", check=definitions.check_author)
+
+    files = session.store
+    files.make_directory(top)
+    for name in ("kept", "replaced"):
+        files.put(f"{top}/{name}", b"1")
+        read(files, name)
+    files.put(f"{top}/replaced", b"2")
+    files.put(f"{top}/copied", b"1")
+    forget_authors(lonely)
+    assert read(files, "kept") == "1"
+    for name in ("replaced", "copied"):
+        with pytest.raises(definitions.Unsafe, match="did not see who"):
+            read(files, name)
 
 
 def test_a_history_without_authors_still_opens(lonely, session):
     first = session.store.put("/a", b"1\n")
     session.store.put("/a", b"2\n")
     assert authors(session, "/a") == ["root on n1"]
-    lonely.stop()
-    with closing(sqlite3.connect(lonely.directory / "state/files.sqlite")) as database:
-        database.execute("DROP TABLE authors")
-    lonely.start()
+    forget_authors(lonely)
     assert authors(session, "/a") == [""]
     assert diff_file(session, "/a", first).diff.endswith("@@ -1,1 +1,1 @@\n-1\n+2\n")
     restore_file(session, "/a", first)

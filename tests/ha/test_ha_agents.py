@@ -114,10 +114,10 @@ def test_other_users_must_neither_read_a_secret_nor_replace_it(directory, file):
 
 def store(monkeypatch, data, author="root on hake"):
     def entry(path):
-        kind = "file" if "." in path else "directory"
+        kind = "file" if path.endswith((".ocf", ".qemu")) else "directory"
         return SimpleNamespace(path=path, kind=kind, mode=0o700, owner="root", data=data, version=1)
 
-    files = SimpleNamespace(stat=entry, get=entry, call=lambda _: author)
+    files = SimpleNamespace(stat=entry, get=entry, call=lambda _: author, change=lambda *_, **__: 0)
     monkeypatch.setattr(definitions, "files_at", lambda *_: nullcontext(files))
 
 
@@ -132,13 +132,15 @@ def test_a_secret_needs_the_label_that_the_error_prints(agent, monkeypatch, star
 
 
 @pytest.mark.parametrize("author", ["token ci on ling", ""])
-def test_an_inquiry_runs_no_agent_for_a_doubtful_author(agent, monkeypatch, author):
+def test_no_agent_runs_for_a_doubtful_author(agent, monkeypatch, author):
     store(monkeypatch, b"lab:A\nstatus=0", author)
     with monkeypatch.context() as patch:
         patch.delattr(programs, "run")
         with pytest.raises(definitions.Unsafe, match="check the definition"):
             ocf.probe("a", False)
-    assert ocf.probe("a", True) == (not author)
+        assert not ocf.probe("a", True)
+        with pytest.raises(definitions.Unsafe, match="check the definition"):
+            ocf.read("a")
 
 
 def test_the_released_review_yields_paths_and_texts_of_guests(monkeypatch):

@@ -4,6 +4,7 @@ import os
 import time
 from collections.abc import Callable
 from contextlib import suppress
+from hashlib import sha256
 from pathlib import PurePosixPath
 from typing import Final
 
@@ -11,7 +12,8 @@ from totemd.client._files import Files, files_at
 from totemd.client.errors import Refused, TotemdClientError
 from totemd.client.files import FileEntry, author
 from totemd.errors import OperatorError, printable
-from totemd.files.reserved import SECRET_LABEL
+from totemd.files.reserved import APPROVALS, GUESTS, SECRET_LABEL
+from totemd.ha.trust import private_directory
 
 BYTES_MAX: Final = 65536
 STORE_WAIT_S: Final = 10.0
@@ -39,13 +41,45 @@ def require_service(kind: str, name: str) -> None:
         )
 
 
-def check_author(files: Files, entry: FileEntry, *, must_be_known: bool = False) -> None:
-    """Raise Unsafe if an API token has written the entry, which a store of 0.3.0 or older may have allowed."""
-    who = ""
+def _digest(data: bytes) -> bytes:
+    # The digest would let a token test guesses of a password.
+    return SECRET_LABEL + sha256(data).hexdigest().encode()
+
+
+def approval(path: str, data: bytes) -> list[dict[str, object]]:
+    """Return the steps of a transaction that tell all nodes that root wants `data` at `path`."""
+    return [
+        {"do": "directory", "path": GUESTS, "may_exist": True, "mode": 0o755},
+        *private_directory(APPROVALS),
+        *private_directory(APPROVALS + os.path.dirname(path)),
+        {"do": "put", "path": APPROVALS + path, "data": _digest(data), "mode": 0o600},
+    ]
+
+
+def _is_approved(files: Files, path: str, data: bytes) -> bool:
+    try:
+        return read_from(files, APPROVALS + path).encode() == _digest(data)
+    except Refused as error:
+        if error.code != "not_found":
+            raise
+        return False
+
+
+def check_author(files: Files, entry: FileEntry) -> None:
+    """Raise Unsafe if an API token may have written the entry, which a store of 0.3.0 or older allows.
+
+    A node that has caught up does not know the author, so one that does stores an approval.
+    """
+    who, data = "", entry.data or b""
     # The history needs the local disk, whose faults must not prevent a start.
     with suppress(TotemdClientError):
         who = files.call(author(entry.path, entry.version))
-    if who.startswith("token ") or (must_be_known and not who):
+    if who and not who.startswith("token "):
+        # The next audit or test of the device tries again.
+        with suppress(TotemdClientError, OperatorError):
+            if not _is_approved(files, entry.path, data):
+                files.change(approval(entry.path, data), if_versions={entry.path: entry.version}, timeout_s=_ANSWER_S)
+    elif who or not _is_approved(files, entry.path, data):
         raise Unsafe(
             f"{entry.path} runs as root, but {'an API token has' if who else 'this node did not see who has'} written "
             f"it: check the definition, then run: totemctl files chmod {entry.mode:o} {entry.path}"

@@ -73,11 +73,13 @@ def set_device(
     agent.check(timeout_s)
     if not force:
         _test(view, nodeid, agent, timeout_s, ". Nothing was changed; --force skips this test")
+    path, data = f"{FENCE_SECRETS}/{nodeid}", SECRET_LABEL + text.encode()
     session.store.change(
         [
             *private_directory(FENCE_SECRETS),
-            {"do": "put", "path": f"{FENCE_SECRETS}/{nodeid}", "data": SECRET_LABEL + text.encode(), "mode": 0o600},
-            *({"do": "directory", "path": path, "may_exist": True} for path in (ROOT, FENCE_DEVICES)),
+            {"do": "put", "path": path, "data": data, "mode": 0o600},
+            *definitions.approval(path, data),
+            *({"do": "directory", "path": top, "may_exist": True} for top in (ROOT, FENCE_DEVICES)),
             {"do": "put", "path": f"{FENCE_DEVICES}/{nodeid}", "data": encode(device), "mode": 0o644},
         ]
     )

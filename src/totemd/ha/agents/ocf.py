@@ -13,7 +13,7 @@ import sys
 import time
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
-from functools import lru_cache, partial
+from functools import lru_cache
 from pathlib import Path
 from queue import Empty, SimpleQueue
 from typing import Final, NamedTuple
@@ -134,12 +134,10 @@ def parse(name: str, text: str) -> Resource:
     return resource
 
 
-def read(name: str, wait_s: float = 0, *, is_proposed: bool = False) -> Resource:
+def read(name: str, wait_s: float = 0) -> Resource:
     """Return a checked definition from the shared files. Raises OperatorError."""
     _check_name(name)
-    # A node may have missed the write, and must be able to take over all the same.
-    check = partial(definitions.check_author, must_be_known=is_proposed)
-    resource = parse(name, definitions.read(path_of(name), wait_s=wait_s, check=check))
+    resource = parse(name, definitions.read(path_of(name), wait_s=wait_s, check=definitions.check_author))
     if resource.secrets:
         definitions.read(path_of(name), wait_s=wait_s, is_secret=True)
     return resource
@@ -183,7 +181,7 @@ def probe(name: str, adopts: bool) -> bool:
         with _locked(name, fcntl.LOCK_NB):
             if remains(name):
                 return False
-            resource = read(name, is_proposed=not adopts)
+            resource = read(name)
             status = resource.call("monitor").status
             if adopts and status in _ACTIVE:
                 update(RUN / name, json.dumps(resource))

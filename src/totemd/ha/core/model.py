@@ -103,7 +103,8 @@ def is_runtime_state(path: str) -> bool:
     Such files record where services run or can run. Restoring them from a backup could start a service on two nodes.
     So could a fence device whose node id now stands for another host.
     """
-    tops = OWNERS, NODES, INQUIRIES, FENCE_DEVICES, reserved.FENCE_SECRETS
+    secrets = reserved.FENCE_SECRETS
+    tops = OWNERS, NODES, INQUIRIES, FENCE_DEVICES, secrets, reserved.APPROVALS + secrets
     return f"{path}/".startswith(tuple(f"{top}/" for top in tops))
 
 
