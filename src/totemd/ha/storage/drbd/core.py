@@ -211,7 +211,7 @@ def renew(found: Record | None, look: Look) -> Record | None:
 
 
 def is_mirrored(was_mirrored: bool, volumes: Iterable[Volume]) -> bool:
-    """Return whether the peer has every write. Once this host's disk has failed, DRBD says so of an outdated one too."""
+    """Return whether the peer has every write. After a local disk failure, DRBD says so of an outdated one too."""
     return all(
         one.is_in_sync if one.disk in ATTACHED else was_mirrored and one.peer_disk == UP_TO_DATE for one in volumes
     )
