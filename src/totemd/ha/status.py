@@ -369,10 +369,15 @@ class View:
         # Runners know other nodes only by id.
         reason = re.sub(r"^node (\d{1,10})\b", lambda match: self.label(int(match[1])), found.reason)
         owner, placement = self.label(found.owner.nodeid), self.placement(name)
+        # A signal says only that a write is late, which is normal on a slow host.
+        cannot_write = self._read_only or found.owner.nodeid in self._absent_stores
         if placement.released:
-            return "waiting", f"{owner} has stopped the service and given it up, but cannot write the shared files"
-        if state := placement.signalled_state:
+            obstacle = ", but cannot write the shared files" if cannot_write else ""
+            return "waiting", f"{owner} has stopped the service and given it up{obstacle}"
+        if (state := placement.signalled_state) and cannot_write:
             found, reason = replace(found, state=state), f"{owner} cannot write the details to the shared files"
+        elif state and state != found.state:
+            found, reason = replace(found, state=state), f"{owner} has not reported the details yet"
         if found.state == "blocked":
             if not found.terms.watchdog_s and (fencing := self._fencing(name, found)):
                 reason = f"{reason}; {fencing}"
