@@ -194,7 +194,7 @@ HISTORY_BYTES_PER_NODE_MAX: Final = 40 * 1024
 HISTORY_EVENT_BYTES_MAX: Final = 12 * 1024
 """Maximum size in bytes of one entry in the log of cluster events. It leaves room to list hundreds of nodes."""
 
-API_ROLES: Final = ("viewer", "operator", "admin")
+API_ROLES: Final = ("viewer", "operator", "oncall", "admin")
 """The roles of API tokens. Each includes the ones before it."""
 
 API_TOKENS_MAX: Final = 1000

@@ -56,7 +56,7 @@ def test_tables_converge_and_a_revoked_token_never_returns(steps):
     for number, (step, nodeid) in enumerate([*steps, ("merge", 1)]):
         replies = [None]
         if step == "create":
-            replies = cluster.create(nodeid, f"t{number}")
+            replies = cluster.create(nodeid, f"t{number}", API_ROLES[number % len(API_ROLES)])
             expected.add(f"t{number}")
         elif step == "revoke" and cluster.valid(nodeid):
             name, replies = min(cluster.valid(nodeid)), []
@@ -71,6 +71,9 @@ def test_tables_converge_and_a_revoked_token_never_returns(steps):
         cluster.settle()
         assert replies == [None]
     assert [cluster.valid(nodeid) for nodeid in NODES] == [expected] * 3
+    for name in expected:
+        roles = {tokens.verify(digest(name)).role for tokens in cluster.nodes.values()}
+        assert roles == {API_ROLES[int(name[1:]) % len(API_ROLES)]}
 
 
 def churn(cluster, nodeid, count):
@@ -168,6 +171,7 @@ def test_each_role_may_send_exactly_its_requests(world):
     added = {
         "viewer": " ".join(name for name, each in REQUESTS.items() if each.for_readers and name != "cpg_join"),
         "operator": "config_validate readmit pause reload token_announce",
+        "oncall": "",
         "admin": "kill shutdown cluster_invite cluster_tickets cluster_revoke cluster_remove config_propose "
         "cluster_invite_witness cluster_invite_replacement cluster_set_node token_create token_list token_revoke "
         "config_rollback config_rotate_key cluster_add_link cluster_remove_link cluster_remove_witness token_export "
@@ -176,7 +180,7 @@ def test_each_role_may_send_exactly_its_requests(world):
     expected = set()
     for role, names in added.items():
         client, allowed = world.client(), set()
-        assert client.ok("authenticate", secret=role)["role"] == role
+        assert client.ok("authenticate", secret=role)["full_role"] == role
         for name, request in REQUESTS.items():
             with suppress(ServiceError):
                 authorize(world.services, client.session, request, {each.name: 1 for each in request.arguments})

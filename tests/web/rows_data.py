@@ -224,9 +224,11 @@ REFUSALS = (
     ("restore_file", "admin", "files restore --version 1 /t/a", "POST /file-versions/t/a?version=1", None, tree, (1, 404, "is not kept")),
     ("forget_replica", "admin", "files forget ling", "DELETE /replicas/ling", None, tree, (1, 422, "is present")),
     ("put_service", "admin", f"{ADD} --timeout 9", f"PUT {APP}", SETTINGS, service(defined=False, faults=["harms"]), (1, 409, "ssh would stop")),
-    ("move_service", "admin", "service move app cod", f"POST {APP}/move", {"nodeid": "cod"}, RUNNING, (1, 422, "not a node of this cluster")),
-    ("drain_node", "admin", "node drain 1", "POST /nodes/1/drain", None, service(allow=(1,), prefer=()), (1, 422, "no other node can run")),
+    ("move_service", "oncall", "service move app cod", f"POST {APP}/move", {"nodeid": "cod"}, RUNNING, (1, 422, "not a node of this cluster")),
+    ("drain_node", "oncall", "node drain 1", "POST /nodes/1/drain", None, service(allow=(1,), prefer=()), (1, 422, "no other node can run")),
 )  # fmt: skip
+
+STEERING = "restart_service", "move_service", "drain_node", "undrain_node"
 
 ROWS = (
     *(Row(name, "operator", f"files {words}", *request, tree, effect) for name, words, *request, effect in FILES),
@@ -251,6 +253,9 @@ ROWS = (
         lambda cluster, *_: len(replicas(cluster)) == 2,
         slow=True,
     ),
-    *(Row(name, "admin", *rest, slow=name != "move_service") for name, *rest in (*SERVICES, *WARNINGS)),
+    *(
+        Row(name, "oncall" if name in STEERING else "admin", *rest, slow=name != "move_service")
+        for name, *rest in (*SERVICES, *WARNINGS)
+    ),
     *(Row(*rest, refusal=refusal, slow=rest[0] != "put_file") for *rest, refusal in REFUSALS),
 )

@@ -6,7 +6,7 @@ from operation_rows import Row
 ROWS = (
     Row("list_hosts", "viewer", "node usage", "GET /hosts",
         effect=lambda cluster, values, result: [each["name"] for each in result["hosts"]] == ["hake", "ling"]),
-    Row("read_unit_log", "admin", "node log cod app.service", "GET /nodes/cod/log?unit=app.service",
+    Row("read_unit_log", "oncall", "node log cod app.service", "GET /nodes/cod/log?unit=app.service",
         refusal=(1, 404, "is not a node of this cluster")),
     Row("firewall_status", "viewer", "firewall status", "GET /firewall",
         effect=lambda cluster, values, result: [each["state"] for each in result["nodes"]] == ["off", "off"]),

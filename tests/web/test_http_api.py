@@ -342,8 +342,8 @@ def test_services_are_managed_and_monitored(cluster, api):
         ling.faults.add("crashes")
         assert api("POST", "/services/web/start", status=409).body["code"] == "failed"
         for role in API_ROLES:
-            assert ("journal line" in str(api("GET", "/services/web", role=role).body)) == (role == "admin")
-            api("GET", f"/files{LOGS}/web.1", role=role, status=200 if role == "admin" else 403)
+            assert ("journal line" in str(api("GET", "/services/web", role=role).body)) == (role in ("oncall", "admin"))
+            api("GET", f"/files{LOGS}/web.1", role=role, status=200 if role in ("oncall", "admin") else 403)
         assert "journal line" not in str(api("GET", "/health", role="viewer").body)
         assert change("DELETE", "/services/web") == (True,)
     assert "the-admin" in api("GET", "/history?kind=token_write&limit=1").body[0]["text"]
@@ -456,7 +456,7 @@ def test_a_reconnected_store_client_keeps_the_tokens_rights(cluster, monkeypatch
     monkeypatch.setenv("TOTEMD_FILES_SOCKET", str(cluster.stores[0].socket))
     files = Session(token=cluster.tokens["viewer"]).store
     for _ in range(2):
-        with closing(files), pytest.raises(Refused, match="requires operator or admin"):
+        with closing(files), pytest.raises(Refused, match="requires operator or oncall or admin"):
             files.put("/by-viewer", b"")
 
 

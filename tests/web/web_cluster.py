@@ -9,6 +9,7 @@ from anyio.from_thread import start_blocking_portal
 
 from service_site import FakeHost
 from totemd.client import blocking
+from totemd.limits import API_ROLES
 from totemd_lab.loopback import LoopbackCluster
 from totemd_lab.waiting import wait_for
 from web_service import web_service
@@ -24,7 +25,7 @@ def web_cluster(directory, *names):
             # A busy test host must not cause evictions.
             text = re.sub(r"\btoken: \d+", "token: 10000", client.config_show().text)
             assert client.config_propose(text).accepted
-            tokens = {role: client.token_create(f"the-{role}", role) for role in ("viewer", "operator", "admin")}
+            tokens = {role: client.token_create(f"the-{role}", role) for role in API_ROLES}
         replicas = lab.start_stores()
         web = opened.enter_context(web_service(directory, nodes[0].socket, replicas[0].socket))
         wait_for("the node is ready", lambda: web.ask("GET", "/readyz").status == 200, 60)

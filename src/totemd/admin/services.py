@@ -47,6 +47,10 @@ def _declare(title: str, command: str, route: str, audit: str, risk: str = "", *
     return Declaration(title, command, risk, route, "service_change", audit and f"requested {audit}", destructive=typed)
 
 
+def _steer(title: str, command: str, route: str, audit: str, risk: str = "") -> Declaration:
+    return replace(_declare(title, command, route, audit, risk), right="service_steer")
+
+
 def _finish(
     session: Session,
     change: Change,
@@ -205,20 +209,20 @@ def stop_service(session: Session, name: Name, wait_s: Wait = WAIT_S) -> Service
 
 
 @operation(
-    _declare("Restart", "service restart NAME", "POST /services/{name}/restart", "a restart of service {name}", _OUTAGE)
+    _steer("Restart", "service restart NAME", "POST /services/{name}/restart", "a restart of service {name}", _OUTAGE)
 )
 def restart_service(session: Session, name: Name, wait_s: Wait = WAIT_S) -> ServiceChange:
     """Stop a service, and start it again on the same node."""
     return _finish(session, session.services.restart(name), wait_s, [name])
 
 
-@operation(_declare("Move", "service move NAME NODE", "POST /services/{name}/move", "", _OUTAGE))
+@operation(_steer("Move", "service move NAME NODE", "POST /services/{name}/move", "", _OUTAGE))
 def move_service(session: Session, name: Name, node: _Target = None, wait_s: Wait = WAIT_S) -> ServiceChange:
     """Stop a service, and start it on another node: by default the most suitable one."""
     view = session.services.view()
     nodeid = 0 if node is None else _nodeid(view, node)
     target = view.label(nodeid) if nodeid else "another node"
-    session.announce("service_change", f"requested a move of service {name} to {target}")
+    session.announce("service_steer", f"requested a move of service {name} to {target}")
 
     def warnings(view: View) -> Iterator[str]:
         found = view.snapshot.definitions.get(name)
@@ -354,7 +358,7 @@ def _maintenance(session: Session, name: str | None, wait_s: float, *, on: bool)
 
 
 @operation(
-    _declare(
+    _steer(
         "Drain",
         "node drain NODE",
         "POST /nodes/{nodeid}/drain",
@@ -370,7 +374,7 @@ def drain_node(session: Session, node: NodeName, wait_s: Wait = WAIT_S) -> Servi
     return _finish(session, session.services.drain(nodeid), wait_s, view.owned_by(nodeid), advice)
 
 
-@operation(_declare("Undrain", "node undrain NODE", "POST /nodes/{nodeid}/undrain", "that node {node} be undrained"))
+@operation(_steer("Undrain", "node undrain NODE", "POST /nodes/{nodeid}/undrain", "that node {node} be undrained"))
 def undrain_node(session: Session, node: NodeName) -> ServiceChange:
     """Let a drained node run services again."""
     view = session.services.view()

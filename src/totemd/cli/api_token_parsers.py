@@ -18,6 +18,8 @@ The operator role can also readmit quarantined nodes, announce that a node will 
 configuration and take cluster locks. It writes shared files with the permissions of the
 user totemd-operator.
 
+The oncall role can also restart and move services, drain nodes and read logs.
+
 The admin role can also change nodes, the configuration, services, API tokens and all shared files.
 
 example:

@@ -3,7 +3,7 @@
 import os
 from typing import Final
 
-from totemd.client._decoding import decode, decode_list
+from totemd.client._decoding import decode, decode_list, expect_map
 from totemd.client.errors import Rejected
 from totemd.client.records import Welcome, nothing
 from totemd.client.requests import Request
@@ -32,7 +32,7 @@ def check_support(welcome: Welcome) -> None:
 
 
 def token_create(name: str, role: str, ttl_s: int | None = None, *, session: bool = False) -> Request[str]:
-    """Create an API token with the role "viewer", "operator" or "admin", and return its secret. For admins.
+    """Create an API token with the role "viewer", "operator", "oncall" or "admin"; return its secret. For admins.
 
     The token is valid on all nodes. With `session` it is valid only on this node, until the daemon restarts.
     """
@@ -60,7 +60,12 @@ def authenticate(secret: str) -> Request[ApiToken]:
     Do not use this with a client that reconnects automatically. Each new connection reverts to the permissions of the
     Unix user.
     """
-    return Request("authenticate", {"secret": secret}, lambda value: decode(ApiToken, value))
+    return Request("authenticate", {"secret": secret}, _identity)
+
+
+def _identity(value: object) -> ApiToken:
+    sent = expect_map(value, "the reply")
+    return decode(ApiToken, {**sent, "role": sent.get("full_role", sent.get("role"))})
 
 
 def token_announce(operation: str, text: str) -> Request[None]:

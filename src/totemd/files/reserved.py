@@ -71,6 +71,12 @@ RESERVED: Final = (
 )
 
 
+def is_closed_to_tokens(path: str, *, or_below: bool = False) -> bool:
+    """Return whether API tokens may not write at `path`. With `or_below`, the paths below it count too."""
+    tops = (f"{row.path}/" for row in RESERVED if row.writers is not Writers.REVIEWED)
+    return any(f"{path}/".startswith(top) or (or_below and top.startswith(f"{path}/")) for top in tops)
+
+
 def reserved_for(writers: Writers) -> dict[tuple[str, ...], Subtree]:
     """Return the subtrees that have these writers, by the names in their paths."""
     return {tuple(row.path.split("/")[1:]): row for row in RESERVED if row.writers is writers}

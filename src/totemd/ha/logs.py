@@ -13,6 +13,17 @@ def log_path(name: str, nodeid: NodeId) -> str:
     return f"{LOGS}/{name}.{nodeid}"
 
 
+def log_steps(name: str, nodeid: NodeId, data: bytes) -> list[dict[str, object]]:
+    """Return the steps of a transaction that store a log, which only root and on-call tokens can read."""
+    path, readers = log_path(name, nodeid), {"owner": "root", "group": "totemd-oncall"}
+    return [
+        {"do": "directory", "path": LOGS, "may_exist": True, "mode": 0o700},
+        {"do": "rights", "path": LOGS, "mode": 0o750, **readers},
+        {"do": "put", "path": path, "data": data, "mode": 0o600},
+        {"do": "rights", "path": path, "mode": 0o640, **readers},
+    ]
+
+
 def encode_log(lines: Sequence[str]) -> bytes:
     """Return the content of a file with the last of `lines`."""
     return "".join(f"{line}\n" for line in bounded(lines)).encode()

@@ -76,7 +76,8 @@ RIGHTS: Final = {
     "files_forget": Right("admin"),
     # Operations that consist of several requests, and announce themselves with `token_announce`.
     "network_test": Right("operator"),
-    "unit_log": Right("admin"),
+    "unit_log": Right("oncall"),
+    "service_steer": Right("oncall"),
     "files_backup": Right("admin"),
     "service_change": Right("admin"),
 }

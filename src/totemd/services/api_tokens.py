@@ -35,6 +35,13 @@ _ENTRY: Final = Struct("<32s64sQQB?")
 _HORIZON: Final = bytes(32)
 """The digest of the entry that carries the horizon. Older daemons store and forward it as a revoked token."""
 
+_WIRE_ROLES: Final = ("viewer", "operator", "admin")
+_ONCALL_MARK: Final = b"\0oncall\0"
+"""Replaces the end of an on-call token's digest. Releases up to 0.3.0 would drop a whole table with a fourth role.
+
+They store, forward and revoke the entry as an operator's, but no secret matches it there.
+"""
+
 Done = Callable[[ServiceError | None], None]
 
 
@@ -63,11 +70,25 @@ def sha256(data: bytes) -> bytes:
     return hashlib.sha256(data).digest()
 
 
+def _marked(digest: bytes) -> bytes:
+    return digest[: -len(_ONCALL_MARK)] + _ONCALL_MARK
+
+
+def released_role(role: str) -> str:
+    """Return the highest role of release 0.3.0 that `role` includes."""
+    return "operator" if role == "oncall" else role
+
+
 def encode_table(tokens: Iterable[StoredToken]) -> bytes:
     """Serialize API tokens, for a multicast or for the state file."""
     return b"".join(
         _ENTRY.pack(
-            each.digest, each.name.encode(), each.created, each.expires, API_ROLES.index(each.role), each.revoked
+            each.digest,
+            each.name.encode(),
+            each.created,
+            each.expires,
+            _WIRE_ROLES.index(released_role(each.role)),
+            each.revoked,
         )
         for each in tokens
     )
@@ -80,9 +101,12 @@ def decode_table(data: bytes) -> list[StoredToken]:
     tokens = []
     for digest, padded, created, expires, role, revoked in _ENTRY.iter_unpack(data):
         name = padded.rstrip(b"\0").decode("ascii", "replace")
-        if not NAME.fullmatch(name) or role >= len(API_ROLES) or max(created, expires) >= 2**36:
+        if not NAME.fullmatch(name) or role >= len(_WIRE_ROLES) or max(created, expires) >= 2**36:
             raise BadPacket("token table damaged", "an API token has an invalid name, role or time")
-        tokens.append(StoredToken(digest, name, API_ROLES[role], created, expires, revoked))
+        is_oncall = digest.endswith(_ONCALL_MARK)
+        tokens.append(
+            StoredToken(digest, name, "oncall" if is_oncall else _WIRE_ROLES[role], created, expires, revoked)
+        )
     return tokens
 
 
@@ -137,7 +161,7 @@ class ApiTokens:
 
     def verify(self, digest: bytes) -> StoredToken:
         """Look up an API token by the hash of its secret. Raise ServiceError (SECURITY) unless the token is valid."""
-        token = self._tokens.get(digest) or self._sessions.get(digest)
+        token = self._tokens.get(digest) or self._tokens.get(_marked(digest)) or self._sessions.get(digest)
         if token is None or self.state(token) != "valid":
             state = "unknown" if token is None else self.state(token)
             raise ServiceError(Code.SECURITY, f"the API token is {state}: create one with totemctl token create")
@@ -164,6 +188,10 @@ class ApiTokens:
         `digest` is the hash of the token's secret. A `session` token is kept only in this node's memory. Unless
         `not_after` is 0, the token expires at that time at the latest.
         """
+        if digest.endswith(_ONCALL_MARK):
+            raise ServiceError(Code.INVALID_PARAM, "the digest is not the SHA-256 hash of a secret")
+        if role == "oncall" and not session:
+            digest = _marked(digest)
         now = int(self._unix_time())
         expires = min(filter(None, (ttl_s and now + ttl_s, not_after)), default=0)
         # The token must be after the horizon when it arrives, even if that moves meanwhile, or clocks differ.

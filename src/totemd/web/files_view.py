@@ -8,7 +8,11 @@ from typing import Final
 from totemd.admin.files.versions import as_text
 from totemd.client import AsyncFiles, open_files_async
 from totemd.client.errors import CannotConnect, Refused, TotemdClientError
-from totemd.client.files import entries, lock_list
+from totemd.client.files import FileEntry, entries, lock_list
+from totemd.files.core.rights import SEARCH, WRITE, may
+from totemd.files.core.tree import Rights
+from totemd.files.reserved import is_closed_to_tokens
+from totemd.files.store.admission import TOKEN_CALLERS
 from totemd.web.callers import ANONYMOUS, CLIENT_NAME, Caller, store_as
 from totemd.web.view import Query, ViewResult, message_page
 
@@ -58,15 +62,34 @@ async def _path_view(caller: Caller, path: str, after: str, store: AsyncFiles) -
     if entry.kind == "file" and entry.size <= FILE_BYTES_SHOWN:
         entry = await store.get(path)
         data = entry.data or b""
+    page = await store.call(entries(path, after=after)) if entry.kind == "directory" else None
+    changes = caller.has_role("operator") and status["writable"]
+    may_write = changes and not is_closed_to_tokens(path) and _may_change(caller, entry)
+    may_delete = (
+        changes
+        and path != "/"
+        and not is_closed_to_tokens(path, or_below=True)
+        and (may_write or not (page and page.entries))
+        and _may_change(caller, await store.stat(path.rpartition("/")[0] or "/"))
+    )
     return "files.html", {
+        "file_user": TOKEN_CALLERS[caller.role].user,
+        "may_write": may_write,
+        "may_delete": may_delete,
+        "is_closed": is_closed_to_tokens,
         "status": status,
         "path": path,
         "entry": entry,
-        "page": await store.call(entries(path, after=after)) if entry.kind == "directory" else None,
+        "page": page,
         "old": (await store.old_versions(path))[:ENTRIES_SHOWN] if caller.has_role("admin") else (),
         "text": as_text(data),
         "limit": FILE_BYTES_SHOWN,
     }
+
+
+def _may_change(caller: Caller, entry: FileEntry) -> bool:
+    wanted = WRITE | SEARCH if entry.kind == "directory" else WRITE
+    return may(TOKEN_CALLERS[caller.role], Rights(entry.mode, entry.owner, entry.group), wanted)
 
 
 async def _is_world_readable(store: AsyncFiles, path: str) -> bool:

@@ -6,6 +6,7 @@ from totemd.admin.operation import Declaration, Field, Name, operation
 from totemd.admin.session import Session
 from totemd.client.api_tokens import ApiToken, check_support
 from totemd.client.errors import ConnectionLost
+from totemd.diagnosis.names import names_of, node_list
 from totemd.ids import NodeId
 from totemd.limits import API_TOKEN_TTL_MAX_S
 from totemd.record import record
@@ -54,12 +55,17 @@ class Revocation:
 def create_token(
     session: Session,
     name: Name,
-    role: Literal["viewer", "operator", "admin"] = "viewer",
+    role: Literal["viewer", "operator", "oncall", "admin"] = "viewer",
     ttl_s: Annotated[int | None, Field("Seconds until the token expires (optional)", 1, API_TOKEN_TTL_MAX_S)] = None,
 ) -> NewToken:
     """Create an API token that is valid on every node. Its secret is shown only once."""
     check_support(session.daemon.welcome)
     secret = session.daemon.token_create(name, role, ttl_s)
+    if role == "oncall" and (
+        older := [one.nodeid for one in session.daemon.member_records() if "record" not in one.capabilities]
+    ):
+        nodes = node_list(older, names_of(session.daemon.nodes()))
+        session.warn(f"token {name} is not accepted on {nodes}: the role oncall needs totemd 0.4.0 or later")
     creator = session.identity
     if creator and creator.expires and not creator.session:
         tokens = session.daemon.token_list()

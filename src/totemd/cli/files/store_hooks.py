@@ -4,6 +4,7 @@ from typing import Final
 
 from totemd.files.store.admission import Hooks
 from totemd.ha.file_guard import guarded, split_service_operation
+from totemd.ha.steering import only_steers
 from totemd.host.web.signing import sign
 
-HOOKS: Final = Hooks(guarded, split_service_operation, sign)
+HOOKS: Final = Hooks(guarded, split_service_operation, sign, only_steers)

@@ -5,7 +5,7 @@ from typing import Final, Protocol
 
 from totemd.files.core.entry import split
 from totemd.files.core.errors import FileError
-from totemd.files.core.rights import targets_of
+from totemd.files.core.rights import ROOT_CALLER, Caller, targets_of
 from totemd.files.core.state import State
 from totemd.files.core.steps import CheckVersion, Remove, Step
 from totemd.files.core.tree import Tree
@@ -15,6 +15,14 @@ from totemd.record import record
 RUNNER_CLIENTS: Final = "contender", "inquiries"
 _FORMER_ROLES: Final = {**dict.fromkeys(RUNNER_CLIENTS, RUNNER_ROLE), "mount": MOUNT_ROLE}
 """Releases up to 0.3.0 have no role in their hello, and use these client names instead."""
+
+TOKEN_CALLERS: Final = {
+    "viewer": Caller("totemd-viewer", ("totemd-viewer",)),
+    "operator": Caller("totemd-operator", ("totemd-operator", "totemd-viewer")),
+    "oncall": Caller("totemd-operator", ("totemd-operator", "totemd-viewer", "totemd-oncall")),
+    "admin": ROOT_CALLER,
+}
+"""The user as whom each role of API tokens accesses files."""
 
 _LOCAL: Final = reserved_for(Writers.LOCAL)
 
@@ -39,6 +47,8 @@ class Hooks:
     """For the audit record, returns the subjects of the operation that a change carries out, and its other steps."""
     sign: Callable[[bytes, bytes, list[object]], bytes]
     """Makes a certificate from the authority's key file, a public key and hosts. It runs in a thread."""
+    only_steers: Callable[[Tree, Sequence[Step]], bool]
+    """Returns whether a change only restarts or moves services, or drains nodes."""
 
 
 def role_in(hello: Mapping[str, object]) -> str:

@@ -19,9 +19,9 @@ from totemd.client.errors import Refused, TotemdClientError
 from totemd.files.core.errors import FileError
 from totemd.files.core.operations import GROUPS_MAX, NAME_MAX
 from totemd.files.core.rights import ROOT_CALLER, Caller
+from totemd.files.store.admission import TOKEN_CALLERS
 from totemd.files.store.daemon import Daemon
 from totemd.files.store.readiness import Readiness
-from totemd.limits import API_ROLES
 from totemd.services.api_roles import request_denial
 
 _PEER: Final = struct.Struct("3i")
@@ -70,8 +70,7 @@ def caller_with(uid: int, gid: int) -> Caller:
 
 def token_caller(token: ApiToken) -> Caller:
     """Return the user as whom an API token accesses files: root, totemd-operator or totemd-viewer."""
-    names = tuple(f"totemd-{role}" for role in reversed(API_ROLES[: API_ROLES.index(token.role) + 1]))
-    return ROOT_CALLER if token.role == "admin" else Caller(names[0], names)
+    return TOKEN_CALLERS[token.role]
 
 
 def check_role(token: ApiToken, request: str) -> None:

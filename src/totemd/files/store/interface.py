@@ -68,6 +68,7 @@ from totemd.ipc.native.arguments import (
     suggestion,
 )
 from totemd.record import replace
+from totemd.services.api_roles import request_denial
 from totemd.services.history.event import EventKind
 from totemd.wire.epochs import REQUESTED_MAX
 
@@ -329,9 +330,9 @@ class Interface(LockRequests, HistoryRequests, ReadRequests, WebRequests):
 
     def _parse_change(self, given: Arguments) -> Change:
         caller = given["caller"] or self._caller
-        if caller is not self._caller and not self._caller.is_root:
-            raise FileError("access", "only root can change files on behalf of another user")
         steps = tuple(step_from(step, number) for number, step in enumerate(given["steps"], 1))
+        if caller is not self._caller and not self._caller.is_root and not (caller.is_root and self._may_steer(steps)):
+            raise FileError("access", "only root can change files on behalf of another user")
         steps = tuple(self._private_step(step) if self._is_private(step) else step for step in steps)
         for step in steps:
             if self._token is not None:
@@ -350,6 +351,11 @@ class Interface(LockRequests, HistoryRequests, ReadRequests, WebRequests):
                 # The refusal must not rest on an uncommitted change.
                 allowed(caller, self._store.view.tree, steps[-count])
         return Change(steps, Caller(caller.user, (*caller.groups[: GROUPS_MAX - 1], self._author(caller))))
+
+    def _may_steer(self, steps: tuple[Step, ...]) -> bool:
+        if self._token is None or request_denial(self._token.name, self._token.role, "service_steer"):
+            return False
+        return self._hooks.only_steers(self._store.state.tree, steps)
 
     def _author(self, caller: Caller) -> str:
         who = caller.user

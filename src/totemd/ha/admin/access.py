@@ -161,7 +161,7 @@ class Access:
     def change(self, steps: Sequence[Mapping[str, object]]) -> int:
         """Apply a transaction as root, and return its version."""
         try:
-            # The store accepts `caller` only from root.
+            # The store accepts `caller` only from root, and from an on-call token for a restart, move or drain.
             return self.files.change(steps, caller=("root", "root"))
         except Refused as error:
             if error.code == "access":

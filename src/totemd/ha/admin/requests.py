@@ -14,7 +14,6 @@ from totemd.ha.core.model import (
 )
 from totemd.ha.status import ServiceStatus, View, failure_logs, problems
 from totemd.ids import NodeId
-from totemd.record import replace
 
 _STATES_NEEDING_REPAIR: Final = ("blocked", "lost", "invalid")
 """The error states in which a highly available service stays until an administrator repairs it."""
@@ -56,13 +55,8 @@ def request(view: View, name: str, definition: Definition, target: NodeId = 0, *
 
     The nodes then reset the service's failure counts. If `target` is given, they also move the service to that node.
     """
-    found = view.snapshot.owners.get(name)
-    number = max(definition.request, found.request if found else 0) + 1
-    restart = number if restarts else definition.restart
-    stored, since = view.snapshot.definitions.get(name), number if definition.started else 0
-    if stored and stored.started and definition.started:
-        since = stored.started_since or stored.request
-    new = replace(definition, request=number, target=target, restart=restart, started_since=since)
+    found, stored = view.snapshot.owners.get(name), view.snapshot.definitions.get(name)
+    new = definition.requested(stored, found.request if found else 0, target, restarts=restarts)
     return {f"{DEFINITIONS}/{name}": new}
 
 

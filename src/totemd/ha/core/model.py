@@ -10,7 +10,7 @@ The totemd-services process on each node writes the state:
 
 - owners/NAME: which node may run the service now (`OwnerRecord`).
 - nodes/ID: which services the node is able to run (`NodeReport`).
-- nodes/logs/NAME.ID: the log lines of a service's last failure on a node, for root only.
+- nodes/logs/NAME.ID: the log lines of a service's last failure on a node, for root and on-call tokens.
 
 Before a definition is stored, the nodes examine it in the temporary directory /totemd-inquiries/RANDOM:
 
@@ -33,7 +33,7 @@ from totemd.ha.core.ownership import Terms
 from totemd.ha.core.templates import payload_of
 from totemd.ids import NodeId
 from totemd.limits import SERVICE_ACKNOWLEDGED_MAX, SERVICE_COMMAND_MAX, SERVICE_PARTS_MAX, SERVICES_MAX
-from totemd.record import record
+from totemd.record import record, replace
 
 ROOT: Final = reserved.SERVICES
 DEFINITIONS: Final = f"{ROOT}/definitions"
@@ -297,6 +297,15 @@ class Definition:
             validate_name(name)
         if self.follow:
             self._validate_follow()
+
+    def requested(self, stored: "Definition | None", recorded: int, target: NodeId, *, restarts: bool) -> "Definition":
+        """Return this definition as the next request after `stored`. `recorded` is the number in the owner record."""
+        number = max(self.request, recorded) + 1
+        since = number if self.started else 0
+        if stored and stored.started and self.started:
+            since = stored.started_since or stored.request
+        restart = number if restarts else self.restart
+        return replace(self, request=number, target=target, restart=restart, started_since=since)
 
     def _validate_follow(self) -> None:
         _validate_check(self.follow)

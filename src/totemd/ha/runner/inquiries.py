@@ -20,7 +20,6 @@ from totemd.ha.core.model import (
     DEFINITIONS,
     INQUIRIES,
     LOG_QUESTION,
-    LOGS,
     QUESTION,
     Assessment,
     Definition,
@@ -28,8 +27,8 @@ from totemd.ha.core.model import (
     LogAnswer,
     LogInquiry,
 )
-from totemd.ha.logs import encode_log, log_path
-from totemd.ha.trust import private_directory, root_only
+from totemd.ha.logs import encode_log, log_steps
+from totemd.ha.trust import root_only
 from totemd.ids import NodeId
 
 ASSESS_S: Final = 25.0
@@ -176,8 +175,7 @@ class Inquiries:
             with _ignoring("not_found", "full", "too_big"):
                 # A removed service gets no log.
                 await store.stat(f"{DEFINITIONS}/{name}")
-                put = {"do": "put", "path": log_path(name, self._nodeid), "data": data, "mode": 0o600}
-                await store.change([*private_directory(LOGS), put])
+                await store.change(log_steps(name, self._nodeid, data))
             if self._logs[name] is data:
                 del self._logs[name]
 

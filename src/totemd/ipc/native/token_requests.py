@@ -10,7 +10,7 @@ from totemd.ipc.native.services import Services
 from totemd.ipc.native.table import LATER, Request
 from totemd.limits import API_ROLES, API_TOKEN_TTL_MAX_S
 from totemd.services.api_roles import RIGHTS, request_denial, role_denial
-from totemd.services.api_tokens import NAME, ApiTokens, StoredToken, sha256
+from totemd.services.api_tokens import NAME, ApiTokens, StoredToken, released_role, sha256
 from totemd.services.history.event import EventKind
 
 _LOGIN: Final = -1
@@ -80,7 +80,8 @@ def _authenticate(services: Services, client: Client, ident: int, given: Argumen
     token = tokens.verify(sha256(given["secret"].encode()))
     client.token_digest, client.token_name = token.digest, token.name
     client.subscriptions[_LOGIN] = _Login(tokens, client)
-    return _describe(tokens, token)
+    # A store of release 0.3.0, which runs until its restart, fails on a role that it does not know.
+    return _describe(tokens, token) | {"role": released_role(token.role), "full_role": token.role}
 
 
 def _reply_later(client: Client, ident: int) -> Callable[[ServiceError | None], None]:

@@ -1,0 +1,76 @@
+"""What an on-call token may write as root."""
+
+import json
+from dataclasses import asdict
+
+import pytest
+
+from totemd.files.core.errors import FileError
+from totemd.files.core.state import State
+from totemd.files.core.steps import MakeDirectory, MakeLink, Put, Remove, Rename, SetRights
+from totemd.files.core.tree import Rights
+from totemd.ha.core.documents import encode
+from totemd.ha.core.model import DEFINITIONS, OWNERS, POLICY, ROOT, Definition, Policy, Resources
+from totemd.ha.steering import only_steers
+from totemd.record import replace
+
+PATH = f"{DEFINITIONS}/web"
+WEB = Definition(Resources(("a.service",)), request=5, started_since=2)
+MOVED = replace(WEB, request=6, target=2)
+KEEP = Put(POLICY, encode(Policy()), 3)
+
+
+def steers(*steps, stored=WEB, maintenance=False):
+    tree = State().tree
+    for version, path in enumerate((ROOT, DEFINITIONS), 1):
+        tree.make_directory(path, version + 10, 0, Rights(0o755))
+    tree.put(POLICY, encode(Policy(maintenance)), 3, 0, Rights(0o644), if_version=0)
+    tree.put(PATH, encode(stored), 4, 0, Rights(0o644), if_version=0)
+    return only_steers(tree, steps)
+
+
+def variations(document):
+    """Yield (key, the document with only that value changed), for all keys at any depth."""
+    for key, value in document.items():
+        if isinstance(value, dict):
+            yield from ((inner, document | {key: other}) for inner, other in variations(value))
+            continue
+        others = {bool: [not value], str: ["x", "tcp://a:1"], tuple: [[1], ["b"], ["b.service"], ["192.0.2.1/24"]]}
+        yield from ((key, document | {key: other}) for other in others.get(type(value)) or [value + 1])
+    yield "unknown", document | {"unknown": 1}
+
+
+def test_only_the_target_and_the_drained_nodes_are_free():
+    assert steers(MakeDirectory(OWNERS, True), KEEP, Put(PATH, encode(replace(WEB, request=6, restart=6)), 4))
+    assert {key for key, new in variations(asdict(MOVED)) if steers(KEEP, Put(PATH, encode(new), 4))} == {"target"}
+    assert {key for key, new in variations(asdict(Policy())) if steers(Put(POLICY, encode(new), 3))} == {"drained"}
+
+
+def test_no_other_step_passes_beside_a_move():
+    data = encode(MOVED)
+    for step in (
+        *(Put(path, data, 0) for path in ("/x", f"{DEFINITIONS}/db", f"{OWNERS}/web")),
+        *(Put(PATH, other, 4) for other in (b"", b"[]", json.dumps(asdict(MOVED)).encode())),
+        Put(PATH, data),
+        Put(4, data, 4),
+        Put(PATH, data, 4, lock="lease", token=1),
+        Put(POLICY, encode(Policy(drained=tuple(range(5000)))), 3),
+        MakeDirectory(OWNERS, True, Rights(0o777)),
+        MakeDirectory("/x", True),
+        MakeLink("/x", "y"),
+        Remove(PATH),
+        Rename(PATH, "/x"),
+        SetRights(PATH, 0o666),
+    ):
+        assert not steers(KEEP, step), step
+    assert not steers(Put(PATH, data, 4))
+    with pytest.raises(FileError, match="version"):
+        steers(KEEP, Put(PATH, data, 5))
+
+
+def test_an_admins_stop_or_maintenance_holds():
+    for stored in (replace(WEB, started=False), replace(WEB, maintenance=True)):
+        for new in (MOVED, stored.requested(stored, 0, 2, restarts=False)):
+            assert not steers(KEEP, Put(PATH, encode(new), 4), stored=stored)
+    for new in (Policy(), Policy(True, (1,))):
+        assert not steers(Put(POLICY, encode(new), 3), maintenance=True)
