@@ -988,6 +988,7 @@ MOVED_NAMES = {
     "node.reporting.status": {"node.reporting.metrics": "stats"},
     "presentation.render": {"diagnosis.names": "node_label"},
     "presentation.terminal.command": {"diagnosis.names": "counted names_of"},
+    "services.history.event_texts": {"naming": "SHOWN_MAX"},
     "presentation.terminal.command_line": {"presentation.terminal.command": "EXIT_NOT_QUORATE"},
     "presentation.terminal.secret_words": {"admin.secrets": "without_secrets"},
     "sim.checkers.configurations": {"_retired": "REGULAR"},

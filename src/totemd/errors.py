@@ -16,9 +16,13 @@ TotemdError
 
 from enum import IntEnum
 
+from totemd.naming import say
+
 
 def printable(text: str) -> str:
     """Escape newlines and other unprintable characters in untrusted `text`, so that it is safe to print on one line."""
+    if text.isprintable():
+        return text
     return "".join(c if c.isprintable() else c.encode("unicode_escape").decode() for c in text)
 
 
@@ -34,8 +38,8 @@ def refusal_sentence(subject: str, text: str) -> str:
     """
     # Earlier releases send a few reasons that have their own subject.
     if text.startswith(("its ", "node ")):
-        return f"{subject} cannot join because {text}"
-    return f"{subject} {text}"
+        return say("{} cannot join because {}", subject, text)
+    return say("{} {}", subject, text)
 
 
 class TotemdError(Exception):

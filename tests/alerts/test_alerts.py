@@ -205,7 +205,7 @@ def test_alerter_follows_the_daemon_and_remembers_sent_alerts(tmp_path, monkeypa
         assert alerts[0] == alerts[1]
         (alert, _) = alerts
         assert (alert["id"], alert["state"], alert["since"]) == ("silence-4-1.7", "firing", 1e9)
-        assert alert["sentence"] == "n4 (4) is unreachable (no reply from daemon or host)."
+        assert alert["sentence"] == "n4 is unreachable (no reply from daemon or host)."
         assert alert["nodes"] == [{"nodeid": 4, "name": "n4"}]
         assert "\nEvidence:\n" in alert["text"]
         assert "mail failed (0.1 s)" in logged

@@ -67,7 +67,7 @@ def test_status_prints_warnings_to_stderr(ctl_run, daemon, capsys):
     assert ctl_run("status") == 0
     out, err = capsys.readouterr()
     assert out.splitlines()[3:] == usual.splitlines()[3:]
-    assert err.startswith("warning: node 4 is not in the nodelist of n2 (2)\n")
+    assert err.startswith("warning: node 4 is not in the nodelist of node 2\n")
     assert err.endswith("health: WARNING: members failed; see totemctl health\n")
 
 
@@ -143,14 +143,17 @@ def test_unknown_node(ctl_run: Run, capsys: pytest.CaptureFixture[str]) -> None:
     assert ctl_run("votes", "n9", "1") == 1
     error = capsys.readouterr().err
     assert "'n9' is not a node of this cluster" in error
-    assert "n1 (1), n2 (2)" in error
+    assert "n1, n2" in error
 
 
 def test_ambiguous_node_argument(ctl_run: Run, daemon: FakeDaemon, capsys: pytest.CaptureFixture[str]) -> None:
     node = {"address": "a", "votes": 1, "local": False, "state": "member"}
     daemon.on("nodes", {"nodes": [node | {"nodeid": 1, "name": "2"}, node | {"nodeid": 2, "name": "x"}]})
     assert ctl_run("votes", "2", "1") == 1
-    assert "'2' matches more than one node by name or id; known nodes: 2 (1), x (2)" in capsys.readouterr().err
+    assert (
+        "'2' matches more than one node by name or id; known nodes: 2 has the id 1, x has the id 2"
+        in capsys.readouterr().err
+    )
 
 
 def track_then(daemon: FakeDaemon, do: str, *events: tuple[str, Frame]) -> None:
@@ -177,7 +180,7 @@ def test_kill_waits_for_the_node_to_leave(ctl_run: Run, daemon: FakeDaemon, caps
     track_then(daemon, "kill", ("membership", change), ("membership", change | {"kind": "regular"}))
     assert ctl_run("kill", "n2", "--reason", "test") == 0
     assert ("kill", {"nodeid": 2, "reason": "test"}) in daemon.seen
-    assert capsys.readouterr().out.startswith("Node n2 (2) was told to exit; it left after ")
+    assert capsys.readouterr().out.startswith("n2 was told to exit; it left after ")
 
 
 def test_kill_of_a_node_that_stays(ctl_run: Run, daemon: FakeDaemon, capsys: pytest.CaptureFixture[str]) -> None:
@@ -255,9 +258,9 @@ def test_reload_names_nodes_that_rejected_their_file(ctl_run, daemon, capsys):
     assert ctl_run("reload") == 1
     out, err = capsys.readouterr()
     assert "The configuration file of this node was reloaded and is in effect." in out
-    assert "No reload result from n3 (3)." in out
+    assert "No reload result from n3." in out
     assert err == (
-        "totemctl: n2 (2) rejected its configuration file and keeps its previous settings: "
+        "totemctl: n2 rejected its configuration file and keeps its previous settings: "
         "corosync.conf:3: totem.token: no number\n"
     )
     assert ctl_run("--json", "reload") == 1

@@ -124,7 +124,7 @@ def test_status_is_quiet_when_only_its_exit_status_is_wanted(run, healthy, lossy
     with open(os.devnull, "w") as discarded, monkeypatch.context() as patch:
         patch.setattr(sys, "stdout", discarded)
         assert run("status", node_of(healthy, 1)) == (0, "", "")
-        assert run("status", node_of(lossy, 1))[2].startswith("warning: node 3 is quarantined")
+        assert run("status", node_of(lossy, 1))[2].startswith("warning: n3 is quarantined")
 
 
 def test_an_older_daemon_reports_none_of_it(run):
@@ -145,8 +145,8 @@ def test_the_member_that_prevents_a_lease_is_named(run, daemon):
     timeout = {"seconds": 1, "source": "managed", "ring_seconds": None, "failover_seconds": 8, "without_lease": [2]}
     daemon.on("status", {**STATUS, "failure_timeout": timeout})
     text = "runs corosync or an older totemd, or has heartbeats turned off (totem.silence: 0)"
-    assert f"n2 (2) {text}" in run("status")[2]
-    assert f"n2 (2) {text}" in run("cluster status")[1]
+    assert f"n2 {text}" in run("status")[2]
+    assert f"n2 {text}" in run("cluster status")[1]
     (finding,) = check_timeouts(CONFIGURATION, decode_status({**STATUS, "failure_timeout": timeout}))
     assert finding.code == "time-outs.no_lease"
     assert "about 8.0 s" in finding.sentence
@@ -180,8 +180,8 @@ def test_the_majority_names_the_node_the_evidence_and_the_next_attempt(run, loss
 @pytest.mark.parametrize("line", ["status", "cluster status", "why"])
 def test_the_excluded_node_names_the_nodes_that_exclude_it(run, lossy, line):
     text = "".join(run(line, node_of(lossy, 3))[1:])
-    assert "n3 (3) is quarantined by n" in text
-    assert text.count("is quarantined") == text.count("n3 (3) is quarantined by n"), "it blames no other node"
+    assert "n3 is quarantined by n" in text
+    assert text.count("is quarantined") == text.count("n3 is quarantined by n"), "it blames no other node"
 
 
 def test_causes_top_summary_and_gauge_of_a_quarantine(lossy, healthy):
@@ -205,9 +205,7 @@ def test_a_broken_link_excludes_only_the_minority():
 
 
 @pytest.mark.parametrize("line", ["status", "cluster status", "why"])
-@pytest.mark.parametrize(
-    ("nodeid", "reason"), [(1, "n2 (2) withholds its vote"), (2, "withholds its vote for another")]
-)
+@pytest.mark.parametrize(("nodeid", "reason"), [(1, "n2 withholds its vote"), (2, "withholds its vote for another")])
 def test_a_withheld_vote_is_the_reason_for_no_quorum(run, restarted, line, nodeid, reason):
     text = "".join(run(line, node_of(restarted, nodeid))[1:])
     assert reason in text
@@ -243,7 +241,7 @@ def test_readmit_ends_the_wait(run, daemon):
     daemon.handlers["readmit"] = lambda connection, ident, given: node.readmissions.request(given["nodeid"]) or {}
     status, out, _ = run("node readmit n3", node)
     assert status == 0
-    assert out.startswith("Node n3 (3) may leave quarantine now.")
+    assert out.startswith("n3 may leave quarantine now.")
     assert json.loads(run("node readmit 3 --json")[1]) == {
         "nodeid": 3,
         "name": "n3",
@@ -258,7 +256,7 @@ def test_readmit_ends_the_wait(run, daemon):
 @pytest.mark.parametrize(
     ("line", "code", "status", "text"),
     [
-        ("n4", "not_exist", 1, "node n4 (4) is not quarantined"),
+        ("n4", "not_exist", 1, "n4 is not quarantined"),
         ("n4", "bad_request", 1, "older totemd"),
         ("n4", "access", 1, "(access)"),
         ("n2", "", 1, "it is a member of this node's ring"),
@@ -279,5 +277,5 @@ def test_readmit_errors(run, daemon, line, code, status, text):
 def test_readmit_on_the_excluded_node_says_where_to_run_it(run, lossy):
     status, _, err = run("node readmit n3", node_of(lossy, 3))
     advice = "run totemctl cluster readmit on a node that imposed the quarantine"
-    cause = "n3 (3) is quarantined by n1 (1), n2 (2)"
+    cause = "n3 is quarantined by n1, n2"
     assert (status, err) == (1, f"totemctl: cannot run this command on a quarantined node ({cause}): {advice}\n")

@@ -91,7 +91,7 @@ class Wire:
         return peer
 
     def findings(self, nodeid: int = 1, *, multicast: bool = True) -> dict[str, ReportLine]:
-        found = lines(cluster_doctor.check_peer(self.peer(nodeid), "ling (2)", multicast=multicast, port=5415))
+        found = lines(cluster_doctor.check_peer(self.peer(nodeid), "ling", multicast=multicast, port=5415))
         return {finding.check: finding for finding in found}
 
 
@@ -123,8 +123,8 @@ def test_multicast_that_is_lost_in_one_direction() -> None:
     wire.run()
     here, there = wire.findings(1)["multicast"], wire.findings(2)["multicast"]
     assert here.verdict == there.verdict == "PROBLEM"
-    assert here.text.startswith("multicast to ling (2) is lost")
-    assert there.text.startswith("multicast from ling (2) is lost")
+    assert here.text.startswith("multicast to ling is lost")
+    assert there.text.startswith("multicast from ling is lost")
     assert "4 min 20 s" in here.text
     assert "querier" in here.remedy
 
@@ -132,8 +132,8 @@ def test_multicast_that_is_lost_in_one_direction() -> None:
 def test_full_packets_that_are_lost() -> None:
     wire = Wire((2, True, True), (2, False, True))
     wire.run()
-    assert wire.findings(1)["mtu"].text == "full-size packets from ling (2) are lost, small ones pass"
-    assert wire.findings(2)["mtu"].text == "full-size packets to ling (2) are lost, small ones pass"
+    assert wire.findings(1)["mtu"].text == "full-size packets from ling are lost, small ones pass"
+    assert wire.findings(2)["mtu"].text == "full-size packets to ling are lost, small ones pass"
 
 
 def test_one_way_connectivity_is_a_problem() -> None:
@@ -210,7 +210,7 @@ def test_hostile_probes(data: bytes, place: int, value: int) -> None:
     good[place % len(good)] = value
     for hostile in (data, MAGIC + data, MAGIC + len(data).to_bytes(2, "big") + data, bytes(good)):
         doctor.receive(hostile, NODES[2], wire.now)
-    (lines(cluster_doctor.check_peer(wire.peer(), "ling (2)", multicast=True, port=5415)))
+    (lines(cluster_doctor.check_peer(wire.peer(), "ling", multicast=True, port=5415)))
 
 
 def test_probes_of_many_nodes_stay_small() -> None:
@@ -540,7 +540,7 @@ def test_an_outage_or_heavy_loss_of_multicast_is_seen_at_both_ends(sender, begin
         pytest.param(None, 280, 280, "works both ways", "ok", id="peer ends after the timeout"),
         pytest.param(None, 10, 10, "works both ways", "unknown", id="peer ends before the timeout"),
         pytest.param(None, 0, 300, "is lost", None, id="unicast only"),
-        pytest.param(None, 120, 300, "from n2 (2) stopped 2 min into", None, id="stops before the timeout"),
+        pytest.param(None, 120, 300, "from n2 stopped 2 min into", None, id="stops before the timeout"),
         pytest.param(None, 270, 300, "stopped 4 min 30 s into", None, id="stops after the timeout"),
         pytest.param(ring_of(900.0), 260, 300, "stopped", None, id="stops in a stable ring"),
     ],
@@ -697,9 +697,9 @@ def test_latency_and_loss_of_each_link(tmp_path: Path, capsys: pytest.CaptureFix
     }
     lines, found = shown_of_links(links, tmp_path, capsys)
     assert lines == [
-        "ok       link            link 0 to n2 (2) is up: 0.2 ms, 0 % lost",
-        "ok       link            link 0 to n3 (3) is up: 1.0 ms, 2 % lost",
-        "ok       link            link 1 to n2 (2) is up: 12.3 ms, 42 % lost",
+        "ok       link            link 0 to n2 is up: 0.2 ms, 0 % lost",
+        "ok       link            link 0 to n3 is up: 1.0 ms, 2 % lost",
+        "ok       link            link 1 to n2 is up: 12.3 ms, 42 % lost",
     ]
     figures = [[(node["latency_ms"], node["loss_percent"]) for node in link["nodes"]] for link in found["links"]]
     assert figures == [[(0.213, 0.0), (1.0, 2.0)], [(12.34, 41.7), (None, None)]]
@@ -708,7 +708,7 @@ def test_latency_and_loss_of_each_link(tmp_path: Path, capsys: pytest.CaptureFix
 def test_daemons_that_report_fewer_link_statistics(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:
     """Covers older daemons, and daemons with a single, unmonitored network."""
     lines, found = shown_of_links({2: [way(0, 2, latency_ms=0.26)]}, tmp_path, capsys)
-    assert lines == ["ok       link            link 0 to n2 (2) is up: 0.3 ms"]
+    assert lines == ["ok       link            link 0 to n2 is up: 0.3 ms"]
     lines, found = shown_of_links({}, tmp_path, capsys)
     assert (lines, found.keys()) == ([], {"findings"})
 

@@ -7,14 +7,13 @@ import pytest
 
 from fake_daemon import SILENCE, FakeDaemon
 from totemd.cli import ctl
-from totemd.diagnosis.names import with_names
 from totemd.services.history.event import EventKind
 
 pytestmark = pytest.mark.realtime
 
 EVENTS = [
     {"node": 1, "number": 7, "time": 1e9, "kind": "membership", "nodes": [3], "text": "node 3 left in order",
-     "details": {"left": {"left": [3]}}},
+     "details": {"left": {"left": [3]}, "mentions": [[0, 6, 3]]}},
     {"node": 9, "number": 2, "time": 1e9 + 60, "kind": "started", "nodes": [9], "text": "\x1b[31m", "details": {}},
 ]  # fmt: skip
 
@@ -33,7 +32,7 @@ def run(daemon, *words):
 def test_a_line_for_each_event(daemon, capsys):
     assert run(daemon) == 0
     when = [time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(seconds)) for seconds in (1e9, 1e9 + 60)]
-    assert capsys.readouterr().out == f"{when[0]}  n1: n3 (3) left in order\n{when[1]}  9: \\x1b[31m\n"
+    assert capsys.readouterr().out == f"{when[0]}  n1: n3 left in order\n{when[1]}  node 9: \\x1b[31m\n"
 
 
 def test_filters_are_passed_to_the_daemon(daemon, capsys):
@@ -60,13 +59,6 @@ def test_follow_prints_new_events(daemon, capsys):
     out, err = capsys.readouterr()
     assert [json.loads(line)["number"] for line in out.splitlines()] == [7, 2, 8]
     assert "that is all" in err
-
-
-def test_sentences_have_names_in_place_of_ids():
-    names = {1: "hake", 2: "ling"}
-    assert with_names("nodes 1, 2, 7 are silent; node 1 is alone", names) == (
-        "hake (1), ling (2), node 7 are silent; hake (1) is alone"
-    )
 
 
 def test_help_names_all_kinds():

@@ -8,7 +8,6 @@ import pytest
 from fake_daemon import SILENCE, FakeDaemon
 from totemd.cli import ctl
 from totemd.cli.monitoring import watch
-from totemd.diagnosis.names import with_names
 from totemd.presentation.events import reason_text
 from totemd.presentation.terminal.colours import Colour, Painter
 
@@ -55,9 +54,9 @@ def run(tmp_path, monkeypatch):
 def test_text_output(run, capsys):
     assert run() == 130
     once = [
-        "members   ring 1.d: n1 (1), n2 (2); reason: n3 (3) left",
+        "members   ring 1.d: n1, n2; reason: node 3 left",
         "quorum    quorate: 3 of 3 votes, 2 needed",
-        "members   ring 1.d: n1 (1); left: n2 (2); reason: crashed: n2 (2), n3 (3)",
+        "members   ring 1.d: n1; left: n2; reason: crashed: node 2, 3",
         "quorum    LOST: 1 of 3 votes, 2 needed",
         "expected  4 votes are expected now",
         "ready     ring 1.d: all members are synchronized and can send messages",
@@ -75,30 +74,16 @@ def test_json_output(run, capsys):
     assert found[7]["restarted"] is True
 
 
-def test_reasons_keep_numbers_that_are_not_node_ids():
-    names = {1: "one", 2: "two"}
-    reason = "received a join from node 2 in ring 1.2c; joined: 1, 2; no longer answers: 3"
-    assert reason_text(reason, names) == (
-        "received a join from two (2) in ring 1.2c; joined: one (1), two (2); no longer answers: node 3"
-    )
-    assert reason_text("the token was lost (not seen for 1 ms)", names).endswith("for 1 ms)")
-
-
 @pytest.mark.parametrize(
     ("reason", "text"),
     [
-        ("node 2 joins; joined: 2", "two (2) joins"),
-        ("node 2 joins; joined: 2, 3", "two (2) joins; joined: two (2), node 3"),
-        ("node 2 crashed (it); crashed: 2; no longer answers: 3", "two (2) crashed (it); no longer answers: node 3"),
+        ("node 2 joins; joined: 2", "node 2 joins"),
+        ("node 2 joins; joined: 2, 3", "node 2 joins; joined: node 2, 3"),
+        ("node 2 crashed (it); crashed: 2; no longer answers: 3", "node 2 crashed (it); no longer answers: node 3"),
     ],
 )
 def test_no_node_is_mentioned_twice(reason, text):
     assert reason_text(reason, {2: "two"}) == text
-
-
-def test_a_name_is_not_repeated():
-    text = "node 2 (two) has joined, node 3 (three) not, node 2 (it) is there"
-    assert with_names(text, {2: "two"}) == "two (2) has joined, node 3 (three) not, two (2) (it) is there"
 
 
 class Terminal(io.StringIO):

@@ -53,23 +53,29 @@ def run(tmp_path):
 
 
 def test_prints_reason_evidence_and_remedy(run, daemon, capsys):
-    daemon.on("status", {**STATUS, "warnings": [{"kind": "link", "nodes": [2], "text": "node 2 is slow; hurry"}]})
+    daemon.on(
+        "status",
+        {
+            **STATUS,
+            "warnings": [{"kind": "link", "nodes": [2], "text": "node 2 is slow; hurry", "mentions": [[0, 6, 2]]}],
+        },
+    )
     assert run("why") == 0
     when = time.strftime("%Y-%m-%d %H:%M:%S", time.localtime(1e9))
     assert (
         capsys.readouterr().out
         == f"""\
-n4 (4) is unreachable (no reply from daemon or host).
+n4 is unreachable (no reply from daemon or host).
 
 Evidence:
-  {when}  n1: n4 (4) is silent
+  {when}  n1: node 4 is silent
 
 Still uncertain: the node may have lost power, stalled or been disconnected; the cause will be known when it is back.
 
 To do: check that host's console and power, then its cable and switch port.
 
 Other findings:
-  n2 (2) is slow.
+  n2 is slow.
     -> hurry
 """
     )
@@ -85,7 +91,7 @@ def test_an_older_daemon_has_no_history(run, daemon, capsys):
 
     daemon.handlers["history"] = refuse
     assert run("why") == 0
-    assert capsys.readouterr().out.startswith("n4 (4) has not been seen since")
+    assert capsys.readouterr().out.startswith("n4 has not been seen since")
 
 
 def test_an_unresponsive_daemon_is_not_reported_as_crashed(run, monkeypatch, capsys):

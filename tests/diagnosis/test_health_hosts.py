@@ -78,7 +78,7 @@ def test_reports(problems, given, expected):
         *((found("restart.disabled", (2,), unit=name), name) for name in ("totemd.service", "web", "Web")),
         (found("unknown.old_store"), "Check "),
         (found("files_disk.unwritable", (2,), path="/d"), "totemd-files on"),
-        (found("files_disk.slow", (2,), seconds=2.0), "db (2)"),
+        (found("files_disk.slow", (2,), seconds=2.0), "db"),
         (found("symptom", text="corosync.conf is missing"), "corosync.conf"),
         (found("symptom", text="eth0 is down"), "eth0"),
         (found("symptom", text="the link is down"), "The link"),

@@ -126,7 +126,7 @@ def test_every_call_gives_the_facts_that_its_rule_needs():
 
 def test_names_replace_nodes_but_not_the_words_of_users():
     finding = found("files_disk.error", (2,), error="/srv/node 2/db is full", immutable=None)
-    assert finding.text({2: "ling"}) == "ling (2) cannot write its replica to disk: /srv/node 2/db is full"
+    assert finding.text({2: "ling"}) == "ling cannot write its replica to disk: /srv/node 2/db is full"
 
 
 @pytest.mark.parametrize(

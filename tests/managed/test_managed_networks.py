@@ -44,7 +44,7 @@ def test_a_newcomer_is_listed_with_its_address_on_each_network():
     [
         ((), "an address on each of the cluster's links"),
         (((2, "198.51.100.2"),), "an address on each"),
-        ((FIRST,), "the address 198.51.100.1 on link 1 is already used by node 1 (n1)"),
+        ((FIRST,), "the address 198.51.100.1 on link 1 is already used by n1"),
     ],
 )
 def test_a_newcomer_that_lacks_an_address_is_refused(links, told):

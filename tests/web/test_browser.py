@@ -184,7 +184,7 @@ def test_the_routine_tasks(page, cluster, hosts, device, tmp_path):
     assert owner() == ("running", "ling")
 
     user.press("Nodes", "link")
-    user.press("ling (2)", "link")
+    user.press("ling", "link")
     page.locator("#services").get_by_role("link", name=name).wait_for()
     look("node")
     user.press("Drain ling")
@@ -423,7 +423,7 @@ def test_a_service_is_moved_stopped_and_removed(page, cluster):
 
 def test_a_crashed_node_is_shown_and_removed_by_keyboard(page, cluster):
     log_in(page, cluster, "/")
-    page.get_by_role("link", name="tope (3)").focus()
+    page.get_by_role("link", name="tope").focus()
     cluster.nodes[2].kill()
     page.locator("#node-3", has_text="absent").wait_for()
     page.locator(".problems .card", has_text="tope").first.wait_for()
@@ -449,7 +449,7 @@ def test_a_crashed_node_is_shown_and_removed_by_keyboard(page, cluster):
     page.wait_for_url("**/nodes")
     page.goto(f"{cluster.web.url}/history")
     page.locator("#events", has_text="the-admin").wait_for()
-    page.locator("#events .warning summary", has_text="tope (3)").first.wait_for()
+    page.locator("#events .warning summary", has_text="tope").first.wait_for()
     check(page, "history")
 
 

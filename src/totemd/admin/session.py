@@ -13,7 +13,7 @@ from totemd.client.errors import Refused
 from totemd.client.protocol import ClientProtocol
 from totemd.client.records import Node
 from totemd.client.requests import Request
-from totemd.diagnosis.names import names_of, node_label
+from totemd.naming import node_name
 
 if TYPE_CHECKING:
     from totemd.client import Files
@@ -134,5 +134,8 @@ def find_node(nodes: Iterable[Node], wanted: str) -> Node:
         problem = f"{wanted!r} matches more than one node by name or id"
     else:
         problem = f"{wanted!r} is not a node of this cluster"
-    listed = ", ".join(node_label(node.nodeid, names_of(known)) for node in known)
+    listed = ", ".join(
+        f"{node_name(node.nodeid, node.name)} has the id {node.nodeid}" if found else node_name(node.nodeid, node.name)
+        for node in known
+    )
     raise CommandError(f"{problem}; known nodes: {listed or 'none'}", "invalid" if found else "not_exist")

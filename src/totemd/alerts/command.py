@@ -12,7 +12,7 @@ from totemd.alerts import delivery
 from totemd.alerts.document import sample_alert
 from totemd.alerts.programs import Outcome, outcome_lines, programs
 from totemd.client.errors import CannotConnect, Refused
-from totemd.diagnosis.names import names_of
+from totemd.diagnosis.names import names_or_addresses
 from totemd.errors import printable
 from totemd.presentation.terminal.command import CommandError, connect, print_json
 from totemd.presentation.terminal.command_line import EXIT_ERROR, EXIT_OK
@@ -36,7 +36,7 @@ def test(arguments: Namespace) -> int:
     """Run `totemctl alerts test`, which sends a test alert to the handlers and prints their results."""
     try:
         with connect(arguments) as client:
-            alert = sample_alert(client.welcome.cluster_name, client.welcome.nodeid, names_of(client.nodes()))
+            alert = sample_alert(client.welcome.cluster_name, client.welcome.nodeid, names_or_addresses(client.nodes()))
     except (CannotConnect, Refused):
         # Handlers can be tested without a cluster.
         alert = sample_alert("", 0, {})

@@ -22,7 +22,7 @@ from totemd.client.records import HistoryEvent, MembersChanged, Node, Status, Wa
 from totemd.diagnosis.finding import found
 from totemd.diagnosis.health.measure import measure
 from totemd.diagnosis.health.registry import evaluate, without_daemon
-from totemd.diagnosis.names import counted, names_of
+from totemd.diagnosis.names import counted, names_or_addresses
 from totemd.errors import MachineError, OperatorError, printable
 from totemd.ipc.native.access import ALERTS
 from totemd.record import replace
@@ -142,7 +142,7 @@ class AlertMonitor:
         status, nodes = await _ask(client)
         events = tuple(sorted(self._events, key=lambda event: event.time))
         state = replace(state, time=time.time(), status=status, nodes=nodes, events=events)
-        self._snapshot = status, names_of(nodes)
+        self._snapshot = status, names_or_addresses(nodes)
         self._enqueue(policy.evaluate(status, nodes, events, state.time, evaluate(state)))
         self._save()
 

@@ -4,15 +4,18 @@ import os
 import sys
 from argparse import Namespace
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from pathlib import Path
 
 from totemd.admin.monitoring.state import quick_results
+from totemd.client.errors import TotemdClientError
 from totemd.client.records import Status
 from totemd.diagnosis.detector_messages import quorum_blocker
 from totemd.diagnosis.failure_timeout import timeout_lines
 from totemd.diagnosis.finding import Finding
-from totemd.diagnosis.names import counted, names_of, node_label, with_names
+from totemd.diagnosis.names import counted, names_of, names_or_addresses, node_label, with_names
 from totemd.errors import printable
+from totemd.naming import join_texts, mentions_of
 from totemd.presentation import render
 from totemd.presentation.health_summary import problem_texts, service_texts, verdict_facts, verdict_text
 from totemd.presentation.terminal.command import (
@@ -35,14 +38,19 @@ def status(arguments: Namespace) -> int:
         results = (
             () if _output_is_discarded() and not arguments.json else quick_results(client, found, arguments.socket)
         )
+        notes = [] if arguments.json else list(_notes(found, results))
+        names = names_of(found.members)
+        if any(map(mentions_of, notes)):
+            with suppress(TotemdClientError):
+                names = names_of(client.nodes())
     if arguments.json:
         print_json({**render.jsonable(found), "health": verdict_facts(results)})
     else:
         sys.stdout.write(render.status_text(found))
         sys.stdout.flush()
         # Notes go to standard error because scripts parse standard output in corosync-quorumtool's layout.
-        for note in _notes(found, results):
-            print(with_names(note, names_of(found.members)), file=sys.stderr)
+        for note in notes:
+            print(with_names(note, names), file=sys.stderr)
     return QUORATE if found.quorate else NOT_QUORATE
 
 
@@ -55,8 +63,8 @@ def _notes(found: Status, results: Sequence[Finding]) -> Iterator[str]:
     if found.forced is not None:
         yield f"warning: {forced_text(found.forced)}"
     if blocker := quorum_blocker(found):
-        yield f"warning: no quorum although enough votes are present: {blocker}"
-    yield from (f"warning: {text}" for text in problem_texts(found, results))
+        yield join_texts(": ", ("warning: no quorum although enough votes are present", blocker))
+    yield from (join_texts(": ", ("warning", text)) for text in problem_texts(found, results))
     yield from (f"services: {text}" for text in service_texts(results))
     if results:
         yield f"health: {verdict_text(results)}"
@@ -112,7 +120,7 @@ def votes(arguments: Namespace) -> int:
     label = node_label(node.nodeid, names_of(known))
     print_result(
         arguments,
-        f"Node {label} has {counted(arguments.votes, 'vote')} now.",
+        f"{label} has {counted(arguments.votes, 'vote')} now.",
         nodeid=node.nodeid,
         votes=arguments.votes,
         changed=True,
@@ -128,7 +136,8 @@ def reload(arguments: Namespace) -> int:
     with local_session(arguments) as session:
         others = daemons.reload(session, arguments.local)
         configuration = session.daemon.status().configuration
-        names = names_of(session.daemon.nodes()) if others.refused or others.silent else {}
+        known = session.daemon.nodes() if others.refused or others.silent else ()
+    names, in_json = names_of(known), names_or_addresses(known)
     waiting = list(render.pending_restart_lines(configuration))
     if others.refused or others.silent:
         text = (
@@ -145,7 +154,7 @@ def reload(arguments: Namespace) -> int:
         waiting.append(f"No reload result from {unknown}. Check the log there to see whether the file was reloaded.")
     refused = {int(nodeid): reason for nodeid, reason in others.refused.items()}
     facts = render.jsonable(others) | {
-        "refused": [{"nodeid": nodeid, "name": names.get(nodeid), "reason": why} for nodeid, why in refused.items()]
+        "refused": [{"nodeid": nodeid, "name": in_json.get(nodeid), "reason": why} for nodeid, why in refused.items()]
     }
     print_result(arguments, "\n".join([text, *waiting]), reloaded=True, **facts, changed=True)
     for nodeid, reason in () if arguments.json else refused.items():

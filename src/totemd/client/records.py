@@ -11,6 +11,7 @@ from typing import Annotated, Any, TypeAlias, TypeVar
 from totemd.client._decoding import REQUIRED, IfEmpty, decode, decode_list, expect_map
 from totemd.ids import NO_RING, NodeId, RingId
 from totemd.measures import ConnectionUsage as ConnectionUsage
+from totemd.naming import Mentions
 from totemd.record import record, replace
 
 Scalar: TypeAlias = "int | float | str | bytes"
@@ -199,6 +200,8 @@ class ClusterWarning:
     """The part of `text` that describes the problem. Older daemons do not send it."""
     remedy: str = ""
     """The part of `text` that says what to do, if there is one."""
+    mentions: Mentions = ()
+    """Where `text` refers to nodes: for each place its start, its end and the node ids."""
 
 
 @record
@@ -274,6 +277,8 @@ class QuorumLease:
     A vote counts only while its member keeps confirming it to this node. The message is set only if quorum is missing
     because such confirmations are late or withheld.
     """
+    mentions: Mentions = ()
+    """Where `blocks_quorum` refers to nodes: for each place its start, its end and the node ids."""
 
 
 @record
@@ -305,6 +310,8 @@ class QuarantinedNode:
     next_attempt_in_s: float
     probation_s: float
     """Seconds for which the node's network connections must test healthy before it may rejoin the ring."""
+    mentions: Mentions = ()
+    """Where `evidence` refers to nodes: for each place its start, its end and the node ids."""
 
 
 @record
@@ -325,6 +332,8 @@ class LastChange:
     cause: Cause | None = None
     summary: str = ""
     """The short form of `reason`. Older daemons report none."""
+    mentions: Mentions = ()
+    """Where `summary` refers to nodes: for each place its start, its end and the node ids."""
 
 
 @record
@@ -647,6 +656,8 @@ class Membership:
     cause: Cause | None = None
     summary: str = ""
     """The short form of `reason`, in a regular membership. Older daemons report none."""
+    mentions: Mentions = ()
+    """Where `summary` refers to nodes: for each place its start, its end and the node ids."""
 
 
 @record

@@ -10,6 +10,7 @@ from totemd.diagnosis.finding import Finding, because, found
 from totemd.diagnosis.incidents import departures, joined_in
 from totemd.diagnosis.older import warning_facts
 from totemd.ids import NodeId
+from totemd.naming import phrase
 from totemd.record import replace
 
 TOGETHER_S: Final = 3.0
@@ -81,7 +82,8 @@ def _quarantine(status: Status, who: tuple[NodeId, ...]) -> dict[str, Any]:
     for case in status.quarantined:
         if (case.nodeid,) == who:
             readmit = found("step.readmit", who) if case.state == "waiting" else None
-            facts = {"fault_kind": case.reason, "reason": case.evidence, "next_attempt": next_attempt_text(case)}
+            reason = phrase(case.evidence, case.mentions)
+            facts = {"fault_kind": case.reason, "reason": reason, "next_attempt": next_attempt_text(case)}
             return {**facts, "readmit": readmit}
     return {}
 

@@ -9,7 +9,7 @@ from math import ceil
 from typing import Final
 
 from totemd.client.records import QuarantinedNode, Status
-from totemd.services.history.event_texts import listed
+from totemd.naming import listed, mention, phrase, say
 
 QUARANTINE: Final = "quarantine"
 """The kind of daemon warning that reports a node as quarantined: temporarily excluded because of bad links."""
@@ -19,7 +19,9 @@ LAST_SURVIVORS: Final = "last_man_standing has given up these nodes, so quorum n
 
 def quarantine_text(node: QuarantinedNode) -> str:
     """Return a sentence that says which node is excluded for bad links, why, and when it may try to rejoin."""
-    return f"node {node.nodeid} is quarantined: {node.evidence}; {next_attempt_text(node)}"
+    return say(
+        "{} is quarantined: {}; {}", mention(node.nodeid), phrase(node.evidence, node.mentions), next_attempt_text(node)
+    )
 
 
 def next_attempt_text(node: QuarantinedNode) -> str:
@@ -33,7 +35,7 @@ def exclusion_text(status: Status) -> str:
     """Return a sentence naming the nodes that have excluded this node for bad links, or "" if there are none."""
     if not status.excluded_by:
         return ""
-    return f"node {status.nodeid} is quarantined by {listed(status.excluded_by)}"
+    return say("{} is quarantined by {}", mention(status.nodeid), listed(status.excluded_by))
 
 
 def lease_text(status: Status) -> str:
@@ -42,7 +44,7 @@ def lease_text(status: Status) -> str:
     Members must keep confirming their votes. Each confirmation is valid only for a short time, called the quorum lease.
     """
     # Enough votes are present then, but the quorum lease has expired: members must keep confirming their votes.
-    return "" if status.lease is None else status.lease.blocks_quorum
+    return "" if status.lease is None else phrase(status.lease.blocks_quorum, status.lease.mentions)
 
 
 def forming_text(status: Status) -> str:
@@ -51,8 +53,8 @@ def forming_text(status: Status) -> str:
         return f"a new ring is forming (state {status.ring_state})"
     if not status.syncing:
         return ""
-    waiting = f", waiting for {listed(status.sync_waits_for)}" if status.sync_waits_for else ""
-    return f"the members have not finished synchronizing{waiting}"
+    waiting = say(", waiting for {}", listed(status.sync_waits_for)) if status.sync_waits_for else ""
+    return say("the members have not finished synchronizing{}", waiting)
 
 
 def quorum_blocker(status: Status) -> str:
@@ -68,10 +70,12 @@ def quorum_blocker(status: Status) -> str:
 
 def warning_texts(status: Status) -> Iterator[str]:
     """Yield the warnings in the daemon's `status` as text, with full details for each node excluded for bad links."""
-    yield from (warning.text for warning in status.warnings if warning.kind != QUARANTINE)
+    yield from (phrase(warning.text, warning.mentions) for warning in status.warnings if warning.kind != QUARANTINE)
     yield from map(quarantine_text, status.quarantined)
     if status.excluded_by:
         yield (
-            f"{exclusion_text(status)}; for the reason and the earliest time to rejoin, run `totemctl why` on a "
-            "member of that ring"
+            say(
+                "{}; for the reason and the earliest time to rejoin, run `totemctl why` on a member of that ring",
+                exclusion_text(status),
+            )
         )

@@ -9,6 +9,7 @@ from collections.abc import Iterator
 from typing import TYPE_CHECKING, Final
 
 from totemd.client.records import FailureTimeout
+from totemd.naming import listed, say
 
 if TYPE_CHECKING:
     from totemd.config.model import Configuration
@@ -54,18 +55,25 @@ def timeout_lines(timeout: FailureTimeout | None) -> Iterator[str]:
     yield f"failover: about {timeout.failover_seconds:.1f} s after a host fails, at once after a daemon crashes"
     if timeout.ring_seconds is None:
         yield (
-            f"the ring has no quorum lease (fast failure detection) because {_why_no_lease(timeout)}. "
-            "Failover therefore waits for the token and consensus timeouts, and a node that is cut off keeps quorum "
-            "until they expire. Automatic quarantine of nodes with bad links is off too"
+            say(
+                "the ring has no quorum lease (fast failure detection) because {}. Failover therefore waits for the "
+                "token and consensus timeouts, and a node that is cut off keeps quorum until they expire. Automatic "
+                "quarantine of nodes with bad links is off too",
+                _why_no_lease(timeout),
+            )
         )
 
 
 def _why_no_lease(timeout: FailureTimeout) -> str:
-    nodes = ", ".join(map(str, timeout.without_lease))
+    nodes = timeout.without_lease
     if not timeout.seconds:
         return "totem.silence is 0"
-    if len(timeout.without_lease) > 1:
-        return f"nodes {nodes} run corosync or an older totemd, or have heartbeats turned off (totem.silence: 0)"
+    if len(nodes) > 1:
+        return say(
+            "{} run corosync or an older totemd, or have heartbeats turned off (totem.silence: 0)", listed(nodes)
+        )
     if nodes:
-        return f"node {nodes} runs corosync or an older totemd, or has heartbeats turned off (totem.silence: 0)"
+        return say(
+            "{} runs corosync or an older totemd, or has heartbeats turned off (totem.silence: 0)", listed(nodes)
+        )
     return "a member runs corosync or an older totemd, or has heartbeats turned off (totem.silence: 0)"

@@ -6,12 +6,13 @@ from string import Formatter
 from typing import Any, Final, TypeAlias
 
 from totemd.client.records import HistoryEvent
-from totemd.diagnosis.names import node_list, with_names
+from totemd.diagnosis.names import event_text
 from totemd.diagnosis.rules import RULES
 from totemd.diagnosis.rules.rule import Outcome as Outcome
 from totemd.diagnosis.rules.rule import Rule
 from totemd.diagnosis.rules.rule import Severity as Severity
 from totemd.ids import NodeId
+from totemd.naming import Wording, join_texts, listed, named, say
 from totemd.record import record, replace
 
 Names: TypeAlias = Mapping[int, str] | None
@@ -142,34 +143,37 @@ class Finding:
 
     def _fill(self, template: str, names: Names, unit: str = "totemd", command: str = "") -> str:
         subjects = {"nodes": self.nodes, "service": self.service, "daemon": unit}
-        return _Wording(names, unit).format(template, command=command, **subjects, **self.facts)
+        text = _Wording(unit).say(template, command=command, **subjects, **self.facts)
+        return named(text, names) if names else text
 
 
-class _Wording(Formatter):
+class _Wording(Wording):
     """Fills in the placeholders that `Rule` describes."""
 
-    def __init__(self, names: Names, unit: str) -> None:
-        self._names, self._unit = names, unit
+    def __init__(self, unit: str) -> None:
+        self._unit = unit
 
     def format_field(self, value: Any, format_spec: str) -> str:
         match value, format_spec:
             case None, _:
                 return ""
             case list(), _:
-                return "; ".join(filter(None, (self.format_field(each, format_spec) for each in value)))
+                return join_texts("; ", filter(None, (self.format_field(each, format_spec) for each in value)))
             case Finding(), "":
-                return value.text(self._names)
+                return value.sentence
             case Finding(), _:
-                return "; " * (format_spec == "also") + value.advice(self._names, self._unit).text
+                return say("; {}" if format_spec == "also" else "{}", value.advice(None, self._unit).text)
             case (tuple(), "") | (_, "node"):
-                return node_list(value if isinstance(value, tuple) else (value,), self._names)
+                return listed(value if isinstance(value, tuple) else (value,))
             case tuple(), _:
                 return format_spec.split("|")[len(value) != 1]
-            case (HistoryEvent(text=text), _) | (text, "reported"):
-                return str(text) if self._names is None else with_names(text, self._names)
+            case HistoryEvent(), _:
+                return event_text(value)
+            case _, "reported":
+                return super().format_field(value, "")
             case _, "quoted":
                 return quote(str(value))
-        return format(value, format_spec)
+        return super().format_field(value, format_spec)
 
 
 def found(

@@ -7,7 +7,9 @@ from totemd.client.records import HistoryEvent
 from totemd.diagnosis.causes import departure_cause
 from totemd.diagnosis.event_order import in_ring_order, ring_seq_of
 from totemd.diagnosis.finding import Finding, because, found
+from totemd.diagnosis.names import event_text
 from totemd.ids import NodeId
+from totemd.naming import excerpt
 from totemd.record import replace
 
 RECENT_S: Final = 600.0
@@ -137,7 +139,9 @@ def _why_away(own: Sequence[HistoryEvent], cause: str) -> Finding:
     ends = [event for event in reversed(own) if event.kind in ("crashed", "stopped")]
     for event in sorted(ends, key=lambda event: event.kind != _OWN_EVENT_KINDS.get(cause)):
         if event.kind == "stopped":
-            return found("back.stopped", (), (event,), reason=str(event.details.get("reason")))
+            return found(
+                "back.stopped", (), (event,), reason=excerpt(event_text(event), str(event.details.get("reason")))
+            )
         return found("back.power" if event.details.get("machine") == "restarted" else "back.crash", (), (event,))
     if cause in ("cut", "quarantined"):
         return found(f"back.{cause}")

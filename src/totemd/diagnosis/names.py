@@ -4,12 +4,9 @@ import re
 from collections.abc import Collection, Iterable, Mapping
 from typing import Final
 
-from totemd.client.records import Member, Node
+from totemd.client.records import HistoryEvent, Member, Node
 from totemd.errors import printable
-from totemd.services.history.event_texts import listed
-
-_NODES: Final = re.compile(r"\bnodes? ([0-9]+(?:, [0-9]+)*)\b(?: \(([^()]+)\))?")
-"""Matches "node 2" or "nodes 2, 3", with an optional name in parentheses."""
+from totemd.naming import listed, named, node_name, phrase
 
 _FIRST_WORD: Final = re.compile(r"(?!totem|corosync|systemd|knet|qnetd)[a-z]+('s)?,? ")
 
@@ -25,29 +22,30 @@ def counted(number: int, noun: str, many: str = "") -> str:
 
 
 def names_of(nodes: Iterable[Node | Member]) -> dict[int, str]:
-    """Map node ids to display names, falling back to the address."""
+    """Map node ids to the names that people read."""
+    return {node.nodeid: node_name(node.nodeid, node.name) for node in nodes}
+
+
+def names_or_addresses(nodes: Iterable[Node]) -> dict[int, str]:
+    """Map node ids to their `name` in JSON, which is the address of a node that has none."""
     return {node.nodeid: node.name or node.address for node in nodes}
 
 
 def node_label(nodeid: int, names: Mapping[int, str]) -> str:
-    """Return a label such as `n1 (1)`, or just the id if the node has no name."""
-    name = names.get(nodeid)
-    return f"{name} ({nodeid})" if name else str(nodeid)
+    """Return a node's name, or `node 5` if it has none."""
+    return printable(node_name(nodeid, names.get(nodeid)))
 
 
 def node_list(nodes: Collection[int], names: Mapping[int, str] | None) -> str:
-    """Format nodes as `n1 (1), n2 (2)` or, without names, as `nodes 1, 2`."""
-    if not names:
-        return listed(nodes)
-    return ", ".join(node_label(nodeid, names) if nodeid in names else f"node {nodeid}" for nodeid in sorted(nodes))
+    """Format nodes as `n1, n2` or, without names, as `nodes 1, 2`."""
+    return with_names(listed(nodes), names) if names else listed(nodes)
 
 
 def with_names(text: str, names: Mapping[int, str]) -> str:
-    """Add names to the node ids in a text that a daemon has worded, such as a stored event."""
+    """Return a text for printing, with names where its author has marked nodes. See `totemd.naming`."""
+    return printable(named(text, names))
 
-    def named(found: re.Match[str]) -> str:
-        nodeids, name = [int(nodeid) for nodeid in found[1].split(", ")], found[2]
-        labels = ", ".join(node_label(nodeid, names) if nodeid in names else f"node {nodeid}" for nodeid in nodeids)
-        return labels if name is None or name == names.get(nodeids[-1]) else f"{labels} ({name})"
 
-    return _NODES.sub(named, printable(text))
+def event_text(event: HistoryEvent) -> str:
+    """Return the text of an event, with its nodes marked. Older releases recorded no marks."""
+    return phrase(event.text, event.details.get("mentions"))

@@ -1,7 +1,6 @@
 """The adapter for older daemons and stored events, which give some facts only as part of a sentence.
 
-Each function prefers the field that a current daemon sends. No other module takes totemd's sentences apart;
-`names.with_names` only puts names into them.
+Each function prefers the field that a current daemon sends. No other module takes totemd's sentences apart.
 """
 
 import errno
@@ -11,6 +10,7 @@ from typing import Any, Final
 
 from totemd.client.records import ClusterWarning, HistoryEvent
 from totemd.diagnosis.finding import found
+from totemd.naming import excerpt, mention, phrase, say
 
 _NO_REMEDY: Final = {
     "options": "start the nodes that have not confirmed, with the same nodelist and quorum options as this node",
@@ -26,6 +26,8 @@ def warning_facts(warning: ClusterWarning) -> dict[str, Any]:
     if not warning.problem and warning.kind not in _NO_REMEDY:
         before, _, after = problem.rpartition(": " if warning.kind in _WITH_COLON else "; ")
         problem, remedy = (before, after) if before else (problem, "")
+    whole = phrase(warning.text, warning.mentions)
+    problem, remedy = excerpt(whole, problem), excerpt(whole, remedy)
     return {"problem": problem, "advice": remedy or _NO_REMEDY.get(warning.kind) or found("step.log")}
 
 
@@ -58,3 +60,9 @@ def plain_reason(reason: str) -> str:
     """Derive the `summary` of a membership change from its `reason`."""
     repeated = r"^(node ([0-9]+) (?:joins|left|crashed)\b[^;]*); (?:joined|left with a goodbye|crashed): \2(?=;|$)"
     return re.sub(r"(?<=: )[0-9]+(?:, [0-9]+)*(?=;|$)", r"node \g<0>", re.sub(repeated, r"\1", reason))
+
+
+def author(who: str) -> str:
+    """Mark the node in the `who` of a configuration change. The daemon ends that field with its own id."""
+    match = re.fullmatch(r"(.* o[nf] |)node ([0-9]{1,10})", who)
+    return say("{}{}", match[1], mention(int(match[2]))) if match else who

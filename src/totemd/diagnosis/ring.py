@@ -14,11 +14,13 @@ from totemd.diagnosis.detector_messages import WAIT_FOR_ALL, forming_text, lease
 from totemd.diagnosis.event_order import in_ring_order
 from totemd.diagnosis.finding import Finding, Severity, because, found
 from totemd.diagnosis.incidents import is_recent, joined_in
+from totemd.diagnosis.names import event_text
 from totemd.diagnosis.older import failed_write, warning_facts
 from totemd.diagnosis.rules.ring import MEASURED
 from totemd.diagnosis.witness import missing_vote
 from totemd.errors import refusal_sentence
 from totemd.ids import NodeId
+from totemd.naming import listed
 from totemd.record import replace
 
 LOST_RINGS: Final = 3
@@ -138,7 +140,7 @@ def _refusals(status: Status) -> Iterator[Finding]:
     me = (status.nodeid,)
     for text, advice in dict.fromkeys((refusal.text, refusal.remedy) for refusal in status.refused_by):
         by = tuple(refusal.nodeid for refusal in status.refused_by if refusal.text == text)
-        yield found("refused", me, by=by, reason=refusal_sentence(f"node {status.nodeid}", text), advice=advice)
+        yield found("refused", me, by=by, reason=refusal_sentence(listed(me), text), advice=advice)
     if status.kept_out is not None:
         yield found("mtu.kept_out", me, reason=status.kept_out.text, advice=status.kept_out.remedy)
 
@@ -216,7 +218,7 @@ def _paths_of_others(status: Status, events: Sequence[HistoryEvent]) -> Iterator
     for ends, event in broken.items():
         if event.kind == "warning" and ends <= others:
             problem, remedy = (str(event.details.get(part, "")) for part in ("problem", "remedy"))
-            facts = warning_facts(ClusterWarning("unicast", event.nodes, event.text, problem, remedy))
+            facts = warning_facts(ClusterWarning("unicast", event.nodes, event_text(event), problem, remedy))
             yield found("unicast", tuple(sorted(ends)), (event,), **facts)
 
 

@@ -31,6 +31,7 @@ from totemd.managed.editing.nodelist import (
 from totemd.managed.editing.witness import drop_witness
 from totemd.managed.join.joiner import JOIN_TIMEOUT_S
 from totemd.managed.node_status import is_leaving, joining_votes
+from totemd.naming import node_name
 from totemd.record import record
 
 RETRY_S: Final = 1.0
@@ -72,7 +73,7 @@ class Completion:
     @property
     def what(self) -> str:
         """A line for the configuration history, such as "node 3 (gamma) has left"."""
-        label = f"node {self.nodeid} ({self.name})"
+        label = node_name(self.nodeid, self.name)
         if self.kind == "count":
             verb = "joins" if self.joins else "has joined"
             clauses = [f"{label} {verb} with {self.votes} vote{'' if self.votes == 1 else 's'}"]
@@ -107,7 +108,7 @@ class Completion:
             pending = setting(text, self.nodeid, JOINING_VOTES) is not None and votes == max(0, self.votes - 1)
         if not pending:
             raise AlreadyCompleted(
-                f"another change has already completed the join or removal of node {self.nodeid} ({self.name})"
+                f"another change has already completed the join or removal of {node_name(self.nodeid, self.name)}"
             )
 
 

@@ -3,16 +3,17 @@
 from collections.abc import Mapping
 
 from totemd.client.records import HistoryEvent
-from totemd.diagnosis.names import with_names
+from totemd.diagnosis.names import event_text, node_label, with_names
 from totemd.diagnosis.older import plain_reason
+from totemd.naming import Mentions, phrase
 from totemd.presentation.times import moment
 
 
 def line(event: HistoryEvent, names: Mapping[int, str]) -> str:
     """Format a history event as one line: its timestamp, the node that recorded it, and its description."""
-    return f"{moment(event.time)}  {names.get(event.node) or event.node}: {with_names(event.text, names)}"
+    return f"{moment(event.time)}  {node_label(event.node, names)}: {with_names(event_text(event), names)}"
 
 
-def reason_text(reason: str, names: Mapping[int, str], summary: str = "") -> str:
+def reason_text(reason: str, names: Mapping[int, str], summary: str = "", mentions: Mentions = ()) -> str:
     """Format the reason for a membership change, with node names."""
-    return with_names(summary or plain_reason(reason), names)
+    return with_names(phrase(summary, mentions) or plain_reason(reason), names)

@@ -114,7 +114,7 @@ def _plain(fact: object) -> Any:
 
 def _finished(text: str, names: Mapping[int, str], *, is_name: bool = False) -> str:
     # A node's name keeps its case.
-    keeps_case = is_name or text.startswith(("node ", *(f"{name} (" for name in names.values())))
+    keeps_case = is_name or text.startswith(("node ", *(name + end for name in names.values() for end in " ,'")))
     return printable(f"{text}." if keeps_case else f"{capitalized(text)}.")
 
 

@@ -21,6 +21,7 @@ from totemd.client.records import (
 )
 from totemd.errors import printable
 from totemd.ids import NO_RING, RingId
+from totemd.naming import Phrase, node_name
 from totemd.presentation.table import Table
 
 _FIELDS: Final = Table({"Label": "<17", "Value": ""})
@@ -209,7 +210,7 @@ def state_text(state: str) -> str:
 
 def process_label(member: GroupMember, names: Mapping[int, str]) -> str:
     """Return a label such as `n1 pid 4711`."""
-    return f"{names.get(member.nodeid) or f'node {member.nodeid}'} pid {member.pid}"
+    return f"{node_name(member.nodeid, names.get(member.nodeid))} pid {member.pid}"
 
 
 def cmap_text(entry: CmapValue) -> str:
@@ -246,6 +247,8 @@ def jsonable(value: object) -> Any:
         return {field.name: jsonable(getattr(value, field.name)) for field in fields(value)}
     if isinstance(value, bytes):
         return escape(value)
+    if isinstance(value, Phrase):
+        return str(value)
     if isinstance(value, Mapping):
         return {str(key): jsonable(item) for key, item in value.items()}
     if isinstance(value, (list, tuple)):

@@ -8,8 +8,10 @@ from totemd.client.records import Node, Status
 from totemd.diagnosis.detector_messages import quorum_blocker
 from totemd.diagnosis.failure_timeout import timeout_lines
 from totemd.diagnosis.names import counted, names_of, node_label, with_names
+from totemd.diagnosis.older import author
 from totemd.diagnosis.witness import standby_note
 from totemd.errors import printable
+from totemd.naming import mention, say
 from totemd.presentation import render
 from totemd.presentation.terminal.command import forced_text
 
@@ -40,8 +42,18 @@ def change_lines(version: ConfigurationVersion | None, *, quorate: bool) -> Iter
     if version.pending is not None:
         change = version.pending
         doing = "is being withdrawn" if change.withdrawn else "is being decided"
-        waits = f", waiting for node {', '.join(map(str, change.waiting))}" if change.waiting else ""
-        yield "", f"version {change.version} {doing}{waits}: {printable(change.what)} ({printable(change.who)})"
+        waits = say(", waiting for {}", mention(*change.waiting)) if change.waiting else ""
+        yield (
+            "",
+            say(
+                "version {} {}{}: {} ({})",
+                change.version,
+                doing,
+                waits,
+                printable(change.what),
+                author(printable(change.who)),
+            ),
+        )
     if version.committed_version > version.version:
         yield (
             "",
@@ -67,7 +79,7 @@ def cluster_lines(status: Status, changes: Iterable[tuple[str, str]]) -> Iterabl
         managed = configuration.cluster_id
         yield "Cluster", f"{status.cluster_name} ({f'id {managed}' if managed else 'not managed: configured by hand'})"
         yield "Configuration", f"version {configuration.version}, {configuration.file}"
-        yield from changes
+        yield from ((label, with_names(text, names_of(status.members))) for label, text in changes)
         yield from (("", line) for line in render.pending_restart_lines(configuration))
         where = f"{configuration.address} " if configuration.address else ""
         yield "Transport", f"{configuration.transport}, {where}port {configuration.port}"

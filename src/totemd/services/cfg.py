@@ -15,6 +15,7 @@ from typing import ClassVar, Final, TypeAlias
 from totemd.config.model import CmapEntry, CmapType
 from totemd.errors import BadPacket, Code, ServiceError
 from totemd.ids import NodeId
+from totemd.naming import mention, say
 from totemd.record import record
 from totemd.services.base import Host, Listener, ServiceId
 from totemd.services.cmap import Cmap
@@ -344,7 +345,7 @@ class Cfg:
         kill = wire.decode_kill_node(message)
         reason = "".join(character if character.isprintable() else "?" for character in kill.reason)
         if kill.nodeid == self._host.nodeid:
-            text = f"killed by node {sender}: {reason}"
+            text = say("killed by {}: {}", mention(sender), reason)
             self._host.log("crit", text)
             self._host.shut_down(text, status=_KILLED_STATUS, at_once=True)
         else:

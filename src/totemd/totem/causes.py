@@ -5,6 +5,7 @@ from enum import Enum
 from typing import Final
 
 from totemd.ids import NodeId
+from totemd.naming import join_texts, mention, say
 from totemd.record import record
 
 
@@ -55,39 +56,39 @@ class CauseKind(Enum):
 
 
 _TEMPLATES: Final = {
-    CauseKind.JOINS: "node {nodes} joins",
-    CauseKind.LEFT: "node {nodes} left",
-    CauseKind.CRASHED: "node {nodes} crashed (its daemon ended without leaving)",
-    CauseKind.RENEWS: "node {nodes} started a new membership round",
-    CauseKind.HEARS_NOTHING: "node {nodes} does not receive the other nodes' messages",
-    CauseKind.MEMBER_LOST_NODES: "node {0} lost node {nodes}",
-    CauseKind.MEMBER_LOST_TOKEN: "node {nodes} lost the token",
+    CauseKind.JOINS: "{nodes} joins",
+    CauseKind.LEFT: "{nodes} left",
+    CauseKind.CRASHED: "{nodes} crashed (its daemon ended without leaving)",
+    CauseKind.RENEWS: "{nodes} started a new membership round",
+    CauseKind.HEARS_NOTHING: "{nodes} does not receive the other nodes' messages",
+    CauseKind.MEMBER_LOST_NODES: "{0} lost {nodes}",
+    CauseKind.MEMBER_LOST_TOKEN: "{nodes} lost the token",
     CauseKind.OWN_JOIN: "this node started",
     CauseKind.STARTED: "the daemon started",
-    CauseKind.OTHER_RING: "discovered another ring ({1}) through a {0} packet from node {nodes}",
-    CauseKind.NODE_HEARD: "discovered node {nodes} through a {0} packet",
+    CauseKind.OTHER_RING: "discovered another ring ({1}) through a {0} packet from {nodes}",
+    CauseKind.NODE_HEARD: "discovered {nodes} through a {0} packet",
     CauseKind.TOKEN_LOST: "the token was lost (not seen for {0} ms)",
     CauseKind.TOKEN_LOST_IN_COMMIT: "the token was lost in the COMMIT state",
     CauseKind.TOKEN_LOST_IN_RECOVERY: "the token was lost in recovery",
-    CauseKind.NO_ANSWER: "no answer from node {nodes}",
-    CauseKind.SILENT: "node {nodes} is down: no member heard from it within the failure timeout",
-    CauseKind.SICK: "node {nodes} keeps stalling the ring",
-    CauseKind.ISOLATED: "this node is isolated and cannot keep quorum: no answer from node {nodes}",
-    CauseKind.REFUSED: "node {nodes} is keeping this node out of its ring because of network faults",
-    CauseKind.READMITTED: "node {nodes} is reachable again",
+    CauseKind.NO_ANSWER: "no answer from {nodes}",
+    CauseKind.SILENT: "{nodes} is down: no member heard from it within the failure timeout",
+    CauseKind.SICK: "{nodes} keeps stalling the ring",
+    CauseKind.ISOLATED: "this node is isolated and cannot keep quorum: no answer from {nodes}",
+    CauseKind.REFUSED: "{nodes} is keeping this node out of its ring because of network faults",
+    CauseKind.READMITTED: "{nodes} is reachable again",
     CauseKind.NO_PROPOSAL: "consensus was reached but no commit token arrived",
     CauseKind.RECOVERY_STALLED: "recovery stalled",
     CauseKind.SYNC_STALLED: "synchronization stalled",
     CauseKind.MESSAGES_MISSING: "some messages cannot be retransmitted because no node has them",
-    CauseKind.FAILED_TO_RECEIVE: "node {nodes} failed to receive messages",
+    CauseKind.FAILED_TO_RECEIVE: "{nodes} failed to receive messages",
     CauseKind.NUMBERS_USED_UP: "the ring's sequence numbers are nearly exhausted",
     CauseKind.ADDRESS_UP: "the address {0} is up again",
     CauseKind.MTU_CHANGED: "the MTU of {0} is now {1} bytes",
     CauseKind.MTU_TRIED: "rejoining to test whether the MTU problem is fixed",
     CauseKind.STANDING: "this daemon has lost or gained the right to act for its node",
     CauseKind.REQUESTED: "a new membership was requested (runtime.force_gather)",
-    CauseKind.EXCLUDED: "node {nodes} may not join the new ring: not in this node's nodelist",
-    CauseKind.UNLISTED: "node {nodes} was removed from the nodelist",
+    CauseKind.EXCLUDED: "{nodes} may not join the new ring: not in this node's nodelist",
+    CauseKind.UNLISTED: "{nodes} was removed from the nodelist",
     CauseKind.VERSION_TAKEN: "configuration version {0} was received",
     CauseKind.VERSION_REVERTED: "this node is rolling back from configuration version {0}",
 }
@@ -108,7 +109,14 @@ class Cause:
 
     def __str__(self) -> str:
         """Return a human-readable reason for the membership change."""
-        return _TEMPLATES[self.kind].format(*self.details, nodes=", ".join(map(str, self.nodes)))
+        return self.text()
+
+    def text(self) -> str:
+        """Return the reason, with its nodes marked."""
+        details = self.details
+        if self.kind is CauseKind.MEMBER_LOST_NODES and isinstance(accuser := details[0], int):
+            details = (mention(accuser),)
+        return say(_TEMPLATES[self.kind], *details, nodes=mention(*self.nodes))
 
 
 class Departure(Enum):
@@ -164,8 +172,8 @@ def describe(
     groups[_JOINED].extend(joined)
     for nodeid, departure in departures.items():
         groups[_LABELS.get(departure, _NO_ANSWER)].append(nodeid)
-    parts = [str(cause)]
+    parts = [cause.text()]
     for label, nodes in groups.items():
         if nodes and not (as_summary and _SAID_BY.get(cause.kind) == label and tuple(nodes) == cause.nodes):
-            parts.append(f"{label}: {'node ' if as_summary else ''}{', '.join(map(str, nodes))}")
-    return "; ".join(parts)
+            parts.append(say("{}: {}", label, mention(*nodes) if as_summary else ", ".join(map(str, nodes))))
+    return join_texts("; ", parts)

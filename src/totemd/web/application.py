@@ -27,7 +27,8 @@ from totemd.client.errors import Refused, TotemdClientError
 from totemd.diagnosis.finding import Finding, found
 from totemd.diagnosis.health.metrics import metrics_text
 from totemd.diagnosis.health.registry import Verdict, is_ready, verdict, without_daemon
-from totemd.diagnosis.names import with_names
+from totemd.diagnosis.names import event_text, node_label, with_names
+from totemd.diagnosis.older import author
 from totemd.errors import printable
 from totemd.presentation.findings import sentence
 from totemd.presentation.render import latency_text, loss_text
@@ -250,6 +251,9 @@ def _templates() -> Environment:
         "moment": moment,
         "ago": ago,
         "with_names": with_names,
+        "author": author,
+        "event_text": event_text,
+        "node_label": node_label,
         "sentence": sentence,
         "latency_text": latency_text,
         "loss_text": loss_text,

@@ -5,6 +5,7 @@ from typing import Final
 
 from totemd.client.records import HistoryEvent, Node
 from totemd.diagnosis.incidents import joined_in, left_in
+from totemd.diagnosis.names import event_text
 from totemd.diagnosis.older import service_of
 from totemd.ids import NodeId
 from totemd.record import record
@@ -107,4 +108,4 @@ def _incident(events: list[HistoryEvent], *, ongoing: bool) -> Incident:
     bad = [event for event in events if colour(event) == "bad"]
     departures = [event for event in bad if event.kind == "membership"]
     severity = "critical" if any(event.kind == "quorum_lost" for event in bad) else "warning" if bad else "info"
-    return Incident((departures or bad or events)[0].text, severity, ongoing, tuple(events))
+    return Incident(event_text((departures or bad or events)[0]), severity, ongoing, tuple(events))

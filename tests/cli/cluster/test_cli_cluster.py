@@ -64,18 +64,18 @@ def test_status(run: Run, capsys: pytest.CaptureFixture[str]) -> None:
         "Configuration:  version 7, /etc/corosync/corosync.conf\n"
         "Transport:      udp, 239.192.6.148 port 5405\n"
         "Encryption:     aes256\n"
-        "This node:      n1 (1), 192.0.2.1\n"
+        "This node:      n1, 192.0.2.1\n"
         "Quorum:         yes: 3 of 3 votes present, 2 needed\n"
         "Ring:           1.9, 3 of 4 nodes\n"
         "                4 s ago: n3 joined\n"
-        "Members:        n1 (1), 1 vote, 192.0.2.1 (this node)\n"
-        "                n2 (2), 1 vote, 192.0.2.2\n"
-        "                n3 (3), 1 vote, 192.0.2.3\n"
-        "Versions:       totemd 0.1.0: n1 (1)\n"
-        "                unknown (corosync or an older totemd): n2 (2), n3 (3)\n"
-        "Absent:         n4 (4) never seen\n"
+        "Members:        n1, 1 vote, 192.0.2.1 (this node)\n"
+        "                n2, 1 vote, 192.0.2.2\n"
+        "                n3, 1 vote, 192.0.2.3\n"
+        "Versions:       totemd 0.1.0: n1\n"
+        "                unknown (corosync or an older totemd): n2, n3\n"
+        "Absent:         n4 never seen\n"
         "Health:         WARNING: members failed; see totemctl health\n"
-        "                n4 (4) has not been seen since the daemon here started\n"
+        "                n4 has not been seen since the daemon here started\n"
     )
 
 
@@ -99,19 +99,24 @@ def test_status_names_the_nodes_that_reject_this_one_and_why(
     daemon.on("status", {**ALONE, "refused_by": [{"nodeid": 2, **refusal}, {"nodeid": 3, **refusal}]})
     assert run("status") == 2
     assert (
-        "Refused:        by nodes 2, 3: this node was removed in version 8\n                to do: join as a new node\n"
+        "Refused:        by n2, n3: this node was removed in version 8\n                to do: join as a new node\n"
     ) in capsys.readouterr().out
     assert run("status", "--json") == 2
     assert json.loads(capsys.readouterr().out)["refused_by"][0] == {"nodeid": 2, **refusal}
 
 
-WARNING = {"kind": "nodelist", "nodes": [4], "text": "node 4 is not in the nodelist of node 2"}
+WARNING = {
+    "kind": "nodelist",
+    "nodes": [4],
+    "text": "node 4 is not in the nodelist of node 2",
+    "mentions": [[0, 6, 4], [33, 39, 2]],
+}
 
 
 def test_status_names_what_is_wrong_though_the_ring_works(run, daemon, capsys):
     daemon.on("status", {**MANAGED, "warnings": [WARNING]})
     assert run("status") == 0
-    assert "Warning:        n4 (4) is not in the nodelist of n2 (2)\n" in capsys.readouterr().out
+    assert "Warning:        n4 is not in the nodelist of n2\n" in capsys.readouterr().out
     assert run("status", "--json") == 0
     assert json.loads(capsys.readouterr().out)["warnings"] == [{**WARNING, "problem": "", "remedy": ""}]
 
@@ -144,12 +149,12 @@ def test_status_reports_configuration_changes(run: Run, daemon: FakeDaemon, caps
     }
     daemon.on("config_show", {**version, "pending": {**pending, "what": "a\x1b[2J", "who": "b\nc"}})
     assert run("status") == 0
-    assert r"waiting for node 2, 3: a\x1b[2J (b\nc)" in capsys.readouterr().out
+    assert r"waiting for n2, n3: a\x1b[2J (b\nc)" in capsys.readouterr().out
     daemon.on("config_show", version)
     assert run("status") == 0
     assert (
         "Configuration:  version 7, /etc/corosync/corosync.conf\n"
-        "                version 9 is being decided, waiting for node 2, 3: longer token (uid 0 on node 1)\n"
+        "                version 9 is being decided, waiting for n2, n3: longer token (uid 0 on n1)\n"
         "                the ring had no quorum after the change to configuration version 8, "
         "so this node rolled back to version 7\n"
         "                any manual edits of /c are not applied: see totemctl cluster config diff\n"
@@ -255,7 +260,7 @@ def test_expected_without_yes_is_a_dry_run(run: Run, daemon: FakeDaemon, capsys:
     assert "1 vote present. With the configured expected votes (3), quorum needs 2." in out
     assert "With expected votes set to 1, it needs 1." in out
     assert "RISK" in out
-    assert "  n4 (4), 1 vote, 192.0.2.4\n" in out
+    assert "  n4, 1 vote, 192.0.2.4\n" in out
     assert "10 minutes" in out
     assert "Nothing was changed." in out
     assert "force_expected" not in [name for name, _ in daemon.seen]

@@ -144,7 +144,7 @@ def test_errors_are_reported_in_one_line(lonely, files, capsys):
         (("import", "/etc/hostname"), 1, "/etc/hostname is not a directory, a readable tar archive"),
         (("backup", "/no/such.tar"), 1, "totemctl: /no/such.tar: No such file or directory\n"),
         (("restore", "--at", "1h", "/web"), 1, "nothing to restore"),
-        (("forget", "n9"), 1, "one of n1 (1)"),
+        (("forget", "n9"), 1, "one of n1"),
         (("forget",), 64, "specify either NODE or --lost"),
         (("forget", "--lost", "--yes"), 1, "the shared files are writable"),
     ):

@@ -206,7 +206,7 @@ def test_a_reload_names_nodes_that_rejected_their_file(make_lab: LabMaker) -> No
     before = lab.wait_formed()
     two.conf.write_text(two.conf.read_text().replace("token: ", "token: about "))
     text = reload_with_totemctl(one, check=1)
-    assert "n2 (2) rejected its configuration file and keeps its previous settings: " in text
+    assert "n2 rejected its configuration file and keeps its previous settings: " in text
     assert 'totem.token: expected an integer in range (0..4294967295), but "about ' in text
-    assert "No reload result from n3 (3)." in text
+    assert "No reload result from n3." in text
     assert lab.wait_formed() == before

@@ -123,5 +123,5 @@ def test_a_single_doctor_detects_a_small_path_mtu(make_lab: LabMaker, version: s
     lab = make_lab("TTT", ipv6 if version == "ipv6" else RingSettings("udp"))
     lab.hold(faults.mtu_changed(lab.node(2), 1400))
     found = {finding["text"]: finding["verdict"] for finding in examine(lab, 1)[1]["mtu"]}
-    assert found["full-size packets are lost on the way to or from n2 (2), but small ones pass"] == "PROBLEM"
-    assert found["full-size packets pass to n3 (3) and back"] == "ok"
+    assert found["full-size packets are lost on the way to or from n2, but small ones pass"] == "PROBLEM"
+    assert found["full-size packets pass to n3 and back"] == "ok"

@@ -59,7 +59,7 @@ def wait_for_takeover(cluster, old, new):
     assert (old.running(), old.attachment.mounted()) == (False, False)
     cluster.wait("the service runs", lambda: status(new)["state"] == "running")
     history = new.must("totemctl", "history")
-    assert f"{old.name} ({old.nodeid}) is off" in history or f"node {old.nodeid} is off" in history
+    assert f"{old.name} is off" in history or f"node {old.nodeid} is off" in history
 
 
 def set_up(cluster):

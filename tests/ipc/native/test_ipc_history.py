@@ -53,7 +53,10 @@ def test_a_client_may_not_record_the_daemons_kinds_of_event(world, kind):
     (event,) = client.ok("history")["events"]
     assert (event["kind"], event["nodes"], event["text"]) == (kind, [1], "node 1 could not commit /f")
     client.ok("history_note", kind=kind, text="any words", service="web")
-    assert [each["details"] for each in client.ok("history")["events"]] == [{}, {"service": "web"}]
+    assert [each["details"] for each in client.ok("history")["events"]] == [
+        {"mentions": [[0, 6, 1]]},
+        {"service": "web", "mentions": [[0, 6, 1]]},
+    ]
 
 
 def test_a_node_without_history_replies_not_supported():

@@ -88,6 +88,7 @@ def test_track_returns_the_current_state_and_every_change(world: World, client: 
         "left": [],
         "reason": "test",
         "summary": "",
+        "mentions": [],
         "cause": {"kind": "started", "nodes": []},
     }
     assert now["quorum"] == {

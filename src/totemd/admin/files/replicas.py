@@ -83,7 +83,7 @@ def forget_replica(session: Session, node: NodeName) -> ForgottenReplica:
     replicas = session.store.status()["copies"]
     found = [replica for replica in replicas if node in (replica["name"], str(replica["nodeid"]))]
     if len({replica["nodeid"] for replica in found}) != 1:
-        known = ", ".join(f"{replica['name']} ({replica['nodeid']})" for replica in replicas)
+        known = ", ".join(replica["name"] for replica in replicas)
         raise CommandError(f"no replica on node {node!r}: expected the name or id of one of {known}", "not_found")
     # Stores of release 0.2.0 lack this check.
     if all(replica["here"] for replica in found):

@@ -42,7 +42,7 @@ class Readmission:
 
     def __str__(self) -> str:
         return (
-            f"Node {node_label(self.nodeid, {self.nodeid: self.name})} may leave quarantine now. "
+            f"{node_label(self.nodeid, {self.nodeid: self.name})} may leave quarantine now. "
             "It rejoins if its links pass a test, which takes about a second."
         )
 
@@ -58,7 +58,7 @@ class Killed:
 
     def __str__(self) -> str:
         label, gone = node_label(self.nodeid, {self.nodeid: self.name}), "exited" if self.local else "left"
-        return f"Node {label} was told to exit; it {gone} after {self.took_s:.1f} s."
+        return f"{label} was told to exit; it {gone} after {self.took_s:.1f} s."
 
 
 @record
@@ -116,12 +116,12 @@ def readmit_node(session: Session, node: NodeName) -> Readmission:
             f"run {on_any_node('node readmit')} on a node that imposed the quarantine"
         )
     if any(member.nodeid == found.nodeid for member in status.members):
-        raise CommandError(f"node {label} is not quarantined: it is a member of this node's ring", "not_exist")
+        raise CommandError(f"{label} is not quarantined: it is a member of this node's ring", "not_exist")
     try:
         session.daemon.readmit(found.nodeid)
     except Refused as refusal:
         text = {
-            "not_exist": f"node {label} is not quarantined; run `totemctl why` to see why it is not in the ring",
+            "not_exist": f"{label} is not quarantined; run `totemctl why` to see why it is not in the ring",
             "bad_request": "cannot readmit the node: the running daemon is an older totemd, "
             "which never quarantines nodes",
         }
@@ -152,7 +152,7 @@ def kill_node(
     found = find_node(known, node)
     label = node_label(found.nodeid, names_of(known))
     if found.state not in ("member", "leaving"):
-        raise CommandError(f"cannot kill node {label}: it is not a member", "not_exist")
+        raise CommandError(f"cannot kill {label}: it is not a member", "not_exist")
     tracker, begin = client.track(), time.monotonic()
     client.kill(found.nodeid, reason)
     gone = found.local and client.wait_closed(wait) is not None
@@ -160,7 +160,7 @@ def kill_node(
         event = tracker.next_event(remaining_s)
         gone = isinstance(event, Membership) and event.kind == "regular" and found.nodeid not in event.members
     if not gone:
-        raise CommandError(f"node {label} was told to exit, but has not left the ring within {wait:g} s", "timeout")
+        raise CommandError(f"{label} was told to exit, but has not left the ring within {wait:g} s", "timeout")
     return Killed(found.nodeid, found.name, round(time.monotonic() - begin, 3), found.local)
 
 

@@ -4,6 +4,7 @@ import errno
 import os
 import sys
 from argparse import Namespace
+from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
 
@@ -11,6 +12,8 @@ from totemd.admin.configuration import versions
 from totemd.admin.configuration.proposals import Change
 from totemd.admin.configuration.text import read_text
 from totemd.client.config_records import ChangeOutcome, ConfigurationVersion, HistoryEntry
+from totemd.diagnosis.names import names_of, with_names
+from totemd.diagnosis.older import author
 from totemd.errors import printable, printable_lines
 from totemd.host.core_files import disable_core_dumps
 from totemd.host.state import sync_directory
@@ -84,22 +87,25 @@ def history(arguments: Namespace) -> int:
     """Run `totemctl cluster config history`."""
     with local_session(arguments) as session:
         entries, now = versions.list_configuration_versions(session), versions.get_configuration(session)
+        names = {} if arguments.json else names_of(session.daemon.nodes())
     if arguments.limit:
         entries = entries[-arguments.limit :]
     if arguments.json:
         print_json({"version": now.version, "entries": entries})
     else:
-        sys.stdout.write(history_text(entries, now))
+        sys.stdout.write(history_text(entries, now, names))
     return 0
 
 
-def history_text(entries: tuple[HistoryEntry, ...], now: ConfigurationVersion) -> str:
+def history_text(
+    entries: tuple[HistoryEntry, ...], now: ConfigurationVersion, names: Mapping[int, str] | None = None
+) -> str:
     """Format the configuration history as one line per change, oldest first, with the reasons for any rejection."""
     lines = [_HISTORY.header()]
     for entry in entries:
         when = moment(entry.when) if entry.when else ""
         mark = "*" if entry.version == now.version and entry.outcome == "committed" else " "
-        what = printable(entry.what) + (f" ({printable(entry.who)})" if entry.who else "")
+        what = printable(entry.what) + (f" ({with_names(author(entry.who), names or {})})" if entry.who else "")
         lines.append(_HISTORY.row(f"{mark}{entry.version:>6}", when, entry.kind, entry.outcome, what))
         lines += [f"{'':>9}{printable(entry.why)}"] if entry.why else []
         lines += [f"{'':>9}{printable(r.name or f'node {r.nodeid}')}: {printable(r.reason)}" for r in entry.reasons]

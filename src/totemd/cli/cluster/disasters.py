@@ -222,7 +222,7 @@ def _describe(preview: Preview) -> Iterator[str]:
 def _losses(preview: Preview) -> Iterator[str]:
     for node in preview.lost:
         up = "; its host is up, and nothing is lost if totemd can be started there" if node.host_is_up else ""
-        yield f"the node {node.name} ({node.nodeid}) at {node.address}, for good{up}"
+        yield f"the node {node.name} at {node.address}, for good{up}"
     if preview.witness:
         yield "the witness"
     if preview.has_no_files and len(preview.survivors) > 1:

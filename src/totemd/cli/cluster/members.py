@@ -11,6 +11,7 @@ from totemd.admin.session import Session
 from totemd.diagnosis.names import counted
 from totemd.errors import printable
 from totemd.managed.join.ticket import PREFIX, TICKET_SIZE_MAX, WITNESS_PREFIX, parse_any_ticket
+from totemd.naming import node_name
 from totemd.presentation.terminal.command import ask_yes_no, print_result
 from totemd.presentation.terminal.command_line import EXIT_ERROR, EXIT_OK, WrongUsage
 from totemd.presentation.terminal.interrupted import report_pending_change
@@ -45,7 +46,7 @@ def invite(arguments: Namespace) -> int:
             )
         made = tickets.replace_node(session, arguments.replace, int(arguments.ttl))
         text = (
-            f"{_instructions(arguments, made)}\nThe new host becomes node {made.nodeid} ({printable(made.name)}). "
+            f"{_instructions(arguments, made)}\nThe new host becomes {printable(node_name(made.nodeid, made.name))}. "
             "From then on, the cluster rejects any host that boots from the node's old disk."
         )
         return print_outcome(arguments, session, made, text)
@@ -85,7 +86,7 @@ def _ticket_text(ticket: tickets.TicketState) -> str:
 def remove(arguments: Namespace) -> int:
     with report_pending_change(arguments), local_session(arguments) as session:
         done = nodelist.remove_node(session, arguments.node, arguments.force, arguments.timeout)
-    text = f"Removed node {done.nodeid} ({done.name}) in configuration version {done.version}. "
+    text = f"Removed {node_name(done.nodeid, done.name)} in configuration version {done.version}. "
     text += "The remaining nodes have a new cluster key. " if done.sealed else ""
     text += "The removed host can return only as a new node, with a new ticket."
     return _print_removal(arguments, session, done, text)
@@ -94,7 +95,7 @@ def remove(arguments: Namespace) -> int:
 def leave(arguments: Namespace) -> int:
     with report_pending_change(arguments), local_session(arguments) as session:
         done = nodelist.leave(session, arguments.timeout)
-    text = f"Node {done.nodeid} ({done.name}) is leaving the cluster and no longer counts towards quorum. "
+    text = f"{node_name(done.nodeid, done.name)} is leaving the cluster and no longer counts towards quorum. "
     text += "The local daemon has stopped. " if done.ended else "The local daemon is still running: stop it. "
     text += "The other nodes will now remove this node permanently. "
     text += "The cluster key will be rotated. " if done.sealed else ""

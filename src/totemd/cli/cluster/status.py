@@ -3,7 +3,7 @@
 import sys
 from argparse import Namespace
 from collections import defaultdict
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
 from totemd.admin.monitoring.state import quick_results
@@ -15,8 +15,9 @@ from totemd.client.records import ConfigurationInForce, Node, Status
 from totemd.diagnosis.detector_messages import warning_texts
 from totemd.diagnosis.finding import Finding
 from totemd.diagnosis.health.registry import further_failures
-from totemd.diagnosis.names import counted, names_of, node_label, with_names
+from totemd.diagnosis.names import counted, names_of, node_label, node_list, with_names
 from totemd.errors import printable, refusal_sentence
+from totemd.naming import node_name
 from totemd.presentation import render
 from totemd.presentation.events import reason_text
 from totemd.presentation.health_summary import service_texts, verdict_facts, verdict_text
@@ -93,7 +94,12 @@ def status_text(
     lines += [
         ("" if number else "Excluded", line) for number, line in enumerate(render.exclusion_lines(status.kept_out))
     ]
-    lines += [*_refusal_lines(status), *_ring_lines(status, known), *detector_lines(status), *_version_lines(status)]
+    lines += [
+        *_refusal_lines(status, names_of(known)),
+        *_ring_lines(status, known),
+        *detector_lines(status),
+        *_version_lines(status),
+    ]
     absent = [node for node in known if node.state != "member"]
     if absent:
         names, remarks = names_of(absent), {"never": " never seen", "leaving": " leaving"}
@@ -117,14 +123,13 @@ def _version_lines(status: Status) -> Iterable[tuple[str, str]]:
         yield "" if number else "Versions", f"{words}: {', '.join(labels) if len(by_version) > 1 else 'all members'}"
 
 
-def _refusal_lines(status: Status) -> Iterable[tuple[str, str]]:
+def _refusal_lines(status: Status, names: Mapping[int, str]) -> Iterable[tuple[str, str]]:
     """Yield status lines that name the nodes that refuse to admit this node to their ring, grouped by reason."""
-    by_text: dict[tuple[str, str], list[str]] = {}
+    by_text: dict[tuple[str, str], list[int]] = {}
     for refusal in status.refused_by:
-        by_text.setdefault((refusal.text, refusal.remedy), []).append(str(refusal.nodeid))
+        by_text.setdefault((refusal.text, refusal.remedy), []).append(refusal.nodeid)
     for (text, remedy), nodeids in by_text.items():
-        nodes = f"node{'s' * (len(nodeids) > 1)} {', '.join(nodeids)}"
-        yield "Refused", f"by {nodes}: {refusal_sentence('this node', text)}"
+        yield "Refused", f"by {node_list(nodeids, names)}: {refusal_sentence('this node', text)}"
         if remedy:
             yield "", f"to do: {remedy}"
 
@@ -138,9 +143,12 @@ def _ring_lines(status: Status, nodes: list[Node]) -> Iterable[tuple[str, str]]:
     yield "Ring", f"{status.ring}, {len(status.members)}{listed} nodes{state}"
     if status.last_change is not None and status.last_change.reason:
         change, names = status.last_change, names_of(nodes or status.members)
-        yield "", f"{ago(change.time_ago_s)} ago: {reason_text(change.reason, names, change.summary)}"
+        yield (
+            "",
+            f"{ago(change.time_ago_s)} ago: {reason_text(change.reason, names, change.summary, change.mentions)}",
+        )
     for number, member in enumerate(sorted(status.members, key=lambda member: member.nodeid)):
-        name = node_label(member.nodeid, {member.nodeid: member.name or member.address})
+        name = node_name(member.nodeid, member.name)
         here = " (this node)" if member.local else ""
         yield "" if number else "Members", f"{name}, {counted(member.votes, 'vote')}, {member.address}{here}"
     for number, line in enumerate(render.link_lines(status.members)):

@@ -231,7 +231,7 @@ def verify(arguments: Namespace) -> int:
     for replica in replicas:
         repaired = f"; corrupt entries repaired: {replica.mended}" if replica.mended else ""
         result = printable(replica.problem or _comparison_text(replica, *majority))
-        print(f"{replica.name} ({replica.nodeid}): {result}{repaired}")
+        print(f"{replica.name}: {result}{repaired}")
     if absent:
         print(f"Absent, so not checked: {', '.join(map(printable, absent))}")
     if any(replica.mended for replica in replicas):

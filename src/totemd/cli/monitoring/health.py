@@ -9,7 +9,9 @@ from totemd.diagnosis.explanation import is_consequence
 from totemd.diagnosis.finding import Finding, found
 from totemd.diagnosis.health.measure import CLIENT_NAME
 from totemd.diagnosis.health.registry import evaluate, verdict, without_daemon
+from totemd.diagnosis.names import names_of
 from totemd.errors import printable
+from totemd.naming import named
 from totemd.presentation.findings import health_report
 from totemd.presentation.render import jsonable
 from totemd.presentation.terminal.command import print_json
@@ -17,32 +19,33 @@ from totemd.presentation.terminal.command import print_json
 
 def health(arguments: Namespace) -> int:
     """Run `totemctl health`."""
-    results = _results(arguments)
+    results, names = _results(arguments)
     overall, report = verdict(results), health_report(results)
     if arguments.json:
         print_json(jsonable(report))
         return overall.value
-    lines = [f"{overall.name}: {report.summary}"]
+    lines = [f"{overall.name}: {named(report.summary, names)}"]
     for result, check in zip(results, report.checks, strict=True):
         word = check.severity.upper() if result.failed else check.result.replace("_", " ")
-        lines.append(f"{word:<15} {check.id:<19} {check.evidence}")
+        lines.append(f"{word:<15} {check.id:<19} {named(check.evidence, names)}")
         if is_consequence(result):
             lines.append(f"{'':<35} Follows from: {check.caused_by}")
         if check.advice:
-            lines.append(f"{'':<35} To do: {check.advice}")
+            lines.append(f"{'':<35} To do: {named(check.advice, names)}")
     # In the output of a monitoring plugin, "|" starts the performance data.
     print("\n".join(map(printable, lines)).replace("|", "/"))
     return overall.value
 
 
-def _results(arguments: Namespace) -> tuple[Finding, ...]:
+def _results(arguments: Namespace) -> tuple[tuple[Finding, ...], dict[int, str]]:
     try:
         with blocking.connect(arguments.socket, name=CLIENT_NAME, timeout_s=arguments.timeout) as client:
-            return evaluate(measured(client, arguments.socket, arguments.timeout))
+            state = measured(client, arguments.socket, arguments.timeout)
+            return evaluate(state), names_of(state.nodes)
     except TotemdClientError as error:
         if not isinstance(error, CannotConnect | ConnectionLost) or isinstance(error.__context__, PermissionError):
-            return without_daemon(found("unknown.access", text=str(error)))
+            return without_daemon(found("unknown.access", text=str(error))), {}
         # Imported here, because the command must start quickly if the daemon runs.
         from totemd.diagnosis.startup import cannot_start
 
-        return without_daemon(cannot_start(arguments.socket) or found("daemon", error=str(error)))
+        return without_daemon(cannot_start(arguments.socket) or found("daemon", error=str(error))), {}

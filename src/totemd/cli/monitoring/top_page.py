@@ -9,7 +9,7 @@ from totemd.client.records import Node, Status
 from totemd.diagnosis.detector_messages import lease_text, quorum_blocker
 from totemd.diagnosis.finding import Finding
 from totemd.diagnosis.health.registry import Verdict, verdict
-from totemd.diagnosis.names import counted, names_of, with_names
+from totemd.diagnosis.names import counted, names_of, node_label, with_names
 from totemd.errors import printable, refusal_sentence
 from totemd.presentation import render
 from totemd.presentation.events import reason_text
@@ -132,7 +132,7 @@ def _health(results: Sequence[Finding]) -> Iterator[Line]:
 def _last_change(status: Status, names: Mapping[int, str]) -> Iterator[Line]:
     change = status.last_change
     if change is not None and change.reason:
-        text = f"{ago(change.time_ago_s)} ago: {reason_text(change.reason, names, change.summary)}"
+        text = f"{ago(change.time_ago_s)} ago: {reason_text(change.reason, names, change.summary, change.mentions)}"
         yield from ([(line, Colour.PLAIN)] for line in textwrap.wrap(text, WIDTH - 1, subsequent_indent="  "))
 
 
@@ -180,7 +180,7 @@ def _warnings(status: Status, results: Sequence[Finding], names: Mapping[int, st
     found = [with_names(text, names) for text in (quorum_blocker(status), *problem_texts(status, results)) if text]
     found += render.exclusion_lines(status.kept_out)
     found += [
-        f"refused by node {refusal.nodeid}: {refusal_sentence('this node', refusal.text)}"
+        f"refused by {node_label(refusal.nodeid, names)}: {refusal_sentence('this node', refusal.text)}"
         for refusal in status.refused_by
     ]
     return found

@@ -128,7 +128,7 @@ def _describe_membership(event: Membership, names: Mapping[int, str]) -> tuple[s
     if event.left:
         parts.append(f"left: {listed(event.left)}")
     if event.reason:
-        parts.append(f"reason: {reason_text(event.reason, names, event.summary)}")
+        parts.append(f"reason: {reason_text(event.reason, names, event.summary, event.mentions)}")
     return "members", "; ".join(parts), Colour.CARE if event.left else Colour.PLAIN
 
 

@@ -15,6 +15,7 @@ from totemd.managed.completion import AlreadyCompleted
 from totemd.managed.departure import CHANGING, Action, Step, loss_obstacle, next_step, read_only_advice
 from totemd.managed.node_status import is_leaving
 from totemd.managed.removal import Removal, plan_leaving, plan_removal, removal_advice
+from totemd.naming import node_name
 from totemd.node import Node
 from totemd.services.changes.api import Outcome
 from totemd.services.changes.service import ReplicatedConfiguration
@@ -143,7 +144,7 @@ class Departures:
 
     async def _unlist(self, plan: Removal, who: str) -> Outcome:
         """Remove the node from the nodelist, which stops its daemon if it runs."""
-        node, label = self._node, f"node {plan.nodeid} ({plan.name})"
+        node, label = self._node, node_name(plan.nodeid, plan.name)
         try:
             outcome = await self._proposer.propose(
                 "remove",
@@ -204,7 +205,7 @@ class Departures:
 
 def _description(kind: Kind, plan: Removal, step: Step) -> str:
     """Return the step's line in the configuration history."""
-    label = f"node {plan.nodeid} ({plan.name})"
+    label = node_name(plan.nodeid, plan.name)
     if step.action is Action.LOWER_VOTES:
         return f"{label} has {step.votes} vote{'' if step.votes == 1 else 's'} left"
     return f"{label} leaves" if kind == "leave" else f"{label} is to be removed"

@@ -109,7 +109,7 @@ class NodeEditor:
                 # Validate again on each attempt, because a concurrent change may have taken the name or address.
                 partial(self._edit, nodeid, wanted),
                 who,
-                f"node {nodeid} ({self._name_of(nodeid)}) has {values}",
+                f"{self._name_of(nodeid)} has {values}",
             )
         if address is not None:
             await self._confirm_address(nodeid, wanted)
@@ -229,7 +229,7 @@ class NodeEditor:
             rights = self._check_vote_change(nodeid, target)
             # With thousands of votes, this takes too long for the token to wait.
             votes = await in_thread(next_votes, rights, nodeid, target)
-            what = f"node {nodeid} ({self._name_of(nodeid)}) has quorum_votes {votes}"
+            what = f"{self._name_of(nodeid)} has quorum_votes {votes}"
             await self._commit(partial(compose, votes, rights), who, what)
 
     async def _check_replica_can_go(self, nodeid: NodeId) -> None:
@@ -312,7 +312,7 @@ class NodeEditor:
             return with_addresses(base.text, pending)
 
         self._check_releases()
-        what = ", ".join(f"node {each.nodeid} has ring{each.link}_addr {each.new}" for each in pending)
+        what = ", ".join(f"{self._name_of(each.nodeid)} has ring{each.link}_addr {each.new}" for each in pending)
         with suppress(AlreadyCompleted):
             await self._commit(compose, f"node {self._node.nodeid}", what)
 

@@ -31,6 +31,7 @@ from totemd.managed.boxes import open_box
 from totemd.managed.change import Change, box_context
 from totemd.managed.identity import IDENTITY_FILE, Identity
 from totemd.managed.node_status import joining_votes
+from totemd.naming import node_name
 from totemd.node import Node
 from totemd.node.catching_up import CatchingUp
 from totemd.node.effects import AskWitness
@@ -278,7 +279,7 @@ def check_identity(configuration: Configuration, identity: Identity | None) -> N
     local = configuration.local
     if local.uuid is None:
         return
-    name = f"node {local.nodeid}" + (f" ({local.name})" if local.name else "")
+    name = node_name(local.nodeid, local.name)
     if identity is None:
         raise OperatorError(
             f"this host has no identity (node uuid and key pair), but the configuration has one for {name}"

@@ -33,6 +33,7 @@ from totemd.errors import TotemdError
 from totemd.host.addresses import IFF_UP, Interface, interface_of
 from totemd.host.configuration import resolve
 from totemd.limits import IP_UDP_HEADERS, MCAST_HEADER_SIZE, NET_MTU_DEFAULT
+from totemd.naming import node_name
 
 FAILOVER_LONG_S: Final = 30.0
 # Roughly the space needed by a large corosync.conf and its earlier versions.
@@ -49,7 +50,7 @@ def snooping_protocol(ipv6: bool) -> str:
 def check_configuration(configuration: Configuration) -> Iterator[Finding]:
     """Report the configuration that was loaded, and its warnings."""
     local = configuration.local
-    who = f"{len(configuration.nodes)} nodes, this is {local.name or local.address} ({local.nodeid})"
+    who = f"{len(configuration.nodes)} nodes, this is {node_name(local.nodeid, local.name)}"
     yield ok("configuration", f"{configuration.file}, version {configuration.config_version}: {who}")
     for warning in configuration.warnings:
         yield found("configuration.warning", warning=str(warning))

@@ -7,8 +7,8 @@ from totemd.client.records import Node, Status
 from totemd.config.model import Configuration, NodeEntry, TransportKind
 from totemd.diagnosis.doctor.report import ok
 from totemd.diagnosis.finding import Finding
-from totemd.diagnosis.names import node_label
 from totemd.knet.link import MTU_MIN
+from totemd.naming import node_name
 
 
 def each_link(
@@ -81,6 +81,6 @@ def check_links(nodes: Iterable[Node]) -> Iterator[Finding]:
     ways = [(node, link) for node in nodes for link in node.links]
     for node, link in sorted(ways, key=lambda way: way[1].number):
         if not node.local and link.up and link.latency_ms is not None:
-            name = node_label(node.nodeid, {node.nodeid: node.name or node.address})
+            name = node_name(node.nodeid, node.name)
             lost = "" if link.loss_percent is None else f", {link.loss_percent:.0f} % lost"
             yield ok("link", f"link {link.number} to {name} is up: {link.latency_ms:.1f} ms{lost}")

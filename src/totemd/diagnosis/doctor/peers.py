@@ -16,6 +16,7 @@ from totemd.diagnosis.doctor.network import PORT_DISTANCE, probe
 from totemd.diagnosis.doctor.report import duration, ok, unknown
 from totemd.diagnosis.finding import Finding, found
 from totemd.errors import MachineError
+from totemd.naming import node_name
 
 IGMP_TIMEOUT_S: Final = 260
 """How long a switch with snooping forwards multicast after the last query: RFC 3376's group membership interval."""
@@ -60,7 +61,7 @@ def check_network(
     alone = [peer.address for peer in exchange.peers.values() if not peer.here]
     echoes = echo(transport.local_address, alone, exchange.full_bytes) if alone else {}
     for peer in exchange.peers.values():
-        name = f"{others[peer.nodeid].name or peer.address} ({peer.nodeid})"
+        name = node_name(peer.nodeid, others[peer.nodeid].name)
         if peer.address in echoes:
             passes = ok("mtu", f"full-size packets pass to {name} and back")
             yield passes if echoes[peer.address].full else found("mtu.pings", (peer.nodeid,), peer=name)

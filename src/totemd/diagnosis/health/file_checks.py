@@ -10,7 +10,7 @@ from totemd.diagnosis.older import unwritable_database
 from totemd.diagnosis.rules import RULES
 from totemd.errors import printable
 from totemd.ids import NodeId
-from totemd.services.history.event_texts import listed
+from totemd.naming import listed, say
 
 T = TypeVar("T")
 
@@ -52,7 +52,7 @@ def _ids(reports: Iterable[StoreReport]) -> tuple[NodeId, ...]:
 def _passed_if_all_reported(store: StoreStatus, evidence: str) -> Finding:
     survey = store.survey
     if survey is not None and (waiting := _ids(each for each in survey.stores if each.silent_s is not None)):
-        return unknown(f"totemd-files on {listed(waiting)} has not reported its status yet")
+        return unknown(say("totemd-files on {} has not reported its status yet", listed(waiting)))
     if survey is not None and survey.undelivered_s is not None:
         return unknown("not all replicas of the shared files could be queried in time; run the check again")
     reporting = {each.nodeid for each in store.reports if each.disk_write_s is not None}

@@ -13,6 +13,7 @@ from totemd.errors import printable
 from totemd.files.core.survey import Mount
 from totemd.ids import NodeId
 from totemd.measures import SLOW_S
+from totemd.naming import join_texts, mention, say
 
 CONNECTIONS_HIGH_SHARE: Final = 0.8
 DISK_LOW_SHARE: Final = 0.05
@@ -85,8 +86,10 @@ def host_resources(state: Measured) -> list[Finding]:
     ]
     if refusals:
         programs = ", ".join(sorted({each.program for _, each in refusals}))
-        nodes = ", ".join(dict.fromkeys(f"node {nodeid}" for nodeid, _ in refusals))
-        evidence += printable(f", but {programs} on {nodes} {refusals[0][1].lock_refusal}")
+        nodes = join_texts(", ", dict.fromkeys(mention(nodeid) for nodeid, _ in refusals))
+        evidence = say(
+            "{}, but {} on {} {}", evidence, printable(programs), nodes, printable(refusals[0][1].lock_refusal)
+        )
     return of_hosts(resources, evidence)(state)
 
 

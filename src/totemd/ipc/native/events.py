@@ -9,6 +9,7 @@ import msgpack
 
 from totemd.config.model import CmapEntry, CmapType
 from totemd.ids import NodeId, RingId
+from totemd.naming import mentions_of
 from totemd.packed import packed_up_to_bytes
 from totemd.services.cmap import CmapChanged, TrackKind
 from totemd.services.cpg import (
@@ -80,6 +81,7 @@ def membership_map(change: RingMembership) -> dict[str, object]:
         "left": change.left,
         "reason": change.reason,
         "summary": change.summary,
+        "mentions": mentions_of(change.summary),
         "cause": cause_map(change.cause),
     }
 

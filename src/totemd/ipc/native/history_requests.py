@@ -9,6 +9,7 @@ from totemd.ipc.native.events import history_map
 from totemd.ipc.native.services import Services
 from totemd.ipc.native.table import Request
 from totemd.limits import PROCESSOR_COUNT_MAX
+from totemd.naming import mention, say
 from totemd.services.history.event import SERVICE_KINDS, TEXT_MAX, TIME_MAX, EventKind, HistoryEvent
 from totemd.services.history.service import History
 
@@ -66,7 +67,7 @@ def _track(services: Services, client: Client, ident: int, given: Arguments) -> 
 def _note(services: Services, client: Client, ident: int, given: Arguments) -> object:
     history = _history(services)
     details = {"service": given["service"]} if given["service"] else {}
-    history.note(given["kind"], f"node {history.own.node} {given['text']}", (history.own.node,), details)
+    history.note(given["kind"], say("{} {}", mention(history.own.node), given["text"]), (history.own.node,), details)
     return {}
 
 

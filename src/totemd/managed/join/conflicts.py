@@ -7,6 +7,7 @@ from totemd.config.model import Configuration, NodeEntry, RemovedNode
 from totemd.ids import NodeId
 from totemd.managed.editing.nodelist import Links
 from totemd.managed.reserved_ids import SECTION, reserved_ids
+from totemd.naming import node_name
 from totemd.record import record
 
 
@@ -130,4 +131,4 @@ def _address_conflicts(configuration: Configuration, candidate: Candidate) -> li
 
 
 def _label(node: NodeEntry | RemovedNode) -> str:
-    return f"node {node.nodeid} ({node.name})" if node.name else f"node {node.nodeid}"
+    return node_name(node.nodeid, node.name)

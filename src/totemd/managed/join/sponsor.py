@@ -41,6 +41,7 @@ from totemd.managed.join.probe import ProbeOrder, Proofs
 from totemd.managed.join.replacement import ReplacedHost, full_votes
 from totemd.managed.join.ticket import secret_digest, ticket_ident
 from totemd.managed.node_status import joining_votes
+from totemd.naming import node_name
 
 
 class ClusterView(Protocol):
@@ -255,11 +256,11 @@ class Sponsor:
         nodeid, name, address = self._nodeid, self._hello.name, self._hello.address
         if self._replaces is None:
             if self._state is _SponsorState.DONE:
-                return f"node {nodeid} ({name}) at {address} did not complete its join"
-            return f"node {nodeid} ({name}) joins, from {address}"
+                return f"{node_name(nodeid, name)} at {address} did not complete its join"
+            return f"{node_name(nodeid, name)} joins, from {address}"
         if self._state is _SponsorState.WITHHOLDING:
-            return f"node {nodeid} ({name}) loses a vote before it is replaced by the host at {address}"
-        return f"node {nodeid} ({name}) is replaced, from {address}"
+            return f"{node_name(nodeid, name)} loses a vote before it is replaced by the host at {address}"
+        return f"{node_name(nodeid, name)} is replaced, from {address}"
 
     def committed(self) -> list[SponsorAction]:
         """Continue a node's join after the cluster has committed a nodelist change, and return the next actions.

@@ -4,6 +4,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator
 from typing import TYPE_CHECKING, Final, TypeAlias
 
 from totemd.ids import NodeId
+from totemd.naming import listed, say
 from totemd.node.context import NodeContext
 from totemd.node.nodelist.report import RingWarning
 
@@ -73,5 +74,5 @@ def down_warnings(me: NodeId, ways: "Iterable[Collection[Link]]") -> Iterator[Ri
                 down.setdefault((link.number, link.reason), []).append(link)
     for (number, reason), found in sorted(down.items()):
         nodes = [link.nodeid for link in found]
-        who = f"node {nodes[0]} ({found[0].address})" if len(found) == 1 else f"nodes {', '.join(map(str, nodes))}"
-        yield RingWarning(LINK_DOWN, (me, *nodes), f"link {number} to {who} is down: {reason}")
+        who = say("{} ({})", listed(nodes), found[0].address) if len(found) == 1 else listed(nodes)
+        yield RingWarning(LINK_DOWN, (me, *nodes), say("link {} to {} is down: {}", number, who, reason))

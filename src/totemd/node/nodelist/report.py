@@ -3,6 +3,7 @@
 from collections.abc import Collection, Iterator, Mapping
 
 from totemd.ids import NodeId
+from totemd.naming import mention, say
 from totemd.record import record
 from totemd.wire.nodelists import Nodelist
 
@@ -23,7 +24,7 @@ class RingWarning:
     @property
     def text(self) -> str:
         """The problem and the remedy in one line."""
-        return f"{self.problem}{self.joint}{self.remedy}" if self.remedy else self.problem
+        return say("{}{}{}", self.problem, self.joint, self.remedy) if self.remedy else self.problem
 
 
 @record
@@ -40,12 +41,11 @@ class Difference:
     def warning(self) -> RingWarning:
         """Return the warning that node `nodeid` is missing from some nodelists, with the consequence and the remedy."""
         consequence = (
-            f"node {self.nodeid} stays in the ring until it is removed from every nodelist"
+            say("{} stays in the ring until it is removed from every nodelist", mention(self.nodeid))
             if self.in_force
-            else f"node {self.nodeid} cannot join the ring until it is in every nodelist"
+            else say("{} cannot join the ring until it is in every nodelist", mention(self.nodeid))
         )
-        without = ", ".join(map(str, self.without))
-        text = f"node {self.nodeid} is not in the nodelist of node {without}; {consequence}"
+        text = say("{} is not in the nodelist of {}; {}", mention(self.nodeid), mention(*self.without), consequence)
         return RingWarning("nodelist", (self.nodeid,), text, "make the nodelists match and reload")
 
 
@@ -77,16 +77,17 @@ def kept_out_warning(nodeid: NodeId, listed: tuple[NodeId, ...]) -> RingWarning:
 
     `nodeid` is this node's id, and `listed` is that ring's nodelist.
     """
-    nodes = ", ".join(map(str, listed))
-    text = (
-        f"this node ({nodeid}) cannot join the ring of node {nodes}, because it is missing from some members' nodelists"
+    text = say(
+        "this node ({}) cannot join the ring of {}, because it is missing from some members' nodelists",
+        nodeid,
+        mention(*listed),
     )
     return RingWarning("nodelist", (nodeid,), text, "add this node to the nodelist on all nodes, and reload")
 
 
 def transport_warning(nodeid: NodeId, theirs: str, own: str) -> RingWarning:
     """Return the warning about a node that uses a different transport from this ring."""
-    text = f"node {nodeid} uses {theirs}, but this ring uses {own}: the two cannot form a ring"
+    text = say("{} uses {}, but this ring uses {}: the two cannot form a ring", mention(nodeid), theirs, own)
     return RingWarning("transport", (nodeid,), text, "stop all nodes, configure the same transport, then start them")
 
 
@@ -95,9 +96,10 @@ def options_warning(option: str, waits_for: tuple[NodeId, ...]) -> RingWarning:
 
     It stays off until the nodes in `waits_for` confirm that they have the same nodelist and quorum options.
     """
-    text = (
-        f"{option} is off until node {_id_list(waits_for)} confirms that it has the same nodelist "
-        "and quorum options as this node"
+    text = say(
+        "{} is off until {} confirms that it has the same nodelist and quorum options as this node",
+        option,
+        mention(*waits_for),
     )
     return RingWarning("options", waits_for, text, _CONFIRM)
 
@@ -108,9 +110,10 @@ def device_warning(waits_for: tuple[NodeId, ...]) -> RingWarning:
     `waits_for` lists the nodes that still have the device in their configuration. The device's votes could still give
     those nodes quorum.
     """
-    text = (
+    text = say(
         "the quorum device was removed or given fewer votes, but its old votes count towards expected votes "
-        f"until node {_id_list(waits_for)} has the same change in its configuration"
+        "until {} has the same change in its configuration",
+        mention(*waits_for),
     )
     return RingWarning("options", waits_for, text, _CONFIRM)
 
@@ -123,13 +126,10 @@ def ties_warning(waits_for: tuple[NodeId, ...]) -> RingWarning:
     """
     # auto_tie_breaker can give quorum to a partition with exactly half of the votes. In a network split, one side could
     # therefore be quorate by the old nodelist, while the other side is quorate by the new one.
-    text = (
-        f"the quorum threshold is raised by one vote until node {_id_list(waits_for)} confirms that it has "
-        "the same nodelist and quorum options as this node; "
-        "otherwise auto_tie_breaker could give quorum to a second partition that still uses the previous nodelist"
+    text = say(
+        "the quorum threshold is raised by one vote until {} confirms that it has the same nodelist and "
+        "quorum options as this node; otherwise auto_tie_breaker could give quorum to a second partition that"
+        " still uses the previous nodelist",
+        mention(*waits_for),
     )
     return RingWarning("options", waits_for, text, _CONFIRM)
-
-
-def _id_list(nodeids: tuple[NodeId, ...]) -> str:
-    return ", ".join(map(str, nodeids))

@@ -4,8 +4,8 @@ from collections.abc import Iterator
 from typing import Final
 
 from totemd.ids import NodeId
+from totemd.naming import listed, mention, say
 from totemd.node.nodelist.report import RingWarning
-from totemd.services.history.event_texts import listed
 from totemd.totem.core import Core
 
 PROCESSOR: Final = "processor"
@@ -32,7 +32,7 @@ def overload_warnings(core: Core, now: float) -> Iterator[RingWarning]:
     detector = core.detector
     nodes = tuple(sorted(detector.late_peers(now) + [core.me] * detector.timing.is_late))
     if nodes and detector.active:
-        text = f"the ring is delayed by a lack of CPU time on {listed(nodes)}"
+        text = say("the ring is delayed by a lack of CPU time on {}", listed(nodes))
         yield RingWarning(OVERLOAD, nodes, text, "reduce other load there, or raise the daemon's CPU quota or priority")
 
 
@@ -58,5 +58,5 @@ class CpuMonitor:
         """Yield a status warning if the host has been short of CPU time for a sustained period."""
         # The text has no measurements, so that it stays the same while the shortage lasts.
         if self._starved_samples >= WARN_AFTER_SAMPLES:
-            text = f"the host of node {me} is short of CPU time, which delays messages"
+            text = say("the host of {} is short of CPU time, which delays messages", mention(me))
             yield RingWarning(PROCESSOR, (me,), text, _ADVICE, ": ")

@@ -9,9 +9,9 @@ from math import ceil
 from typing import Final
 
 from totemd.ids import NodeId
+from totemd.naming import join_texts, listed, mention, mentions_of, say
 from totemd.node.nodelist.report import RingWarning
 from totemd.node.reporting.link_report import link_warnings
-from totemd.services.history.event_texts import listed
 from totemd.totem.core import Core
 from totemd.totem.detector import admission, evidence
 from totemd.totem.detector.blame import Cut
@@ -71,6 +71,7 @@ def lease(core: Core, now: float, blocks_quorum: str | None) -> dict[str, object
         "withheld_by": sorted(detector.lease.withheld),
         "own_vote_in_s": round(max(0.0, detector.lease.owes(members) - now), 1),
         "blocks_quorum": blocks_quorum,
+        "mentions": mentions_of(blocks_quorum),
     }
 
 
@@ -91,10 +92,12 @@ def missing_grants(core: Core, now: float) -> str | None:
         parts.append(f"this node withholds its vote for another {wait_s} s ({_WHY_WITHHELD})")
     if others := tuple(sorted(held.withheld - {core.me})):
         withhold = "withholds its vote" if len(others) == 1 else "withhold their votes"
-        parts.append(f"{listed(others)} {withhold} ({_WHY_WITHHELD})")
+        parts.append(say("{} {} ({})", listed(others), withhold, _WHY_WITHHELD))
     if lapsed := tuple(sorted(set(held.members) - counted - held.withheld)):
-        parts.append(f"{listed(lapsed)} did not renew the quorum lease in time, and votes without a lease do not count")
-    return "; ".join(parts) or None
+        parts.append(
+            say("{} did not renew the quorum lease in time, and votes without a lease do not count", listed(lapsed))
+        )
+    return join_texts("; ", parts) or None
 
 
 def quarantined(core: Core, now: float) -> list[dict[str, object]]:
@@ -104,12 +107,13 @@ def quarantined(core: Core, now: float) -> list[dict[str, object]]:
     """
     found: list[dict[str, object]] = []
     for nodeid, case in _reported_cases(core, now):
-        wait_s = max(0.0, case.not_before - now)
+        wait_s, text = max(0.0, case.not_before - now), _evidence_text(core, nodeid, case)
         found.append(
             {
                 "nodeid": nodeid,
                 "reason": evidence.explained(core, nodeid, case.reason).value,
-                "evidence": _evidence_text(core, nodeid, case),
+                "evidence": text,
+                "mentions": mentions_of(text),
                 "strikes": case.strikes,
                 "since_s": round(now - case.since, 1),
                 "state": "waiting" if wait_s else "probation",
@@ -147,21 +151,21 @@ def _evidence_text(core: Core, nodeid: NodeId, case: Case) -> str:
     if reason is Reason.OVERLOAD:
         return "its daemon is short of CPU time, and answers late"
     paths = case.evidence.values()
-    peers = ", ".join(map(str, sorted({end for cut in case.evidence for end in cut} - {nodeid})))
-    between = f" between it and node {peers}" if peers else ""
+    peers = sorted({end for cut in case.evidence for end in cut} - {nodeid})
+    between = say(" between it and {}", mention(*peers)) if peers else ""
     if case.reason is Reason.LOSS:
         loss = max((path.loss for path in paths if path.condition is Condition.LOSSY), default=0.0)
-        return f"{loss:.0%} of the packets{between} are lost"
+        return say("{:.0%} of the packets{} are lost", loss, between)
     if case.reason is Reason.DELAY:
         round_trip_s = max((path.round_trip_s for path in paths), default=0.0)
-        return f"a round trip{between} takes {round_trip_s:.1f} s"
+        return say("a round trip{} takes {:.1f} s", between, round_trip_s)
     lost = sorted(cut for cut, path in case.evidence.items() if path.condition is Condition.NO_UNICAST)
-    way = f" (from node {lost[0][0]} to node {lost[0][1]})" if len(lost) == 1 else ""
+    way = say(" (from {} to {})", mention(lost[0][0]), mention(lost[0][1])) if len(lost) == 1 else ""
     causes = "check for a wrong route, a duplicate address or a firewall"
     return {
-        Reason.MTU: f"small packets{between} arrive and full-size ones do not: check the MTU on the path",
-        Reason.UNICAST: f"multicast{between} works and unicast does not{way}: {causes}",
-        Reason.CUT: f"no packets get through{between}, in at least one direction",
+        Reason.MTU: say("small packets{} arrive and full-size ones do not: check the MTU on the path", between),
+        Reason.UNICAST: say("multicast{} works and unicast does not{}: {}", between, way, causes),
+        Reason.CUT: say("no packets get through{}, in at least one direction", between),
         Reason.FLAPPING: "the node repeatedly became unreachable and came back",
         Reason.SILENT: "the node was unreachable for longer than the failure timeout",
     }[case.reason]
@@ -190,8 +194,9 @@ def warnings(core: Core, now: float) -> Iterator[RingWarning]:
     yield from link_warnings(core.me, members, cuts_of(core, present), here=here or admission.is_strict(core))
     for nodeid, case in _reported_cases(core, now):
         if evidence.explained(core, nodeid, case.reason) not in (Reason.CUT, Reason.SILENT):
-            text = (
-                f"node {nodeid} is quarantined: {_evidence_text(core, nodeid, case)}; it rejoins automatically when "
-                "its links are healthy"
+            text = say(
+                "{} is quarantined: {}; it rejoins automatically when its links are healthy",
+                mention(nodeid),
+                _evidence_text(core, nodeid, case),
             )
             yield RingWarning(QUARANTINE, (nodeid,), text)

@@ -6,6 +6,7 @@ See protocol/, chapter "Partial connectivity".
 from collections.abc import Collection, Iterator
 
 from totemd.ids import NodeId
+from totemd.naming import mention, say
 from totemd.node.nodelist.report import RingWarning
 from totemd.totem.detector.blame import Cut
 
@@ -42,24 +43,20 @@ def link_warnings(
     crossing = [cut for cut in cuts if (cut[0] in members) != (cut[1] in members)]
     outside = {nodeid for cut in crossing for nodeid in cut if (nodeid in members) != here}
     for nodeid in sorted(outside):
-        who = "this node" if nodeid == me else f"node {nodeid}"
-        stays = f"{who} is excluded from the ring until packets get through in both directions"
+        who = "this node" if nodeid == me else mention(nodeid)
+        stays = say("{} is excluded from the ring until packets get through in both directions", who)
         if unheard := sorted(sender for sender, receiver in crossing if receiver == nodeid):
-            text = f"node {nodeid} does not hear node {_listed(unheard)}"
-            yield RingWarning(DEAF, (nodeid, *unheard), f"{text}; {stays}", LOOK_AT, ": ")
+            text = say("{} does not hear {}", mention(nodeid), mention(*unheard))
+            yield RingWarning(DEAF, (nodeid, *unheard), say("{}; {}", text, stays), LOOK_AT, ": ")
         if deaf := sorted(receiver for sender, receiver in crossing if sender == nodeid):
-            text = f"node {_listed(deaf)} {'does' if len(deaf) == 1 else 'do'} not hear node {nodeid}"
-            yield RingWarning(UNHEARD, (nodeid, *deaf), f"{text}; {stays}", LOOK_AT, ": ")
+            text = say("{} {} not hear {}", mention(*deaf), "does" if len(deaf) == 1 else "do", mention(nodeid))
+            yield RingWarning(UNHEARD, (nodeid, *deaf), say("{}; {}", text, stays), LOOK_AT, ": ")
 
 
 def latent_warnings(cuts: Collection[Cut]) -> Iterator[RingWarning]:
     """Yield a warning for each node that is still in the ring although packets from some members do not reach it."""
     for nodeid in sorted({receiver for _, receiver in cuts}):
         unheard = sorted(sender for sender, receiver in cuts if receiver == nodeid)
-        text = f"node {nodeid} does not hear node {_listed(unheard)}"
+        text = say("{} does not hear {}", mention(nodeid), mention(*unheard))
         later = "the ring works, but one of the nodes on the broken link may be excluded at the next membership change"
-        yield RingWarning(LATENT, (nodeid, *unheard), f"{text}: {later}", LOOK_AT)
-
-
-def _listed(nodes: Collection[NodeId]) -> str:
-    return ", ".join(map(str, nodes))
+        yield RingWarning(LATENT, (nodeid, *unheard), say("{}: {}", text, later), LOOK_AT)

@@ -4,6 +4,7 @@ from collections.abc import Mapping
 from typing import Final, TypeAlias
 
 from totemd.ids import NodeId
+from totemd.naming import mention, say
 from totemd.node.nodelist.report import RingWarning
 
 Way: TypeAlias = tuple[NodeId, NodeId]
@@ -46,8 +47,12 @@ def loss_warnings(losses: Mapping[Way, float]) -> list[RingWarning]:
 
 def _warning(nodeid: NodeId, others: list[NodeId], sent: float, got: float) -> RingWarning:
     if len(others) == 1:
-        text = f"{max(sent, got):.0%} of the packets between node {nodeid} and node {others[0]} are lost"
+        text = say(
+            "{:.0%} of the packets between {} and {} are lost", max(sent, got), mention(nodeid), mention(others[0])
+        )
         return RingWarning(LOSS, (nodeid, *others), text, LOOK_AT, ": ")
     parts = [f"{sent:.0%} of its outgoing traffic"] if sent else []
     parts += [f"{got:.0%} of its incoming traffic"] if got else []
-    return RingWarning(LOSS, (nodeid, *others), f"node {nodeid} loses packets, {' and '.join(parts)}", LOOK_AT, ": ")
+    return RingWarning(
+        LOSS, (nodeid, *others), say("{} loses packets, {}", mention(nodeid), " and ".join(parts)), LOOK_AT, ": "
+    )

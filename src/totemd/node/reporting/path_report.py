@@ -5,8 +5,8 @@ from typing import Final
 
 from totemd.config.model import Configuration
 from totemd.ids import NodeId
+from totemd.naming import join_texts, listed, mention, say
 from totemd.node.nodelist.report import RingWarning
-from totemd.services.history.event_texts import listed
 
 MULTICAST: Final = "multicast"
 """Warning kind: broadcasts go by unicast. The node ids are those of the nodes that miss multicasts."""
@@ -17,12 +17,14 @@ UNICAST: Final = "unicast"
 def multicast_warning(configuration: Configuration, unheard: Sequence[NodeId], deaf: Sequence[NodeId]) -> RingWarning:
     """Warn that this node misses the multicasts of the nodes `unheard`, and that the nodes `deaf` miss its own."""
     me = configuration.local.nodeid
-    ways = [f"from {listed(tuple(unheard))} to node {me}"] if unheard else []
-    ways += [f"from node {me} to {listed(tuple(deaf))}"] if deaf else []
+    ways = [say("from {} to {}", listed(tuple(unheard)), mention(me))] if unheard else []
+    ways += [say("from {} to {}", mention(me), listed(tuple(deaf)))] if deaf else []
     protocol = "MLD" if configuration.transport.ipv6 else "IGMP"
-    text = (
-        f"multicast {' and '.join(ways)} is lost, so the ring uses unicast there, which is slower. The usual cause is "
-        f"a switch with {protocol} snooping but no querier"
+    text = say(
+        "multicast {} is lost, so the ring uses unicast there, which is slower. The usual cause is a switch "
+        "with {} snooping but no querier",
+        join_texts(" and ", ways),
+        protocol,
     )
     remedy = (
         f"enable its {protocol} querier (for a Linux bridge, "
@@ -36,11 +38,15 @@ def unicast_warning(configuration: Configuration, other: NodeId, *, inbound_work
     """Warn that echoes to the member `other` go unanswered. `inbound_works` says that its own echoes arrive."""
     local, node = configuration.local, configuration.node(other)
     me, address = local.nodeid, "ADDRESS" if node is None else node.address
-    look = f"`ip route get {address}` on node {me}"
+    look = say("`ip route get {}` on {}", address, mention(me))
     if inbound_works:
-        way = f"from node {me} to node {other} is lost"
+        way = say("from {} to {} is lost", mention(me), mention(other))
     else:
-        way = f"between node {me} and node {other} is lost in at least one direction"
-        look = f"{look}, and `ip route get {local.address}` on node {other}"
-    text = f"unicast {way}. The ring avoids this path, but may exclude one of the two nodes at a membership change"
-    return RingWarning(UNICAST, (me, other), text, f"check the route with {look}, and the firewalls of both nodes")
+        way = say("between {} and {} is lost in at least one direction", mention(me), mention(other))
+        look = say("{}, and `ip route get {}` on {}", look, local.address, mention(other))
+    text = say(
+        "unicast {}. The ring avoids this path, but may exclude one of the two nodes at a membership change", way
+    )
+    return RingWarning(
+        UNICAST, (me, other), text, say("check the route with {}, and the firewalls of both nodes", look)
+    )

@@ -10,6 +10,7 @@ from typing import TYPE_CHECKING, Final
 from totemd import __version__
 from totemd.errors import refusal_sentence
 from totemd.ids import NodeId
+from totemd.naming import listed, mention, say
 from totemd.node.context import NodeContext
 from totemd.node.links.envelope import Envelope
 from totemd.node.links.link_messages import LINK_DOWN
@@ -19,7 +20,7 @@ from totemd.node.reporting.detector_report import cuts_of
 from totemd.node.reporting.path_report import UNICAST
 from totemd.services.base import Host
 from totemd.services.history.event import EventKind, HistoryEvent
-from totemd.services.history.event_texts import listed, membership_text, quorum_text
+from totemd.services.history.event_texts import membership_text, quorum_text
 from totemd.services.history.repetitions import EventRateLimiter
 from totemd.services.history.service import History
 from totemd.services.votequorum.service import VoteQuorum
@@ -154,16 +155,16 @@ class Reporter:
         if before is not None and self._boot and before.details.get("boot"):
             machine = "same" if before.details["boot"] == self._boot else "restarted"
         if last is not None and last.kind != EventKind.STOPPED:
-            text = f"the daemon of node {me} did not shut down cleanly: it crashed or was killed"
+            text = say("the daemon of {} did not shut down cleanly: it crashed or was killed", mention(me))
             if machine == "restarted":
-                text = f"the host of node {me} was powered off or rebooted while the daemon was running"
+                text = say("the host of {} was powered off or rebooted while the daemon was running", mention(me))
             self.history.note(
                 EventKind.CRASHED, text, (me,), self._with_ring_seq({"machine": machine, "last_event": last.time})
             )
         details = {"version": __version__, "machine": machine, "boot": self._boot, "first": last is None}
         self.history.note(
             EventKind.STARTED,
-            f"the daemon of node {me} started (totemd {__version__})",
+            say("the daemon of {} started (totemd {})", mention(me), __version__),
             (me,),
             self._with_ring_seq(details),
         )
@@ -173,7 +174,7 @@ class Reporter:
     def stops(self, reason: str, exit_status: int) -> None:
         """Record that the daemon is stopping, and why."""
         me = self._context.nodeid
-        text = f"the daemon of node {me} stopped: {reason}"
+        text = say("the daemon of {} stopped: {}", mention(me), reason)
         self.history.note(
             EventKind.STOPPED, text, (me,), self._with_ring_seq({"reason": reason, "status": exit_status})
         )
@@ -203,7 +204,7 @@ class Reporter:
         if self._records_for_ring() and cause is not None:
             members = membership.members
             joined = joined.intersection(members)
-            text = membership_text(members, joined, left, cuts, str(cause))
+            text = membership_text(members, joined, left, cuts, cause.text())
             ways = {way.value: [nodeid for nodeid in left if left[nodeid] is way] for way in Departure}
             details = {
                 "ring": str(membership.ring),
@@ -236,8 +237,9 @@ class Reporter:
         self._quorate = self._host.has_quorum
         votequorum = self._votequorum
         if votequorum is not None and votequorum.electorate.quorate and not self._quorate:
-            text = (
-                f"node {context.nodeid} lost quorum: it reaches too few nodes, and the others may continue without it"
+            text = say(
+                "{} lost quorum: it reaches too few nodes, and the others may continue without it",
+                mention(context.nodeid),
             )
             self._note("quorum", EventKind.QUORUM_LOST, text, (context.nodeid,), {"alone": True})
         elif self._records_for_ring():
@@ -256,7 +258,11 @@ class Reporter:
         nothing if `nodeid` is another node, which records its own pauses.
         """
         if nodeid == self._context.nodeid:
-            text = f"node {nodeid} announced that it may be unresponsive for up to {seconds} s (totemctl node pause)"
+            text = say(
+                "{} announced that it may be unresponsive for up to {} s (totemctl node pause)",
+                mention(nodeid),
+                seconds,
+            )
             self._note("pause", EventKind.PAUSE, text, (nodeid,), {"seconds": seconds})
 
     # The configuration
@@ -268,11 +274,13 @@ class Reporter:
         details: dict[str, object] = {"keys": sorted(keys), "version": context.configuration.config_version}
         was_refused, self._file_is_refused = self._file_is_refused, False
         if was_refused and (self._changes is not None or not keys):
-            text = f"node {context.nodeid} has reloaded its configuration"
+            text = say("{} has reloaded its configuration", mention(context.nodeid))
             self._note("configuration", EventKind.CONFIGURATION, text, (context.nodeid,), details)
         elif self._changes is None:
             if keys:
-                text = f"node {context.nodeid} reloaded its configuration: {', '.join(sorted(keys)[:10])} changed"
+                text = say(
+                    "{} reloaded its configuration: {} changed", mention(context.nodeid), ", ".join(sorted(keys)[:10])
+                )
                 self._note("configuration", EventKind.CONFIGURATION, text, (context.nodeid,), details)
         elif self._records_for_ring():
             change = self._changes.active()
@@ -284,7 +292,7 @@ class Reporter:
         """Record that the configuration file was rejected."""
         me = self._context.nodeid
         self._file_is_refused = True
-        text = f"node {me} rejected the new configuration and keeps the previous one: {why}"
+        text = say("{} rejected the new configuration and keeps the previous one: {}", mention(me), why)
         self._note("configuration", EventKind.CONFIGURATION_REFUSED, text, (me,), {"why": why})
 
     # Links
@@ -312,8 +320,8 @@ class Reporter:
                 self._down.add(place)
                 events.setdefault((EventKind.LINK_DOWN, link.number, link.reason), []).append(link.nodeid)
         for (kind, number, reason), nodes in events.items():
-            text = f"link {number} from node {self._context.nodeid} to {listed(nodes)}"
-            text += " works again" if kind is EventKind.LINK_UP else f" does not work: {reason}"
+            text = say("link {} from {} to {}", number, mention(self._context.nodeid), listed(nodes))
+            text = say("{} {}", text, "works again" if kind is EventKind.LINK_UP else f"does not work: {reason}")
             details = {"link": number, "to": nodes, "reason": reason}
             self._note(f"link {number}", kind, text, sorted({self._context.nodeid, *nodes}), details)
 
@@ -326,7 +334,7 @@ class Reporter:
         information (Linux PSI), as a percentage for each resource.
         """
         me = self._context.nodeid
-        text = f"the daemon of node {me} was unresponsive for {seconds:.1f} s ({what})"
+        text = say("the daemon of {} was unresponsive for {:.1f} s ({})", mention(me), seconds, what)
         details = {"seconds": round(seconds, 3), "what": what, "pressure": pressure}
         self._note("stalled", EventKind.STALLED, text, (me,), details)
 
@@ -343,11 +351,11 @@ class Reporter:
             self._disk[how] = problem
         me = self._context.nodeid
         if problem is not None and not before:
-            text = f"the disk of node {me} is not writable: {problem}"
+            text = say("the disk of {} is not writable: {}", mention(me), problem)
             details = {"problem": problem, "errno": "", **(self.write_error if how == "write" else {})}
             self._note("disk", EventKind.DISK_FAILED, text, (me,), details)
         elif before and not self._disk:
-            self._note("disk", EventKind.DISK_WORKS, f"the disk of node {me} is writable again", (me,), {})
+            self._note("disk", EventKind.DISK_WORKS, say("the disk of {} is writable again", mention(me)), (me,), {})
         elif how == "room" and problem is None and self._disk:
             # Retry the write now, because no other write may happen for days.
             self.history.store_own_events()
@@ -380,7 +388,7 @@ class Reporter:
             found = {_key(warning.kind, warning.nodes, warning.text): warning for warning in self._warnings()}
             for key in [key for key in self._warned if key not in found]:
                 warning = self._warned.pop(key)
-                self._note_warning(EventKind.WARNING_OVER, f"resolved: {warning.text}", warning)
+                self._note_warning(EventKind.WARNING_OVER, say("resolved: {}", warning.text), warning)
             for key, warning in found.items():
                 recorder = self._known_warnings.get(key)
                 if key not in self._warned and (
@@ -410,12 +418,12 @@ def history_warnings(
     me = context.nodeid
     for nodeid, verdict in sorted(envelope.refusals.items()):
         if not context.in_ring(nodeid):
-            reason = refusal_sentence(f"node {me}", verdict.text)
-            text = f"node {nodeid} refuses to let node {me} join: {reason}; to do: {verdict.remedy}"
+            reason = refusal_sentence(mention(me), verdict.text)
+            text = say("{} refuses to let {} join: {}; to do: {}", mention(nodeid), mention(me), reason, verdict.remedy)
             yield RingWarning("refused", (me,), text)
     excluded = mtu_exclusion.status()
     if excluded is not None:
-        text = f"node {me} is excluded from the ring: {excluded['text']}; to do: {excluded['remedy']}"
+        text = say("{} is excluded from the ring: {}; to do: {}", mention(me), excluded["text"], excluded["remedy"])
         yield RingWarning("kept out", (me,), text)
 
 

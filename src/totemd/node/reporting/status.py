@@ -8,6 +8,7 @@ from totemd.ha.core import RUNNERS
 from totemd.ids import NodeId
 from totemd.ipc.native.events import cause_map, ring_map
 from totemd.ipc.native.services import Services
+from totemd.naming import mentions_of
 from totemd.node.context import NodeContext
 from totemd.node.links.envelope import Envelope
 from totemd.node.links.reachability import LinkQuality
@@ -138,6 +139,7 @@ def status(node: StatusSources) -> dict[str, object]:
                 "text": warning.text,
                 "problem": warning.problem,
                 "remedy": warning.remedy,
+                "mentions": mentions_of(warning.text),
             }
             for warning in warnings(node)
         ],
@@ -163,6 +165,7 @@ def status(node: StatusSources) -> dict[str, object]:
         else {
             "reason": membership.reason,
             "summary": membership.summary,
+            "mentions": mentions_of(membership.summary),
             "cause": cause_map(membership.cause),
             "ring": ring_map(membership.ring),
             "time_ago_s": round(node.now - node.membership_at, 3),

@@ -3,6 +3,7 @@
 from collections.abc import Iterator, Mapping
 
 from totemd.ids import NodeId
+from totemd.naming import mention, say
 from totemd.node.nodelist.report import RingWarning
 
 SILENCE = "silence"
@@ -23,8 +24,10 @@ def failure_timeout_warnings(silences: Mapping[NodeId, float]) -> Iterator[RingW
         return
     nodes = tuple(sorted(nodeid for nodeid, silence in silences.items() if silence == wanted[-1]))
     others = " or ".join(f"{silence:g} s" for silence in wanted[:-1])
-    text = (
-        f"the failure timeout is {wanted[-1]:g} s on node {', '.join(map(str, nodes))} "
-        f"but {others} on other nodes, and the ring uses the longest"
+    text = say(
+        "the failure timeout is {:g} s on {} but {} on other nodes, and the ring uses the longest",
+        wanted[-1],
+        mention(*nodes),
+        others,
     )
     yield RingWarning(SILENCE, nodes, text, "set the same totem.silence on all nodes")

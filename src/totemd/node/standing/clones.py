@@ -5,6 +5,7 @@ from math import inf
 from typing import Final
 
 from totemd.managed.witness_daemons import IN_CONTACT_S, MOVED_S
+from totemd.naming import mention, say
 from totemd.node.context import NodeContext
 from totemd.node.nodelist.report import RingWarning
 from totemd.node.standing.removal import GONE_S, RETIRE_HOST
@@ -74,18 +75,22 @@ class Clones:
     def warning(self) -> RingWarning:
         """Describe why this daemon has given up."""
         me = self._context.nodeid
-        text = (
-            f"another daemon already runs as node {me}, {self.evidence}, so this host is a copy and stays out of the "
-            f"cluster until its daemon is restarted"
+        text = say(
+            "another daemon already runs as {}, {}, so this host is a copy and stays out of the cluster until its"
+            " daemon is restarted",
+            mention(me),
+            self.evidence,
         )
         return RingWarning("clone", (me,), text, f"on this host, {RETIRE_HOST}")
 
     def doubt(self) -> RingWarning:
         """Describe why this daemon waits."""
         me = self._context.nodeid
-        text = (
-            f"another daemon of node {me} was recently in contact with the witness, so this one waits, for up to "
-            f"{MOVED_S:g} s after that contact"
+        text = say(
+            "another daemon of {} was recently in contact with the witness, so this one waits, for up to {:g} s "
+            "after that contact",
+            mention(me),
+            MOVED_S,
         )
         return RingWarning("clone", (me,), text, f"if this host is a copy, {RETIRE_HOST}")
 

@@ -6,6 +6,7 @@ from typing import Final
 
 from totemd.errors import BadPacket, printable
 from totemd.ids import NodeId
+from totemd.naming import mention, node_name, say
 from totemd.node.context import NodeContext
 from totemd.node.files import Files
 from totemd.node.links.admission import Admission
@@ -100,8 +101,8 @@ class Removal:
         """Describe this node's removal."""
         assert self.notice is not None
         me, origin = self._context.nodeid, self.notice.origin.nodeid
-        source = "" if origin == me else f", as node {origin} has reported"
-        text = f"this node was removed from the cluster or replaced{source}, and has given up quorum for good"
+        source = "" if origin == me else say(", as {} has reported", mention(origin))
+        text = say("this node was removed from the cluster or replaced{}, and has given up quorum for good", source)
         return RingWarning("removed", (me,), text, f"on this host, {RETIRE_HOST}")
 
 
@@ -123,7 +124,7 @@ class RemovedPeers:
     def warnings(self) -> Iterator[RingWarning]:
         for nodeid, (name, first, last) in sorted(self._heard.items()):
             if last - first >= RUNNING_S and self._context.now - last < GONE_S:
-                who = f"node {nodeid} ({name})" if name else f"node {nodeid}"
+                who = node_name(nodeid, name)
                 if self._context.configuration.node(nodeid) is None:
                     text, host = f"{who} was removed from the cluster, but its daemon still runs", "that"
                 else:

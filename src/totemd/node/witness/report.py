@@ -5,6 +5,7 @@ from typing import Final
 
 from totemd.config.model import Configuration
 from totemd.ids import NodeId
+from totemd.naming import node_name
 from totemd.node.context import NodeContext
 from totemd.node.witness.exchange import Exchange
 from totemd.wire.witness import Result
@@ -37,7 +38,7 @@ def describe(
     `peer` is the other voting node, or 0. `suspended` means that the witness's removal is in progress.
     """
     entry, record = context.configuration.node(peer), exchange.record
-    other = "a second node" if entry is None else f"node {entry.name or peer}"
+    other = "a second node" if entry is None else node_name(peer, entry.name)
     if not context.configuration.local.quorum_votes:
         return "observer", "this node has no vote, so it does not contact the witness"
     if exchange.result in _REFUSED:

@@ -91,6 +91,9 @@ def encode_event(event: HistoryEvent) -> bytes:
     """
     head = [round(event.time, 3), event.kind, event.nodes, event.text[:TEXT_MAX]]
     data: bytes = msgpack.packb([*head, event.details])
+    if len(data) > HISTORY_EVENT_BYTES_MAX:
+        # The diagnosis needs the other details more than a reader needs names.
+        data = msgpack.packb([*head, {key: value for key, value in event.details.items() if key != "mentions"}])
     return data if len(data) <= HISTORY_EVENT_BYTES_MAX else msgpack.packb([*head, {}])
 
 

@@ -4,10 +4,8 @@ from collections.abc import Collection, Iterator, Mapping
 from typing import Final
 
 from totemd.ids import NodeId
+from totemd.naming import join_texts, listed, mention, say
 from totemd.totem.causes import Departure
-
-SHOWN_MAX: Final = 40
-"""Maximum number of node ids that a history event's text lists; the rest appear as "and N more" at the end."""
 
 _DEPARTURE_TEXTS: Final = {
     Departure.LEFT: ("{nodes} left cleanly", "{nodes} left cleanly"),
@@ -36,14 +34,6 @@ _DEPARTURE_TEXTS: Final = {
 }
 
 
-def listed(nodes: Collection[NodeId]) -> str:
-    """Format node ids as `node 3` or `nodes 1, 2`."""
-    ordered = sorted(nodes)
-    shown = ", ".join(map(str, ordered[:SHOWN_MAX]))
-    more = f" and {len(ordered) - SHOWN_MAX} more" if len(ordered) > SHOWN_MAX else ""
-    return f"node{'s' * (len(ordered) != 1)} {shown}{more}"
-
-
 def membership_text(
     members: Collection[NodeId],
     joined: Collection[NodeId],
@@ -61,16 +51,18 @@ def membership_text(
     silent = {nodeid for nodeid in back if left[nodeid] not in (Departure.LEFT, Departure.CRASHED)}
     parts = list(_departures({nodeid: way for nodeid, way in left.items() if nodeid not in silent}, cuts))
     if came := set(joined) - left.keys():
-        parts.append(f"{listed(came)} joined" if came != set(members) else f"{listed(came)} formed a ring")
+        parts.append(say("{} joined", listed(came)) if came != set(members) else say("{} formed a ring", listed(came)))
     if silent:
-        parts.append(f"{listed(silent)} did not answer for a while, and {'is' if len(silent) == 1 else 'are'} back")
+        parts.append(
+            say("{} did not answer for a while, and {} back", listed(silent), "is" if len(silent) == 1 else "are")
+        )
     if back := back - silent:
-        parts.append(f"{listed(back)} {'is' if len(back) == 1 else 'are'} back")
+        parts.append(say("{} {} back", listed(back), "is" if len(back) == 1 else "are"))
     if not parts:
-        return f"the ring of {listed(members)} re-formed: {cause}"
+        return say("the ring of {} re-formed: {}", listed(members), cause)
     if set(members) != set(joined):
-        parts.append(f"{listed(members)} {'is alone' if len(members) == 1 else 'are in the ring now'}")
-    return "; ".join(parts)
+        parts.append(say("{} {}", listed(members), "is alone" if len(members) == 1 else "are in the ring now"))
+    return join_texts("; ", parts)
 
 
 def _departures(left: Mapping[NodeId, Departure], cuts: Collection[tuple[NodeId, NodeId]]) -> Iterator[str]:
@@ -79,7 +71,7 @@ def _departures(left: Mapping[NodeId, Departure], cuts: Collection[tuple[NodeId,
         if nodes and way is Departure.CUT_OFF:
             yield from (_cut_off_text(nodeid, cuts) for nodeid in nodes)
         elif nodes:
-            yield (singular if len(nodes) == 1 else plural).format(nodes=listed(nodes))
+            yield say(singular if len(nodes) == 1 else plural, nodes=listed(nodes))
 
 
 def _cut_off_text(nodeid: NodeId, cuts: Collection[tuple[NodeId, NodeId]]) -> str:
@@ -91,14 +83,14 @@ def _cut_off_text(nodeid: NodeId, cuts: Collection[tuple[NodeId, NodeId]]) -> st
     unreached = {receiver for sender, receiver in cuts if sender == nodeid}
     faults = []
     if both := unheard & unreached:
-        faults.append(f"no packets pass between node {nodeid} and {listed(both)}")
+        faults.append(say("no packets pass between {} and {}", mention(nodeid), listed(both)))
     if unheard - unreached:
-        faults.append(f"node {nodeid} receives nothing from {listed(unheard - unreached)}")
+        faults.append(say("{} receives nothing from {}", mention(nodeid), listed(unheard - unreached)))
     if others := unreached - unheard:
-        faults.append(f"packets from node {nodeid} do not reach {listed(others)}")
+        faults.append(say("packets from {} do not reach {}", mention(nodeid), listed(others)))
     if not faults:
-        return f"node {nodeid} is cut off by a broken link"
-    return f"node {nodeid} is cut off from {listed(unheard | unreached)}: {', and '.join(faults)}"
+        return say("{} is cut off by a broken link", mention(nodeid))
+    return say("{} is cut off from {}: {}", mention(nodeid), listed(unheard | unreached), join_texts(", and ", faults))
 
 
 def quorum_text(quorate: bool, present: int, expected: int, needed: int) -> str:

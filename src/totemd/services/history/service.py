@@ -12,6 +12,7 @@ import msgpack
 from totemd.errors import BadPacket, MachineError
 from totemd.ids import NodeId
 from totemd.limits import PROCESSOR_COUNT_MAX
+from totemd.naming import mentions_of
 from totemd.services.base import Host, Listener, ServiceId
 from totemd.services.history.event import HistoryEvent, decode_event, encode_event
 from totemd.services.history.exchange import Exchange, LatestNumbers
@@ -92,7 +93,10 @@ class History:
         me, number = self._host.nodeid, self.own.last + len(self._unreplicated) + 1
         time = max(0.0, self.unix_time() if at is None else at)
         about, data = tuple(sorted(nodes)), _to_json_map(details or {})
-        known = HistoryEvent(me, number, time, kind, about, _encodable(text), data)
+        safe = _encodable(text)
+        if mentions := [list(each) for each in mentions_of(text) if safe.startswith(text[: each[1]])]:
+            data["mentions"] = mentions
+        known = HistoryEvent(me, number, time, kind, about, safe, data)
         encoded = encode_event(known)
         event = decode_event(me, number, encoded)
         self._unreplicated.append(make_entry(event, encoded))

@@ -38,7 +38,7 @@ def test_removed_nodes_that_boot_together_stay_out(make_site):
     site.node("n3").start()
     for name in ("n2", "n3"):
         site.advice(name, saying=REMOVED)
-    steps = site.advice("n1", "totemctl health", saying=r"(?s)node 2 \(n2\) was removed.*node 3 \(n3\) was removed")
+    steps = site.advice("n1", "totemctl health", saying=r"(?s)n2 was removed.*n3 was removed")
 
     with faults.cut_off(site, site.node("n1")):
         for name in ("n2", "n3"):

@@ -13,7 +13,7 @@ from totemd_lab.places import run
 pytestmark = [pytest.mark.root, pytest.mark.systemd, pytest.mark.long]
 
 FAILURE_TIMEOUT_S = 2
-BROKEN_PATH = r"nicast from (node 3|n3 \(3\)) to (node 2|n2 \(2\)) is lost"
+BROKEN_PATH = r"nicast from (node 3|n3) to (node 2|n2) is lost"
 
 
 def longest_pause_s(site, name, since):

@@ -55,7 +55,7 @@ def _report(arguments: Namespace, found: nodelist.NodeSettings) -> list[str]:
         (arguments.votes, counted(found.votes, "vote")),
     )
     values = " and ".join(text for given, text in parts if given is not None)
-    node = f"Node {found.nodeid}" + (f" ({found.name})" if found.name and arguments.name is None else "")
+    node = found.name if found.name and arguments.name is None else f"Node {found.nodeid}"
     if not found.changed:
         return [f"{node} already has {values}. Nothing was changed."]
     lines = [f"{node} has {values} in configuration version {found.version}."]

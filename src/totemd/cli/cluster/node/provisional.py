@@ -15,6 +15,7 @@ from totemd.ids import NodeId
 from totemd.managed.editing.node_settings import checked_address, find_changeable, holder_of
 from totemd.managed.editing.nodelist import setting
 from totemd.managed.editing.provisional import ProvisionalAddress
+from totemd.naming import node_name
 from totemd.presentation.terminal.command import CommandError, connect, print_result
 from totemd.spellings import on_any_node
 
@@ -43,7 +44,7 @@ def set_provisional(arguments: Namespace, *, daemon_runs: bool) -> int:
         )
     old = setting(committed.text, node.nodeid, f"ring{link}_addr") or ""
     address = ProvisionalAddress(node.nodeid, link, old, new)
-    label = printable(f"node {node.nodeid} ({node.name or old})")
+    label = printable(node_name(node.nodeid, node.name))
     for other in load_provisional(state_dir):
         # The latest command decides who has an address.
         if (other.link, other.new) == (link, new) and other.nodeid != node.nodeid:
@@ -61,7 +62,9 @@ def set_provisional(arguments: Namespace, *, daemon_runs: bool) -> int:
             text += f"\nOn a node that still runs 0.2.0, the command is `{on_any_node('node set')}`."
     holder = holder_of(configuration, link, new)
     if holder is not None and holder != node:
-        text = f"Node {holder.nodeid} had that address, and gets the one that has become free.\n{text}"
+        text = (
+            f"{node_name(holder.nodeid, holder.name)} had that address, and gets the one that has become free.\n{text}"
+        )
     if daemon_runs:
         with connect(arguments) as client:
             client.reload(local=True)
