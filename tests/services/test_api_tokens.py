@@ -169,7 +169,7 @@ def world():
 def test_each_role_may_send_exactly_its_requests(world):
     """[NAT-26]"""
     added = {
-        "viewer": " ".join(name for name, each in REQUESTS.items() if each.for_readers and name != "cpg_join"),
+        "viewer": " ".join(name for name, each in REQUESTS.items() if each.for_readers and name != "cpg_join") + " ask",
         "operator": "config_validate readmit pause reload token_announce",
         "oncall": "",
         "admin": "kill shutdown cluster_invite cluster_tickets cluster_revoke cluster_remove config_propose "

@@ -23,6 +23,7 @@ from totemd.client.records import (
 )
 from totemd.ha.core.ownership import LeaseState
 from totemd.ids import NodeId
+from totemd.services.questions.topics import Answer, TakenQuestion
 from totemd.wire.replicas import ReplicaSet, pack_nodes
 from totemd.wire.witness import StoreReport, StoreView
 
@@ -94,6 +95,23 @@ def member_entry_set(name: str, value: bytes | str | None) -> Request[None]:
     call has returned. A node's clients have 1024 bytes together. Only administrators may set entries.
     """
     return Request("member_entry_set", {"name": name, "value": value}, records.nothing)
+
+
+def ask(topic: str, data: bytes, nodes: Iterable[NodeId] | None, timeout_s: float) -> Request[tuple[Answer, ...]]:
+    """Ask `nodes`, or all members, and return an entry for each. Daemons up to release 0.3.0 refuse the request."""
+    listed = None if nodes is None else list(nodes)
+    wanted = {"topic": topic, "data": data, "nodes": listed, "timeout_ms": max(1, round(timeout_s * 1000))}
+    return Request("ask", wanted, lambda value: _decoding.decode_list(Answer, value, "answers"))
+
+
+def question_take(topics: Iterable[str]) -> Request[TakenQuestion]:
+    """Wait for the next question about one of `topics`. For administrators."""
+    return Request("question_take", {"topics": list(topics)}, lambda value: _decoding.decode(TakenQuestion, value))
+
+
+def question_answer(ident: int, data: bytes) -> Request[None]:
+    """Answer a question that this connection has taken."""
+    return Request("question_answer", {"ident": ident, "data": data}, records.nothing)
 
 
 def hosts() -> Request[tuple[records.HostReport, ...]]:

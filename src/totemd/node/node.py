@@ -32,7 +32,7 @@ from totemd.groups.api import QueueLevel
 from totemd.groups.layer import Groups
 from totemd.ids import NodeId, RingId
 from totemd.ipc.libqb.sessions import QbSessions
-from totemd.ipc.native.access import AccessPolicy
+from totemd.ipc.native.access import FILES, AccessPolicy
 from totemd.ipc.native.ports import Credentials, Synchronized
 from totemd.ipc.native.services import Services
 from totemd.ipc.native.session import Session
@@ -76,6 +76,8 @@ from totemd.services.host_reports import HostReports
 from totemd.services.keepalives import Keepalives
 from totemd.services.links import Network, OneLink
 from totemd.services.pauses import PAUSE_FUNCTION, Pauses
+from totemd.services.questions.programs import Programs
+from totemd.services.questions.service import Questions
 from totemd.services.quorum import Quorum, QuorumView
 from totemd.services.readmissions import READMIT_FUNCTION, Readmissions
 from totemd.services.votequorum.service import EV_TRACKING_FILE, VoteQuorum, encode_ev_tracking
@@ -190,6 +192,8 @@ class Node:
         self._make_transport(seal, knet)
         self._make_ring(stored_ring_seq, random, ring_seq_margin)
         managed = configuration.cluster_id is not None and bool(stored_changes)
+        self.questions = Questions(self.service_host("ASK"), self.ring.records)
+        self._registry.add_internal(ServiceId.QUESTIONS, self.questions)
         self._make_corosync_services(managed=managed)
         self._make_voting(restarted=stored_ring_seq > 0)
         self.changes: ReplicatedConfiguration | None = None
@@ -414,6 +418,8 @@ class Node:
             history=None if self.reporter is None else self.reporter.history,
         )
         self.api.witness = self.witness
+        self.api.questions = self.questions
+        self.api.programs = Programs(self.service_host("ASK"), self.questions, self._trusts_ring)
         self.api.entries = ClientEntries(self.service_host("MAIN"), self.ring.records)
         self._registry.add_internal(ServiceId.RECORDS, self.api.entries)
         going = GoingNodes(self.context, self.ring.core, self.api.entries, self.witness)
@@ -434,6 +440,16 @@ class Node:
         self.qb = QbSessions(self.api, self)
         clients = Dismissal(self.context, self.cpg, self.quorum, self.votequorum, self.sessions, self.qb.sessions)
         self._shutdown = NodeShutdown(self.context, self.ring, self.cpg, self.votequorum, clients, self.reporter)
+
+    def _trusts_ring(self) -> bool:
+        """Return whether questions may reach programs that run as root.
+
+        Whoever can forge the ring's messages controls those anyway, but only on a host that keeps the shared files.
+        """
+        knet = self.context.configuration.transport.knet
+        if self.encrypted_envelope is not None or (knet is not None and knet.hash != "none"):
+            return True
+        return any(member.nodeid == self.nodeid for member in self.cpg.members(FILES))
 
     def _fill_cmap(self) -> None:
         """Publish the services, the configuration and the statistics in the cmap, and watch it for changed settings."""

@@ -47,6 +47,8 @@ RIGHTS: Final = {
     "cluster_add_link": Right("admin", "requested a new link"),
     "cluster_remove_link": Right("admin", "requested the removal of link {number}"),
     "cluster_remove_witness": Right("admin", "requested the removal of the witness"),
+    # Each topic names the further right that it needs.
+    "ask": Right("viewer"),
     "token_export": Right("admin"),
     "cmap_list": Right("admin"),
     # Requests to totemd-files.

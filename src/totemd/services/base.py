@@ -24,6 +24,8 @@ class ServiceId(IntEnum):
     QUORUM = 3
     PLOAD = 4
     VOTEQUORUM = 5
+    # Releases have shown 40 as the id of a further service.
+    QUESTIONS = 31
     CHANGES = 32
     NODELISTS = SERVICE_NODELISTS
     TRIALS = 34

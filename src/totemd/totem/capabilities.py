@@ -33,6 +33,8 @@ NODE_MOVES: Final = "node-moves"
 """The member applies changes of node addresses while it runs."""
 NODE_REPLACEMENT: Final = "node-replacement"
 """The member supports giving a dead node's id to a new host."""
+QUESTIONS: Final = "questions"
+"""The member answers the questions of other members."""
 
 # Entries. The names of clients' entries contain a dot, and these do not.
 

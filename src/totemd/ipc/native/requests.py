@@ -9,10 +9,10 @@ from totemd.ipc.native.cmap_requests import CMAP_REQUESTS
 from totemd.ipc.native.config_requests import CONFIG_REQUESTS
 from totemd.ipc.native.group_requests import GROUP_REQUESTS
 from totemd.ipc.native.history_requests import HISTORY_REQUESTS
+from totemd.ipc.native.member_requests import MEMBER_REQUESTS
 from totemd.ipc.native.node_requests import NODE_REQUESTS
 from totemd.ipc.native.presence_requests import PRESENCE_REQUESTS
 from totemd.ipc.native.quorum_requests import QUORUM_REQUESTS
-from totemd.ipc.native.record_requests import RECORD_REQUESTS
 from totemd.ipc.native.table import Request
 from totemd.ipc.native.token_requests import TOKEN_REQUESTS
 
@@ -29,7 +29,7 @@ REQUESTS: Final = {
         *HISTORY_REQUESTS,
         *TOKEN_REQUESTS,
         *PRESENCE_REQUESTS,
-        *RECORD_REQUESTS,
+        *MEMBER_REQUESTS,
     )
 }
 

@@ -31,6 +31,8 @@ from totemd.services.cpg import Cpg
 from totemd.services.history.service import History
 from totemd.services.keepalives import Keepalives
 from totemd.services.pauses import Pauses
+from totemd.services.questions.programs import Programs
+from totemd.services.questions.service import Questions
 from totemd.services.quorum import Quorum
 from totemd.services.readmissions import Readmissions
 from totemd.services.votequorum.service import VoteQuorum
@@ -98,6 +100,8 @@ class Services:
         self.history = history
         self.tokens: ApiTokens | None = None
         self.entries: ClientEntries | None = None
+        self.questions: Questions | None = None
+        self.programs: Programs | None = None
         self.witness: WitnessPort | None = None
         # This default rejects every file. The daemon replaces it with a real implementation.
         self.shared_buffers: SharedBuffers = NoSharedBuffers()

@@ -1,0 +1,81 @@
+"""What clients may ask other nodes, and the records that the daemon and its clients share."""
+
+from enum import StrEnum
+from typing import Final
+
+from totemd.ids import NodeId
+from totemd.record import record
+
+DATA_BYTES_MAX: Final = 256 * 1024
+"""The limit for a question, and for an answer."""
+ANSWERS_BYTES_MAX: Final = 768 * 1024
+"""The limit for all answers to one question, which a client gets in one frame."""
+TIMEOUT_MAX_S: Final = 300
+
+UNIT_LOG: Final = "unit_log"
+ASSESS: Final = "assess"
+TRY_GUESTS: Final = "try_guests"
+START_RUNNER: Final = "start_runner"
+
+
+@record
+class Topic:
+    """The rules for a topic that administrators and API tokens may ask about."""
+
+    right: str
+    """The row of `RIGHTS` that an API token needs."""
+    changes: bool = False
+    """Whether a token needs quorum, without which its node may have missed a revocation."""
+    by_program: bool = False
+    """Whether a client of the daemon answers."""
+
+
+TOPICS: Final = {
+    UNIT_LOG: Topic("unit_log", by_program=True),
+    ASSESS: Topic("service_change", changes=True, by_program=True),
+    TRY_GUESTS: Topic("service_change", changes=True, by_program=True),
+    START_RUNNER: Topic("cluster_shutdown", changes=True, by_program=True),
+}
+"""Only daemons ask about other topics."""
+
+
+class Failure(StrEnum):
+    """Why there is no answer. A refusal has the name of its `Code` in lower case instead."""
+
+    # The node has not acted.
+    ABSENT = "absent"
+    UNSUPPORTED = "unsupported"
+    UNATTENDED = "unattended"
+    # The node may have acted.
+    LEFT = "left"
+    TIMEOUT = "timeout"
+    ABANDONED = "abandoned"
+
+
+@record
+class Caller:
+    """Who asks: an API token, or else an administrator of the node or its daemon."""
+
+    nodeid: NodeId
+    name: str = ""
+    role: str = "admin"
+
+
+@record
+class Answer:
+    """One node's `data`, or else a `failure` and its explanation."""
+
+    nodeid: NodeId
+    data: bytes = b""
+    failure: str = ""
+    text: str = ""
+
+
+@record
+class TakenQuestion:
+    """A question that a program is to answer."""
+
+    ident: int
+    topic: str
+    data: bytes
+    caller: Caller
