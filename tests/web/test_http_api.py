@@ -346,7 +346,7 @@ def test_services_are_managed_and_monitored(cluster, api):
             api("GET", f"/files{LOGS}/web.1", role=role, status=200 if role in ("oncall", "admin") else 403)
         assert "journal line" not in str(api("GET", "/health", role="viewer").body)
         assert change("DELETE", "/services/web") == (True,)
-    assert "the-admin" in api("GET", "/history?kind=token_write&limit=1").body[0]["text"]
+    assert "the-admin" in api("GET", "/history?kind=token_action&limit=1").body[0]["text"]
 
 
 def test_a_service_move_is_audited_as_a_move_and_a_file_version_names_its_token(cluster, api):
@@ -359,7 +359,6 @@ def test_a_service_move_is_audited_as_a_move_and_a_file_version_names_its_token(
         assert latest("token_action").endswith("requested the definition of service moved")
         api("POST", "/services/moved/move", {"nodeid": 2})
         assert "the-admin requested a move of service moved to ling" in latest("token_action")
-        assert latest("token_write").endswith("by token the-admin: an operation on service moved")
         assert api("GET", f"/file-versions{DEFINITIONS}/moved").body[0]["author"] == "token the-admin on hake"
         api("DELETE", "/services/moved?stop=true", If_Match=api("GET", "/services/moved").headers["ETag"])
 

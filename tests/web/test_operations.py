@@ -20,6 +20,7 @@ from totemd.client.errors import Refused
 from totemd.limits import API_ROLES
 from totemd.presentation.terminal import operations as command_adapter
 from totemd.web.api.server import OPERATIONS
+from totemd_lab.waiting import wait_for
 
 pytestmark = [pytest.mark.realtime, pytest.mark.long, pytest.mark.forked]
 
@@ -154,6 +155,30 @@ def test_every_role(cluster, by_command, monkeypatch, row):
     for role in API_ROLES[lowest + 1 :]:
         with row.scene(cluster) as values:
             check(cluster, row, values, by_api(cluster, row, values, role), is_api=True)
+
+
+CHANGES = [
+    row
+    for row in ROWS
+    if not (row.refusal or row.request.startswith("GET") or re.search("diff|validate|dry-run", row.command))
+]
+
+
+@pytest.mark.slow
+@each_of({row.operation: row for row in CHANGES}.values())
+def test_one_action_is_one_entry_that_names_its_object(cluster, row):
+    def entries():
+        with blocking.connect(cluster.nodes[row.operation == "shut_down"].socket) as client:
+            return {(one.time, one.text) for one in client.history(limit=1000) if one.kind.startswith("token_")}
+
+    with row.scene(cluster) as values:
+        before = entries()
+        assert by_api(cluster, row, values, row.role).status in (200, 204)
+        wait_for("the action is recorded", lambda: entries() - before, 10)
+        ((_, text),) = entries() - before
+    route = re.sub(r"\{(\w+)\*?\}", r"(?P<\1>.+)", REMOTE[row.operation].route)
+    for key, value in re.fullmatch(route, row.request.format_map(values).partition("?")[0]).groupdict().items():
+        assert not re.search(r"node \d", text) if key == "nodeid" and value.isdecimal() else value in text, text
 
 
 @pytest.mark.parametrize("role", API_ROLES)

@@ -63,7 +63,7 @@ class Declaration:
     right: str = ""
     """The row of `RIGHTS` that has the role: usually the name of the request that makes the change."""
     audit: str = ""
-    """The history's text after "API token NAME", if the row has none. The arguments are filled in."""
+    """The history's text after "API token NAME", in place of the row's. The arguments and `node` are filled in."""
     destructive: bool = False
     """Whether the web UI asks the user to type a name as confirmation."""
     no_content: bool = False
@@ -94,11 +94,12 @@ class Operation(Generic[P, R]):
     def __call__(self, session: Session, /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Run the operation."""
         assert session.is_local or not self.declared.local
-        if self.declared.audit:
+        if self.declared.audit and not session.is_local:
             given = inspect.signature(self.function).bind(session, *args, **kwargs)
             given.apply_defaults()
             if not given.arguments.get("dry_run"):
-                session.announce(self.declared.right, self.declared.audit.format_map(given.arguments))
+                values = given.arguments | {"node": session.label(given.arguments.get("node"))}
+                session.announce(self.declared.right, self.declared.audit.format_map(values))
         return self.function(session, *args, **kwargs)
 
     @cached_property

@@ -219,10 +219,9 @@ def restart_service(session: Session, name: Name, wait_s: Wait = WAIT_S) -> Serv
 @operation(_steer("Move", "service move NAME NODE", "POST /services/{name}/move", "", _OUTAGE))
 def move_service(session: Session, name: Name, node: _Target = None, wait_s: Wait = WAIT_S) -> ServiceChange:
     """Stop a service, and start it on another node: by default the most suitable one."""
-    view = session.services.view()
-    nodeid = 0 if node is None else _nodeid(view, node)
-    target = view.label(nodeid) if nodeid else "another node"
+    target = "another node" if node is None else session.label(node)
     session.announce("service_steer", f"requested a move of service {name} to {target}")
+    nodeid = 0 if node is None else _nodeid(session.services.view(), node)
 
     def warnings(view: View) -> Iterator[str]:
         found = view.snapshot.definitions.get(name)
@@ -306,13 +305,19 @@ def take_over_service(session: Session, name: Name, nodeid: NodeId, wait_s: Wait
 _FROZEN: Final = "Nothing is restarted or moved meanwhile, even after a failure."
 
 
-@operation(_declare("Begin maintenance", "service maintenance on", "PUT /maintenance", "maintenance mode", _FROZEN))
+@operation(
+    _declare("Begin maintenance", "service maintenance on", "PUT /maintenance", "maintenance for all services", _FROZEN)
+)
 def begin_maintenance(session: Session, wait_s: Wait = WAIT_S) -> ServiceChange:
     """Turn on maintenance mode: highly available services stay where they are, even if quorum is lost."""
     return _maintenance(session, None, wait_s, on=True)
 
 
-@operation(_declare("End maintenance", "service maintenance off", "DELETE /maintenance", "the end of maintenance mode"))
+@operation(
+    _declare(
+        "End maintenance", "service maintenance off", "DELETE /maintenance", "the end of maintenance for all services"
+    )
+)
 def end_maintenance(session: Session, wait_s: Wait = WAIT_S) -> ServiceChange:
     """Turn off maintenance mode, so that highly available services are restarted and moved again."""
     return _maintenance(session, None, wait_s, on=False)
@@ -362,7 +367,7 @@ def _maintenance(session: Session, name: str | None, wait_s: float, *, on: bool)
         "Drain",
         "node drain NODE",
         "POST /nodes/{nodeid}/drain",
-        "that node {node} be drained",
+        "that {node} be drained",
         "Its services are interrupted while they move.",
     )
 )
@@ -374,7 +379,7 @@ def drain_node(session: Session, node: NodeName, wait_s: Wait = WAIT_S) -> Servi
     return _finish(session, session.services.drain(nodeid), wait_s, view.owned_by(nodeid), advice)
 
 
-@operation(_steer("Undrain", "node undrain NODE", "POST /nodes/{nodeid}/undrain", "that node {node} be undrained"))
+@operation(_steer("Undrain", "node undrain NODE", "POST /nodes/{nodeid}/undrain", "that {node} be undrained"))
 def undrain_node(session: Session, node: NodeName) -> ServiceChange:
     """Let a drained node run services again."""
     view = session.services.view()

@@ -1,7 +1,7 @@
 """What an operation gets from its caller: connections with the caller's rights, and outlets for its messages."""
 
 from collections.abc import Callable, Iterable
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from functools import cached_property
 from typing import TYPE_CHECKING, TypeVar
 
@@ -47,6 +47,7 @@ class Session(ExitStack):
         self.identity: ApiToken | None = None
         """The caller's API token, once a connection is open."""
         self._token = token
+        self._has_announced = False
         self._on_warning = on_warning
         self._name = "totemctl" if self.is_local else "totemctl web"
 
@@ -77,6 +78,10 @@ class Session(ExitStack):
                 connection = BlockingConnection.connected(self.store_socket, protocol, within_s)
                 on_error.callback(connection.close)
                 self._log_in(connection)
+                if self._has_announced:
+                    # A store of release 0.3.0 records the changes as well.
+                    with suppress(Refused):
+                        connection.call(Request("files_announced", {}, lambda _: None))
                 on_error.pop_all()
             return connection
 
@@ -90,9 +95,22 @@ class Session(ExitStack):
         return Admin(self.daemon, self.store, logs=True, in_shell=self.is_local)
 
     def announce(self, right: str, text: str) -> None:
-        """Have the daemon check that the API token has `right`, and record `text` in the event history."""
-        if not self.is_local and "token_announce" in self.daemon.welcome.features:
+        """Have the daemon check that the API token has `right`, and record `text` in the event history.
+
+        That is the operation's only entry, so call this before using the store. Its steps still go to the logs.
+        """
+        if not (self.is_local or self._has_announced) and "token_announce" in self.daemon.welcome.features:
             self.ask(token_announce(right, text))
+            self._has_announced = True
+
+    def label(self, node: str | None) -> str:
+        """Return how messages name the node with this name or id; for None, this one."""
+        nodes = self.daemon.nodes()
+        try:
+            nodeid = self.daemon.welcome.nodeid if node is None else find_node(nodes, node).nodeid
+        except CommandError:
+            return f"node {node}"
+        return node_label(nodeid, names_of(nodes))
 
     def _log_in(self, connection: BlockingConnection) -> None:
         if self._token is not None:

@@ -16,7 +16,10 @@ class Right:
 
     role: str
     audit: str = ""
-    """For a change: the event history's text after "API token NAME". The request's arguments are filled in."""
+    """For a change: the event history's text after "API token NAME". The request's arguments are filled in.
+
+    `node` is the name of the node that the request is about, by default this one.
+    """
 
 
 RIGHTS: Final = {
@@ -26,23 +29,24 @@ RIGHTS: Final = {
     "token_create": Right("admin", "requested the API token {name} with the role {role}"),
     "token_revoke": Right("admin", "requested the revocation of API token {name}"),
     "token_announce": Right("operator"),
-    "readmit": Right("operator", "requested the readmission of node {nodeid}"),
-    "pause": Right("operator", "announced that this host will be paused for up to {seconds} s"),
-    "reload": Right("operator", "requested a reload of the configuration"),
-    "kill": Right("admin", "requested that node {nodeid} be stopped"),
-    "shutdown": Right("admin", "requested a shutdown"),
+    "readmit": Right("operator", "requested the readmission of {node}"),
+    "pause": Right("operator", "announced that {node} will be paused for up to {seconds} s"),
+    "reload": Right("operator", "requested a reload of the configuration on {scope}"),
+    "kill": Right("admin", "requested that {node} be stopped"),
+    "shutdown": Right("admin", "requested the shutdown of {node}"),
     # An audited request needs quorum, which the last step lacks. The operation announces itself instead.
     "cluster_shutdown": Right("admin"),
     "cluster_tickets": Right("admin"),
-    "cluster_invite": Right("admin", "requested a join ticket"),
+    "cluster_invite": Right("admin", "requested a join ticket from {node}"),
     "cluster_invite_witness": Right("admin", "requested a ticket for a witness"),
-    "cluster_invite_replacement": Right("admin", "requested a ticket to replace node {node}"),
-    "cluster_set_node": Right("admin", "requested a change of node {node}"),
-    "cluster_revoke": Right("admin", "requested the revocation of a join ticket"),
-    "cluster_remove": Right("admin", "requested the removal of node {node}"),
+    "cluster_invite_replacement": Right("admin", "requested a ticket to replace {node}"),
+    "cluster_set_node": Right("admin", "requested a change of {node}"),
+    # Only the length of an id, in case someone passes a whole ticket.
+    "cluster_revoke": Right("admin", "requested the revocation of join ticket {ticket!s:.12}"),
+    "cluster_remove": Right("admin", "requested the removal of {node}"),
     "config_validate": Right("operator"),
     "config_propose": Right("admin", "requested a configuration change"),
-    "config_rollback": Right("admin", "requested a configuration rollback"),
+    "config_rollback": Right("admin", "requested a rollback of the configuration to {version}"),
     "config_rotate_key": Right("admin", "requested a new cluster key"),
     "cluster_add_link": Right("admin", "requested a new link"),
     "cluster_remove_link": Right("admin", "requested the removal of link {number}"),
@@ -61,6 +65,7 @@ RIGHTS: Final = {
     "files_watch": Right("viewer"),
     "untrack": Right("viewer"),
     "lock_list": Right("viewer"),
+    "files_announced": Right("operator"),
     "files_change": Right("operator"),
     "files_barrier": Right("operator"),
     "files_outcome": Right("operator"),

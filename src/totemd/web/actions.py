@@ -35,6 +35,12 @@ class Action:
     run: dict[str, Any] | None
     """The request that makes `totemctl web login --act` run the command; None if it may not."""
 
+    @property
+    def needs_managed_cluster(self) -> bool:
+        """Whether a cluster that is configured by hand refuses the operation."""
+        right = self.declared.right
+        return right.startswith(("cluster_", "config_")) and right != "cluster_shutdown"
+
 
 def action(operation: str, /, *, node: Node | None = None, ask: Any = None, **given: Any) -> Action:
     """Return the action for the operation of this name, with arguments `given` by their names in the API.

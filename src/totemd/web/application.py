@@ -190,7 +190,9 @@ class Application:
         except TotemdClientError as error:
             name, content = "away.html", {"problem": str(error)}
         acts = login.agent is not None and login.agent.is_there
-        page = self._templates.get_template(name).render(content, acts=acts, user=caller)
+        active = self._source.last and self._source.last.status.configuration
+        by_hand = active and not active.cluster_id
+        page = self._templates.get_template(name).render(content, acts=acts, user=caller, by_hand=by_hand)
         return Response(page, media_type="text/html")
 
     async def _metrics(self, request: Request) -> Response:

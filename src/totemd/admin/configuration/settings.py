@@ -61,6 +61,7 @@ def get_setting(session: Session, key: Key) -> Setting:
         "cluster config set KEY VALUE",
         RISK,
         route="PUT /configuration/settings/{key}",
+        audit="requested a change of the setting {key}",
         right="config_propose",
     )
 )
@@ -82,6 +83,7 @@ def set_setting(
         "cluster config unset KEY",
         RISK,
         route="DELETE /configuration/settings/{key}",
+        audit="requested a reset of the setting {key}",
         right="config_propose",
     )
 )

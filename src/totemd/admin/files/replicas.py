@@ -51,6 +51,7 @@ def set_file_limits(
     """Set the maximum size of one file, the total size, or the number of entries. Omitted limits stay."""
     found = before = session.store.status()
     if (file_bytes, total_bytes, entries) != (None, None, None):
+        session.announce("files_limits", "requested new size limits for the shared files")
         session.store.set_limits(file_bytes=file_bytes, total_bytes=total_bytes, entries=entries)
         found = session.store.status()
     now = found["limits"]
@@ -76,6 +77,7 @@ class ForgottenReplica:
         risk="Writes are then stored on fewer disks.",
         route="DELETE /replicas/{nodeid}",
         right="files_forget",
+        audit="requested that the replica of {node} be forgotten",
     )
 )
 def forget_replica(session: Session, node: NodeName) -> ForgottenReplica:

@@ -23,6 +23,7 @@ from totemd.client.files import HistoryGap
 from totemd.errors import printable
 from totemd.files.core.entry import DIRECTORY, split
 from totemd.files.core.retention import RETENTION_S
+from totemd.files.core.rights import public_path
 from totemd.ha.core.model import is_runtime_state
 from totemd.record import record
 
@@ -92,6 +93,7 @@ def restore_files(
 ) -> Restoration:
     """Restore a file, or a directory and its contents, to its state at an earlier time. Newer entries are kept."""
     path, at, files = normalized(path), format_time(at_ns), session.store
+    session.announce("files_history", f"requested that {public_path(path)} be restored to {at}")
     if at_ns < time.time_ns() - RETENTION_S * 10**9:
         raise CommandError(
             f"cannot restore to {at}, which is too long ago: older versions are kept for {RETENTION_S // 86400} days",

@@ -172,6 +172,7 @@ def kill_node(
         "are not stopped. The web UI cannot start the daemon again.",
         route="POST /shutdown",
         right="shutdown",
+        audit="requested the shutdown of {node}",
         destructive=True,
         no_content=True,
     )

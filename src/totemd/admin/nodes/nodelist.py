@@ -90,6 +90,7 @@ class NodeSettings:
         risk="Removal cannot be undone. To return, the host must be invited again and join as a new node.",
         route="DELETE /nodes/{nodeid}",
         right="cluster_remove",
+        audit="requested the removal of {node}",
         destructive=True,
     )
 )

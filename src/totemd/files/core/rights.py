@@ -189,6 +189,13 @@ def targets_of(step: Step) -> tuple[str | int, ...]:
             return ()
 
 
+def public_path(target: str | int) -> str:
+    """Format a path or file id for the cluster's event history, hiding names in the root-only directory /private."""
+    if isinstance(target, int):
+        return f"entry {target}"
+    return f"an entry in /{PRIVATE}" if split(target)[:1] == (PRIVATE,) else target
+
+
 def _owned_by(caller: Caller, rights: Rights) -> Rights:
     return Rights(rights.mode, caller.user, caller.groups[0])
 

@@ -608,6 +608,7 @@ REQUESTS: Final = {
     request.name: request
     for request in (
         Request("authenticate", (Argument("secret", TEXT),), Interface.authenticate, waits=True),
+        Request("files_announced", (), Interface.announced),
         Request("files_status", (), Interface.status),
         Request("files_survey", (), Interface.survey),
         Request(

@@ -6,13 +6,14 @@ from functools import partial
 from typing import Any, Final, TypeAlias
 
 from totemd.client.api_tokens import ApiToken
+from totemd.config.uidgid import WEB_USER
 from totemd.errors import printable
-from totemd.files.core.entry import DIRECTORY, FILE, LINK, PRIVATE, split
+from totemd.files.core.entry import DIRECTORY, FILE, LINK
 from totemd.files.core.errors import FileError
 from totemd.files.core.operations import Acquire, Change, Operation, Release
 from totemd.files.core.pending import Writer
 from totemd.files.core.reads.committed import Scope
-from totemd.files.core.rights import Caller, targets_of
+from totemd.files.core.rights import Caller, public_path, targets_of
 from totemd.files.core.state import Outcome
 from totemd.files.core.steps import CheckLock, CheckVersion, Put, Remove, Rename, SetRights
 from totemd.files.reserved import SECRET_LABEL
@@ -76,15 +77,8 @@ def _describe(operation: Operation, hooks: Hooks) -> str:
     steps = operation.steps if isinstance(operation, Change) else ()
     steps = tuple(step for step in steps if not isinstance(step, CheckVersion | CheckLock))
     subjects, steps = hooks.summarize(steps)
-    texts = (f"{_VERBS.get(type(step), 'create')} {' to '.join(map(_public_path, targets_of(step)))}" for step in steps)
+    texts = (f"{_VERBS.get(type(step), 'create')} {' to '.join(map(public_path, targets_of(step)))}" for step in steps)
     return ", ".join([*(f"an operation on {subject}" for subject in subjects), *texts])
-
-
-def _public_path(target: str | int) -> str:
-    """Format a path or file id for the cluster's event history, hiding names in the root-only directory /private."""
-    if isinstance(target, int):
-        return f"entry {target}"
-    return f"an entry in /{PRIVATE}" if split(target)[:1] == (PRIVATE,) else target
 
 
 class Handler:
@@ -103,6 +97,16 @@ class Handler:
         self._limiter = limiter
         self._token: ApiToken | None = None
         """The API token with which the client has authenticated."""
+        self._may_announce = caller.is_root or caller.user == WEB_USER
+        self._is_announced = False
+
+    def announced(self, given: Arguments, ident: int) -> Answer:
+        """Only log this client's changes, because the event history already has the operation that they belong to."""
+        # The web service is believed, but not the token's holder.
+        if not self._may_announce:
+            raise FileError("access", f"only root and the user {WEB_USER} may announce an operation")
+        self._is_announced = True
+        return {}
 
     def _may_use(self, name: str) -> bool:
         """Return whether the client may use the lock `name`."""
@@ -151,6 +155,8 @@ class Handler:
         """Add an audit record of a write made with an API token to the log and the cluster's event history."""
         text = printable(text)
         self._store.log("info", text)
+        if self._is_announced:
+            return
         with suppress(FileError):
             await self._store.note_in_history(EventKind.TOKEN_WRITE, text[:NOTE_MAX])
 

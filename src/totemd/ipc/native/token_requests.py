@@ -34,21 +34,45 @@ def authorize(services: Services, client: Client, request: Request, given: Argum
         raise ServiceError(Code.ACCESS, denial)
     if audit := RIGHTS[request.name].audit:
         tokens.check_quorum(token)
-        _note(services, token.name, f"API token {token.name} {audit.format_map(given)}")
+        text = f"API token {token.name} {audit.format_map(_subjects(services, given))}"
+        if _login(client).announced == request.name:
+            tokens.log_use(text)
+        else:
+            _note(services, token.name, text, request.name)
+
+
+def _subjects(services: Services, given: Arguments) -> dict[str, object]:
+    """Return a request's arguments as the event history names them."""
+    wanted = str(given.get("node") or given.get("nodeid") or given.get("on") or services.node.nodeid)
+    names = (one["name"] for one in services.node.nodes() if wanted in (str(one["nodeid"]), one["name"]))
+    node = next(names, None) or f"node {printable(wanted)}"
+    version = f"version {given['version']}" if given.get("version") else "the previous version"
+    return {**given, "node": node, "scope": node if given.get("local") else "all nodes", "version": version}
 
 
 def _announce(services: Services, client: Client, ident: int, given: Arguments) -> object:
     token = _tokens(services).verify(client.token_digest)
     if denial := request_denial(token.name, token.role, given["operation"]):
         raise ServiceError(Code.ACCESS, denial)
-    _note(services, token.name, f"API token {token.name} {printable(given['text'])}")
+    _note(services, token.name, f"API token {token.name} {printable(given['text'])}", given["operation"])
+    _login(client).announced = given["operation"]
     return {}
 
 
-def _note(services: Services, name: str, what: str) -> None:
+def _note(services: Services, name: str, what: str, request: str) -> None:
     _tokens(services).log_use(what)
     if services.history is not None:
-        services.history.note(EventKind.TOKEN_ACTION, what, (services.node.nodeid,), {"token": name})
+        services.history.note(
+            EventKind.TOKEN_ACTION, what, (services.node.nodeid,), {"token": name, "request": request}
+        )
+
+
+def _note_result(services: Services, client: Client, name: str, what: str, request: str) -> None:
+    if client.token_digest:
+        # The history already has the request.
+        _tokens(services).log_use(what)
+    else:
+        _note(services, name, what, request)
 
 
 def _tokens(services: Services) -> ApiTokens:
@@ -67,10 +91,18 @@ class _Login:
 
     def __init__(self, tokens: ApiTokens, client: Client) -> None:
         self._tokens, self._close = tokens, client.close
+        self.announced = ""
+        """The request that the client has announced in the event history, and that needs no second entry."""
         tokens.watch(client.token_digest, self._close)
 
     def disconnect(self) -> None:
         self._tokens.unwatch(self._close)
+
+
+def _login(client: Client) -> _Login:
+    login = client.subscriptions[_LOGIN]
+    assert isinstance(login, _Login)
+    return login
 
 
 def _authenticate(services: Services, client: Client, ident: int, given: Arguments) -> object:
@@ -102,13 +134,13 @@ def _create(services: Services, client: Client, ident: int, given: Arguments) ->
         not_after = 0 if creator.session else creator.expires
     done = _reply_later(client, ident)
     tokens.create(given["digest"], name, role, given["ttl_s"], done, session=given["session"], not_after=not_after)
-    _note(services, name, f"API token {name} was created with the role {role}")
+    _note_result(services, client, name, f"API token {name} was created with the role {role}", "token_create")
     return LATER
 
 
 def _revoke(services: Services, client: Client, ident: int, given: Arguments) -> object:
     _tokens(services).revoke(given["name"], _reply_later(client, ident))
-    _note(services, given["name"], f"API token {given['name']} was revoked")
+    _note_result(services, client, given["name"], f"API token {given['name']} was revoked", "token_revoke")
     return LATER
 
 
