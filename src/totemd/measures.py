@@ -1,4 +1,4 @@
-"""Running measurements: the latency and packet loss of network links, and operations that keep being slow."""
+"""Measurements for the health checks: latency and loss of links, slow operations, and the store's clients."""
 
 from math import inf
 from typing import Final
@@ -94,3 +94,23 @@ class ConnectionUsage:
     held: int
     users: str = ""
     """Whose connections the limit counts, such as "uid 1000"; empty if it counts all."""
+
+
+@record
+class Flood:
+    """A process that submits changes faster than they are replicated, and the cost of those that wait."""
+
+    pid: int
+    program: str
+    waiting_bytes: int
+
+
+@record
+class Mount:
+    """A FUSE mount on the reporting node. `state` is one of MOUNT_STATES, or "silent"."""
+
+    path: str
+    state: str
+    is_unit: bool
+    """Whether systemd runs it."""
+    error: str = ""

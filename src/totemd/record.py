@@ -3,27 +3,34 @@
 A record is a slotted dataclass that only the type checker treats as frozen: freezing it at run time would make
 construction about six times as slow.
 
-Only the constructor is generated for each class. Generating every method, as `dataclass` does, would take a tenth of
-the daemon's startup time, and generic comparison and hashing are nearly as fast.
+`dataclass` itself would take a fifth of a command's startup time. So comparison and hashing are generic, which is
+nearly as fast, and a class gets its dataclass metadata only when something asks for it.
 """
 
+import sys
 from collections.abc import Callable
-from dataclasses import MISSING, dataclass, fields
+from dataclasses import MISSING, Field, dataclass, fields
+from functools import cache
 from operator import attrgetter
+from types import CodeType, FunctionType
 from typing import TYPE_CHECKING, Any, TypeVar, dataclass_transform
 
 T = TypeVar("T")
+
+_METADATA = ("__dataclass_fields__", "__dataclass_params__", *["__replace__"] * (sys.version_info >= (3, 13)))
 
 
 @dataclass_transform(frozen_default=True)
 def record(cls: type[T]) -> type[T]:
     """Class decorator: turn `cls` into a hashable dataclass with slots, which only the type checker treats as frozen.
 
-    Fields may have default values, but `default_factory` is not supported.
+    Fields may have default values, but `default_factory` and `ClassVar` are not supported.
     """
-    make: Callable[[type[T]], Any] = dataclass(init=False, repr=False, eq=False, slots=True)
-    made = make(cls)
-    compared = _getter(tuple(field.name for field in fields(made) if field.compare))
+    annotations = cls.__annotations__
+    members = {name: value for name, value in vars(cls).items() if name not in ("__dict__", "__weakref__")}
+    inherited: dict[str, Any] = getattr(cls, "_record_defaults", {})
+    defaults = inherited | {name: members.pop(name, MISSING) for name in annotations}
+    compared = _getter(tuple(name for name, it in defaults.items() if not isinstance(it, Field) or it.compare))
 
     def __eq__(self: object, other: object) -> bool:  # noqa: N807 - becomes the class's method
         return compared(self) == compared(other) if self.__class__ is other.__class__ else NotImplemented
@@ -31,10 +38,36 @@ def record(cls: type[T]) -> type[T]:
     def __hash__(self: object) -> int:  # noqa: N807
         return hash(compared(self))
 
-    _add_shared_members(made)
-    made.__init__, made.__eq__, made.__hash__ = _constructor(made), __eq__, __hash__
-    result: type[T] = made
-    return result
+    members |= {
+        "__qualname__": cls.__qualname__,
+        "__slots__": tuple(name for name in annotations if name not in inherited),
+        "__match_args__": tuple(defaults),
+        "__init__": _constructor(cls.__qualname__, defaults),
+        "__eq__": __eq__,
+        "__hash__": __hash__,
+        "_record_defaults": defaults,
+        **{name: _Metadata() for name in _METADATA},
+    }
+    made = type(cls.__name__, cls.__bases__, members)
+    _add_shared_members(made, tuple(defaults))
+    return made
+
+
+class _Metadata:
+    """Stands in for an attribute that `dataclass` adds to a class, until its first use."""
+
+    def __set_name__(self, made: Any, name: str) -> None:
+        self._made, self._name = made, name
+
+    def __get__(self, instance: object, owner: type | None = None) -> object:
+        made, annotations = self._made, self._made.__annotations__
+        members = {name: it for name in annotations if (it := made._record_defaults[name]) is not MISSING}
+        # Without a docstring, `dataclass` would derive one, which is slow.
+        members |= {"__annotations__": annotations, "__module__": made.__module__, "__doc__": made.__name__}
+        model: Any = dataclass(init=False, repr=False, eq=False)(type(made.__name__, made.__bases__, members))
+        for name in _METADATA:
+            setattr(made, name, getattr(model, name))
+        return getattr(made if instance is None else instance, self._name)
 
 
 def complete_compiled(cls: Any, declaration: str, module: dict[str, Any], subclassable: bool) -> None:
@@ -50,7 +83,8 @@ def complete_compiled(cls: Any, declaration: str, module: dict[str, Any], subcla
         if hasattr(model, name):
             setattr(cls, name, getattr(model, name))
     cls.__slots__ = model.__match_args__
-    _add_shared_members(cls)
+    cls._record_defaults = {field.name: field for field in fields(cls)}
+    _add_shared_members(cls, cls.__slots__)
     if subclassable:
         # Use the state of a class with slots, so that each build reads the other's pickles. pickle would refuse an
         # extension type whose method is object's own.
@@ -61,9 +95,8 @@ def complete_compiled(cls: Any, declaration: str, module: dict[str, Any], subcla
         cls.__reduce__ = lambda self: (cls, tuple(getattr(self, name) for name in cls.__slots__))
 
 
-def _add_shared_members(made: Any) -> None:
+def _add_shared_members(made: Any, names: tuple[str, ...]) -> None:
     """Add the members that are the same in both builds."""
-    names = tuple(field.name for field in fields(made))
     made._record_places = {name: place for place, name in enumerate(names)}
     made._record_values = staticmethod(_getter(names))
     made.__repr__ = _repr
@@ -90,21 +123,24 @@ def _getter(names: tuple[str, ...]) -> Callable[[object], object]:
     return attrgetter(*names) if names else lambda _: ()
 
 
-def _constructor(made: Any) -> Callable[..., None]:
-    """Generate an `__init__` method for the dataclass `made`, with one parameter per field."""
-    parameters, lines, defaults = ["self"], [], {}
-    for field in fields(made):
-        default = ""
-        if field.default is not MISSING:
-            default = f"=default_{field.name}"
-            defaults[f"default_{field.name}"] = field.default
-        parameters.append(field.name + default)
-        lines.append(f" self.{field.name} = {field.name}\n")
-    # exec is safe here: the field names come from our own source.
-    exec(f"def __init__({', '.join(parameters)}):\n{''.join(lines) or ' pass'}", defaults)
-    made_init: Callable[..., None] = defaults["__init__"]
-    made_init.__qualname__ = f"{made.__qualname__}.__init__"
-    return made_init
+def _constructor(owner: str, defaults: dict[str, Any]) -> Callable[..., None]:
+    """Return an `__init__` method with one parameter per field."""
+    names, values = tuple(defaults), [it.default if isinstance(it, Field) else it for it in defaults.values()]
+    optional = tuple(value for value in values if value is not MISSING)
+    if any(value is MISSING for value in values[len(values) - len(optional) :]):
+        raise TypeError(f"in the record {owner}, a field without a default follows one with a default")
+    code = _template(len(names)).replace(co_names=names, co_varnames=("self", *names), co_qualname=f"{owner}.__init__")
+    return FunctionType(code, globals(), "__init__", optional or None)
+
+
+@cache
+def _template(count: int) -> CodeType:
+    """Compile a constructor for `count` fields. Renaming them is much faster than compiling one for each class."""
+    names = [f"field{number}" for number in range(count)]
+    body = "".join(f" self.{name} = {name}\n" for name in names) or " pass"
+    made: dict[str, FunctionType] = {}
+    exec(f"def __init__(self, {', '.join(names)}):\n{body}", made)
+    return made["__init__"].__code__
 
 
 def _repr(self: Any) -> str:

@@ -593,7 +593,8 @@ def test_broken_pipe_causes_no_traceback(daemon: FakeDaemon) -> None:
 def test_status_imports_nothing_that_is_slow(daemon: FakeDaemon) -> None:
     program = (
         "import sys; from totemd.cli import ctl; status = ctl.main(['status', '--json']);"
-        "print([name for name in ('trio', 'construct', 'hypothesis', 'totemd_protocol', 'asyncio', 'subprocess')"
+        "print([name for name in ('trio', 'construct', 'hypothesis', 'totemd_protocol', 'asyncio', 'subprocess',"
+        " 'totemd.config', 'totemd.files.core.tree', 'totemd.ha.admin.operations', 'hashlib', 'ssl', 'tempfile')"
         " if name in sys.modules], file=sys.stderr); sys.exit(status)"
     )
     environment = {**os.environ, "TOTEMD_SOCKET": str(daemon.path)}

@@ -196,6 +196,8 @@ def build_parser(words: Collection[str] | None = None, *, old_spellings: bool = 
     common = common_options(default=False)
     commands = Commands(parser, common, "commands", dest="first_word")
     _add_ring_commands(commands)
+    if next((word for word in words or () if word != "--json"), "") in ("status", "health", "why"):
+        return parser
     _add_cpg_commands(commands, common)
     _add_cmap_commands(commands, common)
     _add_daemon_commands(commands)

@@ -1,4 +1,4 @@
-"""Lazy loading for standard modules that trio imports but the daemon never uses.
+"""Lazy loading for standard modules that libraries import, but that our programs seldom use.
 
 ssl and hmac load OpenSSL, which costs 5 MiB of resident memory and 4 % of the startup time.
 """

@@ -3,6 +3,7 @@
 Ctrl-C stops them without a traceback at any moment, even while modules are still being imported.
 """
 
+import gc
 import signal
 
 _CATCHES = signal.getsignal(signal.SIGINT) is signal.default_int_handler
@@ -12,14 +13,33 @@ if _CATCHES:
 
 from collections.abc import Callable  # noqa: E402
 
+from totemd.cli.deferred import defer  # noqa: E402
 from totemd.presentation.terminal.command_line import EXIT_INTERRUPTED  # noqa: E402
 
 
 def totemctl() -> int:
     """Run `totemctl` and return its exit status."""
+    _postpone_first_collection()
+    # dataclasses imports it, but seldom uses it.
+    defer("inspect")
     from totemd.cli.ctl import main
 
-    return _run(main)
+    status = _run(main)
+    # This spares the collections at exit.
+    gc.freeze()
+    return status
+
+
+def _postpone_first_collection() -> None:
+    """Imports create many objects but little garbage. A short command then ends without any collection."""
+    usual = gc.get_threshold()
+
+    def restore(phase: str, info: object) -> None:
+        gc.set_threshold(*usual)
+        gc.callbacks.remove(restore)
+
+    gc.set_threshold(200_000)
+    gc.callbacks.append(restore)
 
 
 def totemd() -> int:

@@ -3,11 +3,13 @@
 import os
 from contextlib import suppress
 from pathlib import Path
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from totemd.files import reserved
-from totemd.files.core.reads.committed import CommittedView
-from totemd.files.core.state import State
+
+if TYPE_CHECKING:
+    from totemd.files.core.reads.committed import CommittedView
+    from totemd.files.core.state import State
 
 ROOT: Final = reserved.FIREWALL
 RULESET: Final = f"{ROOT}/ruleset.nft"
@@ -20,7 +22,7 @@ FLAG: Final = "firewall-changed"
 class ChangeFlag:
     """Creates a file after each change. totemd-firewall.service removes it before reading, so no change is missed."""
 
-    def __init__(self, state: State | CommittedView, directory: Path) -> None:
+    def __init__(self, state: "State | CommittedView", directory: Path) -> None:
         self._state = state
         self._path = directory / FLAG
         self._seen: list[tuple[int, str, int]] = []

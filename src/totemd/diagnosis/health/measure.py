@@ -15,9 +15,8 @@ from totemd.client.records import HistoryEvent, HostReport, Node, Status
 from totemd.diagnosis.finding import Finding, found, not_applicable, passed, unknown
 from totemd.diagnosis.health.host_reports import current_hosts
 from totemd.diagnosis.health.model import Measured, StoreStatus, SurveyResults
-from totemd.diagnosis.store_startup import store_absence
 from totemd.firewall.status import UNUSED, Shared, read_shared
-from totemd.ha.admin import Admin
+from totemd.ha.admin.access import Access
 from totemd.ha.core.model import ROOT
 from totemd.ha.status import Overview
 from totemd.measures import SLOW_COUNT, SLOW_S
@@ -114,7 +113,7 @@ def _read_services(
         with open_files(store_socket, name=CLIENT_NAME, timeout_s=timeout_s) as files:
             files.stat(ROOT)
             with blocking.connect(daemon_socket, name=CLIENT_NAME, timeout_s=timeout_s) as daemon:
-                return Admin(daemon, files).overview(), ""
+                return Access(daemon, files).view().overview(), ""
     except TotemdClientError as error:
         unused = isinstance(error, Refused) and error.code == "not_found"
         return None, "" if unused else f"cannot read the state of the highly available services: {error}"
@@ -204,6 +203,9 @@ def _measure_store(
             return found("unknown.access", text=text), None, None
         if timeout_s < CONCLUSIVE_S and time.monotonic() >= began + timeout_s:
             return _timed_out("totemd-files did not answer", timeout_s), None, None
+        # Imported here, because `totemctl status` must start quickly.
+        from totemd.diagnosis.store_startup import store_absence
+
         return store_absence(socket, error), None, None
     return passed("totemd-files answers"), status, commit
 

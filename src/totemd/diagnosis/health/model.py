@@ -4,10 +4,10 @@ from typing import Final
 
 from totemd.client.records import ConnectionUsage, HistoryEvent, HostFacts, HostReport, Node, Status
 from totemd.diagnosis.finding import Finding
-from totemd.files.core.survey import Flood, Mount
 from totemd.firewall.status import UNUSED, Shared
 from totemd.ha.status import Overview
 from totemd.ids import NodeId
+from totemd.measures import Flood, Mount
 from totemd.record import record
 
 RECENT_S: Final = 10.0

@@ -6,7 +6,7 @@ from typing import Final
 from totemd.diagnosis.finding import Finding, found, not_applicable, passed, unknown
 from totemd.diagnosis.health.file_checks import without_store
 from totemd.diagnosis.health.model import Measured
-from totemd.ha.admin import summary
+from totemd.ha.admin.requests import summary
 from totemd.ha.core.model import (
     ADDRESS_CONFLICT,
     FROZEN_DISK,

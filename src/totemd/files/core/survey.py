@@ -15,6 +15,8 @@ from totemd.errors import BadPacket
 from totemd.files.core.messages import Member
 from totemd.files.core.operation_bytes import unpack
 from totemd.measures import ConnectionUsage
+from totemd.measures import Flood as Flood
+from totemd.measures import Mount as Mount
 from totemd.record import record, replace
 
 REUSE_S: Final = 1.0
@@ -31,17 +33,6 @@ MOUNT_SILENCE_S: Final = 6.0
 MOUNTS_MAX: Final = 8
 MOUNT_PATH_MAX: Final = 1024
 MOUNT_STATES: Final = ("answers", "failed", "stopped")
-
-
-@record
-class Mount:
-    """A FUSE mount on the reporting node. `state` is one of MOUNT_STATES, or "silent"."""
-
-    path: str
-    state: str
-    is_unit: bool
-    """Whether systemd runs it."""
-    error: str = ""
 
 
 class Mounts:
@@ -67,15 +58,6 @@ class Mounts:
             replace(mount, state="silent") if mount.state == "answers" and now > at + MOUNT_SILENCE_S else mount
             for _, (mount, at) in sorted(self._known.items())
         )
-
-
-@record
-class Flood:
-    """A process that submits changes faster than they are replicated, and the cost of those that wait."""
-
-    pid: int
-    program: str
-    waiting_bytes: int
 
 
 @record
