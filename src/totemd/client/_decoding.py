@@ -11,7 +11,7 @@ the start of every command.
 """
 
 from collections.abc import Callable, Mapping
-from dataclasses import MISSING, fields, is_dataclass
+from dataclasses import MISSING, fields
 from functools import cache, partial
 from types import NoneType, UnionType
 from typing import Annotated, Any, Final, TypeAlias, TypeVar, get_args, get_origin, get_type_hints
@@ -110,7 +110,8 @@ def _decoder(hint: Any, where: str) -> _Decoder:
         return lambda value: float(_scalar((float, int), where, value))
     if hint in (int, bool):
         return partial(_scalar, (hint,), where)
-    if isinstance(hint, type) and is_dataclass(hint):
+    # `is_dataclass` would build the metadata of records that the reply may not even contain.
+    if isinstance(hint, type) and "__dataclass_fields__" in vars(hint):
         return lambda value: decode(hint, expect_map(value, where))
     raise TypeError(f"cannot decode the reply field {where}: its declared type {hint} is not supported")
 

@@ -6,7 +6,6 @@ The helper `awaited` makes async methods, and the helper `answered` makes blocki
 
 from collections.abc import Callable, Coroutine
 from functools import update_wrapper
-from inspect import Parameter, signature
 from types import NoneType
 from typing import Any, Concatenate, ParamSpec, TypeVar, get_args
 
@@ -45,9 +44,22 @@ def _describe(method: Callable[..., Any], make: Callable[..., Request[Any]]) -> 
     """Copy the name, docstring and parameters of the request builder `make` to the client `method` that wraps it."""
     # `make` only builds a request, whereas the method also sends it. So the method's return type is the reply's.
     update_wrapper(method, make)
-    made = signature(make)
-    (answer,) = get_args(made.return_annotation)
-    parameters = [Parameter("self", Parameter.POSITIONAL_OR_KEYWORD), *made.parameters.values()]
+    (answer,) = get_args(make.__annotations__["return"])
     returned = None if answer is NoneType else answer
     method.__annotations__ = {**make.__annotations__, "return": returned}
-    vars(method)["__signature__"] = made.replace(parameters=parameters, return_annotation=returned)
+    vars(method)["__wrapped__"] = _Signed(make, returned)
+
+
+class _Signed:
+    """Gives `inspect.signature` a method's signature on demand. Importing inspect would slow every command's start."""
+
+    def __init__(self, make: Callable[..., Request[Any]], returned: object) -> None:
+        self.__wrapped__, self._returned = make, returned
+
+    @property
+    def __signature__(self) -> object:
+        from inspect import Parameter, signature
+
+        made = signature(self.__wrapped__)
+        parameters = [Parameter("self", Parameter.POSITIONAL_OR_KEYWORD), *made.parameters.values()]
+        return made.replace(parameters=parameters, return_annotation=self._returned)

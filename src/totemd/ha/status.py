@@ -370,7 +370,7 @@ class View:
         reason = re.sub(r"^node (\d{1,10})\b", lambda match: self.label(int(match[1])), found.reason)
         owner, placement = self.label(found.owner.nodeid), self.placement(name)
         # A signal says only that a write is late, which is normal on a slow host.
-        cannot_write = self._read_only or found.owner.nodeid in self._absent_stores
+        cannot_write = found.owner.nodeid in self._absent_stores
         if placement.released:
             obstacle = ", but cannot write the shared files" if cannot_write else ""
             return "waiting", f"{owner} has stopped the service and given it up{obstacle}"

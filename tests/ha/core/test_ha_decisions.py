@@ -1,6 +1,7 @@
 """Where runners start, restart and move a service, given a perfect store and daemon."""
 
 from math import inf
+from unittest.mock import MagicMock
 
 import pytest
 
@@ -29,6 +30,7 @@ from totemd.ha.core.runner import Runner
 from totemd.ha.core.service import ADOPT_S, IDLE_TENURE_S, Service
 from totemd.ha.core.signals import Signals
 from totemd.ha.core.snapshot import Snapshot
+from totemd.ha.status import View
 from totemd.limits import SERVICES_MAX
 from totemd.record import replace
 
@@ -458,6 +460,17 @@ def test_a_payload_that_escapes_prevents_a_takeover_unless_accepted_or_fenced(se
 
 
 # An owner without a store
+
+
+@pytest.mark.parametrize("absent_stores", [(), (2,), (1,)])
+def test_a_late_write_is_called_a_failure_only_without_the_owners_store(absent_stores):
+    cluster, owner = running(3)
+    owner.store_hangs, owner.condition = True, Condition.PAUSED
+    cluster.run(2.5)
+    ring = MagicMock(members=(), quorum_overlap="", witness=None)
+    view = View(cluster.snapshot, ring, (), cluster.present, "", absent_stores, entries=cluster.entries)
+    service = view.service("web")
+    assert (service.state, "cannot write" in service.reason) == ("waiting", 1 in absent_stores)
 
 
 @pytest.mark.parametrize(("has_store", "hangs"), [(False, False), (False, True), (True, True)])

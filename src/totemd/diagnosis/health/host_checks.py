@@ -10,9 +10,8 @@ from totemd.diagnosis.health.file_checks import DISK_LOW_BYTES, without_store
 from totemd.diagnosis.health.model import Measured
 from totemd.diagnosis.rules import RULES
 from totemd.errors import printable
-from totemd.files.core.survey import Mount
 from totemd.ids import NodeId
-from totemd.measures import SLOW_S
+from totemd.measures import SLOW_S, Mount
 from totemd.naming import join_texts, mention, say
 
 CONNECTIONS_HIGH_SHARE: Final = 0.8

@@ -44,7 +44,7 @@ def authorize(services: Services, client: Client, request: Request, given: Argum
 def _subjects(services: Services, given: Arguments) -> dict[str, object]:
     """Return a request's arguments as the event history names them."""
     wanted = str(given.get("node") or given.get("nodeid") or given.get("on") or services.node.nodeid)
-    names = (one["name"] for one in services.node.nodes() if wanted in (str(one["nodeid"]), one["name"]))
+    names = (one.get("name") for one in services.node.nodes() if wanted in (str(one["nodeid"]), one.get("name")))
     node = next(names, None) or f"node {printable(wanted)}"
     version = f"version {given['version']}" if given.get("version") else "the previous version"
     return {**given, "node": node, "scope": node if given.get("local") else "all nodes", "version": version}
