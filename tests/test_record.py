@@ -95,3 +95,8 @@ def test_works_with_the_dataclasses_functions() -> None:
     match Pair(1):
         case Pair(first=first, second=second):
             assert (first, second) == (1, "two")
+
+
+def test_a_field_without_a_default_cannot_follow_one_with_a_default() -> None:
+    with pytest.raises(TypeError, match="without a default"):
+        record(type("Wrong", (Pair,), {"__annotations__": {"third": int}}))

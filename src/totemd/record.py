@@ -78,8 +78,9 @@ def complete_compiled(cls: Any, declaration: str, module: dict[str, Any], subcla
     """
     declared: dict[str, Any] = {}
     exec(declaration, module, declared)
+    cls.__doc__ = declared[cls.__name__].__doc__
     model = dataclass(init=False, repr=False, eq=False)(declared[cls.__name__])
-    for name in ("__doc__", "__annotations__", "__dataclass_fields__", "__dataclass_params__", "__replace__"):
+    for name in ("__annotations__", "__dataclass_fields__", "__dataclass_params__", "__replace__"):
         if hasattr(model, name):
             setattr(cls, name, getattr(model, name))
     cls.__slots__ = model.__match_args__
