@@ -13,6 +13,7 @@ from totemd.client.errors import Refused
 from totemd.client.protocol import ClientProtocol
 from totemd.client.records import Node
 from totemd.client.requests import Request
+from totemd.diagnosis.names import names_of, node_label
 from totemd.naming import node_name
 
 if TYPE_CHECKING:
