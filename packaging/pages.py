@@ -476,6 +476,9 @@ This page has the same content as `--help` and the man pages. [`totemctl`](#tote
 
 {options}
 
+A duration may have units, here and in the API, the web UI and definitions: `500ms`, `90s`, `1h30m`, `3d`, `2w`.
+A plain number is in seconds, unless the name says `ms`.
+
 ## Exit statuses
 
 The general statuses apply to each `totemctl` command that states no others.

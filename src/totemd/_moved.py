@@ -989,7 +989,10 @@ MOVED_NAMES = {
     "presentation.render": {"diagnosis.names": "node_label"},
     "presentation.terminal.command": {"diagnosis.names": "counted names_of"},
     "services.history.event_texts": {"naming": "SHOWN_MAX"},
-    "presentation.terminal.command_line": {"presentation.terminal.command": "EXIT_NOT_QUORATE"},
+    "presentation.terminal.command_line": {
+        "presentation.terminal.command": "EXIT_NOT_QUORATE",
+        "_retired": "time_up_to",
+    },
     "presentation.terminal.secret_words": {"admin.secrets": "without_secrets"},
     "sim.checkers.configurations": {"_retired": "REGULAR"},
     "sim.incarnation": {"node.held_effects": "PENDING_EFFECTS_MAX"},

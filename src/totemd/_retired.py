@@ -4,6 +4,7 @@ from struct import unpack
 from typing import Final
 
 from totemd.client.protocol import TOTEMD
+from totemd.durations import Duration
 from totemd.totem.api import MembershipKind
 from totemd.wire.epochs import BLOCK, LEGACY_JUMP
 
@@ -16,6 +17,11 @@ DEFAULT_SOCKET: Final = TOTEMD.socket
 SOCKET_VARIABLE: Final = TOTEMD.variable
 NOT_HEARD: Final = 0xFFFF
 REGULAR: Final = MembershipKind.REGULAR
+
+
+def time_up_to(most_s: int, least_s: float = 0) -> Duration:
+    """Return an argparse converter for a duration."""
+    return Duration(most_s, least_s)
 
 
 def first_version(epoch: int) -> int:

@@ -16,7 +16,7 @@ from totemd.ha.runner.units import Unit
 
 EXAMPLES = Path(__file__).parents[2] / "examples" / "containers"
 UNIT = Unit({"Id": "a.service", "LoadState": "loaded", "FragmentPath": ""})
-WORDS = st.text(st.characters(exclude_characters="\n\0"), max_size=12)
+WORDS = st.text(st.characters(exclude_characters="\r\n\0"), max_size=12)
 
 
 @pytest.mark.parametrize("file", sorted(EXAMPLES.iterdir()), ids=lambda file: file.name)

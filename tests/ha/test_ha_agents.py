@@ -146,7 +146,7 @@ def test_no_agent_runs_for_a_doubtful_author(agent, monkeypatch, author):
 def test_the_released_review_yields_paths_and_texts_of_guests(monkeypatch):
     store(monkeypatch, b"\0")
     found = review.faults(["a.service", "ha-ocf@a.service", "ha-qemu@a.service"])
-    assert list(found) == [("/guests/a.qemu", "/guests/a.qemu is not UTF-8 text")]
+    assert list(found) == [("/guests/a.qemu", "/guests/a.qemu is not UTF-8 text: line 1 contains a null byte")]
 
 
 def test_a_program_that_hangs_is_given_up():

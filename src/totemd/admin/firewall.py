@@ -1,12 +1,11 @@
 """The operations on the cluster-wide firewall."""
 
 import os
-import sys
 import time
-from pathlib import Path
 from typing import Final
 
 from totemd.admin.errors import CommandError
+from totemd.admin.given_files import read_given
 from totemd.admin.operation import Declaration, Timeout, operation
 from totemd.admin.session import Session
 from totemd.client.errors import Refused
@@ -16,6 +15,7 @@ from totemd.firewall.ruleset import FirewallError, compile_ruleset
 from totemd.firewall.shared import ENABLED, ROOT, RULESET
 from totemd.firewall.status import NodeFirewall, Shared, read_shared
 from totemd.record import record
+from totemd.written import decode_text, plain_spaces
 
 RULESET_MAX_BYTES: Final = 1024 * 1024
 POLL_S: Final = 0.1
@@ -67,14 +67,10 @@ def firewall_status(session: Session) -> Firewall:
 def set_ruleset(session: Session, file: str, timeout_s: Timeout = 10.0) -> Firewall:
     """Check a ruleset and store it. If the firewall is enabled, all nodes apply it."""
     shared = _current(session, "/")
-    try:
-        with sys.stdin.buffer if file == "-" else Path(file).open("rb") as opened:
-            data = opened.read(RULESET_MAX_BYTES + 1)
-    except OSError as error:
-        raise CommandError(f"cannot read {file}: {error.strerror}", "not_exist") from None
-    if len(data) > RULESET_MAX_BYTES:
-        raise CommandError(f"{file} has more than {RULESET_MAX_BYTES} bytes", "invalid")
+    data = read_given(file, RULESET_MAX_BYTES)
     _check(session, data)
+    # Nodes of 0.3.0 read only the clean form.
+    data = plain_spaces(decode_text(data, file)).replace("\ufffd", "?").encode()
     return _change(session, _put(shared, RULESET, data), timeout_s)
 
 

@@ -1,7 +1,8 @@
 """Argument parsers and help texts for `totemctl token`, which manages API tokens."""
 
+from totemd.durations import Duration
 from totemd.limits import API_ROLES, API_TOKEN_TTL_MAX_S
-from totemd.presentation.terminal.command_line import Commands, time_up_to
+from totemd.presentation.terminal.command_line import Commands
 
 
 def add_commands(commands: Commands) -> None:
@@ -33,7 +34,7 @@ example:
     create.add_argument(
         "--ttl",
         metavar="TIME",
-        type=time_up_to(API_TOKEN_TTL_MAX_S, 1),
+        type=Duration(API_TOKEN_TTL_MAX_S, 1),
         help="lifetime, such as 12h (default: unlimited)",
     )
     commands.add(

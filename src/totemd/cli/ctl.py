@@ -13,6 +13,7 @@ from itertools import takewhile
 from typing import Final
 
 from totemd.cli.files.times import parse_time
+from totemd.durations import Duration
 from totemd.errors import TotemdError
 from totemd.presentation.terminal.command_line import (
     EXIT_ERROR,
@@ -35,7 +36,6 @@ from totemd.presentation.terminal.command_line import (
     prepare_streams,
     print_error,
     seconds,
-    time_up_to,
 )
 from totemd.spellings import OLD_SPELLINGS
 
@@ -301,7 +301,7 @@ one object per line unless --once is given, or {time, error} while the daemon do
         help="print one snapshot of the cluster, with rates measured over one second, and exit",
     )
     top.add_argument(
-        "--every", metavar="SECONDS", type=time_up_to(3600, 0.1), default=2.0, help="refresh interval (default: 2)"
+        "--every", metavar="SECONDS", type=Duration(3600, 0.1), default=2.0, help="refresh interval (default: 2)"
     )
     _add_history(commands)
     _add_health(commands)
@@ -436,7 +436,7 @@ Exit status: 0 OK, 1 warning, 2 critical, 3 unknown, 64 usage error, 130 interru
     health.add_argument(
         "--timeout",
         metavar="SECONDS",
-        type=number(1, "time", 60),
+        type=Duration(60, 1, whole=True),
         default=3,
         help="seconds to wait for each reply or test during the health checks: 1 to 60 (default: 3)",
     )

@@ -1,6 +1,7 @@
 """Argument parsers and help texts for `totemctl firewall`."""
 
-from totemd.presentation.terminal.command_line import Commands, time_up_to
+from totemd.durations import Duration
+from totemd.presentation.terminal.command_line import Commands
 
 
 def add_commands(commands: Commands) -> None:
@@ -37,7 +38,7 @@ example:
             "--timeout",
             metavar="TIME",
             dest="timeout_s",
-            type=time_up_to(3600, 0),
+            type=Duration(3600, 0),
             default=10.0,
             help="how long to wait for the nodes to follow; 0 does not wait (default: 10 s)",
         )

@@ -401,3 +401,19 @@ IGNORED_SECTIONS = {
     "logging.logging_daemon": "totemd does not read this section; use logging.logger_subsys",
 }
 """The sections of corosync.conf that totemd ignores, each with the text of the warning to show."""
+
+_IN_MS = {
+    "totem": "token token_coefficient token_retransmit hold join send_join consensus merge downcheck "
+    "max_network_delay silence",
+    "totem.interface": "knet_ping_interval knet_ping_timeout",
+    "quorum": "last_man_standing_window leaving_timeout",
+    "quorum.device": "timeout sync_timeout",
+    "quorum.device.net": "connect_timeout",
+    "quorum.device.heuristics": "timeout sync_timeout interval",
+}
+TIME_UNITS = {
+    **{f"{section}.{key}": "ms" for section, keys in _IN_MS.items() for key in keys.split()},
+    "totem.knet_pmtud_interval": "s",
+    "system.busy_poll_us": "us",
+}
+"""The unit of each setting that is a time. The file has only the number, since corosync knows no units."""

@@ -14,6 +14,7 @@ from typing import Any, Final
 from totemd.errors import OperatorError
 from totemd.firewall.traffic import Traffic, matches, ssh_match
 from totemd.record import record
+from totemd.written import decode_text, plain_spaces
 
 TABLE: Final = "inet totemd"
 REMOVAL: Final = f"add table {TABLE}\ndelete table {TABLE}\n"
@@ -73,11 +74,9 @@ def compile_ruleset(data: bytes, traffic: Traffic) -> Compiled:
 
 def _text_of(data: bytes) -> str:
     try:
-        text = data.decode()
-    except UnicodeDecodeError:
-        raise FirewallError("the ruleset is not UTF-8 text") from None
-    if "\0" in text:
-        raise FirewallError("the ruleset contains a null byte")
+        text = plain_spaces(decode_text(data, "the ruleset"))
+    except OperatorError as error:
+        raise FirewallError(str(error)) from None
     # nft's output has no trace of an include, so look at the tokens: strings, comments and words.
     if "include" in re.findall(r'"[^"]*"|#[^\n]*|[A-Za-z_.][\w/.-]*', text):
         raise FirewallError("the ruleset must not include other files, which may differ between the nodes")

@@ -14,6 +14,7 @@ from totemd.client.files import FileEntry, author
 from totemd.errors import OperatorError, printable
 from totemd.files.reserved import APPROVALS, GUESTS, SECRET_LABEL
 from totemd.ha.trust import private_directory
+from totemd.written import decode_text
 
 BYTES_MAX: Final = 65536
 STORE_WAIT_S: Final = 10.0
@@ -131,9 +132,4 @@ def read_from(files: Files, path: str, *, is_secret: bool = False, check: Check 
         )
     if len(data) > BYTES_MAX:
         raise OperatorError(f"{path} has {len(data)} bytes; the limit is {BYTES_MAX}")
-    try:
-        if b"\0" not in data:
-            return data.decode().removeprefix("\ufeff")
-    except UnicodeDecodeError:
-        pass
-    raise OperatorError(f"{path} is not UTF-8 text")
+    return decode_text(data, path)

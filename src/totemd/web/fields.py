@@ -6,6 +6,7 @@ from types import NoneType, UnionType
 from typing import Any, Final, Literal, NotRequired, TypedDict, Union, get_args, get_origin
 
 from totemd.admin.operation import Argument
+from totemd.durations import unit_of
 from totemd.ha.core.model import UNFENCED_DISK, Definition
 from totemd.ha.settings import BY_KEY, DEFAULTS, SETTINGS, Kind, explained, settings_of, status_rows
 from totemd.ha.status import Overview
@@ -40,7 +41,7 @@ def argument_field(argument: Argument, location: str) -> Field:
     if get_origin(kind) is Literal:
         field["choices"] = [(None, "")] * (argument.default is None) + [(each, str(each)) for each in get_args(kind)]
     else:
-        field["kind"] = _KINDS[get_origin(kind) or kind]
+        field["kind"] = "duration" if unit_of(argument.api_name) else _KINDS[get_origin(kind) or kind]
     return field
 
 
@@ -64,12 +65,12 @@ def service_fields(definition: Definition | None, names: Mapping[int, str]) -> l
     fields = [_NAME] if definition is None else []
     for setting in (one for one in SETTINGS if not one.root_only):
         key, text = setting.key, explained(setting)
-        kind = _NODE_CONTROLS.get(setting.kind) or _KINDS[type(DEFAULTS[key])]
+        kind = "duration" if unit_of(key) else _NODE_CONTROLS.get(setting.kind) or _KINDS[type(DEFAULTS[key])]
         label = setting.label + (" (s)" if key.endswith("_s") else "")
         field = Field(name=key, kind=kind, label=label, help=f"{text[0].upper()}{text[1:]}.", group=setting.group)
         # Which default applies is known only once the nodes have been asked.
         field["value"] = None if definition is None and setting.stateful else values[key]
-        field["required"] = kind == "number" and field["value"] is not None
+        field["required"] = kind in ("number", "duration") and field["value"] is not None
         if setting.kind in _NODE_CONTROLS:
             # A removed node stays visible, so that it can be deselected.
             known = {nodeid: f"node {nodeid}" for nodeid in values[key]} | dict(names)

@@ -3,9 +3,10 @@
 import argparse
 from pathlib import Path
 
+from totemd.durations import Duration
 from totemd.host.web.settings import PORT, PORT_MIN
 from totemd.limits import API_ROLES
-from totemd.presentation.terminal.command_line import Commands, common_options, number, time_up_to
+from totemd.presentation.terminal.command_line import Commands, common_options, number
 from totemd.web.paths import LOGIN_SOCKET, RUN, SOCKET_VARIABLE, STATE
 
 
@@ -130,7 +131,7 @@ example:
             "--timeout",
             metavar="TIME",
             dest="timeout_s",
-            type=time_up_to(3600),
+            type=Duration(3600),
             default=30.0,
             help="how long to wait for the nodes (default: 30 s)",
         )

@@ -12,7 +12,14 @@ from totemd.admin.session import Session
 from totemd.config.directives import SCHEMA
 from totemd.config.parser import PATH_SIZE_MAX
 from totemd.managed.change import ROLLBACK_AFTER_DEFAULT_S
-from totemd.managed.editing.settings import parse_key, read_setting, unknown_key_message, with_setting, without_setting
+from totemd.managed.editing.settings import (
+    as_written,
+    parse_key,
+    read_setting,
+    unknown_key_message,
+    with_setting,
+    without_setting,
+)
 from totemd.record import record
 
 ATTEMPTS_MAX: Final = 100
@@ -106,7 +113,7 @@ def _change(
     for _ in range(ATTEMPTS_MAX):
         with as_invalid():
             key, now = parse_key(name), session.daemon.config_show()
-            before = now.text or ""
+            before, value = now.text or "", value and as_written(f"{key.section}.{key.name}", value)
             text = without_setting(before, key) if value is None else with_setting(before, key, value)
             text = with_secrets(text, before, now.file)
         proposals.warn_about(session, now, text)

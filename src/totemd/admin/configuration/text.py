@@ -1,8 +1,7 @@
 """Reads a proposed configuration."""
 
-import sys
-
 from totemd.admin.errors import CommandError
+from totemd.admin.given_files import read_given
 from totemd.config.encoding import decode, legible
 from totemd.config.parser import FILE_SIZE_MAX
 from totemd.errors import ConfigError
@@ -10,16 +9,7 @@ from totemd.errors import ConfigError
 
 def read_text(path: str) -> str:
     """Return the text of a file, or of standard input for "-". Raise CommandError or ConfigError if unusable."""
-    try:
-        if path == "-":
-            data = sys.stdin.buffer.read(FILE_SIZE_MAX + 1)
-        else:
-            with open(path, "rb") as opened:
-                data = opened.read(FILE_SIZE_MAX + 1)
-        if len(data) > FILE_SIZE_MAX:
-            raise CommandError(f"{path} is too large for a configuration: more than {FILE_SIZE_MAX} bytes")
-    except OSError as error:
-        raise CommandError(f"cannot read {path}: {error.strerror}") from None
+    data = read_given(path, FILE_SIZE_MAX)
     if not data.strip():
         raise CommandError(f"{path if path != '-' else 'standard input'} is empty")
     text = decode(data, path)

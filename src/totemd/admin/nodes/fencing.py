@@ -1,14 +1,14 @@
 """The operations on the nodes' fence devices."""
 
 import os
-import sys
-from pathlib import Path
 from typing import Final
 
 from totemd.admin.errors import CommandError
+from totemd.admin.given_files import read_given
 from totemd.admin.operation import Declaration, NodeName, Timeout, operation
 from totemd.admin.replica_setup import device_removal
 from totemd.admin.session import Session, find_node
+from totemd.errors import OperatorError
 from totemd.files.reserved import FENCE_SECRETS, SECRET_LABEL
 from totemd.ha import definitions
 from totemd.ha.core.documents import encode
@@ -21,6 +21,7 @@ from totemd.ha.trust import private_directory
 from totemd.host.clock import clock
 from totemd.ids import NodeId
 from totemd.record import record
+from totemd.written import decode_text
 
 DESCRIPTION_BYTES_MAX: Final = 16384
 
@@ -145,15 +146,11 @@ def _with_device(view: View, node: str) -> NodeId:
 
 
 def _read(file: str) -> str:
+    data = read_given(file, DESCRIPTION_BYTES_MAX)
     try:
-        with sys.stdin.buffer if file == "-" else Path(file).open("rb") as opened:
-            data = opened.read(DESCRIPTION_BYTES_MAX + 1)
-    except OSError as error:
-        raise CommandError(f"cannot read {file}: {error.strerror}", "not_exist") from None
-    text = data.decode("utf-8-sig", "replace")
-    if len(data) > DESCRIPTION_BYTES_MAX or "\0" in text or "\ufffd" in text:
-        raise CommandError(f"{file} must be UTF-8 text of at most {DESCRIPTION_BYTES_MAX} bytes", "invalid")
-    return text
+        return decode_text(data, file)
+    except OperatorError as error:
+        raise CommandError(str(error), "invalid") from None
 
 
 def _test(view: View, nodeid: NodeId, agent: Agent, timeout_s: float, advice: str = "") -> Power:

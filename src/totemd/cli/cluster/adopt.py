@@ -26,7 +26,7 @@ from totemd.config.document import Document
 from totemd.config.parser import parse, value_of
 from totemd.daemon.managed.configuration_files import committed_change
 from totemd.errors import ConfigError, printable
-from totemd.host.configuration import read_configuration
+from totemd.host.configuration import read_configuration, read_text
 from totemd.host.core_files import disable_core_dumps
 from totemd.managed.adoption import GROUP, parse_code
 from totemd.presentation.terminal.command import (
@@ -86,7 +86,7 @@ def _state_dir(arguments: Namespace) -> Path:
 
     written = None
     with suppress(OSError, ConfigError, UnicodeDecodeError):
-        written = value_of(parse(Path(arguments.config).read_text(), arguments.config), "system", "state_dir")
+        written = value_of(parse(read_text(Path(arguments.config)), arguments.config), "system", "state_dir")
     return Path(arguments.state_dir or written or DEFAULT_STATE_DIR).absolute()
 
 

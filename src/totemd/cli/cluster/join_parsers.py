@@ -2,6 +2,7 @@
 
 import argparse
 
+from totemd.durations import Duration
 from totemd.limits import TICKET_TTL_MAX_S, TICKET_USES_MAX
 from totemd.presentation.terminal.command_line import (
     CHANGE_EXIT_HELP,
@@ -10,7 +11,6 @@ from totemd.presentation.terminal.command_line import (
     add_timeout,
     number,
     seconds,
-    time_up_to,
 )
 
 
@@ -61,7 +61,7 @@ examples:
     create.add_argument(
         "--token-ms",
         metavar="M",
-        type=number(100, "timeout"),
+        type=Duration(2**32 - 1, 100, unit="ms", whole=True),
         help="token timeout (totem.token) in ms, which also determines when an unreachable node is declared failed. "
         "By default, heartbeats detect a failed node after 1 s (5 s in virtual machines)",
     )
@@ -131,7 +131,7 @@ examples:
     invite.add_argument(
         "--ttl",
         metavar="SECONDS",
-        type=time_up_to(TICKET_TTL_MAX_S, 1),
+        type=Duration(TICKET_TTL_MAX_S, 1),
         default=600.0,
         help="how many seconds the join ticket is valid (default: 600)",
     )

@@ -9,6 +9,7 @@ from totemd.cli.cluster import config_parsers as cluster_config_parsers
 from totemd.cli.cluster import disaster_parsers
 from totemd.cli.cluster import join_parsers as cluster_join_parsers
 from totemd.cli.cluster import link_parsers as cluster_link_parsers
+from totemd.durations import Duration
 from totemd.presentation.terminal.command_line import (
     KEYFILE_HELP,
     Commands,
@@ -16,7 +17,6 @@ from totemd.presentation.terminal.command_line import (
     add_file_options,
     number,
     seconds,
-    time_up_to,
 )
 from totemd.witness.parsers import add_cluster_commands as add_witness_commands
 
@@ -108,7 +108,7 @@ examples:
         "--for",
         dest="for_s",
         metavar="SECONDS",
-        type=time_up_to(86400, 1),
+        type=Duration(86400, 1),
         default=600.0,
         help="restore the configured expected votes after this many seconds (default: 600)",
     )

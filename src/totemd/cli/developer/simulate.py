@@ -28,6 +28,7 @@ from totemd.sim.schedules.faults import preset
 from totemd.sim.schedules.schedule import NODES_MAX, Schedule, decode_schedule, encode_schedule
 from totemd.sim.schedules.shrink import shrink
 from totemd.sim.trace import Trace
+from totemd.written import decode_text
 
 EXIT_VIOLATION: Final = 1
 EXIT_INTERRUPTED: Final = 130
@@ -89,8 +90,8 @@ def simulate(arguments: Namespace) -> int:
 
 def _read_schedule(path: str) -> Schedule:
     try:
-        text = Path(path).read_text(encoding="utf-8")
-    except (OSError, UnicodeDecodeError) as error:
+        text = decode_text(Path(path).read_bytes(), path)
+    except OSError as error:
         raise OperatorError(f"cannot read the schedule {path}: {error}") from error
     return decode_schedule(text, path)
 

@@ -2,7 +2,7 @@
 
 import argparse
 
-from totemd.presentation.terminal.command_line import time_up_to
+from totemd.durations import Duration
 
 
 def add_lock(lock: argparse.ArgumentParser) -> None:
@@ -28,14 +28,14 @@ def add_lock_options(lock: argparse.ArgumentParser, *, default: bool) -> None:
     lock.add_argument(
         "--lease",
         metavar="SECONDS",
-        type=time_up_to(3600, 1),
+        type=Duration(3600, 1),
         default=20.0 if default else argparse.SUPPRESS,
         help="if the lock's holder fails, release the lock after this many seconds (default: 20)",
     )
     lock.add_argument(
         "--wait",
         metavar="SECONDS",
-        type=time_up_to(10**9),
+        type=Duration(10**9),
         default=0.0 if default else argparse.SUPPRESS,
         help="seconds to wait if another client holds the lock (default: 0)",
     )

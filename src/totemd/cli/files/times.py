@@ -1,23 +1,20 @@
 """Formatting and parsing of timestamps on the command line."""
 
-import re
 import time
 from argparse import ArgumentTypeError
 from typing import Final
 
 from totemd.admin.files.times import format_time as format_time
+from totemd.durations import parse_duration
 
-_AGO: Final = re.compile(r"([0-9]+(?:\.[0-9]+)?)(s|m|min|h|d)")
-_AGO_S: Final = {"s": 1, "m": 60, "min": 60, "h": 3600, "d": 86400}
 _FORMS: Final = ("%Y-%m-%d %H:%M:%S", "%Y-%m-%d %H:%M", "%Y-%m-%dT%H:%M:%S", "%Y-%m-%dT%H:%M", "%Y-%m-%d")
 
 
 def parse_time(text: str) -> int:
     """Parse a date, a clock time (`18:00`, today) or an age (`10m`) into nanoseconds since the epoch."""
     now = time.time()
-    ago = _AGO.fullmatch(text)
-    if ago:
-        return int((now - float(ago.group(1)) * _AGO_S[ago.group(2)]) * 10**9)
+    if (ago_s := parse_duration(text, needs_unit=True)) is not None:
+        return int((now - ago_s) * 10**9)
     today = time.strftime("%Y-%m-%d ", time.localtime(now))
     for form in _FORMS:
         for words in (text, today + text):

@@ -1,6 +1,7 @@
 """Parsers and help of `totemctl fence`."""
 
-from totemd.presentation.terminal.command_line import Commands, time_up_to
+from totemd.durations import Duration
+from totemd.presentation.terminal.command_line import Commands
 
 
 def add_commands(commands: Commands) -> None:
@@ -40,7 +41,7 @@ def add_commands(commands: Commands) -> None:
         "--timeout",
         metavar="TIME",
         dest="timeout_s",
-        type=time_up_to(600, 1),
+        type=Duration(600, 1),
         default=60.0,
         help="the time after which any call of the agent is killed (default: 60 s)",
     )

@@ -3,6 +3,7 @@
 from argparse import ArgumentParser, ArgumentTypeError
 from typing import Any, Final
 
+from totemd.durations import Duration, unit_of
 from totemd.ha.core.model import UNFENCED_DISK
 from totemd.ha.settings import SETTINGS, Kind, explained
 from totemd.presentation.terminal.command_line import number, seconds
@@ -31,7 +32,9 @@ def add_settings(parser: ArgumentParser) -> None:
     """Add an option for each setting, and those that say how to store them."""
     for setting in SETTINGS:
         details: dict[str, Any] = _ARGUMENTS[setting.kind] | ({"metavar": setting.metavar} if setting.metavar else {})
-        if setting.kind is Kind.COUNT:
+        if setting.kind is Kind.COUNT and unit_of(setting.key):
+            details["type"] = Duration(setting.bounds[1], setting.bounds[0], whole=True)
+        elif setting.kind is Kind.COUNT:
             details["type"] = number(setting.bounds[0], setting.label.lower(), setting.bounds[1])
         text = explained(setting) + _HINTS.get(details.get("action", ""), "")
         parser.add_argument(f"--{setting.option}", dest=setting.key, default=None, help=text, **details)

@@ -18,6 +18,7 @@ from pathlib import Path
 from queue import Empty, SimpleQueue
 from typing import Final, NamedTuple
 
+from totemd.durations import parse_duration
 from totemd.errors import OperatorError, printable
 from totemd.files.reserved import AGENTS
 from totemd.ha import definitions, programs
@@ -126,8 +127,8 @@ def parse(name: str, text: str) -> Resource:
         raise OperatorError(f"{path}: {agent} needs a promoted role, which ha-ocf@ does not support")
     for key, default_s in TIMES_S.items():
         action, _, attribute = key.partition("-")
-        advised_s = min(parameters.seconds(metadata.actions.get(action, {}).get(attribute, "")), TIME_MAX_S)
-        resource.times_s[key] = parameters.seconds(values.pop(key)) if key in values else advised_s or default_s
+        advised_s = min(parse_duration(metadata.actions.get(action, {}).get(attribute, "")) or 0, TIME_MAX_S)
+        resource.times_s[key] = (parse_duration(values.pop(key)) or 0) if key in values else advised_s or default_s
         if not 0 < resource.times_s[key] <= TIME_MAX_S:
             raise OperatorError(f"{path}: {key} must be a time of up to 1h, such as 30s")
     metadata.check(path, {key: value for key, value in values.items() if key != _CHECK_LEVEL})

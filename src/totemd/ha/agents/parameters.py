@@ -10,18 +10,18 @@ from typing import Final
 from xml.etree import ElementTree
 
 from totemd.errors import OperatorError
+from totemd.written import normalized
 
 _SETTING: Final = re.compile(r"([A-Za-z_][A-Za-z0-9_-]*)\s*=(.*)")
 _QUOTED: Final = re.compile(r"""(?:"([^"]*)"|'([^']*)')(?:\s+#.*)?""")
 _COMMENT: Final = re.compile(r"\s#.*")
-_SECONDS: Final = {"ms": 0.001, "": 1, "s": 1, "sec": 1, "m": 60, "min": 60, "h": 3600}
 _BOOLEANS: Final = ("true", "false", "yes", "no", "on", "off", "1", "0")
 
 
 def parse(path: str, text: str) -> tuple[str, dict[str, str]]:
     """Return a definition's first line, which names the agent, and its `name=value` lines. Raises OperatorError."""
     agent, values = "", dict[str, str]()
-    for number, line in enumerate(map(str.strip, re.split(r"\r\n?|\n", text.removeprefix("\ufeff"))), 1):
+    for number, line in enumerate(map(str.strip, normalized(text).split("\n")), 1):
         where = f"{path}, line {number}"
         if not line or line.startswith("#"):
             continue
@@ -49,12 +49,6 @@ def _value(where: str, text: str) -> str:
     if re.search(r"\s\w+=|\\$", value):
         raise OperatorError(f"{where}: write one name=value on each line, or put the value in quotes")
     return value
-
-
-def seconds(text: str) -> float:
-    """Return a duration as agents write it, such as "20", "20s" or "2min"; 0 if it is none."""
-    match = re.fullmatch(r"([0-9]{1,9}(?:\.[0-9]+)?) ?([a-z]*)", text.strip())
-    return float(match[1]) * _SECONDS.get(match[2], 0) if match else 0.0
 
 
 class Metadata:

@@ -2,9 +2,10 @@
 
 from typing import Final
 
-from totemd.config.directives import SCHEMA
+from totemd.config.directives import SCHEMA, TIME_UNITS
 from totemd.config.parser import LINE_SIZE_MAX, NAME, PATH_SIZE_MAX
 from totemd.config.schema import typed
+from totemd.durations import parse_duration
 from totemd.errors import OperatorError
 from totemd.limits import LINKS_MAX
 from totemd.managed.editing.editor import INDENT, Block, EditedText, leading
@@ -78,6 +79,12 @@ def unknown_key_message(key: SettingKey) -> str:
     known = SCHEMA.knows_section(key.section)
     hint = SCHEMA.nearest_key(key.section, key.name) if known else SCHEMA.nearest_section(key.section)
     return f"unknown key {key}; {hint or 'docs/configuration.md lists all keys'}"
+
+
+def as_written(path: str, value: str) -> str:
+    """Return a time with units as the plain number that the setting `path` takes, and any other value unchanged."""
+    number = parse_duration(value, TIME_UNITS[path], needs_unit=True) if path in TIME_UNITS else None
+    return str(int(number)) if number is not None and number.is_integer() else value
 
 
 def read_setting(text: str, key: SettingKey) -> str | None:

@@ -8,13 +8,13 @@ import argparse
 import errno
 import io
 import os
-import re
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Final, NoReturn
 
 from totemd import __version__, limits
+from totemd.durations import Duration
 from totemd.errors import TotemdError, printable, printable_lines
 
 EXIT_OK: Final = 0
@@ -208,26 +208,7 @@ def number(least: int, what: str, most: int = 0xFFFFFFFF) -> Callable[[str], int
     return convert
 
 
-_TIME: Final = re.compile(r"([0-9]{1,9}(?:\.[0-9]{0,9})?|\.[0-9]{1,9}) ?(s|m|min|h|d|)")
-_UNITS_S: Final = {"": 1, "s": 1, "m": 60, "min": 60, "h": 3600, "d": 86400}
-
-
-def time_up_to(most_s: int, least_s: float = 0) -> Callable[[str], float]:
-    """Return an argparse converter that parses a duration such as `90`, `15m` or `1h` into seconds."""
-
-    def convert(text: str) -> float:
-        found = _TIME.fullmatch(text)
-        value = float(found.group(1)) * _UNITS_S[found.group(2)] if found else -1.0
-        if not least_s <= value <= most_s:
-            raise argparse.ArgumentTypeError(
-                f"invalid duration {text!r}: expected {least_s} to {most_s} seconds, or a value such as 90s, 15m or 1h"
-            )
-        return value
-
-    return convert
-
-
-seconds: Final = time_up_to(86400)
+seconds: Final = Duration(86400)
 """An argparse converter for a duration of up to one day."""
 
 

@@ -9,6 +9,7 @@ import trio
 from starlette.requests import ClientDisconnect, Request
 
 from totemd.client.errors import Refused
+from totemd.durations import parse_duration, unit_of
 from totemd.web.api import limits
 from totemd.web.api.operation import Body, Operation, Parameter
 from totemd.web.api.plain_errors import explain
@@ -55,6 +56,16 @@ def _check_url(operation: Operation, request: Request) -> None:
             raise Refused("bad_request", f"the query parameter {name} is given more than once")
 
 
+def with_units(name: str, value: object) -> object:
+    """Convert a text such as "1m30s" to a number, if the field `name` is a duration. Its limits are checked later."""
+    if not (isinstance(value, str) and (unit := unit_of(name))):
+        return value
+    number = parse_duration(value, unit, needs_unit=True)
+    if number is None:
+        raise Refused("bad_request", f"invalid {name[:50]}: expected a number, or a text with units such as 1m30s")
+    return int(number) if number.is_integer() else number
+
+
 def _takes_text(kind: Any) -> bool:
     return kind is str or any(map(_takes_text, get_args(kind)))
 
@@ -62,7 +73,7 @@ def _takes_text(kind: Any) -> bool:
 def _convert(text: str, parameter: Parameter) -> object:
     """Convert the text of a parameter to its type. Numbers and booleans are written as in JSON."""
     if _takes_text(parameter.type) or not re.fullmatch(r"true|false|[-+.eE0-9]+", text):
-        return msgspec.convert(text, parameter.type)
+        return msgspec.convert(with_units(parameter.name, text), parameter.type)
     return msgspec.convert(_JSON.decode(text), parameter.type)
 
 
@@ -71,7 +82,7 @@ async def _decode_body(parameter: Parameter, request: Request) -> object:
         return await _read_body(request, limits.FILE_BYTES_MAX)
     given = _JSON.decode(await _read_body(request, limits.JSON_BYTES_MAX) or b"{}")
     if isinstance(given, dict) and issubclass(parameter.type, Body):
-        given = parameter.type.prepare(given)
+        given = {name: with_units(name, value) for name, value in parameter.type.prepare(given).items()}
     return msgspec.convert(given, parameter.type)
 
 

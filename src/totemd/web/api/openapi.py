@@ -54,7 +54,8 @@ def openapi_document(operations: Sequence[Operation]) -> dict[str, Any]:
             "title": "totemd",
             "version": __version__,
             "description": "Later releases may add fields to responses. Every path answers OPTIONS, and "
-            "HEAD if it has GET. An operation refuses the preconditions that it does not list.",
+            "HEAD if it has GET. An operation refuses the preconditions that it does not list. "
+            "A duration (`seconds`, `*_s`, `*_ms`) may also be sent as a text with units, such as 1m30s.",
         },
         "security": [{"token": []}],
         "paths": paths,

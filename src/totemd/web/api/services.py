@@ -20,6 +20,7 @@ from totemd.ha.core.model import DEFINITIONS
 from totemd.ha.settings import BLANK, DEFAULTS, PARTS, SETTINGS, Kind, Setting, Since, explained
 from totemd.ha.status import Overview, ServiceStatus, View
 from totemd.presentation.render import jsonable
+from totemd.web.api.arguments import with_units
 from totemd.web.api.derived import by_hand, endpoint, perform
 from totemd.web.api.operation import Body, Call, Name, NodeNumber, Number, Operation
 from totemd.web.api.plain_errors import explain
@@ -84,7 +85,9 @@ class ServiceSettings(_body(_RESET_BY_PUT)):  # type: ignore[misc]
         if not isinstance(given.get("definition"), dict):
             return given
         flat = _flattened(given["definition"])
-        settings = {key: value for key, value in flat.items() if key not in (*_INTERNAL, *_CHANGED_ELSEWHERE)}
+        settings = {
+            key: with_units(key, value) for key, value in flat.items() if key not in (*_INTERNAL, *_CHANGED_ELSEWHERE)
+        }
         try:
             msgspec.convert(settings, ChangedSettings)
         except msgspec.ValidationError as error:

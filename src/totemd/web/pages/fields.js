@@ -28,6 +28,12 @@ const CONTROLS = {
     const control = input(field, { type: "number", step: "any", value: field.value ?? "" });
     return [control, () => (control.value ? control.valueAsNumber : undefined)];
   },
+  // The server reads the units.
+  duration(field) {
+    const control = input(field, { value: field.value ?? "", title: "A number, or a time such as 500ms or 1m30s" });
+    const read = (text) => (Number.isFinite(Number(text)) ? Number(text) : text);
+    return [control, () => (control.value.trim() ? read(control.value) : undefined)];
+  },
   list(field) {
     const control = input(field, { value: (field.value ?? []).join(" ") });
     return [control, () => control.value.split(/[\s,]+/).filter(Boolean)];

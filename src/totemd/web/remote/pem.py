@@ -1,7 +1,6 @@
 """Reads a TLS certificate, its chain and its key from PEM files, in any order."""
 
 import base64
-import codecs
 import re
 import shlex
 import ssl
@@ -18,6 +17,7 @@ from cryptography.hazmat.primitives.asymmetric.types import PrivateKeyTypes
 
 from totemd.admin.errors import CommandError
 from totemd.host.web.authority import PEM, fingerprint_text
+from totemd.written import decode_loosely
 
 FILE_BYTES_MAX: Final = 1024 * 1024
 
@@ -78,8 +78,7 @@ def _read(path: Path) -> bytes:
 
 def _blocks(path: Path, data: bytes) -> list[tuple[str, str]]:
     """Return the label and the body of each PEM block. Text between the blocks is ignored."""
-    is_utf16 = data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-    _, *parts = _BEGIN.split(data.decode("utf-16" if is_utf16 else "utf-8", "replace"))
+    _, *parts = _BEGIN.split(decode_loosely(data))
     if not parts:
         name = shlex.quote(str(path))
         raise CommandError(

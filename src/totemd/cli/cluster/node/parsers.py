@@ -1,6 +1,7 @@
 """The argument parsers and help texts of `totemctl node`, imported only when one of its commands is used."""
 
 from totemd.cli.services.parsers import add_cluster_commands as add_drain_commands
+from totemd.durations import Duration
 from totemd.limits import LINKS_MAX, VOTES_MAX
 from totemd.presentation.terminal.command_line import (
     CHANGE_EXIT_HELP,
@@ -148,7 +149,7 @@ example:
   totemctl node pause 15    announce a pause of up to 15 seconds, for example
                             just before a backup freezes this host""",
     )
-    pause.add_argument("seconds", metavar="SECONDS", type=number(1, "time", 60), help="maximum duration: 1 to 60")
+    pause.add_argument("seconds", metavar="SECONDS", type=Duration(60, 1, whole=True), help="maximum duration: 1 to 60")
 
 
 def _add_repairs(commands: Commands) -> None:

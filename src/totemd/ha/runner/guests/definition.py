@@ -1,7 +1,6 @@
 """Reads /guests/NAME.KIND, the definition of the guest that the unit ha-KIND@NAME.service runs as root."""
 
 import re
-import shlex
 from typing import Final
 
 from totemd.errors import OperatorError, printable
@@ -10,6 +9,7 @@ from totemd.ha.core.model import GUESTS
 from totemd.ha.definitions import STORE_WAIT_S as STORE_WAIT_S
 from totemd.ha.definitions import StoreUnavailable as StoreUnavailable
 from totemd.ha.definitions import require_service as require_service
+from totemd.written import shell_words
 
 _NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_-]{0,59}")
 
@@ -32,16 +32,16 @@ def read(kind: str, name: str, *, wait_s: float = STORE_WAIT_S) -> str:
 
 
 def lines(kind: str, name: str, text: str) -> list[tuple[int, list[str]]]:
-    """Return the number and the words of each line that is no comment. Quotes work as in a shell; nothing expands."""
-    found = []
-    for number, line in enumerate(text.split("\n"), 1):
-        if line.strip() and not line.lstrip().startswith("#"):
-            try:
-                found.append((number, shlex.split(line)))
-            except ValueError:
-                raise OperatorError(
-                    f"{path_of(kind, name)}, line {number}: a quote is not closed, or the line ends with a backslash"
-                ) from None
+    """Return the number and the words of each line. A backslash continues a command, but not an option."""
+    found: list[tuple[int, list[str]]] = []
+    for (number, first), *others in shell_words(text, path_of(kind, name)):
+        found.append((number, [first]))
+        for place, word in others:
+            begun_at, begun = found[-1]
+            if place > begun_at and begun[0].startswith("-"):
+                found.append((place, [word]))
+            else:
+                begun.append(word)
     return found
 
 

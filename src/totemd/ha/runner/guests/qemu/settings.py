@@ -8,6 +8,7 @@ import shutil
 from collections.abc import Iterable
 from typing import Final
 
+from totemd.durations import Duration, InvalidDuration
 from totemd.errors import OperatorError
 from totemd.ha.runner.guests import definition
 from totemd.record import record
@@ -72,6 +73,12 @@ def parse(name: str, text: str) -> Settings:
     def invalid(problem: str) -> OperatorError:
         return OperatorError(f"{definition.path_of(KIND, name)}: {problem}")
 
+    def seconds(key: str, value: str, most_s: int) -> int:
+        try:
+            return int(Duration(most_s, 1, whole=True)(value))
+        except InvalidDuration:
+            raise invalid(f"{key} must be 1 to {most_s} seconds, such as 90 or 2m, not {value!r}") from None
+
     words = definition.words(KIND, name, text)
     directory, timeout_s, state_s = "", SHUTDOWN_TIMEOUT_S, STATE_TIMEOUT_S
     while words and re.match(r"\w+=", words[0]):
@@ -81,13 +88,9 @@ def parse(name: str, text: str) -> Settings:
                 raise invalid(f"StateDirectory must be an absolute path, not {value!r}")
             directory = value
         elif key == "ShutdownTimeout":
-            if not (re.fullmatch(r"[0-9]{1,3}", value) and 1 <= int(value) <= SHUTDOWN_TIMEOUT_MAX_S):
-                raise invalid(f"ShutdownTimeout must be 1 to {SHUTDOWN_TIMEOUT_MAX_S} seconds, not {value!r}")
-            timeout_s = int(value)
+            timeout_s = seconds(key, value, SHUTDOWN_TIMEOUT_MAX_S)
         elif key == "StateTimeout":
-            if not re.fullmatch(r"[1-9][0-9]{0,8}", value):
-                raise invalid(f"StateTimeout must be 1 to 999999999 seconds, not {value!r}")
-            state_s = int(value)
+            state_s = seconds(key, value, 999_999_999)
         else:
             raise invalid(f"unknown setting {key!r}; the settings are StateDirectory, StateTimeout and ShutdownTimeout")
     if not words or not re.fullmatch(r"(/.*/)?(qemu[\w.-]*|kvm)", words[0]):
