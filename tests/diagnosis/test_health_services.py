@@ -58,6 +58,8 @@ def test_only_a_running_or_stopped_service_is_healthy(state):
         (measured(service(problem="drained"), drained=(2,)), ""),
         (measured(service(problem="drained", no_takeover="alone"), drained=(2,)), "because alone"),
         (measured(service(problem="not allowed", no_takeover="alone", allow=(1,))), ""),
+        (measured(service(problem="not allowed", no_takeover="alone", allow=(1, 5))), "have left the cluster"),
+        (measured(replace(service(no_takeover="1 of 2"), lack="voters")), "because 1 of 2"),
         (measured(service("stopped", problem="no unit")), ""),
     ],
 )

@@ -191,7 +191,9 @@ def _final_warnings(view: View, name: str, *, waited: bool) -> Iterator[str]:
     yield from (f"on {line}" for line in warning_lines(allowed, acknowledged=False))
     if waited and service.definition and service.definition.started and view.awaits_check(name):
         yield f"the followed check of {name} passes on no node, so none holds its addresses yet"
-    if cause := service.no_takeover if waited else view.ring.quorum_overlap:
+    # Without the wait, the nodes have yet to say whether they can run it.
+    expected = view.obstacle_without(service.nodeid, allow or view.members)
+    if cause := service.no_takeover if waited else expected and expected.text:
         yield f"no automatic takeover because {cause}"
 
 

@@ -5,15 +5,26 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from functools import cached_property
 from typing import Final
 
-from totemd.client.records import Node, Status
+from totemd.client.records import Node, Status, WitnessStatus
 from totemd.errors import printable
-from totemd.ha.core.model import DEFINITIONS, OWNERS, ROOT, Caveat, Definition, Fitness, ManagedUnit
+from totemd.ha.core.model import (
+    DEFINITIONS,
+    MISSING,
+    OWNERS,
+    PORT_TAKEN,
+    ROOT,
+    Caveat,
+    Definition,
+    Fitness,
+    ManagedUnit,
+)
 from totemd.ha.core.ownership import FROZEN, RESERVED, OwnerRecord
 from totemd.ha.core.placement import NOT_EXAMINED, Placement
 from totemd.ha.core.plan import plan
 from totemd.ha.core.signals import Signals
 from totemd.ha.core.snapshot import Snapshot
 from totemd.ha.logs import decode_log, log_path
+from totemd.ha.survival import Obstacle, Replica, obstacle_without
 from totemd.ids import NodeId
 from totemd.record import record, replace
 
@@ -92,6 +103,9 @@ class ServiceStatus:
     """The services on the same node from which this one should be kept apart."""
     waits_for: tuple[str, ...] = ()
     """If the service is waiting, those that it starts after and that do not run."""
+    lack: str = ""
+    """The keyword for `no_takeover`: "safety", "voters" (the cluster has too few), "votes" or "replicas" (too few are
+    present), "node", or "service" (one that it starts after)."""
 
 
 @record
@@ -131,14 +145,15 @@ class View:
         nodes: Sequence[Node],
         present: Mapping[str, NodeId],
         read_only: str,
-        absent_stores: Collection[NodeId] = (),
+        replicas: Sequence[Replica] = (),
         logs: Mapping[str, bytes] | None = None,
         entries: Iterable[bytes] = (),
+        witness_views: Mapping[NodeId, WitnessStatus] | None = None,
     ) -> None:
         """Combine the data from which the status of the highly available services is derived.
 
         `present` maps the id of each connected totemd-services process to its node. `read_only` says why the shared
-        files cannot be written, and is empty if they can. `absent_stores` are the nodes whose replica is offline.
+        files cannot be written, and is empty if they can. `witness_views` are those of the other members.
         `logs` holds the failure logs by path, and `entries` are those of the runners in the member records.
         """
         self.snapshot = snapshot
@@ -151,7 +166,9 @@ class View:
         too_old = too_old.difference(present.values()) | self.announced.without_entry
         self.fenceable = snapshot.fence_devices.keys() - too_old
         self._read_only = read_only
-        self._absent_stores = absent_stores
+        self._replicas = replicas
+        self._absent_stores = {one.nodeid for one in replicas} - {one.nodeid for one in replicas if one.here}
+        self._witness_views = witness_views or {}
         self._logs = logs or {}
         paths = (path.rpartition("/") for path in snapshot.invalid)
         self.names = sorted({*snapshot.definitions, *(name for above, _, name in paths if above == DEFINITIONS)})
@@ -263,21 +280,50 @@ class View:
         else:
             state, reason = self._with_absent_owner(name, found, nodes)
         nodeid = found.owner.nodeid if found else None
-        no_takeover = "maintenance is on" if self.in_maintenance(name) else self.ring.quorum_overlap
-        if found and found.power_fenced:
-            no_takeover = no_takeover or self._why_unfenceable(found.owner.nodeid)
-        elif found and found.escapes:
-            no_takeover = no_takeover or ESCAPING
-        if nodes and all(node.problem and not node.check_fails for node in nodes if node.nodeid != nodeid):
-            no_takeover = no_takeover or "no other node can run the service"
+        obstacle = self._obstacle(name, nodes) or self._lost_dependency(name) or Obstacle("", "")
         token = (found.token or self.snapshot.versions[f"{OWNERS}/{name}"]) if found else None
         node = self.label(nodeid) if nodeid else None
         beside = self._unwanted_neighbours(name, definition, nodeid) if definition and nodeid else ()
         is_due = state == "waiting" and definition and definition.started
         awaited = tuple(self.placement(name).awaited) if is_due else ()
+        reason = printable(reason)
         return ServiceStatus(
-            name, state, printable(reason), nodeid, node, token, no_takeover, definition, nodes, beside, awaited
+            name, state, reason, nodeid, node, token, obstacle.text, definition, nodes, beside, awaited, obstacle.lack
         )
+
+    def obstacle_without(self, owner: NodeId | None, able: Collection[NodeId]) -> Obstacle | None:
+        """Return why none of the `able` nodes would take over from `owner`. Without one, any of them may become it."""
+        if self._read_only and self.ring.quorate:
+            return Obstacle("replicas", "the shared files are read-only")
+        cluster = self.ring, self._replicas, self._witness_views, self.label
+        owners = [owner] if owner else able or [self.ring.nodeid]
+        return next(filter(None, (obstacle_without(one, able, *cluster) for one in owners)), None)
+
+    def _obstacle(self, name: str, nodes: Sequence[NodeFitness]) -> Obstacle | None:
+        found = self.held(name)
+        risk = "maintenance is on" if self.in_maintenance(name) else self.ring.quorum_overlap
+        if found and found.power_fenced:
+            risk = risk or self._why_unfenceable(found.owner.nodeid)
+        elif found and found.escapes:
+            risk = risk or ESCAPING
+        if risk:
+            return Obstacle("safety", risk)
+        return self.obstacle_without(found.owner.nodeid if found else None, [n.nodeid for n in nodes if _is_able(n)])
+
+    def _lost_dependency(self, name: str) -> Obstacle | None:
+        """Find a service that `name` starts after, and that would not run again after the loss of the owner."""
+        definitions, found, restarting = self.snapshot.definitions, self.held(name), [name]
+        for each in restarting:
+            for needed in definitions[each].after:
+                if not found or needed not in definitions or needed in restarting:
+                    continue
+                if (held := self.held(needed)) is None:
+                    return Obstacle("service", f"the service starts after {needed}, which does not run")
+                if held.owner.nodeid == found.owner.nodeid:
+                    if self._obstacle(needed, self._fitness(needed, definitions[needed])):
+                        return Obstacle("service", f"the service starts after {needed}, which cannot fail over")
+                    restarting.append(needed)
+        return None
 
     def _unwanted_neighbours(self, name: str, definition: Definition, nodeid: NodeId) -> tuple[str, ...]:
         related = (
@@ -432,6 +478,11 @@ class View:
             "waiting",
             f"{gone}; the other nodes wait {found.terms.takeover_s:.1f} s for the service to stop on {owner}",
         )
+
+
+def _is_able(node: NodeFitness) -> bool:
+    kinds = {one.id.partition(":")[0] for one in node.warnings if not one.acknowledged}
+    return (node.check_fails or not node.problem) and kinds.isdisjoint((MISSING, PORT_TAKEN))
 
 
 def shown_warnings(caveats: Iterable[Caveat], definition: Definition) -> tuple[ServiceWarning, ...]:

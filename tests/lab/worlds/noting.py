@@ -36,12 +36,12 @@ class HistoryWorld(World):
     def seen(self, nodeid):
         """Return the node's status and node list as a client sees them."""
         node = self.lives[nodeid].node
-        return decode_status(_sent(node.status())), decode_nodes(_sent({"nodes": node.nodes()}))
+        return decode_status(as_sent(node.status())), decode_nodes(as_sent({"nodes": node.nodes()}))
 
     def explained(self, nodeid):
         """Return the explanation that `totemctl why` gives on this node."""
         events = [history_map(event) for event in self.events(nodeid)]
-        return explain(*self.seen(nodeid), decode_events(_sent({"events": events})), self.lives[nodeid].node.now)
+        return explain(*self.seen(nodeid), decode_events(as_sent({"events": events})), self.lives[nodeid].node.now)
 
 
 def with_outcome(outcome, text):
@@ -49,5 +49,5 @@ def with_outcome(outcome, text):
     return found({"failed": "symptom", "unknown": "unknown.check"}.get(outcome, outcome), text=text)
 
 
-def _sent(value):
+def as_sent(value):
     return msgpack.unpackb(msgpack.packb(value), strict_map_key=False)

@@ -28,6 +28,7 @@ Each service has these keys:
   nodeid, node      the id and name of the node that owns the service
   token             the owner's fencing token
   no_takeover       why automatic failover is impossible now, or ""
+  lack              a keyword for that, such as votes, replicas or node
   shares_node_with  the services on its node that it should be apart from
   waits_for         the services that must run before it can start
   nodes             each node's ability to run the service:

@@ -40,6 +40,7 @@ _LACKS: Final = {
     PORT_TAKEN: "service_failover.port_taken",
     NO_GATEWAY: "service_failover.no_gateway",
 }
+_NO_TAKEOVER: Final = {lack: f"service_failover.{lack}" for lack in ("voters", "votes", "replicas", "node")}
 # These are about the path between a standby and the owner.
 _PATHS: Final = {UNREACHABLE: "service_failover.unreachable", PACKET_SIZE: "service_failover.packet_size"}
 
@@ -145,14 +146,11 @@ def _risks(service: ServiceStatus, overview: Overview) -> Iterator[Finding]:
         yield found("service_failover.unmanaged")
     if service.definition is None or service.definition.maintenance or service.state != "running":
         return
-    for other in overview.services:
-        if other.name in service.definition.after and other.state == "stopped":
-            yield found("service_failover.needs", needed=other.name)
+    stopped = [one.name for one in overview.services if one.name in service.definition.after and one.state == "stopped"]
+    yield from (found("service_failover.needs", needed=name) for name in stopped)
     allow = service.definition.allow
     allowed = [node for node in service.nodes if not allow or node.nodeid in allow]
     usable = [node for node in allowed if node.nodeid not in overview.drained]
-    if service.no_takeover and len(allowed) > 1:
-        yield found("service_failover.no_takeover", reason=service.no_takeover)
     for problem in dict.fromkeys(node.problem for node in usable if node.problem and not node.check_fails):
         same = [node for node in usable if node.problem == problem]
         yield found("service_failover.obstacle", obstacles=problems(same), involves=tuple(node.nodeid for node in same))
@@ -163,3 +161,9 @@ def _risks(service: ServiceStatus, overview: Overview) -> Iterator[Finding]:
     yield from _path_faults(service, usable)
     if warnings := problems(replace(node, problem=_other_warnings(node)) for node in usable):
         yield found("service_failover.warning", warnings=warnings)
+    # A service that is confined to one node is not meant to fail over.
+    if service.no_takeover and len(allow or allowed) > 1 and not (stopped and service.lack == "service"):
+        code = "service_failover.removed" if len(allowed) == 1 else _NO_TAKEOVER.get(service.lack)
+        standbys = tuple(node.nodeid for node in usable if node.nodeid != service.nodeid)
+        involves = (standbys or (service.nodeid,)) if service.lack == "node" else ()
+        yield found(code or "service_failover.no_takeover", reason=service.no_takeover, involves=involves)

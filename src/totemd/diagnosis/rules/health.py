@@ -15,6 +15,7 @@ _UNAVAILABLE: Final = "the shared files are unavailable on this node: "
 _REPLICA: Final = "the replica of the shared files on {nodes} is "
 _WHY_THERE: Final = "run `{command}` there", "totemctl why"
 _DETAILS: Final = "run `{command}` for the details", "totemctl service status {service}"
+_NO_TAKEOVER: Final = "service {service} has no automatic takeover because {reason}"
 
 RULES: Final = {
     "passed": Rule("{text}", outcome=Outcome.PASSED),
@@ -212,7 +213,31 @@ RULES: Final = {
         "run {command}",
         "totemctl service start {needed}",
     ),
-    "service_failover.no_takeover": Rule("service {service} has no automatic takeover because {reason}", *_DETAILS),
+    "service_failover.no_takeover": Rule(_NO_TAKEOVER, *_DETAILS),
+    "service_failover.voters": Rule(
+        _NO_TAKEOVER,
+        "give the nodes equal votes, and add a witness or a third node to two; see `{command}`",
+        "totemctl cluster witness --help",
+        manual="services.md#when-there-is-no-automatic-takeover",
+    ),
+    "service_failover.votes": Rule(
+        _NO_TAKEOVER,
+        "restore the missing votes; `{command}` shows them",
+        "totemctl cluster status",
+        follows=(*_VOTERS, "quorum_margin"),
+    ),
+    "service_failover.replicas": Rule(
+        _NO_TAKEOVER,
+        "bring the missing replicas back; `{command}` shows them",
+        "totemctl files status",
+        follows=("files_replicas", "witness"),
+    ),
+    "service_failover.node": Rule(_NO_TAKEOVER, *_DETAILS, follows=("members", "units", "files_replicas")),
+    "service_failover.removed": Rule(
+        "service {service} has no automatic takeover because its other allowed nodes have left the cluster",
+        "allow other nodes with --allow, or all with `{command}`",
+        "totemctl service set {service} --clear allow",
+    ),
     "service_failover.obstacle": Rule(
         "service {service} cannot run on {obstacles}", *_DETAILS, follows=("members", "units")
     ),

@@ -3,11 +3,14 @@
 import random
 import time
 from collections.abc import Callable, Collection, Mapping, Sequence
+from math import inf
 from typing import Final, TypeAlias
 
 from totemd.client import Files
+from totemd.client._decoding import decode
 from totemd.client.blocking import BlockingClient
 from totemd.client.errors import Refused
+from totemd.client.records import WitnessStatus
 from totemd.ha.core import RUNNER_ENTRY
 from totemd.ha.core.documents import encode
 from totemd.ha.core.model import (
@@ -26,11 +29,15 @@ from totemd.ha.status import (
     EXPOSED,
     View,
 )
+from totemd.ha.survival import Replica
 from totemd.ha.trust import root_only
+from totemd.ids import NodeId
 
 ATTEMPTS_MAX: Final = 20
 """Maximum number of attempts for a read that conflicts with other clients' changes."""
 PAUSE_MAX_S: Final = 2.0
+REPORTS_WAIT_S: Final = 1.0
+REPORT_VALID_S: Final = 5.0
 CONFLICTS_S: Final = 30.0
 """How long a write is retried while it conflicts with other clients' changes."""
 
@@ -60,16 +67,28 @@ class Access:
         self._with_logs = logs
         self._contents: dict[str, tuple[int, bytes]] = {}
         self._previous: Snapshot | None = None
+        self._reports_due = inf
 
     def view(self) -> View:
         """Return a snapshot of the highly available services, together with the ring's membership and quorum."""
         store, snapshot, ring = self.files.status(), self._snapshot(), self.daemon.status()
         present = ring.service_runners or {}
-        here = {copy["nodeid"] for copy in store["copies"] if copy["here"]}
-        absent = {copy["nodeid"] for copy in store["copies"]} - here
+        replicas = [decode(Replica, copy) for copy in store["copies"]]
         logs = {path: data for path, (_, data) in self._contents.items() if path.startswith(f"{LOGS}/")}
         read_only = "" if store["writable"] else store["text"]
-        return View(snapshot, ring, self.daemon.nodes(), present, read_only, absent, logs, self._entries())
+        views = self._witness_views(ring.nodeid) if ring.witness and not read_only else {}
+        return View(snapshot, ring, self.daemon.nodes(), present, read_only, replicas, logs, self._entries(), views)
+
+    def _witness_views(self, me: NodeId) -> dict[NodeId, WitnessStatus]:
+        """Return how the other members see the witness. Only the first call waits for their reports."""
+        self._reports_due = min(self._reports_due, time.monotonic() + REPORTS_WAIT_S)
+        while "hosts" in self.daemon.welcome.features:
+            others = [one for one in self.daemon.hosts() if one.nodeid != me]
+            recent = {one.nodeid: one.host for one in others if one.host and (one.age_s or 0.0) < REPORT_VALID_S}
+            if len(recent) == len(others) or time.monotonic() >= self._reports_due:
+                return {nodeid: host.witness for nodeid, host in recent.items() if host.witness}
+            time.sleep(REPORTS_WAIT_S / 50)
+        return {}
 
     def _entries(self) -> list[bytes]:
         try:

@@ -44,7 +44,7 @@ class Preview:
     """The node on which the units already run, and keep running."""
     refusals: tuple[str, ...]
     failover: str = ""
-    """A sentence on how long a failover would take."""
+    """A sentence on how long a failover would take, or why there would be none."""
 
 
 def warning_lines(nodes: Iterable[NodeFitness | NodePreview], *, acknowledged: bool = True) -> list[str]:
@@ -90,6 +90,10 @@ def conclude(view: View, name: str, new: Definition, answers: Mapping[NodeId, As
         if is_banned or not same_parts(old, new):
             refusals.append(f"{name} would stop, and cannot start again without {cause}")
     failover = _failover(new) + (", by powering it off" if any(one.power_fenced for one in answers.values()) else "")
+    first = (found.owner.nodeid if found else adopt, *new.prefer)
+    owner = next((nodeid for nodeid in first if nodeid in able), None)
+    if obstacle := view.obstacle_without(owner, able + [n.nodeid for n in nodes if n.allowed and _may_be_old(view, n)]):
+        failover = f"Failover: not automatic, because {obstacle.text}"
     return Preview(tuple(nodes), new.resources.addresses, adopt, tuple(refusals), failover)
 
 
