@@ -180,6 +180,7 @@ DEAF = {"unicast": False, "sends_steadily": True, "heard_ago_s": 0.2}
     [
         ("nat", {"other_address": "10.9.9.9"}),
         ("encryption", {"encrypts": False}),
+        ("duplicate_address", {"host": True, "port_closed": True, "new_hardware_address": "02:00:00:00:00:99"}),
         ("duplicate_address", {**DEAF, "port_closed": True, "new_hardware_address": "02:00:00:00:00:99"}),
         ("firewall", {**DEAF, "port_closed": True}),
         ("cut", DEAF),

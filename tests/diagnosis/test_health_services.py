@@ -11,7 +11,7 @@ from totemd.diagnosis.health.metrics import metrics_text
 from totemd.diagnosis.health.model import Measured, StoreStatus
 from totemd.diagnosis.health.registry import Verdict, concerns, diagnose, evaluate, is_ready, verdict
 from totemd.ha.core.model import Definition, Resources
-from totemd.ha.status import STATES, NodeFitness, Overview, ServiceStatus
+from totemd.ha.status import STATES, NodeFitness, Overview, ServiceStatus, ServiceWarning
 from worlds.noting import HistoryWorld
 
 PASSED = passed("works")
@@ -66,6 +66,20 @@ def test_only_a_running_or_stopped_service_is_healthy(state):
 def test_risks_to_a_failover_are_warnings(seen, warning):
     found = [(each.check, warning in each.sentence) for each in concerns(evaluate(seen))]
     assert found == [("service_failover", True)] * bool(warning)
+
+
+@pytest.mark.parametrize("kind", ["unreachable", "no-answer"])
+@pytest.mark.parametrize("third", ["", "same", "cut-off"])
+@pytest.mark.parametrize("has_gateway", [False, True])
+def test_a_service_that_no_standby_reaches_is_critical_if_the_gateway_answers(kind, third, has_gateway):
+    def warned(kind):
+        return (ServiceWarning(f"{kind}:192.0.2.9", "silence", False),) if kind else ()
+
+    web = service(warnings=warned(kind), reaches_gateway=has_gateway)
+    other = NodeFitness(3, "tope", "", warnings=warned(kind if third == "same" else third))
+    results = evaluate(measured(replace(web, nodes=(*web.nodes, other))))
+    assert verdict(results) is (Verdict.CRITICAL if has_gateway and third else Verdict.WARNING)
+    assert any("firewall" in each.remedy for each in concerns(results)) == (kind == "unreachable")
 
 
 def test_unreadable_services_are_not_healthy():

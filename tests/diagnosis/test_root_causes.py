@@ -7,14 +7,14 @@ from types import SimpleNamespace
 import pytest
 
 from totemd.alerts.problems import inhibited
-from totemd.client.records import HistoryEvent
+from totemd.client.records import ClusterWarning, HistoryEvent
 from totemd.diagnosis.finding import passed
 from totemd.diagnosis.health.model import Measured, ReplicaStatus, StoreReport, StoreStatus, SurveyResults
 from totemd.diagnosis.health.registry import diagnose, evaluate
 from totemd.ha.core.model import Definition, Resources
 from totemd.ha.status import NodeFitness, Overview, ServiceStatus
 from totemd.presentation.findings import explanation_lines, health_report
-from totemd.presentation.health_summary import verdict_facts
+from totemd.presentation.health_summary import problem_texts, verdict_facts
 from totemd.web.dashboard import problem_cards
 from worlds.noting import HistoryWorld
 
@@ -60,6 +60,18 @@ def test_one_absent_node_is_one_problem(absent):
 def test_a_fault_on_another_node_is_not_blamed_on_the_absent_one():
     state = state_of(without(3), (2, 3))
     assert {check for _, check, _ in cards_of(state)} == {"members", "files_replicas", "service_failover"}
+
+
+@pytest.mark.parametrize("kind", ["processor", "overload"])
+def test_all_causes_precede_consequences_and_hard_faults_a_lack_of_cpu_time(kind):
+    state = state_of(without(3), (3,), full=(2,))
+    warnings = ClusterWarning(kind, (1,), "busy"), ClusterWarning("link down", (1, 2), "down")
+    state = replace(state, status=replace(state.status, warnings=warnings))
+    found = diagnose(state, evaluate(state))
+    assert [each.cause for each in found[:4]] == ["crash", "link_down", "files_disk", kind]
+    assert {each.caused_by.cause for each in found[4:]} == {"crash"}
+    assert [len(consequences) for _, _, consequences in cards_of(state)] == [3, 0, 0, 0]
+    assert problem_texts(state.status, evaluate(state))[-1] == "busy"
 
 
 def test_lost_quorum_is_told_with_its_cause():

@@ -190,6 +190,7 @@ def _serve(arguments: argparse.Namespace) -> int:
     from totemd.host.allocator import keep_memory, reserve_huge_pages
     from totemd.host.core_files import disable_core_dumps, enable_fatal_traceback
     from totemd.host.service_manager import notify_service_manager, send_watchdog_and_status
+    from totemd.host.shortage.crashes import note_clean_stop, note_start
     from totemd.host.shortage.preparation import prepare_for_shortage
     from totemd.host.start_error import clear_start_error, note_start_error
     from totemd.host.web.settings import FLAG, SETTINGS
@@ -209,6 +210,7 @@ def _serve(arguments: argparse.Namespace) -> int:
         note_start_error(arguments.run_dir, text, remedy)
         raise MachineError(f"{text}. To do: {remedy}" if remedy else text) from error
     clear_start_error(arguments.run_dir)
+    note_start(arguments.run_dir)
     disk.preallocate_journal()
     store = FileStore(disk, arguments.socket, _log, founds=arguments.init)
     server = Server(store, arguments.run_dir, __version__, HOOKS)
@@ -238,6 +240,7 @@ def _serve(arguments: argparse.Namespace) -> int:
 
     trio.run(run, clock=cast("trio.abc.Clock", Clock()))
     disk.close()
+    note_clean_stop(arguments.run_dir)
     clear_start_error(arguments.run_dir)
     return 0
 

@@ -397,6 +397,8 @@ class UnitFacts:
     """One of "enabled", "disabled" or "masked"."""
     state: str
     """One of "running", "frozen" or "stopped"."""
+    crashes: int = 0
+    """How often it has crashed in the last ten minutes. Only the store and the service runner count that."""
 
 
 @record
@@ -444,6 +446,8 @@ class HostFacts:
     connections: ConnectionUsage | None = None
     """The clients of the daemon's own socket."""
     shortages: tuple[Shortage, ...] = ()
+    web_certificate_s: float | None = None
+    """The time until the certificate of the running web UI expires; negative once it has."""
 
 
 @record
@@ -525,7 +529,7 @@ class PathEvidence:
     stall_ms: int = 0
     """The duration of the peer daemon's latest stall, in milliseconds. 0 unless it has stalled repeatedly."""
     new_hardware_address: str | None = None
-    """The MAC address for the node's IP address, if it has changed since the node last answered."""
+    """A MAC address, other than the node's known one, to which its IP address has recently resolved."""
     other_address: str | None = None
     """An IP address that is not in the nodelist, but has sent packets with the peer's node id."""
     duplicate: bool = False

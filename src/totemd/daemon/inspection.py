@@ -1,6 +1,7 @@
 """Inspects the daemon's host for the health checks: its load, its units, and the files that the next start needs."""
 
 import os
+import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, suppress
 from pathlib import Path
@@ -12,6 +13,7 @@ from totemd.host import usage
 from totemd.host.own_units import own_units
 from totemd.host.shortage.failures import SHORTAGES, Shortages
 from totemd.host.shortage.tasks import has_free_tasks
+from totemd.host.web.expiry import published_expiry
 from totemd.record import record
 
 if TYPE_CHECKING:
@@ -71,6 +73,7 @@ class Inspection:
             "units": units,
             "faults": faults,
             "shortages": _shortages(units),
+            "web_certificate_s": _web_certificate_s(units),
         }
 
     def _file_faults(self, running: Running) -> list[dict[str, object]]:
@@ -119,6 +122,12 @@ def _shortages(units: Sequence[dict[str, object]]) -> list[dict[str, object]]:
         for program, each in found.items()
         if each.present() or each.lock_refusal
     ]
+
+
+def _web_certificate_s(units: Sequence[dict[str, object]]) -> float | None:
+    is_serving = any((unit["name"], unit["state"]) == ("totemd-web.service", "running") for unit in units)
+    expiry = published_expiry() if is_serving else None
+    return None if expiry is None else expiry - time.time()
 
 
 def _system_disk() -> Path:

@@ -473,6 +473,9 @@ class Daemon:
         for nodeid, found in endpoints.items():
             if found and self._node.paths.peer(nodeid).has_stopped_answering_icmp:
                 self._nursery.start_soon(self._probe_with_tcp, self._host_prober, nodeid, found[0][0])
+        self._look_at_neighbours()
+
+    def _look_at_neighbours(self) -> None:
         if trio.current_time() > self._neighbours_due:
             self._neighbours_due = trio.current_time() + NEIGHBOURS_S
             self._nursery.start_soon(self._read_neighbours)
@@ -649,6 +652,8 @@ class Daemon:
         while True:
             await trio.sleep(DISK_CHECK_S)
             self._cpu.sample()
+            # A foreign MAC address shows only against one that was seen while all was well.
+            self._look_at_neighbours()
             problem = await retry_in_thread(disk_problem, self._state.path)
             self._node.disk_looked_at(problem, trio.current_time())
             self._pump()
@@ -671,6 +676,7 @@ class Daemon:
         while True:
             await self._inspection_due.wait()
             self._inspection_due, envelope = trio.Event(), self._node.encrypted_envelope
+            self._look_at_neighbours()
             running = Running(self._configuration, self._last_read, () if envelope is None else envelope.keys.secrets())
             try:
                 facts = await in_thread(self._inspection.facts, running, abandon_on_cancel=True)

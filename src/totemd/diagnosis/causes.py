@@ -63,6 +63,15 @@ def _is_flapping(path: PathEvidence) -> bool:
     return path.dropouts or (path.outages >= 2 and path.partial_rounds * 2 < path.answered_rounds)
 
 
+def _shares_address(path: PathEvidence) -> bool:
+    is_disturbed = path.unicast is False or _is_lossy(path) or _is_flapping(path)
+    return bool(path.new_hardware_address) and _is_running(path) and is_disturbed
+
+
+def _has_lost_address(path: PathEvidence) -> bool:
+    return bool(path.new_hardware_address and path.host and not path.unicast) and path.departure != "crashed"
+
+
 def _has_shrunk(path: PathEvidence) -> bool:
     return bool(path.reduced_mtu_bytes) and path.absent_s is None and path.answered_rounds == path.rounds
 
@@ -77,7 +86,8 @@ SIGNS: Final = (
     Sign("nat", lambda path: path.other_address and not path.unicast, "other_address", members=False),
     Sign("key.plain", lambda path: path.encrypts is False, members=False),
     Sign("key.encrypted", lambda path: path.encrypts, members=False),
-    Sign("duplicate_address", lambda path: _is_one_way(path) and path.new_hardware_address, "new_hardware_address"),
+    Sign("duplicate_address", _shares_address, "new_hardware_address"),
+    Sign("duplicate_address.silent", _has_lost_address, "new_hardware_address", members=False),
     Sign("overload", lambda path: path.stall_ms, "stall_ms"),
     Sign("loss", _is_lossy, mutual=True),
     Sign("delay", _is_slow, "round_trip_ms", mutual=True),

@@ -1,4 +1,4 @@
-"""Puts findings in order: current root causes first, each with its consequences, and healed faults last."""
+"""Puts findings in order: current root causes first, then their consequences, and healed faults last."""
 
 from collections.abc import Collection, Sequence
 from typing import Final
@@ -7,6 +7,7 @@ from totemd.client.records import HistoryEvent, Node, Status
 from totemd.diagnosis.finding import Finding, Severity
 from totemd.diagnosis.incidents import host_stalls, recent_past
 from totemd.diagnosis.ring import is_measured, ring_problems
+from totemd.diagnosis.rules.ring import BUSY
 from totemd.ids import NodeId
 from totemd.record import replace
 
@@ -46,9 +47,7 @@ def by_root_cause(findings: Sequence[Finding]) -> list[list[Finding]]:
     for finding in failed:
         if (finding.code, finding.nodes, finding.facts) in included:
             continue
-        root = finding
-        while root.caused_by is not None:
-            root = root.caused_by
+        root = root_of(finding)
         if root not in roots:
             roots.append(root)
             problems.append([])
@@ -56,6 +55,17 @@ def by_root_cause(findings: Sequence[Finding]) -> list[list[Finding]]:
     for problem in problems:
         problem.sort(key=is_consequence)
     return sorted(problems, key=_rank)
+
+
+def causes_first(findings: Sequence[Finding]) -> list[Finding]:
+    """Return the failed `findings`: all root causes, then all consequences, then the healed faults."""
+    ranked = (each for problem in by_root_cause(findings) for each in problem)
+    return sorted(ranked, key=lambda each: (each.rule.healed, is_consequence(each)))
+
+
+def root_of(finding: Finding) -> Finding:
+    """Return the finding at the start of a chain of causes."""
+    return finding if finding.caused_by is None else root_of(finding.caused_by)
 
 
 def is_consequence(finding: Finding) -> bool:
@@ -67,15 +77,16 @@ def _rank(problem: Sequence[Finding]) -> tuple[bool, ...]:
     first = problem[0]
     is_known = first.check == "members" or is_measured(first)
     is_critical = any(each.severity is Severity.CRITICAL for each in problem)
+    is_busy = first.cause in BUSY and first.check != "members"
     # A node that left cleanly does not disturb the others, so a measured fault matters more.
-    return first.rule.healed, first.check != "quorum", not is_known, first.cause == "left", not is_critical
+    return first.rule.healed, first.check != "quorum", is_busy, not is_known, first.cause == "left", not is_critical
 
 
 def current_problems(
     status: Status, nodes: Sequence[Node], events: Sequence[HistoryEvent], now: float
 ) -> tuple[Finding, ...]:
     """Return the problems that the daemon alone shows, the most important first."""
-    return tuple(each for problem in by_root_cause(ring_problems(status, nodes, events, now)) for each in problem)
+    return tuple(causes_first(ring_problems(status, nodes, events, now)))
 
 
 def explain(status: Status, nodes: Sequence[Node], events: Sequence[HistoryEvent], now: float) -> tuple[Finding, ...]:

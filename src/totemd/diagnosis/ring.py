@@ -16,7 +16,7 @@ from totemd.diagnosis.finding import Finding, Severity, because, found
 from totemd.diagnosis.incidents import is_recent, joined_in
 from totemd.diagnosis.names import event_text
 from totemd.diagnosis.older import failed_write, warning_facts
-from totemd.diagnosis.rules.ring import MEASURED
+from totemd.diagnosis.rules.ring import BUSY, MEASURED
 from totemd.diagnosis.witness import missing_vote
 from totemd.errors import refusal_sentence
 from totemd.ids import NodeId
@@ -91,7 +91,7 @@ def _lost_quorum(
     votes, blocker = status.votes, quorum_blocker(status)
     absence = next((each for each in problems if each.check == "members"), None)
     has_votes = votes.total >= votes.quorum > 0
-    if has_votes and (fault := next(filter(is_measured, problems), None)):
+    if has_votes and (fault := min(filter(is_measured, problems), key=lambda one: one.cause in BUSY, default=None)):
         return because(fault, "no_quorum.disturbed", blocker=blocker or "although enough votes are present")
     if lease_text(status):
         # A withheld vote is a cause. A lapsed lease is only a symptom.

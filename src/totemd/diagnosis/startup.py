@@ -210,6 +210,9 @@ def why_not_running(error: CannotConnect, config: str, state_dir: Path | str | N
     if fault := missing_address(config, state_dir) or cannot_start(error.path, config, state_dir):
         return fault
     host = HostFiles(config, state_dir_of(config, state_dir))
+    with suppress(OSError):
+        if not Path(config).exists() and not any(host.state_dir.glob("ringid_*")):
+            return found("file.no_cluster", path=config)
     try:
         configuration = host.configuration or read_configuration(config, None)
         check_key(configuration)

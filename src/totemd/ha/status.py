@@ -8,6 +8,7 @@ from typing import Final
 from totemd.client.records import Node, Status, WitnessStatus
 from totemd.errors import printable
 from totemd.ha.core.model import (
+    CUT_OFF,
     DEFINITIONS,
     MISSING,
     OWNERS,
@@ -78,6 +79,8 @@ class NodeFitness:
     """The last log lines of a recent failure. Only root and admin tokens get them."""
     check_fails: bool = False
     """Whether `problem` is only that the followed check fails, which is normal on a standby."""
+    reaches_gateway: bool = False
+    """Whether it cannot reach the service, but reaches the gateway of that network."""
 
 
 @record
@@ -369,6 +372,7 @@ class View:
                     shown_units(report.units),
                     log,
                     report.check_fails and problem == report.problem,
+                    report.exposure.reaches_gateway,
                 )
             )
         return tuple(rows)
@@ -482,7 +486,7 @@ class View:
 
 def _is_able(node: NodeFitness) -> bool:
     kinds = {one.id.partition(":")[0] for one in node.warnings if not one.acknowledged}
-    return (node.check_fails or not node.problem) and kinds.isdisjoint((MISSING, PORT_TAKEN))
+    return (node.check_fails or not node.problem) and kinds.isdisjoint((MISSING, PORT_TAKEN, CUT_OFF))
 
 
 def shown_warnings(caveats: Iterable[Caveat], definition: Definition) -> tuple[ServiceWarning, ...]:

@@ -7,6 +7,7 @@ from pathlib import Path
 from typing import Final
 
 from totemd.host.processes import cgroup_processes, is_frozen
+from totemd.host.shortage.crashes import recent_crashes
 
 OTHER_UNITS: Final = tuple(f"totemd-{name}.service" for name in ("files", "files-mount", "services", "web", "alerts"))
 DAEMON_UNITS: Final = ("totemd.service", "corosync.service")
@@ -20,7 +21,12 @@ def own_units() -> list[dict[str, object]]:
         return []
     wanted = {link.name for directory in _SETTINGS for link in directory.glob("*.wants/*.service")}
     return [
-        {"name": name, "startup": _startup(name, name in wanted), "state": _state(str(own.with_name(name)))}
+        {
+            "name": name,
+            "startup": _startup(name, name in wanted),
+            "state": _state(str(own.with_name(name))),
+            "crashes": recent_crashes(Path("/run", name.removesuffix(".service"))),
+        }
         for name in (own.name, *OTHER_UNITS)
     ]
 

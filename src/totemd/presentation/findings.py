@@ -5,7 +5,7 @@ from typing import Any
 
 from totemd.admin.service_units import advised_unit
 from totemd.client.records import HistoryEvent
-from totemd.diagnosis.explanation import is_consequence
+from totemd.diagnosis.explanation import is_consequence, root_of
 from totemd.diagnosis.finding import Finding, Names, Outcome, Remedy
 from totemd.diagnosis.health.registry import concerns, verdict
 from totemd.diagnosis.names import capitalized, with_names
@@ -74,10 +74,10 @@ class HealthReport:
 def explanations(found: Sequence[Finding], names: Names = None) -> tuple[Explanation, ...]:
     """Put ordered findings into words. With `names`, the sentences are finished, as people read them."""
     told: list[Explanation] = []
-    root, unit = None, advised_unit()
+    roots, unit = [*map(root_of, found)], advised_unit()
     for place, each in enumerate(found):
-        is_folded = root is not None and is_consequence(each)
-        root = root if is_folded else place
+        root = roots.index(roots[place])
+        is_folded = root != place and is_consequence(each)
         text, action = each.text(names), each.advice(names, unit)
         is_name = each.begins_with_name and each.outcome is not Outcome.UNKNOWN
         if each.outcome is Outcome.UNKNOWN:
@@ -124,7 +124,7 @@ def sentence(text: str, names: Mapping[int, str]) -> str:
 
 
 def explanation_lines(found: Sequence[Finding], names: Mapping[int, str]) -> Iterator[str]:
-    """Yield the lines of `totemctl why`: the main problem in full, then the other problems, and then the past."""
+    """Yield the lines of `totemctl why`: the main problem in full, the other problems, their results, and the past."""
     first, *others = explanations(found, names)
     yield first.sentence
     if first.evidence:
@@ -138,10 +138,7 @@ def explanation_lines(found: Sequence[Finding], names: Mapping[int, str]) -> Ite
         yield f"\nTo do: {first.remedy}."
     heading = ""
     for each in others:
-        if each.caused_by:
-            yield f"    As a result: {each.sentence}"
-            continue
-        section = "As a result:" if each.caused_by == 0 else "Earlier:" if each.healed else "Other findings:"
+        section = "Earlier:" if each.healed else "Other findings:" if each.caused_by is None else "As a result:"
         if section != heading:
             yield f"\n{(heading := section)}"
         yield f"  {each.sentence}"

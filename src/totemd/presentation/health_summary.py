@@ -8,6 +8,7 @@ from totemd.diagnosis.detector_messages import warning_texts
 from totemd.diagnosis.explanation import is_consequence
 from totemd.diagnosis.finding import Finding, Outcome
 from totemd.diagnosis.health.registry import SERVICES, Verdict, concerns, further_failures, verdict
+from totemd.diagnosis.rules.ring import BUSY
 
 _ADVICE: Final = "see totemctl health"
 
@@ -46,8 +47,9 @@ def verdict_facts(results: Sequence[Finding]) -> dict[str, object]:
 
 
 def problem_texts(status: Status, results: Sequence[Finding]) -> list[str]:
-    """Return one message per problem: first the daemon's warnings, then any other failed health checks.
+    """Return one message per problem: the daemon's warnings, any other failed checks, and last a lack of CPU time.
 
     If a warning and a check report the same problem, the warning is used, because scripts may search for its text.
     """
-    return [*warning_texts(status), *(each.sentence for each in further_failures(results))]
+    texts = [*warning_texts(status), *(each.sentence for each in further_failures(results))]
+    return sorted(texts, key={each.text for each in status.warnings if each.kind in BUSY}.__contains__)

@@ -8,7 +8,7 @@ import pytest
 from totemd.ha.core.daemon_restart import RESTART_GRACE_S, SETTLED_S
 from totemd.ha.core.documents import encode
 from totemd.ha.core.examination import NO_RUNNER_WAIT_S, SILENT_RUNNER_WAIT_S
-from totemd.ha.core.failback import FAILBACK_S
+from totemd.ha.core.failback import FAILBACK_S, PROVEN_S
 from totemd.ha.core.incidents import FAILURE_EXPIRY_S, LAST_RESORT_S, STRAY_WARNING_S
 from totemd.ha.core.model import (
     DEFINITIONS,
@@ -638,6 +638,7 @@ def test_a_leaving_runner_gives_its_reason():
     owner.runner.leave("of an upgrade")
     assert (cluster.run(), cluster.placement.obstacle(1)) == ([2], "of an upgrade")
     assert cluster.record.reason == "node 1 released the service because of an upgrade"
+    assert (cluster.run(PROVEN_S + 60), cluster.record.reason) == ([], "it has not moved or restarted recently")
 
 
 @pytest.mark.parametrize(

@@ -8,7 +8,7 @@ from totemd.client.errors import CannotConnect, ConnectionLost, TotemdClientErro
 from totemd.diagnosis.explanation import is_consequence
 from totemd.diagnosis.finding import Finding, found
 from totemd.diagnosis.health.measure import CLIENT_NAME
-from totemd.diagnosis.health.registry import evaluate, verdict, without_daemon
+from totemd.diagnosis.health.registry import evaluate, in_order, verdict, without_daemon
 from totemd.diagnosis.names import names_of
 from totemd.errors import printable
 from totemd.naming import named
@@ -25,7 +25,8 @@ def health(arguments: Namespace) -> int:
         print_json(jsonable(report))
         return overall.value
     lines = [f"{overall.name}: {named(report.summary, names)}"]
-    for result, check in zip(results, report.checks, strict=True):
+    for result in in_order(results):
+        check = report.checks[results.index(result)]
         word = check.severity.upper() if result.failed else check.result.replace("_", " ")
         lines.append(f"{word:<15} {check.id:<19} {named(check.evidence, names)}")
         if is_consequence(result):

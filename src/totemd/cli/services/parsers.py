@@ -34,7 +34,8 @@ Each service has these keys:
   nodes             each node's ability to run the service:
                     [{nodeid, name, problem, warning, failures, last_failure,
                       warnings: [{id, text, acknowledged}],
-                      units: [{name, origin, disk}], log, check_fails}]"""
+                      units: [{name, origin, disk}], log, check_fails,
+                      reaches_gateway}]"""
 
 _OPERATIONS: Final = {
     "start": "start_service",

@@ -8,6 +8,7 @@ from totemd.diagnosis.absences import is_managed
 from totemd.diagnosis.finding import Finding, found, not_applicable, passed, unknown
 from totemd.diagnosis.health.file_checks import DISK_LOW_BYTES, without_store
 from totemd.diagnosis.health.model import Measured
+from totemd.diagnosis.ring import CRASH_LOOP_MIN
 from totemd.diagnosis.rules import RULES
 from totemd.errors import printable
 from totemd.ids import NodeId
@@ -75,6 +76,14 @@ def units(_: Measured, nodeid: NodeId, host: HostFacts) -> Iterator[Finding]:
     for unit in host.units[1:]:
         if unit.state == "frozen" or (unit.name in _ALWAYS_ON and (unit.startup, unit.state) == ("enabled", "stopped")):
             yield found(f"units.{unit.state}", (nodeid,), unit=printable(unit.name))
+        if unit.crashes >= CRASH_LOOP_MIN:
+            yield found("units.crash_loop", (nodeid,), unit=printable(unit.name), count=unit.crashes)
+
+
+def certificate(_: Measured, nodeid: NodeId, host: HostFacts) -> Iterator[Finding]:
+    """Check that the web UI's certificate has not expired."""
+    if (host.web_certificate_s or 0.0) < 0:
+        yield found("web_certificate", (nodeid,))
 
 
 def host_resources(state: Measured) -> list[Finding]:

@@ -6,7 +6,7 @@ from typing import Final
 
 from totemd.client.records import HistoryEvent, Node, Status
 from totemd.diagnosis.absences import absent_nodes
-from totemd.diagnosis.explanation import by_root_cause, with_causes
+from totemd.diagnosis.explanation import causes_first, is_consequence, with_causes
 from totemd.diagnosis.finding import Finding, Outcome, Severity, passed, unknown
 from totemd.diagnosis.health import checks, file_checks, firewall_checks, host_checks, service_checks
 from totemd.diagnosis.health.file_checks import of_store
@@ -81,6 +81,7 @@ CHECKS: Final = (
     Check("files_space", Severity.WARNING, of_store(file_checks.space)),
     FAILOVER,
     Check("firewall_rules", Severity.WARNING, firewall_checks.firewall),
+    Check("web_certificate", Severity.WARNING, of_hosts(host_checks.certificate, "no certificate has expired")),
     Check("connections", Severity.WARNING, host_checks.connections),
     Check("slow_clients", Severity.WARNING, checks.slow_clients),
     Check("clock_skew", Severity.WARNING, checks.clock_skew),
@@ -114,14 +115,22 @@ def without_daemon(reason: Finding) -> tuple[Finding, ...]:
 
 
 def concerns(results: Sequence[Finding]) -> list[Finding]:
-    """Return the problems, each root cause before its consequences; if there are none, the unknown results."""
-    failed = [each for problem in by_root_cause(results) for each in problem]
+    """Return the problems, all root causes before their consequences; if there are none, the unknown results."""
+    failed = causes_first(results)
     return failed or [each for each in results if each.outcome is Outcome.UNKNOWN]
+
+
+def in_order(results: Sequence[Finding]) -> list[Finding]:
+    """Return all results: the failures in the order of `concerns`, and then the rest."""
+    ranked = causes_first(results)
+    # A failure is unranked if the sentence of a root cause includes it.
+    failed = sorted([*ranked, *(each for each in results if each.failed and each not in ranked)], key=is_consequence)
+    return [*failed, *(each for each in results if not each.failed)]
 
 
 def further_failures(results: Sequence[Finding]) -> list[Finding]:
     """Return the failed checks, except lost quorum and what the daemon's status already warns of."""
-    return [each for each in results if each.failed and each.check != "quorum" and not each.rule.in_status]
+    return [each for each in in_order(results) if each.failed and each.check != "quorum" and not each.rule.in_status]
 
 
 def verdict(results: Sequence[Finding]) -> Verdict:

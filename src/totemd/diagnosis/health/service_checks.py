@@ -1,6 +1,6 @@
 """The health checks of the highly available services. They evaluate collected data and do no I/O."""
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from typing import Final
 
 from totemd.diagnosis.finding import Finding, found, not_applicable, passed, unknown
@@ -9,9 +9,11 @@ from totemd.diagnosis.health.model import Measured
 from totemd.ha.admin.requests import summary
 from totemd.ha.core.model import (
     ADDRESS_CONFLICT,
+    CUT_OFF,
     FROZEN_DISK,
     FROZEN_UNIT,
     MISSING,
+    NO_ANSWER,
     NO_GATEWAY,
     OUTDATED_DISK,
     PACKET_SIZE,
@@ -38,11 +40,17 @@ _LACKS: Final = {
     MISSING: "service_failover.missing",
     REPLICATION: "service_failover.replication",
     PORT_TAKEN: "service_failover.port_taken",
+    CUT_OFF: "service_failover.cut_off",
     NO_GATEWAY: "service_failover.no_gateway",
 }
 _NO_TAKEOVER: Final = {lack: f"service_failover.{lack}" for lack in ("voters", "votes", "replicas", "node")}
 # These are about the path between a standby and the owner.
-_PATHS: Final = {UNREACHABLE: "service_failover.unreachable", PACKET_SIZE: "service_failover.packet_size"}
+_PATHS: Final = {
+    UNREACHABLE: "service_failover.unreachable",
+    PACKET_SIZE: "service_failover.packet_size",
+    NO_ANSWER: "service_failover.no_answer",
+}
+_OUTAGES: Final = {UNREACHABLE: "services.unreachable", NO_ANSWER: "services.no_answer"}
 
 
 def of_services(check: Callable[[Overview], list[Finding]]) -> Callable[[Measured], list[Finding]]:
@@ -98,16 +106,28 @@ def _warnings(service: ServiceStatus, node: NodeFitness, codes: Mapping[str, str
             yield found(codes[kind], (node.nodeid,), (), service.name, **facts)
 
 
-def _path_faults(service: ServiceStatus, nodes: Iterable[NodeFitness]) -> Iterator[Finding]:
-    """Yield one finding for each fault that standbys see on their way to the owner."""
-    standbys: dict[tuple[str, str], list[int]] = {}
-    for node in nodes:
-        for one in node.warnings:
-            if one.id.partition(":")[0] in _PATHS and not one.acknowledged and node.nodeid != service.nodeid:
-                standbys.setdefault((one.id, one.text), []).append(node.nodeid)
-    for (warning, text), nodeids in standbys.items():
-        code = _PATHS[warning.partition(":")[0]]
-        yield found(code, tuple(nodeids), owner=service.nodeid, text=text, warning=warning)
+def _path_faults(service: ServiceStatus, check: str) -> Iterator[Finding]:
+    """Yield one finding for each fault that standbys see on their way to the owner, if it belongs to `check`."""
+    if service.definition is None or service.nodeid is None or service.state != "running":
+        return
+    standbys = [node for node in service.nodes if node.nodeid != service.nodeid]
+    texts = {one.id: one.text for node in standbys for one in node.warnings if not one.acknowledged}
+    for warning, text in texts.items():
+        kind, _, ip = warning.partition(":")
+        if kind not in _PATHS:
+            continue
+        seeing = [node for node in standbys if any(one.id == warning for one in node.warnings)]
+        failures = {f"{each}:{ip}" for each in (*_OUTAGES, CUT_OFF)}
+        is_reached = any(not node.problem and failures.isdisjoint(one.id for one in node.warnings) for node in standbys)
+        target = min(seeing, key=lambda node: (not node.reaches_gateway, bool(node.problem)))
+        code = _OUTAGES[kind] if kind in _OUTAGES and target.reaches_gateway and not is_reached else _PATHS[kind]
+        if code.partition(".")[0] == check:
+            # With failback, a mere move would be undone.
+            step = "step.drain" if service.definition.failback else "step.move"
+            move = None if target.problem else found(step, service=service.name, owner=service.nodeid, to=target.nodeid)
+            facts = {"owner": service.nodeid, "text": text, "warning": warning, "involves": (service.nodeid,)}
+            made = found(code, tuple(node.nodeid for node in seeing), (), service.name, **facts)
+            yield replace(made, facts={**facts, "move": move}) if kind == NO_ANSWER else made
 
 
 def _other_warnings(node: NodeFitness) -> str:
@@ -125,6 +145,7 @@ def running(overview: Overview) -> list[Finding]:
     more = f" and {len(services) - NAMED_MAX} more" if len(services) > NAMED_MAX else ""
     failures = [_down(each, overview) for each in services if is_down(each)]
     failures += [fault for each in services for node in each.nodes for fault in _warnings(each, node, _HARMS)]
+    failures += [fault for each in services for fault in _path_faults(each, "services")]
     return failures or [passed(", ".join(named) + more)]
 
 
@@ -158,7 +179,7 @@ def _risks(service: ServiceStatus, overview: Overview) -> Iterator[Finding]:
         if node.failures and not node.problem:
             yield found("service_failover.failed", node=node.name, failure=node.last_failure)
         yield from _warnings(service, node, _LACKS)
-    yield from _path_faults(service, usable)
+    yield from _path_faults(service, "service_failover")
     if warnings := problems(replace(node, problem=_other_warnings(node)) for node in usable):
         yield found("service_failover.warning", warnings=warnings)
     # A service that is confined to one node is not meant to fail over.

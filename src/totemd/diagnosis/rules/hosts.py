@@ -26,6 +26,11 @@ _CLOSE: Final = (
 _STORE_FAULTS: Final = ("members", "files_store", "files_replicas", "units")
 _DISK_FAULTS: Final = ("state_disk", "files_disk")
 _DELAYS: Final = ("files_disk", "links", "members", "daemon_warnings", "ring_stability")
+_UNREACHED: Final = "service {service} runs on {owner:node}, but cannot be reached from {nodes}"
+_OPEN_PORT: Final = (
+    "allow the port in the firewalls of {owner:node} and the network; if it is only for clients, run `{command}`",
+    "totemctl service acknowledge {service} {warning:quoted}",
+)
 
 RULES: Final = {
     "unknown.host": Rule(
@@ -129,6 +134,18 @@ RULES: Final = {
         "{unit} is enabled on {nodes}, but is not running",
         _RUN + "; if it fails again, `journalctl -u {unit}` there says why",
         "systemctl restart {unit}",
+    ),
+    "units.crash_loop": Rule(
+        "{unit} on {nodes} has crashed or been killed {count} times in ten minutes",
+        "on {nodes}, read `{command}`, and check `dmesg` for the out-of-memory killer",
+        "journalctl -u {unit}",
+    ),
+    "web_certificate": Rule(
+        "the certificate of the web UI on {nodes} has expired, so browsers and API clients refuse it",
+        "copy a renewed one over the files of --certificate and --key, and restart totemd-web; "
+        "without these options, `{command}` there says why the renewal fails",
+        "systemctl status totemd-web",
+        follows=("clock_skew",),
     ),
     "units.frozen": Rule(
         "{unit} on {nodes} is frozen or suspended",
@@ -260,10 +277,25 @@ RULES: Final = {
         "restore the default route there; if the clients need none, run `{command}`",
         "totemctl service acknowledge {service} {warning:quoted}",
     ),
-    "service_failover.unreachable": Rule(
-        "service {service} runs on {owner:node}, but cannot be reached from {nodes}: {text}",
-        "allow the port in the firewalls of {owner:node} and the network; if it is only for clients, run `{command}`",
-        "totemctl service acknowledge {service} {warning:quoted}",
+    "service_failover.unreachable": Rule(_UNREACHED + ": {text}", *_OPEN_PORT, follows=("firewall_rules",)),
+    "services.unreachable": Rule(
+        _UNREACHED + ", although the gateway can: {text}", *_OPEN_PORT, follows=("firewall_rules",)
+    ),
+    "service_failover.no_answer": Rule(
+        _UNREACHED + ": {text}",
+        "check the VLAN, switch port and cable for that network on {owner:node}, then on {nodes}{move:also}",
+        undecided="either side may have lost the clients' network",
+    ),
+    "services.no_answer": Rule(
+        "{owner:node} has lost the clients' network of service {service}: {text}, "
+        "although {nodes} {nodes:reaches|reach} the gateway",
+        "check the VLAN, switch port and cable for that network on {owner:node}{move:also}",
+    ),
+    "step.move": Rule("", "if clients cannot wait for that, run `{command}`", "totemctl service move {service} {to}"),
+    "step.drain": Rule("", "if clients cannot wait for that, run `{command}`", "totemctl node drain {owner}"),
+    "service_failover.cut_off": Rule(
+        "{nodes} has lost the clients' network of service {service}: {text}",
+        "check the VLAN, switch port and cable for that network on {nodes}",
     ),
     "service_failover.packet_size": Rule(
         "large packets are lost between {nodes} and service {service} on {owner:node}: {text}",

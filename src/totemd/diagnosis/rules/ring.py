@@ -9,6 +9,8 @@ from totemd.spellings import on_any_node
 _NETWORK_FAULTS: Final = ("cut", "nat", "loss", "delay", "slow_link", "firewall", "multicast", "mtu", "flapping")
 MEASURED: Final = (*_NETWORK_FAULTS, "duplicate_id", "duplicate_address", "overload")
 """The faults that are detected directly. They can cause others, such as a stalled ring."""
+BUSY: Final = ("processor", "overload")
+"""The causes that stand for a lack of CPU time. It often accompanies a hard fault, which matters more."""
 
 DOCTOR: Final = on_any_node("doctor")
 TEST_NETWORK: Final = "test the network: run `{command}` on two nodes at once"
@@ -154,6 +156,11 @@ RULES: Final = {
     "duplicate_address": Rule(
         "another host ({new_hardware_address}) has taken the IP address of {nodes}, whose daemon is still sending",
         "find the second host by its MAC address on the switch, and give it another IP address",
+    ),
+    "duplicate_address.silent": Rule(
+        "another host ({new_hardware_address}) answers at the IP address of {nodes}",
+        "find the second host by its MAC address on the switch, and give it another IP address",
+        undecided="the node itself may have a new MAC address, and its daemon may not have started",
     ),
     "nat": Rule(
         "packets of {nodes} come from {other_address}, which is not its address in the nodelist",

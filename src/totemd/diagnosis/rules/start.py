@@ -33,6 +33,12 @@ RULES: Final = {
         "{cause:remedy}",
         manual="troubleshooting.md#the-daemon-does-not-start",
     ),
+    "file.no_cluster": Rule(
+        "the daemon is not running, because this host belongs to no cluster: {path} does not exist",
+        "run `{command}` to found one, or `totemctl cluster invite` on a node of an existing one",
+        "totemctl cluster create NAME",
+        manual="clusters.md",
+    ),
     "file.invalid": Rule(
         "{error}", "fix the error (check with totemd -t), then: {command}", "systemctl start {daemon}"
     ),

@@ -46,9 +46,13 @@ class Failback:
         if tries:
             self.remark = f"; a move to a better node waits {DELAYS_S[tries] / 60:g} min, because the last did not last"
 
+    def has_settled(self) -> bool:
+        """Return whether the service has run here for PROVEN_S."""
+        return self._running.reached(PROVEN_S)
+
     def kept(self, found: OwnerRecord, request: int) -> OwnerRecord:
         """Return `found` without its count if the move has lasted, or an administrator has made a new request."""
-        has_lasted = found.failback_to == self._nodeid and self._running.reached(PROVEN_S)
+        has_lasted = found.failback_to == self._nodeid and self.has_settled()
         return replace(found, failbacks=0, failback_to=0) if has_lasted or found.request != request else found
 
     def counted(self, found: OwnerRecord) -> OwnerRecord:

@@ -67,6 +67,8 @@ MISSING: Final = "missing"
 ADDRESS_CONFLICT: Final = "address-conflict"
 # The kinds of warning about the way from clients to a service.
 UNREACHABLE: Final = "unreachable"
+NO_ANSWER: Final = "no-answer"
+CUT_OFF: Final = "cut-off"
 PACKET_SIZE: Final = "packet-size"
 NO_GATEWAY: Final = "no-gateway"
 PORT_TAKEN: Final = "port-taken"
@@ -463,6 +465,8 @@ class Exposure:
     """Those IP versions of the service's addresses for which the node has a default route."""
     qemu_version: tuple[int, ...] = ()
     """The major and minor version of the QEMU that would save the service's guest, or load it."""
+    reaches_gateway: bool = False
+    """Whether a standby that cannot reach an address of the service gets an answer from a gateway of that network."""
 
 
 @record

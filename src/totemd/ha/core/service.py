@@ -409,6 +409,9 @@ class Service:
         self._end_idle_tenure(situation, now)
         if ownership.token:
             self._claimable.reset()
+            if self._failback.has_settled():
+                # What brought it here, such as a drain, may be long over. The history keeps it.
+                self._placed_reason = "it has not moved or restarted recently"
             self._publish(situation, now)
         elif self.state is not State.EXAMINING:
             self._contend(situation, now)

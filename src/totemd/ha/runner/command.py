@@ -13,7 +13,7 @@ from typing import Final
 from totemd.admin.service_units import RUNNER_UNIT, release_managed_units, stop_runner, systemctl
 from totemd.errors import OperatorError
 from totemd.ha.core.templates import unescape
-from totemd.ha.host_files import RESTART_SOCKET
+from totemd.ha.host_files import RESTART_SOCKET, RUN
 from totemd.ha.runner import cgroups
 from totemd.ha.runner.deadman import Deadman, kill_services
 from totemd.ha.runner.watchdog import DEVICE, Watchdog
@@ -137,8 +137,11 @@ def _run(device: Path) -> None:
     import trio
 
     from totemd.ha.runner.process import serve
+    from totemd.host.shortage.crashes import note_clean_stop, note_start
 
+    note_start(RUN)
     trio.run(serve, Watchdog(device), deadman)
+    note_clean_stop(RUN)
 
 
 def _drbd(action: str, name: str) -> int:

@@ -111,7 +111,7 @@ class Interfaces:
         others += [other for other, index in self.floating.items() if index == link.index]
         if len(packed) == 16 or any(len(other) == 4 for other in others):
             return
-        if any((family, index) == (socket.AF_INET, link.index) for family, index, _ in _next_hops()):
+        if any((family, index) == (socket.AF_INET, link.index) for family, index, _ in next_hops()):
             raise Unusable(
                 f"{link.name} has routes but no IPv4 address, so removing {ip_address(packed)} would delete them: "
                 f"give {link.name} an address of its own"
@@ -129,7 +129,7 @@ def _link(body: bytes) -> Link:
 async def gateways() -> set[bytes]:
     """Return the gateways of all routes."""
     found = set()
-    for count, (_, _, gateway) in enumerate(_next_hops()):
+    for count, (_, _, gateway) in enumerate(next_hops()):
         found.add(gateway)
         # A router's tables take seconds to read.
         if count % 500 == 0:
@@ -137,7 +137,7 @@ async def gateways() -> set[bytes]:
     return found
 
 
-def _next_hops() -> Iterator[tuple[int, int, bytes]]:
+def next_hops() -> Iterator[tuple[int, int, bytes]]:
     """Yield the route's family, the interface index and the gateway of each next hop."""
     for body in netlink.dump(netlink.RTM_GETROUTE, netlink.ROUTE.size):
         route = netlink.attributes(body[netlink.ROUTE.size :])

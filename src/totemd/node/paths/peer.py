@@ -20,6 +20,8 @@ One is not enough, because kernels rate-limit their ICMP replies.
 STALL_VALID_S: Final = 10.0
 DROPOUTS: Final = 3
 DROPOUTS_S: Final = 30.0
+CONTESTED_S: Final = 30.0
+"""Two hosts with one IP address take turns in the neighbour table. A MAC address must last this long to end that."""
 INSTANCES_MAX: Final = 4
 JITTER: Final = 3.0
 """A peer's pings count as regular if the longest gap between them is at most this many times the shortest."""
@@ -49,8 +51,9 @@ class Peer:
         self._stall_ms = 0
         self._requests: deque[tuple[int, float]] = deque(maxlen=VERDICT_ROUNDS)
         """The latest probes received from this peer, as (round number, arrival time)."""
-        self._hardware = ""
-        self._hardware_changed_at = -inf
+        self._hardware = self._other_hardware = ""
+        """The node's own MAC address, and another one to which its IP address has resolved."""
+        self._other_since = self._other_until = -inf
 
     def joined(self, now: float, *, answers_echoes: bool) -> None:
         """Record that the node has joined the ring, and discard the network test results from while it was away."""
@@ -59,6 +62,8 @@ class Peer:
         self.host_probes.clear()
         self.answers_echoes = answers_echoes
         self._sightings.forget(self.nodeid)
+        # It may have come back with another network interface.
+        self._hardware, self._other_until = "", min(self._other_until, now + CONTESTED_S)
 
     def left(self, departure: Departure, now: float) -> None:
         """Record that the node has left the ring."""
@@ -130,9 +135,14 @@ class Peer:
 
     def resolves_to(self, hardware: str, now: float) -> None:
         """Record the MAC address that the kernel has for the node's IP address."""
-        if self._hardware not in ("", hardware):
-            self._hardware_changed_at = now
-        self._hardware = hardware
+        if (self._hardware, self._other_hardware) == ("", hardware):
+            self._other_until = -inf
+        if self._hardware in ("", hardware):
+            self._hardware, self._other_until = hardware, min(self._other_until, now + CONTESTED_S)
+        elif (self._other_hardware, self._other_until) != (hardware, inf):
+            self._other_hardware, self._other_since, self._other_until = hardware, now, inf
+        elif self._answered_at > self._other_since + CONTESTED_S:
+            self._hardware, self._other_until = hardware, -inf
 
     def evidence(self, now: float, *, is_member: bool) -> dict[str, object]:
         """Return the results of the network tests to this peer, such as unicast, multicast and MTU.
@@ -155,7 +165,7 @@ class Peer:
             "port_closed": self._port_closed_at >= asked_at,
             "prohibited": self._prohibited_at >= asked_at,
             "stall_ms": self._stall_ms if now - self._heard_at <= STALL_VALID_S else 0,
-            "new_hardware_address": self._hardware if self._hardware_changed_at > self._answered_at else None,
+            "new_hardware_address": self._other_hardware if now < self._other_until else None,
             **self._anomalies(now),
         }
 

@@ -17,6 +17,7 @@ from totemd.admin.errors import CommandError
 from totemd.errors import MachineError
 from totemd.host.addresses import machine_addresses
 from totemd.host.certificates import own_certificate
+from totemd.host.web.expiry import publish_expiry
 from totemd.host.web.settings import as_hosts, link_to
 from totemd.web.remote.cluster import ClusterAccess
 from totemd.web.remote.pem import Certificate, read_files
@@ -70,6 +71,8 @@ class Access:
         names |= {*(issued.hosts + issued.node if issued else ()), *(self._given.hosts if self._given else ())}
         self.names.intersection_update(names)
         self.names.update(names)
+        served = self.certificate()
+        publish_expiry(int(served.leaf.not_valid_after_utc.timestamp()) if served else None)
 
     @property
     def binding(self) -> tuple[str, int]:

@@ -2,8 +2,13 @@
 
 import json
 import re
+from datetime import datetime, timedelta
 
 import pytest
+from cryptography import x509
+from cryptography.hazmat.primitives.asymmetric import ec
+from cryptography.hazmat.primitives.hashes import SHA256
+from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
 from totemd_lab import faults
 from totemd_lab.disasters.site import FLOATING_ADDRESS, address_of
@@ -181,6 +186,55 @@ def test_faults_between_clients_and_a_service(make_site):
     site.shell("n1", "totemctl service start web", check=False)
     wait_healthy(site)
     site.assert_safe()
+
+
+def test_a_node_that_loses_the_clients_network(make_site):
+    site = make_site(3, failure_timeout_s=5)
+    gateway = site.spare(writes=False)
+    for number, name in enumerate([*site.members, gateway], 1):
+        site.shell(name, f"ip link add front link eth0 address 02:00:00:00:77:0{number} up type macvlan")
+        site.shell(name, f"sysctl net.ipv4.conf.all.arp_ignore=1; ip address add 198.18.0.{number}/24 dev front")
+        if name != gateway:
+            site.shell(name, "ip route add default via 198.18.0.4")
+    site.shell("n1", "totemctl service add front --address 198.18.0.100/24 --prefer n1")
+    wait_healthy(site)
+    deaf = "table netdev t {\n chain c {\n type filter hook ingress device front priority 0; policy drop;\n}\n}\n"
+    site.shell("n1", "nft -f -", deaf)
+    lines = wait_named(site, "n1", "services", "1 has lost the clients' network")
+    site.follow(site.steps_in("n3", lines)[:1])
+    wait_named(site, "n1", "service_failover", "1 has lost the clients' network.*nor the gateway")
+    assert "Connection refused" in site.shell(gateway, "bash -c ': </dev/tcp/198.18.0.100/9' 2>&1", check=False)
+    site.shell("n1", "nft delete table netdev t")
+    wait_healthy(site)
+
+
+def test_a_crashing_store_an_expired_certificate_and_a_stolen_address(make_site):
+    site = make_site(3, failure_timeout_s=5)
+    for _ in range(3):
+        site.shell("n2", "systemctl kill --signal=KILL totemd-files; sleep 3; systemctl start totemd-files")
+    wait_named(site, "n2", "units", "totemd-files.service on .*2 has crashed or been killed 3 times")
+    site.shell("n2", "systemctl restart totemd-files")
+    wait_healthy(site)
+
+    site.shell("n2", "cat >/etc/web.pem", certificate(days=-1))
+    options = '[Service]\nEnvironment="OPTIONS=--certificate /etc/web.pem"\n'
+    site.shell("n2", "install -Dm644 /dev/stdin /etc/systemd/system/totemd-web.service.d/own.conf", options)
+    site.shell("n2", "systemctl daemon-reload; systemctl restart totemd-web")
+    wait_named(site, "n2", "web_certificate", "on .*2 has expired")
+    site.shell("n2", "cat >/etc/web.pem", certificate(days=1))
+    site.shell("n2", "systemctl restart totemd-web")
+    wait_healthy(site)
+
+    with faults.address_stolen(site, site.node("n2")):
+        wait_named(site, "n1", "(?:members|links)", "another host .* IP address of .*2")
+
+
+def certificate(days):
+    key, name = ec.generate_private_key(ec.SECP256R1()), x509.Name.from_rfc4514_string("CN=n2")
+    end = datetime.now() + timedelta(days)
+    made = x509.CertificateBuilder(name, name, key.public_key(), 1, end - timedelta(9), end).sign(key, SHA256())
+    private = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
+    return (private + made.public_bytes(Encoding.PEM)).decode()
 
 
 def test_a_slow_link(make_site):

@@ -4,13 +4,15 @@ import os
 import select
 import socket
 import struct
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Collection, Iterable, Iterator, Sequence
 from contextlib import ExitStack, suppress
 from ipaddress import IPv6Address, ip_address
 from itertools import islice
 from pathlib import Path
 from typing import Final
 
+from totemd.ha.runner.interfaces import Link, next_hops
+from totemd.ha.runner.neighbours import Arp, Discovery
 from totemd.host import netlink
 from totemd.host.clock import clock
 
@@ -20,6 +22,7 @@ ECHO_S: Final = 0.5
 ETHERNET_MTU: Final = 1500
 ROUTES_MAX: Final = 2000
 """A host with more routes is a router, which needs no default route."""
+GATEWAYS_MAX: Final = 4
 DESCRIPTORS_MAX: Final = 256
 """How many descriptors of a process are examined. Servers open their listening sockets early."""
 
@@ -112,6 +115,32 @@ def closed_ports(targets: Sequence[tuple[str, int]]) -> dict[tuple[str, int], st
                     probe.close()
             failures.update((target, "no answer") for _, target in waiting.values())
     return failures
+
+
+def gateways(link: Link, packed: bytes) -> list[bytes]:
+    """Return some gateways on an interface, of the same IP version as the address `packed`."""
+    hops = islice(next_hops(), ROUTES_MAX)
+    found = (one for _, index, one in hops if index == link.index and len(one) == len(packed) and one != packed)
+    return [*dict.fromkeys(found)][:GATEWAYS_MAX]
+
+
+def silent_neighbours(targets: Collection[tuple[Link, bytes]]) -> set[tuple[Link, bytes]]:
+    """Return the addresses that do not answer ARP or neighbour discovery, which firewalls let pass."""
+    silent = {(link.index, packed): link for link, packed in targets}
+    with ExitStack() as stack:
+        poll, speakers = select.poll(), dict[int, Arp | Discovery]()
+        for size in {len(packed) for _, packed in silent}:
+            speakers[size] = Arp() if size == 4 else Discovery()
+            poll.register(stack.enter_context(speakers[size].socket), select.POLLIN)
+        for _ in range(2):
+            for (_, packed), link in silent.items():
+                with suppress(OSError):
+                    speakers[len(packed)].probe(link, packed)
+            until = clock() + ECHO_S
+            while silent and (left_s := until - clock()) > 0 and poll.poll(left_s * 1000):
+                for index, packed, _mac in (claim for one in speakers.values() for claim in one.claims()):
+                    silent.pop((index, packed), None)
+    return {(link, packed) for (_, packed), link in silent.items()}
 
 
 def lost_packet_size(ip: str) -> int:

@@ -13,6 +13,8 @@ from typing import Final
 from urllib.parse import urlsplit
 
 from totemd.ha.core.model import (
+    CUT_OFF,
+    NO_ANSWER,
     NO_GATEWAY,
     PACKET_SIZE,
     PORT_TAKEN,
@@ -23,7 +25,7 @@ from totemd.ha.core.model import (
     Resources,
 )
 from totemd.ha.runner import cgroups
-from totemd.ha.runner.interfaces import Interfaces, Unusable
+from totemd.ha.runner.interfaces import Interfaces, Link, Unusable
 from totemd.ha.runner.latent import reachability
 from totemd.host.processes import EXAMINED_MAX, cgroup_processes
 from totemd.limits import SERVICES_MAX
@@ -72,7 +74,7 @@ class Survey:
         self._rounds += 1
         suspects = {name for name, _, _ in self._counts}
         due = {name: one for name, one in subjects.items() if one.owner and (self._rounds % 2 or name in suspects)}
-        remote = _try_addresses(due)
+        remote, connected = _try_addresses(due)
         before, self._counts, results = self._counts, {}, {}
         for name, one in subjects.items():
             versions = {version for _, version in _addresses(one.resources)}
@@ -83,7 +85,8 @@ class Survey:
             for caveat in found:
                 self._counts[name, one.owner, caveat.id] = before.get((name, one.owner, caveat.id), 0) + 1
             confirmed = tuple(each for each in found if self._counts[name, one.owner, each.id] >= CONFIRMATIONS)
-            results[name] = Exposure(self._own.get(name, ()), tuple(sorted(versions & routes))), confirmed
+            routed, is_sure = tuple(sorted(versions & routes)), bool(confirmed) and name in connected
+            results[name] = Exposure(self._own.get(name, ()), routed, reaches_gateway=is_sure), confirmed
         return results
 
 
@@ -143,7 +146,7 @@ def client_ports(subject: Subject, ip: str, version: int) -> Sequence[int]:
     return sorted(ports, key=lambda port: (port != checked, port))[:TRIED_PORTS_MAX]
 
 
-def _neighbours(subjects: Mapping[str, Subject]) -> Iterator[tuple[str, str, int, int]]:
+def _neighbours(subjects: Mapping[str, Subject]) -> Iterator[tuple[str, str, int, Link]]:
     """Yield the service, address, IP version and interface of each floating address in one of this host's subnets."""
     view = None
     for name, one in subjects.items():
@@ -153,23 +156,39 @@ def _neighbours(subjects: Mapping[str, Subject]) -> Iterator[tuple[str, str, int
                 link, is_foreign = view.choose(address.packed, one.resources.interface)
                 link.require_carrier()
                 if not (is_foreign or address.is_link_local):
-                    yield name, ip, version, link.index
+                    yield name, ip, version, link
 
 
-def _try_addresses(subjects: Mapping[str, Subject]) -> dict[str, list[Caveat]]:
+def _try_addresses(subjects: Mapping[str, Subject]) -> tuple[dict[str, list[Caveat]], set[str]]:
+    """Return the faults by service, and the unreachable services whose gateway answers."""
     found = defaultdict(list)
     targets = {}
-    lost: dict[tuple[int, int, int], int] = {}
+    lost: dict[tuple[int, int, Link], int] = {}
     for name, ip, version, link in _neighbours(subjects):
-        targets[name, ip] = client_ports(subjects[name], ip, version)
+        targets[name, ip, link] = client_ports(subjects[name], ip, version)
         if (path := (subjects[name].owner, version, link)) not in lost:
             lost[path] = reachability.lost_packet_size(ip)
         if lost[path]:
             text = f"{ip} answers small pings, but not those of {lost[path]} bytes"
             found[name].append(Caveat(f"{PACKET_SIZE}:{ip}", text))
-    closed = reachability.closed_ports([(ip, port) for (_, ip), ports in targets.items() for port in ports])
-    for (name, ip), ports in targets.items():
-        if ports and all((ip, port) in closed for port in ports):
+    closed = reachability.closed_ports([(ip, port) for (_, ip, _), ports in targets.items() for port in ports])
+    doubts = {key: ports for key, ports in targets.items() if all((key[1], port) in closed for port in ports)}
+    places = {ip: (link, ip_address(ip).packed) for _, ip, link in doubts if link.is_ethernet}
+    silent = reachability.silent_neighbours(places.values())
+    faults = {key: ports for key, ports in doubts.items() if ports or places.get(key[1]) in silent}
+    gateways = {
+        ip: {(link, one) for one in reachability.gateways(*places[ip])} for _, ip, link in faults if ip in places
+    }
+    silent |= reachability.silent_neighbours({one for each in gateways.values() for one in each})
+    connected = set()
+    for (name, ip, link), ports in faults.items():
+        if answering := gateways.get(ip, set()) - silent:
+            connected.add(name)
+        if places.get(ip) not in silent:
             text = f"connections to {ip} fail on TCP port {', '.join(map(str, ports))} ({closed[ip, ports[0]]})"
             found[name].append(Caveat(f"{UNREACHABLE}:{ip}", text))
-    return found
+        elif gateways[ip] and not answering:
+            found[name].append(Caveat(f"{CUT_OFF}:{ip}", f"neither {ip} nor the gateway answers on {link.name}"))
+        else:
+            found[name].append(Caveat(f"{NO_ANSWER}:{ip}", f"no host on the network answers for {ip}"))
+    return found, connected
