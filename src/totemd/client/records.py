@@ -448,6 +448,8 @@ class HostFacts:
     shortages: tuple[Shortage, ...] = ()
     web_certificate_s: float | None = None
     """The time until the certificate of the running web UI expires; negative once it has."""
+    conditions: "tuple[HistoryEvent, ...] | None" = None
+    """The faults that only this member sees, each in the form of its history event. Older daemons report None."""
 
 
 @record

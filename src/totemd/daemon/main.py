@@ -68,7 +68,9 @@ from totemd.node.effects import (
     WriteConfiguration,
 )
 from totemd.node.held_effects import HeldEffects
+from totemd.node.reporting.conditions import conditions
 from totemd.node.reporting.status import summary
+from totemd.services.history.event import EventKind
 from totemd.totem.effects import Broadcast, LastWill, Log, PersistRingSeq, ProbeHosts, Unicast
 from totemd.totem.membership.stored_number import stored_at_start
 
@@ -419,6 +421,7 @@ class Daemon:
             self._update_last_will()
         elif isinstance(effect, LastWill):
             self._will = effect
+            self._look_at_neighbours()
             self._update_last_will()
         elif isinstance(effect, ProbeHosts):
             self._probe_hosts(effect)
@@ -570,10 +573,10 @@ class Daemon:
         except (TotemdError, OSError) as error:
             # The node keeps its current configuration, even if the file is missing at the moment.
             configuration = str(error)
-        else:
-            assert not isinstance(configuration, str)
-            self._last_read = configuration
         self._node.configuration_read(configuration, trio.current_time())
+        standing = self._node.reporter.standing if self._node.reporter else {}
+        if not isinstance(configuration, str) and EventKind.CONFIGURATION_REFUSED not in standing:
+            self._last_read = configuration
         self._apply_configuration()
         self._pump()
 
@@ -680,13 +683,18 @@ class Daemon:
             running = Running(self._configuration, self._last_read, () if envelope is None else envelope.keys.secrets())
             try:
                 facts = await in_thread(self._inspection.facts, running, abandon_on_cancel=True)
+                problem = await in_thread(disk_problem, self._state.path, abandon_on_cancel=True)
             except Exception as error:
                 # Whatever the files hold, a health check must not end the daemon.
                 self._log_rate_limited("err", "MAIN", f"cannot inspect this host: {error!r}")
                 continue
+            if problem is None:
+                self._node.disk_looked_at(None, trio.current_time())
             facts["cpu_percent"] = self._cpu.percent()
             facts["witness"] = None if self._node.witness is None else self._node.witness.status()
             facts["connections"] = asdict(self._clients.holders.usage())
+            if (reporter := self._node.reporter) is not None:
+                facts["conditions"] = conditions(self._node, reporter)
             self._node.host_inspected(facts, trio.current_time())
             self._pump()
 

@@ -6,10 +6,12 @@ Each function prefers the field that a current daemon sends. No other module tak
 import errno
 import os
 import re
+from collections.abc import Sequence
 from typing import Any, Final
 
 from totemd.client.records import ClusterWarning, HistoryEvent
 from totemd.diagnosis.finding import found
+from totemd.ids import NodeId
 from totemd.naming import excerpt, mention, phrase, say
 
 _NO_REMEDY: Final = {
@@ -17,6 +19,7 @@ _NO_REMEDY: Final = {
     "quarantine": "check the cables, switches and firewalls between the nodes",
 }
 """The remedies for the warnings that have none."""
+_ONSETS: Final = ("disk_failed", "configuration_refused", "link_down", "warning")
 _WITH_COLON: Final = ("loss", "processor", "deaf", "unheard")
 
 
@@ -29,6 +32,21 @@ def warning_facts(warning: ClusterWarning) -> dict[str, Any]:
     whole = phrase(warning.text, warning.mentions)
     problem, remedy = excerpt(whole, problem), excerpt(whole, remedy)
     return {"problem": problem, "advice": remedy or _NO_REMEDY.get(warning.kind) or found("step.log")}
+
+
+def recorded_conditions(nodeid: NodeId, events: Sequence[HistoryEvent]) -> list[HistoryEvent]:
+    """Derive `HostFacts.conditions` for a member that reports none, from the events of its running daemon."""
+    latest: dict[object, HistoryEvent] = {}
+    for event in (each for each in events if each.node == nodeid):
+        if event.kind == "started":
+            latest.clear()
+        elif event.kind in ("disk_failed", "disk_works", "configuration_refused", "configuration"):
+            latest[event.kind.partition("_")[0]] = event
+        elif event.kind in ("link_down", "link_up"):
+            latest |= {(str(event.details.get("link")), peer): event for peer in event.nodes if peer != nodeid}
+        elif event.details.get("warning") == "unicast":
+            latest[event.nodes] = event
+    return [each for each in latest.values() if each.kind in _ONSETS]
 
 
 def failed_write(event: HistoryEvent) -> tuple[str, str]:

@@ -1,13 +1,13 @@
-"""Finds the problems of the ring in one daemon's status, its list of nodes and the history.
+"""Finds the problems of the ring in one daemon's status, its list of nodes, the members' reports and the history.
 
 A pulled cable looks like a power cut. Such findings say what is undecided, and change when the node is back.
 """
 
 from collections import Counter
-from collections.abc import Collection, Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
-from totemd.client.records import ClusterWarning, HistoryEvent, Node, Status
+from totemd.client.records import ClusterWarning, HistoryEvent, HostFacts, Node, Status
 from totemd.diagnosis.absences import ABSENCE_WARNING_KINDS, absence_of, absences, is_managed
 from totemd.diagnosis.causes import path_faults, path_to, sign_of, with_ruled_out
 from totemd.diagnosis.detector_messages import WAIT_FOR_ALL, forming_text, lease_text, quorum_blocker
@@ -15,7 +15,7 @@ from totemd.diagnosis.event_order import in_ring_order
 from totemd.diagnosis.finding import Finding, Severity, because, found
 from totemd.diagnosis.incidents import is_recent, joined_in
 from totemd.diagnosis.names import event_text
-from totemd.diagnosis.older import failed_write, warning_facts
+from totemd.diagnosis.older import failed_write, recorded_conditions, warning_facts
 from totemd.diagnosis.rules.ring import BUSY, MEASURED
 from totemd.diagnosis.witness import missing_vote
 from totemd.errors import refusal_sentence
@@ -43,9 +43,16 @@ _HOST_TO_RETIRE: Final = {
 }
 
 
-def ring_problems(status: Status, nodes: Sequence[Node], events: Sequence[HistoryEvent], now: float) -> list[Finding]:
+def ring_problems(
+    status: Status,
+    nodes: Sequence[Node],
+    events: Sequence[HistoryEvent],
+    now: float,
+    hosts: Mapping[NodeId, HostFacts] | None = None,
+) -> list[Finding]:
     """Return the problems, each with the health check that it fails. Lost quorum comes first."""
     events = in_ring_order(events)
+    present = [*_conditions(status, events, hosts or {})]
     warnings = [*_warnings(status, events)]
     losses = [each for each in warnings if each.cause == "loss"]
     # A warning has figures, so it replaces the probes' finding. Other findings explain the lost heartbeats.
@@ -60,17 +67,21 @@ def ring_problems(status: Status, nodes: Sequence[Node], events: Sequence[Histor
     given_up = [each for each in warnings if each.cause in ("removed", "clone")]
     areas = {
         "members": [*_refusals(status), *_forced_quorum(status, nodes), *absences(status, nodes, events)],
-        "state_disk": [*map(_disk_failure, _still_so(events, "disk_failed", ("disk_works",)))],
+        "state_disk": [_disk_failure(each) for each in present if each.kind == "disk_failed"],
         "configuration_file": [
             found("file.refused", (event.node,), (event,), event=event)
-            for event in _still_so(events, "configuration_refused", ("configuration", "started"))
+            for event in present
+            if event.kind == "configuration_refused"
         ],
-        "links": [*suspects, *down, *_links_of_others(status, nodes, events), *losses],
+        "links": [*suspects, *down, *_links_of_others(status, nodes, present), *losses],
         "daemon_warnings": [
             *(each for each in warnings if each not in losses + down),
-            *_paths_of_others(status, events),
+            *_paths_of_others(status, present),
         ],
-        "ring_stability": [*_crash_loops(events, now), *(() if losses or suspects else _lost_tokens(events, now))],
+        "ring_stability": [
+            *_crash_loops(nodes, events, now),
+            *(() if losses or suspects else _lost_tokens(events, now)),
+        ],
     }
     areas = {"members": given_up} if given_up else areas
     problems = [replace(each, check=check) for check, area in areas.items() for each in area]
@@ -153,10 +164,21 @@ def _forced_quorum(status: Status, nodes: Sequence[Node]) -> Iterator[Finding]:
         yield found("forced", absent, forced=forced, until=until, way_out=way_out)
 
 
-def _still_so(events: Sequence[HistoryEvent], kind: str, ended_by: Collection[str]) -> list[HistoryEvent]:
-    """Return each node's latest event of a kind, unless a later one of that node has ended it."""
-    latest = {event.node: event for event in events if event.kind == kind or event.kind in ended_by}
-    return [event for event in latest.values() if event.kind == kind]
+def _conditions(
+    status: Status, events: Sequence[HistoryEvent], hosts: Mapping[NodeId, HostFacts]
+) -> Iterator[HistoryEvent]:
+    """Yield the faults that the members report of themselves. The history only says since when."""
+    recorded = {(event.node, event.text): event for event in events}
+    for member in status.members:
+        host = hosts.get(member.nodeid)
+        if host is None or host.conditions is None:
+            yield from recorded_conditions(member.nodeid, events)
+            continue
+        # A file that has been put right needs no further reload.
+        is_mended = not any(fault.kind.startswith(("configuration", "key")) for fault in host.faults)
+        for each in host.conditions:
+            if not (is_mended and each.kind == "configuration_refused"):
+                yield recorded.get((each.node, each.text), each)
 
 
 def _disk_failure(event: HistoryEvent) -> Finding:
@@ -187,45 +209,33 @@ def _warnings(status: Status, events: Sequence[HistoryEvent]) -> Iterator[Findin
         yield replace(made, cause=warning.kind.replace(" ", "_"), root_cause="cut" * (warning.kind == "link"))
 
 
-def _links_of_others(status: Status, nodes: Sequence[Node], events: Sequence[HistoryEvent]) -> Iterator[Finding]:
-    """Yield the links between other members that are down, according to the history."""
-    down: dict[tuple[NodeId, int, NodeId], HistoryEvent] = {}
-    for event in events:
-        number, peers = event.details.get("link"), event.details.get("to")
-        if event.kind == "started":
-            down = {place: report for place, report in down.items() if place[0] != event.node}
-        elif event.kind in ("link_down", "link_up") and isinstance(number, int) and isinstance(peers, list):
-            down |= {(event.node, number, nodeid): event for nodeid in peers}
+def _links_of_others(status: Status, nodes: Sequence[Node], present: Sequence[HistoryEvent]) -> Iterator[Finding]:
+    """Yield the links between other members that are down."""
     others = {member.nodeid for member in status.members} - {status.nodeid}
     # Assume that a node unreachable from here on a link is unreachable for the others too, and report it once.
     known = {(link.number, node.nodeid) for node in nodes for link in node.links if not link.up}
-    for (_, number, _), event in down.items():
-        ends = {event.node, *(place[2] for place, report in down.items() if report is event)}
-        if event.kind == "link_down" and ends <= others and known.isdisjoint((number, end) for end in ends):
+    for event in present:
+        number, ends = event.details.get("link"), set(event.nodes)
+        if isinstance(number, int) and ends <= others and known.isdisjoint((number, end) for end in ends):
             known |= {(number, end) for end in ends}
             yield found("link_down.remote", tuple(sorted(ends)), (event,), event=event)
 
 
-def _paths_of_others(status: Status, events: Sequence[HistoryEvent]) -> Iterator[Finding]:
-    """Yield the broken unicast paths that the history shows between other members. Only their ends warn of them."""
-    broken: dict[frozenset[NodeId], HistoryEvent] = {}
-    for event in events:
-        if event.kind == "started":
-            broken = {ends: report for ends, report in broken.items() if report.node != event.node}
-        elif event.details.get("warning") == "unicast":
-            broken[frozenset(event.nodes)] = event
+def _paths_of_others(status: Status, present: Sequence[HistoryEvent]) -> Iterator[Finding]:
+    """Yield the broken unicast paths between other members. Only their ends warn of them."""
+    broken = {frozenset(event.nodes): event for event in present if event.details.get("warning") == "unicast"}
     others = {member.nodeid for member in status.members} - {status.nodeid}
     for ends, event in broken.items():
-        if event.kind == "warning" and ends <= others:
+        if ends <= others:
             problem, remedy = (str(event.details.get(part, "")) for part in ("problem", "remedy"))
             facts = warning_facts(ClusterWarning("unicast", event.nodes, event_text(event), problem, remedy))
             yield found("unicast", tuple(sorted(ends)), (event,), **facts)
 
 
-def _crash_loops(events: Sequence[HistoryEvent], now: float) -> Iterator[Finding]:
+def _crash_loops(nodes: Sequence[Node], events: Sequence[HistoryEvent], now: float) -> Iterator[Finding]:
     crashes = [event for event in events if event.kind == "crashed" and is_recent(event, now)]
     for nodeid, count in Counter(event.node for event in crashes).items():
-        if count >= CRASH_LOOP_MIN:
+        if count >= CRASH_LOOP_MIN and any(node.nodeid == nodeid for node in nodes):
             yield found("crash_loop", (nodeid,), tuple(each for each in crashes if each.node == nodeid), count=count)
 
 

@@ -92,7 +92,7 @@ CHECKS: Final = (
 
 def evaluate(state: Measured) -> tuple[Finding, ...]:
     """Run all health checks on the collected `state`. Each check contributes at least one result."""
-    problems = ring_problems(state.status, state.nodes, state.events, state.time)
+    problems = ring_problems(state.status, state.nodes, state.events, state.time, state.host_facts)
     results: list[Finding] = []
     for check in CHECKS:
         found = [each for each in problems if each.check == check.id] or check.condition(state)

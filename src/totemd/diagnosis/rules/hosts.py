@@ -78,6 +78,7 @@ RULES: Final = {
         "restore the file or, once all nodes have it, " + _RUN,
         "totemctl reload",
         "reload",
+        follows=("configuration_file",),
     ),
     "restart.configuration_edited": Rule(
         "{path} on {nodes} {error}",

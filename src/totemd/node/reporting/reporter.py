@@ -5,7 +5,7 @@ the member with the lowest id in the largest of the previous rings records it. S
 """
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
-from typing import TYPE_CHECKING, Final
+from typing import TYPE_CHECKING, Final, TypeAlias
 
 from totemd import __version__
 from totemd.errors import refusal_sentence
@@ -53,6 +53,9 @@ WARNINGS_MAX: Final = 1000
 _LINKS: Final = "history links"
 _WARNINGS: Final = "history warnings"
 
+Note: TypeAlias = tuple[EventKind, str, Collection[NodeId], Mapping[str, object]]
+"""The kind, text, nodes and details of an event."""
+
 
 class Reporter:
     """Records this node's events, such as starts, membership changes and link failures, in the cluster's event
@@ -96,8 +99,8 @@ class Reporter:
         """The links that went up or down and have yet to be recorded in the cluster history."""
         self._down: set[tuple[NodeId, int]] = set()
         """The links, as (node id, link number), whose latest event in the cluster history is "link down"."""
-        self._file_is_refused = False
-        """Whether the latest reload failed because the configuration file was rejected."""
+        self.standing: dict[EventKind, Note] = {}
+        """The disk's failure and the refusal of the configuration file, while they last."""
         # The keys are "write" for a failed write, and "room" for the periodic disk check.
         self.write_error: dict[str, str] = {}
         """The `errno` and `directory` of the latest failed write of a state file."""
@@ -133,6 +136,10 @@ class Reporter:
             self.history.note(kind, text, nodes, found, at=at)
 
         self._repetitions.record_occurrence((what, tuple(nodes)), note)
+
+    def _begin(self, what: str, fault: Note) -> None:
+        self.standing[fault[0]] = fault
+        self._note(what, *fault)
 
     def _with_ring_seq(self, details: Mapping[str, object]) -> Mapping[str, object]:
         """Return a history event's `details` with the current ring sequence number added.
@@ -272,7 +279,7 @@ class Reporter:
         context = self._context
         keys = [key for key in keys if not key.startswith("runtime.")]
         details: dict[str, object] = {"keys": sorted(keys), "version": context.configuration.config_version}
-        was_refused, self._file_is_refused = self._file_is_refused, False
+        was_refused = self.standing.pop(EventKind.CONFIGURATION_REFUSED, None) is not None
         if was_refused and (self._changes is not None or not keys):
             text = say("{} has reloaded its configuration", mention(context.nodeid))
             self._note("configuration", EventKind.CONFIGURATION, text, (context.nodeid,), details)
@@ -291,9 +298,8 @@ class Reporter:
     def reload_rejected(self, why: str) -> None:
         """Record that the configuration file was rejected."""
         me = self._context.nodeid
-        self._file_is_refused = True
         text = say("{} rejected the new configuration and keeps the previous one: {}", mention(me), why)
-        self._note("configuration", EventKind.CONFIGURATION_REFUSED, text, (me,), {"why": why})
+        self._begin("configuration", (EventKind.CONFIGURATION_REFUSED, text, (me,), {"why": why}))
 
     # Links
 
@@ -320,10 +326,7 @@ class Reporter:
                 self._down.add(place)
                 events.setdefault((EventKind.LINK_DOWN, link.number, link.reason), []).append(link.nodeid)
         for (kind, number, reason), nodes in events.items():
-            text = say("link {} from {} to {}", number, mention(self._context.nodeid), listed(nodes))
-            text = say("{} {}", text, "works again" if kind is EventKind.LINK_UP else f"does not work: {reason}")
-            details = {"link": number, "to": nodes, "reason": reason}
-            self._note(f"link {number}", kind, text, sorted({self._context.nodeid, *nodes}), details)
+            self._note(f"link {number}", *link_note(kind, self._context.nodeid, nodes, number, reason))
 
     # The host
 
@@ -353,8 +356,9 @@ class Reporter:
         if problem is not None and not before:
             text = say("the disk of {} is not writable: {}", mention(me), problem)
             details = {"problem": problem, "errno": "", **(self.write_error if how == "write" else {})}
-            self._note("disk", EventKind.DISK_FAILED, text, (me,), details)
+            self._begin("disk", (EventKind.DISK_FAILED, text, (me,), details))
         elif before and not self._disk:
+            del self.standing[EventKind.DISK_FAILED]
             self._note("disk", EventKind.DISK_WORKS, say("the disk of {} is writable again", mention(me)), (me,), {})
         elif how == "room" and problem is None and self._disk:
             # Retry the write now, because no other write may happen for days.
@@ -401,9 +405,16 @@ class Reporter:
     def _note_warning(self, kind: EventKind, text: str, warning: RingWarning) -> None:
         details = {"warning": warning.kind, "text": warning.text}
         if warning.kind == UNICAST:
-            # The other members learn of this warning only from the history.
+            # Older members learn of this warning only from the history.
             details |= {"problem": warning.problem, "remedy": warning.remedy}
         self._note(f"warning {warning.kind}", kind, text, warning.nodes, details)
+
+
+def link_note(kind: EventKind, me: NodeId, peers: list[NodeId], number: int, reason: str) -> Note:
+    """Describe a link to `peers` that is down, or up again."""
+    state = "works again" if kind is EventKind.LINK_UP else f"does not work: {reason}"
+    text = say("link {} from {} to {} {}", number, mention(me), listed(peers), state)
+    return kind, text, sorted({me, *peers}), {"link": number, "to": peers, "reason": reason}
 
 
 def history_warnings(
