@@ -115,5 +115,5 @@ def test_any_other_start_error_is_reported_until_a_start_succeeds(tmp_path, caps
 def test_only_a_host_that_never_was_a_node_is_told_to_create_a_cluster(tmp_path, capsys):
     for is_fresh in (True, False):
         ctl.main(["--socket", f"{tmp_path}/s", "why", "--config", f"{tmp_path}/conf", "--state-dir", str(tmp_path)])
-        assert ("totemctl cluster create" in capsys.readouterr().out) == is_fresh
+        assert ("To do: run `totemctl cluster create" in capsys.readouterr().out) == is_fresh
         (tmp_path / "ringid_1").touch()
