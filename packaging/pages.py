@@ -245,6 +245,7 @@ LIMITS: Final[Sequence[tuple[str, str, str]]] = (
     ),
     ("Clients of corosync's libraries", "QB_CLIENTS_MAX", "each uses 3 MiB of shared memory"),
     ("Subscriptions and groups per connection", "SUBSCRIPTIONS_MAX", ""),
+    ("Remembered change ids", "TASKS_KEPT_MAX", "for an hour; compressed results of 128 KiB each, and 2 MiB in all"),
     ("API tokens", "API_TOKENS_MAX", "not counting revoked ones; an expired token is dropped after a day"),
     (
         "Connections of read-only users",
@@ -607,7 +608,7 @@ def operations_page() -> str:
         if each.local:
             local.append((*named, each.local))
         else:
-            remote.append((*named, f"`{each.route.replace('*', '')}`", each.role))
+            remote.append((*named, f"`{(each.node_route or each.route).replace('*', '')}`", each.role))
     lines = [*table(("operation", "command", "route", "role"), remote), "", "## Only on the host", ""]
     lines += ["No API token can run these, whatever its role.", "", *table(("operation", "command", "reason"), local)]
     return OPERATIONS_HEAD + "\n".join(lines) + "\n"

@@ -197,6 +197,11 @@ HISTORY_EVENT_BYTES_MAX: Final = 12 * 1024
 API_ROLES: Final = ("viewer", "operator", "oncall", "admin")
 """The roles of API tokens. Each includes the ones before it."""
 
+TASKS_KEPT_MAX: Final = 1000
+TASK_RESULT_BYTES_MAX: Final = 128 * 1024
+"""The largest result of a change, compressed, that the daemons keep for a repeat."""
+TASK_PROGRESS_MAX: Final = 300
+
 API_TOKENS_MAX: Final = 1000
 """The maximum number of API tokens in a cluster that are not revoked, including those that expired in the last day."""
 

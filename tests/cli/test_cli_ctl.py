@@ -503,7 +503,7 @@ def test_pause(ctl_run, daemon, capsys):
     given = []
     daemon.handlers["pause"] = lambda connection, ident, arguments: given.append(arguments) or {}
     assert ctl_run("pause", "30") == 0
-    assert "wait up to 30 s for this node" in capsys.readouterr().out
+    assert "wait up to 30 s for the node" in capsys.readouterr().out
     assert [arguments["seconds"] for arguments in given] == [30]
     assert ctl_run("pause", "61") == 64
 

@@ -169,13 +169,14 @@ def world():
 def test_each_role_may_send_exactly_its_requests(world):
     """[NAT-26]"""
     added = {
-        "viewer": " ".join(name for name, each in REQUESTS.items() if each.for_readers and name != "cpg_join") + " ask",
+        "viewer": " ".join(name for name, each in REQUESTS.items() if each.for_readers and name != "cpg_join")
+        + " ask task_begin task_update task_get",
         "operator": "config_validate readmit pause reload token_announce",
         "oncall": "",
         "admin": "kill shutdown cluster_invite cluster_tickets cluster_revoke cluster_remove config_propose "
         "cluster_invite_witness cluster_invite_replacement cluster_set_node token_create token_list token_revoke "
         "config_rollback config_rotate_key cluster_add_link cluster_remove_link cluster_remove_witness token_export "
-        "cmap_list cluster_shutdown",
+        "cmap_list cluster_shutdown stop_intent",
     }
     expected = set()
     for role, names in added.items():

@@ -95,11 +95,17 @@ def press(page, name):
     page.get_by_role("button", name=name, exact=True, disabled=False).first.press("Enter")
 
 
+def conclude(page):
+    """Wait until the action has succeeded. Then close its dialog, or dismiss its task."""
+    close = page.get_by_role("button", name="Close", exact=True, disabled=False)
+    close.or_(page.locator("#tasks [data-state=done] button")).press("Enter")
+
+
 def confirm(page, text):
     assert page.locator("#action-run").is_disabled()
     page.get_by_label("To confirm").fill(text)
     page.keyboard.press("Enter")
-    press(page, "Close")
+    conclude(page)
 
 
 class Mouse:
@@ -151,10 +157,11 @@ def test_the_routine_tasks(page, cluster, hosts, device, tmp_path):
     def finish(button, picture):
         look(picture)
         user.press(button)
-        page.locator("#action-close", has_text="Close").wait_for()
+        end = page.locator("#tasks [data-state=done] button, #action-close:visible:text('Close')")
+        end.wait_for()
         look(f"{picture}-done")
         output = page.locator("#action-output").inner_text()
-        user.press("Close")
+        user.activate(end)
         return output
 
     def owner():
@@ -241,7 +248,7 @@ def test_a_service_is_edited_with_a_preview(page, cluster, hosts):
     page.locator("#action-details", has_text="Stops on ling: nginx.service").wait_for()
     cluster.api("PATCH", path, {"check_failures": 7})
     press(page, "Save")
-    press(page, "Close")
+    conclude(page)
     stored = cluster.api("GET", path).body["definition"]
     assert stored["resources"]["units"] == ["nginx.service", "cache.service"]
     assert (stored["prefer"], stored["supervision"]["check_failures"]) == ([2, 1], 7)
@@ -296,8 +303,9 @@ def test_advice_leads_to_its_action_and_to_the_manual(page, cluster, hosts):
     check(page, "manual-health")
     page.go_back()
     card.evaluate(unfold)
-    for name in ("End maintenance", "Confirm", "Close"):
+    for name in ("End maintenance", "Confirm"):
         press(page, name)
+    conclude(page)
     assert not cluster.api("GET", "/services").body["maintenance"]
 
 
@@ -412,7 +420,7 @@ def test_a_service_is_moved_stopped_and_removed(page, cluster):
         ):
             press(page, button)
             page.locator("#action-run").press("Enter")
-            press(page, "Close")
+            conclude(page)
             assert cluster.api("GET", "/services/web").body["node"] == owner
         for button in ("Stop", "Remove"):
             press(page, button)
@@ -461,7 +469,7 @@ def test_a_running_node_is_renamed_and_removed_and_a_witness_is_invited(page, tm
         page.get_by_label("New name").fill("dab")
         check(page, "change-node")
         press(page, "Save")
-        press(page, "Close")
+        conclude(page)
         page.locator("h1", has_text="dab").wait_for()
         press(page, "Remove")
         confirm(page, "dab")

@@ -516,7 +516,7 @@ def test_the_probes_follow_the_health_checks(cluster, api):
 
     down = [(503, b"critical\n")], (503, b"not ready\n")
     expect([(200, b"ok\n"), (200, b"warning\n")], (200, b"ready\n"))
-    api("POST", "/nodes/2/kill", status=204)
+    api("POST", "/nodes/2/kill", {"force": True}, status=204)
     expect(*down)
     wait_for("node 2 has left", lambda: len(api("GET", "/status", role="viewer").body["members"]) == 1, 60)
     wait_for("writes are refused", lambda: api("PUT", "/files/x", b"", status=None).status == 503, 60)

@@ -100,10 +100,10 @@ def test_every_operation_has_a_row_and_an_endpoint():
     assert {row.operation: row.role for row in ROWS} == {name: declared.role for name, declared in REMOTE.items()}
     served = {f"{each.method} {each.path}": each.role for each in OPERATIONS}
     # Locks are a client's tool, and reads for everyone need no declaration.
-    undeclared = served.keys() - {declared.route for declared in REMOTE.values()}
+    undeclared = served.keys() - {route for each in REMOTE.values() for route in (each.route, each.node_route)}
     assert {served[route] for route in undeclared if "/locks/" not in route} == {"viewer"}
     for row in ROWS:
-        route = REMOTE[row.operation].route
+        route = ("/nodes/" in row.request and REMOTE[row.operation].node_route) or REMOTE[row.operation].route
         assert served[route] == row.role
         assert re.fullmatch(re.sub(r"\{.*?\}", ".+", route), row.request.partition("?")[0])
 

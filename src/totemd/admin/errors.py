@@ -7,6 +7,9 @@ from totemd.client.errors import TotemdClientError
 EXIT_STATUSES: Final = {"no_quorum": 2, "no_resources": 2, "usage": 64}
 """The exit status for each code; 1 for all others. `web.api.errors` has the HTTP statuses."""
 
+NOT_APPLIED: Final = ("unavailable", "no_quorum", "no_resources", "read_only", "busy", "try_again", "fault")
+"""The codes which say that nothing was changed, and that the same request may succeed later or on another node."""
+
 
 class CommandError(TotemdClientError):
     """Raised when a command or management operation fails. The message is shown to the user."""

@@ -92,7 +92,7 @@ def disable_firewall(session: Session, timeout_s: Timeout = 10.0) -> Firewall:
     return _change(session, [{"do": "remove", "path": ENABLED, "whole": True}] if shared.is_enabled else [], timeout_s)
 
 
-@operation(Declaration("Apply the firewall here", "firewall apply", local=_ON_HOST))
+@operation(Declaration("Apply the firewall here", "firewall apply", local=_ON_HOST, needs_id=False))
 def apply_firewall(session: Session, keep_unloaded: bool = False) -> LocalTable:
     """Bring this host's table in line with the shared files."""
     _require_root()
@@ -105,7 +105,11 @@ def apply_firewall(session: Session, keep_unloaded: bool = False) -> LocalTable:
     return LocalTable(True, "This host's table is up to date." if node.SCRIPT.exists() else "This host has no table.")
 
 
-@operation(Declaration("Unload the firewall here", "firewall unload", "All ports become reachable.", local=_ON_HOST))
+@operation(
+    Declaration(
+        "Unload the firewall here", "firewall unload", "All ports become reachable.", local=_ON_HOST, needs_id=False
+    )
+)
 def unload_firewall(session: Session, purge: bool = False) -> LocalTable:
     """Remove this host's table until the next `apply` or boot. This needs no quorum."""
     _require_root()

@@ -3,7 +3,7 @@
 import inspect
 from collections.abc import Callable
 from functools import cached_property
-from typing import Annotated, Any, Concatenate, Generic, ParamSpec, TypeAlias, TypeVar, get_args, get_type_hints
+from typing import Annotated, Any, Concatenate, Final, Generic, ParamSpec, TypeAlias, TypeVar, get_args, get_type_hints
 
 from totemd.admin.session import Session
 from totemd.record import record
@@ -31,7 +31,10 @@ class Field:
 
 
 Name: TypeAlias = Annotated[str, Field("Name", 1, 255, r"^[^\x00]+$")]
-NodeName: TypeAlias = Annotated[str, Field("Name or id of the node", 1, 255, r"^[^\x00]+$", api_name="nodeid")]
+_NODE: Final = Field("Name or id of the node", 1, 255, r"^[^\x00]+$", api_name="nodeid")
+NodeName: TypeAlias = Annotated[str, _NODE]
+OnNode: TypeAlias = Annotated[str | None, _NODE]
+"""The node that an operation with a `node_route` acts on. None means the one that got the request."""
 Timeout: TypeAlias = Annotated[float, Field("Seconds to wait", local=True)]
 
 
@@ -74,6 +77,10 @@ class Declaration:
     """By default, the first paragraph of the function's docstring."""
     longest_s: float = 0.0
     """How long the operation may take, if that exceeds the API's usual limit."""
+    node_route: str = ""
+    """The route that names the node, if `route` acts on the one that gets the request."""
+    needs_id: bool = True
+    """False for a local operation that only reads, or that systemd runs."""
 
     @property
     def role(self) -> str:
@@ -94,6 +101,8 @@ class Operation(Generic[P, R]):
     def __call__(self, session: Session, /, *args: P.args, **kwargs: P.kwargs) -> R:
         """Run the operation."""
         assert session.is_local or not self.declared.local
+        if session.observer and self.declared.needs_id and not self.declared.route.startswith("GET "):
+            session.observer.changing()
         if self.declared.audit and not session.is_local:
             given = inspect.signature(self.function).bind(session, *args, **kwargs)
             given.apply_defaults()

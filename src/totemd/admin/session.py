@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterable
 from contextlib import ExitStack, suppress
 from functools import cached_property
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING, Protocol, TypeVar
 
 from totemd.admin.errors import CommandError
 from totemd.client import blocking
@@ -23,6 +23,19 @@ if TYPE_CHECKING:
 T = TypeVar("T")
 
 
+class Observer(Protocol):
+    """Follows an operation, in order to keep its progress and result under the change's id."""
+
+    def changing(self) -> None:
+        """An operation that may change something begins."""
+
+    def report(self, progress: str) -> None:
+        """The operation has reached a step."""
+
+    def exiting(self, result: object, warnings: list[str]) -> None:
+        """The next step ends this node's daemon. Unless it fails, the operation then returns `result`."""
+
+
 class Session(ExitStack):
     """The context of one operation. Connections are opened on first use, and closed at the end of the `with` block.
 
@@ -37,11 +50,12 @@ class Session(ExitStack):
         token: str | None,
         progress: Callable[[str], None] = lambda text: None,
         on_warning: Callable[[str], None] = lambda text: None,
+        observer: Observer | None = None,
     ) -> None:
         super().__init__()
         self.socket, self.store_socket = socket, store_socket
-        self.progress = progress
-        """Reports a step of a long operation."""
+        self.observer = observer
+        self.on_progress = progress
         self.warnings: list[str] = []
         self.is_local = token is None
         """Whether the caller is a user of this host. Only then may the operation touch the host's files and units."""
@@ -116,6 +130,37 @@ class Session(ExitStack):
     def _log_in(self, connection: BlockingConnection) -> None:
         if self._token is not None:
             self.identity = connection.call(authenticate(self._token))
+
+    def progress(self, text: str) -> None:
+        """Report a step of a long operation."""
+        if self.observer:
+            self.observer.report(text)
+        self.on_progress(text)
+
+    def exiting(self, result: object) -> None:
+        """Announce the operation's result before a last step that ends this node's daemon."""
+        if self.observer:
+            self.observer.exiting(result, self.warnings)
+
+    def member(self, node: str) -> Node:
+        """Return the member with this name or id. Raise CommandError unless it takes requests from this node."""
+        known = self.daemon.nodes()
+        found = find_node(known, node)
+        if not found.local:
+            label = node_label(found.nodeid, names_of(known))
+            if found.state != "member":
+                raise CommandError(f"nothing was done, because {label} is not in this node's ring", "not_exist")
+            if not any(
+                one.nodeid == found.nodeid and "questions" in one.capabilities for one in self.daemon.member_records()
+            ):
+                raise CommandError(f"{label} runs corosync or an older totemd: do this on that node", "not_supported")
+        return found
+
+    def on(self, node: str | None, request: Request[T]) -> Request[T]:
+        """Address a request to a member. None means this node."""
+        if node is None or (found := self.member(node)).local:
+            return request
+        return Request(request.do, {**request.arguments, "on": found.nodeid}, request.decode, request.needs)
 
     def warn(self, text: str) -> None:
         """Add a warning to the operation's result."""

@@ -131,10 +131,16 @@ def votes(arguments: Namespace) -> int:
 def reload(arguments: Namespace) -> int:
     # Imported here, so that `totemctl status` starts quickly.
     from totemd.admin.nodes import daemons
-    from totemd.presentation.terminal.operations import local_session
+    from totemd.presentation.terminal.operations import local_session, print_outcome
 
     with local_session(arguments) as session:
-        others = daemons.reload(session, arguments.local)
+        others = daemons.reload(session, arguments.local, arguments.node)
+        if arguments.node is not None:
+            for key in (*others.after_restart, *others.all_at_once):
+                session.warn(f"{key} takes effect after a restart")
+            return print_outcome(
+                arguments, session, others, f"The configuration file of {arguments.node} was reloaded."
+            )
         configuration = session.daemon.status().configuration
         known = session.daemon.nodes() if others.refused or others.silent else ()
     names, in_json = names_of(known), names_or_addresses(known)

@@ -37,6 +37,7 @@ from totemd.presentation.terminal.command_line import (
     print_error,
     seconds,
 )
+from totemd.presentation.terminal.once import Once
 from totemd.spellings import OLD_SPELLINGS
 
 _EPILOG: Final = f"""\
@@ -191,6 +192,11 @@ def build_parser(words: Collection[str] | None = None, *, old_spellings: bool = 
         epilog=_EPILOG,
         formatter_class=partial(GroupedHelp, groups=_COMMAND_GROUPS),
         parents=[common_options(default=True)],
+    )
+    parser.add_argument(
+        "--change-id",
+        metavar="ID",
+        help="run the command once: a repeat with this ID, on any node, gets the first result",
     )
     parser.add_argument("--version", action=Version, const="totemctl")
     common = common_options(default=False)
@@ -627,6 +633,7 @@ A node whose configuration file is invalid keeps its previous settings. The erro
 
 Exit status: 0 success, 1 a node rejected its file, or error, 64 usage error, 130 interrupted.""",
     )
+    reload.add_argument("--node", metavar="NODE", help="reload corosync.conf on this member only")
     reload.add_argument(
         "--local", action="store_true", help="reload corosync.conf on this node only, as systemctl reload does"
     )
@@ -1000,9 +1007,9 @@ def main(argv: Sequence[str] | None = None) -> int:
         if module.startswith("admin."):
             from totemd.presentation.terminal.operations import run
 
-            status = run(handler, arguments)
-        else:
-            status = handler(arguments)
+            handler = partial(run, handler)
+        once = arguments.once = Once(arguments, words)
+        status = once.run(partial(handler, arguments))
         sys.stdout.flush()
         return status
     except TotemdError as error:

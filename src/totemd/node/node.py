@@ -33,7 +33,9 @@ from totemd.groups.layer import Groups
 from totemd.ids import NodeId, RingId
 from totemd.ipc.libqb.sessions import QbSessions
 from totemd.ipc.native.access import FILES, AccessPolicy
+from totemd.ipc.native.management import addressed
 from totemd.ipc.native.ports import Credentials, Synchronized
+from totemd.ipc.native.requests import REQUESTS
 from totemd.ipc.native.services import Services
 from totemd.ipc.native.session import Session
 from totemd.node.contenders import Contenders
@@ -80,6 +82,7 @@ from totemd.services.questions.programs import Programs
 from totemd.services.questions.service import Questions
 from totemd.services.quorum import Quorum, QuorumView
 from totemd.services.readmissions import READMIT_FUNCTION, Readmissions
+from totemd.services.tasks import Tasks
 from totemd.services.votequorum.service import EV_TRACKING_FILE, VoteQuorum, encode_ev_tracking
 from totemd.totem import capabilities
 from totemd.totem.api import MembershipKind, RingMembership
@@ -437,6 +440,8 @@ class Node:
             cluster = configuration.cluster_id or configuration.cluster_name.encode(errors="replace")
             self.api.tokens = ApiTokens(self.service_host("TOKENS"), cluster, self.api.history.unix_time)
             self._registry.add_internal(ServiceId.API_TOKENS, self.api.tokens)
+        self.api.tasks = Tasks(self.service_host("ASK"), self.questions)
+        addressed.serve(self.api, self.questions, REQUESTS.values(), lambda: self.configuration.seal is not None)
         self.qb = QbSessions(self.api, self)
         clients = Dismissal(self.context, self.cpg, self.quorum, self.votequorum, self.sessions, self.qb.sessions)
         self._shutdown = NodeShutdown(self.context, self.ring, self.cpg, self.votequorum, clients, self.reporter)

@@ -36,6 +36,10 @@ RIGHTS: Final = {
     "shutdown": Right("admin", "requested the shutdown of {node}"),
     # An audited request needs quorum, which the last step lacks. The operation announces itself instead.
     "cluster_shutdown": Right("admin"),
+    "stop_intent": Right("admin"),
+    "task_begin": Right("viewer"),
+    "task_update": Right("viewer"),
+    "task_get": Right("viewer"),
     "cluster_tickets": Right("admin"),
     "cluster_invite": Right("admin", "requested a join ticket from {node}"),
     "cluster_invite_witness": Right("admin", "requested a ticket for a witness"),

@@ -34,6 +34,8 @@ class Action:
     fields: list[Field]
     run: dict[str, Any] | None
     """The request that makes `totemctl web login --act` run the command; None if it may not."""
+    is_long: bool = False
+    """Whether the operation waits for other nodes, so that it is followed in the list of tasks."""
 
     @property
     def needs_managed_cluster(self) -> bool:
@@ -48,14 +50,18 @@ def action(operation: str, /, *, node: Node | None = None, ask: Any = None, **gi
     `ask` limits the remaining arguments that the dialog asks for. If it is a mapping, it has their initial values.
     """
     found = _operations()[operation]
-    method, _, path = found.declared.route.partition(" ")
+    method, _, path = ((node and found.declared.node_route) or found.declared.route).partition(" ")
     command = f"totemctl {found.declared.command}"
     run = None
-    if not any(given.values()):
+    # The agent's commands for these operations name no node, and so act on its own.
+    is_remote = bool(found.declared.node_route and node and not node.local)
+    if not (is_remote or any(given.values())):
         stem = " ".join(_stem(found.declared.command))
         allowed = (each for each in ALLOWED_COMMANDS if _stem(each)[1:] == OLD_SPELLINGS.get(stem, stem).split())
         run = next(({"command": each, "nodeid": node and node.nodeid} for each in allowed), None)
     if node is not None:
+        if is_remote and "NODE" not in command:
+            command += " --issuer NODE" if "/tickets" in path else " --node NODE"
         command = command.replace("NODE", node.name if _is_plain(node.name) else str(node.nodeid))
         if any(each.api_name == "nodeid" for each in found.arguments):
             given["nodeid"] = node.nodeid
@@ -65,7 +71,8 @@ def action(operation: str, /, *, node: Node | None = None, ask: Any = None, **gi
         name = argument.api_name
         in_path = re.search(rf"\{{{name}(\*?)\}}", path)
         if name not in given:
-            if not argument.field.local and (ask is None or name in ask):
+            is_implied = argument.field.local or (name == "nodeid" and found.declared.node_route)
+            if not is_implied and (ask is None or name in ask):
                 field = argument_field(argument, location)
                 fields.append({**field, "value": ask[name]} if isinstance(ask, dict) else field)
         elif in_path:
@@ -78,7 +85,10 @@ def action(operation: str, /, *, node: Node | None = None, ask: Any = None, **gi
     if body and location == "query":
         query = {name: str(value).lower() if isinstance(value, bool) else value for name, value in body.items()}
         path, body = f"{path}?{urlencode(query)}", {}
-    return Action(operation, found.declared, found.summary, command, f"{method} {path}", body, fields, run)
+    is_long = found.declared.right.startswith("config_") or any(
+        each.name in ("wait", "wait_s", "timeout", "timeout_s") for each in found.arguments
+    )
+    return Action(operation, found.declared, found.summary, command, f"{method} {path}", body, fields, run, is_long)
 
 
 def remedy_actions(remedy: Remedy, nodes: Sequence[Node]) -> list[tuple[str, Action]]:
@@ -125,6 +135,8 @@ def quorum_effect(node: Node, status: Status) -> str:
     if status.provider is None or not status.quorate or node.state != "member":
         return ""
     left, needed = status.votes.total - node.votes, status.votes.quorum
+    if left and status.witness and status.witness.state == "ready":
+        return "Without this node, the witness votes for the other one, so quorum is kept."
     if left < needed:
         return f"Without this node, the cluster has {counted(left, 'vote')} and needs {needed}, so QUORUM IS LOST."
     return f"Without this node, the cluster has {counted(left, 'vote')} and needs {needed}, so quorum is kept."

@@ -1,16 +1,19 @@
 """The operations on running daemons. They work in managed and in manually configured clusters."""
 
 import time
-from typing import Annotated, Final
+from typing import Annotated, Any, Final, TypeAlias
 
 from totemd.admin.errors import CommandError
-from totemd.admin.operation import Declaration, Field, NodeName, Timeout, operation
+from totemd.admin.operation import Declaration, Field, NodeName, OnNode, Timeout, operation
 from totemd.admin.service_units import RUNNER_TRIGGER, has_runner, stop_runner, systemctl
 from totemd.admin.session import Session, find_node
-from totemd.client.errors import Refused
-from totemd.client.records import Membership
+from totemd.client import requests
+from totemd.client._blocking_connection import Subscription
+from totemd.client._decoding import decode, expect_map
+from totemd.client.errors import Refused, TotemdClientError
+from totemd.client.records import ConfigurationInForce, Membership
 from totemd.diagnosis.detector_messages import exclusion_text
-from totemd.diagnosis.names import names_of, node_label, with_names
+from totemd.diagnosis.names import names_of, node_label, node_list, with_names
 from totemd.ids import NodeId
 from totemd.record import record
 from totemd.services.pauses import PAUSE_MAX_S
@@ -18,6 +21,13 @@ from totemd.spellings import on_any_node
 
 MOVE_TIMEOUT_S: Final = 80.0
 """How long a shutdown waits for a drain."""
+ANSWER_S: Final = 30.0
+"""How long another member may take to answer, and the ring to agree on a stop."""
+FORCED_S: Final = 2.0
+"""How long a forced stop waits to learn its effect on quorum."""
+POLL_S: Final = 0.1
+
+_Force: TypeAlias = Annotated[bool, Field("Force it, even if the cluster loses quorum")]
 
 _CLIENT: Final = "It acts as a client program of this node's daemon."
 _SERVER: Final = "It runs a service or its handlers on this host."
@@ -66,9 +76,10 @@ class Shutdown:
     """The node that has shut down."""
 
     nodeid: NodeId
+    name: str = ""
 
     def __str__(self) -> str:
-        return f"Node {self.nodeid} has left the ring; its daemon is exiting."
+        return f"{self.name or f'Node {self.nodeid}'} has left the ring; its daemon is exiting."
 
 
 @record
@@ -78,7 +89,7 @@ class AnnouncedPause:
     seconds: int
 
     def __str__(self) -> str:
-        return f"The other members will wait up to {self.seconds} s for this node. No messages flow while it is paused."
+        return f"The other members will wait up to {self.seconds} s for the node. No messages flow while it is paused."
 
 
 @record
@@ -93,6 +104,51 @@ class Reloaded:
     silent: tuple[NodeId, ...]
     after_restart: tuple[str, ...]
     all_at_once: tuple[str, ...]
+
+
+@record
+class _Verdict:
+    loses_quorum: bool
+    stopping: tuple[NodeId, ...]
+
+
+def _spare_quorum(session: Session, nodeid: NodeId, *, force: bool) -> None:
+    """Refuse a stop that would cost quorum; with `force`, warn. Other stops count this one until the session ends."""
+    request = requests.Request("stop_intent", {"nodeid": nodeid, "force": force}, lambda it: decode(_Verdict, it))
+    timeout_s = FORCED_S if force else ANSWER_S
+    verdict, deadline = None, time.monotonic() + timeout_s
+    while verdict is None:
+        try:
+            verdict = session.daemon.call(request, timeout_s=timeout_s)
+        except TotemdClientError as error:
+            code = error.code if isinstance(error, Refused) else ""
+            if code == "try_again" and time.monotonic() < deadline:
+                time.sleep(POLL_S)
+            elif code == "access":
+                raise
+            elif force or code == "bad_request":
+                # A daemon of an older release cannot tell.
+                return
+            else:
+                raise CommandError(f"the node was not stopped, as its effect on quorum is unknown: {error}") from None
+    if verdict.loses_quorum:
+        names = names_of(session.daemon.nodes())
+        text = f"the cluster loses quorum without {node_label(nodeid, names)}"
+        if verdict.stopping:
+            text += f", since a stop of {node_list(verdict.stopping, names)} is under way"
+        if not force:
+            raise CommandError(
+                f"{text}. The node keeps running; to stop it anyway, use --force (API: force)", "loses_quorum"
+            )
+        session.warn(text)
+
+
+def _has_left(tracker: Subscription[Any], nodeid: NodeId, deadline: float) -> bool:
+    while (remaining_s := deadline - time.monotonic()) > 0:
+        event = tracker.next_event(remaining_s)
+        if isinstance(event, Membership) and event.kind == "regular" and nodeid not in event.members:
+            return True
+    return False
 
 
 @operation(
@@ -145,6 +201,7 @@ def kill_node(
     node: NodeName,
     reason: Annotated[str, Field("Reason", local=True)] = "an HTTP API client asked to stop this daemon",
     wait: Timeout = 10.0,
+    force: _Force = False,
 ) -> Killed:
     """Make a node's daemon exit, so that the node leaves the ring at once."""
     client = session.daemon
@@ -153,13 +210,12 @@ def kill_node(
     label = node_label(found.nodeid, names_of(known))
     if found.state not in ("member", "leaving"):
         raise CommandError(f"cannot kill {label}: it is not a member", "not_exist")
+    _spare_quorum(session, found.nodeid, force=force)
+    if found.local:
+        session.exiting(Killed(found.nodeid, found.name, 0.0, True))
     tracker, begin = client.track(), time.monotonic()
     client.kill(found.nodeid, reason)
-    gone = found.local and client.wait_closed(wait) is not None
-    while not gone and (remaining_s := begin + wait - time.monotonic()) > 0:
-        event = tracker.next_event(remaining_s)
-        gone = isinstance(event, Membership) and event.kind == "regular" and found.nodeid not in event.members
-    if not gone:
+    if not (client.wait_closed(wait) is not None if found.local else _has_left(tracker, found.nodeid, begin + wait)):
         raise CommandError(f"{label} was told to exit, but has not left the ring within {wait:g} s", "timeout")
     return Killed(found.nodeid, found.name, round(time.monotonic() - begin, 3), found.local)
 
@@ -167,24 +223,30 @@ def kill_node(
 @operation(
     Declaration(
         "Shut down the daemon",
-        "node shutdown",
-        risk="Highly available services move to other nodes first. Other programs on this host that need the cluster "
+        "node shutdown NODE",
+        risk="Highly available services move to other nodes first. Other programs on the host that need the cluster "
         "are not stopped. The web UI cannot start the daemon again.",
         route="POST /shutdown",
+        node_route="POST /nodes/{nodeid}/shutdown",
         right="shutdown",
         audit="requested the shutdown of {node}",
         destructive=True,
         no_content=True,
     )
 )
-def shut_down(session: Session, wait: Timeout = 10.0) -> Shutdown:
-    """Make this node's daemon leave the ring cleanly and exit, unless one of its clients objects."""
+def shut_down(session: Session, wait: Timeout = 10.0, node: OnNode = None, force: _Force = False) -> Shutdown:
+    """Make a node's daemon leave the ring cleanly and exit, unless one of its clients objects."""
     # Imported here, so that `totemctl node pause` starts quickly.
     from totemd.admin.nodes.evacuation import move_before_shutdown, spare_own_shell
 
     client = session.daemon
-    spare_own_shell(session)
-    if stops_runner := session.is_local and has_runner(session.socket):
+    nodeid = client.welcome.nodeid if node is None else session.member(node).nodeid
+    if is_here := nodeid == client.welcome.nodeid:
+        spare_own_shell(session)
+    # Scripts use the plain command to stop one host after the other, like `systemctl stop totemd`.
+    force = force or (session.is_local and node is None)
+    _spare_quorum(session, nodeid, force=force)
+    if stops_runner := is_here and session.is_local and has_runner(session.socket):
         # Unlike a drain, this also works without quorum, and stops a service that no other node can run.
         session.progress("moving this node's highly available services to other nodes")
         if not stop_runner(is_going=True):
@@ -192,32 +254,52 @@ def shut_down(session: Session, wait: Timeout = 10.0) -> Shutdown:
                 "cannot move highly available services to other nodes before the shutdown: run this command as root"
             )
     else:
-        move_before_shutdown(session, MOVE_TIMEOUT_S)
+        move_before_shutdown(session, nodeid, MOVE_TIMEOUT_S)
+    result = Shutdown(nodeid, names_of(client.nodes()).get(nodeid) or "")
     try:
-        client.shutdown()
-    except Refused as refusal:
+        # A node may have failed while the services moved.
+        _spare_quorum(session, nodeid, force=force)
+        if is_here:
+            session.exiting(result)
+            client.shutdown()
+        has_stopped = client.wait_closed(wait) is not None if is_here else _shut_down_other(session, node, nodeid, wait)
+    except (Refused, CommandError) as refusal:
         if stops_runner:
             systemctl("start", RUNNER_TRIGGER)
         # After a 503, a client or proxy might try another node, and shut that one down.
         raise CommandError(str(refusal), "rejected" if refusal.code == "busy" else refusal.code) from None
-    if client.wait_closed(wait) is None:
+    if not has_stopped:
         raise CommandError(f"the daemon did not exit within {wait:g} s; check its log", "timeout")
-    return Shutdown(client.welcome.nodeid)
+    return result
+
+
+def _shut_down_other(session: Session, node: str | None, nodeid: NodeId, wait_s: float) -> bool:
+    tracker = session.daemon.track()
+    try:
+        session.ask(session.on(node, requests.shutdown()), ANSWER_S)
+    except CommandError as error:
+        # The node may leave before it answers.
+        if error.code != "timeout":
+            raise
+    return _has_left(tracker, nodeid, time.monotonic() + wait_s)
 
 
 @operation(
     Declaration(
         "Announce a pause",
         "node pause SECONDS",
-        risk="Message delivery stops on all nodes while this node is paused.",
+        risk="Message delivery stops on all nodes while the node is paused.",
         route="POST /pause",
+        node_route="POST /nodes/{nodeid}/pause",
         right="pause",
         no_content=True,
     )
 )
-def pause(session: Session, seconds: Annotated[int, Field("Seconds", 1, PAUSE_MAX_S)]) -> AnnouncedPause:
-    """Keep this node in the ring while its host is frozen, for example during a snapshot."""
-    session.daemon.pause(seconds)
+def pause(
+    session: Session, seconds: Annotated[int, Field("Seconds", 1, PAUSE_MAX_S)], node: OnNode = None
+) -> AnnouncedPause:
+    """Keep a node in the ring while its host is frozen, for example during a snapshot."""
+    session.daemon.call(session.on(node, requests.pause(seconds)), timeout_s=ANSWER_S)
     return AnnouncedPause(seconds)
 
 
@@ -228,13 +310,20 @@ def pause(session: Session, seconds: Annotated[int, Field("Seconds", 1, PAUSE_MA
         risk="In a manually configured cluster, copy corosync.conf to all nodes before you reload: "
         "each node reads only its own file.",
         route="POST /reload",
+        node_route="POST /nodes/{nodeid}/reload",
         right="reload",
     )
 )
-def reload(session: Session, local: Annotated[bool, Field("Only this node")] = False) -> Reloaded:
-    """Make all members read their configuration file again."""
+def reload(session: Session, local: Annotated[bool, Field("Only this node")] = False, node: OnNode = None) -> Reloaded:
+    """Make all members read their configuration file again, or only the one that is named."""
+    if node is not None and not session.member(node).local:
+        request = requests.Request(
+            "reload", {"local": True}, lambda it: expect_map(it, "the reply").get("configuration")
+        )
+        there = decode(ConfigurationInForce, session.ask(session.on(node, request), ANSWER_S))
+        return Reloaded({}, (), there.after_restart, there.all_at_once)
     try:
-        others = session.daemon.reload(local=local)
+        others = session.daemon.reload(local=local or node is not None)
     except Refused as refusal:
         if refusal.code != "bad_request":
             raise

@@ -28,20 +28,20 @@ def spare_own_shell(session: Session) -> None:
         raise CommandError(error.message, error.code) from None
 
 
-def move_before_shutdown(session: Session, timeout_s: float) -> None:
-    """Move this node's services to other nodes, unless they are in maintenance. Raise CommandError if one stays."""
+def move_before_shutdown(session: Session, nodeid: NodeId, timeout_s: float) -> None:
+    """Move a node's services to other nodes, unless they are in maintenance. Raise CommandError if one stays."""
     if not (found := _inspect(session)):
         return
     admin, view = found
-    if all(map(view.in_maintenance, view.owned_by(view.ring.nodeid))):
+    if all(map(view.in_maintenance, view.owned_by(nodeid))):
         return
     # The drain must end while the daemon can still write. Failback waits much longer than the shutdown takes.
     with ExitStack() as drain:
         try:
-            _drain(session, admin, view, view.ring.nodeid, timeout_s, drain)
+            _drain(session, admin, view, nodeid, timeout_s, drain)
         except Refused as error:
             raise CommandError(
-                f"this node cannot shut down before its services have moved or stopped: {error.message}"
+                f"{view.label(nodeid)} cannot shut down before its services have moved or stopped: {error.message}"
             ) from None
 
 
@@ -116,15 +116,15 @@ def _drain(
         # This works only if the node is still a member. Otherwise the drain no longer matters.
         until.callback(_try_undrain, admin, nodeid)
     elif draining.changed:
-        until.callback(_undrain, session, admin, nodeid)
+        until.callback(_undrain, session, admin, nodeid, view.label(nodeid))
     return admin.wait(draining, timeout_s)
 
 
-def _undrain(session: Session, admin: Admin, nodeid: NodeId) -> None:
+def _undrain(session: Session, admin: Admin, nodeid: NodeId, label: str) -> None:
     deadline = time.monotonic() + UNDRAIN_S
     while not _try_undrain(admin, nodeid):
         if time.monotonic() >= deadline:
-            session.warn(f"node {nodeid} may still be drained: run `totemctl node undrain {nodeid}`")
+            session.warn(f"{label} may still be drained: run `totemctl node undrain {nodeid}`")
             return
         time.sleep(POLL_S)
 

@@ -53,7 +53,11 @@ class DeviceResult:
         return self.summary
 
 
-@operation(Declaration("List the fence devices", "fence list", local="The API has them in the state of the services."))
+@operation(
+    Declaration(
+        "List the fence devices", "fence list", local="The API has them in the state of the services.", needs_id=False
+    )
+)
 def list_devices(session: Session) -> FenceDevices:
     """Show each node's fence agent, and whether the other nodes can use it."""
     return FenceDevices(session.services.view().fence_devices())

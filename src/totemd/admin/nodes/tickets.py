@@ -4,7 +4,7 @@ from typing import Annotated, Final
 
 from totemd.admin import replica_setup
 from totemd.admin.errors import CommandError
-from totemd.admin.operation import Declaration, Field, Name, NodeName, operation
+from totemd.admin.operation import Declaration, Field, Name, NodeName, OnNode, operation
 from totemd.admin.session import Session
 from totemd.client import requests
 from totemd.client._decoding import decode, decode_list
@@ -67,6 +67,7 @@ class TicketState:
         "cluster invite",
         risk="Until the ticket expires, anyone who has it can join as a node and obtain the cluster's key.",
         route="POST /tickets",
+        node_route="POST /nodes/{nodeid}/tickets",
         right="cluster_invite",
     )
 )
@@ -77,6 +78,7 @@ def invite(
     votes: Annotated[int, Field("Votes of the new node", 0, VOTES_MAX)] = 1,
     uses: Annotated[int, Field("Number of nodes", 1, TICKET_USES_MAX)] = 1,
     witness: Annotated[bool, Field("Invite a witness instead of a node")] = False,
+    node: OnNode = None,
 ) -> NewTicket:
     """Create a ticket, then run totemctl cluster join on the new host."""
     request = requests.cluster_invite(ttl_s, node_name, votes, uses)
@@ -91,7 +93,7 @@ def invite(
         if node_name is not None:
             raise CommandError(f"--node-name cannot be combined with --uses {uses}: node names are unique", "usage")
         session.require("ticket_uses", "--uses")
-    return decode(NewTicket, session.ask(request, TIMEOUT_S))
+    return decode(NewTicket, session.ask(session.on(node, request), TIMEOUT_S))
 
 
 @operation(
@@ -112,10 +114,18 @@ def replace_node(session: Session, node: NodeName, ttl_s: Lifetime = 600) -> Rep
     return ticket
 
 
-@operation(Declaration("List the tickets", "cluster invite --list", route="GET /tickets", right="cluster_tickets"))
-def list_tickets(session: Session) -> tuple[TicketState, ...]:
-    """List the join tickets that this node has issued."""
-    return decode_list(TicketState, session.ask(requests.cluster_tickets(), TIMEOUT_S), "tickets")
+@operation(
+    Declaration(
+        "List the tickets",
+        "cluster invite --list",
+        route="GET /tickets",
+        node_route="GET /nodes/{nodeid}/tickets",
+        right="cluster_tickets",
+    )
+)
+def list_tickets(session: Session, node: OnNode = None) -> tuple[TicketState, ...]:
+    """List the join tickets that a node has issued."""
+    return decode_list(TicketState, session.ask(session.on(node, requests.cluster_tickets()), TIMEOUT_S), "tickets")
 
 
 @operation(
@@ -124,13 +134,16 @@ def list_tickets(session: Session) -> tuple[TicketState, ...]:
         "cluster invite --revoke ID",
         risk="Nodes that have already joined with the ticket stay in the cluster.",
         route="DELETE /tickets/{ticket}",
+        node_route="DELETE /nodes/{nodeid}/tickets/{ticket}",
         right="cluster_revoke",
         no_content=True,
     )
 )
-def revoke_ticket(session: Session, ticket: Name) -> tuple[TicketState, ...]:
+def revoke_ticket(session: Session, ticket: Name, node: OnNode = None) -> tuple[TicketState, ...]:
     """Revoke the join ticket with this id, or "all"."""
-    revoked = decode_list(TicketState, session.ask(requests.cluster_revoke(ticket), TIMEOUT_S), "tickets")
+    revoked = decode_list(
+        TicketState, session.ask(session.on(node, requests.cluster_revoke(ticket)), TIMEOUT_S), "tickets"
+    )
     for use in (use for each in revoked for use in each.uses if use.nodeid is not None):
         session.warn(f"{use.who} {use.what} with this ticket. To remove that node: totemctl node remove {use.nodeid}")
     return revoked

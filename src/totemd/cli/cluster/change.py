@@ -145,7 +145,7 @@ def run_change(
     try:
         with report_pending_change(arguments), local_session(arguments) as session:
             if not arguments.json:
-                session.progress = partial(print, flush=True)
+                session.on_progress = partial(print, flush=True)
             result = change(session)
     except ChangeRefused as refusal:
         return _print_refused(arguments, refusal, session.warnings)

@@ -123,6 +123,7 @@ examples:
     about.add_argument(
         "--list", action="store_true", help="list the join tickets that this node has issued, and who used them"
     )
+    invite.add_argument("--issuer", metavar="NODE", help="the member that keeps the ticket (default: this node)")
     about.add_argument(
         "--revoke",
         metavar="ID",

@@ -25,20 +25,34 @@ SECRETS_NAMED_MAX: Final = 20
 def invite(arguments: Namespace) -> int:
     with local_session(arguments) as session:
         if arguments.list:
-            found = tickets.list_tickets(session)
-            text = "\n".join(map(_ticket_text, found)) or "This node has not issued any tickets recently."
+            found = tickets.list_tickets(session, arguments.issuer)
+            text = (
+                "\n".join(map(_ticket_text, found))
+                or f"{arguments.issuer or 'This node'} has not issued any tickets recently."
+            )
             print_result(arguments, text, tickets=found)
             return EXIT_OK
         if arguments.revoke is not None:
-            found = tickets.revoke_ticket(session, _ticket_id(arguments.revoke))
+            found = tickets.revoke_ticket(session, _ticket_id(arguments.revoke), arguments.issuer)
             text = "\n".join(f"Revoked ticket {ticket.id}." for ticket in found)
-            text = text or "Nothing to revoke: this node has issued no tickets that are still valid."
+            text = (
+                text
+                or f"Nothing to revoke: {arguments.issuer or 'this node'} has issued no tickets that are still valid."
+            )
             return print_outcome(arguments, session, {"tickets": found, "changed": bool(found)}, text)
         if arguments.replace is None:
             made = tickets.invite(
-                session, arguments.node_name, int(arguments.ttl), arguments.votes, arguments.uses, arguments.witness
+                session,
+                arguments.node_name,
+                int(arguments.ttl),
+                arguments.votes,
+                arguments.uses,
+                arguments.witness,
+                arguments.issuer,
             )
             return print_outcome(arguments, session, made, _instructions(arguments, made))
+        if arguments.issuer is not None:
+            raise WrongUsage("--issuer cannot be combined with --replace")
         if arguments.node_name is not None or arguments.votes != 1:
             raise WrongUsage(
                 "--node-name and --votes cannot be combined with --replace: "
@@ -53,6 +67,7 @@ def invite(arguments: Namespace) -> int:
 
 
 def _instructions(arguments: Namespace, made: tickets.NewTicket) -> str:
+    issuer = "" if arguments.issuer is None else f" --issuer {arguments.issuer}"
     address, port = made.contacts[0]
     host, times = ("the", "once") if arguments.uses == 1 else ("each", f"{arguments.uses} times in all")
     return (
@@ -60,7 +75,7 @@ def _instructions(arguments: Namespace, made: tickets.NewTicket) -> str:
         f"  totemctl {'witness' if arguments.witness else 'cluster'} join\n"
         f"The command prompts for the ticket and must be able to reach {address} at TCP port {port}.\n"
         f"Anyone who has the ticket can join with it, {times}. "
-        f"To revoke the ticket: totemctl cluster invite --revoke {made.id}"
+        f"To revoke the ticket: totemctl cluster invite --revoke {made.id}{issuer}"
     )
 
 

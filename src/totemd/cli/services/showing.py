@@ -29,7 +29,7 @@ def open_session(arguments: Namespace) -> Iterator[Session]:
     """Yield the session of a service command. Requests rejected inside the `with` block raise CommandError."""
     with local_session(arguments) as session, reporting_refusals():
         if not arguments.json:
-            session.progress = Reminder()
+            session.on_progress = Reminder()
         yield session
 
 

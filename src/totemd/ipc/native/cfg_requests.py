@@ -7,8 +7,12 @@ from typing import Final
 from totemd.errors import Code, ServiceError
 from totemd.ipc.native.arguments import BOOLEAN, NODE_ID, Argument, Arguments, choice, integer, text
 from totemd.ipc.native.client import Client
+from totemd.ipc.native.management.addressed import addressed
+from totemd.ipc.native.management.stops import announce_own_stop
+from totemd.ipc.native.ports import Done
 from totemd.ipc.native.services import Services
-from totemd.ipc.native.table import LATER, Request
+from totemd.ipc.native.table import Request
+from totemd.services.base import Listener
 from totemd.services.cfg import ShutdownKind
 from totemd.services.pauses import PAUSE_MAX_S
 from totemd.services.reload_results import ReloadOutcome
@@ -24,40 +28,35 @@ def _kill(services: Services, client: Client, ident: int, given: Arguments) -> o
     return {}
 
 
-def _shutdown(services: Services, client: Client, ident: int, given: Arguments) -> object:
-    client.begin_later(ident)
-
-    def done(code: Code) -> None:
+def _shutdown(services: Services, caller: Listener, given: Arguments, done: Done) -> None:
+    def decided(code: Code) -> None:
         if code is Code.OK:
-            client.answer_later(ident, {})
+            announce_own_stop(services)
+            done({})
         else:
-            client.refuse_later(ident, code, "a client vetoed the shutdown or did not answer in time")
+            done(ServiceError(code, "a client vetoed the shutdown or did not answer in time"))
 
-    services.cfg.try_shutdown(_SHUTDOWN_KINDS[given["kind"]], client.shutdown_caller, done)
-    return LATER
+    services.cfg.try_shutdown(_SHUTDOWN_KINDS[given["kind"]], caller, decided)
 
 
-def _reload(services: Services, client: Client, ident: int, given: Arguments) -> object:
-    client.begin_later(ident)
-
-    def done(outcome: ReloadOutcome) -> None:
+def _reload(services: Services, caller: Listener, given: Arguments, done: Done) -> None:
+    def ended(outcome: ReloadOutcome) -> None:
         if outcome.error is None:
             refused = [{"nodeid": nodeid, "reason": reason} for nodeid, reason in outcome.refused]
-            client.answer_later(ident, {"refused": refused, "silent": list(outcome.silent)})
+            # A client on another node cannot ask for this node's status.
+            active = {"configuration": services.node.status()["configuration"]} if given["on"] else {}
+            done({"refused": refused, "silent": list(outcome.silent), **active})
         else:
-            client.refuse_later(ident, Code.FAILED_OPERATION, outcome.error)
+            done(ServiceError(Code.FAILED_OPERATION, outcome.error))
 
     if given["local"]:
-        services.cfg.reload_here(lambda error: done(ReloadOutcome(error, (), ())))
+        services.cfg.reload_here(lambda error: ended(ReloadOutcome(error, (), ())))
     else:
-        services.cfg.reload_everywhere(done)
-    return LATER
+        services.cfg.reload_everywhere(ended)
 
 
-def _pause(services: Services, client: Client, ident: int, given: Arguments) -> object:
-    client.begin_later(ident)
-    services.pauses.announce(given["seconds"], lambda: client.answer_later(ident, {}))
-    return LATER
+def _pause(services: Services, caller: Listener, given: Arguments, done: Done) -> None:
+    services.pauses.announce(given["seconds"], lambda: done({}))
 
 
 def _readmit(services: Services, client: Client, ident: int, given: Arguments) -> object:
@@ -74,8 +73,8 @@ CFG_REQUESTS = (
         (Argument("nodeid", NODE_ID), Argument("reason", text(_REASON_CHARACTERS_MAX, empty=True), False, "")),
         _kill,
     ),
-    Request("shutdown", (Argument("kind", choice(*_SHUTDOWN_KINDS), False, "request"),), _shutdown),
-    Request("pause", (Argument("seconds", integer(1, PAUSE_MAX_S)),), _pause),
+    addressed("shutdown", (Argument("kind", choice(*_SHUTDOWN_KINDS), False, "request"),), _shutdown),
+    addressed("pause", (Argument("seconds", integer(1, PAUSE_MAX_S)),), _pause),
     Request("readmit", (Argument("nodeid", NODE_ID),), _readmit, administrative=True),
-    Request("reload", (Argument("local", BOOLEAN, False, False),), _reload),
+    addressed("reload", (Argument("local", BOOLEAN, False, False),), _reload),
 )

@@ -9,11 +9,13 @@ from typing import Final
 from totemd.errors import Code, ServiceError
 from totemd.ipc.native.arguments import BOOLEAN, Argument, Arguments, Kind, integer, text
 from totemd.ipc.native.client import Client
+from totemd.ipc.native.management.addressed import addressed
 from totemd.ipc.native.ports import ClusterPort, NodeChange
 from totemd.ipc.native.ports import Done as Done
 from totemd.ipc.native.services import Services
 from totemd.ipc.native.table import LATER, Request
 from totemd.limits import LINKS_MAX, PROCESSOR_COUNT_MAX, TICKET_TTL_MAX_S, TICKET_USES_MAX, VOTES_MAX
+from totemd.services.base import Listener
 
 NAME_CHARACTERS_MAX: Final = 255
 
@@ -71,10 +73,8 @@ def _cluster(services: Services) -> ClusterPort:
     return services.cluster
 
 
-def _invite(services: Services, client: Client, ident: int, given: Arguments) -> object:
-    port = _cluster(services)
-    port.invite(given["ttl_s"], given["node_name"], given["votes"], deferred_answer(client, ident), given["uses"])
-    return LATER
+def _invite(services: Services, caller: Listener, given: Arguments, done: Done) -> None:
+    _cluster(services).invite(given["ttl_s"], given["node_name"], given["votes"], done, given["uses"])
 
 
 def _invite_replacement(services: Services, client: Client, ident: int, given: Arguments) -> object:
@@ -82,9 +82,8 @@ def _invite_replacement(services: Services, client: Client, ident: int, given: A
     return LATER
 
 
-def _invite_witness(services: Services, client: Client, ident: int, given: Arguments) -> object:
-    _cluster(services).invite_witness(given["ttl_s"], deferred_answer(client, ident))
-    return LATER
+def _invite_witness(services: Services, caller: Listener, given: Arguments, done: Done) -> None:
+    _cluster(services).invite_witness(given["ttl_s"], done)
 
 
 def _remove_witness(services: Services, client: Client, ident: int, given: Arguments) -> object:
@@ -100,14 +99,12 @@ def _witness_takeover(services: Services, client: Client, ident: int, given: Arg
     return LATER
 
 
-def _tickets(services: Services, client: Client, ident: int, given: Arguments) -> object:
-    _cluster(services).tickets(deferred_answer(client, ident))
-    return LATER
+def _tickets(services: Services, caller: Listener, given: Arguments, done: Done) -> None:
+    _cluster(services).tickets(done)
 
 
-def _revoke(services: Services, client: Client, ident: int, given: Arguments) -> object:
-    _cluster(services).revoke(given["ticket"], deferred_answer(client, ident))
-    return LATER
+def _revoke(services: Services, caller: Listener, given: Arguments, done: Done) -> None:
+    _cluster(services).revoke(given["ticket"], done)
 
 
 def _remove(services: Services, client: Client, ident: int, given: Arguments) -> object:
@@ -149,7 +146,7 @@ def _by_node(value: object) -> dict[str, str]:
 
 
 CLUSTER_REQUESTS = (
-    Request(
+    addressed(
         "cluster_invite",
         (
             Argument("ttl_s", integer(1, TICKET_TTL_MAX_S), False, 600),
@@ -158,6 +155,7 @@ CLUSTER_REQUESTS = (
             Argument("uses", integer(1, TICKET_USES_MAX), False, 1),
         ),
         _invite,
+        has_secret=True,
         administrative=True,
     ),
     Request(
@@ -166,16 +164,17 @@ CLUSTER_REQUESTS = (
         _invite_replacement,
         administrative=True,
     ),
-    Request(
+    addressed(
         "cluster_invite_witness",
         (Argument("ttl_s", integer(1, TICKET_TTL_MAX_S), False, 600),),
         _invite_witness,
+        has_secret=True,
         administrative=True,
     ),
     Request("cluster_remove_witness", (), _remove_witness, administrative=True),
     Request("cluster_witness_takeover", (), _witness_takeover, administrative=True),
-    Request("cluster_tickets", (), _tickets, administrative=True),
-    Request("cluster_revoke", (Argument("ticket", text(NAME_CHARACTERS_MAX)),), _revoke, administrative=True),
+    addressed("cluster_tickets", (), _tickets, administrative=True),
+    addressed("cluster_revoke", (Argument("ticket", text(NAME_CHARACTERS_MAX)),), _revoke, administrative=True),
     Request(
         "cluster_remove",
         (Argument("node", text(NAME_CHARACTERS_MAX)), Argument("force", BOOLEAN, False, False)),

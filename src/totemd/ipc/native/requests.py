@@ -9,6 +9,8 @@ from totemd.ipc.native.cmap_requests import CMAP_REQUESTS
 from totemd.ipc.native.config_requests import CONFIG_REQUESTS
 from totemd.ipc.native.group_requests import GROUP_REQUESTS
 from totemd.ipc.native.history_requests import HISTORY_REQUESTS
+from totemd.ipc.native.management.stops import STOP_REQUESTS
+from totemd.ipc.native.management.tasks import TASK_REQUESTS
 from totemd.ipc.native.member_requests import MEMBER_REQUESTS
 from totemd.ipc.native.node_requests import NODE_REQUESTS
 from totemd.ipc.native.presence_requests import PRESENCE_REQUESTS
@@ -24,6 +26,8 @@ REQUESTS: Final = {
         *GROUP_REQUESTS,
         *CMAP_REQUESTS,
         *CFG_REQUESTS,
+        *STOP_REQUESTS,
+        *TASK_REQUESTS,
         *CLUSTER_REQUESTS,
         *CONFIG_REQUESTS,
         *HISTORY_REQUESTS,

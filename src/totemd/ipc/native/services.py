@@ -35,6 +35,7 @@ from totemd.services.questions.programs import Programs
 from totemd.services.questions.service import Questions
 from totemd.services.quorum import Quorum
 from totemd.services.readmissions import Readmissions
+from totemd.services.tasks import Tasks
 from totemd.services.votequorum.service import VoteQuorum
 
 
@@ -98,6 +99,7 @@ class Services:
         self.contenders: ContendersPort | None = None
         self.keepalives = keepalives
         self.history = history
+        self.tasks: Tasks | None = None
         self.tokens: ApiTokens | None = None
         self.entries: ClientEntries | None = None
         self.questions: Questions | None = None

@@ -19,7 +19,13 @@ def local_session(arguments: Namespace, *, socket_is_store: bool = False) -> Ses
             print_warning(printable_lines(text))
 
     sockets = (None, arguments.socket) if socket_is_store else (arguments.socket, vars(arguments).get("files_socket"))
-    return Session(*sockets, token=None, progress=lambda text: progress(arguments, text), on_warning=warn)
+    return Session(
+        *sockets,
+        token=None,
+        progress=lambda text: progress(arguments, text),
+        on_warning=warn,
+        observer=vars(arguments).get("once"),
+    )
 
 
 def print_outcome(arguments: Namespace, session: Session, result: object, text: str | None = None) -> int:

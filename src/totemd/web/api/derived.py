@@ -14,8 +14,9 @@ import trio
 from totemd.admin import catalogue
 from totemd.admin import operation as admin
 from totemd.admin.errors import CommandError
-from totemd.admin.session import Session
+from totemd.admin.session import Session, find_node
 from totemd.client.errors import Refused
+from totemd.diagnosis.names import names_of, node_label
 from totemd.presentation.render import jsonable
 from totemd.web.api import limits
 from totemd.web.api.operation import HEADER_PARAMETERS, Body, Call, NodeNumber, Operation
@@ -34,7 +35,7 @@ async def perform(
     if isinstance(operation, admin.Operation):
         # The daemon and the store would refuse too, but possibly after the first steps.
         call.caller.require_role(operation.declared.role)
-    session = Session(call.source.socket, token=call.caller.secret())
+    session = Session(call.source.socket, token=call.caller.secret(), observer=call.observer)
 
     def run() -> R:
         with session:
@@ -67,27 +68,47 @@ def endpoints(written: Sequence[Operation]) -> Iterator[Operation]:
         for operation in catalogue.operations(area):
             if operation.declared.route and operation.declared.route not in taken:
                 yield endpoint(operation, area)
+            if operation.declared.node_route:
+                yield endpoint(operation, area, names_node=True)
+
+
+def _require_node(session: Session, node: str) -> None:
+    known = session.daemon.nodes()
+    if not find_node(known, node).local:
+        here = node_label(session.daemon.welcome.nodeid, names_of(known))
+        raise CommandError(
+            f"nothing was done: this request is for {node}, but has reached {here}", "precondition_failed"
+        )
 
 
 def endpoint(
-    operation: admin.Operation[..., Any], area: str, conditionally: Callable[..., Awaitable[Any]] | None = None
+    operation: admin.Operation[..., Any],
+    area: str,
+    conditionally: Callable[..., Awaitable[Any]] | None = None,
+    *,
+    names_node: bool = False,
 ) -> Operation:
     """Arguments that the path does not name go into the query for GET and DELETE, and otherwise into a JSON body.
 
-    `conditionally` replaces `perform`, and also gets the request's `conditions`.
+    `conditionally` replaces `perform`, and also gets the request's `conditions`. `names_node` selects the
+    `node_route`. The other route of such an operation takes the node in its query, as a precondition.
     """
     declared = operation.declared
-    method, path = declared.route.split()
+    method, path = (declared.node_route if names_node else declared.route).split()
+    precondition = "nodeid" if declared.node_route and not names_node else ""
     arguments = {each.api_name: each for each in operation.arguments if not each.field.local}
     has_json = method not in ("GET", "DELETE") and "body" not in arguments
     in_body = [name for name in arguments if has_json and f"{{{name}" not in path and name not in HEADER_PARAMETERS]
-    in_body = [name for name in in_body if not arguments[name].field.in_query]
+    in_body = [name for name in in_body if not arguments[name].field.in_query and name != precondition]
 
     async def handle(call: Call, **given: Any) -> object:
         if in_body:
             given |= msgspec.structs.asdict(given.pop("body"))
         if isinstance(given.get("nodeid"), int) and arguments["nodeid"].type in (str, str | None):
             given["nodeid"] = str(given["nodeid"])
+        if (expected := given.pop(precondition, None)) is not None:
+            call.caller.require_role(declared.role)
+            await perform(call, _require_node, expected)
         given = {arguments[name].name if name in arguments else name: it for name, it in given.items()}
         result, warnings = await (conditionally or perform)(call, operation, **given)
         call.set_warnings(warnings)
@@ -96,7 +117,12 @@ def endpoint(
         return {**jsonable(result), "warnings": warnings} if is_dataclass(result) else result
 
     empty = inspect.Parameter.empty
-    parameters = {name: (_type(each, in_path=f"{{{name}" in path), each.default) for name, each in arguments.items()}
+    parameters = {
+        name: (_type(each, in_path=name == precondition or f"{{{name}" in path), each.default)
+        for name, each in arguments.items()
+    }
+    if names_node:
+        parameters["nodeid"] = parameters["nodeid"][0], empty
     if in_body:
         body: list[Any] = [(name, *(part for part in parameters.pop(name) if part is not empty)) for name in in_body]
         title = operation.name.title().replace("_", "")
@@ -107,7 +133,7 @@ def endpoint(
     )
     result = NoneType if declared.no_content else _with_warnings(get_type_hints(operation.function)["return"])
     handle.__annotations__ = {name: kind for name, (kind, _) in parameters.items()} | {"return": result}
-    handle.__name__, handle.__module__ = operation.name, area
+    handle.__name__, handle.__module__ = operation.name + "_on_node" * names_node, area
     handle.__doc__ = f"{inspect.getdoc(operation.function)}\n\n{declared.risk}"
     return Operation(method, path, declared.right, handle, timeout_s=declared.longest_s or limits.REQUEST_TIMEOUT_S)
 

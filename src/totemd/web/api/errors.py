@@ -4,6 +4,7 @@ from typing import Final
 
 from starlette.responses import JSONResponse, Response
 
+from totemd.admin.errors import NOT_APPLIED
 from totemd.client.errors import Refused, TotemdClientError
 from totemd.record import record
 
@@ -26,7 +27,7 @@ STATUSES: Final = {
     429: ("Too many requests: retry after a second.", ("rate_limited",)),
     503: (
         "This node cannot serve the request now, for example without quorum. Nothing was changed.",
-        ("unavailable", "no_quorum", "no_resources", "read_only", "busy", "try_again", "fault"),
+        NOT_APPLIED,
     ),
     504: ("The outcome is unknown: the change may still take effect.", ("open", "timeout")),
 }

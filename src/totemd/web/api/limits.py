@@ -19,6 +19,8 @@ PIECE_BYTES: Final = 256 * 1024
 # Together they stay below the number of connections that the daemon and the file store accept from one user.
 REQUESTS_MAX: Final = 32
 """The number of requests that may be in progress at once."""
+TASKS_MAX: Final = 24
+"""How many of these may have an Idempotency-Key, for which each needs a further connection."""
 VERIFICATIONS_MAX: Final = 8
 """The number of API tokens that may be verified at once. Further requests wait."""
 STREAMS_MAX: Final = 32

@@ -8,8 +8,10 @@ from typing import Any, Final
 import msgspec
 
 from totemd import __version__
+from totemd.admin.tasks import ID_PATTERN
 from totemd.web.api.errors import STATUSES, Failure
 from totemd.web.api.operation import PREFIX, Download, EventStream, Operation
+from totemd.web.api.tasks import GET_TASK, KEY, RunningTask
 from totemd.web.http.conditions import TAGS_PATTERN
 
 _BINARY: Final = {"application/octet-stream": {"schema": {"type": "string", "format": "binary"}}}
@@ -22,6 +24,14 @@ _FOR_READS: Final = {
     "If-Modified-Since": "A date, as in Last-Modified.",
     "Range": "Byte ranges, such as `bytes=100-`.",
     "If-Range": "An ETag. If it does not match, the whole content is sent.",
+}
+_FOR_CHANGES: Final = {
+    KEY: {
+        "type": "string",
+        "pattern": f'^({ID_PATTERN}|"{ID_PATTERN}")$',
+        "description": "The change's id. A repeat gets the first response, on any node.",
+    },
+    "Prefer": {"type": "string", "description": f"With `respond-async` and an {KEY}, the server answers first."},
 }
 _READ_HEADERS: Final = {
     "ETag": "Identifies this state of the resource. Event streams and streamed downloads have none.",
@@ -104,6 +114,16 @@ def _describe(operation: Operation, schemas: dict[str, Any]) -> dict[str, Any]:
         required = name == "If-Match" and operation.needs_if_match
         schema = {"type": "string", "description": text} | ({"pattern": TAGS_PATTERN} if text == _TAGS else {})
         described["parameters"].append({"name": name, "in": "header", "required": required, "schema": schema})
+    if not is_read:
+        for name, schema in _FOR_CHANGES.items():
+            described["parameters"].append({"name": name, "in": "header", "required": False, "schema": schema})
+    if not is_read or operation is GET_TASK:
+        described["responses"]["202"] = {
+            "description": "Still running.",
+            "content": _json_content(RunningTask, schemas),
+        }
+    if operation is GET_TASK:
+        described["responses"] |= _success(NoneType, schemas)
     if is_read:
         responses = described["responses"]
         responses["200"]["headers"] = {

@@ -8,6 +8,7 @@ from typing import Annotated, Any, BinaryIO, Final, TypeAlias, get_type_hints
 
 from msgspec import Meta, Struct
 
+from totemd.admin.session import Observer
 from totemd.client import AsyncFiles, Client
 from totemd.record import record
 from totemd.services.api_roles import RIGHTS
@@ -59,7 +60,10 @@ class Call:
     The connections stay open until the response has been sent.
     """
 
-    def __init__(self, caller: Caller, source: Source, resources: AsyncExitStack) -> None:
+    def __init__(
+        self, caller: Caller, source: Source, resources: AsyncExitStack, observer: Observer | None = None
+    ) -> None:
+        self.observer = observer
         self.caller = caller
         self.source = source
         self.resources = resources

@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from contextlib import AsyncExitStack, contextmanager, suppress
 from functools import cache, partial
 from hashlib import sha256
-from typing import BinaryIO, Final
+from typing import Any, BinaryIO, Final
 
 import trio
 from starlette.datastructures import Headers
@@ -15,11 +15,12 @@ from starlette.requests import Request
 from starlette.responses import JSONResponse, Response
 from starlette.types import Receive, Scope, Send
 
+from totemd.admin.session import Observer
 from totemd.client import open_client
 from totemd.client._background import in_background
 from totemd.client.errors import ConnectionLost, Refused, TotemdClientError
 from totemd.presentation.render import jsonable
-from totemd.web.api import configuration, derived, files, limits, monitoring, services
+from totemd.web.api import configuration, derived, files, limits, monitoring, services, tasks
 from totemd.web.api.arguments import read_arguments
 from totemd.web.api.errors import error_response
 from totemd.web.api.openapi import STALE, openapi_document
@@ -35,6 +36,7 @@ _WRITTEN: Final = (
     *configuration.OPERATIONS,
     *files.OPERATIONS,
     *services.OPERATIONS,
+    tasks.GET_TASK,
 )
 OPERATIONS: Final = (*_WRITTEN, *derived.endpoints(_WRITTEN))
 
@@ -70,6 +72,8 @@ class Api:
         self._by_address = limits.RateLimiter()
         self._by_secret = limits.RateLimiter()
         self._requests = trio.CapacityLimiter(limits.REQUESTS_MAX)
+        self._tasks = tasks.Tasks(source.socket)
+        self._keyed = trio.CapacityLimiter(limits.TASKS_MAX)
         self._streams = trio.CapacityLimiter(limits.STREAMS_MAX)
         self._verifications = trio.CapacityLimiter(limits.VERIFICATIONS_MAX)
 
@@ -113,6 +117,8 @@ class Api:
             raise Refused("not_found", f"unknown API path: see {PREFIX}/openapi.json")
         operation, match = found
         request.scope["path_params"] = match.groupdict()
+        if operation is tasks.GET_TASK and (kept := self._tasks.unrecorded(request)):
+            return kept
         caller = await self.authenticate(request)
         with _slot(self._streams if operation.waits else self._requests):
             return await self._run(operation, caller, request, send)
@@ -122,6 +128,22 @@ class Api:
         arguments = await read_arguments(operation, request)
         if operation.needs_if_match and "If-Match" not in conditions.names:
             raise Refused("bad_request", "the header If-Match is required: send the ETag on which the change is based")
+        run = partial(self._handle, operation, caller, request, conditions, arguments, send)
+        if operation.method == "GET" or tasks.KEY not in request.headers:
+            return await run(None)
+        with _slot(self._keyed):
+            return await self._tasks.run_once(operation, caller, request, arguments, send, run)
+
+    async def _handle(
+        self,
+        operation: Operation,
+        caller: Caller,
+        request: Request,
+        conditions: Conditions,
+        arguments: dict[str, Any],
+        send: Send,
+        observer: Observer | None,
+    ) -> Response | None:
         if operation.is_conditional:
             arguments["conditions"] = conditions
         try:
@@ -130,7 +152,7 @@ class Api:
                     if operation.waits:
                         until = partial(_wait_for_disconnect, request)
                         await resources.enter_async_context(in_background(trio.sleep_forever, until=until))
-                    call = Call(caller, self._source, resources)
+                    call = Call(caller, self._source, resources, observer)
                     try:
                         result = await operation.handle(call, **arguments)
                         assert not (operation.is_conditional and conditions) or conditions.were_checked
@@ -256,7 +278,7 @@ def _slot(limiter: trio.CapacityLimiter) -> Iterator[None]:
 
 def _encode(result: object, call: Call) -> Response:
     if result is None:
-        return Response(status_code=204)
+        return Response(status_code=204, headers=call.headers)
     if isinstance(result, Download):
         return Response(result.data, headers=_download_headers(call))
     return JSONResponse(jsonable(result), headers=call.headers)

@@ -1,9 +1,10 @@
 // The dialog that shows an action's risk, asks for its arguments, previews it, sends the request and shows the result.
 
-import { api, pathSegment, request } from "/api.js";
+import { api, newId, pathSegment, request } from "/api.js";
 import { prose } from "/elements.js";
 import { showFields } from "/fields.js";
 import { DISPLAYS, remarks, servicePreview } from "/results.js";
+import { addTask } from "/tasks.js";
 
 const dialog = document.getElementById("action");
 const form = dialog.querySelector("form");
@@ -23,9 +24,9 @@ function show(node, text) {
 }
 
 // Sends the action's request with the values of its fields, and returns the response.
-function send(action, fields, query) {
+function send(action, fields, query, task) {
   let [method, path] = action.request.split(" ");
-  const options = { json: { ...action.body }, headers: action.headers };
+  const options = { json: { ...action.body }, headers: action.headers, task };
   const parameters = new URLSearchParams(query);
   for (const field of fields) {
     const value = field.read();
@@ -57,8 +58,9 @@ async function carryOut(action, fields, query) {
 // `action` has a title, a request ("METHOD PATH") or a command for `web login --act` to `run`, and optionally:
 // summary, risk, body, headers, fields, verb (the label of the button), confirm (the text that the user must type),
 // previews (a service's dry run comes first), reveals (the key of a secret in the reply, and a message), shows (one
-// of DISPLAYS), and `then` (the page to open afterwards).
-// Resolves when the dialog is closed, to whether the request succeeded.
+// of DISPLAYS), long (it continues in the list of tasks), failed (called if it fails there), and `then` (the page to
+// open afterwards).
+// Resolves when the dialog is closed, to whether the request succeeded or became a task.
 export function confirmAction(action) {
   let [succeeded, previewed, query] = [false, !action.previews, {}];
   const fields = showFields(inputs, action.fields ?? []);
@@ -87,7 +89,18 @@ export function confirmAction(action) {
     [previewed, query] = [reply.changed, force ? { force } : {}];
     if (previewed) offer(force ? `${action.verb} anyway` : action.verb, force && "force");
   }
+  async function handOver() {
+    const id = newId();
+    await send(action, fields, query, id);
+    succeeded = true;
+    dialog.close();
+    addTask(id, action.title).then((state) => {
+      if (state === "failed") action.failed?.();
+      if (state === "done" && action.then && !document.querySelector("dialog[open]")) location.assign(action.then);
+    });
+  }
   async function finish() {
+    if (action.long) return handOver();
     const { message = "", nodes = [], text } = await carryOut(action, fields, query);
     result.textContent = message;
     details.replaceChildren(...nodes.filter(Boolean));
@@ -129,7 +142,7 @@ export function confirmAction(action) {
     dialog.onclose = () => {
       // A token or ticket does not stay in the page.
       output.textContent = copy.dataset.copy = "";
-      if (succeeded && action.then) location.assign(action.then);
+      if (succeeded && action.then && !action.long) location.assign(action.then);
       resolve(succeeded);
     };
   });

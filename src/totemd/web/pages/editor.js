@@ -60,6 +60,7 @@ async function editConfiguration() {
     save.disabled = !checked.diff;
   });
   save.onclick = async () => {
+    const edited = text.value;
     const applied = await confirmAction({
       title: "Apply the configuration",
       risk: "The change takes effect on all nodes at once. If quorum is then lost, the change is rolled back, unless it affects votes, quorum options or keys.",
@@ -68,6 +69,9 @@ async function editConfiguration() {
       body: { text: read() },
       fields: [{ name: "comment", kind: "text", label: "Comment for the history" }],
       confirm: "apply",
+      long: true,
+      // The edits must not be lost.
+      failed: () => text.value === edited && dialog.showModal(),
     });
     if (applied) dialog.close();
   };

@@ -1,13 +1,16 @@
 // Logs in, loads the view for the current URL, refreshes it, and dispatches clicks on its buttons.
 
 import { confirmAction, save } from "/actions.js";
-import { api, logIn, logOut, request } from "/api.js";
+import { api, hasSession, logIn, logOut, request } from "/api.js";
 import { openEditor } from "/editor.js";
 import { patchChildren } from "/patch.js";
+import { dismissTasks, resumeTasks } from "/tasks.js";
 
 const RETRY_S = 3;
+const SESSION_RETRY_S = 60;
 const [main, banner, session, user] = ["main", "trouble", "session", "user"].map((id) => document.getElementById(id));
 let timer;
+let loggedInAt = 0;
 
 function showError(text) {
   if (banner.textContent !== text) banner.textContent = text;
@@ -35,6 +38,7 @@ function askForLogin() {
   if (document.getElementById("login-form")) return;
   session.hidden = true;
   document.title = "totemd";
+  if (main.classList.contains("stale")) showError("");
   main.classList.remove("stale");
   main.replaceChildren(document.getElementById("login").content.cloneNode(true));
   main.firstElementChild.onsubmit = (event) => {
@@ -54,16 +58,24 @@ async function refresh() {
     patchChildren(main, view);
     // The browser looked for the fragment's target before the view was there.
     if (isFirst) document.getElementById(location.hash.slice(1))?.scrollIntoView();
+    if (isFirst) resumeTasks();
     document.title = view.dataset.title;
     user.textContent = view.dataset.user;
     intervalS = Number(view.dataset.refresh);
     session.hidden = false;
+    loggedInAt = Date.now();
     if (main.classList.contains("stale")) showError("");
     main.classList.remove("stale");
   } catch (error) {
-    if (error.status === 401) return askForLogin();
-    main.classList.add("stale");
-    showError(`This view is out of date (${error.message}). See: systemctl status totemd-web`);
+    if (error.status === 401) {
+      askForLogin();
+      // A node that has just taken the address over may not be able to read the session yet.
+      if (!hasSession() || Date.now() > loggedInAt + 1000 * SESSION_RETRY_S) return;
+    } else {
+      loggedInAt = Date.now();
+      main.classList.add("stale");
+      showError(`This view is out of date (${error.message}). See: systemctl status totemd-web`);
+    }
   }
   clearTimeout(timer);
   // Do not poll while the tab is hidden.
@@ -86,7 +98,7 @@ document.addEventListener("click", async (event) => {
     if (button.dataset.download) return await save(await api("GET", button.dataset.download), button.dataset.name);
     if (button.dataset.action) await confirmAction(JSON.parse(button.dataset.action));
     else if (button.dataset.edit) await openEditor(JSON.parse(button.dataset.edit));
-    else if (button.id === "logout") await logOut();
+    else if (button.id === "logout") await logOut().finally(dismissTasks);
     else return;
     await refresh();
     // If the action has made its own button disappear, the keyboard continues nearby.
@@ -100,6 +112,7 @@ for (const link of document.querySelectorAll("nav a")) {
   if ([location.pathname, `${location.pathname}s`].includes(link.pathname)) link.setAttribute("aria-current", "page");
 }
 
+document.addEventListener("taskend", refresh);
 document.addEventListener("visibilitychange", () => document.hidden || refresh());
 // Opening another login link in this tab changes only the fragment, which does not reload the page.
 addEventListener("hashchange", () => location.hash.startsWith("#login=") && startFromLink());

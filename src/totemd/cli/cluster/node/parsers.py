@@ -117,8 +117,9 @@ def _add_daemon_commands(commands: Commands) -> None:
         "admin.nodes.daemons:kill_node",
         "stop a member's daemon immediately",
         "Send a request over the ring that makes a member's daemon exit, and wait until the member has left.\n"
-        "Does not ask for confirmation.",
+        "Does not ask for confirmation, and only warns if the cluster loses quorum.",
     )
+    kill.set_defaults(force=True)
     kill.add_argument("node", metavar="NODE", help="node id or name")
     kill.add_argument(
         "--reason",
@@ -130,10 +131,12 @@ def _add_daemon_commands(commands: Commands) -> None:
     shutdown = commands.add(
         "shutdown",
         "admin.nodes.daemons:shut_down",
-        "leave the ring and stop this node's daemon",
-        "Leave the ring cleanly and stop this node's daemon, without confirmation. The others continue immediately. "
-        "This node's highly available services move to other nodes first.",
+        "make a node leave the ring and stop its daemon",
+        "Stop a node's daemon cleanly, without confirmation. Its highly available services move to other nodes first. "
+        "If the cluster would lose quorum, the command refuses; without NODE it only warns.",
     )
+    shutdown.add_argument("node", metavar="NODE", nargs="?", help="node id or name (default: this node)")
+    shutdown.add_argument("--force", action="store_true", help="even if the cluster loses quorum")
     shutdown.add_argument("--wait", metavar="SECONDS", type=seconds, default=10.0, help="time to wait (default: 10)")
     pause = commands.add(
         "pause",
@@ -150,6 +153,7 @@ example:
                             just before a backup freezes this host""",
     )
     pause.add_argument("seconds", metavar="SECONDS", type=Duration(60, 1, whole=True), help="maximum duration: 1 to 60")
+    pause.add_argument("--node", metavar="NODE", help="the member that will pause (default: this node)")
 
 
 def _add_repairs(commands: Commands) -> None:

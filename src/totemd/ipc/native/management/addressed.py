@@ -1,0 +1,114 @@
+"""The requests that act on one daemon. With the argument `on`, that member carries them out instead of this one."""
+
+from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
+from functools import partial
+from typing import Any, Final, TypeAlias
+
+import msgpack
+
+from totemd.errors import Code, ServiceError
+from totemd.ipc.native.arguments import NODE_ID, Argument, Arguments, BadRequest, check_arguments
+from totemd.ipc.native.client import Client, ShutdownCaller
+from totemd.ipc.native.member_requests import caller_of
+from totemd.ipc.native.ports import Done
+from totemd.ipc.native.services import Services
+from totemd.ipc.native.table import LATER, Request
+from totemd.record import record
+from totemd.services.api_roles import request_denial
+from totemd.services.base import Listener
+from totemd.services.questions.service import Answers, Question, Questions
+from totemd.services.questions.topics import Answer, Failure
+
+ANSWER_S: Final = 25.0
+
+Action: TypeAlias = Callable[[Services, Listener, Arguments, Done], None]
+"""Carries out a request here. The listener stands for the caller."""
+
+_CODES: Final[dict[str, Code]] = {
+    **{code.name.lower(): code for code in Code},
+    Failure.ABSENT: Code.NOT_EXIST,
+    Failure.UNSUPPORTED: Code.NOT_SUPPORTED,
+}
+
+
+@record
+class Addressed:
+    """The handler of such a request, whose name is also the topic of the question to the other member."""
+
+    name: str
+    act: Action
+    has_secret: bool
+
+    def __call__(self, services: Services, client: Client, ident: int, given: Arguments) -> object:
+        def done(result: Mapping[str, object] | ServiceError) -> None:
+            if isinstance(result, ServiceError):
+                client.refuse_later(ident, result.code, str(result))
+            else:
+                client.answer_later(ident, result)
+
+        def answered(answers: Answers) -> None:
+            done(_result(answers[target]))
+
+        target = given["on"] or services.node.nodeid
+        client.begin_later(ident)
+        if target == services.node.nodeid:
+            self.act(services, client.shutdown_caller, given, done)
+        elif services.questions is None:
+            raise ServiceError(Code.NOT_SUPPORTED, "this daemon cannot ask other nodes")
+        else:
+            data, caller = msgpack.packb(given, unicode_errors="replace"), caller_of(services, client)
+            services.questions.ask(f"do_{self.name}", data, [target], ANSWER_S, answered, caller)
+        return LATER
+
+
+def addressed(
+    name: str, arguments: tuple[Argument, ...], act: Action, *, administrative: bool = False, has_secret: bool = False
+) -> Request:
+    """Define a request that any member can carry out. A reply with a secret crosses only an encrypted ring."""
+    on = Argument("on", NODE_ID, required=False)
+    return Request(name, (*arguments, on), Addressed(name, act, has_secret), administrative)
+
+
+def _unpack(data: bytes) -> dict[str, Any] | None:
+    # msgpack raises many exception types.
+    with suppress(Exception):
+        return dict(msgpack.unpackb(data, max_ext_len=0))
+    return None
+
+
+def _result(answer: Answer) -> Mapping[str, object] | ServiceError:
+    if (result := _unpack(answer.data)) is not None:
+        return result
+    code = _CODES.get(answer.failure, Code.TIMEOUT)
+    verdict = "may or may not have acted" if code is Code.TIMEOUT else "has not acted"
+    return ServiceError(code, f"the other node {verdict}: {answer.text}")
+
+
+def serve(
+    services: Services, questions: Questions, requests: Iterable[Request], is_encrypted: Callable[[], bool]
+) -> None:
+    """Carry out the addressed ones among `requests` for other members."""
+
+    def asked(request: Request, handler: Addressed, question: Question) -> None:
+        def done(result: Mapping[str, object] | ServiceError) -> None:
+            if isinstance(result, ServiceError):
+                question.refuse(result.code, str(result))
+            else:
+                question.reply(msgpack.packb(result, unicode_errors="replace"))
+
+        if denial := request_denial(question.caller.name, question.caller.role, request.name):
+            raise ServiceError(Code.ACCESS, denial)
+        if handler.has_secret and not is_encrypted():
+            raise ServiceError(Code.NOT_SUPPORTED, "it sends no secret over an unencrypted ring, so ask it directly")
+        try:
+            given = check_arguments(request.name, request.arguments, _unpack(question.data) or {})
+        except BadRequest as error:
+            raise ServiceError(Code.INVALID_PARAM, str(error)) from None
+        if given["on"] != services.node.nodeid:
+            raise ServiceError(Code.INVALID_PARAM, "the request does not name it")
+        handler.act(services, ShutdownCaller(), given, done)
+
+    for request in requests:
+        if isinstance(request.handle, Addressed):
+            questions.serve(f"do_{request.name}", partial(asked, request, request.handle))

@@ -1,0 +1,136 @@
+"""Runs a command under a change id. A repeat prints the first run's output, and has its exit status."""
+
+import os
+import sys
+import time
+from argparse import Namespace
+from collections.abc import Callable, Sequence
+from contextlib import ExitStack, redirect_stdout, suppress
+from typing import TYPE_CHECKING, Any, Final
+
+from totemd.errors import TotemdError, printable
+
+if TYPE_CHECKING:
+    from totemd.admin.tasks import Task
+
+FRESH_S: Final = 1.0
+"""How long a command waits for the daemon to note an id that nobody can have used before."""
+OUTPUT_MAX: Final = 16 * 1024 * 1024
+
+
+class _Copy:
+    """Stands in for standard output, and keeps what is written."""
+
+    def __init__(self) -> None:
+        self._stream, self.kept = sys.stdout, bytearray()
+
+    def write(self, text: str) -> int:
+        if len(self.kept) < OUTPUT_MAX:
+            self.kept += text.encode(errors="replace")
+        return self._stream.write(text)
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self._stream, name)
+
+
+def _request(words: Sequence[str]) -> list[str]:
+    """Return the words without the options that may differ in a repeat."""
+    skipped = ("--socket", "--files-socket", "--change-id")
+    pairs = zip(["", *words], words, strict=False)
+    return [word for before, word in pairs if before not in skipped and word.partition("=")[0] not in skipped]
+
+
+class Once(ExitStack):
+    """The `Observer` of a command's operations. Without --change-id, it makes up an id at the first change."""
+
+    def __init__(self, arguments: Namespace, words: Sequence[str]) -> None:
+        super().__init__()
+        self._arguments, self._request = arguments, _request(words)
+        self._task: Task | None = None
+        self._output = _Copy()
+        self._needs_id = arguments.change_id is None
+        self._shows_id = self._needs_id and not arguments.json and sys.stderr.isatty()
+        self._socket_is_store = arguments.first_word in ("files", "lock")
+
+    def run(self, command: Callable[[], int]) -> int:
+        """Run the command unless it is a repeat, and return its exit status."""
+        with self:
+            if not self._needs_id and (status := self._repeat()) is not None:
+                return status
+            try:
+                status = command()
+            except TotemdError as error:
+                self._finish(getattr(error, "exit_status", 1), error)
+                raise
+            self._finish(status, None)
+        return status
+
+    def _open(self, ident: str, **options: Any) -> "Task":
+        # Imported here, so that commands that only read start quickly.
+        from totemd.admin.tasks import Task
+        from totemd.client import blocking
+
+        socket = None if self._socket_is_store else self._arguments.socket
+        return Task(self.enter_context(blocking.connect(socket, name="totemctl", **options)), ident)
+
+    def _own(self, task: "Task") -> None:
+        self._task = task
+        self.enter_context(redirect_stdout(self._output))
+
+    def _repeat(self) -> int | None:
+        """Claim the id and return None, or else wait for the first run and repeat its result."""
+        from totemd.admin.errors import CommandError
+        from totemd.admin.tasks import POLL_S
+        from totemd.presentation.terminal.command import progress
+
+        task, shown = self._open(self._arguments.change_id), None
+        while (earlier := task.begin(self._request)) and earlier.state == "running":
+            if earlier.progress != shown:
+                shown = earlier.progress
+                progress(self._arguments, f"this change is running already: {printable(shown) or 'waiting'}")
+            time.sleep(POLL_S)
+        if earlier is None:
+            self._own(task)
+            return None
+        status, output, text = task.result_of(earlier)
+        progress(self._arguments, "this change has run already; repeating its result")
+        sys.stdout.write(output)
+        if text:
+            error = CommandError(text)
+            error.exit_status = status
+            raise error
+        return int(status)
+
+    def _finish(self, status: int, error: TotemdError | None) -> None:
+        if self._task:
+            from totemd.admin.errors import NOT_APPLIED
+            from totemd.client.errors import CannotConnect
+
+            is_void = isinstance(error, CannotConnect) or getattr(error, "code", "") in NOT_APPLIED
+            self._task.finish([status, self._output.kept.decode(), str(error or "")], is_void=is_void)
+
+    def changing(self) -> None:
+        # The daemon that belongs to another store's socket is not known.
+        if self._needs_id and not (self._socket_is_store and self._arguments.socket):
+            self._needs_id = False
+            # Repairs must work without a daemon or a ring.
+            with suppress(TotemdError):
+                task = self._open(os.urandom(16).hex(), timeout_s=FRESH_S)
+                task.begin(self._request, is_fresh=True)
+                self._own(task)
+
+    def report(self, progress: str) -> None:
+        if self._task:
+            self._task.report(progress)
+            if self._shows_id:
+                self._shows_id = False
+                print(f"totemctl: this is --change-id {self._task.ident}", file=sys.stderr)
+
+    def exiting(self, result: object, warnings: list[str]) -> None:
+        if self._task:
+            import json
+
+            from totemd.presentation.render import jsonable
+
+            facts = {"changed": True, **jsonable(result), "warnings": warnings}
+            self._task.promise([0, f"{json.dumps(facts) if self._arguments.json else result}\n", ""])

@@ -1,0 +1,134 @@
+"""In chromium, each button that can move the console's own address acts once, and the page comes back by itself."""
+
+import json
+import shlex
+import shutil
+from contextlib import ExitStack, closing
+
+import pytest
+
+from totemd_lab.booted import NAMES
+from totemd_lab.failover.clusters import WebServers
+from totemd_lab.places import Namespace
+from totemd_lab.requirements import refuse
+
+pytestmark = [pytest.mark.root, pytest.mark.systemd]
+
+ADDRESS = "192.0.2.10"
+URL = f"https://{ADDRESS}:5480"
+
+# The first reply to each change is lost, and its repeat comes when the address has had time to move.
+LOSE_REPLIES = """
+const [plain, seen] = [fetch, new Set()];
+window.fetch = async (path, options) => {
+  const response = await plain(path, options), key = options.headers["Idempotency-Key"];
+  if (!key || seen.has(key)) return response;
+  seen.add(key);
+  await new Promise((resolve) => setTimeout(resolve, 3000));
+  throw new TypeError("Failed to fetch");
+};
+"""
+
+
+def open_browser(stack, cluster, directory):
+    """Return a page of a chromium on the hosts' network."""
+    from playwright.sync_api import sync_playwright
+
+    desk = stack.enter_context(closing(Namespace(mounts=())))
+    cluster.bridge.attach(desk, "192.0.2.98/24")
+    program = directory / "chromium"
+    program.write_text(f'#!/bin/sh\nexec {shlex.join(desk.command(["chromium"]))} "$@"\n')
+    program.chmod(0o755)
+    options = ["--disable-gpu", "--no-proxy-server", "--ignore-certificate-errors"]
+    browser = stack.enter_context(sync_playwright()).chromium.launch(executable_path=program, args=options)
+    page = stack.enter_context(closing(browser)).new_page()
+    page.set_default_timeout(90_000)
+    return page
+
+
+@pytest.mark.parametrize("script", ["0", LOSE_REPLIES], ids=["plain", "lost replies"])
+def test_each_button_acts_once_and_the_page_comes_back(tmp_path, script):
+    if not all(map(shutil.which, ("nginx", "chromium"))):
+        refuse("needs the packages nginx and chromium")
+    with ExitStack() as stack:
+        cluster, errors = WebServers(stack), []
+
+        def ctl(words):
+            return cluster.shell("tope", f"totemctl {words}")
+
+        def holders():
+            return [name for name in NAMES if f"{ADDRESS}/" in cluster.shell(name, "ip -o address")]
+
+        def running():
+            return [name for name in NAMES if cluster.node(name).property("totemd", "ActiveState") == "active"]
+
+        def actions():
+            return ctl("--json history --limit 1000").count("API token alice requested")
+
+        def click(name):
+            page.get_by_role("button", name=name, exact=True).first.click()
+
+        def act(path, button, holder, typed="", state="done", prepare=lambda: None, meanwhile=lambda: None):
+            page.goto(URL + path)
+            before = actions()
+            click(button)
+            prepare()
+            if typed:
+                page.get_by_label("To confirm").fill(typed)
+            page.locator("#action-run").click()
+            meanwhile()
+            page.locator("#action").wait_for(state="hidden")
+            task = page.locator("#tasks [data-state]:not([data-state=running])")
+            assert task.get_attribute("data-state") == state, task.inner_text()
+            text = task.inner_text()
+            task.get_by_role("button").click()
+            cluster.wait(f"{holder} has the address", lambda: holders() == [holder])
+            page.wait_for_event("response", lambda response: "/view/" in response.url and response.ok)
+            page.locator("main:not(.stale) h1").wait_for()
+            assert actions() - before in ((1,) if state == "done" else (0, 1)), ctl("history")
+            return text
+
+        def allow_only_the_others():
+            page.locator("#action").get_by_text("Placement").click()
+            page.get_by_label("Second choice").select_option(index=0)
+            page.get_by_label("First choice").select_option(label="ling")
+            for name in NAMES:
+                page.get_by_role("checkbox", name=name).set_checked(name != "hake")
+            click("Preview")
+            page.locator("#action-run", has_text="Save").wait_for()
+
+        def start_again():
+            cluster.wait("the address is gone", lambda: not holders())
+            page.wait_for_timeout(5000)
+            ctl("service start console")
+
+        for host in cluster.nodes:
+            host.add_fuse()
+        cluster.create_cluster(NAMES, failure_timeout_s=5)
+        cluster.add_subnet()
+        for words in ("files wait", f"service add console --address {ADDRESS}/24 --prefer hake,ling", "web enable"):
+            ctl(words)
+        page = open_browser(stack, cluster, tmp_path)
+        page.on("pageerror", lambda error: errors.append(error))
+        page.add_init_script(script)
+        page.goto(URL)
+        page.get_by_label("API token").fill(json.loads(ctl("--json token create alice --role admin"))["token"])
+        click("Log in")
+        page.locator("#logout").wait_for()
+
+        act("/services", "Stop", "hake", "console", meanwhile=start_again)
+        act("/services", "Move to ling", "ling")
+        act("/services", "Restart", "ling")
+        act("/node?id=2", "Drain ling", "hake")
+        ctl("node undrain ling")
+        act("/node?id=1", "Shut down the daemon", "ling", "hake")
+        assert "loses quorum" in act("/node?id=2", "Shut down the daemon", "ling", "ling", "failed")
+        assert running() == ["ling", "tope"]
+        cluster.shell("hake", "systemctl start totemd")
+        cluster.wait_for_runner("hake")
+        ctl("service move console hake")
+        act("/services", "Edit", "ling", prepare=allow_only_the_others)
+        # This is offered only for other nodes, but the address can move while its dialog is open.
+        ctl("service set console --clear allow --prefer ling")
+        act("/node?id=1", "Stop the daemon", "ling", "hake", prepare=lambda: ctl("service move console hake"))
+        assert (running(), errors) == (["ling", "tope"], [])
