@@ -2,15 +2,22 @@
 
 import json
 import random
+import re
 import sys
 from contextlib import ExitStack, closing
+from ipaddress import ip_address, ip_network
 from pathlib import Path
 
 import pytest
 
 from totemd.daemon.net.host_prober import UNUSED_PORT_OFFSET
 from totemd.diagnosis.doctor.network import PORT_DISTANCE
-from totemd.firewall import traffic
+from totemd.firewall import nftables_unit, traffic
+from totemd.firewall.endpoints import Endpoint
+from totemd.firewall.regions import Algebra, box
+from totemd.firewall.review import Review, openings
+from totemd.firewall.ruleset import compile_ruleset
+from totemd.firewall.verdicts import judge
 from totemd_lab.places import Bridge, Namespace, run
 from totemd_lab.requirements import require
 
@@ -27,6 +34,7 @@ CONFIGURATION = {
     "nodelist.node.0.ring1_addr": PEER[6],
 }
 SSH = 2222
+TRAFFIC = traffic.traffic_of([CONFIGURATION], (SSH,))
 OTHER = "table inet other {\n\tchain keep {\n\t}\n}\n"
 
 COMPILE = """
@@ -54,11 +62,13 @@ def opened(pid, address, kind, port):
 servers, clients = [], []
 for (source, source_pid), (target, target_pid), protocol, port, _ in (cases := json.load(sys.stdin)):
     kind = socket.SOCK_STREAM if protocol == "tcp" else socket.SOCK_DGRAM
-    servers.append(opened(target_pid, target, kind, port))
+    # A list stands for a forwarded port.
+    address, port, inner_port = port if isinstance(port, list) else (target, port, port)
+    servers.append(opened(target_pid, target, kind, inner_port))
     clients.append(opened(source_pid, source, kind, 0))
     if protocol == "tcp":
         servers[-1].listen()
-        clients[-1].connect_ex((target, port))
+        clients[-1].connect_ex((address, port))
     else:
         try:
             clients[-1].sendto(bytes(4000), (target, port))
@@ -253,3 +263,197 @@ def test_the_examples(network):
         network.load(script)
         expected = {80: file.name == "web.nft", 22: False, 5480: False}
         assert not network.wrong([(STRANGER[4], NODE[4], "tcp", *each) for each in expected.items()])
+
+
+# The peer stands for a container, whose port 90 the node publishes as 8081.
+PUBLISH = f"""table inet nat {{
+chain a {{ type nat hook prerouting priority -100; tcp dport 8081 dnat ip to {PEER[4]}:90; }}
+chain b {{ type nat hook postrouting priority 100; ct status dnat masquerade; }}
+}}"""
+PORTS = (80, 443, 5480, 7000, SSH)
+ENDPOINTS = [Endpoint(f"s{port}", 1, version, NODE[version], port) for port in PORTS[:3] for version in (4, 6)]
+ENDPOINTS.append(Endpoint("s8081", 1, 4, NODE[4], 8081, 90))
+
+
+def mixed(chance, *, is_exact):
+    """Return a ruleset that admits some connections. With `is_exact`, addresses, ports and states decide."""
+
+    def rule(verdicts):
+        version, (port, other) = chance.choice((4, 6)), chance.sample((*PORTS, 90, 8081), 2)
+        ip, host = "ip" if version == 4 else "ip6", chance.choice((NODE, PEER, STRANGER))[version]
+        no, end = chance.choice(["", "", "!="]), chance.choice("ddds")
+        who = [f"{ip} saddr {no} {host}", f"{ip} saddr {no} {ip_network(host).supernet()}", f"ip saddr {no} @hosts"]
+        who += [f"meta nfproto ipv{version}", f"ct original {ip} daddr {host}", f"iifname {no} lo"]
+        what = [f"tcp dport {port}", f"tcp dport {no} {{ {port}, {other} }}", f"th {end}port {no} 81-{port + 1}"]
+        what += [f"tcp {end}port {chance.choice(['<', '<=', '>', '>='])} {port}", f"udp dport {no} {port}"]
+        what += [f"meta l4proto tcp ct original proto-dst {port}", f"meta l4proto . th dport {{ tcp . {port} }}"]
+        how = ["ct state new", f"ct state {no} established", "ct state { new, invalid }", "ct status dnat", "counter"]
+        how += ["ct direction reply", "ct state established,related", "ct status ! dnat"]
+        what += ["tcp flags syn", f"tcp flags & (syn | ack) {no or '=='} syn", "tcp flags != syn / fin,syn,ack"]
+        if not is_exact:
+            who += [f"iifname {no} eth0", "ip saddr @seen", "add @seen { ip saddr }", f"{ip} daddr {no} {host}"]
+            how += ["limit rate 900/second", "limit rate over 900/second", "meta mark 1", "meta mark set 1"]
+        conditions = [chance.choice(each) for each in (who, what, how) if chance.random() < 0.65]
+        one, two = chance.choices(verdicts, k=2)
+        ends = [one] * 6 + ["reject", f"ct state vmap {{ new : {one}, invalid : {two} }}"]
+        # nft 1.0.6 cannot read its own listing of a rule with both.
+        if "proto-dst" not in str(conditions):
+            ends.append(f"th dport vmap {{ {port} : {one}, {other} : {two} }}")
+        return " ".join([*conditions, chance.choice(ends)])
+
+    verdicts = ["accept", "accept", "accept", "drop", "drop", "return", "continue"]
+    lines = [
+        f"set hosts {{ type ipv4_addr; elements = {{ {PEER[4]} }}; }}",
+        "set seen { type ipv4_addr; flags dynamic; }",
+    ]
+    for name in "ab":
+        lines += [f"chain {name} {{", *(rule(verdicts) for _ in range(chance.randrange(4))), "}"]
+        verdicts += [f"jump {name}", f"goto {name}"]
+    for number, hook in enumerate(["input", *chance.sample(["input", "output", "forward"], chance.randrange(3))]):
+        policy = chance.choice(["accept", "drop"])
+        lines.append(f"chain c{number} {{ type filter hook {hook} priority {number}; policy {policy};")
+        lines += ["ct state established accept"] * (chance.random() < 0.7)
+        lines += [*(rule(verdicts) for _ in range(chance.randrange(6))), "}"]
+    return table("\n".join(lines))
+
+
+def connect_all(network, objects):
+    """Return which connections succeed by (client, port), and how many were predicted. None may be mispredicted."""
+    results, predicted = {}, 0
+    for client in (PEER, STRANGER):
+        cases, possible = {}, {}
+        targets = [(version, port, 0) for version in (4, 6) for port in PORTS] + [(4, 8081, 90)] * (client is STRANGER)
+        for version, port, inner in targets:
+            values = port, inner, int(ip_address(NODE[version])), int(ip_address(client[version]))
+            point, key = box({place: (each, each) for place, each in enumerate(values)}), (client[version], port)
+            verdict = judge(objects, version, is_forwarded=bool(inner))
+            possible[key] = {
+                one for one, where in zip((True, False), verdict, strict=True) if Algebra().both(point, where)
+            }
+            target = (PEER[4], "tcp", [NODE[4], port, inner]) if inner else (NODE[version], "tcp", port)
+            cases[key] = client[version], *target, possible[key] == {True}
+        wrong = network.wrong(list(cases.values()))
+        for key, case in cases.items():
+            results[key] = case[-1] != (case in wrong)
+            assert results[key] in possible[key], key
+            predicted += len(possible[key]) == 1
+    return results, predicted
+
+
+@pytest.mark.parametrize("first", [0, 30])
+def test_packets_confirm_what_is_said_about_generated_rulesets(network, first):
+    run(network.node, ["sysctl", "net.ipv4.ip_forward=1"])
+    predicted = tried = 0
+    for seed in range(first, first + 30):
+        text = mixed(random.Random(seed), is_exact=seed % 3)
+        compiled = compile_ruleset(text.encode(), TRAFFIC)
+        said = "\n".join(Review(compiled, TRAFFIC, ENDPOINTS).warnings())
+        print(seed, text, said, sep="\n")
+        run(network.node, ["nft", "-f", "-"], text_in=f"flush ruleset\n{compiled.script}{PUBLISH}")
+        loaded, count = connect_all(network, compiled.table)
+        predicted, tried = predicted + count, tried + len(loaded)
+        # The text alone, except that the hosts must still find each other.
+        bare = re.sub(r"policy \w+;", r"\g<0> meta l4proto ipv6-icmp accept", text)
+        run(network.node, ["nft", "-f", "-"], text_in=f"flush ruleset\n{bare}{PUBLISH}")
+        written, _ = connect_all(network, compiled.written)
+
+        for port in {port for (client, port), passed in loaded.items() if passed and not written[client, port]}:
+            assert re.search(rf"TCP {port}\) stays open|stay open .*TCP {port}", said) or "@seen" in text
+        for one in ENDPOINTS:
+            label = f"the service {one.service} (TCP {one.port} on {one.address})"
+            admitted = [each[one.version] for each in (PEER, STRANGER) if loaded.get((each[one.version], one.port))]
+            is_cut_off = f"cuts off {label}" in said
+            assert not (admitted and is_cut_off)
+            assert is_cut_off != any(map(one.lies_in, openings(compiled.table)))
+            assert admitted or f"{label} stays open" not in said
+            if only := re.search(re.escape(label) + " only from (.*)", said):
+                networks = list(map(ip_network, only[1].split(", ")))
+                assert all(any(ip_address(client) in each for each in networks) for client in admitted)
+    print(f"predicted {predicted} of {tried}")
+    assert predicted > 0.8 * tried
+
+
+def test_the_advice_works(network):
+    def review(rules, more=""):
+        text = table(f"{input_chain(rules)}\n{more}")
+        compiled = compile_ruleset(text.encode(), TRAFFIC)
+        run(network.node, ["nft", "-f", "-"], text_in=f"flush ruleset\n{compiled.script}{PUBLISH}")
+        passed = connect_all(network, compiled.table)[0]
+        said = "\n".join(Review(compiled, TRAFFIC, [ENDPOINTS[0], ENDPOINTS[-1]]).warnings())
+        return {port for port in (80, SSH, 8081) if passed[STRANGER[4], port]}, re.findall("`(.*?)`", said)
+
+    run(network.node, ["sysctl", "net.ipv4.ip_forward=1"])
+    rules, forward = (
+        f"ip saddr {PEER[4]} tcp dport {SSH} accept",
+        "chain f {{ type filter hook forward priority 0; {}; }}",
+    )
+    reached, (admit, close_ssh, close_published) = review(rules)
+    assert reached == {SSH, 8081}
+    rules = f"{admit}; {rules}; {close_ssh}"
+    reached, (admit_published,) = review(rules, forward.format(close_published))
+    assert reached == {80}
+    assert review(rules, forward.format(f"policy drop; {admit_published}")) == ({80, 8081}, [])
+
+
+def test_the_container_page_filters_a_published_port(network):
+    run(network.node, ["sysctl", "net.ipv4.ip_forward=1"])
+    text = re.search("(?s)```nft\n(.*?)```", (EXAMPLES.parents[1] / "docs/containers.md").read_text())[1]
+    ours = text.replace("192.0.2.0", "10.9.0.0")
+    for variant in (text, ours, ours.replace("8081", "8082")):
+        compiled = compile_ruleset(variant.encode(), TRAFFIC)
+        run(network.node, ["nft", "-f", "-"], text_in=f"flush ruleset\n{compiled.script}{PUBLISH}")
+        assert connect_all(network, compiled.table)[0][STRANGER[4], 8081] == (variant is ours)
+
+
+STATEFUL = table(
+    "counter hits {}\nquota volume { over 10 mbytes }\n"
+    "set banned { type ipv4_addr; flags dynamic, timeout; timeout 1h; elements = { 10.9.0.77 timeout 9m }; }\n"
+    "set rates { type ipv4_addr; flags dynamic; }\nset plain { type ipv4_addr; counter; elements = { 10.9.0.8 }; }\n"
+    + input_chain(
+        "counter name hits; quota name volume drop; counter quota over 9 mbytes drop; ip saddr @plain drop\n"
+        "tcp dport 80 meter flood { ip saddr limit rate over 99/second } drop\n"
+        "tcp dport 80 add @rates { ip saddr limit rate 99/second } accept\n"
+        "tcp dport { 23 counter, 25 counter } add @banned { ip saddr } drop"
+    )
+)
+REPAIR = """
+import pathlib, sys
+from totemd.firewall import node
+from types import SimpleNamespace
+for name in ("STATE", "RUN", "FACTS", "SCRIPT", "LAST_GOOD", "LISTING"):
+    setattr(node, name, pathlib.Path(sys.argv[1], "" if name in ("STATE", "RUN") else name))
+node._apply(SimpleNamespace(exposed=str, version=1, ruleset=sys.stdin.buffer.read()), node.HostFacts())
+"""
+
+
+def test_the_repair_restores_rules_and_keeps_bans(network, tmp_path):
+    def repaired(text=STATEFUL):
+        run(network.node, [sys.executable, "-c", REPAIR, str(tmp_path)], text_in=text)
+        return run(network.node, ["nft", "--stateless", "list", "table", "inet", "totemd"]).stdout
+
+    intact = repaired()
+    assert not network.wrong([(STRANGER[4], NODE[4], "tcp", 23, False), (PEER[4], NODE[4], "tcp", 80, True)])
+    run(network.node, ["nft", "add element inet totemd plain { 10.9.0.99 }"])
+    assert {STRANGER[4], PEER[4], "10.9.0.99"} <= set(repaired().replace(",", " ").split())
+    for damage in ("insert rule {} input accept", "add chain {} input {{ policy accept; }}", "flush table {}"):
+        run(network.node, ["nft", damage.format("inet totemd")])
+        assert repaired() == intact
+    assert "10.9.0.9" in repaired(STATEFUL.replace("10.9.0.8", "10.9.0.9"))
+
+
+def test_commands_of_nftables_service_keep_the_table_in_one_transaction(network, tmp_path):
+    saved, wrapper, conf = (tmp_path / name for name in ("saved", "wrapper", "conf"))
+    saved.write_text(compile_ruleset(STATEFUL.encode(), TRAFFIC).script)
+    wrapper.write_text(nftables_unit.WRAPPER)
+    conf.write_text(f"#!/usr/sbin/nft -f\nflush ruleset\n{OTHER}")
+    unit = f"ExecStart=nft -f {conf}\nExecReload=nft 'flush ruleset; include \"{conf}\";'\nExecStop=nft flush ruleset\n"
+    commands = re.findall("=(.+)", nftables_unit.drop_in(unit, f"sh {wrapper} {saved}"))
+    network.load(saved.read_text())
+    assert not network.wrong([(STRANGER[4], NODE[4], "tcp", 23, False), (PEER[4], NODE[4], "tcp", 80, True)])
+    for command, has_other in zip(commands, (True, True, False), strict=True):
+        listing = run(network.node, ["sh", "-c", f"{command} && nft list ruleset"]).stdout
+        # Only the single transaction keeps the ban.
+        assert (STRANGER[4] in listing, OTHER in listing) == (True, has_other)
+    conf.write_text("flush ruleset\nnonsense\n")
+    assert STRANGER[4] in run(network.node, ["sh", "-c", f"! {commands[0]} && nft list ruleset"]).stdout
+    assert not run(network.node, ["sh", "-c", f"nft flush ruleset; {commands[2]} && nft list ruleset"]).stdout

@@ -11,6 +11,8 @@ from totemd.admin.session import Session
 from totemd.client.errors import Refused
 from totemd.client.protocol import TOTEMD, socket_path
 from totemd.firewall import node
+from totemd.firewall.endpoints import endpoints
+from totemd.firewall.review import Review
 from totemd.firewall.ruleset import FirewallError, compile_ruleset
 from totemd.firewall.shared import ENABLED, ROOT, RULESET
 from totemd.firewall.status import NodeFirewall, Shared, read_shared
@@ -148,12 +150,15 @@ def _current(session: Session, *trusted: str) -> Shared:
 
 
 def _check(session: Session, data: bytes) -> None:
+    traffic = node.local_traffic()
     try:
-        compiled = compile_ruleset(data, node.local_traffic())
+        compiled = compile_ruleset(data, traffic)
     except FirewallError as error:
         raise CommandError(f"nothing was changed: {error}", "invalid") from None
-    for port in compiled.filtered_ssh_ports:
-        session.warn(f"the ruleset filters ssh on port {port}: try a new login before you close this one")
+    view = session.services.view()
+    served = [name for name, one in view.snapshot.definitions.items() if one.started and one.resources.addresses]
+    for warning in Review(compiled, traffic, endpoints(session.store, view.nodes, view.snapshot)).warnings(served):
+        session.warn(warning)
 
 
 def _put(shared: Shared, path: str, data: bytes) -> list[dict[str, object]]:

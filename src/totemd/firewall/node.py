@@ -14,7 +14,9 @@ from totemd.client._files import Files, files_at
 from totemd.client.errors import TotemdClientError
 from totemd.config.document import Document
 from totemd.errors import MachineError, OperatorError
-from totemd.firewall.ruleset import REMOVAL, TABLE, FirewallError, compile_ruleset, run
+from totemd.firewall import nftables_unit
+from totemd.firewall.review import openings
+from totemd.firewall.ruleset import REMOVAL, TABLE, Compiled, FirewallError, compile_ruleset, is_loaded, run
 from totemd.firewall.shared import REPORTS, ROOT, RULESET
 from totemd.firewall.status import Report, Shared, read_shared
 from totemd.firewall.traffic import Traffic, traffic_of
@@ -32,6 +34,8 @@ LEFT: Final = Path("/var/lib/totemd-firewall.left")
 """Marks a host that has left the cluster. Its replica may still say that the firewall is enabled."""
 RUN: Final = Path("/run/totemd-firewall")
 LISTING: Final = RUN / "listing"
+"""The table as nft printed it when it was last found intact. While it prints the same, the timer starts no Python."""
+WRAPPER: Final = RUN / "keep-table.sh"
 UNLOADED: Final = RUN / "unloaded"
 BEGUN: Final = RUN / "begun"
 SETTLED: Final = RUN / "settled"
@@ -66,7 +70,7 @@ def synchronize(*, keep_unloaded: bool) -> str:
         is_off = shared is not None and not shared.is_enabled and not shared.exposed(["/", ROOT])
         if not STATE.exists() and not (shared and shared.is_enabled):
             return ""
-        facts, error = _host_facts(), ""
+        facts, error, loaded = _host_facts(), "", None
         # The daemon runs again only after a new join.
         if LEFT.exists() and not facts.nodeid:
             return ""
@@ -74,16 +78,17 @@ def synchronize(*, keep_unloaded: bool) -> str:
         if is_off:
             _remove_table(SCRIPT, LAST_GOOD)
         else:
-            error = (
-                "the table was removed with totemctl firewall unload" if UNLOADED.exists() else _apply(shared, facts)
-            )
+            error = "the table was removed with totemctl firewall unload"
+            if not UNLOADED.exists():
+                error, loaded = _apply(shared, facts)
             _arm()
-        if not (is_loaded := bool(_listing())):
+        if not (has_table := bool(_listing())):
             # A node that cannot get a table need not try every few seconds.
             LISTING.write_bytes(b"")
         with suppress(TotemdClientError):
             if shared is not None and facts.nodeid:
-                report = None if is_off else Report(shared.version, error, is_loaded)
+                admitted = openings(loaded.table) if loaded else ()
+                report = None if is_off else Report(shared.version, error, has_table, admitted)
                 _send(files, shared, facts.nodeid, report)
                 SETTLED.touch()
                 if is_off:
@@ -132,8 +137,8 @@ def _wanted(files: Files) -> Shared:
     return read_shared(files)
 
 
-def _apply(shared: Shared | None, facts: HostFacts) -> str:
-    """Load the cluster's ruleset, or else the last good one. Return what is wrong with the former."""
+def _apply(shared: Shared | None, facts: HostFacts) -> tuple[str, Compiled | None]:
+    """Load the cluster's ruleset, or else the last good one. Return what is wrong with the former, and the table."""
     traffic, error = local_traffic(facts), ""
     try:
         STATE.mkdir(mode=0o700, exist_ok=True)
@@ -144,33 +149,32 @@ def _apply(shared: Shared | None, facts: HostFacts) -> str:
         try:
             if problem := shared.exposed() or ("" if shared.version else f"{RULESET} is missing"):
                 raise FirewallError(problem)
-            _load(compile_ruleset(shared.ruleset, traffic).script, shared.ruleset)
+            return error, _load(shared.ruleset, traffic)
         except FirewallError as failure:
             error = str(failure)
         except MachineError as failure:
-            return f"the ruleset would not survive a reboot: {failure}"
-        else:
-            return error
+            return f"the ruleset would not survive a reboot: {failure}", None
     with suppress(OSError, FirewallError, MachineError):
-        ruleset = LAST_GOOD.read_bytes()
-        _load(compile_ruleset(ruleset, traffic).script, ruleset)
-    return error
+        return error, _load(LAST_GOOD.read_bytes(), traffic)
+    return error, None
 
 
-def _load(script: str, ruleset: bytes) -> None:
+def _load(ruleset: bytes, traffic: Traffic) -> Compiled:
+    compiled, listing = compile_ruleset(ruleset, traffic), _listing()
     # Loading resets counters and dynamic sets, so an intact table is left alone.
-    loaded = RUN / "loaded.nft"
-    if not (_has(loaded, script.encode()) and (listing := _listing()) and _has(LISTING, listing)):
-        run(["nft", "-f", "-"], script)
-        loaded.write_bytes(script.encode())
-        LISTING.write_bytes(_listing())
+    if not is_loaded(compiled):
+        run(["nft", "-f", "-"], compiled.script)
+        listing = _listing()
+    LISTING.write_bytes(listing)
     _save(LAST_GOOD, ruleset)
-    _save(SCRIPT, script.encode())
+    _save(SCRIPT, compiled.script.encode())
+    return compiled
 
 
 def _listing() -> bytes:
     with suppress(FirewallError):
-        return run(["nft", "--stateless", "--terse", "list", "table", *TABLE.split()]).encode()
+        text = run(["nft", "--stateless", "--terse", "list", "table", *TABLE.split()])
+        return re.sub(r"# count \d*", "", text).encode()
     return b""
 
 
@@ -195,11 +199,27 @@ def _arm() -> None:
     if not Path("/etc/systemd/system/sysinit.target.wants", BOOT_UNIT).exists():
         _output("systemctl", "enable", "--no-reload", BOOT_UNIT)
     _output("systemctl", "start", "--no-block", TIMER)
+    # If this fails, the timer still repairs the table.
+    with suppress(OSError, UnicodeError, MachineError):
+        unit = Path(_output("systemctl", "show", "--value", "--property=FragmentPath", nftables_unit.UNIT).strip())
+        _save(WRAPPER, nftables_unit.WRAPPER.encode())
+        _set_drop_in(nftables_unit.drop_in(unit.read_text(), f"/bin/sh {WRAPPER} {SCRIPT}"))
+
+
+def _set_drop_in(text: str) -> None:
+    path = nftables_unit.DROP_IN
+    if text != (path.read_text() if path.exists() else ""):
+        path.unlink(missing_ok=True)
+        if text:
+            path.parent.mkdir(exist_ok=True)
+            path.write_text(text)
+        _output("systemctl", "daemon-reload")
 
 
 def _disarm() -> None:
     _output("systemctl", "disable", "--no-reload", BOOT_UNIT)
     _output("systemctl", "stop", "--no-block", TIMER)
+    _set_drop_in("")
     shutil.rmtree(STATE, ignore_errors=True)
     UNLOADED.unlink(missing_ok=True)
 

@@ -9,12 +9,17 @@ import re
 import shutil
 import subprocess
 from collections.abc import Iterator
-from typing import Any, Final
+from contextlib import suppress
+from hashlib import sha256
+from typing import Any, Final, TypeAlias
 
 from totemd.errors import OperatorError
 from totemd.firewall.traffic import Traffic, matches, ssh_match
 from totemd.record import record
 from totemd.written import decode_text, plain_spaces
+
+Objects: TypeAlias = dict[str, list[Any]]
+"""The parts of a table in nft's JSON, by kind."""
 
 TABLE: Final = "inet totemd"
 REMOVAL: Final = f"add table {TABLE}\ndelete table {TABLE}\n"
@@ -22,8 +27,9 @@ TIMEOUT_S: Final = 20.0
 ERROR_MAX: Final = 600
 
 _GUARDS: Final = {"input": "totemd_input", "output": "totemd_output"}
+_STATE_KEYS: Final = ("handle", "elem", "count", "packets", "bytes", "used")
 _BYSTANDER: Final = "totemd_bystander"
-_DESCRIBE: Final = f"nft add table inet {_BYSTANDER} && nft -f - && nft --json list ruleset"
+_DESCRIBE: Final = f"nft add table inet {_BYSTANDER} && nft -f - && nft --json --stateless list ruleset"
 _EXTEND: Final = f'nft -f - && printf %s "$1" | nft -f - && nft --stateless list table {TABLE}'
 
 
@@ -38,6 +44,10 @@ class Compiled:
     script: str
     filtered_ssh_ports: tuple[int, ...]
     """The ports of sshd on which the ruleset decides."""
+    written: Objects
+    """What the ruleset's own text defines."""
+    table: Objects
+    """What `script` loads."""
 
 
 def run(command: list[str], text: str = "") -> str:
@@ -67,9 +77,36 @@ def compile_ruleset(data: bytes, traffic: Traffic) -> Compiled:
     filtered = tuple(port for port in traffic.ssh_ports if any(_filters(rule, port, parsed) for rule in parsed["rule"]))
     # The same text in another empty namespace gives the rules the same handles.
     guards = "".join(f"{command}\n" for command in _guards(parsed, traffic, filtered))
+    # `is_loaded` ignores the elements of sets, so this rule tells rulesets apart that differ only there.
+    guards += f'add rule {TABLE} {_GUARDS["input"]} return comment "ruleset {sha256(data).hexdigest()[:16]}"\n'
     script = REMOVAL + run(["unshare", "--net", "sh", "-c", _EXTEND, "sh", guards], text)
-    _verify(script)
-    return Compiled(script, filtered)
+    return Compiled(script, filtered, parsed, _verify(script))
+
+
+def is_loaded(compiled: Compiled) -> bool:
+    """Return whether this host's table has exactly the compiled rules, whatever its sets and counters hold."""
+    with suppress(FirewallError, ValueError):
+        listing = run(["nft", "--json", "--stateless", "--terse", "list", "table", *TABLE.split()])
+        return _without_state(_by_kind(json.loads(listing)["nftables"])) == _without_state(compiled.table)
+    return False
+
+
+def _without_state(objects: Objects) -> Objects:
+    kept: Objects = {}
+    for kind, items in objects.items():
+        for item in items:
+            if item.get("name") != _BYSTANDER:
+                kept.setdefault(kind, []).append({key: item[key] for key in item if key not in _STATE_KEYS})
+    return kept
+
+
+def _by_kind(items: list[Any]) -> Objects:
+    objects: Objects = {"table": [], "chain": [], "rule": [], "set": [], "map": []}
+    for item in items:
+        for kind, value in item.items():
+            is_bystander = kind != "table" and value.get("table") == _BYSTANDER
+            objects.setdefault("table" if is_bystander else kind, []).append(value)
+    return objects
 
 
 def _text_of(data: bytes) -> str:
@@ -83,18 +120,14 @@ def _text_of(data: bytes) -> str:
     return text + "\n"
 
 
-def _parse(text: str) -> dict[str, list[Any]]:
+def _parse(text: str) -> Objects:
     """Return the objects that `text` creates, by kind, after checking its tables and base chains."""
     try:
         items = json.loads(run(["unshare", "--net", "sh", "-c", _DESCRIBE], text))["nftables"]
     except (ValueError, RecursionError):
         # nft 1.0.6 prints invalid JSON for a dormant table.
         raise FirewallError("nft cannot describe the ruleset; remove any flags from the table") from None
-    parsed: dict[str, list[Any]] = {"table": [], "chain": [], "rule": [], "set": [], "map": []}
-    for item in items:
-        for kind, value in item.items():
-            is_bystander = kind != "table" and value.get("table") == _BYSTANDER
-            parsed.setdefault("table" if is_bystander else kind, []).append(value)
+    parsed = _by_kind(items)
     tables = [f"{table['family']} {table.get('name')}" for table in parsed["table"]]
     if tables[:1] != [f"inet {_BYSTANDER}"]:
         raise FirewallError("the ruleset would remove other tables: leave out `flush ruleset`")
@@ -112,7 +145,7 @@ def _parse(text: str) -> dict[str, list[Any]]:
     return parsed
 
 
-def _guards(parsed: dict[str, list[Any]], traffic: Traffic, filtered: tuple[int, ...]) -> Iterator[str]:
+def _guards(parsed: Objects, traffic: Traffic, filtered: tuple[int, ...]) -> Iterator[str]:
     """Yield the commands that add the accepting rules. An accept ends only one base chain, so each gets them."""
     for hook, guard in _GUARDS.items():
         is_input = hook == "input"
@@ -132,7 +165,7 @@ def _drops_all(rule: Any) -> bool:
     return {kind for each in rule["expr"] for kind in each} - {"counter", "log"} in ({"drop"}, {"reject"})
 
 
-def _filters(rule: Any, port: int, parsed: dict[str, list[Any]]) -> bool:
+def _filters(rule: Any, port: int, parsed: Objects) -> bool:
     """Return whether a rule names the TCP destination `port`, and may do something other than accept the packet."""
     if not any(kind in each for each in rule["expr"] for kind in ("drop", "reject", "jump", "goto", "vmap")):
         return False
@@ -140,24 +173,24 @@ def _filters(rule: Any, port: int, parsed: dict[str, list[Any]]) -> bool:
     for each in rule["expr"]:
         test = each.get("match") or each.get("vmap") or {}
         key, values = test.get("left", test.get("key")), test.get("right", test.get("data"))
-        is_port = test.get("op", "==") == "==" and "dport" in _leaves(key) and "udp" not in _leaves(key)
-        if is_port and port in _leaves(named.get(values) if isinstance(values, str) else values):
+        is_port = test.get("op", "==") == "==" and "dport" in leaves(key) and "udp" not in leaves(key)
+        if is_port and port in leaves(named.get(values) if isinstance(values, str) else values):
             return True
     return False
 
 
-def _leaves(value: object) -> Iterator[object]:
+def leaves(value: object) -> Iterator[object]:
     """Yield the scalars in a JSON value, except the bounds of ranges and prefixes."""
     if isinstance(value, dict):
         value = [inner for key, inner in value.items() if key not in ("range", "prefix")]
     if isinstance(value, list):
         for inner in value:
-            yield from _leaves(inner)
+            yield from leaves(inner)
     else:
         yield value
 
 
-def _verify(script: str) -> None:
+def _verify(script: str) -> Objects:
     """Check the final script too, because nft does not read back everything as it has listed it."""
     try:
         parsed = _parse(script)
@@ -168,3 +201,4 @@ def _verify(script: str) -> None:
         guard = _GUARDS.get(chain.get("hook"))
         if guard and first.get(chain["name"]) != [{"jump": {"target": guard}}]:
             raise FirewallError(f"chain {chain['name']} would filter the cluster's own traffic")
+    return parsed

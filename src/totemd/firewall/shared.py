@@ -19,6 +19,11 @@ REPORTS: Final = f"{ROOT}/nodes"
 FLAG: Final = "firewall-changed"
 
 
+def is_activation(path: str) -> bool:
+    """Return whether `path` says that the firewall is on, in the cluster or on a node."""
+    return f"{path}/".startswith((f"{ENABLED}/", f"{REPORTS}/"))
+
+
 class ChangeFlag:
     """Creates a file after each change. totemd-firewall.service removes it before reading, so no change is missed."""
 

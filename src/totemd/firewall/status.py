@@ -2,6 +2,7 @@
 
 from collections.abc import Iterable
 from contextlib import suppress
+from ipaddress import ip_address
 from typing import Final
 
 from totemd.client._files import Files
@@ -17,6 +18,23 @@ from totemd.record import record
 
 
 @record
+class Opening:
+    """TCP ports that some client may reach. Each field has the first and the last value of a range."""
+
+    ports: tuple[int, ...]
+    inner_ports: tuple[int, ...]
+    """The containers' ports to which they are forwarded; 0 for the host itself."""
+    addresses: tuple[str, ...]
+
+    def validate(self) -> None:
+        """Raise InvalidDocument unless all fields are ranges."""
+        with suppress(ValueError):
+            if len(self.ports) == len(self.inner_ports) == len([*map(ip_address, self.addresses)]) == 2:
+                return
+        raise InvalidDocument("invalid range")
+
+
+@record
 class Report:
     """A node's result for the ruleset's `version`. The node removes its report when it turns the firewall off."""
 
@@ -24,6 +42,8 @@ class Report:
     error: str
     is_loaded: bool
     """Whether the node has the table, if only from an earlier ruleset."""
+    openings: tuple[Opening, ...] = ()
+    """All that the table admits. Empty if that is unknown."""
 
 
 @record

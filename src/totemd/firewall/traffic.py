@@ -80,10 +80,11 @@ def matches(traffic: Traffic, *, is_input: bool) -> Iterator[str]:
     yield "iif lo" if is_input else "oif lo"
     yield from _BOTH_WAYS
     # Any address may use these ports: a new node, link or address sends before this node's nodelist has it.
-    for port in traffic.ring_ports:
-        yield f"udp dport {max(port - 1, 1)}-{min(link_port(port, LINKS_MAX - 1) + DOCTOR_OFFSET, PORT_MAX)}"
-    for port in (*traffic.join_ports, *map(_probe_port, traffic.ring_ports)):
-        yield from (f"tcp dport {port}", f"tcp sport {port} {_NOT_OPENING}")
+    for protocol, first, last in open_ports(traffic):
+        if protocol == "udp":
+            yield f"udp dport {first}-{last}"
+        else:
+            yield from (f"tcp dport {first}", f"tcp sport {first} {_NOT_OPENING}")
     for port in traffic.witness_ports:
         yield f"tcp sport {port} {_NOT_OPENING}" if is_input else f"tcp dport {port}"
     for family, icmp in (("ip", "icmp"), ("ip6", "icmpv6")):
@@ -93,6 +94,14 @@ def matches(traffic: Traffic, *, is_input: bool) -> Iterator[str]:
             yield from (f"{peer} meta l4proto udp", f"{peer} {icmp} type {{ echo-request, echo-reply }}")
     if traffic.needs_dns:
         yield "meta l4proto { tcp, udp } " + ("th sport 53 ct direction reply" if is_input else "th dport 53")
+
+
+def open_ports(traffic: Traffic) -> Iterator[tuple[str, int, int]]:
+    """Yield the protocol, and the first and last port, of each range on which the node listens for the cluster."""
+    for port in traffic.ring_ports:
+        yield "udp", max(port - 1, 1), min(link_port(port, LINKS_MAX - 1) + DOCTOR_OFFSET, PORT_MAX)
+    for port in (*traffic.join_ports, *map(_probe_port, traffic.ring_ports)):
+        yield "tcp", port, port
 
 
 def _probe_port(port: int) -> int:

@@ -1,0 +1,145 @@
+"""The TCP ports at which clients reach the running services and the web UI, and which of them the firewall closes."""
+
+import re
+from collections.abc import Iterator, Sequence
+from contextlib import suppress
+from ipaddress import ip_address
+from typing import Final
+from urllib.parse import urlsplit
+
+from totemd.client._files import Files
+from totemd.client.errors import Refused
+from totemd.client.records import Node
+from totemd.firewall.status import Opening, Shared
+from totemd.ha.core.documents import InvalidDocument, decode
+from totemd.ha.core.model import GUESTS, Fitness, Listener, Resources
+from totemd.ha.core.snapshot import Snapshot
+from totemd.ha.core.templates import instance_of
+from totemd.host.web.settings import SETTINGS, Settings
+from totemd.ids import NodeId
+from totemd.record import record
+
+PUBLISHED_MAX: Final = 16
+"""How many ports of a published range are examined."""
+
+_PUBLISH: Final = re.compile(
+    r"""^\W*?--publish=["']?(?:\[?([\da-f.:]*?)\]?:)?(\d{1,5})(?:-(\d{1,5}))?:(\d{1,5})[-\d]*(/\w+)?""", re.I
+)
+
+
+@record
+class Endpoint:
+    """A TCP port on one node. `service` is empty for the web UI."""
+
+    service: str
+    nodeid: NodeId
+    version: int
+    address: str
+    """Empty for any address of the host."""
+    port: int
+    inner_port: int = 0
+    """The container's port, if the host forwards the connections."""
+    is_checked: bool = False
+    """Whether the service's check names this address and port."""
+
+    @property
+    def hook(self) -> str:
+        return "forward" if self.inner_port else "input"
+
+    @property
+    def match(self) -> str:
+        """nft's match for the packets to this port."""
+        return f"meta l4proto tcp ct original proto-dst {self.port}" if self.inner_port else f"tcp dport {self.port}"
+
+    def lies_in(self, opening: Opening) -> bool:
+        first, last = map(ip_address, opening.addresses)
+        return (
+            opening.ports[0] <= self.port <= opening.ports[1]
+            and opening.inner_ports[0] <= self.inner_port <= opening.inner_ports[1]
+            and first.version == self.version
+            and (not self.address or int(first) <= int(ip_address(self.address)) <= int(last))
+        )
+
+
+@record
+class CutOff:
+    """A service, or with "" the web UI, that no other host can reach on a node. `rule` on `hook` admits clients."""
+
+    service: str
+    nodeid: NodeId
+    ports: tuple[int, ...]
+    rule: str
+    hook: str
+
+
+def cut_off(files: Files, shared: Shared, nodes: Sequence[Node], snapshot: Snapshot | None) -> tuple[CutOff, ...]:
+    """Return what the members' tables close to all clients: a service's checked port, or all of its ports."""
+    if not shared.is_enabled:
+        return ()
+    groups: dict[tuple[str, NodeId], list[Endpoint]] = {}
+    for one in endpoints(files, nodes, snapshot):
+        groups.setdefault((one.service, one.nodeid), []).append(one)
+    found, reports = [], {node.nodeid: shared.report(node.nodeid) for node in nodes}
+    for (service, nodeid), group in groups.items():
+        report = reports[nodeid]
+        if report is None or not report.openings or report.version != shared.version:
+            continue
+        needed = [one for one in group if one.is_checked] or group
+        if not any(one.lies_in(opening) for one in needed for opening in report.openings):
+            hook = needed[0].hook
+            rule = "; ".join(dict.fromkeys(f"{one.match} accept" for one in needed if one.hook == hook))
+            found.append(CutOff(service, nodeid, tuple(sorted({one.port for one in needed})), rule, hook))
+    return tuple(found)
+
+
+def endpoints(files: Files, nodes: Sequence[Node], snapshot: Snapshot | None) -> Iterator[Endpoint]:
+    """Yield the known ports of the web UI and of the running services, on the members."""
+    members = [node.nodeid for node in nodes if node.state == "member"]
+    with suppress(Refused, InvalidDocument):
+        port = decode(Settings, files.get(SETTINGS).data or b"").port
+        yield from (Endpoint("", nodeid, version, "", port) for nodeid in members for version in (4, 6))
+    if snapshot is None:
+        return
+    for name, definition in snapshot.definitions.items():
+        held = snapshot.owners.get(name)
+        if held and held.owner.instance and held.state == "running" and held.owner.nodeid in members:
+            fitness = snapshot.fitness.get(held.owner.nodeid, {}).get(name, Fitness(name))
+            with suppress(Refused):
+                ports = dict.fromkeys(fitness.exposure.listeners, 0) | dict(_published(files, definition.resources))
+                yield from _of_service(name, held.owner.nodeid, definition.resources, ports)
+
+
+def _of_service(name: str, nodeid: NodeId, resources: Resources, ports: dict[Listener, int]) -> Iterator[Endpoint]:
+    floating = [ip_address(address.partition("/")[0]) for address in resources.addresses]
+    check, checked = urlsplit(resources.check), []
+    with suppress(ValueError):
+        if (host := ip_address(check.hostname or "")) in floating:
+            checked.append(Listener(str(host), check.port or (443 if check.scheme == "https" else 80)))
+    # podman also listens on a published port, only to reserve it.
+    inner = {listener.port: port for listener, port in ports.items() if port}
+    for listener in (*ports, *checked):
+        with suppress(ValueError):
+            bound, port = ip_address(listener.address), listener.port
+            places = [] if bound.is_loopback else [(bound.version, str(bound))]
+            if bound.is_unspecified:
+                places = [(one.version, str(one)) for one in floating] or [(4, ""), (6, "")]
+            for version, address in places:
+                # A socket on :: may also take IPv4.
+                if version <= bound.version:
+                    yield Endpoint(name, nodeid, version, address, port, inner.get(port, 0), listener in checked)
+
+
+def _published(files: Files, resources: Resources) -> Iterator[tuple[Listener, int]]:
+    """Yield the ports that the service's containers publish, each with the container's port."""
+    for instance in filter(None, map(instance_of, resources.units)):
+        if instance.kind != "podman":
+            continue
+        text = (files.get(f"{GUESTS}/{instance.name}.podman").data or b"").decode(errors="replace")
+        lines = [line.partition("#")[0] for line in text.splitlines()]
+        if any(re.search(r"--net(work)?=\W?host", line) for line in lines):
+            continue
+        for match in filter(None, map(_PUBLISH.match, lines)):
+            address, first, last, inner, protocol = match.groups()
+            ports = range(int(first), int(last or first) + 1) if protocol in (None, "/tcp") else ()
+            for offset, port in enumerate(ports[:PUBLISHED_MAX]):
+                yield Listener(address or "0.0.0.0", port), int(inner) + offset
