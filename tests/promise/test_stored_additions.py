@@ -94,7 +94,7 @@ def test_a_released_backup_is_restored(cluster: LoopbackCluster, fourth_release:
     assert "Start both daemons" in first.run(*restore, status=3)
     first.start()
     first.store.start()
-    first.run(*restore)
+    assert "The service web does not run" in first.run(*restore, status=3)
     second.join(ticket(first))
     second.store.start()
     settled([first, second])

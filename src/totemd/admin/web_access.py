@@ -175,7 +175,7 @@ def enable_remote_access(
     changed = _write(session, files, {KEY: authority.encode(), AUTHORITY: pem, SETTINGS: encode(settings)})
 
     session.progress("waiting for the nodes to serve the web UI")
-    found = _wait_for(nodes, settings.port, pem, timeout_s, "ready")
+    found = wait_for_access(nodes, settings.port, pem, timeout_s, "ready")
     for node in found if timeout_s else ():
         if node.state == "closed":
             session.warn(
@@ -204,7 +204,7 @@ def disable_remote_access(session: Session, timeout_s: Timeout = 30.0) -> LocalA
     _change(session, [{"do": "remove", "path": path, "whole": True} for path in (SETTINGS, SESSIONS) if path in files])
     session.progress("waiting for the nodes to close the port")
     pem = files[AUTHORITY].data if AUTHORITY in files else None
-    found = _wait_for(session.daemon.nodes(), port, pem or b"", timeout_s, "closed")
+    found = wait_for_access(session.daemon.nodes(), port, pem or b"", timeout_s, "closed")
     for node in found if timeout_s else ():
         if node.state == "absent":
             session.warn(f"{node.name} is absent, and may be reachable until it rejoins")
@@ -299,7 +299,7 @@ def _change(session: Session, steps: list[dict[str, object]], if_versions: dict[
         raise _explained(refusal) from None
 
 
-def _wait_for(
+def wait_for_access(
     nodes: Sequence[Node], port: int, authority: bytes, timeout_s: float, wanted: str
 ) -> tuple[NodeAccess, ...]:
     """Connect to each member as a browser would, until it is in the `wanted` state or the time is up."""

@@ -2,6 +2,7 @@
 
 import json
 import re
+import shutil
 import sys
 import time
 from concurrent.futures import ThreadPoolExecutor
@@ -54,12 +55,12 @@ print(json.dumps([[port for port in ports if is_open(sockets[address, port])] fo
 class Firewalls(BootedCluster):
     """Three nodes, a fourth host that may join, and a client."""
 
-    def __init__(self, stack, nodes=NAMES):
-        super().__init__(HOSTS, UNITS)
+    def __init__(self, stack, nodes=NAMES, hosts=HOSTS):
+        super().__init__(hosts, UNITS)
         stack.enter_context(self)
         self.client = stack.enter_context(closing(Namespace(mounts=())))
         self.bridge.attach(self.client, f"{NETWORK.format(99)}/24")
-        for name in HOSTS:
+        for name in hosts:
             self.shell(name, f"mkdir -p /run/sshd; echo 'Port {SSH}' >/etc/ssh/sshd_config; ssh-keygen -A")
         self.create_cluster(nodes, failure_timeout_s=3)
         self.shell("hake", "totemctl files wait --no-mount")
@@ -79,6 +80,7 @@ class Firewalls(BootedCluster):
 
     def has_no_trace(self, name):
         traces = "nft list tables; ls -d /var/lib/totemd-firewall /etc/systemd/system/*/totemd-firewall* 2>/dev/null"
+        traces += "; ls /run/systemd/system/nftables.service.d 2>/dev/null"
         timer = self.node(name).property("totemd-firewall.timer", "ActiveState")
         return "totemd" not in self.shell(name, traces, check=False) and timer == "inactive"
 
@@ -127,7 +129,11 @@ def test_the_manual_with_a_ruleset_that_drops_everything(site):
     assert site.has_no_trace("dab")
 
     site.wait("dab is forgotten", lambda: address not in site.shell("tope", "nft list table inet totemd"), 80)
-    for damage in ("systemctl restart nftables", "nft flush chain inet totemd totemd_input"):
+    for damage in (
+        "systemctl restart nftables",
+        "nft flush ruleset; nft -f /etc/nftables.conf",
+        "nft flush chain inet totemd totemd_input",
+    ):
         before = site.shell("tope", "nft -s list table inet totemd")
         site.shell("tope", damage)
         site.wait("repair", lambda b=before: b == site.shell("tope", "nft -s list table inet totemd", check=False), 10)
@@ -206,3 +212,71 @@ def test_a_witness_joins_and_votes_through_a_ruleset_that_drops_everything():
         site.wait("ling writes alone", lambda: not site.node("ling").run("totemctl", "files", "mkdir", "/alone")[0])
         site.shell("ling", "totemctl firewall disable")
         assert site.has_open(ALL, ["ling"])
+
+
+# Opens connections until a file exists, and prints how many it tried and how many succeeded.
+KNOCK = """
+import os, socket, sys
+tried = passed = 0
+while tried < 100_000 and not os.path.exists(sys.argv[3]):
+    with socket.socket() as one:
+        one.settimeout(0.001)
+        tried, passed = tried + 1, passed + (one.connect_ex((sys.argv[1], int(sys.argv[2]))) == 0)
+print(tried, passed)
+"""
+
+
+def test_no_connection_passes_while_nftables_service_reloads(tmp_path):
+    with ExitStack() as stack:
+        site, done = Firewalls(stack, NAMES[:1], NAMES[:1]), tmp_path / "done"
+        site.type(blocks(PAGE)[0][:-1])
+        site.shell("hake", "totemctl firewall enable --timeout 60")
+        knock = [sys.executable, "-Sc", KNOCK, site.node("hake").address, str(OTHER), str(done)]
+        knocking = stack.enter_context(ThreadPoolExecutor()).submit(run, site.client, knock, timeout_s=200)
+        stack.callback(done.touch)
+        for verb in ("reload", "restart", "stop", "start", *["reload"] * 10):
+            tables = site.shell("hake", f"systemctl {verb} nftables && sleep 0.1 && nft list tables")
+            assert ("inet filter" in tables) == (verb != "stop")
+        done.touch()
+        tried, passed = map(int, knocking.result().stdout.split())
+        assert (tried > 100, passed) == (True, 0)
+        site.shell("hake", "totemctl firewall disable --timeout 60")
+        site.wait("nothing is left", lambda: site.has_no_trace("hake"))
+        assert site.shell("hake", "systemctl reload nftables && nft list tables") == "table inet filter\n"
+
+
+def test_a_restore_at_another_site_shuts_nobody_out_and_its_advice_works():
+    with ExitStack() as stack:
+        site, old = Firewalls(stack, NAMES[:1], NAMES), "10.79.0.10"
+        site.shell("hake", "ip address add 10.79.0.1/24 dev eth0 && totemctl web enable")
+        site.shell("hake", f"totemctl service add shop --address {old}/24 --check tcp://{old}:{WEB} --allow hake")
+        site.shell("hake", f"totemctl service add later --address {NETWORK.format(101)}/24 --after shop")
+        ruleset = (ROOT / "examples/firewall/restricted-ssh.nft").read_text().replace("dport 22", f"dport {SSH}")
+        said = site.shell("hake", "totemctl firewall set - && totemctl firewall enable --timeout 60", ruleset)
+        assert said.count("cuts off the web UI") == said.count("cuts off the service shop") == 2
+        token = json.loads(site.shell("hake", "totemctl token create robot --role admin --json"))["token"]
+
+        def get(host, path):
+            site.shell(host, "totemctl files get /totemd-web/authority.crt >/lab/out/ca")
+            return f"curl -fsS -m 30 -H 'Authorization: Bearer {token}' https://{site.node(host).address}:5480/api/v1/{path}"
+
+        site.shell("hake", f"{get('hake', 'backup')} --cacert /lab/out/ca -o /lab/out/backup")
+        for name in NAMES[1:]:
+            shutil.copy(site.node("hake").out / "backup", site.node(name).out)
+        faults.power_off(site, site.node("hake"))
+
+        restore = "totemctl cluster restore /lab/out/backup {}; [ $? = 3 ]"
+        said += (output := site.shell("ling", restore.format(""), timeout_s=120))
+        assert "The firewall is disabled" in output
+        (remedy,) = re.findall("`(totemctl service .*?)`", output)
+        site.shell("ling", remedy.replace("ADDRESS", NETWORK.format(100)).replace("PREFIX", "24"))
+        site.wait("both services run", lambda: site.shell("ling", "totemctl service list").count("running") == 2)
+        assert site.has_open(ALL, ["ling"])
+        run(site.client, ["sh", "-c", f"{get('ling', 'whoami')} --noproxy '*' --cacert {site.node('ling').out}/ca"])
+        faults.power_off(site, site.node("ling"))
+
+        output = site.shell("tope", restore.format("--node-name hake --with-firewall"), timeout_s=120)
+        print(said, output)
+        assert "The firewall cuts off the web UI" in output
+        assert f"ssh (TCP {SSH}) only from 192.0.2.0/24" in output
+        assert site.has_open(set(), ["tope"])

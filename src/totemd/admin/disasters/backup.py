@@ -167,7 +167,7 @@ def back_up_cluster(
             session.store.stat(KEY)
             session.warn(
                 "the backup lacks the key of the web UI's certificate authority, which no API token may read: "
-                "after a restore, run totemctl web enable to make a new one"
+                "a restore makes a new authority, which browsers must import"
             )
     return saved
 

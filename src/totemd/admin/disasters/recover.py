@@ -17,6 +17,7 @@ from totemd.client.records import Status
 from totemd.errors import printable
 from totemd.files.core.entry import PRIVATE
 from totemd.files.core.leases import GRACE, GRACE_S
+from totemd.files.reserved import WEB_KEY
 from totemd.ha.admin import Admin
 from totemd.ha.core.ownership import AUTOMATIC, Terms
 from totemd.ha.status import ServiceStatus, View
@@ -99,6 +100,8 @@ class Preview:
     """The services that no survivor is allowed to run."""
     secrets: int
     """The number of files under /private, which the disks of the lost nodes may hold."""
+    has_web_key: bool = False
+    """Whether one of those is the key of the web UI's certificate authority."""
 
 
 class Recovery:
@@ -126,6 +129,7 @@ class Recovery:
         lost = [(one, self._addresses[one]) for one in situation.lost]
         view = self._view(situation)
         services = view.overview().services if view else ()
+        secrets = self._secrets() if lost and view else []
         return Preview(
             survivors=tuple(self._names[one] for one in situation.members),
             lost=tuple(LostNode(one, self._names[one], at, at in self._answers.idle) for one, at in lost),
@@ -133,8 +137,9 @@ class Recovery:
             loses_writes=situation.loses_writes,
             has_no_files=situation.replicas is not None and not self._files.status()["applied"],
             moved_services=tuple(one.name for one in services if one.nodeid in situation.lost),
-            stranded_services=tuple(one.name for one in services if view and _is_stranded(view, one)),
-            secrets=self._count_secrets() if lost and view else 0,
+            stranded_services=tuple(one.name for one in services if view and is_stranded(view, one)),
+            secrets=len(secrets),
+            has_web_key=WEB_KEY in secrets,
         )
 
     def run(
@@ -247,10 +252,10 @@ class Recovery:
     def _view(self, situation: Situation) -> View | None:
         return None if situation.replicas is None else self._services.view()
 
-    def _count_secrets(self) -> int:
+    def _secrets(self) -> list[str]:
         with suppress(Refused):
-            return sum(entry.kind == "file" for entry in self._files.list(f"/{PRIVATE}", whole=True))
-        return 0
+            return [entry.path for entry in self._files.list(f"/{PRIVATE}", whole=True) if entry.kind == "file"]
+        return []
 
     def _longest_lease_s(self, situation: Situation) -> float:
         view = self._view(situation)
@@ -311,12 +316,12 @@ class Recovery:
         """Release the services of the lost nodes, and wait until the survivors run those that they may."""
         deadline, reported = time.monotonic() + timeout_s, ""
         while view := self._view(situation):
-            waiting = [one for one in view.overview().services if _should_run(view, one) and one.state != "running"]
+            waiting = [one for one in view.overview().services if should_run(view, one) and one.state != "running"]
             for one in waiting:
                 if one.state == "lost" and one.nodeid is not None and one.nodeid not in view.members:
                     with suppress(Refused):
                         self._services.takeover(one.name, one.nodeid)
-            names = ", ".join(one.name for one in waiting if not _is_stranded(view, one))
+            names = ", ".join(one.name for one in waiting if not is_stranded(view, one))
             if not names or time.monotonic() >= deadline:
                 return {one.name: one.reason or one.state for one in waiting}
             if names != reported:
@@ -336,12 +341,14 @@ def _heard(status: Status) -> set[NodeId]:
     return {path.nodeid for path in status.paths if path.heard_ago_s is not None and path.heard_ago_s < HEARD_S}
 
 
-def _should_run(view: View, service: ServiceStatus) -> bool:
+def should_run(view: View, service: ServiceStatus) -> bool:
+    """Return whether the service is neither stopped nor in maintenance."""
     definition = service.definition
     return bool(
         definition and definition.started and not definition.maintenance and not view.snapshot.policy.maintenance
     )
 
 
-def _is_stranded(view: View, service: ServiceStatus) -> bool:
-    return _should_run(view, service) and all(map(view.placement(service.name).ban, view.members))
+def is_stranded(view: View, service: ServiceStatus) -> bool:
+    """Return whether the service should run, but no member is allowed to run it."""
+    return should_run(view, service) and all(map(view.placement(service.name).ban, view.members))

@@ -33,6 +33,7 @@ from totemd.daemon.managed.node_files import SECRET, load_identity, remove, writ
 from totemd.errors import OperatorError, printable
 from totemd.files.core.entry import DIRECTORY
 from totemd.files.core.tree import Limits
+from totemd.firewall.shared import ENABLED, is_activation
 from totemd.ha.core.model import ROOT as SERVICES
 from totemd.host.addresses import machine_addresses
 from totemd.host.state import read_file
@@ -66,7 +67,9 @@ class Plan:
 class Restore:
     """One restore of `backup` on this host: `plan`, `write_node`, start the daemons, and `fill`."""
 
-    def __init__(self, backup: Backup, node_files: NodeFiles, progress: Progress) -> None:
+    def __init__(
+        self, backup: Backup, node_files: NodeFiles, progress: Progress, *, with_firewall: bool = False
+    ) -> None:
         """Check the backup's files, and that this host is free. Raise CommandError if not; nothing is changed."""
         self._backup, self._node_files, self._progress = backup, node_files, progress
         self._marker = node_files.state_dir / MARKER
@@ -77,7 +80,9 @@ class Restore:
         """Whether an interrupted restore of this backup has already made this host a node."""
         manifest = backup.manifest
         ids = {node.nodeid: node.nodeid for node in manifest.nodes}
-        self.items = renumbered(without_runtime_state(backup.items, "/"), ids)
+        items = [(path_of("/", one.names), one) for one in renumbered(without_runtime_state(backup.items, "/"), ids)]
+        self.had_firewall = any(path == ENABLED for path, _ in items)
+        self.items = [one for path, one in items if not is_activation(path) or (with_firewall and path == ENABLED)]
         _check_tree(self.items, self._limits())
 
     def _mark(self, identity: Identity) -> bytes:

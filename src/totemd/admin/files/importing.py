@@ -27,6 +27,7 @@ from totemd.admin.service_nodes import (
 from totemd.admin.session import Session
 from totemd.errors import printable
 from totemd.files.core.entry import DIRECTORY, FILE, PRIVATE
+from totemd.firewall.shared import ENABLED, is_activation
 from totemd.ha.core.model import ROOT as SERVICES
 from totemd.record import record, replace
 
@@ -115,6 +116,9 @@ def import_files(session: Session, source: Path, replaces: bool = False, without
             )
         if without_private or not is_encrypted:
             items = [item for item in items if item.names[:1] != (PRIVATE,)]
+        if not kind_of(files, ENABLED) and any(path_of("/", item.names) == ENABLED for item in items):
+            items = [item for item in items if not is_activation(path_of("/", item.names))]
+            session.warn("the firewall stays disabled: check the imported ruleset, then run totemctl firewall enable")
         hosts = cluster_hosts(session, files.status())
         renumbering = _renumber(session, without_runtime_state(items, "/"), names, hosts)
         items = renumbering.items

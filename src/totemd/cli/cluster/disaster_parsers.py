@@ -49,8 +49,8 @@ Nothing is changed if the backup is damaged, if this host is already a node, or 
 a new id and key, and has no witness. Each host that joins under its former name gets its former node id. If the restore
 is interrupted, run the same command again.
 
-Exit status: 0 restored, 1 refused or error, 3 start the daemons and repeat the command (without systemd), 64 usage
-error, 130 interrupted.
+Exit status: 0 restored, 1 refused or error, 3 a service, the web UI or the firewall does not work yet, or you must
+start the daemons and repeat the command (without systemd), 64 usage error, 130 interrupted.
 
 examples:
   totemctl cluster restore sea.backup
@@ -66,7 +66,10 @@ examples:
     restore.add_argument("--node-name", metavar="N", help="this node's name (default: the host name)")
     add_address(restore)
     restore.add_argument("--without-tokens", action="store_true", help="do not restore the API tokens")
-    _add_common(restore, "how long to wait for the daemons to start")
+    restore.add_argument(
+        "--with-firewall", action="store_true", help="enable the firewall if it was enabled; this may close ssh"
+    )
+    _add_common(restore, "how long to wait for the daemons, and then for the services")
     add_files(restore)
 
 

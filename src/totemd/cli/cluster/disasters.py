@@ -13,6 +13,7 @@ from typing import IO, Final
 from totemd.admin import replica_setup
 from totemd.admin.disasters.backup import back_up_cluster
 from totemd.admin.disasters.backup_file import Manifest, open_backup
+from totemd.admin.disasters.outcome import Outcome
 from totemd.admin.disasters.recover import FORCED_S, Preview, Recovery
 from totemd.admin.disasters.restore import Restore
 from totemd.admin.files.times import format_time
@@ -22,7 +23,7 @@ from totemd.cli.files.backup import COMPRESSIONS, backup_output
 from totemd.cli.files.command import connected
 from totemd.client import Files
 from totemd.diagnosis.names import counted
-from totemd.errors import printable
+from totemd.errors import printable, printable_lines
 from totemd.host.core_files import disable_core_dumps
 from totemd.presentation.terminal.command import CommandError, connect, print_result, progress
 from totemd.presentation.terminal.interrupted import report_interrupt
@@ -30,7 +31,7 @@ from totemd.presentation.terminal.operations import local_session
 from totemd.wire.epochs import clock_problem
 
 NOT_STARTED: Final = 3
-"""The exit status of `restore` if the user has to start the daemons, and of `recover` if a service does not run."""
+"""The exit status of `restore` and `recover` if something does not run yet."""
 
 CLOCK_SKEW_S: Final = 3600
 """How far a backup's time may lie ahead of this host's clock."""
@@ -113,14 +114,15 @@ def restore(arguments: Namespace) -> int:
             print_result(arguments, f"The backup is intact. {about}", **facts, changed=False)
             return 0
         _check_clock(arguments, manifest.time_ns)
-        operation = Restore(saved, node_files, steps)
+        operation = Restore(saved, node_files, steps, with_firewall=arguments.with_firewall)
         with report_interrupt(arguments, lambda: "run the same command again to complete the restore"):
             if not operation.has_node:
                 plan = operation.plan(
                     arguments.node_name, given_addresses(arguments), arguments.not_a_node, arguments.tokens_above
                 )
                 operation.write_node(plan, with_tokens=not arguments.without_tokens)
-            if not operation.start() and not operation.has_node:
+            has_systemd = operation.start()
+            if not has_systemd and not operation.has_node:
                 text = (
                     f"{about}\nThe restore is not complete. Start both daemons, then run this command again:\n"
                     f"  {node_files.start_hint()}\n  {replica_setup.START}"
@@ -132,8 +134,16 @@ def restore(arguments: Namespace) -> int:
                     arguments.socket, files, timeout_s=arguments.timeout, tokens_above=arguments.tokens_above
                 )
     text = "\n".join([about, *_after_restore(manifest, nodeid, with_tokens=not arguments.without_tokens)])
+    unchecked = "the restore is complete, but not checked: see `totemctl health` and `totemctl firewall status`"
+    with local_session(arguments) as session, report_interrupt(arguments, lambda: unchecked):
+        outcome = Outcome(session, arguments.timeout, has_systemd=has_systemd)
+        outcome.check(had_firewall=operation.had_firewall)
+    problems = [f"{one.text}\n  To mend it: {one.remedy}." for one in outcome.problems]
+    facts |= {"services_not_running": outcome.services_not_running, "problems": outcome.problems}
+    facts |= {"notes": outcome.notes, "warnings": session.warnings}
+    text = printable_lines("\n".join([text, *outcome.notes, *problems]))
     print_result(arguments, text, **facts, nodeid=nodeid, done=True, changed=True)
-    return 0
+    return NOT_STARTED if problems else 0
 
 
 def _check_clock(arguments: Namespace, backup_ns: int) -> None:
@@ -241,7 +251,12 @@ def _after_recovery(preview: Preview) -> Iterator[str]:
     yield f"The cluster works again, with {counted(len(preview.survivors), 'node')}."
     if preview.lost:
         yield "To add a host, run `totemctl cluster invite`; then on the new host run `totemctl cluster join`."
-    if preview.secrets:
-        yield f"The lost disks may hold the {counted(preview.secrets, 'secret')} under /private: wipe or change them."
+    if others := preview.secrets - preview.has_web_key:
+        yield f"The lost disks may hold {counted(others, 'secret')} from /private: change each, or wipe the disks."
+    if preview.has_web_key:
+        yield (
+            "The lost disks may hold the key of the web UI's certificate authority. If you cannot wipe the disks, run "
+            "`totemctl web enable --new-authority`, and replace the authority in each browser."
+        )
     if preview.witness:
         yield _about_witness(preview.witness)

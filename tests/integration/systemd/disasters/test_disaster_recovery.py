@@ -33,7 +33,9 @@ def type_section(site, title, **more_hosts):
             faults.power_off(site, site.node(host))
             site.wait("n1 misses the node", lambda host=host: host not in ring(site, "n1"))
             continue
-        output = site.shell(host, renamed(step.command), output if " join" in step.command else "")
+        # The service `late` waits for its only allowed node.
+        status = "; [ $? = 3 ]" if "restore" in step.command and "--check" not in step.command else ""
+        output = site.shell(host, renamed(step.command) + status, output if " join" in step.command else "")
         print(f"{host}# {step.command}\n{output}")
         assert replace(step, shown=list(map(renamed, step.shown))).pattern.match(output + "\n"), step
 
@@ -105,7 +107,7 @@ def test_the_survivor_of_three_recovers_as_the_page_says_and_then_everything_is_
     # The old cluster has run on, through a recovery. The first restore is lost as well.
     for name in site.members:
         faults.power_off(site, site.node(name))
-    site.shell(fresh, "totemctl cluster restore /root/sea.backup")
+    assert "late does not run" in site.shell(fresh, "totemctl cluster restore /root/sea.backup; [ $? = 3 ]")
     assert ring(site, fresh) == {fresh: 4}
     site.wait("the service runs", lambda: site.owners() == [fresh] and site.writes(fresh))
     faults.power_off(site, site.node(fresh))
