@@ -54,6 +54,8 @@ def decode_text(data: bytes, source: str) -> str:
     for number, line in enumerate(text.split("\n"), 1):
         if "\0" in line:
             raise OperatorError(f"{source} is not UTF-8 text: line {number} contains a null byte")
+        if line.lstrip().startswith("\x1b["):
+            raise OperatorError(f"{source}, line {number}: remove the terminal's colour codes")
         if "\ufffd" in line and not line.lstrip().startswith("#"):
             raise OperatorError(f"{source} is not UTF-8 text: correct line {number}, or save the file as UTF-8")
     return text

@@ -6,6 +6,8 @@ from itertools import product
 
 import msgspec
 import pytest
+import trio
+from starlette.requests import Request
 
 from totemd.admin import catalogue
 from totemd.cli import ctl, daemon, files_daemon
@@ -15,7 +17,7 @@ from totemd.durations import Duration, parse_duration, unit_of
 from totemd.ha.runner import command
 from totemd.ha.settings import SETTINGS, Kind
 from totemd.managed.editing.settings import as_written
-from totemd.web.api.arguments import with_units
+from totemd.web.api.arguments import read_arguments, with_units
 from totemd.web.api.server import OPERATIONS
 from totemd.web.fields import argument_field, service_fields
 
@@ -73,6 +75,16 @@ def test_every_numeric_field_of_the_api_is_a_count_or_takes_units():
             elif re.search(r"\b(int|float)\b", str(field.type)):
                 others.add(field.name)
     assert not others - COUNTS, " ".join(sorted(others - COUNTS))
+
+
+def test_a_request_has_units_in_its_query_and_its_body():
+    async def receive():
+        return {"type": "http.request", "body": b'{"watchdog_s": "1m", "grace_s": "500ms", "stop_s": 7}'}
+
+    (operation,) = (each for each in OPERATIONS if (each.method, each.path) == ("PUT", "/services/{name}"))
+    scope = {"type": "http", "raw_path": b"/", "query_string": b"wait_s=1m", "headers": []}
+    given = trio.run(read_arguments, operation, Request(scope | {"path_params": {"name": "a"}}, receive))
+    assert (given["wait_s"], given["body"].watchdog_s, given["body"].grace_s, given["body"].stop_s) == (60, 60, 0.5, 7)
 
 
 def test_the_console_has_no_number_box_for_a_time():

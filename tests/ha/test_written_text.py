@@ -43,7 +43,9 @@ def test_an_agents_password_stays_as_typed():
         assert parameters.parse("f", decode_text(data, "f")) == ("fence_x", {"password": "a\xa0b#\xe9\\c"})
 
 
-@pytest.mark.parametrize("line", [b"secret\xe9", b"secret\0", b"'secret", "a=\u201csecret word\u201d".encode()])
+@pytest.mark.parametrize(
+    "line", [b"secret\xe9", b"secret\0", b"'secret", b"\x1b[32msecret", "a=\u201csecret word\u201d".encode()]
+)
 def test_an_error_names_the_line_without_quoting_it(line):
     with pytest.raises(OperatorError, match="line 2") as caught:
         list(shell_words(decode_text(b"# caf\xe9\n" + line, "f"), "f"))

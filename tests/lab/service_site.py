@@ -21,6 +21,7 @@ from totemd.ha.core.ownership import Contender
 from totemd.ha.core.ports import Condition, Power, Purpose
 from totemd.ha.core.runner import Runner
 from totemd.ha.core.snapshot import Snapshot
+from totemd.ha.node_names import NodeNames
 from totemd.ha.runner.inquiries import Inquiries
 from totemd.ha.trust import root_only
 from totemd.host.clock import clock
@@ -110,6 +111,8 @@ class FakeHost:
 
     async def _run(self):
         me = Contender(os.urandom(8).hex(), self.node.nodeid, self.node.name)
+        names = NodeNames(self.node.socket)
+        self.label = names.label
         runner = Runner(me, self)
         snapshot = None
 
@@ -127,6 +130,7 @@ class FakeHost:
         )
         poll = partial(poll, marks=lambda: runner.shutdown.marks.value)
         async with anyio.create_task_group() as tasks:
+            tasks.start_soon(names.run)
             tasks.start_soon(self.files.run)
             tasks.start_soon(self.inquiries.run)
             tasks.start_soon(poll, self.node.socket, RUNNERS, me.instance, lambda: 0.2, 60, runner.polled)

@@ -1,6 +1,5 @@
 """The state of the highly available services as one node sees it, with the reason for each state."""
 
-import re
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from functools import cached_property
 from typing import Final
@@ -417,7 +416,7 @@ class View:
 
     def _with_owner(self, name: str, found: OwnerRecord) -> tuple[str, str]:
         # Runners know other nodes only by id.
-        reason = re.sub(r"^node (\d{1,10})\b", lambda match: self.label(int(match[1])), found.reason)
+        reason = found.reason
         owner, placement = self.label(found.owner.nodeid), self.placement(name)
         # A signal says only that a write is late, which is normal on a slow host.
         cannot_write = found.owner.nodeid in self._absent_stores

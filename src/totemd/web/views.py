@@ -11,7 +11,7 @@ from typing import Final, TypeVar
 
 import trio
 
-from totemd.admin.monitoring.doctor import examine
+from totemd.admin.monitoring.doctor import examine, known_names
 from totemd.admin.session import Session
 from totemd.client import Client
 from totemd.client.api_tokens import token_list
@@ -232,4 +232,5 @@ def _is_wanted(event: HistoryEvent, kind: str, nodeid: str) -> bool:
 
 def _diagnose(socket: str | None) -> list[ReportLine]:
     with Session(socket, token=None) as session:
-        return [*map(line_of, examine(session))]
+        names = known_names(session)
+        return [line_of(each, names=names) for each in examine(session)]

@@ -108,6 +108,9 @@ class Node(Workload):
     def feed_watchdog(self, timeout_s):
         return self.watchdog_error if timeout_s else ""
 
+    def label(self, nodeid):
+        return f"n{nodeid}"
+
     def note(self, name, event, text):
         self.notes.append((event, text))
 
@@ -637,7 +640,7 @@ def test_a_leaving_runner_gives_its_reason():
     cluster, owner = running()
     owner.runner.leave("of an upgrade")
     assert (cluster.run(), cluster.placement.obstacle(1)) == ([2], "of an upgrade")
-    assert cluster.record.reason == "node 1 released the service because of an upgrade"
+    assert cluster.record.reason == "n1 released the service because of an upgrade"
     assert (cluster.run(PROVEN_S + 60), cluster.record.reason) == ([], "it has not moved or restarted recently")
 
 

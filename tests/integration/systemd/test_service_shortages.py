@@ -44,7 +44,7 @@ def test_memory_is_locked_within_the_budget_and_a_refusal_is_named(cluster):
         "/etc/systemd/system/totemd-files.service.d/x.conf", "[Service]\nCapabilityBoundingSet=\nLimitMEMLOCK=8M\n"
     )
     cluster.shell("hake", "systemctl daemon-reload && systemctl restart totemd-files")
-    named = "passed +host_resources.*totemd-files on node 1 cannot lock memory"
+    named = "passed +host_resources.*totemd-files on hake cannot lock memory"
     cluster.wait("it is named", lambda: re.search(named, " ".join(host.ctl("health", check=None).stdout.split())))
 
 

@@ -24,6 +24,7 @@ from totemd.diagnosis.doctor.peers import check_network
 from totemd.diagnosis.doctor.report import ReportLine, as_problem, line_of, unknown
 from totemd.diagnosis.finding import Finding, found
 from totemd.diagnosis.health.model import Measured, StoreStatus
+from totemd.diagnosis.names import names_of
 from totemd.diagnosis.startup import cannot_start, missing_address
 from totemd.diagnosis.store_startup import store_absence
 from totemd.errors import MachineError, OperatorError
@@ -74,11 +75,18 @@ def run_network_test(
 
     Nodes that run the test at the same time also compare multicast in both directions, and their clocks.
     """
-    lines = []
+    lines, names = [], known_names(session)
     for finding in examine(session, host, seconds, port):
-        lines.append(line_of(finding, advised_unit()))
+        lines.append(line_of(finding, advised_unit(), names))
         show(lines[-1])
     return DoctorReport(tuple(lines))
+
+
+def known_names(session: Session) -> dict[int, str]:
+    """Return the names of the nodes, if the daemon answers."""
+    with suppress(TotemdClientError):
+        return names_of(session.daemon.nodes())
+    return {}
 
 
 def examine(

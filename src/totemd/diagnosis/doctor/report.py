@@ -5,7 +5,7 @@ from itertools import pairwise
 from typing import Final
 
 from totemd.diagnosis import finding
-from totemd.diagnosis.finding import Finding, Outcome, Remedy, Severity
+from totemd.diagnosis.finding import Finding, Names, Outcome, Remedy, Severity
 from totemd.errors import printable
 from totemd.record import record, replace
 
@@ -50,13 +50,13 @@ def as_problem(check: str, fault: Finding) -> Finding:
     return replace(fault, cause=check, severity=Severity.CRITICAL)
 
 
-def line_of(found: Finding, unit: str = "totemd") -> ReportLine:
+def line_of(found: Finding, unit: str = "totemd", names: Names = None) -> ReportLine:
     """Put a finding into words."""
     verdict = {Outcome.PASSED: OK, Outcome.UNKNOWN: UNKNOWN}.get(found.outcome, ADVICE)
     verdict = PROBLEM if found.failed and found.severity is Severity.CRITICAL else verdict
     link = f"link {found.facts['link']}: " if found.facts.get("of_several") else ""
-    action = found.advice(None, unit)
-    text, remedy = printable(link + found.sentence), printable(action.text)
+    action = found.advice(names, unit)
+    text, remedy = printable(link + found.text(names)), printable(action.text)
     return ReportLine(verdict, found.cause, text, remedy, found.code, action if remedy else None)
 
 

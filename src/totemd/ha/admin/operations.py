@@ -271,7 +271,7 @@ class Admin:
                 return {}
             owner, reason = (
                 replace(found.owner, instance=""),
-                f"node {nodeid} was declared powered off by an administrator",
+                f"{view.label(nodeid)} was declared powered off by an administrator",
             )
             previous = view.snapshot.versions[path]
             released = OwnerRecord(owner, found.terms, previous, reason=reason, request=found.request)

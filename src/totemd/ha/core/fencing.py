@@ -233,7 +233,9 @@ class Fencer:
                 self._fail(attempt, "the agent did not finish in time", now)
             case Stage.CONFIRMING if self._lease.quorate and attempt.target not in self._lease.members:
                 attempt.stage = Stage.RELEASING
-                self._host.note(attempt.service, "fenced", f"node {attempt.target} is off; {attempt.cause.value}")
+                self._host.note(
+                    attempt.service, "fenced", f"{self._host.label(attempt.target)} is off; {attempt.cause.value}"
+                )
             case Stage.CONFIRMING if is_late:
                 self._fail(attempt, SAYS_OFF if self._lease.quorate else "the fencing node has lost quorum", now)
             case Stage.RELEASING:
@@ -263,7 +265,9 @@ class Fencer:
 
     def _fail(self, attempt: _Attempt, error: str, now: float) -> None:
         if attempt.target not in self._failures:
-            self._host.note(attempt.service, "unfenced", f"the fencing of node {attempt.target} fails because {error}")
+            self._host.note(
+                attempt.service, "unfenced", f"the fencing of {self._host.label(attempt.target)} fails because {error}"
+            )
         self._failures[attempt.target] = error
         self._tests.repeat(attempt.target)
         attempt.stage, attempt.deadline = Stage.SETTLING, now + SETTLE_S
@@ -278,7 +282,10 @@ class Fencer:
             return
         # The intent goes last, so that no other node begins meanwhile.
         name = min(left, key=lambda name: name == attempt.service)
-        found, reason = self._record(name), f"node {attempt.target} was powered off, because {attempt.cause.value}"
+        found, reason = (
+            self._record(name),
+            f"{self._host.label(attempt.target)} was powered off, because {attempt.cause.value}",
+        )
         self._write(name, found.followed_by(replace(found.owner, instance=""), found.terms, reason))
 
     def _write(self, name: str, new: OwnerRecord) -> None:

@@ -177,6 +177,9 @@ class Host(Protocol):
         The agent must not run after `deadline`, even if this process hangs or dies. Return what kills it sooner.
         """
 
+    def label(self, nodeid: NodeId) -> str:
+        """Return the name of a node, for a reason that people read."""
+
     def note(self, name: str, event: str, text: str) -> None:
         """Record an event of service `name` in the log and in the cluster history.
 

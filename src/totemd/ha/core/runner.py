@@ -47,7 +47,7 @@ class Runner:
         self._planned_claims: Mapping[str, NodeId] = {}
         self._entries: tuple[bytes, ...] = ()
         self._announced = Signals({})
-        self.shutdown = Shutdown(me.nodeid)
+        self.shutdown = Shutdown(me.nodeid, host.label)
         self._restart: DaemonRestart | None = None
         self._owns_watchdog = False
         self._watchdog_s = 0

@@ -517,7 +517,7 @@ class Service:
     def _reason_to_leave(self, situation: Situation) -> Stop | None:
         """Return a stop after which this node gives the service up."""
         placement, nodeid = self.placement, self._me.nodeid
-        because = f"node {nodeid} released the service because"
+        because = f"{self._host.label(nodeid)} released the service because"
         if self.removed or not self.definition.started:
             return _STOPPED_BY_ADMINISTRATOR
         stays = self._incidents.refuses_move and not self._incidents.problem
@@ -603,7 +603,9 @@ class Service:
             return
         self._idle.reset()
         if self.state is State.HALTED:
-            self._resignation = Stop(Purpose.MOVE, f"node {self._me.nodeid} could not start the service again")
+            self._resignation = Stop(
+                Purpose.MOVE, f"{self._host.label(self._me.nodeid)} could not start the service again"
+            )
             self._begin_stop(self._resignation)
         else:
             ownership.end_tenure(now)
@@ -717,10 +719,11 @@ class Service:
             reason = "the service went to the first eligible node that claimed it"
         if found is not None and found.has_ended(self.placement.ended):
             return (
-                f"node {found.owner.nodeid} gave the service up while it could not write the shared files, and {reason}"
+                f"{self._host.label(found.owner.nodeid)} gave the service up while it could not write "
+                f"the shared files, and {reason}"
             )
         if found is not None and found.owner.instance:
-            return f"node {found.owner.nodeid} was lost, and {reason}"
+            return f"{self._host.label(found.owner.nodeid)} was lost, and {reason}"
         if found is not None and found.reason and found.request == self.definition.request:
             return found.reason
         return reason

@@ -1,6 +1,6 @@
 """Decides when a runner gives up all its services, and how long its node then keeps its vote (OWN-18 to OWN-21)."""
 
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 from enum import Enum, auto
 from typing import Final
 
@@ -41,7 +41,7 @@ class Phase(Enum):
 class _Outlook:
     """What follows from the members' marks in one reply of the daemon. `runners` are the nodes that can answer."""
 
-    def __init__(self, lease: LeaseState, runners: Collection[NodeId] = ()) -> None:
+    def __init__(self, lease: LeaseState, label: Callable[[NodeId], str], runners: Collection[NodeId] = ()) -> None:
         self._marks = dict(zip(lease.members, lease.marks or (), strict=False))
         self.going = self.having(Mark.GOING)
         is_short = lease.loses_quorum and not self.having(Mark.WITNESS_HELD) - self.going
@@ -49,7 +49,7 @@ class _Outlook:
         self.end = _LOSING_QUORUM if is_short and not claimants else None
         """Why all nodes stop their services."""
         if ordering := self.having(Mark.STOP_ALL):
-            self.end = Stop(Purpose.SHUTDOWN, f"`totemctl cluster shutdown` was run on node {min(ordering)}")
+            self.end = Stop(Purpose.SHUTDOWN, f"`totemctl cluster shutdown` was run on {label(min(ordering))}")
         self.claimants = claimants.intersection(() if self.end else runners)
         """The node that has yet to fetch the witness's vote, in order to go on alone."""
         self.unfinished = frozenset(runners) - self.having(Mark.DONE)
@@ -64,8 +64,8 @@ class _Outlook:
 class Shutdown:
     """One runner's part in shutdowns. Each step calls `begin`, then steps the services, and then calls `finish`."""
 
-    def __init__(self, nodeid: NodeId) -> None:
-        self._nodeid = nodeid
+    def __init__(self, nodeid: NodeId, label: Callable[[NodeId], str]) -> None:
+        self._nodeid, self._label = nodeid, label
         self.phase = Phase.SERVING
         self.may_exit = self.must_power_off = False
         self.is_poweroff = False
@@ -76,7 +76,7 @@ class Shutdown:
         """The other nodes for whose services this one keeps its vote."""
         self._exit: Stop | None = None
         self._lease = LeaseState()
-        self._latest = self._agreed = _Outlook(self._lease)
+        self._latest = self._agreed = _Outlook(self._lease, label)
         """The second is from the last reply in a synchronized, quorate ring."""
         self._is_done = False
         self._stopping_at: dict[NodeId, float] = {}
@@ -93,7 +93,7 @@ class Shutdown:
     def polled(self, lease: LeaseState, old_runners: Collection[NodeId]) -> None:
         """Take note of a reply that differs from the previous one."""
         self._lease = lease
-        self._latest = seen = _Outlook(lease, set((lease.present or {}).values()).difference(old_runners))
+        self._latest = seen = _Outlook(lease, self._label, set((lease.present or {}).values()).difference(old_runners))
         if lease.present is not None:
             self._agreed = seen
         # OWN-21: a host that has booted since the first step of the order stays on.

@@ -31,6 +31,7 @@ from totemd.ha.core.snapshot import Snapshot
 from totemd.ha.fencing.agent import call_stored
 from totemd.ha.flag import FLAG
 from totemd.ha.logs import bounded
+from totemd.ha.node_names import NodeNames
 from totemd.ha.runner import review
 from totemd.ha.runner.addresses import Network
 from totemd.ha.runner.deadman import Deadman
@@ -48,6 +49,7 @@ from totemd.host.service_manager import notify_service_manager, one_line
 from totemd.host.shortage.preparation import prepare_for_shortage
 from totemd.host.shortage.sockets import accept, resolve_in_reserved_threads
 from totemd.host.shortage.threads import in_thread, retry_in_thread
+from totemd.ids import NodeId
 from totemd.record import replace
 
 HOST_ID: Final = Path("/var/lib/totemd-services/host-id")
@@ -131,6 +133,7 @@ class RunnerProcess:
         self._notes = notes
         self._note_order = trio.Lock()
         self._deadman = deadman
+        self._names = NodeNames()
         self._runner = Runner(me, self, _boot_id())
         self._inventory = Inventory(self._wake, self._log_rate_limited)
         self._network = Network(deadman.pulse.acting)
@@ -163,7 +166,7 @@ class RunnerProcess:
     async def run(self) -> None:
         """Run the main loop: call `Runner.step` after each event or timer, until the process may exit."""
         self._leftovers = await retry_in_thread(read_leftovers, essential=True)
-        for part in (self._files, self._inventory, self._network, self._inquiries):
+        for part in (self._names, self._files, self._inventory, self._network, self._inquiries):
             self._tasks.start_soon(part.run)
         for task in (self._poll, self._wait_for_signal, self._serve_restart_notices, self._survey):
             self._tasks.start_soon(task)
@@ -207,7 +210,7 @@ class RunnerProcess:
 
     def _show_status(self) -> None:
         states = ", ".join(f"{name} {one.condition.value}" for name, one in self._workloads.items())
-        if awaited := ", ".join(f"node {nodeid}" for nodeid in sorted(self._runner.shutdown.awaited)):
+        if awaited := ", ".join(self.label(nodeid) for nodeid in sorted(self._runner.shutdown.awaited)):
             status = f"keeping this node's vote until the services have stopped on {awaited}"
             self._log_rate_limited(status)
         elif self._snapshot is None:
@@ -379,6 +382,7 @@ class RunnerProcess:
         if lease.quorate and lease.members != self._members:
             # Neighbours that were in another partition may have missed the earlier announcements.
             self._network.announce_all()
+            self._names.refresh()
         self._members = lease.members if lease.quorate else ()
         was_told = self._runner.shutdown.must_power_off
         was_ending = self._runner.shutdown.is_ending
@@ -432,6 +436,9 @@ class RunnerProcess:
             self._log_rate_limited(f"powering off node {nodeid}")
         self._tasks.start_soon(call)
         return withdraw
+
+    def label(self, nodeid: NodeId) -> str:
+        return self._names.label(nodeid)
 
     def note(self, name: str, event: str, text: str) -> None:
         message = _EVENTS[event].format(name) + (text and f": {text}")

@@ -21,6 +21,7 @@ from totemd.ha.core.ports import Answered, Power, Purpose
 from totemd.ha.core.runner import Runner
 from totemd.ha.core.snapshot import Snapshot
 from totemd.ids import NodeId
+from totemd.naming import node_name
 from totemd.services.cpg import EndpointState
 from totemd.sim.process import Guest
 from totemd.sim.services.checker import OwnerChecker
@@ -254,6 +255,9 @@ class SimulatedRunner:
             self._soon(lambda: done(power, "a simulated fault" * (power is Power.UNKNOWN), self._systemd.now))
 
         return self._agents.call(self._systemd, lambda: self._lease, nodeid, action, deadline, answered)
+
+    def label(self, nodeid: NodeId) -> str:
+        return node_name(nodeid, "")
 
     def note(self, name: str, event: str, text: str) -> None:
         if event == "stopped" and self.workloads[name].purpose is Purpose.DEADLINE:
