@@ -197,7 +197,8 @@ def test_each_view_escapes_untrusted_text(page, session):
 
 def test_the_overview_shows_a_quarantine_and_the_failover_time(page, session):
     text = page.ask("/view/", Authorization=f"Bearer {session}").text
-    assert "(4) is quarantined: " in text
+    assert " is quarantined: " in text
+    assert "node 4 is quarantined" not in text
     assert "next attempt in 4 s" in text
     assert "failover: about 1.6 s" in text
 

@@ -60,7 +60,7 @@ def test_a_wrong_route_to_one_member(make_site):
     site.advice("n1", only="ip route", saying=r"nicast (from|between) n[23] \(.\) (to|and) n[23]")
     doctor = " ".join(site.shell("n3", "totemctl doctor", check=False).split())
     assert re.search(BROKEN_PATH, doctor), doctor
-    assert "(2) is in the ring: packets pass" not in doctor
+    assert "n2 is in the ring: packets pass" not in doctor
     time.sleep(10)
     assert ring_of(site) == ring
     assert max(longest_pause_s(site, name, since) for name in site.members) < FAILURE_TIMEOUT_S
