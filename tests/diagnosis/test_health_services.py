@@ -10,6 +10,7 @@ from totemd.diagnosis.finding import passed
 from totemd.diagnosis.health.metrics import metrics_text
 from totemd.diagnosis.health.model import Measured, StoreStatus
 from totemd.diagnosis.health.registry import Verdict, concerns, diagnose, evaluate, is_ready, verdict
+from totemd.firewall.endpoints import CutOff
 from totemd.ha.core.model import Definition, Resources
 from totemd.ha.status import STATES, NodeFitness, Overview, ServiceStatus, ServiceWarning
 from worlds.noting import HistoryWorld
@@ -80,6 +81,15 @@ def test_a_service_that_no_standby_reaches_is_critical_if_the_gateway_answers(ki
     results = evaluate(measured(replace(web, nodes=(*web.nodes, other))))
     assert verdict(results) is (Verdict.CRITICAL if has_gateway and third else Verdict.WARNING)
     assert any("firewall" in each.remedy for each in concerns(results)) == (kind == "unreachable")
+
+
+@pytest.mark.parametrize(("name", "expected"), [("", "WARNING"), ("db", "WARNING"), ("web", "CRITICAL")])
+def test_a_port_that_the_firewall_closes(name, expected):
+    web = replace(service(), definition=Definition(Resources(addresses=("192.0.2.9/24",))))
+    closed = CutOff(name, 1, (80,), "tcp dport 80 accept", "input")
+    results = evaluate(replace(measured(web, service(name="db")), cut_off=(closed,)))
+    (found,) = concerns(results)
+    assert (verdict(results).name, found.service, closed.rule in found.remedy) == (expected, name, True)
 
 
 def test_unreadable_services_are_not_healthy():

@@ -6,8 +6,22 @@ from totemd.diagnosis.health.model import Measured
 from totemd.ids import NodeId
 
 
+def closed(state: Measured, check: str) -> list[Finding]:
+    """Return the findings of `check` about closed ports. A service with an address is certain to have clients."""
+    services = state.services.services if state.services else ()
+    public = {one.name for one in services if one.definition and one.definition.resources.addresses}
+    same: dict[tuple[str, str, str, str], list[NodeId]] = {}
+    for one in state.cut_off:
+        if (one.service in public) == (check == "services"):
+            same.setdefault((one.service, ", ".join(map(str, one.ports)), one.rule, one.hook), []).append(one.nodeid)
+    return [
+        found(f"{check}.{'closed' if name else 'web'}", tuple(nodeids), (), name, ports=ports, rule=rule, hook=hook)
+        for (name, ports, rule, hook), nodeids in same.items()
+    ]
+
+
 def firewall(state: Measured) -> list[Finding]:
-    """Check that every member has followed the last change of the firewall."""
+    """Check that every member has followed the last change of the firewall, and that it shuts out no clients."""
     if state.store is None:
         return [without_store(state)]
     if state.firewall is None:
@@ -21,6 +35,7 @@ def firewall(state: Measured) -> list[Finding]:
         found("firewall_rules" if error else "firewall_rules.behind", tuple(nodeids), error=error)
         for error, nodeids in faults.items()
     ]
+    results += closed(state, "firewall_rules")
     if not (results or state.firewall.is_enabled):
         return [not_applicable("the firewall is disabled")]
     return results or [passed("no member has failed to apply the ruleset")]

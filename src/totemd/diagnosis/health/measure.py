@@ -5,7 +5,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from itertools import chain, pairwise
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from totemd.client import blocking
 from totemd.client._decoding import decode
@@ -18,9 +18,12 @@ from totemd.diagnosis.health.model import Measured, StoreStatus, SurveyResults
 from totemd.firewall.status import UNUSED, Shared, read_shared
 from totemd.ha.admin.access import Access
 from totemd.ha.core.model import ROOT
-from totemd.ha.status import Overview
+from totemd.ha.status import View
 from totemd.measures import SLOW_COUNT, SLOW_S
 from totemd.record import replace
+
+if TYPE_CHECKING:
+    from totemd.firewall.endpoints import CutOff
 
 TIMEOUT_S: Final = 3.0
 """The default number of seconds that a health check waits for each reply, test message or test write."""
@@ -72,16 +75,24 @@ def measure(
             f"a multicast from totemd-files has not reached all ring members after {store.survey.undelivered_s:.0f} s"
         )
         delivery = found("symptom", text=text)
-    services = _read_services(daemon_socket, store_socket, timeout_s) if store and store.entries else (None, "")
+    view, failure = _read_services(daemon_socket, store_socket, timeout_s) if store and store.entries else (None, "")
     hosts = _read_hosts(daemon_socket, timeout_s, 0.0 if delivery.failed else timeout_s)
-    firewall = _read_firewall(store_socket, timeout_s) if store and store.entries else UNUSED
-    return Measured(now, status, nodes, events, delivery, reply, store, commit, *services, hosts, firewall)
+    firewall = _read_firewall(store_socket, nodes, view, timeout_s) if store and store.entries else (UNUSED, ())
+    services = view.overview() if view else None
+    return Measured(now, status, nodes, events, delivery, reply, store, commit, services, failure, hosts, *firewall)
 
 
-def _read_firewall(socket: str | None, timeout_s: float) -> Shared | None:
+def _read_firewall(
+    socket: str | None, nodes: tuple[Node, ...], view: View | None, timeout_s: float
+) -> "tuple[Shared | None, tuple[CutOff, ...]]":
     with suppress(TotemdClientError), open_files(socket, name=CLIENT_NAME, timeout_s=timeout_s) as files:
-        return read_shared(files)
-    return None
+        if not (shared := read_shared(files)).is_enabled:
+            return shared, ()
+        # Imported here, because the commands must start quickly.
+        from totemd.firewall.endpoints import cut_off
+
+        return shared, cut_off(files, shared, nodes, view.snapshot if view else None)
+    return None, ()
 
 
 def _read_hosts(socket: str | None, timeout_s: float, wait_s: float) -> tuple[HostReport, ...] | None:
@@ -102,9 +113,7 @@ def _timed(probe: Callable[[], Finding | None]) -> Finding | None:
             return replace(result, facts={**result.facts, "seconds": sorted(times)[len(times) // 2]})
 
 
-def _read_services(
-    daemon_socket: str | None, store_socket: str | None, timeout_s: float
-) -> tuple[Overview | None, str]:
+def _read_services(daemon_socket: str | None, store_socket: str | None, timeout_s: float) -> tuple[View | None, str]:
     """Read the state of the highly available services, and return (state, error message).
 
     The state is None after an error, or if no service was ever defined. The message is "" if there was no error.
@@ -113,7 +122,7 @@ def _read_services(
         with open_files(store_socket, name=CLIENT_NAME, timeout_s=timeout_s) as files:
             files.stat(ROOT)
             with blocking.connect(daemon_socket, name=CLIENT_NAME, timeout_s=timeout_s) as daemon:
-                return Access(daemon, files).view().overview(), ""
+                return Access(daemon, files).view(), ""
     except TotemdClientError as error:
         unused = isinstance(error, Refused) and error.code == "not_found"
         return None, "" if unused else f"cannot read the state of the highly available services: {error}"

@@ -1,6 +1,6 @@
 """The state that the health checks examine."""
 
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 from totemd.client.records import ConnectionUsage, HistoryEvent, HostFacts, HostReport, Node, Status
 from totemd.diagnosis.finding import Finding
@@ -9,6 +9,9 @@ from totemd.ha.status import Overview
 from totemd.ids import NodeId
 from totemd.measures import Flood, Mount
 from totemd.record import record
+
+if TYPE_CHECKING:
+    from totemd.firewall.endpoints import CutOff
 
 RECENT_S: Final = 10.0
 """A report on a host that is this young counts even though a newer one is due."""
@@ -157,6 +160,8 @@ class Measured:
     """The members' reports on their hosts. Empty if the daemon is too old, and None if it could not be asked."""
     firewall: Shared | None = UNUSED
     """The firewall's entries in the shared files. None if they could not be read."""
+    cut_off: "tuple[CutOff, ...]" = ()
+    """The services and web UIs that the firewall closes to all clients."""
 
     @property
     def host_facts(self) -> dict[NodeId, HostFacts]:

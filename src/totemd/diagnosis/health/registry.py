@@ -47,12 +47,17 @@ def _quorum(state: Measured) -> Finding:
     return passed(f"quorate with {state.status.votes.total} of {state.status.votes.expected} votes")
 
 
+def _services(state: Measured) -> list[Finding]:
+    results, closed = of_services(service_checks.running)(state), firewall_checks.closed(state, "services")
+    return closed + [each for each in results if each.failed or not closed]
+
+
 def _ring_check(name: str, text: str) -> Check:
     return Check(name, Severity.WARNING, lambda _: passed(text))
 
 
 DAEMON: Final = Check("daemon", Severity.CRITICAL, lambda _: passed("the daemon answers"))
-SERVICES: Final = Check("services", Severity.CRITICAL, of_services(service_checks.running))
+SERVICES: Final = Check("services", Severity.CRITICAL, _services)
 FAILOVER: Final = Check("service_failover", Severity.WARNING, of_services(service_checks.failover))
 
 CHECKS: Final = (

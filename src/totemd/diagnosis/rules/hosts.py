@@ -31,6 +31,11 @@ _OPEN_PORT: Final = (
     "allow the port in the firewalls of {owner:node} and the network; if it is only for clients, run `{command}`",
     "totemctl service acknowledge {service} {warning:quoted}",
 )
+_CLOSED: Final = "the cluster's firewall closes service {service} on {nodes} to all clients (TCP port {ports})"
+_ADMIT: Final = (
+    "add `{rule}` at the start of the ruleset's {hook} chain, and run `{command}`; or run `totemctl firewall disable`",
+    "totemctl firewall set FILE",
+)
 
 RULES: Final = {
     "unknown.host": Rule(
@@ -231,7 +236,12 @@ RULES: Final = {
         "upgrade totemd there if it has no firewall command; otherwise run `{command}` there",
         "systemctl restart totemd-firewall.path totemd-files",
     ),
+    "firewall_rules.web": Rule(
+        "the cluster's firewall closes the web UI on {nodes} to all clients (TCP port {ports})", *_ADMIT
+    ),
+    "firewall_rules.closed": Rule(_CLOSED, *_ADMIT),
     # Services
+    "services.closed": Rule(_CLOSED, *_ADMIT, root_cause="firewall_rules"),
     "services.frozen": Rule(
         "service {service} does not work on {nodes}: {text}",
         _RUN + "; if it was frozen, run `systemctl thaw {what:quoted}` there",

@@ -222,7 +222,9 @@ class DisasterSite(BootedCluster):
             return f"the service runs on no member, but on {self.owners()}"
         for name in self.members:
             status, output = self.node(name).run("totemctl", "health", "--timeout", "10")
-            if status:
+            # Health is right to warn that two nodes without a witness have no takeover.
+            is_pair = len(self.members) == 2 and status == 1
+            if status and not (is_pair and output.count("\nWARNING ") == output.count("add a witness or a third") > 0):
                 return f"{name}# totemctl health\n{output}"
         ring = json.loads(self.shell(self.members[0], "totemctl status --json"))["members"]
         return "" if len(ring) == len(self.members) else f"the ring is {ring}, not {self.members}"
