@@ -275,14 +275,19 @@ def _pidfd_open(pid: int) -> int:
     return handle
 
 
+def enter_namespace(path: str) -> None:
+    """Move the calling thread into a namespace, such as /proc/PID/ns/net."""
+    with open(path) as namespace:
+        if ctypes.CDLL(None, use_errno=True).setns(namespace.fileno(), 0):
+            raise OSError(ctypes.get_errno(), "setns", path)
+
+
 def _become(request: dict[str, Any]) -> None:
     """Adopt the requested directory, priority, environment and arguments, in a new session."""
     ctypes.CDLL(None).prctl(PR_SET_PDEATHSIG, signal.SIGKILL, 0, 0, 0)
     os.chdir(request["directory"])
     for path in request["namespaces"]:
-        with open(path) as namespace:
-            if ctypes.CDLL(None, use_errno=True).setns(namespace.fileno(), 0):
-                raise OSError(ctypes.get_errno(), "setns", path)
+        enter_namespace(path)
     if os.getpriority(os.PRIO_PROCESS, 0) != request["priority"]:
         os.setpriority(os.PRIO_PROCESS, 0, request["priority"])
     os.environ.clear()

@@ -50,9 +50,10 @@ class BootedCluster(HostCluster[BootedNode]):
         `units` holds further unit files and drop-ins by name ("totemd.service.d/lab.conf"). `disk` is from `copy_disk`,
         and makes the host a clone, which keeps the disk's host name.
         """
-        members = [Member(nodeid, NETWORK.format(nodeid)) for nodeid in range(1, count + 1)]
+        network = self._settings.network
+        members = [Member(nodeid, network.format(nodeid)) for nodeid in range(1, count + 1)]
         conf = corosync_conf(members, self._settings, "/var/lib/totemd", "/tmp/unused.log") + more if members else ""
-        node = BootedNode(number, name or f"n{number}", NETWORK.format(number), self.bridge, self._image)
+        node = BootedNode(number, name or f"n{number}", network.format(number), self.bridge, self._image)
         self._opened.callback(node.close)
         write_given(node.given, conf, units or {})
         if node.hardware:

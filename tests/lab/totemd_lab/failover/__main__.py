@@ -3,6 +3,8 @@
 Each round has the next seed and a new cluster, and ends at its first violation. Exits with 1 if any round fails.
 In two rounds of four, hosts have their own disks and run out of memory, tasks or descriptors.
 With --disk, each round instead has one of these servers on a shared disk, and a client that writes to it.
+With --management, each round combines console, firewall, witness, services and changed nodes, sends operations through
+the CLI and the API with lost replies and repeats, and restores a backup in another subnet.
 """
 
 import argparse
@@ -19,6 +21,8 @@ from totemd_lab.booted.hardware import REQUIREMENTS, can_limit
 from totemd_lab.builds import snapshot
 from totemd_lab.failover import pressure, rounds
 from totemd_lab.failover.graphs import SHAPES
+from totemd_lab.failover.management import rounds as management_rounds
+from totemd_lab.failover.management.steps import STEPS as MANAGEMENT_STEPS
 from totemd_lab.failover.steps import STEPS
 from totemd_lab.failover.storage import rounds as disk_rounds
 from totemd_lab.failover.storage.servers import SERVERS
@@ -34,10 +38,12 @@ def _parse() -> argparse.Namespace:
     parser.add_argument("--seed", type=int, default=0, help="the first round's seed (default: %(default)s)")
     parser.add_argument("--release", default="", metavar="COMMIT", help="run this commit instead of the work tree")
     shortages = f"{{{','.join(pressure.SHORTAGES)}}}[-on-standby][+FAULT], with the faults {', '.join(pressure.FAULTS)}"
-    events = [*STEPS, f"{shortages}; with --disk: {', '.join(DISK_STEPS)}"]
+    parser.add_argument("--management", action="store_true", help="combine features, operations and a restore")
+    modes = f"with --disk: {', '.join(DISK_STEPS)}; with --management: {', '.join(MANAGEMENT_STEPS)}"
+    events = [*STEPS, f"{shortages}; {modes}"]
     for flag, names, shown in (
         ("--shape", [*SHAPES], [*SHAPES]),
-        ("--event", [*STEPS, *pressure.EVENTS, *DISK_STEPS], events),
+        ("--event", [*STEPS, *pressure.EVENTS, *DISK_STEPS, *MANAGEMENT_STEPS], events),
         ("--disk", [*SERVERS], [*SERVERS]),
     ):
         parser.add_argument(flag, nargs="+", choices=names, default=(), metavar="NAME", help=f"use: {', '.join(shown)}")
@@ -52,14 +58,17 @@ def _parse() -> argparse.Namespace:
     arguments = parser.parse_args()
     if os.geteuid() != 0:
         parser.error("needs root")
-    if unsuited := set(arguments.event) - set(DISK_STEPS if arguments.disk else [*STEPS, *pressure.EVENTS]):
-        parser.error(f"not possible {'with' if arguments.disk else 'without'} --disk: {', '.join(sorted(unsuited))}")
+    suited = MANAGEMENT_STEPS if arguments.management else DISK_STEPS if arguments.disk else [*STEPS, *pressure.EVENTS]
+    if unsuited := set(arguments.event) - set(suited):
+        parser.error(f"not possible in this kind of round, see --help: {', '.join(sorted(unsuited))}")
+    if arguments.management and (arguments.disk or arguments.shape or arguments.pressure or arguments.crowd):
+        parser.error("--management excludes --disk, --shape, --pressure and --crowd")
     if arguments.disk:
         if arguments.shape or arguments.pressure or arguments.crowd:
             parser.error("--disk excludes --shape, --pressure and --crowd")
     elif arguments.users is not None or arguments.stop_seconds is not None:
         parser.error("--users and --stop-seconds need --disk")
-    elif not can_limit():
+    elif not arguments.management and not can_limit():
         lack = f"shortages need {REQUIREMENTS}"
         if arguments.pressure or set(arguments.event) - set(STEPS):
             parser.error(lack)
@@ -70,6 +79,8 @@ def _parse() -> argparse.Namespace:
 
 def _play(arguments: argparse.Namespace, seed: int, image: Image, deadline: float, figures: pressure.Figures) -> int:
     events = arguments.event * arguments.repeat
+    if arguments.management:
+        return management_rounds.play(management_rounds.draw(seed, events), image, deadline)
     if arguments.disk:
         # Leave time for each server.
         deadline = min(deadline, time.monotonic() + (arguments.seconds or inf) / len(arguments.disk))
@@ -91,13 +102,13 @@ def main() -> int:
         for seed in range(arguments.seed, arguments.seed + (10_000 if arguments.seconds else 1)):
             try:
                 passed.append(_play(arguments, seed, image, deadline, figures))
-            except (Violation, LabError, TimeoutExpired) as error:
+            except (Violation, LabError, TimeoutExpired, AssertionError) as error:
                 print(f"FAILED: seed {seed}: {error}", flush=True)
                 failed.append(seed)
             if time.monotonic() > deadline:
                 break
     seconds = time.monotonic() - began
-    if not arguments.disk:
+    if not (arguments.disk or arguments.management):
         print(figures)
     print(f"{len(passed)} rounds with {sum(passed)} events passed in {seconds:.0f} s; failed seeds: {failed}")
     return int(bool(failed))

@@ -36,6 +36,10 @@ Kind = Literal[
     "lost write",
     "unclean stop",
     "damaged disk",
+    "wrong node",
+    "acted twice",
+    "other result",
+    "shut out",
 ]
 
 PATIENCE_S = 30.0

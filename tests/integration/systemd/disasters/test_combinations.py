@@ -1,0 +1,69 @@
+"""Generated combinations of features and operations. For longer runs: python -m totemd_lab.failover --management."""
+
+from contextlib import ExitStack
+
+import pytest
+
+from totemd_lab.builds import snapshot
+from totemd_lab.failover.management.changes import WAYS
+from totemd_lab.failover.management.features import FEATURES
+from totemd_lab.failover.management.rounds import Round, draw, play
+from totemd_lab.failover.management.steps import STEPS
+from totemd_lab.judges.services import Violation
+from totemd_lab.released import FOURTH_RELEASE, NoHistoryError
+from totemd_lab.requirements import refuse
+
+pytestmark = [pytest.mark.root, pytest.mark.systemd, pytest.mark.long]
+
+CUT = [("power-off", "cli")]
+FAULTS = {
+    "lost-shutdown": (
+        Round(0, 3, ["console", "floating-console"], [("shutdown-here", "api")]),
+        "wrong node: the daemon of",
+    ),
+    "repeated-restart": (Round(0, 1, ["console", "wiki"], [("restart", "api-lost")]), "acted twice"),
+    "restored-firewall": (Round(0, 2, ["firewall-restricted-ssh"], backup="cli"), "shut out: ssh"),
+    "restored-console": (Round(0, 2, ["console"], backup="api"), "shut out: the console"),
+    "restored-address": (Round(0, 2, ["shop"], backup="cli"), "exits with 0 and does not name shop"),
+    "two-nodes": (Round(0, 2, ["shop"], CUT), "takeover of shop was called automatic"),
+    "allowed-node-left": (Round(0, 3, ["limited-shop", "leave", "join"], CUT), "takeover of shop was called automatic"),
+}
+"""The smallest rounds that release 0.3.0 fails, each with its violation."""
+
+
+@pytest.fixture(scope="module")
+def present():
+    with ExitStack() as stack:
+        yield snapshot(stack)
+
+
+@pytest.fixture(scope="module")
+def released():
+    with ExitStack() as stack:
+        try:
+            yield snapshot(stack, FOURTH_RELEASE)
+        except NoHistoryError as error:
+            refuse(str(error))
+
+
+def test_the_seeds_draw_every_feature_and_every_step_in_every_way():
+    rounds = [draw(seed) for seed in range(400)]
+    assert rounds[7] == draw(7)
+    assert {feature for each in rounds for feature in each.features} == set(FEATURES)
+    assert {event for each in rounds for event in each.events} == {(step, way) for step in STEPS for way in WAYS}
+
+
+@pytest.mark.parametrize("fault", FAULTS)
+def test_the_judge_finds_the_faults_of_release_0_3_0(released, tmp_path, fault):
+    drawn, violation = FAULTS[fault]
+    with pytest.raises(Violation, match=violation):
+        play(drawn, released, evidence=tmp_path)
+
+
+@pytest.mark.parametrize("fault", FAULTS)
+def test_those_faults_are_mended(present, tmp_path, fault):
+    assert play(FAULTS[fault][0], present, evidence=tmp_path) >= 1
+
+
+def test_a_drawn_round_has_no_violation(present, tmp_path):
+    assert play(draw(1), present, evidence=tmp_path) >= 5
