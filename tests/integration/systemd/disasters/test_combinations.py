@@ -21,7 +21,7 @@ FAULTS = {
         Round(0, 3, ["console", "floating-console"], [("shutdown-here", "api")]),
         "wrong node: the daemon of",
     ),
-    "repeated-restart": (Round(0, 1, ["console", "wiki"], [("restart", "api-lost")]), "acted twice"),
+    "repeated-restart": (Round(0, 1, ["console", "wiki"], [("restart", "api-lost")]), "acted twice|other result"),
     "restored-firewall": (Round(0, 2, ["firewall-restricted-ssh"], backup="cli"), "shut out: ssh"),
     "restored-console": (Round(0, 2, ["console"], backup="api"), "shut out: the console"),
     "restored-address": (Round(0, 2, ["shop"], backup="cli"), "exits with 0 and does not name shop"),

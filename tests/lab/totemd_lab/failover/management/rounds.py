@@ -58,6 +58,9 @@ def draw(seed: int, events: Sequence[str] = ()) -> Round:
         events = random.sample([name for name in STEPS if name not in cuts], 7)
         events += random.sample([name for name in cuts if "witness" in changes or "witness" not in name], 2)
         random.shuffle(events)
+        if {"console", "firewall-restricted-ssh"} <= set(features):
+            # This opens the console for the remaining steps.
+            events.insert(2, "ruleset")
     return Round(seed, nodes, features, [(name, random.choice(WAYS)) for name in events], random.choice(("cli", "api")))
 
 

@@ -64,7 +64,8 @@ def _move(site: Site, random: Random, way: str) -> None:
 def _restart(site: Site, random: Random, way: str) -> None:
     service = _pick(random, _servers(site))
     with site.starting(service):
-        _on_service(site, random, way, "restart", service).make()
+        (restart := _on_service(site, random, way, "restart", service)).make()
+        restart.repeat()
 
 
 def _stop_and_start(site: Site, random: Random, way: str) -> None:
@@ -167,7 +168,7 @@ def _invite(site: Site, random: Random, way: str) -> None:
     if not site.has_ids:
         raise Unsuited
     name, guest = random.choice(site.members), f"guest{random.getrandbits(32)}"
-    words = f"cluster invite --node {name} --node-name {guest}"
+    words = f"cluster invite --issuer {name} --node-name {guest}"
     Change(site, random, way, words, f"POST /nodes/{name}/tickets", {"node_name": guest}).make()
     for each in site.members:
         if (count := site.ctl(each, "cluster invite --list --json").count(json.dumps(guest))) != (each == name):
