@@ -26,7 +26,7 @@ FAULTS = {
     "restored-console": (Round(0, 2, ["console"], backup="api"), "shut out: the console"),
     "restored-address": (Round(0, 2, ["shop"], backup="cli"), "exits with 0 and does not name shop"),
     "two-nodes": (Round(0, 2, ["shop"], CUT), "takeover of shop was called automatic"),
-    "allowed-node-left": (Round(0, 3, ["limited-shop", "leave", "join"], CUT), "takeover of shop was called automatic"),
+    "allowed-node-left": (Round(0, 3, ["limited-shop", "leave", "join"], CUT), "health was OK"),
 }
 """The smallest rounds that release 0.3.0 fails, each with its violation."""
 
