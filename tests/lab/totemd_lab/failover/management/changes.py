@@ -12,7 +12,7 @@ from totemd_lab.failover.management.workstation import Reply
 from totemd_lab.judges.services import Violation
 
 WAYS = ("cli", "cli-twice", "api", "api-lost", "api-twice", "api-parallel")
-"""`twice` repeats a change after its reply, `lost` hangs up before it, and `parallel` asks two nodes at once."""
+"""`twice` repeats a change after its reply, `lost` hangs up before it, and `parallel` sends it twice at once."""
 
 
 class Change:
@@ -38,8 +38,9 @@ class Change:
             with suppress(OSError):
                 self._site.workstation.request(entry, self._route, self._body, self._id, delay_s)
         if self.by_api and self._manner == "parallel" and not via:
+            other = self._site.node(self._random.choice(list(self._site.daemons))).address
             with ThreadPoolExecutor() as threads:
-                self._first, second = threads.map(self._deliver, [entry, self._entry()])
+                self._first, second = threads.map(self._deliver, [entry, other])
             self._compare(second)
         else:
             self._first = self._deliver(entry)

@@ -55,7 +55,7 @@ def draw(seed: int, events: Sequence[str] = ()) -> Round:
             features.insert(random.randint(0, len(features)), name)
     if not events:
         cuts = [name for name in STEPS if name.startswith("power-off")]
-        events = random.sample([name for name in STEPS if name not in cuts], 7)
+        events = [name for name in STEPS if name not in cuts]
         events += random.sample([name for name in cuts if "witness" in changes or "witness" not in name], 2)
         random.shuffle(events)
         if {"console", "firewall-restricted-ssh"} <= set(features):

@@ -7,11 +7,12 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, replace
 from itertools import pairwise
 from pathlib import Path
+from threading import Lock
 
 from totemd_lab.booted import BootedCluster, Image
 from totemd_lab.booted.cluster import SETTINGS
 from totemd_lab.failover.management.workstation import CONSOLE_PORT, Workstation
-from totemd_lab.judges.holders import Holders, two_copies
+from totemd_lab.judges.holders import Holders, Sample, two_copies
 from totemd_lab.judges.services import PATIENCE_S, Kind, Violation
 from totemd_lab.waiting import wait_until
 
@@ -63,10 +64,11 @@ class Site(BootedCluster):
     """Starts without hosts. The steps keep the attributes up to date, as a model of what was asked for."""
 
     def __init__(self, stack: ExitStack, image: Image, network: str) -> None:
-        self.holders = Holders(stack, HOSTS, interval_s=0.1)
+        self._holders = Holders(stack, HOSTS, interval_s=0.1)
         super().__init__(image=image, settings=replace(SETTINGS, network=network))
         stack.enter_context(self)
         self.network = network
+        self._sampling = Lock()
         self.workstation = Workstation(stack, self.bridge, network.format(99))
         self.members: list[str] = []
         self.nodeids: dict[str, int] = {}
@@ -143,9 +145,14 @@ class Site(BootedCluster):
         """Return the nodes that may run a service now."""
         return [name for name in self.daemons if name in (service.allow or HOSTS) and name not in self.drained]
 
+    def _samples(self) -> list[Sample]:
+        # Parallel requests are judged in threads.
+        with self._sampling:
+            return self._holders.samples()
+
     def owner(self, service: Service) -> str:
         """Return the host on which the kernel shows all parts of a service, or ""."""
-        return next((name for name, held in self.holders.samples()[-1].held.items() if held >= service.parts), "")
+        return next((name for name, held in self._samples()[-1].held.items() if held >= service.parts), "")
 
     def owned_by(self, name: str) -> list[Service]:
         return [service for service in self.services.values() if self.owner(service) == name]
@@ -197,7 +204,7 @@ class Site(BootedCluster):
             if not Path(f"/proc/{pid}").exists():
                 raise Violation("wrong node", f"the daemon of {name} has ended, although nobody asked for that")
         for service in self.services.values():
-            if twice := next(two_copies(self.holders.samples(), service.parts), ""):
+            if twice := next(two_copies(self._samples(), service.parts), ""):
                 raise Violation("two copies", twice)
 
     def expect_none(
@@ -229,7 +236,7 @@ class Site(BootedCluster):
         if service.name != "console":
             files = (node.out / f"starts-{service.name}" for node in self.nodes)
             return sum(file.stat().st_size for file in files if file.exists())
-        held = [{name for name in HOSTS if service.address in each.held[name]} for each in self.holders.samples()]
+        held = [{name for name in HOSTS if service.address in each.held[name]} for each in self._samples()]
         return sum(len(after - before) for before, after in pairwise(held))
 
     @contextmanager

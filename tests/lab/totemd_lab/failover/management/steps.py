@@ -181,7 +181,8 @@ def _token(site: Site, random: Random, way: str) -> None:
     (create := Change(site, random, way, f"token create {name}", "POST /tokens", {"name": name})).make()
     Change(site, random, way, f"token revoke {name}", f"DELETE /tokens/{name}").make()
     create.repeat()
-    if name in site.ctl(random.choice(site.members), "token list"):
+    tokens = site.node(random.choice(site.members)).json("token", "list")["tokens"]
+    if any(token["name"] == name and token["state"] == "valid" for token in tokens):
         raise Violation("acted twice", f"the revoked token {name} exists")
 
 
