@@ -955,7 +955,12 @@ MOVED_NAMES = {
         "files.store.locks.requests": "GIVE_UP_AGAIN_S USER_LOCKS_MAX",
         "files.store.requests": "KINDS PART_ENTRIES",
     },
-    "ha.admin": {"ha.admin.access": "ATTEMPTS_MAX Writes", "ha.admin.operations": "POLL_S REPORTS_S"},
+    "ha.admin": {
+        "ha.admin.access": "ATTEMPTS_MAX Writes",
+        "ha.admin.operations": "POLL_S REPORTS_S Admin Operation",
+        "ha.admin.defining": "Proposal",
+        "ha.admin.requests": "find_service summary",
+    },
     "ha.core.model": {"ha.core.snapshot": "Snapshot"},
     "ha.core.runner": {"ha.core.reporter": "INVALID_REPORT_S"},
     "ha.core.service": {

@@ -162,10 +162,11 @@ CHANGES = [
     for row in ROWS
     if not (row.refusal or row.request.startswith("GET") or re.search("diff|validate|dry-run", row.command))
 ]
+DRAINING = [row for row in CHANGES if row.scene.__qualname__.startswith("service_on")]
 
 
 @pytest.mark.slow
-@each_of({row.operation: row for row in CHANGES}.values())
+@each_of({row.operation: row for row in (*reversed(CHANGES), *DRAINING)}.values())
 def test_one_action_is_one_entry_that_names_its_object(cluster, row):
     def entries():
         with blocking.connect(cluster.nodes[row.operation == "shut_down"].socket) as client:
