@@ -765,9 +765,7 @@ RENAMED = {
     "services.changes.attempts": {"AGAIN_S": "STORE_RETRY_S"},
     "services.changes.confirmation": {"Confirmation.look": "keep_or_roll_back"},
     "services.changes.dry_runs": {
-        "ASKED_MAX": "DRY_RUNS_MAX",
         "Checks": "DryRuns",
-        "DryRuns.look": "expire",
         "PATIENCE_S": "DRY_RUN_TIMEOUT_S",
     },
     "services.changes.ledger": {"Ledger.handed_over": "without_own_vote"},

@@ -10,9 +10,12 @@ from totemd.errors import BadPacket, Code, ServiceError
 from totemd.ids import RingId
 from totemd.services.cfg import Cfg, ShutdownKind, ShutdownTested
 from totemd.services.cmap import Cmap, CmapChanged
+from totemd.services.questions.older import OlderReloads
+from totemd.services.questions.service import Questions
 from totemd.services.reload_results import ReloadOutcome
 from totemd.totem.api import MembershipKind, RingMembership
 from totemd.totem.causes import Cause, CauseKind
+from totemd.totem.records import MemberRecords
 from totemd.wire import cfg as wire
 from totemd.wire.service import decode_service_header
 from worlds.service_cluster import FakeHost, Recorder
@@ -30,7 +33,8 @@ class World:
         self.cmap = Cmap(self.host, lambda nodeid: ())
         for nodeid in (1, 2):
             self.cmap.publish(f"runtime.members.{nodeid}.status", CmapEntry(CmapType.STRING, "joined"))
-        self.cfg = Cfg(self.host, self.cmap)
+        self.questions = Questions(self.host, MemberRecords())
+        self.cfg = Cfg(self.host, self.cmap, self.questions)
         self.codes: list[Code] = []
         self.reloads: list[str | None] = []
 
@@ -325,24 +329,24 @@ def test_messages_that_nobody_acts_on(world: World) -> None:
 
 
 class Asking:
-    """Node 1 requests a reload on all members and collects their results."""
+    """Node 1 requests a reload on members of release 0.3.0, and collects their results."""
 
     def __init__(self, world: World, *, deaf: tuple[int, ...] = ()) -> None:
         self.outcomes: list[ReloadOutcome] = []
         self.world = world
-        world.cfg = Cfg(world.host, world.cmap, tells=lambda nodeid: nodeid not in deaf)
+        self.older = OlderReloads(world.questions, world.cfg.rounds, tells=lambda nodeid: nodeid not in deaf)
         self.members(1, 2, 3)
         world.cfg.reload_everywhere(self.outcomes.append)
         world.deliver()
 
     def members(self, *members: int) -> None:
         ring = RingId(1, 4)
-        self.world.cfg.membership_changed(
+        self.world.questions.membership_changed(
             RingMembership(MembershipKind.REGULAR, ring, members, (), (), "test", Cause(CauseKind.STARTED))
         )
 
     def hear(self, sender: int, error: str | None, asker: int = 1, cookie: int = 1) -> None:
-        self.world.cfg.rounds.receive(sender, wire.encode_reload_result(wire.ReloadResult(asker, cookie, error)))
+        self.older.receive(sender, wire.encode_reload_result(wire.ReloadResult(asker, cookie, error)))
 
 
 def test_the_caller_gets_the_reload_result_of_every_node(world: World) -> None:
@@ -370,19 +374,20 @@ def test_departed_or_older_nodes_are_not_waited_for(world: World) -> None:
 def test_waiting_for_reload_results_times_out(world: World) -> None:
     asking = Asking(world)
     world.host.reloads.pop()(None)
-    world.host.fire("cfg.reload.1")
+    world.host.fire(*world.host.timers)
     assert asking.outcomes == [ReloadOutcome(None, (), (2, 3))]
     asking.hear(2, "too late")
     assert len(asking.outcomes) == 1
 
 
 def test_the_reload_result_is_sent_when_the_queue_has_room(world: World) -> None:
+    OlderReloads(world.questions, world.cfg.rounds, lambda nodeid: True)
     world.cfg.receive(3, 2, wire.encode_reload_config(wire.ReloadConfig(2, 9)))
     world.host.room = 0
     world.host.reloads.pop()("line 3: no number")
-    assert not world.cfg.retry_pending()
+    assert not world.host.queue
     world.host.room = 1
-    assert world.cfg.retry_pending()
+    world.questions.retry_pending()
     (message,) = world.host.queue
     assert wire.decode_reload_result(message) == wire.ReloadResult(2, 9, "line 3: no number")
     for size in range(len(message)):

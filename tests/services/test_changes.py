@@ -6,9 +6,10 @@ from totemd.errors import BadPacket
 from totemd.ids import RingId
 from totemd.managed.editing.nodelist import ListedNode, remove_node, replace_host, set_votes
 from totemd.services.changes import Outcome, ReplicatedConfiguration, synchronization
-from totemd.services.changes.dry_runs import DRY_RUN_TIMEOUT_S, DRY_RUNS_MAX
+from totemd.services.changes.dry_runs import DRY_RUN_TIMEOUT_S
 from totemd.services.changes.proposals import DECIDE_S, PROPOSALS_MAX
 from totemd.services.changes.store import PENDING_PARSES_MAX, ChangeStore
+from totemd.services.questions.service import OPEN_MAX
 from totemd.wire.changes import VERSION_LIMIT, ChangesFunction, State, decode_changes, encode_changes
 from worlds.changes_cluster import ChangesCluster, cluster_text
 from worlds.service_cluster import FakeHost
@@ -620,21 +621,20 @@ def test_a_dry_run_does_not_pass_without_an_answer_from_every_member() -> None:
     cluster.environment[2].questions = Unasked()
     outcomes: list[Outcome] = []
     cluster.service(1).dry_run(cluster.text, outcomes.append)
+    cluster.settle()
     cluster.wait(DRY_RUN_TIMEOUT_S + 1)
     assert [(outcome.accepted, outcome.reasons) for outcome in outcomes] == [(False, {2: "has not answered"})]
 
 
 def test_dry_runs_are_bounded_and_end_with_their_ring() -> None:
     cluster = three()
-    cluster.environment[2].questions = Unasked()
     outcomes: list[Outcome] = []
-    for _ in range(DRY_RUNS_MAX + 1):
+    for _ in range(OPEN_MAX + 1):
         cluster.service(1).dry_run(cluster.text, outcomes.append)
-    cluster.settle()
     assert len(outcomes) == 1
     cluster.ring.form({1, 3}, {2})
     cluster.settle()
-    assert [(outcome.accepted, outcome.again) for outcome in outcomes] == [(False, True)] * (DRY_RUNS_MAX + 1)
+    assert [(outcome.accepted, outcome.again) for outcome in outcomes] == [(False, True)] * (OPEN_MAX + 1)
 
 
 def test_a_proposal_that_times_out_on_its_way_is_undecided_and_may_still_take_effect() -> None:

@@ -9,12 +9,18 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from totemd.errors import BadPacket
+from totemd.ids import RingId
 from totemd.measures import SLOW_COUNT, SLOW_S, SLOW_WINDOW_S, SlowOperations
+from totemd.services.base import ServiceId
 from totemd.services.host_reports import REPORT_BYTES_MAX, REUSE_S, HostReports
+from totemd.services.questions.older import OlderHostReports
+from totemd.services.questions.service import Questions
 from totemd.services.versions import ANNOUNCE_FUNCTION, Versions
 from totemd.totem.api import MembershipKind
-from totemd.totem.records import MemberRecords
-from totemd.wire.service import SERVICE_HEADER_SIZE
+from totemd.totem.capabilities import QUESTIONS
+from totemd.totem.records import MemberRecord, MemberRecords
+from totemd.wire.service import SERVICE_HEADER_SIZE, decode_service_header
+from worlds.service_cluster import FakeHost
 
 
 class Ring:
@@ -22,20 +28,26 @@ class Ring:
 
     def __init__(self):
         self.sent, self.inspections, self.hung = [], [], set()
-        self.hosts = {n: SimpleNamespace(nodeid=n, now=0.0, between_rings=False) for n in (1, 2, 3)}
-        self.nodes = {
-            n: (HostReports if n < 3 else Versions)(host, "1", MemberRecords()) for n, host in self.hosts.items()
-        }
+        self.hosts, self.nodes, self.services = {n: FakeHost(n) for n in (1, 2, 3)}, {}, {}
+        records = MemberRecords()
+        records.install({n: MemberRecord(frozenset([QUESTIONS] * (n < 3)), {}) for n in self.hosts})
         for n, host in self.hosts.items():
-            host.multicast = lambda message, safe=False, n=n: not self.sent.append((n, message))
+            host.syncing, host.multicast = False, lambda message, safe=False, n=n: not self.sent.append((n, message))
+            questions = Questions(host, records)
+            self.nodes[n] = HostReports(host, questions)
             self.nodes[n].inspect = lambda n=n: self.inspections.append(n)
+            versions = OlderHostReports(host, "1", records, questions, self.nodes[n])
+            self.services[n] = {ServiceId.QUESTIONS: questions, ServiceId.VERSIONS: versions}
+        self.services[3] = {ServiceId.VERSIONS: Versions(self.hosts[3], "1", records)}
         self.change((1, 2, 3))
 
     def change(self, members):
         self.members = members
+        change = SimpleNamespace(members=members, kind=MembershipKind.REGULAR, ring=RingId(1, 4))
         for n in members:
-            self.nodes[n].membership_changed(SimpleNamespace(members=members, kind=MembershipKind.REGULAR))
-            self.nodes[n].retry_pending()
+            for service in self.services[n].values():
+                service.membership_changed(change)
+                service.retry_pending()
         self.deliver()
 
     def wait(self, seconds):
@@ -50,7 +62,9 @@ class Ring:
             count += len(batch)
             for sender, message in batch:
                 for n in self.members:
-                    self.nodes[n].receive(ANNOUNCE_FUNCTION, sender, message)
+                    header = decode_service_header(message)
+                    if service := self.services[n].get(header.service):
+                        service.receive(header.function, sender, message)
             for n in set(self.inspections) - self.hung:
                 self.nodes[n].inspected({"cpus": n})
         return count
@@ -68,7 +82,7 @@ def test_reports_are_made_only_on_request_and_reused():
     ring.wait(REUSE_S)
     assert ring.deliver() == 0
     assert ring.seen("silent_s") == {1: 0, 2: 0}
-    assert ring.nodes[3].of(1) == "1"
+    assert ring.services[3][ServiceId.VERSIONS].of(1) == "1"
 
 
 def test_a_member_that_does_not_answer_is_silent_until_it_leaves():
@@ -95,7 +109,7 @@ def test_slow_deliveries_are_reported(delay_s):
 
 @given(st.binary(max_size=30))
 def test_any_attachment_is_taken_or_dropped(attachment):
-    node = Ring().nodes[1]
+    node = Ring().services[1][ServiceId.VERSIONS]
     with suppress(BadPacket):
         node.receive(ANNOUNCE_FUNCTION, 2, bytes(SERVICE_HEADER_SIZE) + b"2\0" + attachment)
     assert node.of(2) == "2"
@@ -104,7 +118,9 @@ def test_any_attachment_is_taken_or_dropped(attachment):
 @pytest.mark.parametrize("facts", [{"a": b"bytes"}, {1: 2}, [], {"a": "x" * REPORT_BYTES_MAX}])
 def test_facts_must_be_a_small_json_object(facts):
     with pytest.raises(BadPacket):
-        Ring().nodes[1].receive(0, 2, bytes(SERVICE_HEADER_SIZE) + b"2\0" + msgpack.packb([False, facts]))
+        Ring().services[1][ServiceId.VERSIONS].receive(
+            0, 2, bytes(SERVICE_HEADER_SIZE) + b"2\0" + msgpack.packb([False, facts])
+        )
 
 
 @given(st.lists(st.sampled_from([0.001, 0.9, 1.5, 3.0]), max_size=15))

@@ -339,7 +339,7 @@ class Daemon:
                 self._managed.on_versions = self._transport.listen_for
         self._stalls.on_stall = self._on_stall
         self._stalls.on_sample = self._sample_pressure
-        self._node.versions.inspect = lambda: self._inspection_due.set()
+        self._node.host_reports.inspect = lambda: self._inspection_due.set()
         self._node.machine_statistics = self._statistics
         self._node.clock_ahead_s = lambda: time.time() - trio.current_time()
         self._node.api.shared_buffers = FileBuffers()

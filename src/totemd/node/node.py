@@ -78,6 +78,7 @@ from totemd.services.host_reports import HostReports
 from totemd.services.keepalives import Keepalives
 from totemd.services.links import Network, OneLink
 from totemd.services.pauses import PAUSE_FUNCTION, Pauses
+from totemd.services.questions.older import OlderHostReports, OlderReloads
 from totemd.services.questions.programs import Programs
 from totemd.services.questions.service import Questions
 from totemd.services.quorum import Quorum, QuorumView
@@ -278,9 +279,7 @@ class Node:
     def _make_corosync_services(self, *, managed: bool) -> None:
         configuration = self.context.configuration
         self.cmap = Cmap(self.service_host("CMAP"), self.network.addresses)
-        self.cfg = Cfg(
-            self.service_host("CFG"), self.cmap, self.network, lambda nodeid: self.nodelists.supports_extensions(nodeid)
-        )
+        self.cfg = Cfg(self.service_host("CFG"), self.cmap, self.questions, self.network)
         self.envelope.attach(self.ring, self.groups, self.cfg)
         self.cpg: Cpg = Cpg(self.service_host("CPG"))
         self.cpg.observe(SBD_GROUP, self.ring.set_watchdog_nodes)
@@ -345,6 +344,7 @@ class Node:
             stored_changes,
             open_box,
             self._taken_out,
+            self.questions,
         ).changes
         self._registry.add(self.changes)
         self.trials = link_trials.LinkTrials(self.service_host("TRIALS"))
@@ -373,13 +373,16 @@ class Node:
         self.gate.on_kept_out = self.nodelists.refused
         self.pauses = Pauses(self.service_host("PAUSE"), self.ring, self._pause_announced)
         self.readmissions = Readmissions(self.service_host("TOTEM"), self.ring)
+        older_reloads = OlderReloads(self.questions, self.cfg.rounds, self.nodelists.supports_extensions)
         handlers: dict[int, Callable[[NodeId, bytes], None]] = {
-            RELOAD_RESULT_FUNCTION: self.cfg.rounds.receive,
+            RELOAD_RESULT_FUNCTION: older_reloads.receive,
             PAUSE_FUNCTION: self.pauses.receive,
             READMIT_FUNCTION: self.readmissions.receive,
         }
         self._registry.add_internal(ServiceId.NODELISTS, NodelistService(self.nodelists, handlers))
-        self.versions = HostReports(self.service_host("MAIN"), __version__, self.ring.records)
+        host = self.service_host("MAIN")
+        self.host_reports = HostReports(host, self.questions)
+        self.versions = OlderHostReports(host, __version__, self.ring.records, self.questions, self.host_reports)
         self._registry.add_internal(ServiceId.VERSIONS, self.versions)
 
     def _make_history(self, boot: str) -> None:
@@ -940,12 +943,12 @@ class Node:
         return metrics.described(self)
 
     def hosts(self) -> list[dict[str, object]]:
-        return self.versions.results()
+        return self.host_reports.results()
 
     def host_inspected(self, facts: Mapping[str, object], now: float) -> None:
-        """Report the facts about this node's host, for which `versions.inspect` has asked."""
+        """Report the facts about this node's host, for which `host_reports.inspect` has asked."""
         self.context.now = now
-        self.versions.inspected(facts)
+        self.host_reports.inspected(facts)
 
     def link_matrix(self) -> list[dict[str, object]]:
         return self.beats.matrix()

@@ -18,6 +18,7 @@ from totemd.node.links.envelope import Envelope
 from totemd.services.base import Host
 from totemd.services.changes.majorities import lacks_own_majority
 from totemd.services.changes.service import ReplicatedConfiguration
+from totemd.services.questions.service import Questions
 from totemd.services.votequorum.service import VoteQuorum
 from totemd.totem.causes import Cause
 from totemd.totem.ring import Ring
@@ -53,6 +54,7 @@ class Replication:
         stored: Mapping[str, bytes],
         open_box: OpenBox | None,
         on_taken_out: Callable[[], None] = lambda: None,
+        questions: Questions | None = None,
     ) -> None:
         """Create the configuration replication service from its `stored` state files. Raise BadPacket if they are
         corrupt.
@@ -65,7 +67,7 @@ class Replication:
         self._apply_configuration = apply_configuration
         self._open_box = open_box
         self._on_taken_out = on_taken_out
-        self.changes = ReplicatedConfiguration(host, self, stored, context.configuration)
+        self.changes = ReplicatedConfiguration(host, self, stored, context.configuration, questions)
         self._set_digest(self.changes.active())
         if envelope.keys.accepts_several():
             # The previous incarnation stopped while two keys were accepted.

@@ -20,6 +20,7 @@ from totemd.record import record
 from totemd.services.base import Host, Listener, ServiceId
 from totemd.services.cmap import Cmap
 from totemd.services.links import LinkStatus, Network, NodeStatus, NoNetwork
+from totemd.services.questions.service import Questions
 from totemd.services.reload_results import OutcomeDone, ReloadResults
 from totemd.totem.api import RingMembership
 from totemd.wire import cfg as wire
@@ -103,13 +104,12 @@ class Cfg:
         self,
         host: Host,
         cmap: Cmap,
+        questions: Questions,
         network: Network | None = None,
-        tells: Callable[[NodeId], bool] = lambda nodeid: True,
     ) -> None:
         """Create the cfg service.
 
-        `network` supplies the link status; pass None to report no links. The callback `tells(nodeid)` returns whether a
-        member is able to report the result of a configuration reload.
+        `network` supplies the link status; pass None to report no links.
         """
         self._host = host
         self._cmap = cmap
@@ -118,9 +118,10 @@ class Cfg:
         self._vote: _Vote | None = None
         self._shutdown_unsent = False
         self._cookies = count(1)
-        self.rounds = ReloadResults(host, tells)
+        self.rounds = ReloadResults(questions)
         self.on_crypto_reconfig: Callable[[NodeId, wire.CryptoReconfig], None] = _ignore_crypto_reconfig
         """Called with the sender and the message when a member announces a step in replacing the encryption key."""
+        self._collectors: dict[int, OutcomeDone] = {}
         self._reload_callers: dict[int, ReloadDone] = {}
         """The result callbacks of this node's requests to reload corosync.conf on all nodes, by request id (cookie).
 
@@ -261,9 +262,7 @@ class Cfg:
 
     def reload_everywhere(self, done: OutcomeDone) -> None:
         """Reload the configuration file on every node, and call `done` with the results of all members."""
-        cookie = self._ask_for_reload()
-        self.rounds.begin(cookie, done)
-        self._reload_callers[cookie] = lambda error: self.rounds.ended_here(cookie, error)
+        self._collectors[self._ask_for_reload()] = done
 
     def _ask_for_reload(self) -> int:
         cookie = next(self._cookies)
@@ -275,10 +274,10 @@ class Cfg:
         self._begin_reload([done])
 
     def retry_pending(self) -> bool:
-        """Try again to queue any unsent shutdown notice or reload result. Return True if none is left."""
+        """Try again to queue an unsent shutdown notice. Return True if none is left."""
         if self._shutdown_unsent and not self._host.sync_in_progress:
             self._shutdown_unsent = not self._host.multicast(wire.encode_shutdown(), safe=True)
-        return self.rounds.retry_pending() and not self._shutdown_unsent
+        return not self._shutdown_unsent
 
     def _multicast(self, message: bytes) -> None:
         if self._host.sync_in_progress:
@@ -362,10 +361,11 @@ class Cfg:
         self._host.log("notice", f"node {sender} requested a configuration reload on all nodes")
         if sender == self._host.nodeid:
             done = self._reload_callers.pop(reload.cookie, None)
-            self.rounds.ordered(reload.cookie)
+            if collector := self._collectors.pop(reload.cookie, None):
+                done = self.rounds.collect(reload.cookie, collector)
             self._begin_reload([done] if done is not None else [])
         else:
-            self._begin_reload([lambda error: self.rounds.tell(sender, reload.cookie, error)])
+            self._begin_reload([self.rounds.keep(sender, reload.cookie)])
 
     def _begin_reload(self, callers: list[ReloadDone]) -> None:
         if self._reloading is None:
@@ -401,8 +401,7 @@ class Cfg:
             self._cmap.publish(key, CmapEntry(CmapType.U8, flag))
 
     def membership_changed(self, change: RingMembership) -> None:
-        """Stop waiting for configuration reload results from nodes that have left the ring."""
-        self.rounds.members_changed(change.members)
+        """Do nothing: this service keeps no state about members."""
 
 
 def _ignore_crypto_reconfig(sender: NodeId, reconfig: wire.CryptoReconfig) -> None:

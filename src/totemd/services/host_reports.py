@@ -1,44 +1,49 @@
-"""Members report on their hosts, in an attachment to the version announcement ([SRV-10]).
+"""Members report on their hosts. Every member keeps the answers, whoever has asked.
 
 A host is inspected only when a client on some member asks, so an idle cluster reads and sends nothing.
 """
 
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from math import inf
 from typing import Final
 
 import msgpack
 
-from totemd.errors import BadPacket
+from totemd.errors import BadPacket, ServiceError
 from totemd.ids import NodeId
 from totemd.measures import SlowOperations
 from totemd.services.base import Host
 from totemd.services.history.event import DEPTH_MAX, is_json_compatible
 from totemd.services.history.node_log import unpacked
-from totemd.services.versions import Versions
+from totemd.services.questions.service import Question, Questions
+from totemd.services.questions.topics import HOST_REPORT, Answer
 from totemd.totem.api import RingMembership
-from totemd.totem.records import MemberRecords
 
 REUSE_S: Final = 2.0
 """The shortest interval between two questions in the ring. It bounds the work that a reader can cause."""
+TIMEOUT_S: Final = 60.0
 REPORT_BYTES_MAX: Final = 16 * 1024
 
 
-class HostReports(Versions):
-    """The members' versions, and the latest facts about their hosts."""
+class HostReports:
+    """The latest facts about the members' hosts."""
 
-    def __init__(self, host: Host, version: str, records: MemberRecords) -> None:
-        super().__init__(host, version, records)
+    def __init__(self, host: Host, questions: Questions) -> None:
+        self._host = host
+        self._questions = questions
+        self.on_facts: Callable[[Mapping[str, object]], None] = lambda facts: None
         self.inspect: Callable[[], None] | None = None
         """Starts an inspection of this host, which ends with a call of `inspected`. None if there is no host."""
         self._reports: dict[NodeId, tuple[float, Mapping[str, object]] | None] = {}
         """The arrival time and the facts, for each member that takes part."""
         self._owed_since: dict[NodeId, float] = {}
         self._asked_at = -inf
-        self._is_asking = False
-        self._facts: Mapping[str, object] | None = None
-        """This host's facts, until they are sent."""
+        self._question: Question | None = None
         self._deliveries = SlowOperations()
+        questions.serve(HOST_REPORT, self._serve)
+        questions.listeners[HOST_REPORT] = self._answered
+        questions.observers.append(self._membership_changed)
 
     def results(self) -> list[dict[str, object]]:
         """Return the latest reports, and ask for new ones."""
@@ -46,9 +51,11 @@ class HostReports(Versions):
         if self.inspect is None:
             return []
         self._reports.setdefault(me, None)
-        if now >= self._asked_at + REUSE_S and not self._is_asking:
-            self._owed_since = dict.fromkeys(self._reports, now) | self._owed_since
-            self._is_asking = self._send(asks=True)
+        if now >= self._asked_at + REUSE_S:
+            self._expect_reports()
+            with suppress(ServiceError):
+                self._questions.ask(HOST_REPORT, b"", None, TIMEOUT_S, lambda answers: None)
+                self._time_delivery()
         return [
             {
                 "nodeid": nodeid,
@@ -61,52 +68,61 @@ class HostReports(Versions):
 
     def inspected(self, facts: Mapping[str, object]) -> None:
         """Send the result of an inspection to all members."""
-        self._facts = {**facts, "slow_messages_s": round(self._deliveries.slow_s(self._host.now), 3)}
-        self._send_facts()
+        facts = {**facts, "slow_messages_s": round(self._deliveries.slow_s(self._host.now), 3)}
+        if self._question is not None and self._question.is_open:
+            self._question.reply(msgpack.packb(facts, unicode_errors="replace"))
+            self._time_delivery()
+        self.on_facts(facts)
 
-    def _send_facts(self) -> None:
-        if self._facts is not None and self._send(asks=False, facts=self._facts):
-            self._facts = None
+    def takes_part(self, nodeid: NodeId) -> bool:
+        """Return whether a member makes reports."""
+        return nodeid in self._reports
 
-    def _send(self, *, asks: bool, facts: Mapping[str, object] | None = None) -> bool:
-        # Safe delivery waits for the slowest member, as a write to the shared files does.
-        is_sent = self._announce(msgpack.packb([asks, facts], unicode_errors="replace"), safe=True)
-        if is_sent and not self._host.between_rings:
-            self._deliveries.begin(1, self._host.now)
-        return is_sent
-
-    def _greeting(self) -> bytes:
-        return b"" if self.inspect is None else bytes(msgpack.packb([False, None]))
-
-    def membership_changed(self, change: RingMembership) -> None:
-        super().membership_changed(change)
-        self._reports = {nodeid: report for nodeid, report in self._reports.items() if nodeid in change.members}
-        # New members have not seen the last question.
-        self._owed_since, self._asked_at, self._is_asking = {}, -inf, False
-        self._deliveries.reset()
-
-    def retry_pending(self) -> None:
-        super().retry_pending()
-        self._send_facts()
-
-    def _attached(self, sender: NodeId, attachment: bytes) -> None:
-        asks, facts = _decode(attachment)
-        now = self._host.now
-        self._reports.setdefault(sender, None)
-        if sender == self._host.nodeid:
-            self._deliveries.end(now)
-            self._is_asking = self._is_asking and not asks
-        if facts is not None:
-            self._reports[sender] = now, facts
-            self._owed_since.pop(sender, None)
-        if asks and self.inspect is not None:
-            self._asked_at = now
-            self._owed_since = dict.fromkeys(self._reports, now) | self._owed_since
+    def asked(self) -> None:
+        """Inspect this host, because a member has asked all."""
+        if self.inspect is not None:
+            self._expect_reports()
             self.inspect()
 
+    def reported(self, sender: NodeId, facts: object) -> None:
+        """Take a member's facts; None says only that it takes part. Raise BadPacket if they are invalid."""
+        if facts is None:
+            self._reports.setdefault(sender, None)
+        elif isinstance(facts, dict) and is_json_compatible(facts, DEPTH_MAX):
+            self._reports[sender] = self._host.now, facts
+            self._owed_since.pop(sender, None)
+        else:
+            raise BadPacket("host report damaged", "a member sent an invalid report on its host")
 
-def _decode(attachment: bytes) -> tuple[bool, Mapping[str, object] | None]:
-    match unpacked(attachment) if len(attachment) <= REPORT_BYTES_MAX else None:
-        case [bool(asks), None | dict() as facts, *_] if is_json_compatible(facts, DEPTH_MAX):
-            return asks, facts
-    raise BadPacket("host report damaged", "a member sent an invalid report on its host")
+    def _expect_reports(self) -> None:
+        self._asked_at = self._host.now
+        self._owed_since = dict.fromkeys(self._reports, self._asked_at) | self._owed_since
+
+    def _time_delivery(self) -> None:
+        # Safe delivery waits for the slowest member, as a write to the shared files does.
+        if not self._host.between_rings:
+            self._deliveries.begin(1, self._host.now)
+
+    def _serve(self, question: Question) -> None:
+        if question.caller.nodeid == self._host.nodeid:
+            self._deliveries.end(self._host.now)
+        # One report serves all who have asked.
+        if self._question is not None:
+            self._question.reply()
+        self._question = question
+        self.asked()
+
+    def _answered(self, answer: Answer) -> None:
+        if len(answer.data) > REPORT_BYTES_MAX:
+            raise BadPacket("host report damaged", f"{len(answer.data)} bytes, expected at most {REPORT_BYTES_MAX}")
+        if answer.data:
+            self.reported(answer.nodeid, unpacked(answer.data))
+            if answer.nodeid == self._host.nodeid:
+                self._deliveries.end(self._host.now)
+
+    def _membership_changed(self, change: RingMembership) -> None:
+        known = [each for each in change.members if each in self._reports or not self._questions.is_older(each)]
+        self._reports = {nodeid: self._reports.get(nodeid) for nodeid in known}
+        # New members have not seen the last question.
+        self._owed_since, self._asked_at = {}, -inf
+        self._deliveries.reset()

@@ -1,22 +1,20 @@
-"""Collects the results of a cluster-wide reload of corosync.conf.
-
-Each member reports success or failure to the node that requested the reload (protocol/, chapter "Services", section
-cfg).
-"""
+"""Collects the results of a cluster-wide reload of corosync.conf: the node that requested it asks the others."""
 
 from collections.abc import Callable
 from typing import Final, TypeAlias
 
+from totemd.errors import Code, ServiceError
 from totemd.ids import NodeId
 from totemd.record import record
-from totemd.services.base import Host
-from totemd.wire.cfg import ReloadResult, decode_reload_result, encode_reload_result
+from totemd.services.questions.service import Answers, Question, Questions
+from totemd.services.questions.topics import RELOAD_RESULT
+from totemd.wire.cfg import RELOAD_ERROR_MAX
 
 # The clients' own timeout is twice as long.
 RESULT_TIMEOUT_S: Final = 5.0
 """How long to wait for the members' results of a cluster-wide configuration reload."""
-UNSENT_MAX: Final = 100
-_TIMER: Final = "cfg.reload."
+KEPT_MAX: Final = 100
+"""The number of reloads whose results are kept for their question. Clients of libcfg never cause one."""
 
 
 @record
@@ -34,101 +32,62 @@ class ReloadOutcome:
 OutcomeDone: TypeAlias = Callable[[ReloadOutcome], None]
 
 
-class _Request:
-    """A cluster-wide reload of corosync.conf that this node requested, with the results received so far."""
+class _Result:
+    """This node's result of one reload, which may be wanted before or after it is known."""
 
-    def __init__(self, done: OutcomeDone) -> None:
-        self.done = done
-        self.ended_here = False
-        self.error: str | None = None
-        self.waits_for: set[NodeId] = set()
-        self.silent: set[NodeId] = set()
-        self.refused: dict[NodeId, str] = {}
+    def __init__(self) -> None:
+        self._has_ended = False
+        self._error: str | None = None
+        self._then: Callable[[str | None], None] = lambda error: None
+
+    def end(self, error: str | None) -> None:
+        self._has_ended, self._error = True, error
+        self._then(error)
+
+    def when_ended(self, then: Callable[[str | None], None]) -> None:
+        self._then = then
+        if self._has_ended:
+            then(self._error)
 
 
 class ReloadResults:
-    """Exchanges the results of cluster-wide configuration reloads: every member reports to the requesting node."""
+    """Call `collect` or `keep` when the ring delivers a reload. Each returns the callback for this node's result."""
 
-    def __init__(self, host: Host, tells: Callable[[NodeId], bool]) -> None:
-        """Set up the exchange of reload results. `tells(nodeid)` returns whether that member supports the exchange."""
-        self._host = host
-        self._tells = tells
-        self._members: tuple[NodeId, ...] = ()
-        self._rounds: dict[int, _Request] = {}
-        self._unsent: list[bytes] = []
+    def __init__(self, questions: Questions) -> None:
+        self.on_result: Callable[[NodeId, int, str | None], None] = lambda asker, cookie, error: None
+        self._questions = questions
+        self._kept: dict[tuple[NodeId, bytes], _Result] = {}
+        questions.serve(RELOAD_RESULT, self._asked)
 
-    def begin(self, cookie: int, done: OutcomeDone) -> None:
-        """Start tracking a cluster-wide reload that this node has requested.
+    def collect(self, cookie: int, done: OutcomeDone) -> Callable[[str | None], None]:
+        """Ask the other members about this node's reload request."""
+        own, others = _Result(), self._questions.others
 
-        `cookie` is the request's id. The callback `done` gets the results of all members.
-        """
-        self._rounds[cookie] = _Request(done)
+        def answered(answers: Answers) -> None:
+            refused = tuple((one.nodeid, one.data.decode(errors="ignore")) for one in answers.values() if one.data)
+            silent = tuple(nodeid for nodeid in others if nodeid not in answers or answers[nodeid].failure)
+            own.when_ended(lambda error: done(ReloadOutcome(error, refused, silent)))
 
-    def ordered(self, cookie: int) -> None:
-        """Start waiting for the members to report whether they have reloaded corosync.conf.
+        try:
+            self._questions.ask(RELOAD_RESULT, b"%d" % cookie, others, RESULT_TIMEOUT_S, answered)
+        except ServiceError:
+            answered({})
+        return own.end
 
-        Call this when the ring delivers this node's own request for a cluster-wide reload. `cookie` is the request's
-        id.
-        """
-        request = self._rounds.get(cookie)
-        if request is None:
-            return
-        others = {member for member in self._members if member != self._host.nodeid}
-        request.waits_for = {member for member in others if self._tells(member)}
-        request.silent = others - request.waits_for
-        self._host.set_timer(f"{_TIMER}{cookie}", RESULT_TIMEOUT_S, lambda: self._give_up(cookie))
+    def keep(self, asker: NodeId, cookie: int) -> Callable[[str | None], None]:
+        """Prepare for the question about another node's reload request."""
+        result = self._kept[asker, b"%d" % cookie] = _Result()
+        if len(self._kept) > KEPT_MAX:
+            del self._kept[next(iter(self._kept))]
 
-    def ended_here(self, cookie: int, error: str | None) -> None:
-        """Record this node's own result for the reload request with the id `cookie`. `error` is None on success."""
-        request = self._rounds.get(cookie)
-        if request is not None:
-            request.ended_here, request.error = True, error
-            self._finish_if_complete(cookie, request)
+        def ended(error: str | None) -> None:
+            result.end(error)
+            self.on_result(asker, cookie, error)
 
-    def tell(self, asker: NodeId, cookie: int, error: str | None) -> None:
-        """Tell node `asker` the result of the corosync.conf reload that it requested.
+        return ended
 
-        `cookie` is the request's id, and `error` is None on success.
-        """
-        if self._tells(asker) and len(self._unsent) < UNSENT_MAX:
-            self._unsent.append(encode_reload_result(ReloadResult(asker, cookie, error)))
-            self.retry_pending()
-
-    def retry_pending(self) -> bool:
-        """Retry multicasting this node's unsent configuration reload results. Return True once all have been sent."""
-        while self._unsent and not self._host.sync_in_progress and self._host.multicast(self._unsent[0]):
-            del self._unsent[0]
-        return not self._unsent
-
-    def receive(self, sender: NodeId, message: bytes) -> None:
-        """Handle a member's report of its configuration reload. Raise BadPacket if the message is invalid."""
-        result = decode_reload_result(message)
-        request = self._rounds.get(result.cookie) if result.asker == self._host.nodeid else None
-        if request is not None and sender in request.waits_for:
-            request.waits_for.remove(sender)
-            if result.error is not None:
-                request.refused[sender] = result.error
-            self._finish_if_complete(result.cookie, request)
-
-    def members_changed(self, members: tuple[NodeId, ...]) -> None:
-        """Stop waiting for reload results from nodes that have left the ring."""
-        self._members = members
-        for cookie, request in list(self._rounds.items()):
-            gone = request.waits_for.difference(members)
-            request.waits_for -= gone
-            request.silent |= gone
-            self._finish_if_complete(cookie, request)
-
-    def _give_up(self, cookie: int) -> None:
-        request = self._rounds.get(cookie)
-        if request is not None:
-            request.silent |= request.waits_for
-            request.waits_for = set()
-            self._finish_if_complete(cookie, request)
-
-    def _finish_if_complete(self, cookie: int, request: _Request) -> None:
-        if request.ended_here and not request.waits_for:
-            del self._rounds[cookie]
-            self._host.cancel_timer(f"{_TIMER}{cookie}")
-            refused = tuple(sorted(request.refused.items()))
-            request.done(ReloadOutcome(request.error, refused, tuple(sorted(request.silent))))
+    def _asked(self, question: Question) -> None:
+        result = self._kept.pop((question.caller.nodeid, question.data), None)
+        if result is None:
+            raise ServiceError(Code.NOT_EXIST, "it has not seen this reload")
+        result.when_ended(lambda error: question.reply((error or "").encode(errors="replace")[:RELOAD_ERROR_MAX]))

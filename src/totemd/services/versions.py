@@ -51,12 +51,12 @@ class Versions:
         Call this after service synchronization, and again when a full send queue has room.
         """
         if self._unsent:
-            self._unsent = not self._announce(self._greeting())
+            self._unsent = not self._host.multicast(self._announcement(self._greeting()))
 
-    def _announce(self, attachment: bytes, *, safe: bool = False) -> bool:
+    def _announcement(self, attachment: bytes) -> bytes:
         body = self._own.encode() + b"\0" + attachment
         header = encode_service_header(ServiceId.VERSIONS, ANNOUNCE_FUNCTION, SERVICE_HEADER_SIZE + len(body))
-        return self._host.multicast(header + body, safe=safe)
+        return header + body
 
     def _greeting(self) -> bytes:
         """Return the attachment of a ring's first announcement."""

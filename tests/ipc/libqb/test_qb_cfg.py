@@ -155,7 +155,7 @@ def goes_down(world: World) -> bool:
 
 
 def networked(world: World, network: Network) -> CfgClient:
-    world.services.cfg = Cfg(world.host, world.cmap, network)
+    world.services.cfg = Cfg(world.host, world.cmap, world.questions, network)
     return CfgClient(world)
 
 

@@ -15,11 +15,13 @@ from totemd.services.cfg import Cfg
 from totemd.services.cmap import Cmap
 from totemd.services.cpg import Cpg
 from totemd.services.pauses import Pauses
+from totemd.services.questions.service import Questions
 from totemd.services.quorum import Quorum
 from totemd.services.votequorum.service import VoteQuorum
 from totemd.sync.api import Synchronizable
 from totemd.totem.api import MembershipKind, RingMembership
 from totemd.totem.causes import Cause, CauseKind
+from totemd.totem.records import MemberRecords
 from totemd.wire.service import decode_service_header
 from worlds.service_cluster import FakeHost
 
@@ -102,7 +104,8 @@ class World:
         self.host = FakeHost(1)
         self.node = FakeNode(self.host)
         self.cmap = Cmap(self.host, lambda nodeid: (f"192.0.2.{nodeid}",))
-        self.cfg = Cfg(self.host, self.cmap)
+        self.questions = Questions(self.host, MemberRecords())
+        self.cfg = Cfg(self.host, self.cmap, self.questions)
         self.cpg = Cpg(self.host)
         self.quorum = Quorum(self.host, has_provider=provider)
         self.votequorum: VoteQuorum | None = None

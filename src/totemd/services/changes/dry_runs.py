@@ -3,124 +3,58 @@
 from collections.abc import Callable
 from typing import Final
 
-from totemd.errors import BadPacket
-from totemd.ids import NodeId, RingId
-from totemd.managed.change import IDENT_SIZE, TEXT_MAX_BYTES, clipped
-from totemd.services.base import Host
+from totemd.errors import BadPacket, Code, ServiceError
+from totemd.managed.change import clipped
 from totemd.services.changes.api import Outcome, OutcomeDone
-from totemd.wire.changes import ChangesMessage, Check, Checked
-
-# The limit applies separately to the dry runs that this node requests and to those that it answers.
-DRY_RUNS_MAX: Final = 16
-"""Maximum number of concurrent dry runs of configuration changes."""
+from totemd.services.questions.service import Answers, Question, Questions
+from totemd.services.questions.topics import DRY_RUN, Answer, Failure
+from totemd.totem.api import RingMembership
 
 DRY_RUN_TIMEOUT_S: Final = 10.0
 
 
 class DryRuns:
-    """Dry runs of configuration changes: asks all members to validate a configuration, and answers their requests.
+    """Asks and answers. `examine` validates a text, and calls back with the error, or "" if there is none."""
 
-    `send` multicasts a message. `examine` validates a configuration text and calls back with the error, or "" if there
-    is none.
-    """
-
-    def __init__(
-        self,
-        host: Host,
-        send: Callable[[ChangesMessage], None],
-        examine: Callable[[bytes, str, Callable[[str], None]], None],
-    ) -> None:
-        self._host = host
-        self._send = send
+    def __init__(self, questions: Questions, examine: Callable[[str, Callable[[str], None]], None]) -> None:
+        self._questions = questions
         self._examine = examine
-        self._ring: RingId | None = None
-        self._members: tuple[NodeId, ...] = ()
-        self._dry_runs: dict[bytes, tuple[float, dict[NodeId, str], OutcomeDone]] = {}
-        self._counter = 0
-        self._running_checks = 0
-
-    @property
-    def waiting(self) -> bool:
-        """Whether a check of a proposed corosync.conf still waits for members' replies, and so could time out."""
-        return bool(self._dry_runs)
+        questions.serve(DRY_RUN, self._asked)
+        questions.observers.append(self._give_up)
 
     def ask(self, text: str, done: OutcomeDone) -> None:
-        """Start a dry run: ask all members whether they would accept the configuration `text`, and pass the result to
-        `done`."""
-        if len(text.encode()) > TEXT_MAX_BYTES:
-            done(Outcome(False, why=f"the configuration is too large: it has more than {TEXT_MAX_BYTES} bytes"))
-        elif self._ring is None or self._host.sync_in_progress:
-            done(
-                Outcome(
-                    False, why="cannot check the configuration while the ring is synchronizing; try again", again=True
-                )
-            )
-        elif len(self._dry_runs) >= DRY_RUNS_MAX:
-            done(Outcome(False, why="too many configuration checks are running; try again", again=True))
-        else:
-            self._counter += 1
-            ident = self._host.nodeid.to_bytes(8, "big") + self._counter.to_bytes(IDENT_SIZE - 8, "big")
-            self._dry_runs[ident] = (self._host.now + DRY_RUN_TIMEOUT_S, {}, done)
-            self._send(Check(self._ring, ident, text.encode()))
-
-    def enter(self, ring: RingId, members: tuple[NodeId, ...]) -> None:
-        """Record the new ring after a membership change, and fail all configuration checks still in progress."""
-        self._ring, self._members = ring, members
-        asked, self._dry_runs = self._dry_runs, {}
-        for _, _, done in asked.values():
-            done(Outcome(False, why="the membership changed during the configuration check; try again", again=True))
-
-    def asked(self, message: Check) -> None:
-        """Handle a request to validate a proposed corosync.conf, and multicast whether this node would accept it."""
+        """Ask all members whether they would accept the configuration `text`."""
         try:
-            if len(message.data) > TEXT_MAX_BYTES:
-                raise BadPacket(
-                    "changes text too long",
-                    text=f"the configuration sent for a dry run has {len(message.data)} bytes, expected at "
-                    f"most {TEXT_MAX_BYTES}",
-                )
-            text = message.data.decode()
+            self._questions.ask(DRY_RUN, text.encode(), None, DRY_RUN_TIMEOUT_S, lambda found: done(_outcome(found)))
+        except ServiceError as error:
+            done(Outcome(False, why=str(error), again=error.code is Code.BUSY))
+
+    def examine(self, data: bytes, then: Callable[[str], None]) -> None:
+        """Call `then` with this node's objection to a text. Raise BadPacket if it is not UTF-8."""
+        try:
+            text = data.decode()
         except UnicodeDecodeError:
             raise BadPacket(
                 "changes text is not UTF-8", text="the configuration sent for a dry run is not valid UTF-8"
             ) from None
-        if self._running_checks >= DRY_RUNS_MAX:
-            self._send(
-                Checked(
-                    message.ring, message.ident, "too many configuration checks are running on this node; try again"
-                )
-            )
-            return
-        self._running_checks += 1
+        self._examine(text, lambda reason: then(clipped(reason)))
 
-        def examined(reason: str) -> None:
-            self._running_checks -= 1
-            if message.ring == self._ring:
-                self._send(Checked(message.ring, message.ident, clipped(reason)))
+    def _asked(self, question: Question) -> None:
+        self.examine(question.data, lambda reason: question.reply(reason.encode()))
 
-        self._examine(message.ident, text, examined)
+    def _give_up(self, change: RingMembership) -> None:
+        # The answers depend on who is in the ring.
+        for ident, _ in self._questions.waiting(DRY_RUN):
+            self._questions.settle(ident, *(Answer(nodeid, failure=Failure.LEFT) for nodeid in change.members))
 
-    def answered(self, sender: NodeId, message: Checked) -> None:
-        """Record whether a member would accept the tested configuration, and finish the dry run once all have
-        replied.
-        """
-        entry = self._dry_runs.get(message.ident)
-        if entry is None:
-            return
-        _, answers, done = entry
-        answers[sender] = clipped(message.reason)
-        if len(answers) == len(self._members):
-            del self._dry_runs[message.ident]
-            self._finish(answers, done)
 
-    def expire(self) -> None:
-        """End the configuration checks that have timed out, and report which members did not answer."""
-        for ident, (deadline, answers, done) in list(self._dry_runs.items()):
-            if deadline <= self._host.now:
-                del self._dry_runs[ident]
-                missing = {nodeid: "has not answered" for nodeid in self._members if nodeid not in answers}
-                self._finish({**answers, **missing}, done)
-
-    def _finish(self, answers: dict[NodeId, str], done: OutcomeDone) -> None:
-        reasons = {nodeid: reason for nodeid, reason in sorted(answers.items()) if reason}
-        done(Outcome(not reasons, reasons=reasons))
+def _outcome(answers: Answers) -> Outcome:
+    if any(each.failure in (Failure.LEFT, Failure.ABSENT) for each in answers.values()):
+        return Outcome(False, why="the membership changed during the configuration check; try again", again=True)
+    reasons = {}
+    for nodeid, answer in answers.items():
+        if answer.failure == Failure.TIMEOUT:
+            reasons[nodeid] = "has not answered"
+        elif answer.failure or answer.data:
+            reasons[nodeid] = clipped(answer.text or answer.data.decode(errors="replace"))
+    return Outcome(not reasons, reasons=reasons)

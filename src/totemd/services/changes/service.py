@@ -17,6 +17,7 @@ been decided.
 
 from collections.abc import Callable, Mapping
 from dataclasses import replace
+from itertools import count
 from typing import ClassVar, Final
 
 from totemd.config.model import Configuration
@@ -35,8 +36,11 @@ from totemd.services.changes.listed import lists_node
 from totemd.services.changes.proposals import CLIENT_DISCONNECTED, DECIDE_S, Proposal, Proposals
 from totemd.services.changes.store import ChangeStore, ParseResult
 from totemd.services.changes.synchronization import Synchronization
+from totemd.services.questions.older import OlderDryRuns
+from totemd.services.questions.service import Questions
 from totemd.totem.api import RingMembership
 from totemd.totem.causes import Cause, CauseKind
+from totemd.totem.records import MemberRecords
 from totemd.wire.changes import (
     ChangesFunction,
     ChangesMessage,
@@ -84,7 +88,12 @@ class ReplicatedConfiguration:
     message_kinds: ClassVar[int] = len(ChangesFunction)
 
     def __init__(
-        self, host: Host, environment: Environment, stored: Mapping[str, bytes], configuration: Configuration
+        self,
+        host: Host,
+        environment: Environment,
+        stored: Mapping[str, bytes],
+        configuration: Configuration,
+        questions: Questions | None = None,
     ) -> None:
         self._host = host
         self._environment = environment
@@ -94,7 +103,13 @@ class ReplicatedConfiguration:
         self._synchronization = Synchronization(host, environment, self._store, self._multicast)
         self._proposals = Proposals()
         self._outbox: list[ChangesMessage] = []
-        self._checks = DryRuns(host, self._send, self._examine_text)
+        self._own_questions = None
+        if questions is None:
+            # Releases let a program run this service alone. Its dry runs then use only this service's messages.
+            questions = self._own_questions = Questions(host, MemberRecords())
+        self._examinations = count()
+        self._checks = DryRuns(questions, self._examine_text)
+        self._older_checks = OlderDryRuns(questions, self._send, self._checks.examine)
         self._confirmation = Confirmation(host, environment, self._store)
         self._attempts = Attempts(host, environment, self._store, self._send)
         self._proceeding = False
@@ -341,7 +356,9 @@ class ReplicatedConfiguration:
         self.membership_changed(change)
 
     def membership_changed(self, change: RingMembership) -> None:
-        """Do nothing: this service handles a new membership when synchronization starts."""
+        """Serve only the dry runs. The rest handles a new membership when synchronization starts."""
+        if self._own_questions is not None:
+            self._own_questions.membership_changed(change)
 
     def sync_init(self, transitional: tuple[NodeId, ...], members: tuple[NodeId, ...], ring: RingId) -> None:
         self._ring = ring
@@ -351,7 +368,6 @@ class ReplicatedConfiguration:
         self._store.prepare()
         self._confirmation.ring_begins()
         self._proposals.ring_changed()
-        self._checks.enter(ring, self._members)
         self._synchronization.begin(ring, self._members)
 
     def sync_process(self) -> bool:
@@ -417,10 +433,8 @@ class ReplicatedConfiguration:
                     self._decided(attempt)
             case Confirm() | Revert() if sender == self._members[0]:
                 self._confirmation.decided(message)
-            case Check():
-                self._checks.asked(message)
-            case Checked():
-                self._checks.answered(sender, message)
+            case Check() | Checked():
+                self._older_checks.receive(sender, message)
             case _:
                 pass
 
@@ -490,7 +504,6 @@ class ReplicatedConfiguration:
         self._proceeding = True
         try:
             self._flush()
-            self._checks.expire()
             if self._ring is not None and not self._host.sync_in_progress:
                 self._attempts.decide()
                 self._next_proposal()
@@ -508,7 +521,7 @@ class ReplicatedConfiguration:
     def _has_pending_work(self) -> bool:
         ledger, in_doubt = self._store.ledger, self._synchronization.in_doubt
         settled = ledger.confirmed and self._attempts.current is None and in_doubt is None
-        return not settled or bool(self._proposals) or self._checks.waiting or bool(self._outbox)
+        return not settled or bool(self._proposals) or bool(self._outbox)
 
     def _next_proposal(self) -> None:
         """Propose the next configuration change to the members, unless a vote is already running.
@@ -644,11 +657,11 @@ class ReplicatedConfiguration:
     def _multicast(self, message: ChangesMessage) -> bool:
         return self._host.multicast(encode_changes(message), safe=isinstance(message, _SAFE))
 
-    def _examine_text(self, ident: bytes, text: str, then: Callable[[str], None]) -> None:
+    def _examine_text(self, text: str, then: Callable[[str], None]) -> None:
         def examined(parsed: ParseResult) -> None:
             then(self._attempts.objection(parsed, self._members) if isinstance(parsed, Configuration) else parsed or "")
 
-        self._store.examine(ident, text, examined)
+        self._store.examine(b"dry run %d" % next(self._examinations), text, examined)
 
 
 def _failure_reason(attempt: Attempt) -> str:

@@ -56,6 +56,7 @@ class Question:
 @record
 class _Round:
     topic: str
+    data: bytes
     awaited: set[NodeId]
     answers: Answers
     done: Done
@@ -69,6 +70,8 @@ class Questions:
         """For a topic: asks members that lack this service in their way, and returns those that it will `settle`."""
         self.listeners: dict[str, Callable[[Answer], None]] = {}
         """For a topic: gets the answers to every member's questions."""
+        self.observers: list[Callable[[RingMembership], None]] = []
+        self.nodeid = host.nodeid
         self._host = host
         self._records = records
         self._handlers: dict[str, Callable[[Question], None]] = {}
@@ -81,6 +84,11 @@ class Questions:
         self._unsent: list[tuple[float, bytes]] = []
         """The messages that wait for room in the send queue, each with its deadline."""
         records.declare(QUESTIONS)
+
+    @property
+    def others(self) -> list[NodeId]:
+        """The other members."""
+        return sorted(self._together_since.keys() - {self.nodeid})
 
     def is_older(self, nodeid: NodeId) -> bool:
         """Return whether a member lacks this service, as corosync and releases up to 0.3.0 do."""
@@ -100,7 +108,7 @@ class Questions:
         """Ask `nodes`, or all members, and call `done` once with an entry for each. Or raise ServiceError."""
         if len(data) > DATA_BYTES_MAX:
             raise ServiceError(Code.TOO_BIG, f"the request is too large: it has more than {DATA_BYTES_MAX} bytes")
-        if sum(each.topic == topic for each in self._rounds.values()) >= OPEN_MAX:
+        if len(self.waiting(topic)) >= OPEN_MAX:
             raise ServiceError(Code.BUSY, f"too many requests ({topic}) are waiting for other nodes; try again")
         self._count += 1
         # The ring's number keeps this daemon's ids apart from those of its earlier runs.
@@ -109,17 +117,21 @@ class Questions:
         members = wanted.intersection(self._together_since)
         older = set(filter(self.is_older, members))
         awaited = members - older
-        if awaited:
-            asked = Ask(ident, topic, tuple(sorted(awaited)), round(timeout_s * 1000), caller.name, caller.role, data)
-            self._send(asked, self._host.now + timeout_s)
+        asked = Ask(ident, topic, tuple(sorted(awaited)), round(timeout_s * 1000), caller.name, caller.role, data)
         if older and topic in self.older:
             awaited.update(self.older[topic](ident, data, older))
+        if asked.nodes:
+            self.send(encode(asked), timeout_s)
         answers = _failed(wanted - members, Failure.ABSENT, "it is not in the ring")
         answers |= _failed(members - awaited, Failure.UNSUPPORTED, "it runs corosync or an older release")
-        self._rounds[ident] = _Round(topic, awaited, answers, done)
+        self._rounds[ident] = _Round(topic, data, awaited, answers, done)
         late = _failed(awaited, Failure.TIMEOUT, f"it has not answered within {timeout_s:g} s")
         self._host.set_timer(f"asked {ident}", timeout_s, partial(self.settle, ident, *late.values()))
         self.settle(ident)
+
+    def waiting(self, topic: str) -> list[tuple[Ident, bytes]]:
+        """Return this node's open questions about `topic`."""
+        return [(ident, each.data) for ident, each in self._rounds.items() if each.topic == topic]
 
     def settle(self, ident: Ident, *answers: Answer) -> None:
         """Take those of `answers` that this node's question still awaits."""
@@ -167,7 +179,7 @@ class Questions:
 
     def _answer(self, reply: Reply) -> None:
         key = reply.asker, reply.ident
-        self._send(reply, self._open[key].deadline)
+        self.send(encode(reply), self._open[key].deadline - self._host.now)
         self._close(key)
 
     def _close(self, key: tuple[NodeId, Ident]) -> None:
@@ -178,10 +190,11 @@ class Questions:
 
     # The ring
 
-    def _send(self, message: Ask | Reply, deadline: float) -> None:
+    def send(self, message: bytes, within_s: float) -> None:
+        """Multicast a message as soon as the send queue has room, or drop it after `within_s`."""
         # Beyond the limit, the asker's timeout reports the loss.
         if sum(len(data) for _, data in self._unsent) < UNSENT_BYTES_MAX:
-            self._unsent.append((deadline, encode(message)))
+            self._unsent.append((self._host.now + within_s, message))
         self.retry_pending()
 
     def retry_pending(self) -> None:
@@ -209,6 +222,8 @@ class Questions:
             self._close(key)
         for ident in list(self._rounds):
             self.settle(ident, *_failed(gone, Failure.LEFT, "it left the ring before it answered").values())
+        for observer in self.observers:
+            observer(change)
 
 
 def _failed(nodes: Iterable[NodeId], failure: Failure | Code, text: str) -> Answers:

@@ -12,6 +12,9 @@ ANSWERS_BYTES_MAX: Final = 768 * 1024
 """The limit for all answers to one question, which a client gets in one frame."""
 TIMEOUT_MAX_S: Final = 300
 
+DRY_RUN: Final = "dry_run"
+HOST_REPORT: Final = "host_report"
+RELOAD_RESULT: Final = "reload_result"
 UNIT_LOG: Final = "unit_log"
 ASSESS: Final = "assess"
 TRY_GUESTS: Final = "try_guests"
