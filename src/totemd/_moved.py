@@ -947,6 +947,8 @@ MOVED_NAMES = {
     "files.core.state": {"_retired": "EPOCH_BITS EPOCH_MAX first_version"},
     "files.mount.files": {"files.mount.snapshots": "HELD_BYTES_MAX"},
     "files.store.web_access": {"files.store.admission": "check_token_step"},
+    "ha.admin.inquiry": {"ha.older.asking": "START_S VIEW_S collect posted"},
+    "ha.runner.inquiries": {"ha.older.answering": "EXPIRY_S"},
     "ha.file_guard": {"files.store.admission": "RUNNER_CLIENTS"},
     "files.store.interface": {
         "files.store.history_requests": "OLD_MAX OLD_PATHS",

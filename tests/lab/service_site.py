@@ -124,7 +124,16 @@ class FakeHost:
             runner.observe(snapshot, *times)
 
         self.files = Follower(self.store.socket, ROOT, observe, trusted=root_only, role=RUNNER_ROLE)
-        self.inquiries = Inquiries(self.store.socket, me.nodeid, self._assess, self._log, lambda: None, lambda _: None)
+        self.inquiries = Inquiries(
+            self.node.socket,
+            self.store.socket,
+            me.nodeid,
+            self._assess,
+            lambda name: runner.services[name].definition,
+            self._log,
+            lambda: None,
+            lambda _: None,
+        )
         poll = partial(
             poll_lease, signals=runner.signals, entry=None if self.faults & {"old", "0.3.0"} else runner.entry
         )

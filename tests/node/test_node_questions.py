@@ -95,11 +95,12 @@ def test_failures_are_named_and_work_is_bounded(formed_world):
 def test_the_answering_node_checks_the_role_and_the_ring(formed_world):
     """[SRV-13]"""
     world = formed_world(2)
+    world.lives[2].node.api.programs.on_demand = (demands := []).append
     for caller, reason in ((Caller(1, "ann", "viewer"), "'ann' has the role viewer"), (None, "unencrypted ring")):
         results = ask(world, 1, nodes=[2], topic=UNIT_LOG, caller=caller)
         assert failures(world, results) == ["access"]
         assert reason in results[0][2].text
-    assert not world.lives[2].node.api.programs.is_wanted
+    assert not demands
 
 
 @given(st.integers(0, 1), st.integers(0, 7), st.sampled_from([None, -1, 2**40, 1.5, "x" * 2000, b"", [], [[]], {}]))

@@ -7,14 +7,16 @@ from totemd.admin.operation import Declaration, Field, NodeName, operation
 from totemd.admin.session import Session, find_node
 from totemd.client.records import HostFacts
 from totemd.diagnosis.health.host_reports import current_hosts
+from totemd.diagnosis.names import names_of, node_label
 from totemd.errors import printable
 from totemd.ha.admin.access import Access
 from totemd.ha.admin.inquiry import ask_for_log
-from totemd.ha.core.documents import InvalidDocument
-from totemd.ha.core.model import LogInquiry
+from totemd.ha.core.documents import InvalidDocument, decode
+from totemd.ha.core.model import LogAnswer, LogInquiry
 from totemd.ha.logs import bounded
 from totemd.ids import NodeId
 from totemd.record import record
+from totemd.services.questions.topics import Failure
 
 WAIT_S: Final = 3.0
 
@@ -86,15 +88,18 @@ def read_unit_log(session: Session, node: NodeName, unit: Annotated[str, Field("
         inquiry.validate()
     except InvalidDocument as error:
         raise CommandError(str(error), "usage") from None
+    label = node_label(found.nodeid, names_of([found]))
     there = f"run `journalctl -u {unit}` there"
     if all(member.nodeid != found.nodeid for member in session.daemon.status().members):
-        raise CommandError(f"node {printable(node)} is not in the ring: {there}", "not_exist")
-    answer = ask_for_log(Access(session.daemon, session.store), inquiry)
-    if answer is None:
-        text = (
-            f"node {printable(node)} did not answer, because its totemd-files or totemd-services is stopped or too old"
-        )
-        raise CommandError(f"{text}: {there}", "timeout")
+        raise CommandError(f"{label} is not in the ring: {there}", "not_exist")
+    reply = ask_for_log(Access(session.daemon, session.store), inquiry)
+    if reply.failure:
+        why = "its totemd-services does not start" if reply.failure == Failure.UNATTENDED else reply.text
+        raise CommandError(f"{label} did not answer, because {why}: {there}", "timeout")
+    try:
+        answer = decode(LogAnswer, reply.data)
+    except InvalidDocument as error:
+        raise CommandError(f"the answer of {label} is invalid ({error}): {there}", "failed") from None
     if answer.refusal:
         raise CommandError(printable(answer.refusal), "not_exist")
     return UnitLog(found.nodeid, unit, bounded(answer.lines))

@@ -71,6 +71,7 @@ from totemd.node.held_effects import HeldEffects
 from totemd.node.reporting.conditions import conditions
 from totemd.node.reporting.status import summary
 from totemd.services.history.event import EventKind
+from totemd.services.questions.topics import WANTED_FLAG
 from totemd.totem.effects import Broadcast, LastWill, Log, PersistRingSeq, ProbeHosts, Unicast
 from totemd.totem.membership.stored_number import stored_at_start
 
@@ -339,7 +340,11 @@ class Daemon:
                 self._managed.on_versions = self._transport.listen_for
         self._stalls.on_stall = self._on_stall
         self._stalls.on_sample = self._sample_pressure
-        self._node.host_reports.inspect = lambda: self._inspection_due.set()
+        self._node.versions.reports.inspect = lambda: self._inspection_due.set()
+        assert self._node.api.programs is not None
+        self._node.api.programs.on_demand = self._want_programs
+        self._want_programs(is_wanted=False)
+        self._opened.callback(self._want_programs, is_wanted=False)
         self._node.machine_statistics = self._statistics
         self._node.clock_ahead_s = lambda: time.time() - trio.current_time()
         self._node.api.shared_buffers = FileBuffers()
@@ -673,6 +678,12 @@ class Daemon:
             await trio.sleep(MEMORY_CHECK_S)
             if has_shrunk:
                 await in_thread(give_back_memory)
+
+    def _want_programs(self, is_wanted: bool) -> None:
+        flag = self._listener.path.with_name(WANTED_FLAG)
+        # Unlike `touch`, mknod needs no file descriptor. After a failure, the asker learns that no program answers.
+        with suppress(OSError):
+            (os.mknod if is_wanted else os.unlink)(flag)
 
     async def _inspect_host(self) -> None:
         """Answer the members' questions about this host. A hung disk blocks one thread, and shows as silence."""

@@ -381,8 +381,8 @@ class Node:
         }
         self._registry.add_internal(ServiceId.NODELISTS, NodelistService(self.nodelists, handlers))
         host = self.service_host("MAIN")
-        self.host_reports = HostReports(host, self.questions)
-        self.versions = OlderHostReports(host, __version__, self.ring.records, self.questions, self.host_reports)
+        reports = HostReports(host, self.questions)
+        self.versions = OlderHostReports(host, __version__, self.ring.records, self.questions, reports)
         self._registry.add_internal(ServiceId.VERSIONS, self.versions)
 
     def _make_history(self, boot: str) -> None:
@@ -943,12 +943,12 @@ class Node:
         return metrics.described(self)
 
     def hosts(self) -> list[dict[str, object]]:
-        return self.host_reports.results()
+        return self.versions.reports.results()
 
     def host_inspected(self, facts: Mapping[str, object], now: float) -> None:
-        """Report the facts about this node's host, for which `host_reports.inspect` has asked."""
+        """Report the facts about this node's host, for which `HostReports.inspect` has asked."""
         self.context.now = now
-        self.host_reports.inspected(facts)
+        self.versions.reports.inspected(facts)
 
     def link_matrix(self) -> list[dict[str, object]]:
         return self.beats.matrix()

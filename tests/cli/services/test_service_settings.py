@@ -15,7 +15,8 @@ from totemd.ha.admin import Admin, Proposal, inquiry
 from totemd.ha.core.documents import decode, encode
 from totemd.ha.core.model import DEFINITIONS, INQUIRIES, LOGS, QUESTION, Definition, Inquiry, Resources
 from totemd.ha.flag import FLAG
-from totemd.ha.runner import inquiries
+from totemd.ha.older import answering
+from totemd.ha.older.asking import older_nodes
 from totemd.ha.settings import DEFAULTS, settings_of
 from totemd_lab.loopback import retry_until
 
@@ -99,12 +100,24 @@ def test_the_best_running_copy_is_adopted(site, options, kept, stopped):
     assert "systemctl start nginx.service" in site.ctl("service remove web").out
 
 
-def test_a_full_store_still_takes_a_forced_change(site):
+def downgrade(site, host):
+    """Give a host a runner that is asked through the files."""
+    host.halt()
+    with blocking.connect(site.tope.node.socket) as daemon:
+        retry_until("it is gone", lambda: host.node.nodeid not in (daemon.status().service_runners or {}).values())
+        host.faults.add("0.3.0")
+        host.boot()
+        retry_until("it is older", lambda: older_nodes(daemon) == {host.node.nodeid})
+
+
+def test_a_full_store_still_takes_a_change(site):
     site.changes(ADD)
     with open_files(site.tope.store.socket) as files:
         status = files.status()
         files.set_limits(entries=status["entries"])
         try:
+            assert site.changes("service set web --allow hake")
+            downgrade(site, site.tope)
             assert "--force" in site.ctl("service set web --allow hake,ling", 1).err
             assert site.changes("service set web --allow hake,ling --force")
         finally:
@@ -116,7 +129,7 @@ def test_silent_nodes_are_named(site, monkeypatch):
     site.ling.halt()
     site.wait_for("totemd-services is not running")
     site.tope.faults.add("mute")
-    monkeypatch.setattr(inquiry, "ANSWER_S", 0)
+    monkeypatch.setattr(inquiry, "ANSWER_S", 0.01)
     error = site.ctl("service add db --unit db --allow ling,tope", 1).err
     assert "not checked on ling: totemd-services is not running" in error
     assert "tope: its totemd-services did not answer in time" in error
@@ -225,7 +238,8 @@ def test_a_failure_log_is_bounded_not_backed_up_and_removed_with_the_service(sit
 
 @pytest.mark.slow
 @pytest.mark.parametrize("ending", [signal.SIGINT, signal.SIGKILL])
-def test_an_inquiry_starts_the_runners_and_does_not_outlive_its_command(site, tmp_path, monkeypatch, ending):
+def test_a_file_starts_the_runners_and_does_not_outlive_its_command(site, tmp_path, monkeypatch, ending):
+    downgrade(site, site.hake)
     site.hake.faults.add("mute")
     site.ling.halt()
     flag = site.ling.store.socket.with_name(FLAG)
@@ -240,7 +254,7 @@ def test_an_inquiry_starts_the_runners_and_does_not_outlive_its_command(site, tm
     with tarfile.open(tmp_path / "all.tar") as archive:
         assert not [name for name in archive.getnames() if "inquiries" in name]
     assert (INQUIRIES in paths(site)) == (ending == signal.SIGKILL)
-    monkeypatch.setattr(inquiries, "EXPIRY_S", 0.1)
+    monkeypatch.setattr(answering, "EXPIRY_S", 0.1)
     site.ling.boot()
     retry_until("nothing is left", lambda: not (INQUIRIES in paths(site) or flag.exists() or site.hake.inquiries.busy))
     assert not site.services()

@@ -10,9 +10,9 @@ from totemd.admin.nodes.evacuation import spare_own_shell
 from totemd.admin.operation import Declaration, Field, Timeout, operation
 from totemd.admin.session import Session
 from totemd.client import requests
-from totemd.client.errors import ConnectionLost
+from totemd.client.errors import ConnectionLost, Refused
 from totemd.ha.admin.access import Access
-from totemd.ha.admin.inquiry import posted
+from totemd.ha.admin.inquiry import start_runners
 from totemd.ha.core.marks import Mark, marks_in
 from totemd.ha.core.shutdown import STAY_S
 from totemd.ha.status import View
@@ -111,6 +111,9 @@ class _Order:
         return {one.nodeid for one in self._session.daemon.member_records() if not marks_in(one.entries) & mark}
 
     def _without_runner(self) -> set[NodeId]:
+        # In a cluster without services, this starts the runners. The order then keeps them. An older daemon refuses.
+        with suppress(Refused):
+            start_runners(self._access, self.view.members, POLL_S)
         view = self._look()
         return view.members.difference(view.present.values()) | view.announced.without_entry
 
@@ -127,20 +130,16 @@ class _Order:
             )
 
     def announce(self) -> None:
-        # In a cluster without services, an inquiry starts the runners. The order then keeps them.
-        with posted(self._access, None) if self._without_runner() else nullcontext():
-            self._session.progress("waiting for totemd-services on all nodes")
-            if missing := _remaining(self._without_runner, ANSWER_S):
-                raise CommandError(
-                    f"nothing was changed, because totemd-services is not running on {self.view.label(*missing)}, "
-                    f"or its release is too old: start or upgrade it, or {_BY_HAND}",
-                    "rejected",
-                )
-            self._session.ask(requests.cluster_shutdown("stop"))
-            if silent := _remaining(lambda: self._lacking(Mark.STOPPING | Mark.DONE), ANSWER_S):
-                raise CommandError(
-                    f"totemd-services on {self.view.label(*silent)} does not react; {_UNDONE}", "timeout"
-                )
+        self._session.progress("waiting for totemd-services on all nodes")
+        if missing := _remaining(self._without_runner, ANSWER_S):
+            raise CommandError(
+                f"nothing was changed, because totemd-services is not running on {self.view.label(*missing)}, "
+                f"or its release is too old: start or upgrade it, or {_BY_HAND}",
+                "rejected",
+            )
+        self._session.ask(requests.cluster_shutdown("stop"))
+        if silent := _remaining(lambda: self._lacking(Mark.STOPPING | Mark.DONE), ANSWER_S):
+            raise CommandError(f"totemd-services on {self.view.label(*silent)} does not react; {_UNDONE}", "timeout")
 
     def await_services(self, timeout_s: float) -> None:
         if busy := _remaining(self._still_stopping, timeout_s):

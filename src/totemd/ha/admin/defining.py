@@ -6,7 +6,7 @@ from contextlib import ExitStack
 from totemd.client.errors import Refused
 from totemd.ha.admin import storage
 from totemd.ha.admin.access import Access, Writes, check_writable
-from totemd.ha.admin.inquiry import collect, posted
+from totemd.ha.admin.inquiry import assessed
 from totemd.ha.admin.preview import Preview, conclude
 from totemd.ha.admin.requests import changeable, log_removals, request
 from totemd.ha.admin.settings import applied, needs_inquiry, same_parts, validate, validate_change
@@ -76,7 +76,7 @@ def submit(
     with ExitStack() as stack:
         if proposal.dry_run or needs_inquiry(view.snapshot.definitions.get(name), checked):
             try:
-                answers = collect(access, stack.enter_context(posted(access, Inquiry(name, checked))), view, report)
+                answers = stack.enter_context(assessed(access, view, Inquiry(name, checked), report))
             except Refused as error:
                 if error.code != "full":
                     raise

@@ -1,83 +1,66 @@
 """Asks the nodes what a proposed definition would do, or what a unit has logged. `ha.runner.inquiries` answers."""
 
-import os
 import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from typing import Final
 
-from totemd.client.errors import Refused, TotemdClientError
-from totemd.ha.admin.access import Access, pause
+from totemd.client import requests
+from totemd.client.blocking import ANSWER_TIMEOUT_S
+from totemd.client.errors import Refused
+from totemd.ha.admin.access import Access
 from totemd.ha.core.documents import InvalidDocument, decode, encode
-from totemd.ha.core.model import (
-    INQUIRIES,
-    LOG_QUESTION,
-    QEMU_UNIT,
-    QUESTION,
-    UNSTARTABLE,
-    Assessment,
-    Caveat,
-    Inquiry,
-    LogAnswer,
-    LogInquiry,
-)
-from totemd.ha.status import (
-    View,
-)
-from totemd.ha.trust import private_directory, root_only
+from totemd.ha.core.model import QEMU_UNIT, UNSTARTABLE, Assessment, Caveat, Inquiry, LogInquiry
+from totemd.ha.older import asking as by_file
+from totemd.ha.status import View
 from totemd.ids import NodeId
+from totemd.services.questions.topics import ASSESS, START_RUNNER, TRY_GUESTS, UNIT_LOG, Answer, Failure
 
-START_S: Final = 30.0
-"""How long to wait for a member's runner to start. A service is added unchecked after that, so allow for slow hosts."""
 ANSWER_S: Final = 50.0
-"""How long to wait for the answer of a runner that is connected."""
-LOG_S: Final = 10.0
-"""How long to wait for a unit's log."""
-VIEW_S: Final = 1.0
-"""The interval at which to check which nodes can still answer."""
+"""How long a runner may take to start and answer. A service is added unchecked after that, so allow for slow hosts."""
+LOG_S: Final = 20.0
+"""How long a runner may take to start and read a unit's log."""
 REPORTED_S: Final = 3.0
 """How long to wait for a node's report to say what its answer has said."""
 
 
+def _ask(access: Access, topic: str, data: bytes, nodes: Iterable[NodeId], timeout_s: float) -> dict[NodeId, Answer]:
+    answers: dict[NodeId, Answer] = {}
+    # An idle runner may exit just as it is asked. These questions change nothing, so they can be repeated.
+    for _ in range(2):
+        found = access.daemon.call(requests.ask(topic, data, nodes, timeout_s), timeout_s=timeout_s + ANSWER_TIMEOUT_S)
+        answers |= {one.nodeid: one for one in found}
+        if not (nodes := [one.nodeid for one in found if one.failure == Failure.ABANDONED]):
+            break
+    return answers
+
+
+def start_runners(access: Access, nodes: Iterable[NodeId], timeout_s: float = ANSWER_S) -> None:
+    """Start these nodes' runners. Without work, they exit again after a few seconds."""
+    _ask(access, START_RUNNER, b"", nodes, timeout_s)
+
+
 @contextmanager
-def posted(access: Access, inquiry: Inquiry | LogInquiry | None) -> Iterator[str]:
-    """Publish `inquiry` for the duration of the block, and yield its directory. None only starts the runners."""
-    directory = f"{INQUIRIES}/{os.urandom(8).hex()}"
-    name = QUESTION if isinstance(inquiry, Inquiry) else LOG_QUESTION
-    question = {"do": "put", "path": f"{directory}/{name}", "data": encode(inquiry), "mode": 0o600}
-    try:
-        access.change([*private_directory(INQUIRIES), *private_directory(directory), *([question] if inquiry else [])])
-        yield directory
-    except KeyboardInterrupt:
-        # The interrupt may have left a request half sent.
-        access.files.close()
-        raise
-    finally:
-        # The runners remove what is left. The second removal fails while there are other inquiries.
-        with suppress(TotemdClientError):
-            access.files.remove(directory, whole=True)
-            access.files.remove(INQUIRIES)
-
-
-def collect(access: Access, directory: str, view: View, report: Callable[[str], None]) -> dict[NodeId, Assessment]:
-    """Wait for the members' answers to an inquiry, and return those that arrive in time."""
-    answers: dict[NodeId, Assessment] = {}
-    began = viewed_at = time.monotonic()
-    while True:
-        polled_at = time.monotonic()
-        for entry in root_only(access.files.list(directory)):
-            name = entry.path.rpartition("/")[2]
-            if name.isdecimal() and int(name) not in answers:
-                answers[int(name)] = _decoded(access.files.get(entry.path).data or b"")
-        spent_s = time.monotonic() - began
-        expected = view.members if spent_s < START_S else set(view.present.values())
-        awaited = sorted(expected.difference(answers, view.old_runners()))
-        if not awaited or spent_s >= ANSWER_S:
-            return answers
-        if time.monotonic() >= viewed_at + VIEW_S:
-            report(f"waiting for {view.label(*awaited)} to examine the service")
-            view, viewed_at = access.view(), time.monotonic()
-        pause(polled_at, min(0.1, 0.01 + spent_s / 10))
+def assessed(
+    access: Access, view: View, inquiry: Inquiry, report: Callable[[str], None], topic: str = ASSESS
+) -> Iterator[dict[NodeId, Assessment]]:
+    """Yield the members' answers that arrive in time. Their runners are still there when the block begins."""
+    if by_file.older_nodes(access.daemon):
+        with by_file.posted(access, inquiry) as directory:
+            found = by_file.collect(access, directory, view, ANSWER_S, report)
+            yield {nodeid: _decoded(data) for nodeid, data in found.items()}
+        return
+    if starting := sorted(view.members.difference(view.present.values())):
+        report(f"waiting for {view.label(*starting)} to examine the service")
+    answers = _ask(access, topic, encode(inquiry) if topic == ASSESS else inquiry.name.encode(), view.members, ANSWER_S)
+    if not view.names:
+        # The quick ones may have exited while the slow ones started.
+        start_runners(access, [nodeid for nodeid, one in answers.items() if not one.failure])
+    yield {
+        nodeid: Assessment(problem=f"it cannot be asked: {one.text}") if one.failure else _decoded(one.data)
+        for nodeid, one in answers.items()
+        if one.failure not in tuple(Failure)
+    }
 
 
 def try_guests(access: Access, view: View, names: Iterable[str]) -> None:
@@ -86,9 +69,10 @@ def try_guests(access: Access, view: View, names: Iterable[str]) -> None:
         units = (unit.name for one in view.placement(name).fitness.values() for unit in one.units)
         if not any(map(QEMU_UNIT.fullmatch, units)):
             continue
-        # If the store is full, the nodes' periodic trials have to do.
-        with suppress(Refused), posted(access, Inquiry(name, view.snapshot.definitions[name])) as directory:
-            answers, deadline = collect(access, directory, view, lambda _: None), time.monotonic() + REPORTED_S
+        inquiry = Inquiry(name, view.snapshot.definitions[name])
+        # After a refusal, the nodes' periodic trials have to do.
+        with suppress(Refused), assessed(access, view, inquiry, lambda _: None, TRY_GUESTS) as answers:
+            deadline = time.monotonic() + REPORTED_S
             while not _are_reported(access.view(), name, answers) and time.monotonic() < deadline:
                 time.sleep(0.05)
 
@@ -105,16 +89,23 @@ def _are_reported(view: View, name: str, answers: dict[NodeId, Assessment]) -> b
     )
 
 
-def ask_for_log(access: Access, inquiry: LogInquiry) -> LogAnswer | None:
-    """Return the node's answer, or None if none arrives in time."""
-    with posted(access, inquiry) as directory:
-        deadline, path = time.monotonic() + LOG_S, f"{directory}/{inquiry.nodeid}"
-        while time.monotonic() < deadline:
-            if any(entry.path == path for entry in root_only(access.files.list(directory))):
-                with suppress(InvalidDocument):
-                    return decode(LogAnswer, access.files.get(path).data or b"")
-            time.sleep(0.05)
-    return None
+def ask_for_log(access: Access, inquiry: LogInquiry) -> Answer:
+    """Return the node's answer, whose data is a `LogAnswer`."""
+    nodeid = inquiry.nodeid
+    if nodeid not in by_file.older_nodes(access.daemon):
+        return _ask(access, UNIT_LOG, encode(inquiry), [nodeid], LOG_S)[nodeid]
+    older = "it or this node runs an older release, which needs"
+    if not access.daemon.status().quorate:
+        return Answer(nodeid, b"", Failure.UNSUPPORTED, f"{older} quorum")
+    try:
+        data = by_file.ask_for_log(access, inquiry)
+    except Refused as error:
+        if error.code == "access":
+            raise Refused("access", f"cannot ask the node: {older} root or an admin token") from None
+        raise
+    if data is None:
+        return Answer(nodeid, b"", Failure.TIMEOUT, "its totemd-files or totemd-services is stopped or too old")
+    return Answer(nodeid, data)
 
 
 def _decoded(answer: bytes) -> Assessment:

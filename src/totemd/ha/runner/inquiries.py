@@ -1,14 +1,16 @@
 """Answers administrators' inquiries about proposed services and units' logs, and publishes the logs of failures."""
 
+import os
 from collections.abc import Awaitable, Callable, Iterator, Sequence
-from contextlib import contextmanager
-from math import inf
+from contextlib import contextmanager, suppress
+from pathlib import Path
 from typing import Final, NoReturn
 
 import anyio
 from anyio.abc import TaskGroup
 
-from totemd.client._async import connected
+from totemd.client import requests
+from totemd.client._async import Client, connected, open_client
 from totemd.client._contending import Socket
 from totemd.client._files_async import AsyncFiles
 from totemd.client.errors import Refused, TotemdClientError
@@ -19,8 +21,6 @@ from totemd.ha.core.documents import InvalidDocument, decode, encode
 from totemd.ha.core.model import (
     DEFINITIONS,
     INQUIRIES,
-    LOG_QUESTION,
-    QUESTION,
     Assessment,
     Definition,
     Inquiry,
@@ -28,56 +28,89 @@ from totemd.ha.core.model import (
     LogInquiry,
 )
 from totemd.ha.logs import encode_log, log_steps
-from totemd.ha.trust import root_only
+from totemd.ha.older.answering import FileInquiries, ignoring
 from totemd.ids import NodeId
+from totemd.services.questions.topics import ASSESS, START_RUNNER, TRY_GUESTS, UNIT_LOG, WANTED_FLAG, TakenQuestion
 
 ASSESS_S: Final = 25.0
 ASSESSMENTS_MAX: Final = 16
-"""The number of inquiries that are examined at once."""
-EXPIRY_S: Final = 60.0
-"""An inquiry that a runner has seen for this long was left by a killed command."""
+"""The number of inquiries of one topic that are examined at once."""
+QUEUED_S: Final = 60.0
+"""No command waits longer for an answer."""
+OLD_DAEMON_S: Final = 5.0
 RETRY_S: Final = 0.5
 
 
 class Inquiries:
-    """A runner's side of the inquiries and failure logs. It has its own connection, so it delays no failover."""
+    """A runner's side of the inquiries and failure logs. It has its own connections, so it delays no failover."""
 
     def __init__(
         self,
+        daemon_socket: Socket,
         socket: Socket,
         nodeid: NodeId,
         assess: Callable[[str, Definition], Awaitable[Assessment]],
+        stored: Callable[[str], Definition],
         read_log: Callable[[LogInquiry], Awaitable[LogAnswer]],
         changed: Callable[[], object],
         failed: Callable[[TotemdClientError], object],
     ) -> None:
         """`changed` is called when `busy` may have changed, and `failed` after an error of the shared files."""
         self._socket = socket_path(socket, TOTEMD_FILES)
+        self._daemon_socket = daemon_socket
         self._nodeid = nodeid
+        self._stored = stored
         self._assess = assess
         self._read_log = read_log
-        self._changed = changed
         self._failed = failed
-        self._expiries: dict[str, float] = {}
-        """The time at which to remove each known inquiry, by its directory."""
-        self._taken: set[str] = set()
-        """The inquiries that this node has answered or is answering."""
+        self._by_file = FileInquiries(nodeid, self._examine, changed, self._reporting)
         self._logs: dict[str, bytes] = {}
         self._due = anyio.Event()
-        self._slots = anyio.Semaphore(ASSESSMENTS_MAX)
+        self._slots = {topic: anyio.Semaphore(ASSESSMENTS_MAX) for topic in (ASSESS, TRY_GUESTS, UNIT_LOG)}
 
     @property
     def busy(self) -> bool:
-        """Whether an inquiry is open."""
-        return bool(self._expiries)
+        """Whether an inquiry is open, or the daemon expects another."""
+        return self._by_file.busy or os.access(Path(socket_path(self._daemon_socket)).with_name(WANTED_FLAG), os.F_OK)
 
     def publish_log(self, name: str, lines: Sequence[str]) -> None:
         """Store the log lines of a failure of the service `name`, in the background."""
         self._logs[name] = encode_log(lines)
         self._due.set()
 
-    async def run(self) -> NoReturn:
+    async def run(self) -> None:
         """Serve until cancelled, reconnecting as needed."""
+        async with anyio.create_task_group() as tasks:
+            tasks.start_soon(self._follow_daemon)
+            tasks.start_soon(self._follow_store)
+
+    async def _follow_daemon(self) -> NoReturn:
+        while True:
+            # The lease's poll reports a missing daemon.
+            with suppress(TotemdClientError):
+                async with (
+                    open_client(self._daemon_socket, name="inquiries") as daemon,
+                    anyio.create_task_group() as tasks,
+                ):
+                    with suppress(TotemdClientError):
+                        await self._take_questions(daemon, tasks)
+                    tasks.cancel_scope.cancel()
+            await anyio.sleep(RETRY_S)
+
+    async def _take_questions(self, daemon: Client, tasks: TaskGroup) -> NoReturn:
+        while True:
+            try:
+                question = await daemon.call(requests.question_take([*self._slots, START_RUNNER]))
+                tasks.start_soon(self._answer, daemon, question)
+            except Refused:
+                await anyio.sleep(OLD_DAEMON_S)
+
+    async def _answer(self, daemon: Client, question: TakenQuestion) -> None:
+        with anyio.move_on_after(QUEUED_S), suppress(TotemdClientError):
+            data = b"" if question.topic == START_RUNNER else await self._examine(question.topic, question.data)
+            await daemon.call(requests.question_answer(question.ident, data))
+
+    async def _follow_store(self) -> NoReturn:
         while True:
             with self._reporting():
                 async with (
@@ -91,8 +124,7 @@ class Inquiries:
                     with self._reporting():
                         await changes.next_event()
                     tasks.cancel_scope.cancel()
-            self._expiries, self._taken = {}, set()
-            self._changed()
+            self._by_file.disconnected()
             await anyio.sleep(RETRY_S)
 
     @contextmanager
@@ -106,55 +138,23 @@ class Inquiries:
         while True:
             self._due, next_at = anyio.Event(), anyio.current_time() + RETRY_S
             with self._reporting():
-                await self._take_inquiries(store, tasks)
-                await self._remove_expired(store)
+                expiry = await self._by_file.look(store, tasks)
                 await self._write_logs(store)
-                next_at = min(self._expiries.values(), default=inf)
+                next_at = expiry
             with anyio.CancelScope(deadline=next_at):
                 await self._due.wait()
 
-    async def _take_inquiries(self, store: AsyncFiles, tasks: TaskGroup) -> None:
-        entries = []
-        with _ignoring("not_found"):
-            entries = [await store.stat(INQUIRIES), *await store.list(INQUIRIES, whole=True)]
-        expiry = anyio.current_time() + EXPIRY_S
-        directories = [one.path for one in entries if one.path.rpartition("/")[0] == INQUIRIES]
-        was_busy, self._expiries = self.busy, {path: self._expiries.get(path, expiry) for path in directories}
-        self._taken.intersection_update(directories)
-        trusted = {one.path for one in root_only(entries) if one.kind == "file"}
-        for directory in directories:
-            for name, examine in ((QUESTION, self._examine), (LOG_QUESTION, self._look_up_log)):
-                if f"{directory}/{name}" in trusted and directory not in self._taken:
-                    self._taken.add(directory)
-                    tasks.start_soon(self._answer, store, directory, name, examine)
-        if was_busy != self.busy:
-            self._changed()
+    async def _examine(self, topic: str, question: bytes) -> bytes:
+        async with self._slots[topic]:
+            return await (self._look_up_log(question) if topic == UNIT_LOG else self._try_service(topic, question))
 
-    async def _remove_expired(self, store: AsyncFiles) -> None:
-        for directory, expiry in self._expiries.items():
-            if anyio.current_time() >= expiry:
-                with _ignoring("not_found", "not_empty"):
-                    await store.remove(directory, whole=True)
-                    await store.remove(INQUIRIES)
-
-    async def _answer(
-        self, store: AsyncFiles, directory: str, name: str, examine: Callable[[bytes], Awaitable[bytes]]
-    ) -> None:
-        answer = b""
-        while directory in self._expiries:
-            # A late answer leaves nothing behind, because its directory is gone.
-            with self._reporting(), _ignoring("not_found"):
-                async with self._slots:
-                    answer = answer or await examine((await store.get(f"{directory}/{name}")).data or b"")
-                    if answer:
-                        await store.put(f"{directory}/{self._nodeid}", answer, mode=0o600)
-                return
-            await anyio.sleep(RETRY_S)
-
-    async def _examine(self, question: bytes) -> bytes:
+    async def _try_service(self, topic: str, question: bytes) -> bytes:
         cause = f"it took more than {ASSESS_S:g} s"
         try:
-            inquiry = decode(Inquiry, question)
+            if topic == TRY_GUESTS:
+                inquiry = Inquiry(question.decode(), self._stored(question.decode()))
+            else:
+                inquiry = decode(Inquiry, question)
             with anyio.move_on_after(ASSESS_S):
                 return encode(await self._assess(inquiry.name, inquiry.definition))
         except Exception as error:
@@ -172,18 +172,9 @@ class Inquiries:
 
     async def _write_logs(self, store: AsyncFiles) -> None:
         for name, data in list(self._logs.items()):
-            with _ignoring("not_found", "full", "too_big"):
+            with ignoring("not_found", "full", "too_big"):
                 # A removed service gets no log.
                 await store.stat(f"{DEFINITIONS}/{name}")
                 await store.change(log_steps(name, self._nodeid, data))
             if self._logs[name] is data:
                 del self._logs[name]
-
-
-@contextmanager
-def _ignoring(*codes: str) -> Iterator[None]:
-    try:
-        yield
-    except Refused as error:
-        if error.code not in codes:
-            raise

@@ -138,7 +138,14 @@ class RunnerProcess:
         self._inventory = Inventory(self._wake, self._log_rate_limited)
         self._network = Network(deadman.pulse.acting)
         self._inquiries = Inquiries(
-            DEFAULT_SOCKET, me.nodeid, self._assess, self._read_log, self._wake, self._log_rate_limited
+            None,
+            DEFAULT_SOCKET,
+            me.nodeid,
+            self._assess,
+            self._stored,
+            self._read_log,
+            self._wake,
+            self._log_rate_limited,
         )
         self._to_kill: list[Footprint] = []
         self._facilities = Facilities(
@@ -338,10 +345,16 @@ class RunnerProcess:
             warnings=units.warnings + addresses.warnings,
         )
 
+    def _stored(self, name: str) -> Definition:
+        return self._runner.services[name].definition
+
     async def _read_log(self, inquiry: LogInquiry) -> LogAnswer:
         # The rest of the host's journal is not the cluster's business.
         known = {unit.name for one in self._workloads.values() for unit in one.units}
         known.update(unit for one in self._workloads.values() for unit in one.resources.units)
+        # A runner that has started without quorum knows its services only by their drop-ins.
+        with suppress(OSError):
+            known.update(path.parent.stem for path in host_files.drop_ins())
         if not (inquiry.is_for_cluster_unit or inquiry.unit in known or template_of(inquiry.unit) in known):
             return LogAnswer(refusal=f"{inquiry.unit} belongs neither to a highly available service nor to totemd")
         return LogAnswer(bounded(await self._inventory.systemd.log([inquiry.unit])))

@@ -94,20 +94,20 @@ class OlderHostReports(Versions):
     ) -> None:
         super().__init__(host, version, records)
         self._questions = questions
-        self._reports = reports
+        self.reports = reports
         self._is_asked = False
         questions.older[HOST_REPORT] = self._ask
         reports.on_facts = self._tell
 
     def _greeting(self) -> bytes:
-        return b"" if self._reports.inspect is None else bytes(msgpack.packb([False, None]))
+        return b"" if self.reports.inspect is None else bytes(msgpack.packb([False, None]))
 
     def _send(self, *, asks: bool, facts: Mapping[str, object] | None = None) -> None:
         attachment = msgpack.packb([asks, facts], unicode_errors="replace")
         self._questions.send(self._announcement(attachment), SEND_WITHIN_S)
 
     def _ask(self, ident: Ident, data: bytes, nodes: set[NodeId]) -> tuple[()]:
-        if any(map(self._reports.takes_part, nodes)):
+        if any(map(self.reports.takes_part, nodes)):
             self._send(asks=True)
         return ()
 
@@ -121,8 +121,8 @@ class OlderHostReports(Versions):
             case [bool(asks), facts, *_]:
                 # Whoever has asked, they now expect every member's report.
                 self._is_asked |= asks
-                self._reports.reported(sender, facts)
+                self.reports.reported(sender, facts)
                 if asks and self._questions.is_older(sender):
-                    self._reports.asked()
+                    self.reports.asked()
             case _:
                 raise BadPacket("host report damaged", "a member sent an invalid report on its host")

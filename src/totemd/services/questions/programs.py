@@ -20,9 +20,8 @@ class Programs:
     """The questions that wait for a program or are with one, and the programs that wait for a question."""
 
     def __init__(self, host: Host, questions: Questions, trusts_ring: Callable[[], bool]) -> None:
-        self.is_wanted = False
-        self.on_demand: Callable[[], None] = lambda: None
-        """Called when `is_wanted` has been set."""
+        self.on_demand: Callable[[bool], None] = lambda is_wanted: None
+        """Learns whether the programs should run."""
         self._host = host
         self._trusts_ring = trusts_ring
         self._numbers = count(1)
@@ -78,5 +77,4 @@ class Programs:
         self._host.set_timer("linger", LINGER_S, self._update_demand)
 
     def _update_demand(self) -> None:
-        self.is_wanted = bool(self._open)
-        self.on_demand()
+        self.on_demand(bool(self._open))

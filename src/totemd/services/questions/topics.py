@@ -12,6 +12,9 @@ ANSWERS_BYTES_MAX: Final = 768 * 1024
 """The limit for all answers to one question, which a client gets in one frame."""
 TIMEOUT_MAX_S: Final = 300
 
+WANTED_FLAG: Final = "answers-wanted"
+"""The file beside the daemon's socket that makes systemd start the programs that answer."""
+
 DRY_RUN: Final = "dry_run"
 HOST_REPORT: Final = "host_report"
 RELOAD_RESULT: Final = "reload_result"
@@ -36,7 +39,7 @@ class Topic:
 TOPICS: Final = {
     UNIT_LOG: Topic("unit_log", by_program=True),
     ASSESS: Topic("service_change", changes=True, by_program=True),
-    TRY_GUESTS: Topic("service_change", changes=True, by_program=True),
+    TRY_GUESTS: Topic("service_steer", changes=True, by_program=True),
     START_RUNNER: Topic("cluster_shutdown", changes=True, by_program=True),
 }
 """Only daemons ask about other topics."""

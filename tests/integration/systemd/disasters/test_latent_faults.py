@@ -254,3 +254,21 @@ def test_any_node_shows_the_load_and_the_logs_of_another(make_site):
     assert "invalid unit" in site.shell("n2", "totemctl node log n1 '*.service'", check=False)
     command = "setpriv --reuid=65534 --regid=65534 --clear-groups totemctl node log n1 app.service"
     assert "Started" not in site.shell("n2", command, check=False)
+
+
+def test_a_minority_shows_the_logs_and_faults_of_its_members(make_site):
+    site = make_site(4)
+    site.shell("n1", "totemctl service remove app")
+    runner = "systemctl is-active totemd-services"
+    site.wait("the runner exits", lambda: "inactive" in site.shell("n2", runner, check=False))
+    with faults.partitioned(site, [site.node("n1"), site.node("n2")]):
+        site.wait("it is a minority", lambda: len(report(site, "n1", "status")["members"]) == 2)
+        assert not report(site, "n1", "status")["quorate"]
+        assert "totemd[" in site.shell("n1", "totemctl node log n2 totemd.service")
+        assert "n3 is not in the ring" in site.shell("n1", "totemctl node log n3 totemd.service", check=False)
+        site.shell("n2", f"rm {KEY}")
+        site.wait("why names it", lambda: "no key file" in site.shell("n1", "totemctl why", check=False))
+        for name in ("n1", "n2"):
+            site.shell(name, "systemctl stop totemd-files")
+        assert "Stopped" in site.shell("n1", "totemctl node log n2 totemd-files.service")
+        site.wait("the runner exits", lambda: "inactive" in site.shell("n2", runner, check=False))
