@@ -61,4 +61,4 @@ def test_reload_results_and_host_reports_beside_corosync(fourth_release, tmp_pat
         for asker, broken in ((3, [2]), (1, [2, 3])):
             lab.node(broken[-1]).config.write_text("totem {")
             with blocking.connect(lab.node(asker).socket) as client:
-                assert [each.nodeid for each in client.reload().refused] == broken
+                assert list(dict(client.reload().refused)) == broken

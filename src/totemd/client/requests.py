@@ -99,14 +99,14 @@ def member_entry_set(name: str, value: bytes | str | None) -> Request[None]:
 
 def ask(topic: str, data: bytes, nodes: Iterable[NodeId] | None, timeout_s: float) -> Request[tuple[Answer, ...]]:
     """Ask `nodes`, or all members, and return an entry for each. Daemons up to release 0.3.0 refuse the request."""
-    listed = None if nodes is None else list(nodes)
+    listed = None if nodes is None else pack_nodes(tuple(nodes))
     wanted = {"topic": topic, "data": data, "nodes": listed, "timeout_ms": max(1, round(timeout_s * 1000))}
     return Request("ask", wanted, lambda value: _decoding.decode_list(Answer, value, "answers"))
 
 
 def question_take(topics: Iterable[str]) -> Request[TakenQuestion]:
     """Wait for the next question about one of `topics`. For administrators."""
-    return Request("question_take", {"topics": list(topics)}, lambda value: _decoding.decode(TakenQuestion, value))
+    return Request("question_take", {"topics": " ".join(topics)}, lambda value: _decoding.decode(TakenQuestion, value))
 
 
 def question_answer(ident: int, data: bytes) -> Request[None]:

@@ -72,7 +72,7 @@ def fitting(argument: Argument) -> object:
     if not argument.required:
         return argument.default
     words = "viewer", "settled", "stop", "file_rescued", "unit_log"
-    for value in (1, True, "a", b"abc", bytes(32), *words, [], {"hake": "192.0.2.1"}):
+    for value in (1, True, "a", b"abc", bytes(32), *words, {"hake": "192.0.2.1"}):
         try:
             argument.kind.convert(value)
         except ValueError:

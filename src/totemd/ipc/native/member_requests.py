@@ -6,17 +6,16 @@ from typing import Final
 
 from totemd.errors import Code, ServiceError
 from totemd.ha.core.marks import ORDER_ENTRY, STEPS
-from totemd.ipc.native.arguments import BYTES, IDENT, NODE_ID, Argument, Arguments, Kind, choice, integer, text
+from totemd.ipc.native.arguments import BYTES, IDENT, Argument, Arguments, Kind, choice, integer, text
 from totemd.ipc.native.client import Client
 from totemd.ipc.native.services import Services
 from totemd.ipc.native.table import LATER, Request
-from totemd.limits import PROCESSOR_COUNT_MAX
 from totemd.services.api_roles import request_denial
 from totemd.services.client_entries import NAME_MAX, ClientEntries
-from totemd.services.questions.messages import WORD_MAX
 from totemd.services.questions.programs import Programs
 from totemd.services.questions.service import Answers, Question
 from totemd.services.questions.topics import TIMEOUT_MAX_S, TOPICS, Caller
+from totemd.wire.replicas import unpack_nodes
 
 _ENTRIES: Final = -2
 _TAKEN: Final = -3
@@ -101,7 +100,7 @@ def _take(services: Services, client: Client, ident: int, given: Arguments) -> o
 
     programs, owner = _programs(services, client)
     client.begin_later(ident)
-    programs.take(owner, given["topics"], deliver)
+    programs.take(owner, given["topics"].split(), deliver)
     return LATER
 
 
@@ -111,28 +110,19 @@ def _answer(services: Services, client: Client, ident: int, given: Arguments) ->
     return {}
 
 
-def _list_of(kind: Kind) -> Kind:
-    def convert(value: object) -> list[object]:
-        if not isinstance(value, list | tuple) or len(value) > PROCESSOR_COUNT_MAX:
-            raise ValueError
-        return [kind.convert(each) for each in value]
-
-    return Kind(f"a list of up to {PROCESSOR_COUNT_MAX} items, each {kind.allowed}", convert)
-
-
 MEMBER_REQUESTS = (
     Request(
         "ask",
         (
             Argument("topic", choice(*TOPICS)),
             Argument("data", BYTES),
-            Argument("nodes", _list_of(NODE_ID), required=False),
+            Argument("nodes", Kind("node ids of 4 bytes each", unpack_nodes), required=False),
             Argument("timeout_ms", integer(1, TIMEOUT_MAX_S * 1000)),
         ),
         _ask,
         administrative=True,
     ),
-    Request("question_take", (Argument("topics", _list_of(text(WORD_MAX))),), _take, administrative=True),
+    Request("question_take", (Argument("topics", text(1024)),), _take, administrative=True),
     Request("question_answer", (Argument("ident", IDENT), Argument("data", BYTES)), _answer, administrative=True),
     Request("cluster_shutdown", (Argument("step", choice(*STEPS)),), _order_shutdown, administrative=True),
     Request("member_records", (), _member_records, for_readers=True),
