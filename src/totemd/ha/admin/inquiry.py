@@ -52,7 +52,8 @@ def assessed(
         return
     if starting := sorted(view.members.difference(view.present.values())):
         report(f"waiting for {view.label(*starting)} to examine the service")
-    answers = _ask(access, topic, encode(inquiry) if topic == ASSESS else inquiry.name.encode(), view.members, ANSWER_S)
+    data = encode(inquiry) if topic == ASSESS else inquiry.name.encode()
+    answers = _ask(access, topic, data, view.members.difference(view.old_runners()), ANSWER_S)
     if not view.names:
         # The quick ones may have exited while the slow ones started.
         start_runners(access, [nodeid for nodeid, one in answers.items() if not one.failure])
