@@ -59,6 +59,6 @@ def test_reload_results_and_host_reports_beside_corosync(fourth_release, tmp_pat
                 assert wait_until(lambda: fresh_reports(client) == [1, 2, 3], 10)
         check_logs(lab)
         for asker, broken in ((3, [2]), (1, [2, 3])):
-            lab.node(broken[-1]).config.write_text("totem {")
+            lab.node(broken[-1]).conf.write_text("totem {")
             with blocking.connect(lab.node(asker).socket) as client:
                 assert list(dict(client.reload().refused)) == broken

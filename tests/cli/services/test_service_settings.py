@@ -116,7 +116,7 @@ def test_a_full_store_still_takes_a_change(site):
         status = files.status()
         files.set_limits(entries=status["entries"])
         try:
-            assert site.changes("service set web --allow hake")
+            assert site.changes("service set web --allow hake,ling,tope")
             downgrade(site, site.tope)
             assert "--force" in site.ctl("service set web --allow hake,ling", 1).err
             assert site.changes("service set web --allow hake,ling --force")
