@@ -248,9 +248,10 @@ class Totemd(dcs.AbstractDCS):  # type: ignore[misc]
         self._retry_timeout = float(config.get("retry_timeout") or 10)
         self._lease: Lease | None = None
         self._leader_until = -inf
-        self._must_reset_sync = IS_BEFORE_3_2 and not self._ctl
         if not self._ctl:
             Observer(self._socket, self._store, self._directory, self.event).start()
+            if IS_BEFORE_3_2:
+                _start_with_standbys(self._own_standbys)
 
     @property
     def ttl(self) -> int:
@@ -352,23 +353,12 @@ class Totemd(dcs.AbstractDCS):  # type: ignore[misc]
     # Reading
 
     def _load_cluster(self, path: str, loader: Callable[[str], T]) -> T:
-        if self._must_reset_sync:
-            self._run(self._reset_sync)
-            self._must_reset_sync = False
         return loader(path)
 
-    def _reset_sync(self, store: Store) -> None:
-        """Withdraw the synchronous standby that an earlier run of this member has named.
-
-        When Patroni 3.0 starts beside a running primary, it clears synchronous_standby_names, and does not set it again
-        while the key names the standby. A failover would then lose commits. It does so only after its first read.
-        """
-        while (entry := store.find(files.get(self.sync_path, consistent=True))) is not None:
-            state = _json_object(entry) or {}
-            if state.get("leader") != self._name or not state.get("sync_standby"):
-                return
-            if self._put(store, self.sync_path, json.dumps(state | {"sync_standby": None}), entry.version):
-                return
+    def _own_standbys(self) -> list[str]:
+        """Return the standbys that, at the last read, could be promoted in place of this member."""
+        sync = self._cluster.sync
+        return list(sync.members) if sync.leader == self._name else []
 
     def _postgresql_cluster_loader(self, path: str) -> Any:
         return self._cluster_from(self._run(lambda store: store.read_tree(normpath(path))))
@@ -491,6 +481,28 @@ class Totemd(dcs.AbstractDCS):  # type: ignore[misc]
     def _write_leader_optime(self, last_lsn: str) -> bool:
         # Only for members older than Patroni 2.1, which cannot use this driver.
         return True
+
+
+def _start_with_standbys(standbys: Callable[[], list[str]]) -> None:
+    """Make an old Patroni keep synchronous_standby_names when it starts.
+
+    It would clear the setting while the key `sync` still names the standbys, so a failover could lose commits.
+    Withdrawing them from the key instead would leave nobody to promote. Patroni creates its SyncHandler after its first
+    read of the keys, and before it first writes postgresql.conf.
+    """
+    from patroni.postgresql.sync import SyncHandler
+
+    create = SyncHandler.__init__
+
+    def create_with_standbys(handler: Any, postgresql: Any) -> None:
+        create(handler, postgresql)
+        if not postgresql.major_version:
+            # There is no database.
+            return
+        if names := standbys():
+            handler.set_synchronous_standby_names(names)
+
+    SyncHandler.__init__ = create_with_standbys
 
 
 def _user() -> str:

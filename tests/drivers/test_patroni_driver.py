@@ -2,71 +2,26 @@
 
 import json
 import os
-import shutil
 import signal
 import subprocess
 import sys
 import time
 import uuid
-import zipfile
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
-from importlib.util import find_spec
 from pathlib import Path
 from random import Random
 
 import pytest
-from hatchling.builders.wheel import WheelBuilder
 
 from totemd.client import open_files
 from totemd.testing import Cluster
-from totemd_lab.network.reservations import reserve_port
 from totemd_lab.waiting import wait_until
 
-ROOT = Path(__file__).parents[2]
 TTL_S = 5
 RETRY_S = 2
 
 pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.long]
-
-
-@pytest.fixture(scope="module")
-def debian(tmp_path_factory):
-    """The files of Debian's patroni and etcd-server."""
-    subprocess.run([ROOT / "tests/lab/fetch-debs", "patroni"], check=True, timeout=200)
-    tree = tmp_path_factory.mktemp("debian")
-    for name in ("patroni", "etcd-server"):
-        (package,) = (ROOT / "build/debs/patroni").glob(f"{name}_*.deb")
-        subprocess.run(["dpkg-deb", "--extract", package, tree], check=True)
-    return tree
-
-
-@pytest.fixture(scope="module")
-def installed(debian, tmp_path_factory):
-    """A directory for each Patroni, with the driver's wheel unpacked over it."""
-    (wheel,) = WheelBuilder(str(ROOT / "drivers/patroni")).build(directory=str(debian), versions=["standard"])
-    sources = {
-        "debian": debian / "usr/lib/python3/dist-packages/patroni",
-        "pypi": Path(find_spec("patroni").origin).parent,
-    }
-    found = {name: tmp_path_factory.mktemp(name) for name in sources}
-    with zipfile.ZipFile(wheel) as archive:
-        assert [name for name in archive.namelist() if ".dist-info/" not in name] == ["patroni/dcs/totemd.py"]
-        for name, source in sources.items():
-            shutil.copytree(source, found[name] / "patroni")
-            archive.extractall(found[name])
-    return found
-
-
-@pytest.fixture(scope="module")
-def etcd(debian):
-    client, peer = (f"http://127.0.0.1:{reserve_port()}" for _ in range(2))
-    options = {"data-dir": debian / "data", "listen-client-urls": client, "advertise-client-urls": client}
-    options |= {"listen-peer-urls": peer, "initial-advertise-peer-urls": peer, "initial-cluster": f"default={peer}"}
-    command = [debian / "usr/bin/etcd", *(f"--{name}={value}" for name, value in options.items())]
-    with subprocess.Popen(command, stderr=subprocess.DEVNULL) as process:
-        yield {"etcd3": {"url": client}}
-        process.kill()
 
 
 @pytest.fixture(scope="module")
@@ -231,11 +186,10 @@ def test_a_leader_keeps_its_key_through_restarts_and_a_new_ttl(cluster, start):
     assert standby.leader() == "a"
 
 
-def test_only_a_restarted_leader_of_debians_patroni_withdraws_its_standby(start, request):
+def test_no_start_withdraws_the_synchronous_standby(start):
     assert start("a")("sync", "b")
-    for member in (start("b"), start("a", patronictl=True)):
+    for member in (start("b"), start("a", patronictl=True), start("a")):
         assert member("read")["sync"] == ["a", "b"]
-    assert start("a")("read")["sync"] == ["a", None if "[debian]" in request.node.name else "b"]
 
 
 def test_a_deposed_leader_cannot_renew_or_remove_the_key(start):
