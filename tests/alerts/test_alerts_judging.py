@@ -149,6 +149,16 @@ def test_an_announced_pause_raises_no_alert(cluster):
         assert bool(cluster.take()) is not announced
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("seconds", [8.0, 28.0])
+def test_an_absence_during_an_announced_pause_raises_no_alert(cluster, seconds):
+    cluster.lives[3].node.pauses.announce(30, lambda: None, hold=False)
+    cluster.run(0.5)
+    HOST_ACTIONS["stall"](cluster, cluster.hosts[3], seconds)
+    cluster.watch(seconds + 45.0)
+    assert not cluster.take()
+
+
 def test_flapping_alerts_back_off(cluster):
     status, nodes, events = cluster.facts(1)
     warnings = (ClusterWarning("link down", (1, 2), "link 1 to node 2 is down"),)

@@ -263,12 +263,13 @@ def shutdown() -> Request[None]:
     return Request("shutdown", {}, records.nothing)
 
 
-def pause(seconds: int) -> Request[None]:
+def pause(seconds: int, *, hold: bool = False) -> Request[None]:
     """Announce that this host is about to be paused, for example for a virtual machine snapshot.
 
-    The other members do not declare this node failed for `seconds`, counted from when this call returns.
+    For `seconds`, no other node takes over its services, locks or leader roles. With `hold` it also stays in the ring,
+    which delivers no messages while it is paused.
     """
-    return Request("pause", {"seconds": seconds}, records.nothing)
+    return Request("pause", {"seconds": seconds} | ({"hold": True} if hold else {}), records.nothing)
 
 
 def witness_report(report: StoreReport) -> Request[StoreView]:

@@ -195,9 +195,14 @@ def transient_incidents(events: Sequence[HistoryEvent], now: float) -> tuple[Fin
         each
         for each in returns(events, now - RECENT_S)
         if all(left_in(event).get(each.nodes[0]) != "left" for event in each.evidence)
+        and not _was_only_paused(each, events)
     ]
     reported = [event for each in back for event in each.evidence]
     return (*back, *(stall for stall in host_stalls(events, now) if stall.evidence[0] not in reported))
+
+
+def _was_only_paused(back: Finding, events: Sequence[HistoryEvent]) -> bool:
+    return all(event.kind != "started" and back.nodes[0] in paused(events, event.time) for event in back.evidence)
 
 
 def rescues(events: Sequence[HistoryEvent], now: float) -> tuple[Finding, ...]:

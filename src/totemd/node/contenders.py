@@ -72,6 +72,7 @@ class Contenders:
             "overlap": self.overlap(),
             "present": self.present(prefix) if settled else None,
             "members": list(context.members),
+            "paused": list(presence.paused()),
             "entries": list(self._core.records.values(RUNNER_ENTRY).values()) if prefix == RUNNERS else [],
             **(self._going.report() if prefix == RUNNERS else {}),
         }

@@ -371,7 +371,8 @@ class Node:
         )
         self.gate.on_nodelist = self.nodelists.heard
         self.gate.on_kept_out = self.nodelists.refused
-        self.pauses = Pauses(self.service_host("PAUSE"), self.ring, self._pause_announced)
+        self.pauses = Pauses(self.service_host("PAUSE"), self.ring, self._pause_announced, self._pause_must_hold)
+        self.ring.records.declare(capabilities.PAUSE_ABSENCE)
         self.readmissions = Readmissions(self.service_host("TOTEM"), self.ring)
         older_reloads = OlderReloads(self.questions, self.cfg.rounds, self.nodelists.supports_extensions)
         handlers: dict[int, Callable[[NodeId, bytes], None]] = {
@@ -1076,6 +1077,10 @@ class Node:
         """Return how long this node can stall before the other members suspect it."""
         core = self.ring.core
         return core.detector.timing.timeout_s if core.detector.timeouts else core.parameters.token_timeout_s
+
+    def _pause_must_hold(self) -> bool:
+        # Users of libcpg, such as pacemaker and dlm, fence a node that leaves the ring.
+        return self.cpg.has_library_clients or not self.ring.records.all_have(capabilities.PAUSE_ABSENCE)
 
     def _pause_announced(self, nodeid: NodeId, seconds: int) -> None:
         if nodeid == self.nodeid and self.api.keepalives is not None:

@@ -120,6 +120,11 @@ class Presence:
         self.grants_changed(self._ring.core.detector.counted)
         return bool(self._granted)
 
+    def paused(self) -> dict[NodeId, float]:
+        """Return the nodes that have left the ring during an announced pause, with its remaining seconds."""
+        left = self._ring.core.detector.paused(self._context.now)
+        return {nodeid: left_s for nodeid, left_s in left.items() if nodeid not in self._members}
+
     def _new_term(self) -> int:
         self._last_term += 1
         return self._last_term

@@ -138,6 +138,13 @@ class NodeVoting:
     def holds_witness(self) -> bool:
         return self.witness is not None and self.witness.exchange.holds
 
+    def can_spare(self, nodes: Collection[NodeId]) -> bool:
+        rest = [nodeid for nodeid in self._context.members if nodeid not in nodes]
+        if self.witness is not None and self.witness.state == "ready":
+            return any(self.votes().get(nodeid) for nodeid in rest)
+        has_vote = self.holds_witness() or self._ring.core.detector.is_majority(rest)
+        return has_vote and self.suffice(rest)
+
     def seek_vote(self, candidates: Collection[NodeId]) -> float:
         return -inf if self.witness is None else self.witness.seek_vote(candidates)
 

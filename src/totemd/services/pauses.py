@@ -1,4 +1,4 @@
-"""Lets a node announce a planned stall, such as a VM snapshot, so that it is not declared failed.
+"""Lets a node announce a planned stall, such as a VM snapshot, so that it keeps its services and locks.
 
 See protocol/, chapter "Failure detection".
 """
@@ -12,7 +12,7 @@ from totemd.ids import NodeId
 from totemd.services.base import Host, ServiceId
 from totemd.wire.service import SERVICE_HEADER_SIZE, encode_service_header
 
-# The limit is needed because the whole ring delivers no messages while it waits.
+# The limit is needed because a failover, and sometimes the whole ring, waits that long.
 PAUSE_MAX_S: Final = 60
 """The longest planned stall of its host that a node may ask the other members to wait for."""
 
@@ -27,6 +27,8 @@ After this many checks, the daemon replies to the command anyway.
 
 PAUSE_FUNCTION: Final = 2
 _SECONDS: Final = Struct("<H")
+_GO_ON: Final = b"\1"
+"""Follows the seconds if the ring may go on without the sender."""
 
 
 class PausableRing(Protocol):
@@ -39,8 +41,8 @@ class PausableRing(Protocol):
         Only then can a node ask the others to tolerate a planned stall, such as a VM snapshot.
         """
 
-    def expect_silence(self, nodeid: NodeId, seconds: float, now: float) -> None:
-        """Extend the failure timeout for a node that has announced a pause of `seconds`."""
+    def expect_silence(self, nodeid: NodeId, seconds: float, now: float, *, hold: bool = True) -> None:
+        """Record that a member may be paused for `seconds`. With `hold`, the ring waits even if it could go on."""
 
     def pause_is_granted(self) -> bool:
         """Return whether the other members have agreed to wait during this node's planned pause.
@@ -50,21 +52,26 @@ class PausableRing(Protocol):
 
 
 class Pauses:
-    """Sends and receives announcements of planned host stalls, so that a paused node is not declared failed."""
+    """Sends and receives announcements of planned host stalls."""
 
     def __init__(
-        self, host: Host, ring: PausableRing, announced: Callable[[NodeId, int], None] = lambda nodeid, seconds: None
+        self,
+        host: Host,
+        ring: PausableRing,
+        announced: Callable[[NodeId, int], None] = lambda nodeid, seconds: None,
+        must_hold: Callable[[], bool] = lambda: False,
     ) -> None:
         """Set up pause handling. The callback `announced` gets the id of each node that announces a pause, and the
-        pause's length in seconds."""
+        pause's length in seconds. `must_hold` says whether the ring has to wait for this node in any case."""
+        self._must_hold = must_hold
         self._announced = announced
         self._host = host
         self._ring = ring
         self._callers: list[Callable[[], None]] = []
         self._granting: list[Callable[[], None]] = []
 
-    def announce(self, seconds: int, done: Callable[[], None]) -> None:
-        """Announce that this node will stall for up to `seconds`, so that the members do not declare it failed.
+    def announce(self, seconds: int, done: Callable[[], None], *, hold: bool = True) -> None:
+        """Announce that this node will stall for up to `seconds`. Without `hold`, the ring may go on without it.
 
         `done` is called when all members have the announcement. The pause starts at that moment.
 
@@ -78,8 +85,9 @@ class Pauses:
                 "either this node is alone in the ring, or "
                 "not all members of this ring support announced pauses (corosync and older versions of totemd do not)",
             )
-        header = encode_service_header(ServiceId.NODELISTS, PAUSE_FUNCTION, SERVICE_HEADER_SIZE + _SECONDS.size)
-        if self._host.sync_in_progress or not self._host.multicast(header + _SECONDS.pack(seconds), safe=True):
+        body = _SECONDS.pack(seconds) + (b"" if hold or self._must_hold() else _GO_ON)
+        header = encode_service_header(ServiceId.NODELISTS, PAUSE_FUNCTION, SERVICE_HEADER_SIZE + len(body))
+        if self._host.sync_in_progress or not self._host.multicast(header + body, safe=True):
             raise ServiceError(
                 Code.TRY_AGAIN,
                 "cannot ask the other nodes to tolerate a pause of this node now: "
@@ -88,17 +96,18 @@ class Pauses:
         self._callers.append(done)
 
     def receive(self, sender: NodeId, message: bytes) -> None:
-        """Handle a member's announcement of a planned stall, by extending the failure timeout for that member."""
+        """Handle a member's announcement of a planned stall."""
         if len(message) < SERVICE_HEADER_SIZE + _SECONDS.size:
             raise BadPacket("pause truncated", f"{len(message)} bytes")
         (seconds,) = _SECONDS.unpack_from(message, SERVICE_HEADER_SIZE)
         seconds = min(seconds, PAUSE_MAX_S)
+        hold = not message.startswith(_GO_ON, SERVICE_HEADER_SIZE + _SECONDS.size)
         self._host.log(
             "notice",
             f"node {sender} announced a pause (`totemctl node pause`); "
-            f"the ring will wait up to {seconds} s before declaring the node failed",
+            f"{'the ring' if hold else 'a failover'} will wait up to {seconds} s for the node",
         )
-        self._ring.expect_silence(sender, seconds, self._host.now)
+        self._ring.expect_silence(sender, seconds, self._host.now, hold=hold)
         self._announced(sender, seconds)
         if sender == self._host.nodeid and self._callers:
             self._granting.append(self._callers.pop(0))

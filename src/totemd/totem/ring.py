@@ -360,10 +360,10 @@ class Ring:
         self._core.now = now
         grants.bound_stored(self._core, seconds)
 
-    def expect_silence(self, nodeid: NodeId, seconds: float, now: float) -> None:
-        """Do not declare node `nodeid` failed during its announced pause (`totemctl node pause`) of up to `seconds`."""
+    def expect_silence(self, nodeid: NodeId, seconds: float, now: float, *, hold: bool = True) -> None:
+        """Record that a member may be paused for `seconds`. With `hold`, the ring waits even if it could go on."""
         self._core.now = now
-        grants.expect_pause(self._core, nodeid, seconds)
+        grants.pause_announced(self._core, nodeid, seconds, hold=hold)
 
     def pause_is_granted(self) -> bool:
         """Return whether the members have agreed to let this node keep quorum during its `totemctl node pause`."""

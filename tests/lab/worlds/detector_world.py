@@ -57,11 +57,11 @@ def form_anew(world, asker):
     life.call(lambda: life.node.ring.gather_again(Cause(CauseKind.SYNC_STALLED), life.host.clock(world.now)))
 
 
-def announce_pause(world, nodeid, seconds):
+def announce_pause(world, nodeid, seconds, *, hold=True):
     """Announce a pause, and run until the daemon has confirmed it."""
     confirmed = []
     life = world.lives[nodeid]
-    life.call(lambda: life.node.pauses.announce(seconds, lambda: confirmed.append(True)))
+    life.call(lambda: life.node.pauses.announce(seconds, lambda: confirmed.append(True), hold=hold))
     assert world.run(1, lambda: confirmed)
 
 

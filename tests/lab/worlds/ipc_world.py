@@ -93,7 +93,7 @@ class PatientRing:
 
     notices_silence = True
 
-    def expect_silence(self, nodeid: NodeId, seconds: float, now: float) -> None:
+    def expect_silence(self, nodeid: NodeId, seconds: float, now: float, *, hold: bool = True) -> None:
         pass
 
 

@@ -4,12 +4,13 @@ This keeps the locks from expiring while the ring is stalled. protocol/20-files.
 this is safe.
 """
 
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from math import inf
 from typing import Final
 
 from totemd.files.core.leases import Leases
 from totemd.files.core.state import State
+from totemd.ids import NodeId
 from totemd.record import record
 
 TIMEOUT_S: Final = 2.0, 60.0
@@ -82,6 +83,10 @@ class Extensions:
         """Record that a local client is about to request a lock that lasts `lease_s` seconds unless renewed."""
         # A short lease lowers `timeout_s`, so that a hang of this process does not delay the expiry for long.
         self._requested_s = min(self._requested_s, lease_s)
+
+    def spare(self, paused: Mapping[NodeId, float], now: float) -> None:
+        """Keep the locks of the nodes that the daemon reports as paused."""
+        self._leases.spare(paused, self._state.locks.all(), now)
 
     def review(self, now: float) -> None:
         """Forget expired locks, and find the shortest time to live among the locks that local clients hold or await.

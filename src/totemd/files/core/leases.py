@@ -18,6 +18,7 @@ from totemd.files.core.locks import LEASE_MS, Lock
 from totemd.files.core.messages import Member
 from totemd.files.core.operation_bytes import unpack
 from totemd.files.core.operations import Expire
+from totemd.ids import NodeId
 from totemd.record import record
 
 GRACE: Final = 1.02
@@ -25,6 +26,9 @@ GRACE: Final = 1.02
 
 GRACE_S: Final = 0.2
 """A safety margin, in seconds, that is added to a lock's lease before the lock is expired."""
+
+RETURN_S: Final = 5.0
+"""The time that a node gets after its announced pause, to rejoin and renew its locks."""
 
 STALE_MAX: Final = 1000
 """The heap of lock expiry times is rebuilt when its size exceeds 2 * (valid entries) + this number.
@@ -76,6 +80,8 @@ class Leases:
 
         Empty while file replication is suspended, as during a membership change.
         """
+        self._spared: dict[tuple[str, int], float] = {}
+        """Until when the locks of paused nodes do not expire, by name and token."""
         self._heap: list[tuple[float, str]] = []
         self._deferred: list[tuple[bytes, Countdown]] = []
         """Lock expiry times received from other nodes, saved until this node's lock table is up to date.
@@ -180,6 +186,14 @@ class Leases:
         """Restart the expiry timer of the cluster lock `name`, giving the lock its full time to live (lease)."""
         self._set(Countdown(now + _wait_s(lock.lease_ms), _expiry(name, lock), lock.holder.life == self._incarnation))
 
+    def spare(self, paused: Mapping[NodeId, float], locks: Mapping[str, Lock], now: float) -> None:
+        """Keep the locks of absent nodes for the remaining seconds of their announced pauses."""
+        self._spared = {key: until for key, until in self._spared.items() if until > now}
+        for name, lock in locks.items():
+            member = self._member_by_incarnation.get(lock.holder.life)
+            if member is not None and member[0] in paused:
+                self._spared[name, lock.token] = now + paused[member[0]] + RETURN_S
+
     def _set(self, countdown: Countdown) -> None:
         name = countdown.expire.name
         self._countdowns[name] = countdown
@@ -206,7 +220,12 @@ class Leases:
         while self.next_deadline() <= now:
             _, name = heappop(self._heap)
             del self._due[name]
-            found.append(self._countdowns[name].expire)
+            countdown = self._countdowns[name]
+            spared_until = self._spared.get((name, countdown.expire.token), now)
+            if spared_until > now:
+                self._set(Countdown(spared_until, countdown.expire, countdown.is_own))
+            else:
+                found.append(countdown.expire)
         return found
 
     # Stores that have restarted, or have caught up, take over the countdowns of the others.

@@ -594,6 +594,8 @@ class FileStore:
                     # The answer precedes the delivery of this store's next hello.
                     self._records_daemon.tell(requests.member_records())
                 self.replica.view((self.nodeid, os.getpid()), members, now)
+                if self.presence is not None:
+                    self.presence.members_changed()
                 self._has_tried_to_join.set()
         elif isinstance(event, Countdowns):
             try:

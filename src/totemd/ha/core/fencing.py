@@ -148,7 +148,7 @@ class Fencer:
         if owner.instance in (self._lease.present or ()):
             is_blocked = (placement.signalled_state or found.state) == Condition.BLOCKED.value
             return Cause.BLOCKED if is_blocked and not found.terms.watchdog_s else None
-        if found.terms.allows_takeover:
+        if found.terms.allows_takeover or owner.nodeid in self._lease.paused:
             return None
         if owner.nodeid not in self._lease.members:
             return Cause.ABSENT

@@ -186,6 +186,8 @@ class LeaseState:
     """Whether the members that are not going would lack quorum."""
     dispensable: tuple[NodeId, ...] = ()
     """Those of them without which the rest would still have quorum."""
+    paused: tuple[NodeId, ...] = ()
+    """The nodes that have left the ring during an announced pause. They do not count as absent yet."""
 
 
 Done: TypeAlias = Callable[[int, float], None]
@@ -318,7 +320,8 @@ class Ownership:
             self._set_deadlines()
         if self._submitted is not None and self._confirms(self._submitted.terms, self._submitted.term):
             self._submitted.at = sent_at
-        is_absent = self.record and lease.present is not None and self.record.owner.instance not in lease.present
+        owner = self.record.owner if self.record and self.record.owner.nodeid not in lease.paused else None
+        is_absent = owner and lease.present is not None and owner.instance not in lease.present
         # OWN-5: only a poll that was sent after this version was read says anything about its owner.
         if is_absent and lease.term and not lease.overlap and sent_at >= self._seen_at and self._absent_at is None:
             self._absent_at = now

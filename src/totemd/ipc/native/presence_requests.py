@@ -52,7 +52,8 @@ def _watch(services: Services, client: Client, ident: int, given: Arguments) -> 
 
 def _confirm(services: Services, client: Client, ident: int, given: Arguments) -> object:
     term, nodes = _presence(services).confirm(client.credentials.pid, given["timeout_ms"] / 1000)
-    return {"term": term, "nodes": list(nodes)}
+    paused = [[nodeid, left_s] for nodeid, left_s in _presence(services).paused().items()]
+    return {"term": term, "nodes": list(nodes), "paused": paused}
 
 
 def _poll(services: Services, client: Client, ident: int, given: Arguments) -> object:

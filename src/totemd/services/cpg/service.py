@@ -101,6 +101,11 @@ class Cpg:
         """
         self._observers[group] = observer
 
+    @property
+    def has_library_clients(self) -> bool:
+        """Whether a local program is connected through libcpg."""
+        return bool(self._connected)
+
     # requests
 
     def connect(self, endpoint: Listener) -> None:

@@ -179,6 +179,21 @@ def bound_stored(core: Core, seconds: float) -> None:
         _exchange_longer_grants(core)
 
 
+def pause_announced(core: Core, nodeid: NodeId, seconds: float, *, hold: bool) -> None:
+    """Record a member's pause. The ring waits only while a paused member has asked for that, or is needed."""
+    detector = core.detector
+    detector.announced[nodeid] = core.now + seconds, hold
+    left = {each: left_s for each, left_s in detector.paused(core.now).items() if each in core.membership.memb}
+    left[nodeid] = seconds
+    wait_s = 0.0
+    for each, left_s in left.items():
+        if detector.announced[each][1] or not detector.voting.can_spare([one for one in left if left[one] >= left_s]):
+            wait_s = max(wait_s, left_s)
+    for each, left_s in left.items():
+        if each == nodeid or not detector.announced[each][1]:
+            expect_pause(core, each, min(left_s, wait_s))
+
+
 def expect_pause(core: Core, nodeid: NodeId, seconds: float) -> None:
     """Do not declare member `nodeid` failed during its announced pause (`totemctl node pause`) of up to `seconds`."""
     detector = core.detector

@@ -113,14 +113,15 @@ def _start_quarantine(core: Core, nodeid: NodeId, measured: Mapping[Cut, Measure
     links = {cut: path for cut, path in measured.items() if nodeid in cut and (cut[0] in ring or cut[1] in ring)}
     marks = detector.recent_marks(nodeid, core.now)
     reason = evidence.reason_for(nodeid, links)
-    if reason in (Reason.SILENT, Reason.CUT) and sum([was_silent for _, was_silent in marks]) > 1:
+    is_excused = reason is Reason.SILENT and nodeid in detector.paused(core.now)
+    if not is_excused and reason in (Reason.SILENT, Reason.CUT) and sum([was_silent for _, was_silent in marks]) > 1:
         reason = Reason.FLAPPING
     case = detector.quarantine.exclude(nodeid, reason, core.now)
     admission.take_evidence(core, case, reason, evidence.faults_of(nodeid, links))
     # The eviction counts against the node, and lengthens its quarantines, only if there is evidence of the fault and
     # the remaining nodes are a majority. A ring without quorum tries a node again before its wait is over, several
     # times a second. That is still the same fault.
-    if (case.evidence or marks) and detector.is_majority(ring) and core.now >= case.not_before:
+    if (case.evidence or marks) and not is_excused and detector.is_majority(ring) and core.now >= case.not_before:
         detector.quarantine.strike(nodeid, core.now, detector.timing)
     return reason
 
@@ -138,6 +139,11 @@ def ring_installed(core: Core) -> None:
     detector.guards = len(members) > 1
     detector.lease.install(members, membership.ring.seq, membership.trans, membership.recovery.withheld)
     detector.pauses = {nodeid: until for nodeid, until in detector.pauses.items() if nodeid in members and until > now}
+    # A pause ends with its node's return. That node itself sees the majority leave or arrive.
+    back = [nodeid for nodeid in membership.memb if nodeid not in membership.trans]
+    if not detector.is_majority(membership.trans):
+        back.append(core.me)
+    detector.announced = {nodeid: detector.announced[nodeid] for nodeid in detector.paused(now) if nodeid not in back}
     detector.marks = {nodeid: marks for nodeid, marks in detector.marks.items() if nodeid in membership.trans}
     detector.gone, detector.suspects, detector.renounced = set(), [], False
     detector.links = {nodeid: link for nodeid, link in detector.links.items() if nodeid in listed}

@@ -39,6 +39,9 @@ class Voting(Protocol):
     def holds_witness(self) -> bool:
         """Return whether this node has the extra vote of the witness, a two-node cluster's tie-breaking server."""
 
+    def can_spare(self, nodes: Collection[NodeId]) -> bool:
+        """Return whether the other members would have a majority and quorum, if need be with the witness's vote."""
+
     def seek_vote(self, candidates: Collection[NodeId]) -> float:
         """Request the witness's vote if a new ring of `candidates` would need it for quorum.
 
@@ -73,6 +76,9 @@ class NoVoting:
         """Ignore this update of which members' votes count towards quorum, because there is no quorum service."""
 
     def holds_witness(self) -> bool:
+        return False
+
+    def can_spare(self, nodes: Collection[NodeId]) -> bool:
         return False
 
     def seek_vote(self, candidates: Collection[NodeId]) -> float:
@@ -111,8 +117,10 @@ class Detector:
         """Whether the failure detector may declare nodes failed."""
         self.guards = False
         """Whether the installed ring uses totemd's failure detector and has other members for this node to monitor."""
+        self.announced: dict[NodeId, tuple[float, bool]] = {}
+        """When each announced pause ends, and whether its node asked the ring to wait. It may have left the ring."""
         self.pauses: dict[NodeId, float] = {}
-        """For each member that has announced a pause (`totemctl node pause`), the time at which the pause ends."""
+        """Until when the ring waits for each paused member."""
         self.pause_granted_at = inf
         """When this node became ready for all pauses announced with `totemctl node pause`; inf if it is not ready yet.
 
@@ -242,6 +250,10 @@ class Detector:
         Each is a pair: the time, and whether the node was completely unresponsive.
         """
         return [mark for mark in self.marks.get(nodeid, ()) if now - mark[0] <= self.timing.memory_s]
+
+    def paused(self, now: float) -> dict[NodeId, float]:
+        """Return the remaining seconds of each announced pause."""
+        return {nodeid: until - now for nodeid, (until, _) in self.announced.items() if until > now}
 
     def is_majority(self, nodes: Collection[NodeId]) -> bool:
         """Return whether `nodes` together have more than half of all configured votes."""

@@ -249,7 +249,7 @@ def _count_stall(core: Core, nodeid: NodeId, *, is_silent: bool) -> int:
     """
     detector, now = core.detector, core.now
     marks = detector.marks[nodeid] = detector.recent_marks(nodeid, now)
-    if now < detector.pauses.get(nodeid, -inf):
+    if now < detector.pauses.get(nodeid, -inf) or (is_silent and nodeid in detector.paused(now)):
         return 0
     heard_at = max(detector.link(nodeid, now).heard_at, detector.visited_at)
     if not (is_silent and marks and marks[-1][0] > heard_at):

@@ -12,6 +12,7 @@ import trio
 
 from totemd.client import requests
 from totemd.client.errors import TotemdClientError
+from totemd.client.records import as_map
 from totemd.files.core.extensions import POLLS, Extensions
 from totemd.files.store.daemon import Daemon
 from totemd.files.store.readiness import Readiness
@@ -49,6 +50,10 @@ class Presence:
                     return len(await self._connection.ask(requests.cpg_members(group))) > 0
         return False
 
+    def members_changed(self) -> None:
+        """Poll at once, to learn whether a node that has left is only paused."""
+        self._wanted.set()
+
     async def confirm(self) -> None:
         """Ask totemd whether this node is still in contact with a majority, and wait until the answer is recorded.
 
@@ -85,7 +90,11 @@ class Presence:
                 reviewed_at = trio.current_time()
                 extensions.review(reviewed_at)
             self._in_flight, self._answered, self._wanted = self._answered, trio.Event(), trio.Event()
-            extensions.confirmed(*await connection.ask(requests.presence_confirm(extensions.timeout_s)))
+            confirm = requests.presence_confirm(extensions.timeout_s)
+            reply = await connection.ask(requests.Request(confirm.do, confirm.arguments, as_map))
+            extensions.confirmed(*confirm.decode(reply))
+            if paused := reply.get("paused"):
+                extensions.spare(dict(paused), trio.current_time())
             self._in_flight.set()
             with trio.move_on_at(reviewed_at + extensions.timeout_s / POLLS):
                 await self._wanted.wait()
