@@ -147,3 +147,28 @@ def test_the_ipmi_driver_is_used_if_it_resets_and_can_be_disarmed(device, tmp_pa
     assert (driver.feed(5).rpartition(" ")[2], device.armed) == (advice, not advice)
     assert (driver.feed(0), device.armed) == ("", False)
     assert "no watchdog device" in Watchdog(tmp_path / "watchdog1", tmp_path, tmp_path).feed(5)
+
+
+LOADED = "6,512,9000,-;softdog: initialized. soft_noboot={} soft_margin=60 sec soft_panic=0 (nowayout=0)\n"
+OPTIONS = "options softdog soft_margin=9 soft_noboot=1\n"
+
+
+@pytest.mark.parametrize("identity", ["Software Watchdog", "iTCO_wdt"])
+@pytest.mark.parametrize(
+    ("files", "only_logs"),
+    [
+        ({}, False),
+        ({"sys/module/softdog/parameters/soft_noboot": "1\n"}, True),
+        ({"dev/kmsg": LOADED.format(0) + LOADED.format(2)}, True),
+        ({"dev/kmsg": LOADED.format(1) + LOADED.format(0), "etc/modprobe.d/a.conf": OPTIONS}, False),
+        ({"dev/kmsg": "6,9,9,-;other\n", "etc/modprobe.d/a.conf": OPTIONS}, True),
+        ({"lib/modprobe.d/a.conf": OPTIONS, "etc/modprobe.d/a.conf": f"# {OPTIONS}"}, False),
+        ({"proc/cmdline": "quiet softdog.soft_noboot=1\n"}, True),
+    ],
+)
+def test_a_softdog_that_only_logs_is_refused(tmp_path, identity, files, only_logs):
+    for name, text in (files | {"dev/watchdog0": "", "sys/class/watchdog/watchdog0/identity": f"{identity}\n"}).items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(text)
+    problem = Watchdog(tmp_path / "dev/watchdog0", tmp_path / "sys", tmp_path).problem()
+    assert problem.endswith("soft_noboot=0") if only_logs and identity != "iTCO_wdt" else not problem

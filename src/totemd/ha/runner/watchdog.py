@@ -7,8 +7,10 @@ import errno
 import fcntl
 import json
 import os
+import re
 import struct
 from contextlib import suppress
+from functools import lru_cache
 from pathlib import Path
 from typing import Final
 
@@ -21,6 +23,7 @@ WDIOF_MAGICCLOSE: Final = 0x100
 WDIOC_GETSUPPORT: Final = 0x40285700 if os.uname().machine.startswith(("ppc", "mips", "sparc")) else 0x80285700
 _INFO: Final = struct.Struct("I4x32s")
 _SECONDS: Final = struct.Struct("i")
+_LOG_RECORDS_MAX: Final = 100_000
 _ARMED: Final = "watchdog-armed"
 _SCOPE: Final = "watchdog-scope"
 """A file with the device and the services that rely on it, for whoever ends them after the runner's death."""
@@ -33,6 +36,42 @@ def left_armed(sysfs: Path = Path("/sys"), run: Path = RUN) -> tuple["Watchdog",
             device, names = json.loads((run / _SCOPE).read_bytes())
             return Watchdog(Path(device), sysfs, run), names
     return None
+
+
+@lru_cache(maxsize=1)
+def _only_logs(sysfs: Path, attributes: Path, inode: int) -> bool:
+    """Return whether a device is softdog with soft_noboot. Its `inode` changes when the module is loaded again."""
+    if (attributes / "identity").read_text().strip() != "Software Watchdog":
+        return False
+    with suppress(FileNotFoundError):
+        return (sysfs / "module/softdog/parameters/soft_noboot").read_text().strip() != "0"
+    # Mainline kernels do not export the parameter, but log it. If that line is gone, the configuration has to do.
+    values = _logged_noboot(sysfs.parent) or _configured_noboot(sysfs.parent)
+    return bool(values) and values[-1] != b"0"
+
+
+def _logged_noboot(root: Path) -> list[bytes]:
+    values: list[bytes] = []
+    with suppress(FileNotFoundError, PermissionError), (root / "dev/kmsg").open("rb", buffering=0) as log:
+        os.set_blocking(log.fileno(), False)
+        for _ in range(_LOG_RECORDS_MAX):
+            # EPIPE: the kernel has overwritten the next record.
+            with suppress(BrokenPipeError):
+                if not (entry := log.read(8192)):
+                    break
+                values += re.findall(rb";softdog: .*soft_noboot=(-?\d+)", entry)
+    return values
+
+
+def _configured_noboot(root: Path) -> list[bytes]:
+    places = ("lib", "usr/lib", "usr/local/lib", "run", "etc")
+    files = {file.name: file for place in places for file in (root / place).glob("modprobe.d/*.conf")}
+    values: list[bytes] = []
+    for file in (*(files[name] for name in sorted(files)), root / "proc/cmdline"):
+        with suppress(FileNotFoundError):
+            text = re.sub(rb"\\\n|#.*", b"", file.read_bytes())
+            values += re.findall(rb'(?:options\s+softdog\s.*|\bsoftdog\.)soft[_-]noboot="?(-?\w+)', text)
+    return values
 
 
 class Watchdog:
@@ -90,6 +129,10 @@ class Watchdog:
                 return f"the watchdog {self._device} cannot be disarmed: load its driver with nowayout=0"
             if (attributes / "state").read_text().strip() == "active" and not self._armed.exists():
                 return self._in_use()
+        with suppress(OSError):
+            # A device that was left armed has passed this check, and must be disarmed in any case.
+            if not self._armed.exists() and _only_logs(self._sysfs, attributes, attributes.stat().st_ino):
+                return f"the watchdog {self._device} would not reset the host: load softdog with soft_noboot=0"
         return ""
 
     def _in_use(self) -> str:
