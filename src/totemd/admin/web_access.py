@@ -18,7 +18,7 @@ from totemd.admin.session import Session
 from totemd.client.errors import Refused
 from totemd.client.files import FileEntry
 from totemd.client.records import Node, as_map
-from totemd.client.requests import Request
+from totemd.client.requests import Request, member_records
 from totemd.config.uidgid import WEB_USER
 from totemd.ha.core.documents import InvalidDocument, decode, encode
 from totemd.ha.core.model import DEFINITIONS, Definition
@@ -40,6 +40,7 @@ from totemd.host.web.settings import (
     link_to,
 )
 from totemd.record import record
+from totemd.totem.capabilities import RECORD
 
 PROBE_TIMEOUT_S: Final = 2.0
 PROBE_INTERVAL_S: Final = 0.3
@@ -265,15 +266,21 @@ def _authority(
         authority = Authority.decode(files[KEY])
     except ValueError:
         raise CommandError(f"{KEY} is damaged: replace it with totemctl web enable --new-authority") from None
-    current = authority.first
+    current = authority.latest()
     with suppress(ValueError):
-        published = x509.load_pem_x509_certificate(files.get(AUTHORITY, b""))
-        if published.public_key() == current.public_key():
-            current = published
+        current = authority.latest(x509.load_pem_x509_certificate(files.get(AUTHORITY, b"")))
     scope = widened(scope_of(current), hosts, domains)
     if set(scope) == set(scope_of(current)):
         return authority, current, "kept"
-    return authority, authority.certificate(scope, now), "widened"
+    return authority, authority.certificate(scope, now, with_new_key=_all_send_chains(session)), "widened"
+
+
+def _all_send_chains(session: Session) -> bool:
+    """Return False beside release 0.3.0, which signs only with the authority's first key."""
+    try:
+        return all(RECORD in member.capabilities for member in session.daemon.call(member_records()))
+    except Refused:
+        return False
 
 
 def _write(session: Session, files: dict[str, FileEntry], contents: dict[str, bytes]) -> bool:

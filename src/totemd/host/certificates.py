@@ -23,6 +23,10 @@ CERTIFICATE_FILE: Final = "join_certificate.pem"
 
 FILE_SIZE_MAX: Final = 65536
 
+PINNED_LIFETIME: Final = timedelta(days=100 * 365)
+BROWSER_LIFETIME: Final = timedelta(days=820)
+"""Apple's systems refuse a server certificate that is valid for more than 825 days."""
+
 
 def open_certificate(state_dir: Path, name: str = CERTIFICATE_FILE) -> tuple[ssl.SSLContext, bytes]:
     """Load or create the certificate file `name`. Return (a TLS server context, the SHA-256 fingerprint).
@@ -48,7 +52,7 @@ def own_certificate(file: Path, names: Iterable[str] = ()) -> bytes:
     """Return the SHA-256 fingerprint of the certificate in `file`, which also holds the private key.
 
     If there is no usable certificate, create one for the host names or addresses in `names`. This blocks on disk IO,
-    and raises MachineError on failure.
+    and raises MachineError on failure. One with names is for browsers, and expires.
     """
     data = read_file(file, FILE_SIZE_MAX)
     if data is None or not _is_usable(data):
@@ -77,12 +81,13 @@ def _generate(names: Iterable[str]) -> bytes:
     from cryptography import x509
     from cryptography.hazmat.primitives import hashes, serialization
     from cryptography.hazmat.primitives.asymmetric import ec
-    from cryptography.x509.oid import NameOID
+    from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
     key = ec.generate_private_key(ec.SECP256R1())
     subject = x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, "totemd")])
-    # Neither the subject nor the dates are checked: a join ticket carries its own expiry.
-    begin = datetime.now(UTC) - timedelta(days=365)
+    hosts = [_host(name) for name in names]
+    # Nodes and witnesses check neither the subject nor the dates: a join ticket carries its own expiry.
+    begin = datetime.now(UTC) - timedelta(days=1 if hosts else 365)
     builder = (
         x509.CertificateBuilder()
         .subject_name(subject)
@@ -90,9 +95,9 @@ def _generate(names: Iterable[str]) -> bytes:
         .public_key(key.public_key())
         .serial_number(int.from_bytes(os.urandom(16), "big") | 1)
         .not_valid_before(begin)
-        .not_valid_after(begin + timedelta(days=100 * 365))
+        .not_valid_after(begin + (BROWSER_LIFETIME if hosts else PINNED_LIFETIME))
+        .add_extension(x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH]), critical=False)
     )
-    hosts = [_host(name) for name in names]
     if hosts:
         builder = builder.add_extension(x509.SubjectAlternativeName(hosts), critical=False)
     certificate = builder.sign(key, hashes.SHA256())

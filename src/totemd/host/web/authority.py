@@ -1,13 +1,16 @@
 """The cluster's certificate authority for the web UI.
 
 A browser that trusts an authority believes it about any site. This one therefore has name constraints, and can sign
-only server certificates. To widen its scope, it gets a new certificate with the same key and subject.
+only server certificates. To widen its scope, it gets a new certificate with a new key, because OpenSSL and GnuTLS try
+only one trusted certificate per key. A server's chain leads from the earliest key that covers it through all later
+ones, so a client may trust any of those. The subject stays, or GnuTLS would look only for the last two.
 """
 
 from collections.abc import Iterable, Sequence
 from datetime import datetime, timedelta
 from ipaddress import ip_address, ip_network
-from typing import Final, Self
+from itertools import pairwise
+from typing import Final, NamedTuple, Self
 
 from cryptography import x509
 from cryptography.exceptions import UnsupportedAlgorithm
@@ -20,6 +23,8 @@ from totemd.host.web.settings import KEY_MARK, in_scope, is_address
 AUTHORITY_LIFETIME: Final = timedelta(days=20 * 365)
 LIFETIME: Final = timedelta(days=30)
 CLOCK_TOLERANCE: Final = timedelta(days=1)
+KEYS_MAX: Final = 7
+"""Firefox accepts six intermediate certificates. Further widenings keep the last key."""
 
 PRIVATE_NETWORKS: Final = (
     *("10.0.0.0/8", "172.16.0.0/12", "192.168.0.0/16", "100.64.0.0/10", "198.18.0.0/15", "127.0.0.0/8"),
@@ -28,6 +33,7 @@ PRIVATE_NETWORKS: Final = (
 """In every scope, so that later nodes and floating addresses are covered. No public site is in these networks."""
 
 PEM: Final = serialization.Encoding.PEM
+_BEGIN: Final = b"-----BEGIN PRIVATE KEY-----"
 
 
 def widened(scope: Sequence[str], hosts: Iterable[str], domains: Iterable[str]) -> tuple[str, ...]:
@@ -65,12 +71,32 @@ def key_text(key: ec.EllipticCurvePrivateKey) -> bytes:
     return key.private_bytes(PEM, serialization.PrivateFormat.PKCS8, serialization.NoEncryption())
 
 
-class Authority:
-    """The authority's key and its first certificate."""
+class _Root(NamedTuple):
+    key: ec.EllipticCurvePrivateKey
+    certificate: x509.Certificate
 
-    def __init__(self, key: ec.EllipticCurvePrivateKey, first: x509.Certificate) -> None:
-        self._key = key
+    @classmethod
+    def decode(cls, data: bytes) -> Self:
+        try:
+            key, certificate = serialization.load_pem_private_key(data, None), x509.load_pem_x509_certificate(data)
+            scope_of(certificate)
+        except (TypeError, UnsupportedAlgorithm, x509.ExtensionNotFound) as error:
+            raise ValueError(str(error)) from None
+        if not isinstance(key, ec.EllipticCurvePrivateKey) or key.public_key() != certificate.public_key():
+            raise ValueError("a key does not belong to its certificate")
+        return cls(key, certificate)
+
+    def sign(self, builder: x509.CertificateBuilder) -> bytes:
+        signer = x509.AuthorityKeyIdentifier.from_issuer_public_key(self.key.public_key())
+        return builder.add_extension(signer, critical=False).sign(self.key, hashes.SHA256()).public_bytes(PEM)
+
+
+class Authority:
+    """The authority's keys, each with a certificate, oldest first."""
+
+    def __init__(self, key: ec.EllipticCurvePrivateKey, first: x509.Certificate, *later: _Root) -> None:
         self.first = first
+        self._roots = [_Root(key, first), *later]
 
     @classmethod
     def create(cls, cluster: str, scope: Sequence[str], now: datetime) -> Self:
@@ -84,27 +110,39 @@ class Authority:
     @classmethod
     def decode(cls, data: bytes) -> Self:
         """Parse the key file. Raise ValueError if it is damaged."""
-        try:
-            key, first = serialization.load_pem_private_key(data, None), x509.load_pem_x509_certificate(data)
-            scope_of(first)
-        except (TypeError, UnsupportedAlgorithm, x509.ExtensionNotFound) as error:
-            raise ValueError(str(error)) from None
-        matches = isinstance(key, ec.EllipticCurvePrivateKey) and key.public_key() == first.public_key()
-        if not (matches and data.startswith(KEY_MARK)):
+        if not data.startswith(KEY_MARK):
             raise ValueError("it was not written by totemctl web enable")
-        assert isinstance(key, ec.EllipticCurvePrivateKey)
-        return cls(key, first)
+        first, *later = (_Root.decode(_BEGIN + each) for each in data.split(_BEGIN)[1:])
+        return cls(first.key, first.certificate, *later)
 
     def encode(self) -> bytes:
         """Return the content of the key file."""
-        return KEY_MARK + key_text(self._key) + self.first.public_bytes(PEM)
+        return KEY_MARK + b"".join(key_text(key) + certificate.public_bytes(PEM) for key, certificate in self._roots)
 
-    def certificate(self, scope: Sequence[str], now: datetime) -> x509.Certificate:
-        """Make another certificate for the authority itself."""
-        return _self_signed(self._key, self.first.subject, scope, now)
+    def latest(self, published: x509.Certificate | None = None) -> x509.Certificate:
+        """Return the newest certificate. Release 0.3.0 may have `published` one without adding it to the key file."""
+        key = self._roots[0].key
+        if (
+            published
+            and published != self.first
+            and len(self._roots) == 1
+            and published.public_key() == key.public_key()
+        ):
+            self._roots.append(_Root(key, published))
+        return self._roots[-1].certificate
+
+    def certificate(self, scope: Sequence[str], now: datetime, *, with_new_key: bool = False) -> x509.Certificate:
+        """Add another certificate for the authority itself."""
+        key = self._roots[-1].key
+        if with_new_key and len({key_text(root.key) for root in self._roots}) < KEYS_MAX:
+            key = new_key()
+        elif len(self._roots) > 1:
+            self._roots.pop()
+        self._roots.append(_Root(key, _self_signed(key, self.first.subject, scope, now, KEYS_MAX - 1)))
+        return self.latest()
 
     def issue(self, public_key: bytes, hosts: Sequence[str], now: datetime) -> bytes:
-        """Return a server certificate for `hosts` as PEM. Raise ValueError if the DER `public_key` is invalid."""
+        """Return a certificate for `hosts` with its chain, as PEM. Raise ValueError for an invalid DER `public_key`."""
         try:
             key = serialization.load_der_public_key(public_key)
         except UnsupportedAlgorithm as error:
@@ -112,13 +150,16 @@ class Authority:
         if not isinstance(key, ec.EllipticCurvePublicKey):
             raise ValueError("expected an EC public key")
         names = [x509.IPAddress(ip_address(host)) if is_address(host) else x509.DNSName(host) for host in hosts]
-        return (
-            _builder(key, _subject("totemd web UI"), self.first.subject, now, LIFETIME, is_authority=False)
-            .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(self._key.public_key()), critical=False)
-            .add_extension(x509.SubjectAlternativeName(names), critical=False)
-            .sign(self._key, hashes.SHA256())
-            .public_bytes(PEM)
-        )
+        scopes = [(root, scope_of(root.certificate)) for root in self._roots]
+        covering = {key_text(root.key): root for root, scope in scopes if all(in_scope(host, scope) for host in hosts)}
+        roots, issuer = list(covering.values()) or self._roots[:1], self.first.subject
+        # No common name: without a DNS name, GnuTLS would check it against the name constraints.
+        subject = x509.Name([x509.NameAttribute(NameOID.ORGANIZATION_NAME, "totemd web UI")])
+        leaf = _builder(key, subject, issuer, now, LIFETIME)
+        chain = roots[0].sign(leaf.add_extension(x509.SubjectAlternativeName(names), critical=False))
+        for depth, (earlier, later) in enumerate(pairwise(roots)):
+            chain += later.sign(_builder(earlier.key.public_key(), issuer, issuer, now, LIFETIME, depth))
+        return chain
 
 
 def _subject(name: str) -> x509.Name:
@@ -126,7 +167,7 @@ def _subject(name: str) -> x509.Name:
 
 
 def _self_signed(
-    key: ec.EllipticCurvePrivateKey, subject: x509.Name, scope: Sequence[str], now: datetime
+    key: ec.EllipticCurvePrivateKey, subject: x509.Name, scope: Sequence[str], now: datetime, path_length: int = 0
 ) -> x509.Certificate:
     names = [each for each in scope if "/" not in each]
     permitted: list[x509.GeneralName] = [x509.DNSName(name) for name in dict.fromkeys(n.lstrip(".") for n in names)]
@@ -139,7 +180,7 @@ def _self_signed(
         and name[0] != "."
     ]
     return (
-        _builder(key.public_key(), subject, subject, now, AUTHORITY_LIFETIME, is_authority=True)
+        _builder(key.public_key(), subject, subject, now, AUTHORITY_LIFETIME, path_length)
         .add_extension(x509.NameConstraints(permitted, excluded or None), critical=True)
         .sign(key, hashes.SHA256())
     )
@@ -151,9 +192,9 @@ def _builder(
     issuer: x509.Name,
     now: datetime,
     lifetime: timedelta,
-    *,
-    is_authority: bool,
+    path_length: int | None = None,
 ) -> x509.CertificateBuilder:
+    is_authority = path_length is not None
     usage = x509.KeyUsage(
         digital_signature=not is_authority,
         key_cert_sign=is_authority,
@@ -173,7 +214,7 @@ def _builder(
         .serial_number(x509.random_serial_number())
         .not_valid_before(now - CLOCK_TOLERANCE)
         .not_valid_after(now + lifetime)
-        .add_extension(x509.BasicConstraints(is_authority, 0 if is_authority else None), critical=True)
+        .add_extension(x509.BasicConstraints(is_authority, path_length), critical=True)
         .add_extension(usage, critical=True)
         .add_extension(x509.ExtendedKeyUsage([ExtendedKeyUsageOID.SERVER_AUTH]), critical=False)
         .add_extension(x509.SubjectKeyIdentifier.from_public_key(key), critical=False)

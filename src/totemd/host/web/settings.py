@@ -18,7 +18,7 @@ SETTINGS: Final = f"{ROOT}/settings"
 AUTHORITY: Final = f"{ROOT}/authority.crt"
 SESSIONS: Final = f"{ROOT}/sessions"
 KEY: Final = reserved.WEB_KEY
-"""The authority's key, and the first certificate that was made for it."""
+"""The authority's keys, each with its certificate."""
 
 KEY_MARK: Final = reserved.SECRET_LABEL
 """The first line of KEY."""

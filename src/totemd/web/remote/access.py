@@ -19,7 +19,7 @@ from totemd.host.addresses import machine_addresses
 from totemd.host.certificates import own_certificate
 from totemd.host.web.expiry import publish_expiry
 from totemd.host.web.settings import as_hosts, link_to
-from totemd.web.remote.cluster import ClusterAccess
+from totemd.web.remote.cluster import RENEW_BEFORE, ClusterAccess
 from totemd.web.remote.pem import Certificate, read_files
 
 EVERYWHERE: Final = ""
@@ -66,6 +66,12 @@ class Access:
             except CommandError as error:
                 # A renewal may have replaced only one of two files so far.
                 self.problem = f"keeping the previous certificate: {error}"
+        if self._self_signed is not None and _needs_renewal(self._self_signed):
+            try:
+                self._self_signed = self._load_self_signed(renew=True)
+                self._log(f"the renewed certificate has the SHA-256 fingerprint {self._self_signed.fingerprint}")
+            except (CommandError, MachineError, OSError) as error:
+                self.problem = f"cannot renew the self-signed certificate: {error}"
         issued = self.cluster.issued
         names = {name.lower().rstrip(".") for name in self._own_names}
         names |= {*(issued.hosts + issued.node if issued else ()), *(self._given.hosts if self._given else ())}
@@ -138,11 +144,19 @@ class Access:
                 f"the certificate in {self._options.certificate} expired on {end:%Y-%m-%d}: browsers will refuse it"
             )
 
-    def _load_self_signed(self) -> Certificate:
+    def _load_self_signed(self, *, renew: bool = False) -> Certificate:
         file = self._options.state_dir / "certificate.pem"
         self._options.state_dir.mkdir(parents=True, exist_ok=True, mode=0o700)
         addresses = [str(self._listen)]
         with suppress(MachineError):
             addresses = machine_addresses() if self._listen.is_unspecified else addresses
+        if renew:
+            file.unlink(missing_ok=True)
         own_certificate(file, as_hosts([*self._own_names, *addresses]))
         return Certificate(read_files(file, None), self._options.run_dir)
+
+
+def _needs_renewal(certificate: Certificate) -> bool:
+    # An administrator may have put another certificate in its place.
+    is_ours = certificate.leaf.issuer.rfc4514_string() == "CN=totemd"
+    return is_ours and certificate.leaf.not_valid_after_utc - RENEW_BEFORE < datetime.now(UTC)
