@@ -89,7 +89,7 @@ class AnnouncedPause:
     seconds: int
 
     def __str__(self) -> str:
-        return f"The other members will wait up to {self.seconds} s for the node. No messages flow while it is paused."
+        return f"The other members will wait up to {self.seconds} s for the node before they take over its work."
 
 
 @record
@@ -288,7 +288,7 @@ def _shut_down_other(session: Session, node: str | None, nodeid: NodeId, wait_s:
     Declaration(
         "Announce a pause",
         "node pause SECONDS",
-        risk="Message delivery stops on all nodes while the node is paused.",
+        risk="If the node fails meanwhile, its failover waits. If the ring is held, writes wait on all nodes.",
         route="POST /pause",
         node_route="POST /nodes/{nodeid}/pause",
         right="pause",
@@ -296,10 +296,13 @@ def _shut_down_other(session: Session, node: str | None, nodeid: NodeId, wait_s:
     )
 )
 def pause(
-    session: Session, seconds: Annotated[int, Field("Seconds", 1, PAUSE_MAX_S)], node: OnNode = None
+    session: Session,
+    seconds: Annotated[int, Field("Seconds", 1, PAUSE_MAX_S)],
+    node: OnNode = None,
+    hold: Annotated[bool, Field("Hold the whole ring")] = False,
 ) -> AnnouncedPause:
-    """Keep a node in the ring while its host is frozen, for example during a snapshot."""
-    session.daemon.call(session.on(node, requests.pause(seconds)), timeout_s=ANSWER_S)
+    """Let a node keep its services and locks while its host is frozen, for example during a snapshot."""
+    session.daemon.call(session.on(node, requests.pause(seconds, hold=hold)), timeout_s=ANSWER_S)
     return AnnouncedPause(seconds)
 
 
