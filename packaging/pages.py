@@ -361,7 +361,11 @@ def limits_page() -> str:
             "links 1, 2 ... with `transport: knet`",
             "the link's `mcastport`",
         ),
-        (f"UDP {DEFAULT_PORT + UNUSED_PORT_OFFSET}", "probes of an unresponsive host; nothing listens", "`mcastport`"),
+        (
+            f"UDP and TCP {DEFAULT_PORT + UNUSED_PORT_OFFSET}",
+            "probes of an unresponsive host; nothing listens",
+            "`mcastport`",
+        ),
         (f"TCP {JOIN_PORT_DEFAULT}", "joining nodes and witnesses; open while a ticket is valid", "`join_port`"),
         (
             f"TCP {limits.WITNESS_PORT_DEFAULT}",
