@@ -9,6 +9,7 @@ from pathlib import Path
 from types import SimpleNamespace
 
 import pytest
+from rows_data import RUNNING
 from web_cluster import web_cluster
 
 from totemd.admin import catalogue
@@ -155,6 +156,26 @@ def test_every_role(cluster, by_command, monkeypatch, row):
     for role in API_ROLES[lowest + 1 :]:
         with row.scene(cluster) as values:
             check(cluster, row, values, by_api(cluster, row, values, role), is_api=True)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("role", ["operator", "oncall"])
+def test_the_store_alone_limits_what_a_role_does_to_services(cluster, role):
+    sockets = cluster.nodes[0].socket, cluster.stores[0].socket
+    with RUNNING(cluster), Session(*sockets, token=cluster.tokens[role]) as session:
+        admin = session.services
+        steering = [lambda: admin.restart("app"), lambda: admin.drain(1)]
+        refused = [
+            lambda: admin.stop("app"),
+            lambda: admin.maintenance(on=True),
+            lambda: admin.maintenance("app", on=True),
+            lambda: session.store.change([{"do": "put", "path": "/x", "data": b""}], caller=("root", "root")),
+        ]
+        for attempt in refused + steering * (role == "operator"):
+            with pytest.raises(Refused, match="only root"):
+                attempt()
+        for attempt in steering * (role == "oncall"):
+            admin.wait(attempt(), 60)
 
 
 CHANGES = [

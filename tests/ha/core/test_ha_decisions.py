@@ -30,7 +30,7 @@ from totemd.ha.core.runner import Runner
 from totemd.ha.core.service import ADOPT_S, IDLE_TENURE_S, Service
 from totemd.ha.core.signals import Signals
 from totemd.ha.core.snapshot import Snapshot
-from totemd.ha.status import View
+from totemd.ha.status import Replica, View
 from totemd.limits import SERVICES_MAX
 from totemd.record import replace
 
@@ -470,8 +470,9 @@ def test_a_late_write_is_called_a_failure_only_without_the_owners_store(absent_s
     cluster, owner = running(3)
     owner.store_hangs, owner.condition = True, Condition.PAUSED
     cluster.run(2.5)
-    ring = MagicMock(members=(), quorum_overlap="", witness=None)
-    view = View(cluster.snapshot, ring, (), cluster.present, "", absent_stores, entries=cluster.entries)
+    ring = MagicMock(members=(), quorum_overlap="not examined", witness=None)
+    replicas = [Replica(nodeid=nodeid, here=nodeid not in absent_stores) for nodeid in cluster.nodes]
+    view = View(cluster.snapshot, ring, (), cluster.present, "", replicas, entries=cluster.entries)
     service = view.service("web")
     assert (service.state, "cannot write" in service.reason) == ("waiting", 1 in absent_stores)
 
