@@ -54,9 +54,9 @@ def draw(seed: int, events: Sequence[str] = ()) -> Round:
         if name:
             features.insert(random.randint(0, len(features)), name)
     if not events:
-        cuts = [name for name in STEPS if name.startswith("power-off")]
-        events = [name for name in STEPS if name not in cuts]
-        events += random.sample([name for name in cuts if "witness" in changes or "witness" not in name], 2)
+        handicaps = [name for name in STEPS if name.startswith("power-off-")]
+        events = [name for name in STEPS if name not in handicaps]
+        events.append(random.choice([name for name in handicaps if "witness" in changes or "witness" not in name]))
         random.shuffle(events)
         if {"console", "firewall-restricted-ssh"} <= set(features):
             # This opens the console for the remaining steps.

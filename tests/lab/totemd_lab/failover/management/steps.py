@@ -244,7 +244,11 @@ def _try_promises(site: Site, owner: str, survives: dict[str, bool], via: str) -
         return all(said[name].startswith("automatic") == survives[name] for name in survives)
 
     wait_until(agrees, STATUS_LAG_S, 2)
-    is_ok = not all(survives.values()) and site.attempt(via, "health --timeout 30")[0] == 0
+    # On a busy machine, unrelated warnings would hide a false OK in the exit status.
+    is_ok = not all(survives.values()) and any(
+        check["id"] == "service_failover" and check["result"] == "passed"
+        for check in site.node(via).json("health", "--timeout", "30", check=None)["checks"]
+    )
     site.note(f"cutting the power of {owner}; {via} says {said}")
     del site.daemons[owner]
     site.power_off(site.node(owner))
