@@ -148,7 +148,7 @@ def test_a_step_completed_by_another_change_is_not_repeated() -> None:
         (last, counted),
         (Completion("leave", 2, "n2"), counted),
     ):
-        with pytest.raises(AlreadyCompleted, match="node 2"):
+        with pytest.raises(AlreadyCompleted, match="of n2"):
             due.edit(text, 5)
     assert [node.nodeid for node in loaded(abort.edit(joining, 3)).nodes] == [1]
 
@@ -320,7 +320,7 @@ def test_no_id_is_the_name_of_another_node() -> None:
         ({"public_key": identity(1).public_key}, "public key"),
         ({"nodeid": 1}, "node id 1"),
         ({"nodeid": 9}, "removed node"),
-        ({"uuid": identity(9).uuid}, "used to be node 9"),
+        ({"uuid": identity(9).uuid}, "used to be n9"),
         ({"address": "2001:db8::2"}, "IPv4"),
         ({"address": "127.0.0.2"}, "loopback"),
         ({"name": "n1\n}"}, "invalid node name"),
