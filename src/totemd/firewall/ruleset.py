@@ -159,6 +159,8 @@ def _guards(parsed: Objects, traffic: Traffic, filtered: tuple[int, ...]) -> Ite
             ends = [rule["handle"] for rule in parsed["rule"] if rule["chain"] == name and _drops_all(rule)]
             place = f"insert rule {TABLE} {name} position {ends[0]}" if ends else f"add rule {TABLE} {name}"
             yield from (f"{place} {match} accept" for match in last)
+    # The kernel activates a new chain's rules a moment before its policy.
+    yield from (f"add rule {TABLE} {chain['name']} drop" for chain in parsed["chain"] if chain.get("policy") == "drop")
 
 
 def _drops_all(rule: Any) -> bool:

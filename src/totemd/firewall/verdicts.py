@@ -57,6 +57,10 @@ def judge(table: Objects, version: int, protocol: str = "tcp", *, is_forwarded: 
     admitted = box({**ports, ADDRESS: addresses, CLIENT: addresses})
     admitted = sets.both(admitted, sets.outside(box({CLIENT: _LOOPBACK[version]})))
     refused: Region = False
+    rules: Objects = {}
+    for rule in table["rule"]:
+        rules.setdefault(rule["chain"], []).append(rule["expr"])
+    named = _fixed_elements(table)
     is_tracked = not any("notrack" in each for rule in table["rule"] for each in rule["expr"])
     handshake = [("input", {"syn"}), ("output", {"syn", "ack"}), ("input", {"ack"})]
     for hook, flags in handshake if protocol == "tcp" else handshake[:1]:
@@ -66,10 +70,20 @@ def judge(table: Objects, version: int, protocol: str = "tcp", *, is_forwarded: 
             fields = _fields(version, protocol, flags, is_forwarded=is_forwarded)
             if not is_tracked or (chain["hook"] == "output" and chain["prio"] <= _CONNTRACK_PRIORITY):
                 fields = {name: value for name, value in fields.items() if not name.startswith("ct ")}
-            effect = _Packet(table, sets, fields).through(chain["name"], then=chain["policy"])
+            effect = _Packet(rules, named, sets, fields).through(chain["name"], then=chain["policy"])
             refused = sets.either(refused, sets.both(admitted, effect.dropped))
             admitted = sets.both(admitted, effect.accepted)
     return Verdict(admitted, refused)
+
+
+def _fixed_elements(table: Objects) -> Objects:
+    """Return the elements of the sets and maps that neither packets nor time change, by "@NAME"."""
+    updated = set(leaves([each for rule in table["rule"] for each in rule["expr"] if "set" in each]))
+    return {
+        f"@{one['name']}": one.get("elem", [])
+        for one in (*table["set"], *table["map"])
+        if f"@{one['name']}" not in updated and {"dynamic", "timeout"}.isdisjoint(leaves(one.get("flags")))
+    }
 
 
 def _fields(version: int, protocol: str, flags: set[str], *, is_forwarded: bool) -> dict[str, object]:
@@ -105,15 +119,15 @@ def _fields(version: int, protocol: str, flags: set[str], *, is_forwarded: bool)
 class _Packet:
     """The same packet of all connections at once."""
 
-    def __init__(self, table: Objects, sets: Algebra, fields: dict[str, object]) -> None:
-        self._table, self._sets, self._fields = table, sets, fields
+    def __init__(self, rules: Objects, named: Objects, sets: Algebra, fields: dict[str, object]) -> None:
+        self._rules, self._named, self._sets, self._fields = rules, named, sets, fields
         self._absent = set(_HEADERS) - {name.split()[0] for name in fields}
         self._chains: dict[str, _Effect] = {}
 
     def through(self, chain: str, then: str) -> _Effect:
         """Return the effect of a chain, with the verdict `then` for the packets that leave it."""
         if chain not in self._chains:
-            rules = [self._rule(rule["expr"]) for rule in self._table["rule"] if rule["chain"] == chain]
+            rules = list(map(self._rule, self._rules.get(chain, ())))
             accepted, dropped, *rest = fold(self._sequence, rules, _NO_EFFECT)
             self._chains[chain] = _Effect(accepted, dropped, undecided=self._sets.either(*rest))
         return self._sequence(self._chains[chain], self._verdict({then: None}))
@@ -193,12 +207,9 @@ class _Packet:
 
     def _elements(self, value: Any) -> list[Any]:
         elements = value["set"] if isinstance(value, dict) and "set" in value else [value]
-        for named in (*self._table["set"], *self._table["map"]):
-            if value == f"@{named['name']}":
-                # An empty set is there to be filled by some program.
-                updates = (each for rule in self._table["rule"] for each in rule["expr"] if "set" in each)
-                is_dynamic = {"dynamic", "timeout"} & set(leaves(named.get("flags"))) or value in leaves([*updates])
-                elements = [] if is_dynamic else named.get("elem", [])
+        if isinstance(value, str) and value.startswith("@"):
+            elements = self._named.get(value, [])
+        # An empty set is there to be filled by some program.
         if not 0 < len(elements) <= ELEMENTS_MAX:
             raise _Unknown
         return list(elements)
@@ -208,7 +219,7 @@ class _Packet:
             value = value["elem"]["val"]
         if value == "*":
             raise _Unknown
-        if "concat" in key and "concat" in value:
+        if "concat" in key and isinstance(value, dict) and "concat" in value:
             return self._sets.both(*map(self._equal, key["concat"], value["concat"]))
         if "&" in key and _name(key["&"][0]) == "tcp flags":
             return _flags(self._fields["tcp flags"]) & _flags(key["&"][1]) == _flags(value)
