@@ -113,7 +113,7 @@ def test_other_keys_stay_and_all_links_change():
     [
         (str, {"name": "n9"}, 'is for the node "n2"'),
         (str, {"nodeid": 9}, "omit --node-id"),
-        (str, {"address": "192.0.2.3"}, "already used by node 3"),
+        (str, {"address": "192.0.2.3"}, "already used by n3"),
         (str, {"host": 2}, "has the same uuid as"),
         (lambda text: remove_node(text, 2, 2), {}, "after this ticket was issued"),
         (lambda text: text.replace("name: n2", "name: cod"), {}, "after this ticket was issued"),
