@@ -165,6 +165,13 @@ def test_faults_between_clients_and_a_service(make_site):
     site.shell("n1", f"totemctl service add web {options}")
     wait_healthy(site)
 
+    ruleset = "table inet totemd {\nchain input {\ntype filter hook input priority 0\n%s\ntcp dport 8080 drop\n}\n}\n"
+    store = "cat >/tmp/rules && totemctl firewall set /tmp/rules && totemctl firewall enable"
+    site.shell("n1", store, ruleset % "")
+    lines = wait_named(site, "n1", "services", "firewall closes service web on .*1")
+    site.shell("n1", store, ruleset % re.search("add `(.*?)`", lines)[1])
+    wait_healthy(site)
+
     rule = (
         'table inet t {\n chain c {\n type filter hook input priority 0;\n iifname "eth0" tcp dport 8080 drop\n}\n}\n'
     )
