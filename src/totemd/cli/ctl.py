@@ -1008,7 +1008,7 @@ def main(argv: Sequence[str] | None = None) -> int:
             from totemd.presentation.terminal.operations import run
 
             handler = partial(run, handler)
-        once = arguments.once = Once(arguments, words)
+        once = arguments.observer = Once(arguments, words)
         status = once.run(partial(handler, arguments))
         sys.stdout.flush()
         return status

@@ -24,7 +24,7 @@ def local_session(arguments: Namespace, *, socket_is_store: bool = False) -> Ses
         token=None,
         progress=lambda text: progress(arguments, text),
         on_warning=warn,
-        observer=vars(arguments).get("once"),
+        observer=vars(arguments).get("observer"),
     )
 
 
