@@ -90,7 +90,7 @@ def test_cluster_lifecycle(lab: LoopbackCluster) -> None:
     tope.stop()
     wait_for(hake.log_tail(), lambda: len(hake.status()["members"]) == 2, 20)
     before_key = hake.key.read_bytes()
-    assert "Removed node" in hake.run("remove", "tope")
+    assert "Removed tope" in hake.run("remove", "tope")
     settled([hake, ling])
     wait_for(hake.log_tail(), lambda: hake.key.read_bytes() != before_key, 10)
     assert "already removed" in hake.run("remove", "tope", status=1)
@@ -148,7 +148,7 @@ def test_remove_by_force_and_without_quorum(lab: LoopbackCluster) -> None:
     ling.start()
     settled([hake, ling])
     lost = hake.log.read_text().count("non-primary")
-    assert "Removed node" in hake.run("remove", "ling", "--force")
+    assert "Removed ling" in hake.run("remove", "ling", "--force")
     settled([hake])
     wait_for(ling.log_tail(), lambda: not ling.running(), 10)
     # The node gave up its votes before leaving; otherwise one of two nodes could not have removed the other.

@@ -57,7 +57,7 @@ def test_a_wrong_route_to_one_member(make_site):
 
     steps = site.advice("n3", only="ip route", saying=BROKEN_PATH)
     since, ring = time.monotonic(), ring_of(site)
-    site.advice("n1", only="ip route", saying=r"nicast (from|between) n[23] \(.\) (to|and) n[23]")
+    site.advice("n1", only="ip route", saying=r"nicast (from|between) n[23] (to|and) n[23]")
     doctor = " ".join(site.shell("n3", "totemctl doctor", check=False).split())
     assert re.search(BROKEN_PATH, doctor), doctor
     assert "n2 is in the ring: packets pass" not in doctor
