@@ -170,7 +170,7 @@ class Split(Case):
                 raise LabError(f"the first partition did not settle:\n{cluster.describe()}")
         if self.variant == "pause":
             with connect(partner) as client:
-                client.pause(self.pause_s, hold=True)
+                client.pause(self.pause_s)
         began = time.monotonic()
         if self.variant == "firewall":
             cluster.hold(port_rejected(victim, cluster.settings.port))

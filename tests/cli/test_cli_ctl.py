@@ -505,8 +505,8 @@ def test_pause(ctl_run, daemon, capsys):
     assert ctl_run("pause", "30") == 0
     assert "wait up to 30 s for the node" in capsys.readouterr().out
     assert [arguments["seconds"] for arguments in given] == [30]
-    assert ctl_run("pause", "30", "--hold") == 0
-    assert [arguments.get("hold") for arguments in given] == [None, True]
+    assert ctl_run("pause", "30", "--step-out") == 0
+    assert [arguments.get("step_out") for arguments in given] == [None, True]
     assert ctl_run("pause", "61") == 64
 
 

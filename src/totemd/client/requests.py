@@ -263,13 +263,13 @@ def shutdown() -> Request[None]:
     return Request("shutdown", {}, records.nothing)
 
 
-def pause(seconds: int, *, hold: bool = False) -> Request[None]:
+def pause(seconds: int, *, step_out: bool = False) -> Request[None]:
     """Announce that this host is about to be paused, for example for a virtual machine snapshot.
 
-    For `seconds`, no other node takes over its services, locks or leader roles. With `hold` it also stays in the ring,
-    which delivers no messages while it is paused.
+    The other members do not declare this node failed for `seconds`, counted from when this call returns. With
+    `step_out` they may go on without it, but leave it its services, locks and leader roles for that time.
     """
-    return Request("pause", {"seconds": seconds} | ({"hold": True} if hold else {}), records.nothing)
+    return Request("pause", {"seconds": seconds} | ({"step_out": True} if step_out else {}), records.nothing)
 
 
 def witness_report(report: StoreReport) -> Request[StoreView]:

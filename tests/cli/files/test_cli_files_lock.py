@@ -246,7 +246,7 @@ def test_job_survives_a_stalled_ring_and_never_runs_on_two_nodes(tmp_path):
                 while not files.locks()[0].waiting:
                     pass
                 with connect(cluster.nodes[2].socket) as bystander, files.lock("python", lease_s=4) as lock:
-                    bystander.pause(8, hold=True)
+                    bystander.pause(8)
                     cluster.nodes[2].pause()
                     time.sleep(5)
                     cluster.nodes[2].resume()

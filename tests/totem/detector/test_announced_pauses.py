@@ -91,7 +91,7 @@ def test_writes_go_on_and_the_paused_node_keeps_its_lock():
     with Cluster(3) as cluster, open_files(cluster.nodes[0].files_socket) as other:
         node = cluster.nodes[2]
         with connect(node.socket) as daemon, open_files(node.files_socket) as own:
-            daemon.pause(30)
+            daemon.pause(30, step_out=True)
             began = time.monotonic()
             own.call(files.lock_acquire("held", 4000))
             node.pause()

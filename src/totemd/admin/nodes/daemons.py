@@ -288,7 +288,7 @@ def _shut_down_other(session: Session, node: str | None, nodeid: NodeId, wait_s:
     Declaration(
         "Announce a pause",
         "node pause SECONDS",
-        risk="If the node fails meanwhile, its failover waits. If the ring is held, writes wait on all nodes.",
+        risk="Message delivery stops on all nodes while the node is paused, unless it steps out.",
         route="POST /pause",
         node_route="POST /nodes/{nodeid}/pause",
         right="pause",
@@ -299,10 +299,10 @@ def pause(
     session: Session,
     seconds: Annotated[int, Field("Seconds", 1, PAUSE_MAX_S)],
     node: OnNode = None,
-    hold: Annotated[bool, Field("Hold the whole ring")] = False,
+    step_out: Annotated[bool, Field("Step out: let the others go on without it")] = False,
 ) -> AnnouncedPause:
     """Let a node keep its services and locks while its host is frozen, for example during a snapshot."""
-    session.daemon.call(session.on(node, requests.pause(seconds, hold=hold)), timeout_s=ANSWER_S)
+    session.daemon.call(session.on(node, requests.pause(seconds, step_out=step_out)), timeout_s=ANSWER_S)
     return AnnouncedPause(seconds)
 
 

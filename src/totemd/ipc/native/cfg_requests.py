@@ -56,7 +56,7 @@ def _reload(services: Services, caller: Listener, given: Arguments, done: Done) 
 
 
 def _pause(services: Services, caller: Listener, given: Arguments, done: Done) -> None:
-    services.pauses.announce(given["seconds"], lambda: done({}), hold=given["hold"])
+    services.pauses.announce(given["seconds"], lambda: done({}), hold=not given["step_out"])
 
 
 def _readmit(services: Services, client: Client, ident: int, given: Arguments) -> object:
@@ -74,7 +74,9 @@ CFG_REQUESTS = (
         _kill,
     ),
     addressed("shutdown", (Argument("kind", choice(*_SHUTDOWN_KINDS), False, "request"),), _shutdown),
-    addressed("pause", (Argument("seconds", integer(1, PAUSE_MAX_S)), Argument("hold", BOOLEAN, False, False)), _pause),
+    addressed(
+        "pause", (Argument("seconds", integer(1, PAUSE_MAX_S)), Argument("step_out", BOOLEAN, False, False)), _pause
+    ),
     Request("readmit", (Argument("nodeid", NODE_ID),), _readmit, administrative=True),
     addressed("reload", (Argument("local", BOOLEAN, False, False),), _reload),
 )

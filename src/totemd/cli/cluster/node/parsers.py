@@ -143,10 +143,10 @@ def _add_daemon_commands(commands: Commands) -> None:
         "admin.nodes.daemons:pause",
         "announce that this host will pause, as for a VM snapshot",
         "Tell the other members that this host is about to pause, for example for a snapshot or a live migration.\n"
-        "Returns when all members know. They go on without it if they can, but leave it its services and locks.",
+        "Returns when all members know. Without --step-out, the ring delivers no messages during the pause.",
         """\
 A pause shorter than the failure timeout (see `totemctl status`) needs no announcement. A node that is silent for longer
-than announced has failed. All members must support announced pauses, so the command fails if any runs corosync.
+than announced is evicted. All members must support announced pauses, so the command fails if any runs corosync.
 
 example:
   totemctl node pause 15    announce a pause of up to 15 seconds, for example
@@ -154,7 +154,9 @@ example:
     )
     pause.add_argument("seconds", metavar="SECONDS", type=Duration(60, 1, whole=True), help="maximum duration: 1 to 60")
     pause.add_argument("--node", metavar="NODE", help="the member that will pause (default: this node)")
-    pause.add_argument("--hold", action="store_true", help="keep it in the ring; all messages and writes wait for it")
+    pause.add_argument(
+        "--step-out", action="store_true", help="let the others go on if they can; it keeps its services and locks"
+    )
 
 
 def _add_repairs(commands: Commands) -> None:
