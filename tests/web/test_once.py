@@ -8,6 +8,8 @@ from uuid import uuid4
 import pytest
 from web_cluster import web_cluster
 
+from totemd.admin.nodes.quorum_guard import spare_quorum
+from totemd.admin.session import Session
 from totemd_lab.loopback import LoopbackCluster
 from totemd_lab.loopback.programs import Witness, wait_for_state
 from totemd_lab.waiting import wait_for
@@ -121,6 +123,14 @@ def test_of_two_concurrent_stops_only_one_happens(cluster, asked, verb):
     # The loser's own daemon may be the one that has stopped.
     assert asked == (1, 0) or replies[1 - winner].body["code"] == "loses_quorum"
     assert_stopped(cluster, winner)
+
+
+def test_a_removal_counts_a_stop_that_is_under_way(cluster):
+    with Session(str(cluster.nodes[0].socket), token=None) as session:
+        spare_quorum(session, 1, force=False)
+        assert cluster.via(2, "DELETE /nodes/ling?force=true").body["code"] == "loses_quorum"
+        assert "a stop of hake" in ctl(cluster.nodes[1], "cluster", "leave", status=1)
+    assert_stopped(cluster)
 
 
 def test_commands_run_once_and_need_force_to_end_quorum(cluster):

@@ -4,16 +4,17 @@ import time
 from typing import Annotated, Any, Final, TypeAlias
 
 from totemd.admin.errors import CommandError
+from totemd.admin.nodes.quorum_guard import spare_quorum
 from totemd.admin.operation import Declaration, Field, NodeName, OnNode, Timeout, operation
 from totemd.admin.service_units import RUNNER_TRIGGER, has_runner, stop_runner, systemctl
 from totemd.admin.session import Session, find_node
 from totemd.client import requests
 from totemd.client._blocking_connection import Subscription
 from totemd.client._decoding import decode, expect_map
-from totemd.client.errors import Refused, TotemdClientError
+from totemd.client.errors import Refused
 from totemd.client.records import ConfigurationInForce, Membership
 from totemd.diagnosis.detector_messages import exclusion_text
-from totemd.diagnosis.names import names_of, node_label, node_list, with_names
+from totemd.diagnosis.names import names_of, node_label, with_names
 from totemd.ids import NodeId
 from totemd.record import record
 from totemd.services.pauses import PAUSE_MAX_S
@@ -22,10 +23,9 @@ from totemd.spellings import on_any_node
 MOVE_TIMEOUT_S: Final = 80.0
 """How long a shutdown waits for a drain."""
 ANSWER_S: Final = 30.0
-"""How long another member may take to answer, and the ring to agree on a stop."""
-FORCED_S: Final = 2.0
-"""How long a forced stop waits to learn its effect on quorum."""
-POLL_S: Final = 0.1
+"""How long another member may take to answer."""
+HISTORY_S: Final = 2.0
+"""The time that a daemon gets to store and share the event of its own kill."""
 
 _Force: TypeAlias = Annotated[bool, Field("Force it, even if the cluster loses quorum")]
 
@@ -106,43 +106,6 @@ class Reloaded:
     all_at_once: tuple[str, ...]
 
 
-@record
-class _Verdict:
-    loses_quorum: bool
-    stopping: tuple[NodeId, ...]
-
-
-def _spare_quorum(session: Session, nodeid: NodeId, *, force: bool) -> None:
-    """Refuse a stop that would cost quorum; with `force`, warn. Other stops count this one until the session ends."""
-    request = requests.Request("stop_intent", {"nodeid": nodeid, "force": force}, lambda it: decode(_Verdict, it))
-    timeout_s = FORCED_S if force else ANSWER_S
-    verdict, deadline = None, time.monotonic() + timeout_s
-    while verdict is None:
-        try:
-            verdict = session.daemon.call(request, timeout_s=timeout_s)
-        except TotemdClientError as error:
-            code = error.code if isinstance(error, Refused) else ""
-            if code == "try_again" and time.monotonic() < deadline:
-                time.sleep(POLL_S)
-            elif code == "access":
-                raise
-            elif force or code == "bad_request":
-                # A daemon of an older release cannot tell.
-                return
-            else:
-                raise CommandError(f"the node was not stopped, as its effect on quorum is unknown: {error}") from None
-    if verdict.loses_quorum:
-        names = names_of(session.daemon.nodes())
-        text = f"the cluster loses quorum without {node_label(nodeid, names)}"
-        if verdict.stopping:
-            text += f", since a stop of {node_list(verdict.stopping, names)} is under way"
-        if not force:
-            raise CommandError(
-                f"{text}. The node keeps running; to stop it anyway, use --force (API: force)", "loses_quorum"
-            )
-        session.warn(text)
-
-
 def _has_left(tracker: Subscription[Any], nodeid: NodeId, deadline: float) -> bool:
     while (remaining_s := deadline - time.monotonic()) > 0:
         event = tracker.next_event(remaining_s)
@@ -210,7 +173,10 @@ def kill_node(
     label = node_label(found.nodeid, names_of(known))
     if found.state not in ("member", "leaving"):
         raise CommandError(f"cannot kill {label}: it is not a member", "not_exist")
-    _spare_quorum(session, found.nodeid, force=force)
+    if found.local and not session.is_local:
+        session.announce("kill", f"requested that {label} be stopped")
+        time.sleep(HISTORY_S)
+    spare_quorum(session, found.nodeid, force=force)
     if found.local:
         session.exiting(Killed(found.nodeid, found.name, 0.0, True))
     tracker, begin = client.track(), time.monotonic()
@@ -245,7 +211,7 @@ def shut_down(session: Session, wait: Timeout = 10.0, node: OnNode = None, force
         spare_own_shell(session)
     # Scripts use the plain command to stop one host after the other, like `systemctl stop totemd`.
     force = force or (session.is_local and node is None)
-    _spare_quorum(session, nodeid, force=force)
+    spare_quorum(session, nodeid, force=force)
     if stops_runner := is_here and session.is_local and has_runner(session.socket):
         # Unlike a drain, this also works without quorum, and stops a service that no other node can run.
         session.progress("moving this node's highly available services to other nodes")
@@ -258,7 +224,7 @@ def shut_down(session: Session, wait: Timeout = 10.0, node: OnNode = None, force
     result = Shutdown(nodeid, names_of(client.nodes()).get(nodeid) or "")
     try:
         # A node may have failed while the services moved.
-        _spare_quorum(session, nodeid, force=force)
+        spare_quorum(session, nodeid, force=force)
         if is_here:
             session.exiting(result)
             client.shutdown()

@@ -7,6 +7,7 @@ from totemd.admin import replica_setup
 from totemd.admin.errors import CommandError
 from totemd.admin.firewall import unload_after_leaving
 from totemd.admin.nodes.evacuation import evacuated
+from totemd.admin.nodes.quorum_guard import spare_quorum_in_removal
 from totemd.admin.operation import Declaration, Field, NodeName, Timeout, operation
 from totemd.admin.service_units import has_runner, release_managed_units, stop_runner
 from totemd.admin.session import Session
@@ -101,6 +102,9 @@ def remove_node(
     timeout_s: Timeout = 60.0,
 ) -> Removal:
     """Delete another node from the cluster, and replace the encryption key."""
+    for each in session.daemon.nodes() if force else ():
+        if each.state == "member" and node in (each.name, str(each.nodeid)):
+            spare_quorum_in_removal(session, each.nodeid)
     with evacuated(session, node, timeout_s, moves=force):
         action = "stopping the node's daemon, then removing the node" if force else "removing the node"
         session.progress(f"{action}, waiting up to {timeout_s:g} s")
@@ -132,6 +136,7 @@ def remove_node(
 )
 def leave(session: Session, timeout_s: Timeout = 60.0) -> Departure:
     """Remove this node from the cluster permanently, and stop its daemon."""
+    spare_quorum_in_removal(session, session.daemon.welcome.nodeid)
     with evacuated(session, None, timeout_s, moves=True):
         session.progress("giving up this node's votes")
         found = session.ask(requests.cluster_leave(), timeout_s)

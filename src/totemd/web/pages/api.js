@@ -17,6 +17,8 @@ export async function request(method, path, { body, json, headers, withinS = tim
   const response = await fetch(path, {
     method,
     credentials: "omit",
+    // With the cache, a request would queue behind an earlier one whose reply is lost.
+    cache: "no-store",
     body: json ? JSON.stringify(json) : body,
     headers: { Authorization: `Bearer ${localStorage.getItem(SESSION) ?? ""}`, ...headers },
     signal: AbortSignal.timeout(1000 * withinS),

@@ -10,6 +10,7 @@ const RETRY_S = 3;
 const SESSION_RETRY_S = 60;
 const [main, banner, session, user] = ["main", "trouble", "session", "user"].map((id) => document.getElementById(id));
 let timer;
+let refreshes = 0;
 let loggedInAt = 0;
 
 function showError(text) {
@@ -50,6 +51,7 @@ function askForLogin() {
 }
 
 async function refresh() {
+  const number = ++refreshes;
   let intervalS = RETRY_S;
   try {
     const response = await request("GET", `/view${location.pathname}${location.search}`);
@@ -67,6 +69,8 @@ async function refresh() {
     if (main.classList.contains("stale")) showError("");
     main.classList.remove("stale");
   } catch (error) {
+    // A later request has taken over, possibly to another node.
+    if (number !== refreshes) return;
     if (error.status === 401) {
       askForLogin();
       // A node that has just taken the address over may not be able to read the session yet.

@@ -1,0 +1,68 @@
+"""Keeps operations that stop nodes from costing quorum, alone or together. Each counts until its session ends."""
+
+import time
+from typing import Final
+
+from totemd.admin.errors import CommandError
+from totemd.admin.session import Session
+from totemd.client._decoding import decode
+from totemd.client.errors import Refused, TotemdClientError
+from totemd.client.requests import Request
+from totemd.diagnosis.names import names_of, node_label, node_list
+from totemd.ids import NodeId
+from totemd.record import record
+
+AGREE_S: Final = 30.0
+FORCED_S: Final = 2.0
+"""How long a forced stop waits to learn its effect on quorum."""
+POLL_S: Final = 0.1
+
+
+@record
+class _Verdict:
+    loses_quorum: bool = False
+    stopping: tuple[NodeId, ...] = ()
+
+
+def spare_quorum(session: Session, nodeid: NodeId, *, force: bool) -> None:
+    """Refuse a stop that would cost quorum; with `force`, warn."""
+    verdict = _intend(session, nodeid, force=force)
+    if verdict.loses_quorum:
+        text = _explain(session, nodeid, verdict)
+        if not force:
+            advice = "The node keeps running; to stop it anyway, use --force (API: force)"
+            raise CommandError(f"{text}. {advice}", "loses_quorum")
+        session.warn(text)
+
+
+def spare_quorum_in_removal(session: Session, nodeid: NodeId) -> None:
+    """Refuse to remove a running node if that costs quorum together with a stop. The daemon checks the rest."""
+    verdict = _intend(session, nodeid, force=True)
+    if verdict.loses_quorum and verdict.stopping:
+        raise CommandError(f"nothing was changed: {_explain(session, nodeid, verdict)}", "loses_quorum")
+
+
+def _intend(session: Session, nodeid: NodeId, *, force: bool) -> _Verdict:
+    request = Request("stop_intent", {"nodeid": nodeid, "force": force}, lambda it: decode(_Verdict, it))
+    timeout_s = FORCED_S if force else AGREE_S
+    deadline = time.monotonic() + timeout_s
+    while True:
+        try:
+            return session.daemon.call(request, timeout_s=timeout_s)
+        except TotemdClientError as error:
+            code = error.code if isinstance(error, Refused) else ""
+            if code == "try_again" and time.monotonic() < deadline:
+                time.sleep(POLL_S)
+            elif code == "access":
+                raise
+            elif force or code == "bad_request":
+                # A daemon of an older release cannot tell.
+                return _Verdict()
+            else:
+                raise CommandError(f"the node was not stopped, as its effect on quorum is unknown: {error}") from None
+
+
+def _explain(session: Session, nodeid: NodeId, verdict: _Verdict) -> str:
+    names = names_of(session.daemon.nodes())
+    beside = f", since a stop of {node_list(verdict.stopping, names)} is under way" if verdict.stopping else ""
+    return f"the cluster loses quorum without {node_label(nodeid, names)}{beside}"
