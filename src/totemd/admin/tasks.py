@@ -67,7 +67,7 @@ class Task:
         except Refused as refusal:
             if refusal.code == "bad_request":
                 text = "the running daemon is too old for change ids: upgrade and restart it"
-                raise Refused("not_supported", text) from None
+                raise Refused("no_change_ids", text) from None
             # A member may have left while it was asked, possibly because of this very change.
             if refusal.code != "busy" or not retries:
                 raise
@@ -85,7 +85,7 @@ class Task:
         """Return the latest attempt, or raise Refused."""
         if earlier := self._ask("task_get"):
             return earlier
-        raise Refused("not_found", f"no member remembers a change of yours with the id {self.ident}")
+        raise Refused("not_exist", f"no member remembers a change of yours with the id {self.ident}")
 
     def result_of(self, earlier: Earlier) -> Any:
         """Return the result of an attempt that has ended. Raise Refused if it has left none."""
@@ -101,6 +101,13 @@ class Task:
             "It is not run again: check the cluster's state, and use a new id if necessary",
         )
 
+    def has_private_ring(self) -> bool:
+        """Return whether it is certain that only members can read the ring's messages."""
+        with suppress(TotemdClientError):
+            active = self._daemon.status().configuration
+            return bool(active and active.cluster_id and active.sealed)
+        return False
+
     def report(self, progress: str) -> None:
         """Publish the step that the change has reached."""
         if progress != self._progress:
@@ -113,7 +120,8 @@ class Task:
 
     def finish(self, result: object, *, is_void: bool) -> bool:
         """Leave the result; return whether that worked. `is_void` means that nothing changed, and a repeat may run."""
-        return self._update(state="void" if is_void else "done", result=self._seal(result))
+        # After a step has begun, the last error does not tell whether something was changed.
+        return self._update(state="void" if is_void and not self._progress else "done", result=self._seal(result))
 
     def _seal(self, result: object) -> bytes:
         nonce = os.urandom(_NONCE_BYTES)

@@ -196,7 +196,8 @@ def build_parser(words: Collection[str] | None = None, *, old_spellings: bool = 
     parser.add_argument(
         "--change-id",
         metavar="ID",
-        help="run the command once: a repeat with this ID, on any node, gets the first result",
+        help="run the command once: a repeat with this ID, on any node, gets the first result, "
+        "even if an input file has changed",
     )
     parser.add_argument("--version", action=Version, const="totemctl")
     common = common_options(default=False)

@@ -29,14 +29,21 @@ def _kill(services: Services, client: Client, ident: int, given: Arguments) -> o
 
 
 def _shutdown(services: Services, caller: Listener, given: Arguments, done: Done) -> None:
+    is_decided = False
+
     def decided(code: Code) -> None:
+        nonlocal is_decided
+        is_decided = True
+        announce_own_stop(services, is_stopping=code is Code.OK)
         if code is Code.OK:
-            announce_own_stop(services)
             done({})
         else:
             done(ServiceError(code, "a client vetoed the shutdown or did not answer in time"))
 
     services.cfg.try_shutdown(_SHUTDOWN_KINDS[given["kind"]], caller, decided)
+    # The clients' vote goes on even if a caller on another node disconnects, which ends its intent.
+    if given["on"] and not is_decided:
+        announce_own_stop(services, is_stopping=True)
 
 
 def _reload(services: Services, caller: Listener, given: Arguments, done: Done) -> None:

@@ -1,6 +1,7 @@
 """Runs a command under a change id. A repeat prints the first run's output, and has its exit status."""
 
 import os
+import re
 import sys
 import time
 from argparse import Namespace
@@ -16,6 +17,8 @@ if TYPE_CHECKING:
 FRESH_S: Final = 1.0
 """How long a command waits for the daemon to note an id that nobody can have used before."""
 OUTPUT_MAX: Final = 16 * 1024 * 1024
+_SECRET: Final = r"totemd[a-z]?1-"
+"""The prefix of tokens and tickets."""
 
 
 class _Copy:
@@ -107,7 +110,15 @@ class Once(ExitStack):
             from totemd.client.errors import CannotConnect
 
             is_void = isinstance(error, CannotConnect) or getattr(error, "code", "") in NOT_APPLIED
-            self._task.finish([status, self._output.kept.decode(), str(error or "")], is_void=is_void)
+            output, text = self._output.kept.decode(), str(error or "")
+            # An id that a person has chosen may be guessed.
+            if self._arguments.change_id and re.search(_SECRET, output) and not self._task.has_private_ring():
+                status, output, text = (
+                    1,
+                    "",
+                    "this change was made, but only an encrypted, managed cluster keeps its secret",
+                )
+            self._task.finish([status, output, text], is_void=is_void)
 
     def changing(self) -> None:
         # The daemon that belongs to another store's socket is not known.

@@ -91,9 +91,13 @@ export function confirmAction(action) {
   }
   async function handOver() {
     const id = newId();
-    await send(action, fields, query, id);
+    const response = await send(action, fields, query, id).catch((error) => {
+      if (!error.isReplayed) throw error;
+    });
     succeeded = true;
     dialog.close();
+    // Beside an older daemon, the change has been made without a task.
+    if (response && response.status !== 202 && !response.headers.has("Idempotent-Replayed")) return;
     addTask(id, action.title).then((state) => {
       if (state === "failed") action.failed?.();
       if (state === "done" && action.then && !document.querySelector("dialog[open]")) location.assign(action.then);

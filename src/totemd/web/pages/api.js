@@ -27,25 +27,38 @@ export async function request(method, path, { body, json, headers, withinS = tim
   });
   if (response.ok) return response;
   const isJson = response.headers.get("Content-Type") === "application/json";
-  const message = isJson ? (await response.json()).error : (await response.text()).trim();
+  const { error: message, code } = isJson ? await response.json() : { error: (await response.text()).trim() };
   const isReplayed = response.headers.has("Idempotent-Replayed");
   const conflict = headers?.["If-None-Match"] ? "This name is already in use." : "Someone else has changed this in the meantime.";
-  throw Object.assign(new Error(response.status === 412 ? conflict : message), { status: response.status, isReplayed });
+  throw Object.assign(new Error(response.status === 412 ? conflict : message), { status: response.status, code, isReplayed });
 }
 
 // crypto.randomUUID() is missing on pages without HTTPS.
 export const newId = () => crypto.getRandomValues(new Uint32Array(4)).join("-");
 
+// A node of release 0.3.0 ignores the id, and would carry a repeat out.
+async function knowsIds(id) {
+  try {
+    return Boolean(await api("GET", `/tasks/${id}`));
+  } catch (error) {
+    if (!error.status) throw error;
+    return error.isReplayed || !["not_found", "no_change_ids"].includes(error.code);
+  }
+}
+
 // A change has an id, so it is safe to send it again when a reply is lost. With `task` as its id, it is answered first.
 export async function api(method, path, { task, ...options } = {}) {
   if (method === "GET") return request(method, `/api/v1${path}`, options);
-  options.headers = { ...options.headers, "Idempotency-Key": task ?? newId(), ...(task && { Prefer: "respond-async" }) };
-  if (task) options.withinS = PROMPT_S;
+  const id = task ?? newId();
+  const headers = { ...options.headers, "Idempotency-Key": id, ...(task && { Prefer: "respond-async" }) };
   let lost;
   for (const until = Date.now() + 1000 * REPEAT_S; Date.now() < until; await sleep(1)) {
     try {
-      return await request(method, `/api/v1${path}`, options);
+      if (lost && !(await knowsIds(id))) break;
+      return await request(method, `/api/v1${path}`, { ...options, headers, withinS: task && PROMPT_S });
     } catch (error) {
+      // The daemon has yet to be restarted after an upgrade.
+      if (error.code === "no_change_ids" && !lost) return request(method, `/api/v1${path}`, options);
       // A node that cannot serve the repeat says nothing about the first attempt.
       if (!error.status) lost = error;
       else if (!lost || ![401, 429, 503].includes(error.status)) throw error;

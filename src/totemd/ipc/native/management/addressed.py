@@ -53,7 +53,7 @@ class Addressed:
         target = given["on"] or services.node.nodeid
         client.begin_later(ident)
         if target == services.node.nodeid:
-            self.act(services, client.shutdown_caller, given, done)
+            self.act(services, client.shutdown_caller, given | {"on": None}, done)
         elif services.questions is None:
             raise ServiceError(Code.NOT_SUPPORTED, "this daemon cannot ask other nodes")
         else:

@@ -47,11 +47,12 @@ class _Intent:
         self._entries.forget(self)
 
 
-def announce_own_stop(services: Services) -> None:
+def announce_own_stop(services: Services, *, is_stopping: bool) -> None:
     """Keep this node among those that stop, since its clients are dismissed before it leaves the ring."""
+    value = services.node.nodeid.to_bytes(4) + b"\1" if is_stopping else None
     with suppress(ServiceError):
         if services.entries is not None:
-            services.entries.put(services, f"{_PREFIX}self", services.node.nodeid.to_bytes(4) + b"\1", lambda: None)
+            services.entries.put(services, f"{_PREFIX}self", value, lambda: None)
 
 
 def _suffice(services: Services, votes: VoteQuorum, nodes: Collection[NodeId]) -> bool:
