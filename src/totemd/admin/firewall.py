@@ -10,7 +10,7 @@ from totemd.admin.operation import Declaration, Timeout, operation
 from totemd.admin.session import Session
 from totemd.client.errors import Refused
 from totemd.client.protocol import TOTEMD, socket_path
-from totemd.firewall import node
+from totemd.firewall import nftables_unit, node
 from totemd.firewall.endpoints import endpoints
 from totemd.firewall.review import Review
 from totemd.firewall.ruleset import FirewallError, compile_ruleset
@@ -159,6 +159,8 @@ def _check(session: Session, data: bytes) -> None:
     served = [name for name, one in view.snapshot.definitions.items() if one.started and one.resources.addresses]
     for warning in Review(compiled, traffic, endpoints(session.store, view.nodes, view.snapshot)).warnings(served):
         session.warn(warning)
+    for path in nftables_unit.overrides():
+        session.warn(f"if a command in {path} flushes the ruleset, this host has no table for some seconds")
 
 
 def _put(shared: Shared, path: str, data: bytes) -> list[dict[str, object]]:

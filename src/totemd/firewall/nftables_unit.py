@@ -26,6 +26,14 @@ printf '%s\\n' "$commands" "include \\"$saved\\"" | "$nft" -f - 2>/dev/null && e
 """
 
 
+def overrides() -> list[Path]:
+    """Return the administrator's drop-ins that replace the unit's commands, and so the wrapper."""
+    files = sorted(Path(f"/etc/systemd/system/{UNIT}.d").glob("*.conf"))
+    return [
+        one for one in files if one.is_file() and re.search(rb"(?m)^Exec(Start|Reload|Stop)=\s*$", one.read_bytes())
+    ]
+
+
 def drop_in(unit: str, wrapper: str) -> str:
     """Return the settings that put `wrapper` before each nft command in the text of a unit; "" if it has none."""
     lines, unit = [], unit.replace("\\\n", " ")

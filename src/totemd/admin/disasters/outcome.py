@@ -13,7 +13,8 @@ from totemd.admin.firewall import enable_firewall
 from totemd.admin.session import Session
 from totemd.admin.web_access import enable_remote_access, node_hosts, wait_for_access
 from totemd.client.errors import Refused, TotemdClientError
-from totemd.firewall.endpoints import cut_off
+from totemd.firewall.endpoints import Endpoint, cut_off
+from totemd.firewall.node import local_traffic
 from totemd.firewall.shared import RULESET
 from totemd.firewall.status import read_shared
 from totemd.ha.core.documents import InvalidDocument, decode
@@ -58,20 +59,21 @@ class Outcome:
             self.problems.append(Problem("cluster", f"The cluster cannot be checked: {error}", "see `totemctl why`"))
 
     def _check(self, *, had_firewall: bool) -> None:
-        try:
-            self._check_web_ui()
-        except (CommandError, InvalidDocument) as error:
-            self.problems.append(Problem("web UI", f"The web UI is only local: {error}", "run `totemctl web enable`"))
-        view = self._settled_services()
-        for service in view.overview().services:
-            self._check_service(view, service)
-        if read_shared(self._session.store).is_enabled:
-            self._check_firewall(view)
-        elif had_firewall:
+        is_enabled = read_shared(self._session.store).is_enabled
+        if had_firewall and not is_enabled:
             self.notes.append(
                 "The firewall is disabled, because its ruleset could shut you out here. To turn it on, "
                 f"{_EDIT_RULESET} and `totemctl firewall enable`."
             )
+        try:
+            self._check_web_ui()
+        except (TotemdClientError, InvalidDocument) as error:
+            self.problems.append(Problem("web UI", f"The web UI is only local: {error}", "run `totemctl web enable`"))
+        view = self._settled_services()
+        for service in view.overview().services:
+            self._check_service(view, service)
+        if is_enabled:
+            self._check_firewall(view)
 
     def _read(self, path: str) -> bytes:
         with suppress(Refused):
@@ -134,7 +136,12 @@ class Outcome:
         except CommandError as error:
             remedy = "fix that, and run `totemctl firewall apply`"
             self.problems.append(Problem("firewall", f"The firewall is not in force: {error}", remedy))
-        for one in cut_off(session.store, read_shared(session.store), view.nodes, session.services.view().snapshot):
+        shared = read_shared(session.store)
+        ssh = [Endpoint("", 0, version, "", port) for port in local_traffic().ssh_ports for version in (4, 6)]
+        report = shared.report(view.ring.nodeid)
+        if report and report.openings and not any(each.lies_in(opening) for each in ssh for opening in report.openings):
+            self.problems.append(Problem("firewall", "The firewall closes ssh to everyone", _EDIT_RULESET))
+        for one in cut_off(session.store, shared, view.nodes, session.services.view().snapshot):
             subject = f"service {one.service}" if one.service else "web UI"
             text = f"The firewall cuts off the {subject}, for lack of `{one.rule}` in its {one.hook} chain"
             self.problems.append(Problem(subject, text, _EDIT_RULESET))

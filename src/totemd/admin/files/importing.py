@@ -119,6 +119,11 @@ def import_files(session: Session, source: Path, replaces: bool = False, without
         if not kind_of(files, ENABLED) and any(path_of("/", item.names) == ENABLED for item in items):
             items = [item for item in items if not is_activation(path_of("/", item.names))]
             session.warn("the firewall stays disabled: check the imported ruleset, then run totemctl firewall enable")
+        elif replaces and kind_of(files, ENABLED) and any(path_of("/", item.names) == ENABLED for item in items):
+            session.warn(
+                "the imported firewall ruleset takes effect at once, and may close ssh: before you log out, run "
+                "totemctl firewall enable to see whom it cuts off"
+            )
         hosts = cluster_hosts(session, files.status())
         renumbering = _renumber(session, without_runtime_state(items, "/"), names, hosts)
         items = renumbering.items
