@@ -237,7 +237,8 @@ def operations(document: dict[str, Any]) -> dict[str, Any]:
                     each["schema"] = {"type": each["schema"]["type"]}
             one |= {part: by_id(one[part]) for part in ("parameters", "requestBody") if part in one}
             found[f"{method} {path}"] = one | {
-                "role": described.get("description", "").rpartition("Role: ")[2],
+                # Of the released roles, only admin includes oncall.
+                "role": described.get("description", "").rpartition("Role: ")[2].replace("oncall", "admin"),
                 "mandatory": sorted(mandatory + body.get("required", [])),
             }
     return found
