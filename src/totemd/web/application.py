@@ -30,6 +30,7 @@ from totemd.diagnosis.health.registry import Verdict, is_ready, verdict, without
 from totemd.diagnosis.names import event_text, node_label, with_names
 from totemd.diagnosis.older import author
 from totemd.errors import printable
+from totemd.naming import Phrase
 from totemd.presentation.findings import sentence
 from totemd.presentation.render import latency_text, loss_text
 from totemd.presentation.times import ago, moment
@@ -246,7 +247,7 @@ def _templates() -> Environment:
         undefined=StrictUndefined,
         trim_blocks=True,
         lstrip_blocks=True,
-        finalize=lambda value: printable(value) if type(value) is str else value,
+        finalize=lambda value: printable(value) if type(value) in (str, Phrase) else value,
     )
     environment.globals |= {
         "now": time.time,
