@@ -114,9 +114,7 @@ def main() -> int:
         elif arguments.command == "drbd":
             return _drbd(arguments.action, arguments.name or os.environ.get("DRBD_RESOURCE", ""))
         elif arguments.command == "kill":
-            if "SERVICE_RESULT" not in os.environ:
-                raise OperatorError("only systemd runs this command; to stop a service, use: totemctl service stop")
-            kill_services()
+            _clean_up()
         else:
             for notice in release_managed_units():
                 print(f"totemd-services: {notice}")
@@ -137,11 +135,21 @@ def _run(device: Path) -> None:
     import trio
 
     from totemd.ha.runner.process import serve
-    from totemd.host.shortage.crashes import note_clean_stop, note_start
+    from totemd.host.shortage.crashes import note_start
 
     note_start(RUN)
     trio.run(serve, Watchdog(device), deadman)
-    note_clean_stop(RUN)
+
+
+def _clean_up() -> None:
+    if "SERVICE_RESULT" not in os.environ:
+        raise OperatorError("only systemd runs this command; to stop a service, use: totemctl service stop")
+    kill_services()
+    # Only systemd knows of every clean stop: a runner that still waits for the daemon dies of the signal.
+    if os.environ["SERVICE_RESULT"] == "success":
+        from totemd.host.shortage.crashes import note_clean_stop
+
+        note_clean_stop(RUN)
 
 
 def _drbd(action: str, name: str) -> int:
