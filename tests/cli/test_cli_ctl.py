@@ -577,7 +577,7 @@ def test_durations_are_parsed(text, time_s):
 
 @pytest.mark.parametrize("text", ["", "h", "1w", "2d", "-1", "nan", "inf", "1e3"])
 def test_invalid_durations_are_rejected(text):
-    with pytest.raises(argparse.ArgumentTypeError, match="such as 90s, 15m or 1h"):
+    with pytest.raises(argparse.ArgumentTypeError, match="expected 0 to 86400 seconds"):
         seconds(text)
 
 

@@ -52,6 +52,7 @@ def enable(files, host, capabilities=("record",)):
     """Update the authority's files as `web enable --name host` does, and return the one to trust."""
     session = Mock()
     session.daemon.status().cluster_name = "sea"
+    session.daemon.nodes.return_value = [Mock(state="member")]
     session.daemon.call.return_value = [Mock(capabilities=capabilities)]
     authority, certificate, _ = web_access._authority(session, files, [host], ())
     files.update({KEY: authority.encode(), AUTHORITY: certificate.public_bytes(Encoding.PEM)})

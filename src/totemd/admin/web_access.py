@@ -276,7 +276,9 @@ def _authority(
 
 
 def _all_send_chains(session: Session) -> bool:
-    """Return False beside release 0.3.0, which signs only with the authority's first key."""
+    """Return False if a node may run release 0.3.0, which signs only with the authority's first key."""
+    if any(node.state != "member" for node in session.daemon.nodes()):
+        return False
     try:
         return all(RECORD in member.capabilities for member in session.daemon.call(member_records()))
     except Refused:

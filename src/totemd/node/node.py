@@ -1080,7 +1080,7 @@ class Node:
 
     def _pause_must_hold(self) -> bool:
         # Users of libcpg, such as pacemaker and dlm, fence a node that leaves the ring.
-        return self.cpg.has_library_clients or not self.ring.records.all_have(capabilities.PAUSE_ABSENCE)
+        return self.cpg.has_library_clients or not self.presence.all_honour_pauses()
 
     def _pause_announced(self, nodeid: NodeId, seconds: int) -> None:
         if nodeid == self.nodeid and self.api.keepalives is not None:

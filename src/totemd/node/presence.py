@@ -10,12 +10,14 @@ from functools import partial
 from typing import Final
 
 from totemd.config.model import WITNESS_EXPECTED_VOTES
+from totemd.ha.core import RUNNER_ENTRY, RUNNERS
 from totemd.ids import NodeId
 from totemd.ipc.native.access import FILES, LOCKS
 from totemd.node.context import NodeContext
 from totemd.services.cpg import Cpg
 from totemd.services.cpg.events import CpgMember
 from totemd.services.votequorum.electorate import configured_device_votes
+from totemd.totem.capabilities import PAUSE_ABSENCE
 from totemd.totem.core import State
 from totemd.totem.ring import Ring
 
@@ -119,6 +121,12 @@ class Presence:
         # The configured votes may have changed since the last change of the leases.
         self.grants_changed(self._ring.core.detector.counted)
         return bool(self._granted)
+
+    def all_honour_pauses(self) -> bool:
+        """Return whether all daemons and runners leave a paused node its services. A runner of 0.3.0 has no entry."""
+        records = self._ring.records
+        runners = {one.members[0].nodeid for one in self._cpg.groups() if one.group.startswith(RUNNERS)}
+        return records.all_have(PAUSE_ABSENCE) and runners.issubset(records.values(RUNNER_ENTRY))
 
     def paused(self) -> dict[NodeId, float]:
         """Return the nodes that have left the ring during an announced pause, with its remaining seconds."""

@@ -139,7 +139,7 @@ class NodeVoting:
         return self.witness is not None and self.witness.exchange.holds
 
     def can_spare(self, nodes: Collection[NodeId]) -> bool:
-        rest = [nodeid for nodeid in self._context.members if nodeid not in nodes]
+        rest = [nodeid for nodeid in self._ring.core.membership.memb if nodeid not in nodes]
         if self.witness is not None and self.witness.state == "ready":
             return any(self.votes().get(nodeid) for nodeid in rest)
         has_vote = self.holds_witness() or self._ring.core.detector.is_majority(rest)

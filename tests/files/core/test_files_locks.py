@@ -10,7 +10,7 @@ from hypothesis import strategies as st
 from totemd.errors import BadPacket
 from totemd.files.core.extensions import TIMEOUT_S, Extensions
 from totemd.files.core.leases import GRACE, GRACE_S, Leases
-from totemd.files.core.locks import WAITERS_MAX, lock_from
+from totemd.files.core.locks import WAITERS_MAX, Lock, Session, lock_from
 from totemd.files.core.operations import Acquire, Expire, Release, Renew, Withdraw
 from totemd.files.core.state import VotingReplica
 from totemd.wire.epochs import BLOCK
@@ -313,3 +313,15 @@ def test_the_waiters_of_all_locks_together_are_bounded(monkeypatch):
     assert codes == [""] * 5 + ["busy"]
     apply(state, Withdraw(2, "a"))
     assert apply(state, Acquire("c", 2, 500, waits=True)).code == ""
+
+
+@pytest.mark.parametrize("returns", [False, True])
+def test_a_paused_node_keeps_its_lock_until_the_pause_ends(returns):
+    leases, locks = Leases(b"me", lambda effect: None), {"l": Lock(Session(b"other", 1), 7, 1000)}
+    leases.note_incarnation((2, 1), b"other")
+    leases.begin(b"round", locks, 0.0, 0.0)
+    leases.spare({2: 60.0}, locks, 0.0)
+    assert not leases.take_expired(3.0)
+    leases.spare({} if returns else {2: 55.0}, locks, 5.0)
+    assert bool(leases.take_expired(11.0)) == returns
+    assert bool(leases.take_expired(66.0)) != returns

@@ -39,7 +39,7 @@ def test_the_others_go_on_and_repeated_pauses_cause_no_quarantine(seed):
 
 @pytest.mark.parametrize(
     ("count", "paused", "cause"),
-    [(2, [2], "votes"), (3, [1, 2, 3], "votes"), (3, [2], "libcpg"), (3, [2], "older member")],
+    [(2, [2], "votes"), (3, [1, 2, 3], "votes"), (3, [2], "leave"), (3, [2], "libcpg"), (3, [2], "older member")],
 )
 def test_the_ring_waits_if_it_must(count, paused, cause):
     world = formed(count)
@@ -51,6 +51,9 @@ def test_the_ring_waits_if_it_must(count, paused, cause):
         world.run(2)
     for nodeid in paused:
         announce_pause(world, nodeid, 20, hold=False)
+    if cause == "leave":
+        world.leave(3)
+        world.run(2)
     began = world.now
     for nodeid in paused:
         world.hosts[nodeid].stand(5 * nodeid, world.now)
@@ -60,7 +63,8 @@ def test_the_ring_waits_if_it_must(count, paused, cause):
 
 
 def with_service_on_node_1(count, timeout_s):
-    lines = [f"seed {timeout_s}", f"nodes {count}", f"totem silence {1000 * timeout_s}", "locks 1", "calm 200"]
+    # With this seed, no runner plays an older release.
+    lines = ["seed 1", f"nodes {count}", f"totem silence {1000 * timeout_s}", "locks 1", "calm 200"]
     if count == 2:
         lines += ["votes 1 1", "quorum witness 1", f"totem cluster_id {1:032x}", "totem config_version 1"]
     lines += ["totem crypto_cipher none", "link delay_s 0.001", *(f"at 0 start {one + 1}" for one in range(count))]

@@ -188,8 +188,8 @@ class Leases:
 
     def spare(self, paused: Mapping[NodeId, float], locks: Mapping[str, Lock], now: float) -> None:
         """Keep the locks of absent nodes for the remaining seconds of their announced pauses."""
-        self._spared = {key: until for key, until in self._spared.items() if until > now}
-        for name, lock in locks.items():
+        self._spared = {key: min(until, now + RETURN_S) for key, until in self._spared.items() if until > now}
+        for name, lock in locks.items() if paused else ():
             member = self._member_by_incarnation.get(lock.holder.life)
             if member is not None and member[0] in paused:
                 self._spared[name, lock.token] = now + paused[member[0]] + RETURN_S
@@ -223,7 +223,8 @@ class Leases:
             countdown = self._countdowns[name]
             spared_until = self._spared.get((name, countdown.expire.token), now)
             if spared_until > now:
-                self._set(Countdown(spared_until, countdown.expire, countdown.is_own))
+                # The node may return sooner, so look again.
+                self._set(Countdown(min(spared_until, now + RETURN_S), countdown.expire, countdown.is_own))
             else:
                 found.append(countdown.expire)
         return found

@@ -152,6 +152,10 @@ def ring_installed(core: Core) -> None:
         detector.deadline = now + detector.timing.late_s if detector.guards else inf
     detector.hosts.begin_ring(membership.trans, len(membership.memb), now, core.budget, survey=detector.guards)
     detector.roll_call.begin(membership.memb, now)
+    for nodeid, left_s in detector.paused(now).items():
+        if nodeid in members and not detector.announced[nodeid][1]:
+            # The new ring may need a member that the last one could spare.
+            grants.pause_announced(core, nodeid, left_s, hold=False)
     # Force a report: the same set of votes can mean something else in another ring.
     detector.counted = frozenset([0])
     grants.report(core)

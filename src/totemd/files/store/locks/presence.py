@@ -93,8 +93,7 @@ class Presence:
             confirm = requests.presence_confirm(extensions.timeout_s)
             reply = await connection.ask(requests.Request(confirm.do, confirm.arguments, as_map))
             extensions.confirmed(*confirm.decode(reply))
-            if paused := reply.get("paused"):
-                extensions.spare(dict(paused), trio.current_time())
+            extensions.spare(dict(reply.get("paused", ())), trio.current_time())
             self._in_flight.set()
             with trio.move_on_at(reviewed_at + extensions.timeout_s / POLLS):
                 await self._wanted.wait()
