@@ -57,12 +57,12 @@ def _check_url(operation: Operation, request: Request) -> None:
 
 
 def with_units(name: str, value: object) -> object:
-    """Convert a text such as "1m30s" to a number, if the field `name` is a duration. Its limits are checked later."""
+    """Convert a text such as "1m30s" to a number, if the field `name` is a duration. The result is checked later."""
     if not (isinstance(value, str) and (unit := unit_of(name))):
         return value
     number = parse_duration(value, unit, needs_unit=True)
     if number is None:
-        raise Refused("bad_request", f"invalid {name[:50]}: expected a number, or a text with units such as 1m30s")
+        return value
     return int(number) if number.is_integer() else number
 
 
