@@ -32,7 +32,9 @@ OTHER_NAMES = {
     "cpg_join": "join",  # returns a group object, which has the other operations
 }
 NO_METHOD = {
-    "ask": "only the management operations send it",
+    **dict.fromkeys(
+        ("ask", "stop_intent", "task_begin", "task_update", "task_get"), "only the management operations send it"
+    ),
     "question_take": "only the service runner sends it",
     "question_answer": "only the service runner sends it",
     "authenticate": "it holds for one connection only, and clients may reconnect",
