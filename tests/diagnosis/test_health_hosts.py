@@ -4,7 +4,16 @@ from dataclasses import replace
 
 import pytest
 
-from totemd.client.records import ConnectionUsage, DiskUsage, FileFault, Hearing, HostFacts, HostReport, UnitFacts
+from totemd.client.records import (
+    ConnectionUsage,
+    DiskUsage,
+    FileFault,
+    Hearing,
+    HostFacts,
+    HostReport,
+    NeighbourFault,
+    UnitFacts,
+)
 from totemd.diagnosis.finding import found, passed
 from totemd.diagnosis.health.host_checks import MOUNT_UNIT
 from totemd.diagnosis.health.model import Measured, ReplicaStatus, StoreReport, StoreStatus, SurveyResults
@@ -61,6 +70,10 @@ def mount(state, startup="enabled", unit="running"):
         ({"connections": ConnectionUsage(799, 1000, 7, "leak", 790)}, []),
         ({"connections": ConnectionUsage(800, 1000, 7, "leak", 790)}, [("connections", (2,))]),
         ({"clients": ConnectionUsage(100, 100, 7, "leak", 99, "uid 5")}, [("connections.full", (2,))]),
+        ({"shared_memory_error": "full"}, [("host_resources.shared_memory", (2,))]),
+        ({"log_error": "cannot open"}, [("host_resources.log", (2,))]),
+        ({"refused_client": "agent"}, [("connections.denied", (2,))]),
+        ({"neighbours": (NeighbourFault("crossed", 3, "192.0.2.3", "eth1"),)}, []),
         (mount("answers"), []),
         (mount("silent"), [("files_mount", (2,))]),
         (mount("answers", unit="stopped"), [("files_mount", (2,))]),

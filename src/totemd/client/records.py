@@ -399,6 +399,8 @@ class UnitFacts:
     """One of "running", "frozen" or "stopped"."""
     crashes: int = 0
     """How often it has crashed in the last ten minutes. Only the store and the service runner count that."""
+    error: str = ""
+    """Why it has just failed, unless it has come up since. Only the web UI reports that."""
 
 
 @record
@@ -427,6 +429,17 @@ class Shortage:
 
 
 @record
+class NeighbourFault:
+    """An entry for another node in the kernel's neighbour table (ARP or NDP) that may explain a network fault."""
+
+    kind: str
+    """Either "unanswered", or "crossed" if `interface` belongs to another link than `address`."""
+    nodeid: NodeId
+    address: str
+    interface: str
+
+
+@record
 class HostFacts:
     """What a member's daemon has found on its host."""
 
@@ -450,6 +463,13 @@ class HostFacts:
     """The time until the certificate of the running web UI expires; negative once it has."""
     conditions: "tuple[HistoryEvent, ...] | None" = None
     """The faults that only this member sees, each in the form of its history event. Older daemons report None."""
+    shared_memory_error: str = ""
+    """Why clients of corosync's libraries cannot get their buffers."""
+    refused_client: str = ""
+    """A client of these libraries that keeps being denied access, with the reason."""
+    log_error: str = ""
+    """Why the daemon could not open a log file."""
+    neighbours: tuple[NeighbourFault, ...] = ()
 
 
 @record

@@ -1,15 +1,18 @@
 """Inspects the daemon's host for the health checks: its load, its units, and the files that the next start needs."""
 
 import os
+import socket
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack, suppress
+from itertools import islice
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from totemd.config.model import Configuration
 from totemd.errors import TotemdError
 from totemd.host import usage
+from totemd.host.addresses import interfaces_with, neighbours
 from totemd.host.own_units import own_units
 from totemd.host.shortage.failures import SHORTAGES, Shortages
 from totemd.host.shortage.tasks import has_free_tasks
@@ -21,6 +24,7 @@ if TYPE_CHECKING:
 
 ERROR_CHARS_MAX: Final = 300
 PATH_CHARS_MAX: Final = 255
+NEIGHBOURS_MAX: Final = 8
 
 _DESCRIPTORS_NEEDED: Final = 4
 _STATE_FILES: Final = ("ringid_*", "changes", "changes/*")
@@ -74,6 +78,7 @@ class Inspection:
             "faults": faults,
             "shortages": _shortages(units),
             "web_certificate_s": _web_certificate_s(units),
+            "neighbours": [*islice(_neighbour_faults(running.configuration), NEIGHBOURS_MAX)],
         }
 
     def _file_faults(self, running: Running) -> list[dict[str, object]]:
@@ -109,6 +114,22 @@ class Inspection:
                     yield fault("configuration_not_loaded", configuration.file)
             except (TotemdError, OSError) as error:
                 yield fault("configuration_invalid", configuration.file, error)
+
+
+def _neighbour_faults(configuration: Configuration) -> Iterator[dict[str, object]]:
+    peers = {address: (node.nodeid, link) for node in configuration.nodes for link, address in node.links}
+    with suppress(OSError):
+        own = {link: interfaces_with(address) for link, address in configuration.local.links}
+        for address, index, hardware in neighbours():
+            if address not in peers or not any(index in each for each in own.values()):
+                continue
+            nodeid, link = peers[address]
+            entry = {"nodeid": nodeid, "address": address, "interface": socket.if_indextoname(index)}
+            if index in own.get(link, ()):
+                if not hardware:
+                    yield {"kind": "unanswered", **entry}
+            elif hardware:
+                yield {"kind": "crossed", **entry}
 
 
 def _shortages(units: Sequence[dict[str, object]]) -> list[dict[str, object]]:

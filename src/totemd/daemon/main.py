@@ -22,7 +22,7 @@ from totemd.daemon.clients.qb_clients import QbClients, open_qb_sockets
 from totemd.daemon.clients.shared_buffers import FileBuffers
 from totemd.daemon.driver import Driver
 from totemd.daemon.emitter import Emitter
-from totemd.daemon.inspection import Inspection, Running
+from totemd.daemon.inspection import ERROR_CHARS_MAX, Inspection, Running
 from totemd.daemon.last_will import CrashNotifier
 from totemd.daemon.net.host_prober import HostProber, endpoints_of
 from totemd.daemon.net.transport import Transport
@@ -701,6 +701,8 @@ class Daemon:
                 continue
             if problem is None:
                 self._node.disk_looked_at(None, trio.current_time())
+            facts |= self._qb.facts()
+            facts["log_error"] = self._logger.file_error[:ERROR_CHARS_MAX]
             facts["cpu_percent"] = self._cpu.percent()
             facts["witness"] = None if self._node.witness is None else self._node.witness.status()
             facts["connections"] = asdict(self._clients.holders.usage())

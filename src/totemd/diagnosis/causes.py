@@ -42,7 +42,7 @@ class Sign:
     """Whether the fault looks the same from both ends. If all paths have it, the local node is at fault."""
 
 
-def _is_running(path: PathEvidence) -> bool:
+def is_running(path: PathEvidence) -> bool:
     return path.heard_ago_s is not None and path.heard_ago_s <= HEARD_S
 
 
@@ -52,7 +52,7 @@ def _is_one_way(path: PathEvidence) -> bool:
 
 
 def _is_lossy(path: PathEvidence) -> bool:
-    return _is_running(path) and path.partial_rounds >= max(SAMPLES_MIN, PARTIAL_SHARE * path.answered_rounds)
+    return is_running(path) and path.partial_rounds >= max(SAMPLES_MIN, PARTIAL_SHARE * path.answered_rounds)
 
 
 def _is_slow(path: PathEvidence) -> bool:
@@ -65,7 +65,7 @@ def _is_flapping(path: PathEvidence) -> bool:
 
 def _shares_address(path: PathEvidence) -> bool:
     is_disturbed = path.unicast is False or _is_lossy(path) or _is_flapping(path)
-    return bool(path.new_hardware_address) and _is_running(path) and is_disturbed
+    return bool(path.new_hardware_address) and is_running(path) and is_disturbed
 
 
 def _has_lost_address(path: PathEvidence) -> bool:
@@ -77,7 +77,7 @@ def _has_shrunk(path: PathEvidence) -> bool:
 
 
 def _is_rebooting(path: PathEvidence) -> bool:
-    return path.departure == "left" and path.host is False and not _is_running(path)
+    return path.departure == "left" and path.host is False and not is_running(path)
 
 
 SIGNS: Final = (
@@ -141,8 +141,8 @@ def with_ruled_out(finding: Finding, status: Status, nodes: Collection[NodeId] =
 
 def _ruled_out(path: PathEvidence) -> tuple[str, ...]:
     disproved = {
-        "a host that is down": path.host or _is_running(path),
-        "a stopped daemon": _is_running(path),
+        "a host that is down": path.host or is_running(path),
+        "a stopped daemon": is_running(path),
         "a blocked port": path.unicast,
         "differing encryption": path.unicast,
         "packet loss": path.unicast and not path.partial_rounds,
@@ -161,9 +161,9 @@ def departure_cause(how: str) -> str:
 def current_state(path: PathEvidence, at_departure: str | None) -> str:
     """Return the cause of a node's absence. If the probes are inconclusive, it is the one recorded when it left."""
     at_departure = at_departure or ("unseen" if path.departure is None else departure_cause(path.departure))
-    if path.unicast is None and not _is_running(path):
+    if path.unicast is None and not is_running(path):
         return at_departure
-    if _is_running(path):
+    if is_running(path):
         return "cut" if _is_one_way(path) or at_departure == "cut" else "unknown"
     if path.host is None:
         return at_departure

@@ -15,6 +15,7 @@ from totemd.diagnosis.event_order import in_ring_order
 from totemd.diagnosis.finding import Finding, Severity, because, found
 from totemd.diagnosis.incidents import is_recent, joined_in
 from totemd.diagnosis.names import event_text
+from totemd.diagnosis.neighbours import with_neighbours
 from totemd.diagnosis.older import failed_write, recorded_conditions, warning_facts
 from totemd.diagnosis.rules.ring import BUSY, MEASURED
 from totemd.diagnosis.witness import missing_vote
@@ -84,7 +85,11 @@ def ring_problems(
         ],
     }
     areas = {"members": given_up} if given_up else areas
-    problems = [replace(each, check=check) for check, area in areas.items() for each in area]
+    problems = [
+        replace(with_neighbours(each, status, hosts or {}), check=check)
+        for check, area in areas.items()
+        for each in area
+    ]
     if status.quorate:
         return problems
     lost = because(problems[0], "no_quorum.given_up") if given_up else _lost_quorum(status, nodes, events, problems)

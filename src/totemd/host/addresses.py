@@ -19,7 +19,8 @@ from totemd.record import record
 
 NDA_DST: Final = 1
 NDA_LLADDR: Final = 2
-_NEIGHBOUR_SIZE: Final = 12
+_NEIGHBOUR: Final = struct.Struct("=B3xiH2x")
+_NUD_INCOMPLETE_OR_FAILED: Final = 0x01 | 0x20
 
 RTMGRP_LINK: Final = 1
 RTMGRP_IPV4_IFADDR: Final = 0x10
@@ -227,12 +228,20 @@ def interface_addresses() -> Iterator[tuple[int, bytes, int]]:
         yield found.link, found.packed, found.prefix
 
 
-def hardware_addresses() -> dict[str, str]:
-    """Return the kernel's neighbour table (ARP and NDP) as MAC addresses by IP address. Raises OSError."""
-    found = {}
-    for body in netlink.dump(netlink.RTM_GETNEIGH, _NEIGHBOUR_SIZE):
-        attributes = netlink.attributes(body[_NEIGHBOUR_SIZE:])
-        if body[0] in (socket.AF_INET, socket.AF_INET6) and NDA_DST in attributes and attributes.get(NDA_LLADDR):
+def neighbours() -> Iterator[tuple[str, int, str]]:
+    """Yield the kernel's neighbour table (ARP and NDP) as (IP address, interface index, MAC address). Raises OSError.
+
+    The MAC address is empty if the neighbour has not answered.
+    """
+    for body in netlink.dump(netlink.RTM_GETNEIGH, _NEIGHBOUR.size):
+        family, index, state = _NEIGHBOUR.unpack_from(body)
+        attributes = netlink.attributes(body[_NEIGHBOUR.size :])
+        hardware = attributes.get(NDA_LLADDR, b"")
+        if family in (socket.AF_INET, socket.AF_INET6) and (hardware or state & _NUD_INCOMPLETE_OR_FAILED):
             with suppress(ValueError):
-                found[socket.inet_ntop(body[0], attributes[NDA_DST])] = attributes[NDA_LLADDR].hex(":")
-    return found
+                yield socket.inet_ntop(family, attributes.get(NDA_DST, b"")), index, hardware.hex(":")
+
+
+def hardware_addresses() -> dict[str, str]:
+    """Return the neighbours' MAC addresses by IP address. Raises OSError."""
+    return {address: hardware for address, _, hardware in neighbours() if hardware}

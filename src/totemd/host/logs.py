@@ -46,6 +46,8 @@ class Logger:
         self._stderr = _descriptor(sys.stderr)
         self._journal = leads_to_journal(self._stderr)
         self._files: dict[str, TextIO] = {}
+        self.file_error = ""
+        """Why a log file could not be opened."""
         self._in_force: LoggingSettings | None = None
         self.configure(settings)
         self._thread = threading.Thread(target=self._write_all, name="log", daemon=True)
@@ -130,7 +132,7 @@ class Logger:
                 return
 
     def _open(self, settings: LoggingSettings) -> None:
-        self._in_force = settings
+        self._in_force, self.file_error = settings, ""
         files, self._files = self._files, {}
         for file in files.values():
             # Closing flushes, which fails on a full disk.
@@ -146,7 +148,7 @@ class Logger:
             try:
                 self._files[path] = open(path, "a", encoding="utf-8", opener=_open_file)  # noqa: SIM115 - kept for life
             except OSError as error:
-                text = f"cannot open the log file {path}: {error.strerror}"
+                self.file_error = text = f"cannot open the log file {path}: {error.strerror}"
                 self._write(settings, time.time(), "err", "MAIN", text)
 
     def _write(self, settings: LoggingSettings, now: float, level: str, subsystem: str, text: str) -> None:

@@ -8,6 +8,7 @@ from typing import Final
 
 from totemd.host.processes import cgroup_processes, is_frozen
 from totemd.host.shortage.crashes import recent_crashes
+from totemd.host.web.failure import published_failure
 
 OTHER_UNITS: Final = tuple(f"totemd-{name}.service" for name in ("files", "files-mount", "services", "web", "alerts"))
 DAEMON_UNITS: Final = ("totemd.service", "corosync.service")
@@ -26,6 +27,7 @@ def own_units() -> list[dict[str, object]]:
             "startup": _startup(name, name in wanted),
             "state": _state(str(own.with_name(name))),
             "crashes": recent_crashes(Path("/run", name.removesuffix(".service"))),
+            "error": published_failure() if name == "totemd-web.service" else "",
         }
         for name in (own.name, *OTHER_UNITS)
     ]

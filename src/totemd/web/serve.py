@@ -14,6 +14,7 @@ from secrets import token_urlsafe
 from typing import Any, Final
 
 from totemd.errors import MachineError
+from totemd.host.web.failure import publish_failure
 from totemd.presentation.terminal.command import CommandError
 from totemd.record import record
 from totemd.web.api.limits import REQUEST_TIMEOUT_S, STREAM_S
@@ -52,6 +53,19 @@ class Endpoint:
 
 def serve(arguments: Namespace) -> int:
     """Run `totemctl web serve`."""
+    try:
+        return _serve(arguments)
+    except Exception as error:
+        cause = error
+        while isinstance(cause, ExceptionGroup):
+            cause = cause.exceptions[0]
+        # The text of an unexpected error could quote a secret.
+        is_expected = isinstance(cause, CommandError | MachineError | OSError)
+        publish_failure(str(cause) if is_expected else type(cause).__name__)
+        raise
+
+
+def _serve(arguments: Namespace) -> int:
     try:
         import hypercorn
         import jinja2
@@ -155,6 +169,7 @@ async def _run(arguments: Namespace) -> None:
             nursery.start_soon(source.collect_samples)
             nursery.start_soon(login_socket.run)
             nursery.start_soon(send_watchdog_and_status, status)
+            publish_failure("")
             notify_service_manager("READY=1")
             async for _ in signals:
                 break

@@ -13,14 +13,21 @@ from typing import Final
 import trio
 
 from totemd.config.model import SystemSettings
+from totemd.daemon.clients.denials import Denials
 from totemd.daemon.clients.native import connections_max, peer_credentials
 from totemd.daemon.clients.qb_connection import MemoryChannel, MemoryConnection, QbConnection
 from totemd.daemon.clients.qb_datagrams import DatagramConnection, Datagrams
 from totemd.daemon.clients.qb_dispatcher import QbDispatcher
-from totemd.daemon.clients.qb_memory import SharedMemory, check_semaphore_support, semaphores_can_be_posted, sweep
+from totemd.daemon.clients.qb_memory import (
+    SharedMemory,
+    check_semaphore_support,
+    directory_error,
+    semaphores_can_be_posted,
+    sweep,
+)
 from totemd.daemon.clients.qb_sockets import DIRECTORIES, SOCKET_FILES_MARKER, QbSockets, receive_with_credentials
 from totemd.daemon.clients.shared_buffers import OPEN_MAX
-from totemd.errors import BadRing, MachineError
+from totemd.errors import BadRing, MachineError, printable
 from totemd.host.processes import process_name
 from totemd.host.shortage.sockets import accept
 from totemd.ipc.libqb import handshake
@@ -50,6 +57,8 @@ DESCRIPTORS_OTHERS: Final = CLIENTS_MAX + PENDING_HANDSHAKES_MAX + OPEN_MAX
 
 They are needed for clients of totemd's own protocol, unfinished handshakes and zero-copy multicast buffers.
 """
+BUFFERS_BYTES: Final = 4 * 2**20
+"""Room for the three ring buffers of a usual client."""
 RETRY_S: Final = (0.002, 0.05)
 """The (shortest, longest) interval for polling a client's full shared-memory buffer for free space.
 
@@ -94,6 +103,19 @@ class QbClients:
         self._admission_lock = trio.Lock()
         """A lock that lets only one new libqb client be set up at a time."""
         self._connections_max = connections_max(QB_CLIENTS_MAX, each=DESCRIPTORS_EACH, others=DESCRIPTORS_OTHERS)
+        self._denials = Denials()
+
+    def facts(self) -> dict[str, object]:
+        """Return what keeps clients out, as fields of `totemd.client.records.HostFacts`."""
+        if self._sockets is None:
+            return {}
+        refused = (
+            f"{printable(each.program) or 'a client'}, because uid {each.peer.uid} has no access"
+            for each in self._denials.persistent(trio.current_time())
+            if self._node.access.refusal(each.peer)
+        )
+        needed_bytes = BUFFERS_BYTES if self._kind is ConnectionType.SHARED_MEMORY else 1
+        return {"shared_memory_error": directory_error(needed_bytes), "refused_client": next(refused, "")}
 
     # Tasks
 
@@ -155,6 +177,8 @@ class QbClients:
         refusal = self._node.qb.refusal(credentials)
         if not refusal and len(self._by_session) >= self._connections_max:
             refusal = errno.EMFILE
+        if refusal == errno.EACCES:
+            self._denials.note(credentials, process_name(credentials.pid), trio.current_time())
         if refusal:
             stream.send(handshake.refuse(refusal))
             return False

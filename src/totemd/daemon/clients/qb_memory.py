@@ -336,6 +336,16 @@ def _identity(status: os.stat_result) -> tuple[int, int]:
     return status.st_dev, status.st_ino
 
 
+def directory_error(needed_bytes: int) -> str:
+    """Return why a new client's files would not fit into /dev/shm or could not be created, or ""."""
+    with suppress(OSError):
+        if os.access(DIRECTORY, os.W_OK | os.X_OK):
+            space = os.statvfs(DIRECTORY)
+            is_full = space.f_blocks and space.f_bavail * space.f_frsize < needed_bytes
+            return f"{DIRECTORY} is full" if is_full or (space.f_files and not space.f_favail) else ""
+    return f"the daemon may not write in {DIRECTORY}"
+
+
 def sweep(services: frozenset[str]) -> int:
     """Remove the libqb client directories that dead daemons left in /dev/shm, and return how many were removed.
 

@@ -74,7 +74,11 @@ def restart(state: Measured, nodeid: NodeId, host: HostFacts) -> Iterator[Findin
 def units(_: Measured, nodeid: NodeId, host: HostFacts) -> Iterator[Finding]:
     """Check that totemd's own units run. A frozen daemon could not have reported."""
     for unit in host.units[1:]:
-        if unit.state == "frozen" or (unit.name in _ALWAYS_ON and (unit.startup, unit.state) == ("enabled", "stopped")):
+        if unit.error:
+            yield found("units.failing", (nodeid,), unit=printable(unit.name), error=printable(unit.error))
+        elif unit.state == "frozen" or (
+            unit.name in _ALWAYS_ON and (unit.startup, unit.state) == ("enabled", "stopped")
+        ):
             yield found(f"units.{unit.state}", (nodeid,), unit=printable(unit.name))
         if unit.crashes >= CRASH_LOOP_MIN:
             yield found("units.crash_loop", (nodeid,), unit=printable(unit.name), count=unit.crashes)
@@ -106,6 +110,10 @@ def resources(_: Measured, nodeid: NodeId, host: HostFacts) -> Iterator[Finding]
     for disk in filter(_is_full, host.disks):
         code = "host_resources.inodes" if disk.free_inodes == 0 else "host_resources.disk"
         yield found(code, (nodeid,), path=printable(disk.path), free_mib=disk.free_bytes // 2**20)
+    if host.shared_memory_error:
+        yield found("host_resources.shared_memory", (nodeid,), error=printable(host.shared_memory_error))
+    if host.log_error:
+        yield found("host_resources.log", (nodeid,), error=printable(host.log_error))
     available = host.memory_available_bytes
     if available is not None and available < min(MEMORY_LOW_BYTES, MEMORY_LOW_SHARE * host.memory_bytes):
         yield found("host_resources.memory", (nodeid,), free_mib=available // 2**20)
@@ -135,8 +143,13 @@ def connections(state: Measured) -> list[Finding]:
         for server, nodeid, usage in usages
         if usage and usage.open >= CONNECTIONS_HIGH_SHARE * usage.limit
     ]
+    for nodeid, host in state.host_facts.items():
+        if host.refused_client:
+            failures.append(found("connections.denied", (nodeid,), client=printable(host.refused_client)))
+    if failures:
+        return failures
     if count := sum(usage is not None for _, _, usage in usages):
-        return failures or [passed(f"no daemon or store is near its limit on connections ({count} report)")]
+        return [passed(f"no daemon or store is near its limit on connections ({count} report)")]
     return [
         unknown("the hosts were not inspected")
         if state.hosts is None

@@ -141,6 +141,7 @@ RULES: Final = {
         _RUN + "; if it fails again, `journalctl -u {unit}` there says why",
         "systemctl restart {unit}",
     ),
+    "units.failing": Rule("{unit} fails on {nodes}: {error}", "correct that, then " + _RUN, "systemctl restart {unit}"),
     "units.crash_loop": Rule(
         "{unit} on {nodes} has crashed or been killed {count} times in ten minutes",
         "on {nodes}, read `{command}`, and check `dmesg` for the out-of-memory killer",
@@ -167,6 +168,16 @@ RULES: Final = {
     "host_resources.inodes": Rule(
         "no inodes are left on the disk of {path} on {nodes}", *_FREE_INODES, follows=_DISK_FAULTS
     ),
+    "host_resources.shared_memory": Rule(
+        "clients of corosync's libraries cannot connect on {nodes}: {error}",
+        "make it a writable tmpfs with mode 1777 and free space; `{command}` there shows its state",
+        "df -h /dev/shm; ls -ld /dev/shm",
+    ),
+    "host_resources.log": Rule(
+        "the daemon of {nodes} {error}",
+        "let its user write that file, or log to /var/log/totemd; then " + _RUN,
+        "systemctl restart {daemon}",
+    ),
     "host_resources.memory": Rule(
         "{nodes} is out of memory: {free_mib} MiB are available",
         "stop or limit the largest process there; `{command}` lists it first",
@@ -189,6 +200,11 @@ RULES: Final = {
     ),
     "connections": Rule(
         "{server} on {nodes} has {usage.open} connections, near its limit of {usage.limit}{users}" + _HOLDER, *_CLOSE
+    ),
+    "connections.denied": Rule(
+        "the daemon of {nodes} keeps refusing {client}",
+        "stop that program, or add its user to the configuration's section readers or uidgid",
+        manual="installation.md#client-access",
     ),
     "connections.full": Rule(
         "{server} on {nodes} has reached its limit of {usage.limit} connections{users}" + _HOLDER, *_CLOSE

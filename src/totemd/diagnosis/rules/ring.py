@@ -139,6 +139,12 @@ RULES: Final = {
         _HELD, remedy="check that host's load, and its daemon's CPU quota and priority: top{readmit:also}"
     ),
     "quarantined.confirmed": replace(_HELD, remedy="{cause:remedy}{readmit:also}"),
+    "quarantined.unanswered": Rule(
+        "{nodes} is quarantined: its daemon runs, but {seer:node} gets no ARP or NDP reply for {address}; "
+        "{next_attempt}",
+        "check arp_ignore, arp_filter, rp_filter and the routes on {nodes}, and filters in the switch{readmit:also}",
+        manual=_QUARANTINE,
+    ),
     "quarantined.fault": Rule(
         "{nodes} is quarantined: {cause}; {next_attempt}", "{cause:remedy}{readmit:also}", manual=_QUARANTINE
     ),
@@ -153,6 +159,13 @@ RULES: Final = {
     # Faults that the path probes find
     "duplicate_id": Rule("two daemons use the node id of {nodes}", _STOP_CLONE),
     "duplicate_id.located": Rule("a second daemon, at {other_address}, uses the node id of {nodes}", _STOP_CLONE),
+    "multicast.crossed": Rule(
+        "the interfaces or cables of {nodes} seem to be swapped: multicast is lost, and {seer:node} has heard "
+        "{address} on {interface}, which belongs to another link",
+        "compare `{command}` there with the cabling; if that is right, enable the switch's IGMP querier",
+        "ip -brief address",
+        undecided="links that share a network segment look the same",
+    ),
     "duplicate_address": Rule(
         "another host ({new_hardware_address}) has taken the IP address of {nodes}, whose daemon is still sending",
         "find the second host by its MAC address on the switch, and give it another IP address",

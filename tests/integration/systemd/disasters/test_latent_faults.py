@@ -11,6 +11,7 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
 from totemd_lab import faults
+from totemd_lab.disasters import reported
 from totemd_lab.disasters.site import FLOATING_ADDRESS, address_of
 from totemd_lab.network.relay import Impairment
 from totemd_lab.places import run
@@ -94,8 +95,8 @@ def wait_for(site, name, condition):
     return outputs[-1]
 
 
-def wait_healthy(site):
-    wait_for(site, "n3", lambda output: not re.search(rf"(?m)^(CRITICAL|WARNING|unknown) (?!.*{BUSY})", output))
+def wait_healthy(site, name="n3"):
+    wait_for(site, name, lambda output: not re.search(rf"(?m)^(CRITICAL|WARNING|unknown) (?!.*{BUSY})", output))
 
 
 def wait_named(site, victim, check, words):
@@ -242,6 +243,41 @@ def certificate(days):
     made = x509.CertificateBuilder(name, name, key.public_key(), 1, end - timedelta(9), end).sign(key, SHA256())
     private = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
     return (private + made.public_bytes(Encoding.PEM)).decode()
+
+
+REPORTED = {
+    "network": [
+        (reported.swapped_interfaces, "n1", "cables of n2 seem to be swapped"),
+        (reported.ignored_arp, "n1", "n2 is quarantined.* no ARP"),
+    ],
+    "host": [
+        (reported.unwritable_shared_memory, "n3", "on n2: .*/dev/shm"),
+        (reported.mismatched_key, "n3", "on n2: the private key does not belong"),
+        (reported.unwritable_log, "n3", "n2 cannot open the log file"),
+        (reported.refused_monitor, "n3", "n2 keeps refusing corosync-quorum.*uid 65534"),
+    ],
+    "pair": [
+        (reported.moved_witness_port, "n2", "witness .*Connection refused"),
+        (reported.failed_dependency, "n2", "vault.service failed"),
+    ],
+}
+
+
+@pytest.mark.parametrize("group", REPORTED)
+def test_reported_incidents_are_named_first(make_site, group):
+    site = make_site(2 if group == "pair" else 3, witness=group == "pair", failure_timeout_s=5)
+    for incident, observer, words in REPORTED[group]:
+        with incident(site):
+            wait_for(site, observer, re.compile(f".*{words}").match)
+        wait_healthy(site, observer)
+    site.assert_safe()
+
+
+def test_reported_incidents_that_heal(make_site):
+    site = make_site(3, failure_timeout_s=5)
+    for incident in (reported.restarted_network, reported.recreated_interface):
+        with incident(site):
+            site.assert_healthy()
 
 
 def test_a_slow_link(make_site):
