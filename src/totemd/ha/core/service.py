@@ -409,7 +409,7 @@ class Service:
         self._end_idle_tenure(situation, now)
         if ownership.token:
             self._claimable.reset()
-            if self._failback.has_settled():
+            if self._failback.has_settled() and not self._incidents.refuses_move:
                 # What brought it here, such as a drain, may be long over. The history keeps it.
                 self._placed_reason = "it has not moved or restarted recently"
             self._publish(situation, now)
