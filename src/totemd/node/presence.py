@@ -133,6 +133,11 @@ class Presence:
         left = self._ring.core.detector.paused(self._context.now)
         return {nodeid: left_s for nodeid, left_s in left.items() if nodeid not in self._members}
 
+    def stepping_out(self) -> list[NodeId]:
+        """Return the nodes in an announced pause that lets the ring go on without them."""
+        detector = self._ring.core.detector
+        return [nodeid for nodeid in detector.paused(self._context.now) if not detector.announced[nodeid][1]]
+
     def _new_term(self) -> int:
         self._last_term += 1
         return self._last_term

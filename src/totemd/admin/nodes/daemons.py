@@ -12,7 +12,7 @@ from totemd.client import requests
 from totemd.client._blocking_connection import Subscription
 from totemd.client._decoding import decode, expect_map
 from totemd.client.errors import Refused
-from totemd.client.records import ConfigurationInForce, Membership
+from totemd.client.records import ConfigurationInForce, Membership, nothing
 from totemd.diagnosis.detector_messages import exclusion_text
 from totemd.diagnosis.names import names_of, node_label, with_names
 from totemd.ids import NodeId
@@ -228,7 +228,9 @@ def shut_down(session: Session, wait: Timeout = 10.0, node: OnNode = None, force
         if is_here:
             session.exiting(result)
             client.shutdown()
-        has_stopped = client.wait_closed(wait) is not None if is_here else _shut_down_other(session, node, nodeid, wait)
+            has_stopped = client.wait_closed(wait) is not None
+        else:
+            has_stopped = _shut_down_other(session, node, nodeid, wait, force=force)
     except (Refused, CommandError) as refusal:
         if stops_runner:
             systemctl("start", RUNNER_TRIGGER)
@@ -239,10 +241,10 @@ def shut_down(session: Session, wait: Timeout = 10.0, node: OnNode = None, force
     return result
 
 
-def _shut_down_other(session: Session, node: str | None, nodeid: NodeId, wait_s: float) -> bool:
+def _shut_down_other(session: Session, node: str | None, nodeid: NodeId, wait_s: float, *, force: bool) -> bool:
     tracker = session.daemon.track()
     try:
-        session.ask(session.on(node, requests.shutdown()), ANSWER_S)
+        session.ask(session.on(node, requests.Request("shutdown", {"force": force}, nothing)), ANSWER_S)
     except CommandError as error:
         # The node may leave before it answers.
         if error.code != "timeout":

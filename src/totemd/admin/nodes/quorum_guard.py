@@ -22,6 +22,7 @@ POLL_S: Final = 0.1
 class _Verdict:
     loses_quorum: bool = False
     stopping: tuple[NodeId, ...] = ()
+    paused: tuple[NodeId, ...] = ()
 
 
 def spare_quorum(session: Session, nodeid: NodeId, *, force: bool) -> None:
@@ -38,7 +39,7 @@ def spare_quorum(session: Session, nodeid: NodeId, *, force: bool) -> None:
 def spare_quorum_in_removal(session: Session, nodeid: NodeId) -> None:
     """Refuse to remove a running node if that costs quorum together with a stop. The daemon checks the rest."""
     verdict = _intend(session, nodeid, force=True)
-    if verdict.loses_quorum and verdict.stopping:
+    if verdict.loses_quorum and (verdict.stopping or verdict.paused):
         raise CommandError(f"nothing was changed: {_explain(session, nodeid, verdict)}", "loses_quorum")
 
 
@@ -65,4 +66,6 @@ def _intend(session: Session, nodeid: NodeId, *, force: bool) -> _Verdict:
 def _explain(session: Session, nodeid: NodeId, verdict: _Verdict) -> str:
     names = names_of(session.daemon.nodes())
     beside = f", since a stop of {node_list(verdict.stopping, names)} is under way" if verdict.stopping else ""
+    if verdict.paused:
+        beside += f", during the announced pause of {node_list(verdict.paused, names)}"
     return f"the cluster loses quorum without {node_label(nodeid, names)}{beside}"

@@ -8,7 +8,7 @@ from totemd.errors import Code, ServiceError
 from totemd.ipc.native.arguments import BOOLEAN, NODE_ID, Argument, Arguments, choice, integer, text
 from totemd.ipc.native.client import Client
 from totemd.ipc.native.management.addressed import addressed
-from totemd.ipc.native.management.stops import announce_own_stop
+from totemd.ipc.native.management.stops import StopIntent, Verdict
 from totemd.ipc.native.ports import Done
 from totemd.ipc.native.services import Services
 from totemd.ipc.native.table import Request
@@ -25,25 +25,44 @@ _REASON_CHARACTERS_MAX: Final = 4096
 
 def _kill(services: Services, client: Client, ident: int, given: Arguments) -> object:
     services.cfg.kill_node(given["nodeid"], given["reason"])
+    StopIntent(services, given["nodeid"]).grant_until_gone()
     return {}
 
 
 def _shutdown(services: Services, caller: Listener, given: Arguments, done: Done) -> None:
-    is_decided = False
+    intent = StopIntent(services, services.node.nodeid)
+
+    def refuse(error: ServiceError) -> None:
+        intent.disconnect()
+        done(error)
 
     def decided(code: Code) -> None:
-        nonlocal is_decided
-        is_decided = True
-        announce_own_stop(services, is_stopping=code is Code.OK)
         if code is Code.OK:
+            intent.grant()
             done({})
         else:
-            done(ServiceError(code, "a client vetoed the shutdown or did not answer in time"))
+            refuse(ServiceError(code, "a client vetoed the shutdown or did not answer in time"))
 
-    services.cfg.try_shutdown(_SHUTDOWN_KINDS[given["kind"]], caller, decided)
-    # The clients' vote goes on even if a caller on another node disconnects, which ends its intent.
-    if given["on"] and not is_decided:
-        announce_own_stop(services, is_stopping=True)
+    def checked(verdict: Verdict | ServiceError | None) -> None:
+        if isinstance(verdict, ServiceError):
+            refuse(verdict)
+        elif verdict and verdict["loses_quorum"]:
+            refuse(ServiceError(Code.BUSY, "the cluster would lose quorum without it"))
+        else:
+            try:
+                services.cfg.try_shutdown(kind, caller, decided)
+            except ServiceError as error:
+                refuse(error)
+
+    kind = _SHUTDOWN_KINDS[given["kind"]]
+    if not given["on"]:
+        services.cfg.try_shutdown(kind, caller, decided)
+    elif given["force"]:
+        intent.grant()
+        checked(None)
+    else:
+        # A caller on another node may have given up by now, which has ended its intent.
+        intent.check(checked, force=False)
 
 
 def _reload(services: Services, caller: Listener, given: Arguments, done: Done) -> None:
@@ -80,7 +99,11 @@ CFG_REQUESTS = (
         (Argument("nodeid", NODE_ID), Argument("reason", text(_REASON_CHARACTERS_MAX, empty=True), False, "")),
         _kill,
     ),
-    addressed("shutdown", (Argument("kind", choice(*_SHUTDOWN_KINDS), False, "request"),), _shutdown),
+    addressed(
+        "shutdown",
+        (Argument("kind", choice(*_SHUTDOWN_KINDS), False, "request"), Argument("force", BOOLEAN, False, False)),
+        _shutdown,
+    ),
     addressed(
         "pause", (Argument("seconds", integer(1, PAUSE_MAX_S)), Argument("step_out", BOOLEAN, False, False)), _pause
     ),

@@ -1,58 +1,111 @@
 """Tells a client that is about to stop a node whether quorum survives that, together with all other stops under way.
 
-The intent is an entry of this node's member record. So all intents have one order, and each ends with its connection.
+The intent is an entry of this node's member record. So all intents have one order. A client's intent ends with its
+connection, so a daemon that carries out a stop has one of its own.
 """
 
-from collections.abc import Collection
+from collections.abc import Callable, Collection
 from contextlib import suppress
 from itertools import count
-from typing import Final
+from typing import Final, TypedDict
 
 from totemd.errors import Code, ServiceError
 from totemd.ha.core.marks import Mark, marks_in
 from totemd.ids import NodeId
 from totemd.ipc.native.arguments import BOOLEAN, NODE_ID, Argument, Arguments
 from totemd.ipc.native.client import Client
+from totemd.ipc.native.cluster_requests import deferred_answer
 from totemd.ipc.native.services import Services
 from totemd.ipc.native.table import LATER, Request
-from totemd.services.client_entries import ClientEntries
 from totemd.services.votequorum.service import VoteQuorum
+from totemd.totem.api import RingMembership
 
 _INTENT: Final = -11
-"""The key in `Client.subscriptions` of the client's `_Intent`."""
+"""The key in `Client.subscriptions` of the client's `StopIntent`."""
 _PREFIX: Final = "totemd.stop-"
 
 
-class _Intent:
-    """One client's entry: the id of the node to stop in four bytes, and 1 once the stop may go ahead."""
+class Verdict(TypedDict):
+    """The effect of a stop, and the other members whose votes were not counted."""
 
-    def __init__(self, entries: ClientEntries, own: NodeId) -> None:
-        self._entries = entries
-        self._own = own
-        names = (f"{_PREFIX}{number}" for number in count())
-        self.name = next(name for name in names if name not in entries.records.client_entries)
+    loses_quorum: bool
+    stopping: list[NodeId]
+    paused: list[NodeId]
 
-    def others(self, *, only_granted: bool) -> set[NodeId]:
-        """Return the members that other clients are stopping, or that are shutting down by themselves."""
-        members = self._entries.records.members
-        going = {nodeid for nodeid, member in members.items() if marks_in(member.entries) & Mark.GOING}
-        for nodeid, member in members.items():
-            for name, value in member.entries.items():
-                is_rival = name.startswith(_PREFIX) and (nodeid, name) != (self._own, self.name)
-                if is_rival and (value[4:5] == b"\1" or not only_granted):
-                    going.add(int.from_bytes(value[:4]))
-        return going & members.keys()
+
+class StopIntent:
+    """One entry: the id of the node to stop in four bytes, and 1 once the stop may go ahead."""
+
+    def __init__(self, services: Services, target: NodeId) -> None:
+        self.target = target
+        self._services = services
+        self._name = ""
+        self._is_granted = False
+
+    def _put(self, agreed: Callable[[], None]) -> None:
+        if entries := self._services.entries:
+            names = (f"{_PREFIX}{number}" for number in count())
+            name = self._name or next(name for name in names if name not in entries.records.client_entries)
+            self._name = name
+            try:
+                entries.put(self, name, self.target.to_bytes(4) + bytes([self._is_granted]), agreed)
+            except ServiceError:
+                self._name = name if name in entries.records.client_entries else ""
+                raise
+
+    def check(self, done: Callable[[Verdict | ServiceError], None], *, force: bool) -> None:
+        """Publish the intent. Once it is agreed, grant or withdraw it, and call `done`."""
+        services, target = self._services, self.target
+        entries, votes = services.entries, services.votequorum
+        if entries is None or votes is None:
+            return done(Verdict(loses_quorum=False, stopping=[], paused=[]))
+        if votes.electorate.synchronizing:
+            raise ServiceError(Code.TRY_AGAIN, "cannot count the votes while the ring is synchronizing; try again")
+
+        def agreed() -> None:
+            if self._name not in entries.records.client_entries:
+                return done(ServiceError(Code.NOT_EXIST, "the intent to stop the node has been withdrawn"))
+            records = entries.records.members
+            members, others = set(records), records.keys() - {target}
+            intents = [it for one in records.values() for name, it in one.entries.items() if name.startswith(_PREFIX)]
+            # A later intent that is yet to be refused must not fail the second check of an earlier one.
+            if target.to_bytes(4) + b"\1" in intents:
+                intents = [it for it in intents if it[4:5] == b"\1"]
+            stopping = others & {int.from_bytes(it[:4]) for it in intents}
+            stopping |= {nodeid for nodeid in others if marks_in(records[nodeid].entries) & Mark.GOING}
+            paused = others.intersection(services.presence.stepping_out() if services.presence else ())
+            has_quorum = bool(others) and _suffice(services, votes, members)
+            loses = has_quorum and not _suffice(services, votes, others - stopping - paused)
+            if loses and not force:
+                self.disconnect()
+            else:
+                self.grant()
+            return done(Verdict(loses_quorum=loses, stopping=sorted(stopping), paused=sorted(paused)))
+
+        return self._put(agreed)
+
+    def grant(self) -> None:
+        """Publish that the stop goes ahead. A full record must not prevent a forced stop."""
+        self._is_granted = True
+        with suppress(ServiceError):
+            self._put(lambda: None)
+
+    def grant_until_gone(self) -> None:
+        """Publish a stop that cannot be taken back, until its node has left."""
+        self.grant()
+        if self._name:
+            self._services.node.subscribe_membership(self)
+
+    def push(self, event: object) -> None:
+        if isinstance(event, RingMembership) and self.target not in event.members:
+            self._services.node.unsubscribe_membership(self)
+            self.disconnect()
 
     def disconnect(self) -> None:
-        self._entries.forget(self)
-
-
-def announce_own_stop(services: Services, *, is_stopping: bool) -> None:
-    """Keep this node among those that stop, since its clients are dismissed before it leaves the ring."""
-    value = services.node.nodeid.to_bytes(4) + b"\1" if is_stopping else None
-    with suppress(ServiceError):
-        if services.entries is not None:
-            services.entries.put(services, f"{_PREFIX}self", value, lambda: None)
+        """Withdraw the intent."""
+        self._name, self._is_granted = "", False
+        if self._services.entries:
+            self._services.entries.forget(self)
 
 
 def _suffice(services: Services, votes: VoteQuorum, nodes: Collection[NodeId]) -> bool:
@@ -63,32 +116,12 @@ def _suffice(services: Services, votes: VoteQuorum, nodes: Collection[NodeId]) -
 
 
 def _intend(services: Services, client: Client, ident: int, given: Arguments) -> object:
-    entries, votes, target = services.entries, services.votequorum, given["nodeid"]
-    if entries is None or votes is None:
-        return {"loses_quorum": False, "stopping": []}
-    if votes.electorate.synchronizing:
-        raise ServiceError(Code.TRY_AGAIN, "cannot count the votes while the ring is synchronizing; try again")
-    earlier = client.subscriptions.get(_INTENT)
-    intent = earlier if isinstance(earlier, _Intent) else _Intent(entries, services.node.nodeid)
-    value = target.to_bytes(4)
-    is_granted = intent is earlier and entries.records.client_entries.get(intent.name) == value + b"\1"
-
-    def agreed() -> None:
-        if intent.name not in entries.records.client_entries or client.subscriptions.get(_INTENT) is not intent:
-            return client.refuse_later(ident, Code.NOT_EXIST, "the intent to stop the node has been withdrawn")
-        # A later intent that is yet to be refused must not fail the second check of an earlier one.
-        members, stopping = set(entries.records.members), intent.others(only_granted=is_granted) - {target}
-        has_quorum = members != {target} and _suffice(services, votes, members)
-        loses = has_quorum and not _suffice(services, votes, members - stopping - {target})
-        if loses and not given["force"]:
-            client.subscriptions.pop(_INTENT).disconnect()
-        else:
-            entries.put(intent, intent.name, value + b"\1", lambda: None)
-        return client.answer_later(ident, {"loses_quorum": loses, "stopping": sorted(stopping)})
-
-    client.begin_later(ident)
-    client.subscriptions[_INTENT] = intent
-    entries.put(intent, intent.name, value + bytes([is_granted]), agreed)
+    intent = client.subscriptions.get(_INTENT)
+    if not isinstance(intent, StopIntent) or intent.target != given["nodeid"]:
+        if intent:
+            intent.disconnect()
+        intent = client.subscriptions[_INTENT] = StopIntent(services, given["nodeid"])
+    intent.check(deferred_answer(client, ident), force=given["force"])
     return LATER
 
 
