@@ -8,7 +8,8 @@ import json
 import os
 import re
 import zlib
-from contextlib import suppress
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
 from typing import Any, Final
 
 from cryptography.exceptions import InvalidTag
@@ -17,6 +18,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from totemd.client._decoding import decode
 from totemd.client.blocking import BlockingClient
 from totemd.client.errors import Refused, TotemdClientError
+from totemd.client.protocol import LEDGER, Ledger
 from totemd.client.records import nothing
 from totemd.client.requests import Request
 from totemd.diagnosis.names import names_of, node_label
@@ -24,12 +26,21 @@ from totemd.errors import printable
 from totemd.ids import NodeId
 from totemd.limits import TASK_PROGRESS_MAX, TASK_RESULT_BYTES_MAX
 from totemd.record import record
+from totemd.services.api_roles import RIGHTS
 
 ID_PATTERN: Final = r"[A-Za-z0-9_.:=+@~-]{1,128}"
 POLL_S: Final = 0.5
 ANSWER_S: Final = 25.0
 _NONCE_BYTES: Final = 12
 _PLAIN_BYTES_MAX: Final = 16 * 1024 * 1024
+_READS: Final = (
+    "authenticate cluster_tickets config_history config_show config_validate files_announced files_barrier "
+    "files_history files_history_get files_old files_old_at files_old_get files_outcome flight_record history "
+    "history_track hosts link_matrix member_records metrics nodes ping stats stop_intent token_announce token_list "
+    "track "
+)
+_HARMLESS: Final = {*_READS.split(), *(name for name in RIGHTS if RIGHTS[name].role == "viewer")} - {"ask"}
+"""The requests that leave nothing behind. Any other counts as a change."""
 
 
 @record
@@ -54,6 +65,7 @@ class Task:
         self._daemon = daemon
         self._seed = f"{secret} {ident}".encode()
         self._progress = ""
+        self._ledger = Ledger()
 
     def _digest(self, text: str) -> bytes:
         return hmac.digest(self._seed, text.encode(), "sha256")
@@ -108,6 +120,19 @@ class Task:
             return bool(active and active.cluster_id and active.sealed)
         return False
 
+    @contextmanager
+    def acting(self) -> Iterator[None]:
+        """Count the requests in the `with` block as part of the change."""
+        token = LEDGER.set(self._ledger)
+        try:
+            yield
+        finally:
+            LEDGER.reset(token)
+
+    def may_have_acted(self) -> bool:
+        """Return False if it is certain that nothing has changed. An error speaks only for the last request."""
+        return bool(self._progress or {*self._ledger.unanswered.values(), *self._ledger.accepted} - _HARMLESS)
+
     def report(self, progress: str) -> None:
         """Publish the step that the change has reached."""
         if progress != self._progress:
@@ -119,9 +144,10 @@ class Task:
         self._update(state="promised", result=self._seal(result))
 
     def finish(self, result: object, *, is_void: bool) -> bool:
-        """Leave the result; return whether that worked. `is_void` means that nothing changed, and a repeat may run."""
-        # After a step has begun, the last error does not tell whether something was changed.
-        return self._update(state="void" if is_void and not self._progress else "done", result=self._seal(result))
+        """Leave the result; return whether that worked. With `is_void`, a repeat may run if nothing has changed."""
+        return self._update(
+            state="void" if is_void and not self.may_have_acted() else "done", result=self._seal(result)
+        )
 
     def _seal(self, result: object) -> bytes:
         nonce = os.urandom(_NONCE_BYTES)

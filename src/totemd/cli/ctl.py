@@ -196,8 +196,8 @@ def build_parser(words: Collection[str] | None = None, *, old_spellings: bool = 
     parser.add_argument(
         "--change-id",
         metavar="ID",
-        help="run the command once: a repeat with this ID, on any node, gets the first result, "
-        "even if an input file has changed",
+        help="run the command once: a repeat with this ID, on any node, gets the first result. "
+        "A named input file must have the same content; pipes, standard input and directories are not compared",
     )
     parser.add_argument("--version", action=Version, const="totemctl")
     common = common_options(default=False)

@@ -18,6 +18,7 @@ unless a rule names its port to drop it. An invalid ruleset changes nothing.
 example:
   totemctl firewall set /usr/share/totemd/examples/firewall/web.nft""",
     )
+    store.set_defaults(reads="file")
     store.add_argument("file", metavar="FILE", help="the ruleset, or - for standard input")
     enable = commands.add(
         "enable",

@@ -6,6 +6,7 @@ why a connection ended. One instance serves one connection. The async and the bl
 
 import os
 from collections.abc import Callable
+from contextvars import ContextVar
 from copy import copy
 from typing import Any, Final, TypeAlias
 
@@ -128,6 +129,18 @@ def socket_path(path: str | os.PathLike[str] | None, end: ServerInfo = TOTEMD) -
     return os.fspath(path) if path is not None else os.environ.get(end.variable) or end.socket
 
 
+class Ledger:
+    """The names of the requests that may have had an effect: all that were sent and not clearly refused."""
+
+    def __init__(self) -> None:
+        self.unanswered: dict[tuple[object, int], str] = {}
+        self.accepted: set[str] = set()
+
+
+LEDGER: Final[ContextVar[Ledger | None]] = ContextVar("ledger", default=None)
+"""Notes the requests that this context makes, on any connection."""
+
+
 class ClientProtocol:
     """The protocol state of one connection, from the hello until it closes."""
 
@@ -181,6 +194,8 @@ class ClientProtocol:
                 request = Request(request.do, {**request.arguments, KEEPALIVE: True}, request.decode)
             elif request.do == "untrack" and isinstance(ended := request.arguments.get("id"), int):
                 self._liveness.remove(ended)
+        if ledger := LEDGER.get():
+            ledger.unanswered[self, request_id] = request.do
         return request_id, _encode(request_id, request)
 
     def require(self, feature: str) -> None:
@@ -273,6 +288,10 @@ class ClientProtocol:
             return self._read_event(frame, size_bytes)
         if isinstance(frame.get("id"), int):
             error = _error(frame["error"]) if "error" in frame else None
+            if ledger := LEDGER.get():
+                name = ledger.unanswered.pop((self, frame["id"]), None)
+                if name and not isinstance(error, Rejected):
+                    ledger.accepted.add(name)
             if self._liveness is not None:
                 if error is None:
                     self._liveness.replied(frame["id"], frame.get("ok"))

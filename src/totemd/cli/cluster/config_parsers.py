@@ -208,6 +208,7 @@ examples:
   totemctl cluster config apply new.conf -m 'longer token timeout'
                               # apply new.conf, with a note for the history""",
     )
+    apply.set_defaults(reads="file")
     apply.add_argument("file", metavar="FILE", nargs="?", help=_FILE_HELP)
     _add_change_options(apply)
     _add_dry_run(apply)

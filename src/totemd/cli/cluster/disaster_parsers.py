@@ -59,6 +59,7 @@ examples:
   totemctl cluster restore sea.backup --check
                               only verify the backup""",
     )
+    restore.set_defaults(reads="file")
     restore.add_argument("file", metavar="FILE", help="the backup, or - for standard input")
     restore.add_argument(
         "--check", action="store_true", help="only verify the backup and describe it; works on any host"

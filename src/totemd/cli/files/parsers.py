@@ -225,6 +225,7 @@ examples:
         help="octal permissions, such as 640 (default for a new file: the local file's, or 644 for standard input)",
     )
     add_path(put)
+    put.set_defaults(reads="file")
     put.add_argument("file", metavar="FILE", nargs="?", help="the local file (default: standard input)")
     rm = commands.add("rm", "cli.files.changing:rm", "remove files, links or directories atomically", epilog=EXIT)
     rm.add_argument("-r", "--recursive", action="store_true", help="remove directories and their contents")

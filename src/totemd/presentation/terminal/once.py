@@ -43,12 +43,24 @@ def _request(words: Sequence[str]) -> list[str]:
     return [word for before, word in pairs if before not in skipped and word.partition("=")[0] not in skipped]
 
 
+def _input_digest(arguments: Namespace) -> list[str]:
+    """Return the digest of the file in the argument that `reads` names. A pipe cannot be read twice, so it has none."""
+    path = vars(arguments).get(vars(arguments).get("reads", ""))
+    if path and path != "-" and os.path.isfile(path):
+        from hashlib import file_digest
+
+        # The command reports an unreadable file.
+        with suppress(OSError), open(path, "rb") as file:
+            return [file_digest(file, "sha256").hexdigest()]
+    return []
+
+
 class Once(ExitStack):
     """The `Observer` of a command's operations. Without --change-id, it makes up an id at the first change."""
 
     def __init__(self, arguments: Namespace, words: Sequence[str]) -> None:
         super().__init__()
-        self._arguments, self._request = arguments, _request(words)
+        self._arguments, self._request = arguments, _request(words) + _input_digest(arguments)
         self._task: Task | None = None
         self._output = _Copy()
         self._needs_id = arguments.change_id is None
@@ -78,6 +90,7 @@ class Once(ExitStack):
 
     def _own(self, task: "Task") -> None:
         self._task = task
+        self.enter_context(task.acting())
         self.enter_context(redirect_stdout(self._output))
 
     def _repeat(self) -> int | None:

@@ -116,11 +116,16 @@ class Tasks:
                 accepted.headers["Connection"] = "close"
                 await accepted(request.scope, request.receive, send)
             try:
-                response = await run(_Reports(task))
+                with task.acting():
+                    response = await run(_Reports(task))
             except TotemdClientError as error:
                 response = error_response(error)
             if response is not None:
-                stored, is_void = _stored(response), response.status_code in (429, 503)
+                is_void = response.status_code in (429, 503)
+                if is_void and task.may_have_acted():
+                    cause = json.loads(bytes(response.body))["error"]
+                    response = error_response(Refused("open", f"the outcome is unknown: a later step failed: {cause}"))
+                stored = _stored(response)
                 is_recorded = await trio.to_thread.run_sync(lambda: task.finish(stored, is_void=is_void))
                 # Without the daemon no token can be verified, so nothing with content is kept.
                 if not is_recorded and response.status_code == 204:
