@@ -85,7 +85,7 @@ def test_a_stalled_daemon_is_waited_for(make_lab: LabMaker) -> None:
         assert "no longer answers" not in node.log_text()
 
 
-def test_the_documented_pause_hook_keeps_a_frozen_vm_in_the_ring(make_lab: LabMaker, tmp_path: Path) -> None:
+def test_the_documented_pause_hook_with_and_without_stepping_out(make_lab: LabMaker, tmp_path: Path) -> None:
     manual = (Path(__file__).parents[2] / "docs" / "snapshots.md").read_text()
     (hook,) = [text for text in re.findall(r"```sh\n(.*?)```", manual, re.DOTALL) if "thaw" in text]
     lab = make_lab("TTT", RingSettings(token_ms=SLOW_MS, token_coefficient_ms=0, totem={"silence": "1000"}))
@@ -93,17 +93,25 @@ def test_the_documented_pause_hook_keeps_a_frozen_vm_in_the_ring(make_lab: LabMa
     view, guest = lab.wait_formed(), lab.node(2)
     time.sleep(LEARNT_S)
 
-    def call(word: str) -> None:
+    def call(word: str, hook: str = hook) -> None:
         given = {"PATH": f"{Path(sys.executable).parent}:{os.defpath}", "TOTEMD_SOCKET": str(guest.socket)}
         done = subprocess.run(["sh", "-c", hook, "hook", word], env=given, capture_output=True, text=True, check=True)
         assert not done.stderr
 
-    call("freeze")
+    call("freeze", hook.replace(" --step-out", ""))
     with faults.paused(guest), faults.unplugged(lab, guest):
         time.sleep(4)
     call("thaw")
     assert lab.wait_formed(timeout_s=SOON_S).members == view.members
     assert not any("no longer answers" in node.log_text() for node in lab.nodes)
+    # The ring does not wait for a node that steps out.
+    call("freeze")
+    with faults.paused(guest), faults.unplugged(lab, guest):
+        lab.wait_formed([lab.node(1), lab.node(3)], SOON_S)
+    assert lab.wait_formed().members == view.members
+    time.sleep(LEARNT_S)
+    call("freeze", hook.replace(" --step-out", ""))
+    call("thaw")
     # The ring no longer waits for this node.
     lab.plug(guest, up=False)
     guest.kill()
