@@ -36,9 +36,9 @@ def phrase(text: str, mentions: object) -> str:
     return marked
 
 
-def mentions_of(text: str | None) -> Mentions:
+def mentions_of(text: str | None) -> list[list[int]]:
     """Return the marks of a text, to send or store beside it."""
-    return text.mentions if isinstance(text, Phrase) else ()
+    return [list(each) for each in text.mentions] if isinstance(text, Phrase) else []
 
 
 def mention(*nodeids: int, noun: str = "node") -> str:

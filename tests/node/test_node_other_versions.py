@@ -4,6 +4,7 @@ from random import Random
 
 from totemd import __version__
 from totemd.services.base import ServiceId
+from totemd.services.versions import Versions
 from totemd.wire.service import SERVICE_HEADER_SIZE, encode_service_header
 
 
@@ -21,11 +22,11 @@ def restart(world, nodeid, change):
 
 def test_versions_follow_an_upgrade_and_a_downgrade(formed_world):
     def upgraded(node):
-        node.versions.__init__(node.service_host("MAIN"), "9.1.0", node.ring.records)
+        Versions.__init__(node.versions, node.service_host("MAIN"), "9.1.0", node.ring.records)
         node.ring.records.provide("version", lambda: b"9.1.0")
 
     def without_record(node):
-        node.versions.__init__(node.service_host("MAIN"), "0.2.0", node.ring.records)
+        Versions.__init__(node.versions, node.service_host("MAIN"), "0.2.0", node.ring.records)
         node.ring.records.provide("version", lambda: None)
 
     def downgraded(node):

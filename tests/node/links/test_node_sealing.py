@@ -200,6 +200,7 @@ def test_two_clusters_of_one_name_notice_each_other():
             "text": warning.text,
             "problem": warning.problem,
             "remedy": warning.remedy,
+            "mentions": [],
         }
         assert node.node.status()["warnings"] == [told]
 

@@ -94,7 +94,7 @@ class History:
         time = max(0.0, self.unix_time() if at is None else at)
         about, data = tuple(sorted(nodes)), _to_json_map(details or {})
         safe = _encodable(text)
-        if mentions := [list(each) for each in mentions_of(text) if safe.startswith(text[: each[1]])]:
+        if mentions := [each for each in mentions_of(text) if safe.startswith(text[: each[1]])]:
             data["mentions"] = mentions
         known = HistoryEvent(me, number, time, kind, about, safe, data)
         encoded = encode_event(known)
