@@ -316,12 +316,17 @@ def test_the_waiters_of_all_locks_together_are_bounded(monkeypatch):
 
 
 @pytest.mark.parametrize("returns", [False, True])
-def test_a_paused_node_keeps_its_lock_until_the_pause_ends(returns):
+@pytest.mark.parametrize("catches_up", [False, True])
+def test_a_paused_node_keeps_its_lock_until_the_pause_ends(returns, catches_up):
     leases, locks = Leases(b"me", lambda effect: None), {"l": Lock(Session(b"other", 1), 7, 1000)}
     leases.note_incarnation((2, 1), b"other")
     leases.begin(b"round", locks, 0.0, 0.0)
     leases.spare({2: 60.0}, locks, 0.0)
     assert not leases.take_expired(3.0)
+    if catches_up:
+        leases._incarnations.clear()
+        leases.fell_behind()
+        leases.begin(b"later", locks, 0.0, 4.0)
     leases.spare({} if returns else {2: 55.0}, locks, 5.0)
     assert bool(leases.take_expired(11.0)) == returns
     assert bool(leases.take_expired(66.0)) != returns

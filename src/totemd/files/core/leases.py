@@ -80,8 +80,8 @@ class Leases:
 
         Empty while file replication is suspended, as during a membership change.
         """
-        self._spared: dict[tuple[str, int], float] = {}
-        """Until when the locks of paused nodes do not expire, by name and token."""
+        self._spared: dict[tuple[str, int], tuple[NodeId, float]] = {}
+        """For the locks of paused nodes, by name and token: the node, and until when the lock does not expire."""
         self._heap: list[tuple[float, str]] = []
         self._deferred: list[tuple[bytes, Countdown]] = []
         """Lock expiry times received from other nodes, saved until this node's lock table is up to date.
@@ -188,11 +188,15 @@ class Leases:
 
     def spare(self, paused: Mapping[NodeId, float], locks: Mapping[str, Lock], now: float) -> None:
         """Keep the locks of absent nodes for the remaining seconds of their announced pauses."""
-        self._spared = {key: min(until, now + RETURN_S) for key, until in self._spared.items() if until > now}
+        self._spared = {
+            key: (nodeid, min(until, now + paused.get(nodeid, 0.0) + RETURN_S))
+            for key, (nodeid, until) in self._spared.items()
+            if until > now
+        }
         for name, lock in locks.items() if paused else ():
             member = self._member_by_incarnation.get(lock.holder.life)
             if member is not None and member[0] in paused:
-                self._spared[name, lock.token] = now + paused[member[0]] + RETURN_S
+                self._spared[name, lock.token] = member[0], now + paused[member[0]] + RETURN_S
 
     def _set(self, countdown: Countdown) -> None:
         name = countdown.expire.name
@@ -221,7 +225,7 @@ class Leases:
             _, name = heappop(self._heap)
             del self._due[name]
             countdown = self._countdowns[name]
-            spared_until = self._spared.get((name, countdown.expire.token), now)
+            _, spared_until = self._spared.get((name, countdown.expire.token), (0, now))
             if spared_until > now:
                 # The node may return sooner, so look again.
                 self._set(Countdown(min(spared_until, now + RETURN_S), countdown.expire, countdown.is_own))
