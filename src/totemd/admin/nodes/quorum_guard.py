@@ -27,7 +27,7 @@ class _Verdict:
 
 def spare_quorum(session: Session, nodeid: NodeId, *, force: bool) -> None:
     """Refuse a stop that would cost quorum; with `force`, warn."""
-    verdict = _intend(session, nodeid, force=force)
+    verdict = _intend(session, nodeid, force=force, must_know=not force)
     if verdict.loses_quorum:
         text = _explain(session, nodeid, verdict)
         if not force:
@@ -38,14 +38,14 @@ def spare_quorum(session: Session, nodeid: NodeId, *, force: bool) -> None:
 
 def spare_quorum_in_removal(session: Session, nodeid: NodeId) -> None:
     """Refuse to remove a running node if that costs quorum together with a stop. The daemon checks the rest."""
-    verdict = _intend(session, nodeid, force=True)
+    verdict = _intend(session, nodeid, force=True, must_know=True)
     if verdict.loses_quorum and (verdict.stopping or verdict.paused):
         raise CommandError(f"nothing was changed: {_explain(session, nodeid, verdict)}", "loses_quorum")
 
 
-def _intend(session: Session, nodeid: NodeId, *, force: bool) -> _Verdict:
+def _intend(session: Session, nodeid: NodeId, *, force: bool, must_know: bool) -> _Verdict:
     request = Request("stop_intent", {"nodeid": nodeid, "force": force}, lambda it: decode(_Verdict, it))
-    timeout_s = FORCED_S if force else AGREE_S
+    timeout_s = AGREE_S if must_know else FORCED_S
     deadline = time.monotonic() + timeout_s
     while True:
         try:
@@ -56,7 +56,7 @@ def _intend(session: Session, nodeid: NodeId, *, force: bool) -> _Verdict:
                 time.sleep(POLL_S)
             elif code == "access":
                 raise
-            elif force or code == "bad_request":
+            elif not must_know or code == "bad_request":
                 # A daemon of an older release cannot tell.
                 return _Verdict()
             else:
