@@ -175,7 +175,7 @@ RULES: Final = {
     ),
     "host_resources.log": Rule(
         "the daemon of {nodes} {error}",
-        "let its user write that file, or log to /var/log/totemd; then " + _RUN,
+        "set `logfile` to a file in /var/log/totemd that its user may write, or `to_logfile: no`; then " + _RUN,
         "systemctl restart {daemon}",
     ),
     "host_resources.memory": Rule(
