@@ -397,7 +397,7 @@ def test_a_stop_but_no_second_move_ends_a_state_unless_the_disk_shows_changes(wo
 
 def test_a_disk_error_at_any_flush_of_a_save_leaves_nothing_unsafe(world, monkeypatch):
     outcomes = []
-    for failing in range(8):
+    for failing in range(10):
 
         def fsync(_, calls=count(failing, -1)):  # noqa: B008
             if next(calls) == 0:
@@ -409,7 +409,7 @@ def test_a_disk_error_at_any_flush_of_a_save_leaves_nothing_unsafe(world, monkey
             world.save()
         monkeypatch.setattr(state.os, "fsync", world.fsync)
         outcomes.append("resumed" if world.start() else "shut down" if world.shutdowns > before else "cut")
-    assert outcomes == ["shut down"] * 4 + ["resumed"] * 4
+    assert outcomes == ["shut down"] * 5 + ["resumed"] * 5
 
 
 OBSTACLES = {

@@ -124,6 +124,8 @@ class StateFile:
             file.write(data.ljust(HEADER_BYTES))
             file.flush()
             os.fsync(file.fileno())
+        # The run's record names this state even if `publish` fails.
+        _sync(self.path.parent)
 
     def publish(self) -> None:
         """Make the sealed state usable. QEMU must have ended."""
