@@ -13,7 +13,7 @@ from totemd.admin.files.origin import Origin, continue_above, origin_from_commen
 from totemd.admin.files.paths import kind_of, parent
 from totemd.admin.files.sources import Item, open_source, read_directory
 from totemd.admin.files.tree_upload import merge, path_of, refused_metadata, upload_tree, without_runtime_state
-from totemd.admin.files.uploading import Uploader
+from totemd.admin.files.uploading import TIMEOUT_S, Uploader
 from totemd.admin.operation import Declaration, operation
 from totemd.admin.progress import Progress
 from totemd.admin.service_nodes import (
@@ -25,9 +25,12 @@ from totemd.admin.service_nodes import (
     reserve,
 )
 from totemd.admin.session import Session
+from totemd.client import Files
 from totemd.errors import printable
 from totemd.files.core.entry import DIRECTORY, FILE, PRIVATE
-from totemd.firewall.shared import ENABLED, is_activation
+from totemd.firewall.shared import ENABLED, RULESET, is_activation
+from totemd.firewall.shared import ROOT as FIREWALL
+from totemd.firewall.status import read_shared
 from totemd.ha.core.model import ROOT as SERVICES
 from totemd.record import record, replace
 
@@ -58,13 +61,45 @@ def upload_directory(session: Session, path: FilePath, source: Path, mode: int |
     # The store returns the path in normalized form.
     directory, is_atomic = files.stat(path if kind else parent(path)).path, False
     if kind:
+        items, advice = _spare_firewall(files, items) if directory == "/" else (items, "")
         items = without_runtime_state(items, directory)
         merge(uploader, items, directory)
+        if advice:
+            session.warn(advice)
     else:
         name = path.rpartition("/")[2]
         items = without_runtime_state((replace(item, names=(name, *item.names)) for item in items), directory)
         is_atomic = upload_tree(uploader, items, directory)
     return Upload(str(source), path, len(items[1:]), is_atomic, refused_metadata(uploader, directory, session.warn))
+
+
+def _spare_firewall(files: Files, items: list[Item]) -> tuple[list[Item], str]:
+    """Adapt an upload to / so that it cannot change what the nodes filter. Also return what to tell the user."""
+    top = (FIREWALL[1:],)
+    theirs = {path_of("/", item.names): item for item in items if item.names[:1] == top}
+    if not theirs:
+        return items, ""
+    # A replica that is behind may not know that the firewall is on.
+    files.barrier(timeout_s=TIMEOUT_S)
+    ours = read_shared(files)
+    items = [item for item in items if not is_activation(path_of("/", item.names))]
+    if not ours.is_enabled:
+        advice = "the firewall stays disabled: check the imported ruleset, then run totemctl firewall enable"
+        return items, advice if ENABLED in theirs else ""
+    is_only_ruleset = {path for path in theirs if not is_activation(path)} == {FIREWALL, RULESET}
+    if is_only_ruleset and theirs[RULESET].size == len(ours.ruleset) and theirs[RULESET].read() == ours.ruleset:
+        return [item for item in items if item.names[:1] != top], ""
+    # The source may hold the result of an earlier import, too.
+    aside, taken = top[0], {item.names[0] for item in items if item.names}
+    while aside in taken:
+        aside += ".imported"
+    advice = f"the running firewall is unchanged, and the source's {FIREWALL} is now in /{aside}"
+    if RULESET in theirs:
+        advice += (
+            f": to apply its ruleset, run `totemctl files get /{aside}{RULESET.removeprefix(FIREWALL)} >rules.nft`, "
+            "check that it admits your ssh connection, and run `totemctl firewall set rules.nft`"
+        )
+    return [replace(one, names=(aside, *one.names[1:])) if one.names[:1] == top else one for one in items], advice
 
 
 @contextmanager
@@ -116,14 +151,7 @@ def import_files(session: Session, source: Path, replaces: bool = False, without
             )
         if without_private or not is_encrypted:
             items = [item for item in items if item.names[:1] != (PRIVATE,)]
-        if not kind_of(files, ENABLED) and any(path_of("/", item.names) == ENABLED for item in items):
-            items = [item for item in items if not is_activation(path_of("/", item.names))]
-            session.warn("the firewall stays disabled: check the imported ruleset, then run totemctl firewall enable")
-        elif replaces and kind_of(files, ENABLED) and any(path_of("/", item.names) == ENABLED for item in items):
-            session.warn(
-                "the imported firewall ruleset takes effect at once, and may close ssh: before you log out, run "
-                "totemctl firewall enable to see whom it cuts off"
-            )
+        items, advice = _spare_firewall(files, items)
         hosts = cluster_hosts(session, files.status())
         renumbering = _renumber(session, without_runtime_state(items, "/"), names, hosts)
         items = renumbering.items
@@ -147,4 +175,6 @@ def import_files(session: Session, source: Path, replaces: bool = False, without
         if services:
             progress.note(f"merging the imported service definitions into {SERVICES}; other services are kept")
             merge(uploader, services, "/")
+    if advice:
+        session.warn(advice)
     return Upload(str(source), "/", count, is_atomic, refused_metadata(uploader, "/", session.warn))

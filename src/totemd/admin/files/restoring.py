@@ -24,6 +24,8 @@ from totemd.errors import printable
 from totemd.files.core.entry import DIRECTORY, split
 from totemd.files.core.retention import RETENTION_S
 from totemd.files.core.rights import public_path
+from totemd.firewall.shared import ENABLED, REPORTS
+from totemd.firewall.shared import ROOT as FIREWALL
 from totemd.ha.core.model import is_runtime_state
 from totemd.record import record
 
@@ -45,6 +47,11 @@ _IN_THE_WAY: Final = Problem(
 )
 _LEASED: Final = Problem(
     "leased", "path not restored, because a leased file is in its place; try again when the lease has ended"
+)
+_FIREWALL: Final = Problem(
+    "firewall",
+    "path not restored, because an earlier firewall could close ssh; "
+    f"to put it in force, repeat the command with {FIREWALL} as its path",
 )
 
 _GAPS: Final = {
@@ -106,7 +113,10 @@ def restore_files(
             "access",
         )
     files.barrier(timeout_s=TIMEOUT_S)
-    plan = _Plan(files, PastTree(files, path, at_ns), Progress(session.progress))
+    tree = PastTree(files, path, at_ns)
+    plan = _Plan(files, tree, Progress(session.progress))
+    if path == "/" and (ENABLED in tree.now or ENABLED in tree.then):
+        plan.spare_firewall()
     if not plan.wanted and not plan.problems:
         raise CommandError(
             f"nothing to restore: as far as this node knows, {printable(path)} is unchanged since {at} "
@@ -187,6 +197,13 @@ class _Plan:
         with suppress(Refused):
             return entry.size == len(data) and current_content(self._files, entry) == data
         return False
+
+    def spare_firewall(self) -> None:
+        """Drop the writes to the firewall's files, and report that unless only the nodes' reports differ."""
+        for path in [one for one in self.wanted if f"{one}/".startswith(f"{FIREWALL}/")]:
+            del self.wanted[path]
+            if not f"{path}/".startswith(f"{REPORTS}/"):
+                self.problems[FIREWALL] = _FIREWALL
 
     def execute(self, path: str) -> None:
         """Perform the writes that return `path` in the replicated file system to its state at an earlier time.
