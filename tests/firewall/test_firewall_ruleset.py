@@ -444,16 +444,20 @@ def test_the_repair_restores_rules_and_keeps_bans(network, tmp_path):
 def test_commands_of_nftables_service_keep_the_table_in_one_transaction(network, tmp_path):
     saved, wrapper, conf = (tmp_path / name for name in ("saved", "wrapper", "conf"))
     saved.write_text(compile_ruleset(STATEFUL.encode(), TRAFFIC).script)
-    wrapper.write_text(nftables_unit.WRAPPER)
+    wrapper.write_text(nftables_unit.wrapper(Path("nft"), saved))
     conf.write_text(f"#!/usr/sbin/nft -f\nflush ruleset\n{OTHER}")
-    unit = f"ExecStart=nft -f {conf}\nExecReload=nft 'flush ruleset; include \"{conf}\";'\nExecStop=nft flush ruleset\n"
-    commands = re.findall("=(.+)", nftables_unit.drop_in(unit, f"sh {wrapper} {saved}"))
+    forms = ["-f conf", f"'flush ruleset; include \"{conf}\";'", "flush ruleset", "-cf conf", "-f - <conf"]
+    forms += [f"-I /etc -D a=1 --file={conf}", "-j list tables | grep -q metainfo"]
+    commands = [f"(cd {tmp_path}; sh wrapper {form})" for form in forms]
     network.load(saved.read_text())
     assert not network.wrong([(STRANGER[4], NODE[4], "tcp", 23, False), (PEER[4], NODE[4], "tcp", 80, True)])
-    for command, has_other in zip(commands, (True, True, False), strict=True):
+    for command, has_other in zip(commands, (True, True, False, False, True, True, True), strict=True):
         listing = run(network.node, ["sh", "-c", f"{command} && nft list ruleset"]).stdout
         # Only the single transaction keeps the ban.
         assert (STRANGER[4] in listing, OTHER in listing) == (True, has_other)
+    conf.write_text("add element inet totemd plain { 10.9.0.99 }\n")
+    assert "10.9.0.99" in run(network.node, ["sh", "-c", f"{commands[4]} && nft list ruleset"]).stdout
     conf.write_text("flush ruleset\nnonsense\n")
-    assert STRANGER[4] in run(network.node, ["sh", "-c", f"! {commands[0]} && nft list ruleset"]).stdout
+    for command in (commands[0], commands[4]):
+        assert STRANGER[4] in run(network.node, ["sh", "-c", f"! {command} && nft list ruleset"]).stdout
     assert not run(network.node, ["sh", "-c", f"nft flush ruleset; {commands[2]} && nft list ruleset"]).stdout

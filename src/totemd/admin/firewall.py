@@ -10,7 +10,7 @@ from totemd.admin.operation import Declaration, Timeout, operation
 from totemd.admin.session import Session
 from totemd.client.errors import Refused
 from totemd.client.protocol import TOTEMD, socket_path
-from totemd.firewall import nftables_unit, node
+from totemd.firewall import node
 from totemd.firewall.endpoints import endpoints
 from totemd.firewall.review import Review
 from totemd.firewall.ruleset import FirewallError, compile_ruleset
@@ -159,8 +159,6 @@ def _check(session: Session, data: bytes) -> None:
     served = [name for name, one in view.snapshot.definitions.items() if one.started and one.resources.addresses]
     for warning in Review(compiled, traffic, endpoints(session.store, view.nodes, view.snapshot)).warnings(served):
         session.warn(warning)
-    for path in nftables_unit.overrides():
-        session.warn(f"if a command in {path} flushes the ruleset, this host has no table for some seconds")
 
 
 def _put(shared: Shared, path: str, data: bytes) -> list[dict[str, object]]:
@@ -182,6 +180,11 @@ def _change(session: Session, steps: list[dict[str, object]], timeout_s: float) 
         time.sleep(POLL_S)
     if timeout_s and (names := _in_state(status, "behind", "failed")):
         raise CommandError(f"the change is stored, but not in force on {', '.join(names)}. {status}", "open")
+    if timeout_s and status.enabled and node.is_unwrapped():
+        session.warn(
+            "systemd cannot run totemd's wrapper for nft on this host, so a reload or stop of nftables.service can "
+            "remove the table for some seconds; totemctl firewall apply brings it back at once"
+        )
     return status
 
 

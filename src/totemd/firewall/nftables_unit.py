@@ -1,45 +1,60 @@
-"""Carries the table through a start, reload or stop of nftables.service, which usually flushes all tables."""
+"""Carries the table through a start, reload or stop of nftables.service, which usually flushes all tables.
 
-import re
+A wrapper is mounted over nft for that unit alone. So it also covers an administrator's own commands and scripts.
+"""
+
 from pathlib import Path
 from typing import Final
 
 from totemd.firewall.ruleset import REMOVAL, TABLE
 
 UNIT: Final = "nftables.service"
-DROP_IN: Final = Path(f"/run/systemd/system/{UNIT}.d/00-totemd.conf")
-"""It sorts first, so that an administrator's drop-ins still take effect."""
+DROP_IN: Final = Path(f"/run/systemd/system/{UNIT}.d/zz-totemd.conf")
+"""It sorts last, because another drop-in may reset the list of mounts."""
 
-WRAPPER: Final = f"""\
-# Usage: sh THIS SAVED_TABLE NFT ARGUMENT...
-# Runs an nft command and puts totemd's table back in the same transaction, so that no packet passes between the two.
-saved=$1 nft=$2
-shift 2
+
+def wrapper(nft: Path, saved: Path) -> str:
+    """Return a script that stands in for the program `nft`. `saved` is the file that loads the table."""
+    return f"""\
+#!/bin/sh
+# Runs nft and puts totemd's table back in the same transaction, so that no packet passes between the two.
+nft='{nft}' saved='{saved}' input= is_piped=
 table=$("$nft" list table {TABLE} 2>/dev/null) || exec "$nft" "$@"
-commands=$*
-[ "$#$1" = 2-f ] && commands="include \\"$2\\""
-printf '%s\\n' "$commands" '{REMOVAL}' "$table" | "$nft" -f - 2>/dev/null && exit
-# nft cannot read back every element of a dynamic set.
-printf '%s\\n' "$commands" "include \\"$saved\\"" | "$nft" -f - 2>/dev/null && exit
-"$nft" "$@" || exit
-"$nft" -f "$saved" || true
+
+combined() {{
+    file= commands= next=
+    # Only the options stay in "$@".
+    for word; do
+        shift
+        case $next:$word in
+        file:*) file=$word next= ;;
+        value:*) set -- "$@" "$word"; next= ;;
+        :-f | :--file) next=file ;;
+        :--file=*) file=${{word#*=}} ;;
+        :-f*) file=${{word#-f}} ;;
+        :-[a-z]f) set -- "$@" "${{word%f}}"; next=file ;;
+        :-[ID] | :--includepath | :--define) set -- "$@" "$word"; next=value ;;
+        :-*) set -- "$@" "$word" ;;
+        *) commands="$commands $word" ;;
+        esac
+    done
+    case $file in
+    '') input=$commands ;;
+    - | /dev/stdin) input=$(cat) || exit; commands=$input is_piped=1 ;;
+    *)
+        # Anything else could be read only once.
+        [ -f "$file" ] || return
+        case $file in /*) ;; *) file=./$file ;; esac
+        input=$(cat "$file") commands="include \\"$file\\"" ;;
+    esac
+    # Other commands run as they are, since they may add elements to the table's sets.
+    case $input in *flush*ruleset* | *include*) ;; *) return 1 ;; esac
+    printf '%s\\n' "$commands" '{REMOVAL}' "$table" | "$nft" "$@" -f - 2>/dev/null && return
+    # nft cannot read back every element of a dynamic set.
+    printf '%s\\n' "$commands" "include \\"$saved\\"" | "$nft" "$@" -f - 2>/dev/null
+}}
+
+combined "$@" && exit
+if [ "$is_piped" ]; then printf '%s\\n' "$input" | "$nft" "$@"; else "$nft" "$@"; fi || exit
+"$nft" list table {TABLE} >/dev/null 2>&1 || "$nft" -f "$saved" || true
 """
-
-
-def overrides() -> list[Path]:
-    """Return the administrator's drop-ins that replace the unit's commands, and so the wrapper."""
-    files = sorted(Path(f"/etc/systemd/system/{UNIT}.d").glob("*.conf"))
-    return [
-        one for one in files if one.is_file() and re.search(rb"(?m)^Exec(Start|Reload|Stop)=\s*$", one.read_bytes())
-    ]
-
-
-def drop_in(unit: str, wrapper: str) -> str:
-    """Return the settings that put `wrapper` before each nft command in the text of a unit; "" if it has none."""
-    lines, unit = [], unit.replace("\\\n", " ")
-    for key in ("ExecStart", "ExecReload", "ExecStop"):
-        commands = re.findall(rf"(?m)^[ \t]*{key}[ \t]*=[ \t]*(.*)", unit)
-        wrapped = [re.sub(r"^(-?)((/\S*/)?nft\s)", rf"\1{wrapper} \2", command) for command in commands]
-        if wrapped != commands:
-            lines += [f"{key}={command}\n" for command in ("", *wrapped)]
-    return "".join(["[Service]\n", *lines]) if lines else ""

@@ -30,12 +30,15 @@ STATE: Final = Path("/var/lib/totemd-firewall")
 SCRIPT: Final = STATE / "table.nft"
 LAST_GOOD: Final = STATE / "ruleset.nft"
 FACTS: Final = STATE / "host.json"
+WRAPPER: Final = STATE / "nft"
+"""Not in /run, which is often mounted noexec."""
 LEFT: Final = Path("/var/lib/totemd-firewall.left")
 """Marks a host that has left the cluster. Its replica may still say that the firewall is enabled."""
 RUN: Final = Path("/run/totemd-firewall")
 LISTING: Final = RUN / "listing"
 """The table as nft printed it when it was last found intact. While it prints the same, the timer starts no Python."""
-WRAPPER: Final = RUN / "keep-table.sh"
+REAL_NFT: Final = RUN / "nft"
+"""Where nftables.service sees the program that WRAPPER hides."""
 UNLOADED: Final = RUN / "unloaded"
 BEGUN: Final = RUN / "begun"
 SETTLED: Final = RUN / "settled"
@@ -200,26 +203,40 @@ def _arm() -> None:
         _output("systemctl", "enable", "--no-reload", BOOT_UNIT)
     _output("systemctl", "start", "--no-block", TIMER)
     # If this fails, the timer still repairs the table.
-    with suppress(OSError, UnicodeError, MachineError):
-        unit = Path(_output("systemctl", "show", "--value", "--property=FragmentPath", nftables_unit.UNIT).strip())
-        _save(WRAPPER, nftables_unit.WRAPPER.encode())
-        _set_drop_in(nftables_unit.drop_in(unit.read_text(), f"/bin/sh {WRAPPER} {SCRIPT}"))
+    with suppress(OSError, MachineError, subprocess.SubprocessError):
+        if nft := shutil.which("nft"):
+            _wrap(Path(nft).resolve())
 
 
-def _set_drop_in(text: str) -> None:
-    path = nftables_unit.DROP_IN
-    if text != (path.read_text() if path.exists() else ""):
-        path.unlink(missing_ok=True)
-        if text:
-            path.parent.mkdir(exist_ok=True)
-            path.write_text(text)
+def _wrap(nft: Path) -> None:
+    """Make nftables.service run WRAPPER in place of `nft`."""
+    script = nftables_unit.wrapper(REAL_NFT, SCRIPT).encode()
+    if not _has(WRAPPER, script):
+        replace_file(WRAPPER, script, mode=0o755)
+    mounts = f"BindReadOnlyPaths=-{nft}:{REAL_NFT} -{WRAPPER}:{nft}"
+    path, text = nftables_unit.DROP_IN, f"[Service]\n{mounts}\n"
+    if not _has(path, text.encode()):
+        REAL_NFT.touch()
+        # On a host that forbids the mounts or the script, the drop-in would break the unit.
+        trial = ["systemd-run", "--collect", "--property=Type=oneshot", f"--property={mounts}", str(nft), "--version"]
+        subprocess.run(trial, capture_output=True, timeout=10, check=True)
+        path.parent.mkdir(exist_ok=True)
+        path.write_text(text)
         _output("systemctl", "daemon-reload")
+
+
+def is_unwrapped() -> bool:
+    """Return whether this host has a table that nftables.service can flush."""
+    drop_in = nftables_unit.DROP_IN
+    return SCRIPT.exists() and drop_in.parents[1].exists() and not drop_in.exists()
 
 
 def _disarm() -> None:
     _output("systemctl", "disable", "--no-reload", BOOT_UNIT)
     _output("systemctl", "stop", "--no-block", TIMER)
-    _set_drop_in("")
+    if nftables_unit.DROP_IN.exists():
+        nftables_unit.DROP_IN.unlink()
+        _output("systemctl", "daemon-reload")
     shutil.rmtree(STATE, ignore_errors=True)
     UNLOADED.unlink(missing_ok=True)
 

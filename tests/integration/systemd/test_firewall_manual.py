@@ -225,6 +225,13 @@ while tried < 100_000 and not os.path.exists(sys.argv[3]):
 print(tried, passed)
 """
 
+OVERRIDE = """[Service]
+ExecStart=
+ExecStart=/etc/nftables.conf
+ExecReload=
+ExecReload=sh -ec 'nft flush ruleset; sleep 0.1; cat /etc/nftables.conf | /usr/sbin/nft -f -; nft add table own'
+"""
+
 
 def test_no_connection_passes_while_nftables_service_reloads(tmp_path):
     with ExitStack() as stack:
@@ -237,12 +244,40 @@ def test_no_connection_passes_while_nftables_service_reloads(tmp_path):
         for verb in ("reload", "restart", "stop", "start", *["reload"] * 10):
             tables = site.shell("hake", f"systemctl {verb} nftables && sleep 0.1 && nft list tables")
             assert ("inet filter" in tables) == (verb != "stop")
+        edit = "cd /etc/systemd/system; mkdir nftables.service.d; cat >nftables.service.d/override.conf"
+        site.shell("hake", f"{edit}; chmod +x /etc/nftables.conf; systemctl daemon-reload", OVERRIDE)
+        for verb in ("reload", "restart") * 3:
+            tables = site.shell("hake", f"systemctl {verb} nftables && nft list tables")
+            assert ("inet filter" in tables, "ip own" in tables) == (True, verb == "reload")
         done.touch()
         tried, passed = map(int, knocking.result().stdout.split())
         assert (tried > 100, passed) == (True, 0)
         site.shell("hake", "totemctl firewall disable --timeout 60")
         site.wait("nothing is left", lambda: site.has_no_trace("hake"))
-        assert site.shell("hake", "systemctl reload nftables && nft list tables") == "table inet filter\n"
+        assert site.shell("hake", "systemctl restart nftables && nft list tables") == "table inet filter\n"
+
+
+def test_a_host_that_cannot_run_the_wrapper_keeps_its_nftables_service():
+    with ExitStack() as stack:
+        site, state = Firewalls(stack, NAMES[:1], NAMES[:1]), "/var/lib/totemd-firewall"
+        site.type(blocks(PAGE)[0][:-1])
+        site.shell("hake", f"mkdir {state} && mount -t tmpfs -o noexec none {state}")
+        assert "totemctl firewall apply" in site.shell("hake", "totemctl firewall enable --timeout 60")
+        site.shell("hake", "systemctl reload nftables && totemctl firewall apply")
+        assert site.has_open({WEB, SSH}, ["hake"])
+
+
+def test_an_import_leaves_ssh_open_and_its_advice_works():
+    with ExitStack() as stack:
+        site = Firewalls(stack, NAMES[:1], NAMES[:1])
+        ruleset = (ROOT / "examples/firewall/restricted-ssh.nft").read_text().replace("dport 22", f"dport {SSH}")
+        site.shell("hake", "totemctl firewall set - && totemctl files backup other.tar", ruleset)
+        site.type(blocks(PAGE)[0][:-1])
+        assert "wrapper" not in site.shell("hake", "totemctl firewall enable --timeout 60")
+        said = site.shell("hake", "totemctl files import --replace other.tar && totemctl firewall apply")
+        assert site.has_open({WEB, SSH}, ["hake"])
+        site.shell("hake", " && ".join(re.findall("`(.*?)`", said)))
+        assert site.has_open(set(), ["hake"])
 
 
 def test_a_restore_at_another_site_shuts_nobody_out_and_its_advice_works():
