@@ -906,6 +906,7 @@ Fault sets for short runs (seconds), mostly with short timeouts:
                        event history or busy clients, respectively
   lies                 basic faults; failure detectors accuse healthy nodes
   locks                a lock's holder and other nodes fail (cannot be combined)
+  stepout              a lock's holder pauses and steps out (cannot be combined)
   cuts                 links stay cut (a long run if combined)
   machines             hosts lose power or stall (a long run if combined)
 

@@ -10,6 +10,7 @@ from functools import partial
 from typing import Final
 
 from totemd.config.model import WITNESS_EXPECTED_VOTES
+from totemd.files.core import SLICES
 from totemd.ha.core import RUNNER_ENTRY, RUNNERS
 from totemd.ids import NodeId
 from totemd.ipc.native.access import FILES, LOCKS
@@ -123,10 +124,16 @@ class Presence:
         return bool(self._granted)
 
     def all_honour_pauses(self) -> bool:
-        """Return whether all daemons and runners leave a paused node its services. A runner of 0.3.0 has no entry."""
+        """Return whether all daemons, runners and stores leave a paused node its services and locks."""
+        # Runners and stores up to 0.3.0 set no entry.
         records = self._ring.records
         runners = {one.members[0].nodeid for one in self._cpg.groups() if one.group.startswith(RUNNERS)}
-        return records.all_have(PAUSE_ABSENCE) and runners.issubset(records.values(RUNNER_ENTRY))
+        stores = {member.nodeid for member in self._cpg.members(FILES)}
+        return (
+            records.all_have(PAUSE_ABSENCE)
+            and runners.issubset(records.values(RUNNER_ENTRY))
+            and stores.issubset(records.values(SLICES))
+        )
 
     def paused(self) -> dict[NodeId, float]:
         """Return the nodes that have left the ring during an announced pause, with its remaining seconds."""

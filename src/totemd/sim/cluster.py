@@ -55,6 +55,7 @@ WORKLOAD: Final = frozenset(
         "guest",
         "hold",
         "failover",
+        "spared",
         "part",
         "join",
         "expect",

@@ -13,7 +13,7 @@ from totemd.sim.history import Exemption, Health
 from totemd.sim.impairments import Impairments
 from totemd.sim.links import INTERFACE_MTU, Links
 from totemd.sim.network import LATE_MAX_S, Network
-from totemd.sim.schedules.schedule import Action
+from totemd.sim.schedules.schedule import PAUSE_VERBS, Action
 from totemd.sim.schedules.timeouts import timeouts_of
 from totemd.sim.simulation import Daemon, Simulation
 
@@ -80,7 +80,7 @@ class HealthLog:
     def fault(self, action: Action) -> None:
         """Record the effect of a scheduled fault or repair on the health of the nodes."""
         now, wait_s = self._sim.now, 0.0
-        if action.verb == "announce":
+        if action.verb in PAUSE_VERBS:
             wait_s = float(action.arguments[0])
             self._announced_until = max(self._announced_until, now + wait_s)
             self._suspend(action.node, self._recovery_s)

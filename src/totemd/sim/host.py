@@ -64,6 +64,8 @@ class Host:
         self._rate = 1.0
         self._offset = 0.0
         self._last_reading = 0.0
+        self.silent_until = 0.0
+        """Until when the kernel is frozen although the clock runs."""
         self._stalled_until = 0.0
 
     def clock(self, now: float) -> float:
@@ -97,7 +99,7 @@ class Host:
 
     def answers(self, now: float) -> bool:
         """Return whether the host's kernel replies when another node probes whether the host is up."""
-        return self.is_on and self.link_up and now >= self._stalled_until
+        return self.is_on and self.link_up and now >= max(self._stalled_until, self.silent_until)
 
     def is_degraded(self, now: float) -> bool:
         """Return whether the host's CPU, disk or interface has a fault."""
@@ -132,7 +134,7 @@ class Host:
         """Clear all faults injected into this host's CPU, clock, disk and send buffer."""
         self.busy_until = min(self.busy_until, now)
         self._offset += max(0.0, self._stalled_until - now)
-        self._stalled_until = 0.0
+        self._stalled_until = self.silent_until = 0.0
         self.slowness = 1.0
         self.cpu = None
         self.disk_delay_s = 0.0

@@ -90,21 +90,34 @@ class Holder:
         store.when_running(sim.now, arrive)
 
 
+def _newest_token(file_checker: FileChecker) -> int:
+    """Return the lock's fencing token in the most advanced replica, or 0 if it is free."""
+    states = [store.replica.state for store in file_checker.current_stores()]
+    tokens = [(state.version, lock.token if (lock := state.locks.get(NAME)) else 0) for state in states]
+    return max(tokens, default=(0, 0))[1]
+
+
+def expect_spared(sim: Simulation, file_checker: FileChecker, seconds: float) -> None:
+    """Fail the simulation if the current holder loses the cluster lock within `seconds`."""
+    token = _newest_token(file_checker)
+
+    def check() -> None:
+        if token and _newest_token(file_checker) != token:
+            text = f"the lock (fencing token {token}) was taken from its holder during a pause of {seconds:g} s"
+            sim.violated("a paused node keeps its locks", "LATE-12", text)
+
+    sim.at(sim.now + seconds, check)
+
+
 def expect_failover(sim: Simulation, file_checker: FileChecker, seconds: float) -> None:
     """Fail the simulation unless the current holder loses the cluster lock within `seconds`.
 
     Call this when the holder fails. The lock's state is read from the replicas that `file_checker` observes.
     """
-
-    def tokens() -> list[tuple[int, int]]:
-        """Return (file system version, fencing token) for each running replica. The token is 0 if the lock is free."""
-        states = [store.replica.state for store in file_checker.current_stores()]
-        return [(state.version, lock.token if (lock := state.locks.get(NAME)) else 0) for state in states]
-
-    _, token = max(tokens(), default=(0, 0))
+    token = _newest_token(file_checker)
 
     def check() -> None:
-        if token and max(tokens(), default=(0, 0))[1] == token:
+        if token and _newest_token(file_checker) == token:
             text = f"the lock (fencing token {token}) is still held {seconds:g} s after its holder failed"
             sim.violated("a lock fails over", "FIL-12", text)
 

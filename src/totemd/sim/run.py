@@ -108,7 +108,6 @@ def limits_of(world: World) -> Limits:
     detects = timeouts.failure_s > 0
     lies = any(action.verb == "accuse" for action in schedule.actions)
     delays = any(action.verb == "delay" for action in schedule.actions)
-    pause_s = max((float(action.arguments[0]) for action in schedule.actions if action.verb == "announce"), default=0.0)
     return Limits(
         quorum_gives_up=quorum_gives_up(schedule),
         votes=constant_votes(schedule),
@@ -118,7 +117,7 @@ def limits_of(world: World) -> Limits:
         leases=detects and not configured_votes(schedule),
         exemptions=world.health.exemptions,
         # A ring in which the grants cannot be collected ends at the latest when the token and consensus timeouts do.
-        quorum_wait_s=timeouts.lease_s + pause_s + timeouts.stalled_s,
+        quorum_wait_s=timeouts.lease_s + schedule.longest_pause_s + timeouts.stalled_s,
         health=tuple(world.health.changes) if detects and not lies else (),
         delivery_s=(timeouts.slow_delivery_s if delays else timeouts.failure_s)
         + _sending_s(schedule)

@@ -13,6 +13,7 @@ from random import Random
 from typing import Final
 
 from totemd.errors import BadPacket, ServiceError
+from totemd.files.core import SLICES
 from totemd.files.core.effects import (
     Answer,
     Committed,
@@ -419,6 +420,8 @@ class SimulatedStore:
     def __init__(self, life: Daemon, witness: FileChecker, restarts: int = 0, *, is_old: bool = False) -> None:
         self.restarts = restarts
         self._is_old = is_old
+        # Only these runs get the traffic that stepping out needs, which would change the course of all other seeds.
+        self._follows_pauses = not is_old and any(one.verb == "stepout" for one in life.sim.schedule.actions)
         self._is_killed = False
         self._is_connected = False
         self._locks_endpoint = _LocksEndpoint(self)
@@ -494,6 +497,8 @@ class SimulatedStore:
             node.cmap.track(self, "nodelist.", prefix=True)
         node.subscribe_membership(self)
         node.quorum.track_start(self, MODEL_NOTIFICATION, current=True, changes=True)
+        if self._follows_pauses and (entries := node.api.entries):
+            self.life.call(lambda: entries.put(self, SLICES, self.identity.life, lambda: None))
         if not self._is_old:
             self.life.call(lambda: node.presence.watch(self._me[1], PRESENCE_S[1], self._evicted))
         self._join(FILES if self._is_old else LOCKS)
@@ -523,6 +528,8 @@ class SimulatedStore:
             node.unsubscribe_membership(self)
             node.quorum.track_stop(self)
             node.cmap.disconnect(self)
+            if self._follows_pauses and node.api.entries:
+                node.api.entries.forget(self)
 
     def _evicted(self) -> None:
         self._disconnect()
@@ -555,14 +562,17 @@ class SimulatedStore:
 
         self._sim.at(time, run)
 
-    def confirm(self, timeout_s: float, answered: Callable[[tuple[int, tuple[int, ...]]], None]) -> None:
+    def confirm(
+        self, timeout_s: float, answered: Callable[[tuple[int, tuple[int, ...]], Mapping[NodeId, float]], None]
+    ) -> None:
         """Send a heartbeat from this simulated totemd-files process to its daemon, and pass the reply to `answered`."""
         life, sim = self.life, self._sim
 
         def handle() -> None:
             life.node.set_time(life.node.now)
             answer = life.node.presence.confirm(self._me[1], timeout_s)
-            self.when_running(sim.now + self._random.uniform(*IPC_LATENCY_S), lambda: answered(answer))
+            paused = life.node.presence.paused() if self._follows_pauses else {}
+            self.when_running(sim.now + self._random.uniform(*IPC_LATENCY_S), lambda: answered(answer, paused))
 
         def arrive() -> None:
             if life.host.busy_until > sim.now:
@@ -650,6 +660,8 @@ class SimulatedStore:
             stores = self._file_checker.stores.values() if is_capable else ()
             self.replica.capable_lives = frozenset(one.identity.life for one in stores if not one._is_old)
             self.replica.view(self._me, [(member.nodeid, member.pid) for member in event.members], now)
+            if self._follows_pauses and self.presence is not None:
+                self.presence.members_changed()
         elif isinstance(event, CmapChanged):
             self.replica.ask_about_witness(now)
         elif isinstance(event, StoreView):
@@ -1041,7 +1053,10 @@ class SimulatedPresence:
         self._store = store
         replica = store.replica
         self._extensions = Extensions(store.identity.life, replica.state, replica.leases)
-        self._trusts_clocks = CLOCK_FAULTS.isdisjoint(action.verb for action in sim.schedule.actions)
+        self._trusts_clocks = not any(
+            one.verb in CLOCK_FAULTS or (one.verb == "stepout" and float(one.arguments[2]))
+            for one in sim.schedule.actions
+        )
         self._review_at = inf
 
     def review(self) -> None:
@@ -1051,13 +1066,18 @@ class SimulatedPresence:
             self._extensions.review(self._sim.now)
             self._confirm(lambda: None)
 
+    def members_changed(self) -> None:
+        """Poll at once, to learn whether a node that has left is only paused."""
+        self._confirm(lambda: None)
+
     def _confirm(self, then: Callable[[], None]) -> None:
         store, extensions = self._store, self._extensions
 
-        def answered(answer: tuple[int, tuple[int, ...]]) -> None:
+        def answered(answer: tuple[int, tuple[int, ...]], paused: Mapping[NodeId, float]) -> None:
             if store.presence is not self:
                 return
             extensions.confirmed(*(answer if self._trusts_clocks else (0, ())))
+            extensions.spare(paused, self._sim.now)
             review_at = self._sim.now + extensions.timeout_s / POLLS
             if review_at < self._review_at:
                 self._review_at = review_at

@@ -265,6 +265,20 @@ def _announce(world: Cluster, life: Incarnation, seconds: float, stall_s: float)
     )
 
 
+def _step_out(world: Cluster, life: Incarnation, seconds: float, frozen_s: float, clock_stops: float) -> None:
+    """Announce a pause that lets the ring go on, and then freeze the daemon and its store for `frozen_s`."""
+
+    def freeze() -> None:
+        _freeze(world, life, frozen_s)
+        if clock_stops:
+            _stall(world, life.host, frozen_s)
+        else:
+            life.host.silent_until = world.now + frozen_s
+            _pause(world, life.host, frozen_s)
+
+    life.call(lambda: life.node.pauses.announce(int(seconds), lambda: world.at(world.now, freeze), hold=False))
+
+
 def _burst(world: Cluster, life: Incarnation, count: float, size: float) -> None:
     life.process.send_all(int(count), int(size))
 
@@ -421,6 +435,7 @@ LIFE_ACTIONS: Final[dict[str, Callable[..., None]]] = {
     "respawn": _respawn,
     "accuse": _accuse,
     "announce": _announce,
+    "stepout": _step_out,
     "part": lambda world, life: life.process.part(),
     "join": lambda world, life: life.process.join(),
     "expect": expect,

@@ -23,7 +23,7 @@ from totemd.sim.host import LOOK_AGAIN_S, Host
 from totemd.sim.impairments import IMPAIRMENT_ACTIONS
 from totemd.sim.incarnation import TAKEN_OUT, Incarnation
 from totemd.sim.links import USED_S
-from totemd.sim.lock_holders import expect_failover
+from totemd.sim.lock_holders import expect_failover, expect_spared
 from totemd.sim.process import GROUP
 from totemd.sim.replicated import taken_out, try_change
 from totemd.sim.scarcity.judges import Comeback, Transfer
@@ -248,9 +248,10 @@ class World(Cluster):
                 self.start_daemon(self.hosts[action.node])
         elif action.verb == "stay":
             self._note_lasting_cuts(float(action.arguments[0]))
-        elif action.verb == "failover":
+        elif action.verb in ("failover", "spared"):
             if self.file_checker is not None:
-                expect_failover(self, self.file_checker, float(action.arguments[0]))
+                expect = expect_failover if action.verb == "failover" else expect_spared
+                expect(self, self.file_checker, float(action.arguments[0]))
         elif action.verb == "write":
             if self.file_checker is not None:
                 self.file_checker.expect_write(action.node, float(action.arguments[0]))

@@ -321,12 +321,21 @@ def test_a_paused_node_keeps_its_lock_until_the_pause_ends(returns, catches_up):
     leases, locks = Leases(b"me", lambda effect: None), {"l": Lock(Session(b"other", 1), 7, 1000)}
     leases.note_incarnation((2, 1), b"other")
     leases.begin(b"round", locks, 0.0, 0.0)
-    leases.spare({2: 60.0}, locks, 0.0)
+    leases.spare({2: 60.0}, 0.0)
     assert not leases.take_expired(3.0)
     if catches_up:
         leases._incarnations.clear()
         leases.fell_behind()
         leases.begin(b"later", locks, 0.0, 4.0)
-    leases.spare({} if returns else {2: 55.0}, locks, 5.0)
+    leases.spare({} if returns else {2: 55.0}, 5.0)
     assert bool(leases.take_expired(11.0)) == returns
     assert bool(leases.take_expired(66.0)) != returns
+
+
+def test_a_pause_spares_the_locks_of_unknown_stores_but_not_those_of_other_nodes():
+    leases = Leases(b"restarted", lambda effect: None)
+    leases.spare({2: 60.0}, 0.0)
+    leases.note_incarnation((3, 1), b"failed")
+    leases.begin(b"round", {name: Lock(Session(name.encode(), 1), 7, 1000) for name in ("failed", "unknown")}, 0.0, 0.0)
+    assert leases.take_expired(59.0) == [Expire("failed", 7, 0)]
+    assert leases.take_expired(66.0) == [Expire("unknown", 7, 0)]

@@ -68,10 +68,7 @@ def with_service_on_node_1(count, timeout_s):
     if count == 2:
         lines += ["votes 1 1", "quorum witness 1", f"totem cluster_id {1:032x}", "totem config_version 1"]
     lines += ["totem crypto_cipher none", "link delay_s 0.001", *(f"at 0 start {one + 1}" for one in range(count))]
-    world = World(decode_schedule("\n".join([*lines, "at 4 service_add 0 3 2 0 1 0"])))
-    world.run_until(8)
-    life = world.lives[1]
-    life.call(lambda: life.node.pauses.announce(20, lambda: None, hold=False))
+    world = World(decode_schedule("\n".join([*lines, "at 4 service_add 0 3 2 0 1 0", "at 8 stepout 1 20 0 1"])))
     world.run_until(9)
     return world
 

@@ -3,3 +3,8 @@
 The replicas agree on each change. This package does no IO and reads no clock: `files.store` connects it to a disk,
 the daemon's process groups and clients.
 """
+
+from typing import Final
+
+SLICES: Final = "files.slices"
+"""The entry in the member record of a node whose store understands messages 18 to 21. Its value is the `life`."""

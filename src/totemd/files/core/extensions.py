@@ -86,7 +86,7 @@ class Extensions:
 
     def spare(self, paused: Mapping[NodeId, float], now: float) -> None:
         """Keep the locks of the nodes that the daemon reports as paused."""
-        self._leases.spare(paused, self._state.locks.all(), now)
+        self._leases.spare(paused, now)
 
     def review(self, now: float) -> None:
         """Forget expired locks, and find the shortest time to live among the locks that local clients hold or await.

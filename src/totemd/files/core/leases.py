@@ -47,6 +47,8 @@ class Countdown:
     end: float
     expire: Expire
     is_own: bool
+    holder: bytes = b""
+    """The id of the holder's store. Empty in another node's countdown that has not been adopted yet."""
 
 
 class Leases:
@@ -80,8 +82,8 @@ class Leases:
 
         Empty while file replication is suspended, as during a membership change.
         """
-        self._spared: dict[tuple[str, int], tuple[NodeId, float]] = {}
-        """For the locks of paused nodes, by name and token: the node, and until when the lock does not expire."""
+        self._spared: dict[NodeId, float] = {}
+        """Until when the locks of each paused node do not expire."""
         self._heap: list[tuple[float, str]] = []
         self._deferred: list[tuple[bytes, Countdown]] = []
         """Lock expiry times received from other nodes, saved until this node's lock table is up to date.
@@ -184,19 +186,21 @@ class Leases:
 
     def restart(self, name: str, lock: Lock, now: float) -> None:
         """Restart the expiry timer of the cluster lock `name`, giving the lock its full time to live (lease)."""
-        self._set(Countdown(now + _wait_s(lock.lease_ms), _expiry(name, lock), lock.holder.life == self._incarnation))
+        holder = lock.holder.life
+        self._set(Countdown(now + _wait_s(lock.lease_ms), _expiry(name, lock), holder == self._incarnation, holder))
 
-    def spare(self, paused: Mapping[NodeId, float], locks: Mapping[str, Lock], now: float) -> None:
+    def spare(self, paused: Mapping[NodeId, float], now: float) -> None:
         """Keep the locks of absent nodes for the remaining seconds of their announced pauses."""
-        self._spared = {
-            key: (nodeid, min(until, now + paused.get(nodeid, 0.0) + RETURN_S))
-            for key, (nodeid, until) in self._spared.items()
-            if until > now
-        }
-        for name, lock in locks.items() if paused else ():
-            member = self._member_by_incarnation.get(lock.holder.life)
-            if member is not None and member[0] in paused:
-                self._spared[name, lock.token] = member[0], now + paused[member[0]] + RETURN_S
+        self._spared = {nodeid: min(until, now + RETURN_S) for nodeid, until in self._spared.items() if until > now}
+        for nodeid, left_s in paused.items():
+            self._spared[nodeid] = now + left_s + RETURN_S
+
+    def _spared_until(self, holder: bytes) -> float:
+        member = self._member_by_incarnation.get(holder)
+        if member is None:
+            # After a restart or a catch-up, this store does not know where an absent store ran.
+            return max(self._spared.values(), default=-inf)
+        return self._spared.get(member[0], -inf)
 
     def _set(self, countdown: Countdown) -> None:
         name = countdown.expire.name
@@ -225,10 +229,11 @@ class Leases:
             _, name = heappop(self._heap)
             del self._due[name]
             countdown = self._countdowns[name]
-            _, spared_until = self._spared.get((name, countdown.expire.token), (0, now))
+            spared_until = self._spared_until(countdown.holder)
             if spared_until > now:
                 # The node may return sooner, so look again.
-                self._set(Countdown(min(spared_until, now + RETURN_S), countdown.expire, countdown.is_own))
+                end = min(spared_until, now + RETURN_S)
+                self._set(Countdown(end, countdown.expire, countdown.is_own, countdown.holder))
             else:
                 found.append(countdown.expire)
         return found
@@ -263,7 +268,7 @@ class Leases:
         if lock is None or lock.holder.life == self._incarnation or countdown.expire != _expiry(name, lock):
             return
         if known is None or countdown.end < known.end:
-            self._set(countdown)
+            self._set(Countdown(countdown.end, countdown.expire, False, lock.holder.life))
 
 
 def _expiry(name: str, lock: Lock) -> Expire:

@@ -42,8 +42,6 @@ FEATURES: Final = (
     | FEATURE_FOLLOWS_VOTES
 )
 
-SLICES: Final = "files.slices"
-"""The entry in the member record of a node whose store understands messages 18 to 21. Its value is the `life`."""
 
 ROUND_BYTES: Final = 8
 INCARNATION_BYTES: Final = 8

@@ -18,6 +18,7 @@ from totemd.client.errors import Refused, TotemdClientError
 from totemd.client.records import CmapChanged, Event, MemberRecord
 from totemd.config.model import HASH_ONLY_SUFFIX
 from totemd.errors import BadPacket
+from totemd.files.core import SLICES
 from totemd.files.core.effects import (
     Announce,
     Answer,
@@ -35,7 +36,7 @@ from totemd.files.core.effects import (
 from totemd.files.core.errors import FileError, OutcomeUnknown
 from totemd.files.core.extensions import TIMEOUT_S, Extensions
 from totemd.files.core.fragments import has_more_fragments
-from totemd.files.core.messages import FEATURE_COMMITS, INCARNATION_BYTES, NODE_NAME_MAX, SLICES
+from totemd.files.core.messages import FEATURE_COMMITS, INCARNATION_BYTES, NODE_NAME_MAX
 from totemd.files.core.notes import Notes
 from totemd.files.core.operations import REPLICA_ID_BYTES, Change, Operation, Withdraw
 from totemd.files.core.pending import ANYONE, PENDING_BYTES_MAX, Writer

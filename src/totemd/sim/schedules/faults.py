@@ -18,6 +18,8 @@ schedule names each fault with one of these verbs:
     pause                         the process is not scheduled, but its clock runs (SIGSTOP, a stalled host)
     stall                         the host stops together with its monotonic clock (a suspended virtual machine)
     announce                      like stall, after all members were told its maximum duration
+    stepout N MAX SECONDS STOPS   like announce, but the ring may go on, and totemd-files freezes too; the daemon's
+                                  clock stops (1) or runs (0), and those of totemd-files and its clients always run
     jump                          the monotonic clock jumps forward; like CLOCK_MONOTONIC, it never steps back
     drift                         the clock runs faster or slower from now on
     slow                          all processing takes longer for a while
@@ -247,6 +249,7 @@ PRESETS: Final[dict[str, Faults]] = {
     "lies": replace(_ALL, counts=(1, 6), lies=True),
     "files": replace(_ALL, counts=(1, 6), files=True),
     "locks": Faults(locks=True),
+    "stepout": Faults(additions=frozenset({"stepout"})),
     "services": Faults(services=True),
     "witness": replace(_ALL, counts=(4, 14), wills=2, dislikes=1, managed=True, witness=True),
     "programs": replace(_ALL, counts=(1, 6), programs=True),
@@ -311,9 +314,9 @@ def _conflict(union: Faults, chosen: dict[str, Faults]) -> str:
     if union.locks and union != PRESETS["locks"]:
         # It checks the timing of lock renewal and failover, which other faults would upset.
         return "'locks' must be the only fault set in a simulation"
-    if "drbd" in union.additions and len(chosen) > 1:
-        # It runs no ring.
-        return "'drbd' must be the only fault set in a simulation"
+    if (alone := union.additions & {"drbd", "stepout"}) and len(chosen) > 1:
+        # The first runs no ring, and the second draws its own faults.
+        return f"'{min(alone)}' must be the only fault set in a simulation"
     judged = min(chosen.keys() & {"bulk", "budgets"}, default="")
     if judged and not all(name == judged or name.startswith("on-") for name in chosen):
         # It judges what the cluster's own traffic does, without other faults.

@@ -15,6 +15,7 @@ from totemd.sim.schedules.scarce_runs import budget_run, bulk_run, with_scarcity
 from totemd.sim.schedules.schedule import Schedule
 from totemd.sim.schedules.sequencer_faults import with_lost_sequencer
 from totemd.sim.schedules.service_runs import ServiceRun, service_run
+from totemd.sim.schedules.step_out_runs import StepOutRun
 from totemd.sim.schedules.witness_file_runs import WitnessFileRun
 from totemd.sim.schedules.witness_runs import WitnessRun
 
@@ -26,6 +27,8 @@ def generate(seed: int, nodes: tuple[int, int], faults: Faults) -> Schedule:
     """Generate the faults and workload of a simulation from `seed`. `nodes` is the (min, max) cluster size."""
     if "drbd" in faults.additions:
         return drbd_run(seed)
+    if "stepout" in faults.additions:
+        return StepOutRun(seed, nodes).schedule()
     if faults.additions & {"bulk", "budgets"}:
         return (bulk_run if "bulk" in faults.additions else budget_run)(seed, nodes, faults)
     if scarce := faults.additions & _SCARCE_SHARES.keys():

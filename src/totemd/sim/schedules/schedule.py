@@ -178,6 +178,11 @@ class Schedule:
         return "witness" in dict(self.quorum)
 
     @property
+    def longest_pause_s(self) -> float:
+        """The longest pause that a node announces."""
+        return max((float(one.arguments[0]) for one in self.actions if one.verb in PAUSE_VERBS), default=0.0)
+
+    @property
     def has_scarcity(self) -> bool:
         """Whether a port's speed or a daemon's CPU time is ever limited."""
         return any(action.verb in ("port", "cpu") for action in self.actions)
@@ -288,6 +293,7 @@ ARGUMENTS: Final[dict[str, tuple[bool, int]]] = {
     "work": (True, 1),
     "hold": (True, 3),
     "failover": (False, 1),
+    "spared": (False, 1),
     "write": (True, 1),
     "freeze": (True, 1),
     "respawn": (True, 2),
@@ -295,6 +301,7 @@ ARGUMENTS: Final[dict[str, tuple[bool, int]]] = {
     "pause": (True, 1),
     "stall": (True, 1),
     "announce": (True, 2),
+    "stepout": (True, 3),
     "jump": (True, 1),
     "drift": (True, 1),
     "slow": (True, 2),
@@ -337,6 +344,9 @@ ARGUMENTS: Final[dict[str, tuple[bool, int]]] = {
     **DRBD_VERBS,
 }
 """The syntax of each schedule action by name: whether it takes a node id, and how many further arguments follow."""
+
+PAUSE_VERBS: Final = ("announce", "stepout")
+"""The actions that announce a pause. Their first argument is its length."""
 
 LINK_VERBS: Final = ("cut", "mend", "lose", "lag", "narrow", "unplug")
 """The names of the schedule actions that affect one knet link. Their first argument is the link number."""

@@ -51,8 +51,7 @@ class OwnerChecker:
         self._readings = dict.fromkeys(sim.hosts, (0.0, 0.0))
         self._clock_fault_at = dict.fromkeys(sim.hosts, -inf)
         """For each simulated host, the last time at which a faulty clock could have made its failover unsafe."""
-        pauses = [float(action.arguments[0]) for action in sim.schedule.actions if action.verb == "announce"]
-        self._lease_s = timeouts_of(sim.schedule).lease_s + max(pauses, default=0.0)
+        self._lease_s = timeouts_of(sim.schedule).lease_s + sim.schedule.longest_pause_s
         self.takeover_s = 0.0
         """The longest takeover delay of any service so far: the wait before it may start on another node."""
 
