@@ -109,7 +109,7 @@ def test_the_corosync_unit_differs_only_in_privileges_and_restarts() -> None:
     own, replacing = service_settings("totemd.service"), service_settings("corosync.service")
     assert {name for name in own | replacing if own.get(name) != replacing.get(name)} == {
         *("User", "Group", "CapabilityBoundingSet", "AmbientCapabilities", "SystemCallFilter"),
-        *("ExecStart", "ExecStartPre", "RemoveIPC", "LogsDirectory", "ProtectSystem"),
+        *("ExecStart", "ExecStartPre", "RemoveIPC", "LogsDirectory", "ProtectSystem", "ReadWritePaths"),
         *("Restart", "RestartSec", "RestartPreventExitStatus"),
     }
     assert replacing["Restart"] == ["no"]

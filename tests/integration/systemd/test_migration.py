@@ -201,6 +201,28 @@ def replace_all(machines: list[BootedNode], *undo: str) -> None:
 
 
 @booted
+def test_debians_log_file_is_written_without_root(machines: list[BootedNode]) -> None:
+    """Follow docs/migration.md without pacemaker, and back."""
+    first, log = machines[0], "/var/log/corosync/corosync.log"
+    section = f"logging {{\nto_logfile: yes\nlogfile: {log}\n}}"
+    for machine in machines:
+        machine.must("sh", "-c", f"mkdir -p /var/log/corosync; echo '{section}' >>/etc/corosync/corosync.conf")
+        machine.must("systemctl", "enable", "--now", "corosync")
+    for machine in machines:
+        machine.must("systemctl", "disable", "--now", "corosync")
+        machine.must("systemctl", "enable", "--now", "totemd")
+    assert wait_until(lambda: all(map(is_whole, machines)), 60, 0.5), first.journal()
+    assert "log file" not in first.run("totemctl", "health")[1]
+    assert "is starting; this is node" in first.must("cat", log)
+    # As corosync's logrotate file does.
+    first.must("sh", "-c", f"mv {log} {log}.1 && corosync-cfgtool -L")
+    assert wait_until(lambda: "reopened" in first.run("cat", log)[1], 20), first.journal()
+    first.must("systemctl", "disable", "--now", "totemd")
+    first.must("systemctl", "enable", "--now", "corosync")
+    assert wait_until(lambda: "Corosync Cluster Engine" in first.must("cat", log), 20), first.journal()
+
+
+@booted
 def test_adoption_of_a_daemon_without_root(machines: list[BootedNode]) -> None:
     for machine in machines:
         machine.must("systemctl", "enable", "--now", "totemd.service")
