@@ -1,6 +1,7 @@
 """The source keeps a shape that can be read: small folders, small classes, and no import cycles."""
 
 import ast
+import re
 from collections import Counter
 from graphlib import TopologicalSorter
 from pathlib import Path
@@ -25,6 +26,11 @@ def test_no_folder_has_more_than_25_modules():
 def test_no_class_has_more_than_50_attributes():
     classes = [node for file in MODULES for node in ast.parse(file.read_text()).body if isinstance(node, ast.ClassDef)]
     assert [cls.name for cls in classes if len(attributes_of(cls)) > 50] == []
+
+
+def test_every_process_starts_trio_through_run_trio():
+    callers = [file for file in MODULES if re.search(r" trio\.run\(", file.read_text())]
+    assert callers == [SOURCE / "host" / "loop.py"]
 
 
 @pytest.mark.parametrize("package", ["client", "files", "ipc", "node", "sim"])

@@ -14,6 +14,7 @@ from totemd.alerts.programs import Outcome, outcome_lines, programs
 from totemd.client.errors import CannotConnect, Refused
 from totemd.diagnosis.names import names_or_addresses
 from totemd.errors import printable
+from totemd.host.loop import run_trio
 from totemd.presentation.terminal.command import CommandError, connect, print_json
 from totemd.presentation.terminal.command_line import EXIT_ERROR, EXIT_OK
 
@@ -40,7 +41,7 @@ def test(arguments: Namespace) -> int:
     except (CannotConnect, Refused):
         # Handlers can be tested without a cluster.
         alert = sample_alert("", 0, {})
-    outcomes = trio.run(_deliver, arguments, alert, arguments.program)
+    outcomes = run_trio(_deliver, arguments, alert, arguments.program)
     if arguments.json:
         print_json({"outcomes": outcomes})
     else:
@@ -56,7 +57,7 @@ def test(arguments: Namespace) -> int:
 def run(arguments: Namespace) -> int:
     """Run `totemctl alerts run`: read an alert from standard input, run the handlers and print their results."""
     request = sys.stdin.buffer.read(delivery.SIZE_MAX)
-    sys.stdout.buffer.write(trio.run(delivery.run, request, arguments.directory))
+    sys.stdout.buffer.write(run_trio(delivery.run, request, arguments.directory))
     return EXIT_OK
 
 
@@ -82,7 +83,7 @@ def follow(arguments: Namespace) -> int:
                 nursery.cancel_scope.cancel()
 
     try:
-        trio.run(main)
+        run_trio(main)
     except BaseExceptionGroup as group:
         raise _innermost(group) from None
     return EXIT_OK

@@ -189,6 +189,7 @@ def _serve(arguments: argparse.Namespace) -> int:
     from totemd.ha.flag import Flag, ServicesFlag
     from totemd.host.allocator import keep_memory, reserve_huge_pages
     from totemd.host.core_files import disable_core_dumps, enable_fatal_traceback
+    from totemd.host.loop import run_trio
     from totemd.host.service_manager import notify_service_manager, send_watchdog_and_status
     from totemd.host.shortage.crashes import note_clean_stop, note_start
     from totemd.host.shortage.preparation import prepare_for_shortage
@@ -238,7 +239,7 @@ def _serve(arguments: argparse.Namespace) -> int:
                 notify_service_manager("STOPPING=1")
                 nursery.cancel_scope.cancel()
 
-    trio.run(run, clock=cast("trio.abc.Clock", Clock()))
+    run_trio(run, clock=cast("trio.abc.Clock", Clock()))
     disk.close()
     note_clean_stop(arguments.run_dir)
     clear_start_error(arguments.run_dir)

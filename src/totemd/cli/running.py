@@ -1,11 +1,11 @@
 """A wrapper for `trio.run` that unwraps the exception groups raised by nurseries."""
 
-import signal
-import threading
 from collections.abc import Awaitable, Callable, Iterator
 from typing import TypeVar
 
 import trio
+
+from totemd.host.loop import run_trio
 
 T = TypeVar("T")
 
@@ -17,21 +17,12 @@ def run(main: Callable[[], Awaitable[T]], clock: trio.abc.Clock | None = None) -
     that exception. Any other group is raised unchanged.
     """
     try:
-        return trio.run(_without_late_wakeups, main, clock=clock)
+        return run_trio(main, clock=clock)
     except BaseExceptionGroup as group:
         single = _single(group)
         if single is None:
             raise
         raise single from None
-
-
-async def _without_late_wakeups(main: Callable[[], Awaitable[T]]) -> T:
-    try:
-        return await main()
-    finally:
-        # trio closes this socket before it unregisters it. A signal in between would print a traceback.
-        if threading.current_thread() is threading.main_thread():
-            signal.set_wakeup_fd(-1)
 
 
 def _single(group: BaseExceptionGroup[BaseException]) -> BaseException | None:

@@ -1,4 +1,4 @@
-"""Integration of the daemon's own epoll loop with trio, so that packets and requests need no task switch.
+"""Runs trio, and integrates the daemon's own epoll loop with it, so that packets and requests need no task switch.
 
 Whenever trio is about to sleep, a hook runs the daemon's loop instead. That loop waits on the ring's sockets, the
 clients' sockets and trio's own epoll. It returns as soon as trio has IO, a due timer or a runnable task. There is no
@@ -6,9 +6,12 @@ periodic polling, so an idle daemon sleeps until its next timer.
 """
 
 import select
+import signal
+import threading
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import Final, Protocol
+from typing import Final, Protocol, TypeVar, TypeVarTuple
 
 import trio
 
@@ -19,6 +22,23 @@ FALLBACK_POLL_S: Final = 0.005
 
 Normally the loop notices such IO by watching trio's epoll descriptor. This limit applies only if it cannot.
 """
+
+T = TypeVar("T")
+Ts = TypeVarTuple("Ts")
+
+
+def run_trio(main: Callable[[*Ts], Awaitable[T]], *arguments: *Ts, clock: trio.abc.Clock | None = None) -> T:
+    """Like `trio.run`, but a signal during trio's shutdown prints no traceback."""
+
+    async def run() -> T:
+        try:
+            return await main(*arguments)
+        finally:
+            # trio closes this socket before it unregisters it.
+            if threading.current_thread() is threading.main_thread():
+                signal.set_wakeup_fd(-1)
+
+    return trio.run(run, clock=clock)
 
 
 class EventDriver(Protocol):

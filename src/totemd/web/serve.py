@@ -75,15 +75,14 @@ def _serve(arguments: Namespace) -> int:
     except ModuleNotFoundError as error:
         raise CommandError(f"the web UI needs a missing library ({error.name}): pip install 'totemd[web]'") from None
     del hypercorn, jinja2, markdown_it, msgspec, starlette
-    import trio
-
     from totemd.host.core_files import disable_core_dumps
+    from totemd.host.loop import run_trio
 
     disable_core_dumps()
     os.umask(0o077)
     _, hard_limit = resource.getrlimit(resource.RLIMIT_NOFILE)
     resource.setrlimit(resource.RLIMIT_NOFILE, (min(FILES_MAX, hard_limit), hard_limit))
-    trio.run(_run, arguments)
+    run_trio(_run, arguments)
     return 0
 
 

@@ -132,13 +132,12 @@ def _run(device: Path) -> None:
     if systemctl("show", "--value", "--property=MainPID", RUNNER_UNIT).stdout.strip() != str(os.getpid()):
         raise OperatorError(f"this command works only under systemd's supervision; use: systemctl start {RUNNER_UNIT}")
     deadman = Deadman()
-    import trio
-
     from totemd.ha.runner.process import serve
+    from totemd.host.loop import run_trio
     from totemd.host.shortage.crashes import note_start
 
     note_start(RUN)
-    trio.run(serve, Watchdog(device), deadman)
+    run_trio(serve, Watchdog(device), deadman)
 
 
 def _clean_up() -> None:
