@@ -6,7 +6,6 @@ order, so only the first finds the key unused. No state is transferred: a lookup
 
 from collections import Counter
 from collections.abc import Callable
-from contextlib import suppress
 from dataclasses import astuple
 from typing import Final, TypeAlias
 
@@ -17,6 +16,7 @@ from totemd.ids import NodeId
 from totemd.limits import TASK_PROGRESS_MAX, TASK_RESULT_BYTES_MAX, TASKS_KEPT_MAX
 from totemd.record import record, replace
 from totemd.services.base import Host
+from totemd.services.questions.messages import unpack_or_none
 from totemd.services.questions.service import Answers, Question, Questions
 from totemd.services.questions.topics import TIMEOUT_MAX_S, Failure
 
@@ -56,14 +56,12 @@ def _encode(row: Row) -> bytes:
 
 
 def _decode(data: bytes) -> Row:
-    # msgpack raises many exception types.
-    with suppress(Exception):
-        types = [type(each) for each in astuple(Row(b"", b""))]
-        fields = msgpack.unpackb(data)[: len(types)]
-        row = Row(*fields)
+    types = [type(each) for each in astuple(Row(b"", b""))]
+    fields = unpack_or_none(data)
+    if isinstance(fields, list) and list(map(type, fields[: len(types)])) == types:
+        row = Row(*fields[: len(types)])
         fits = len(row.progress) <= TASK_PROGRESS_MAX and len(row.result) <= TASK_RESULT_BYTES_MAX
-        is_sound = list(map(type, fields)) == types and row.state in (*_RANKS, "withdrawn")
-        if is_sound and fits and max(map(len, fields[:4])) <= NAME_BYTES_MAX:
+        if row.state in (*_RANKS, "withdrawn") and fits and max(map(len, fields[:4])) <= NAME_BYTES_MAX:
             return row
     raise ServiceError(Code.MESSAGE_ERROR, "a member sent an invalid record of a change")
 

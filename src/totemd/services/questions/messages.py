@@ -54,13 +54,17 @@ def encode(message: Ask | Reply) -> bytes:
     return encode_service_header(ServiceId.QUESTIONS, function, SERVICE_HEADER_SIZE + len(body)) + body
 
 
-def decode(function: int, message: bytes) -> Ask | Reply:
-    """Raise BadPacket if the message is invalid."""
-    fields = None
+def unpack_or_none(data: bytes) -> object:
+    """Decode msgpack data from a member, or return None if it is invalid."""
     # msgpack raises many exception types.
     with suppress(Exception):
-        fields = msgpack.unpackb(message[SERVICE_HEADER_SIZE:], max_ext_len=0)
-    match fields:
+        return msgpack.unpackb(data, max_ext_len=0)
+    return None
+
+
+def decode(function: int, message: bytes) -> Ask | Reply:
+    """Raise BadPacket if the message is invalid."""
+    match unpack_or_none(message[SERVICE_HEADER_SIZE:]):
         case [[int(ring), int(count)], str(topic), list(nodes), int(timeout_ms), str(name), str(role), bytes(data), *_]:
             is_sound = 0 <= timeout_ms <= TIMEOUT_MAX_S * 1000 and all(type(each) is int for each in nodes)
             if function == ASK_FUNCTION and is_sound and _fit(data, topic, name, role):

@@ -1,7 +1,6 @@
 """The requests that act on one daemon. With the argument `on`, that member carries them out instead of this one."""
 
 from collections.abc import Callable, Iterable, Mapping
-from contextlib import suppress
 from functools import partial
 from typing import Any, Final, TypeAlias
 
@@ -17,6 +16,7 @@ from totemd.ipc.native.table import LATER, Request
 from totemd.record import record
 from totemd.services.api_roles import request_denial
 from totemd.services.base import Listener
+from totemd.services.questions.messages import unpack_or_none
 from totemd.services.questions.service import Answers, Question, Questions
 from totemd.services.questions.topics import Answer, Failure
 
@@ -71,10 +71,8 @@ def addressed(
 
 
 def _unpack(data: bytes) -> dict[str, Any] | None:
-    # msgpack raises many exception types.
-    with suppress(Exception):
-        return dict(msgpack.unpackb(data, max_ext_len=0))
-    return None
+    fields = unpack_or_none(data)
+    return fields if isinstance(fields, dict) else None
 
 
 def _result(answer: Answer) -> Mapping[str, object] | ServiceError:
