@@ -36,6 +36,7 @@ IN_SYNC = "Connected Primary/Secondary UpToDate/UpToDate r"
 FROZEN = "WFConnection Primary/Unknown UpToDate/DUnknown s"
 STANDBY = "Connected Secondary/Primary UpToDate/UpToDate r"
 CUT_OFF = "WFConnection Secondary/Unknown UpToDate/DUnknown r"
+CLOSING = "Disconnecting Primary/Unknown Failed/DUnknown s"
 GENERATIONS = (core.Generation("A0", "", "B0", "C0"),) * 2
 
 
@@ -64,6 +65,9 @@ class Tools:
                 return f"{other}resource {self.name} {{\n net {{\n {self.net}\n }}\n _this_host {{\n{volumes}}}\n}}\n"
             case "drbdsetup", "get-gi", _:
                 return "".join(f"{one:016X}:" for one in (0xA0 + (" Primary" in self.state), 0, 0xB1, 0xC0)) + "1:1\n"
+            case "setsid", "--fork", "drbdadm", "disconnect", "--force", self.name:
+                self.become(CLOSING)
+                return ""
             case "drbdadm", "dump-xml", "all" if self.file:
                 return subprocess.run([DRBDADM, "-c", self.file, *words[1:]], stdout=-1, text=True, check=True).stdout
             case "drbdadm", "dump-xml", "all":
@@ -313,13 +317,12 @@ def test_repairs(tools, ledger, poll, state, before, is_replaced, changes):
 @pytest.mark.parametrize("before", [IN_SYNC, FROZEN, "WFBitMapS Primary/Secondary UpToDate/Consistent r"])
 def test_a_primary_whose_disk_fails_uses_only_a_peer_that_was_in_sync(tools, monkeypatch, before):
     monkeypatch.setattr(commands, "RETRY_S", 0)
-    closing_state = "Disconnecting Primary/Unknown Failed/DUnknown s"
-    monkeypatch.setattr(subprocess, "run", lambda *_, **__: tools.become(closing_state))
+    monkeypatch.setattr(commands, "FROZEN_S", 0)
     for state in (IN_SYNC, before, "Connected Primary/Secondary Failed/UpToDate r"):
         tools.become(state)
         settings.review(tools.name)
     commands.main("local-io-error", tools.name)
-    assert (tools.state == closing_state) == (before != IN_SYNC)
+    assert (tools.state == CLOSING) == (before != IN_SYNC)
 
 
 def test_a_service_learns_its_problem_before_it_reports(tools, ledger):

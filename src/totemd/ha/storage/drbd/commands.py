@@ -1,7 +1,6 @@
 """The commands of ha-drbd@.service, and DRBD's handlers."""
 
 import os
-import subprocess
 import syslog
 import time
 from collections.abc import Callable
@@ -13,7 +12,7 @@ from totemd.errors import OperatorError
 from totemd.ha.definitions import require_service
 from totemd.ha.storage.drbd import core, settings
 from totemd.ha.storage.drbd.ledger import Ledger
-from totemd.ha.storage.drbd.resource import Resource
+from totemd.ha.storage.drbd.resource import Resource, run
 
 PEER_IS_OUTDATED: Final = 4
 """The exit status with which `fence-peer` consents."""
@@ -93,8 +92,7 @@ def _isolate(resource: Resource, _ledger: Ledger) -> None:
 
     def disconnect() -> None:
         # The command ends only after this handler.
-        words = ["setsid", "--fork", "drbdadm", "disconnect", "--force", resource.name]
-        subprocess.run(words, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL, check=False)
+        run("setsid", "--fork", "drbdadm", "disconnect", "--force", resource.name)
         _persist(require_closing, BRIEFLY_S)
 
     def is_demoted(_error: Exception) -> bool:
