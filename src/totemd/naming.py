@@ -97,6 +97,11 @@ def node_name(nodeid: int, name: str | None) -> str:
     return name or f"node {nodeid}"
 
 
+def name_and_id(nodeid: int, name: str | None) -> str:
+    """Introduce a node as `ling (id 2)`, where its id is news to the reader."""
+    return f"{name} (id {nodeid})" if name else node_name(nodeid, name)
+
+
 def named(text: str, names: Mapping[int, str]) -> str:
     """Put names at the marked places of `text`. The rest stays as it is."""
     parts, position = [], 0

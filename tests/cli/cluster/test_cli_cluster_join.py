@@ -211,7 +211,7 @@ def test_join_on_a_member_explains_what_a_ticket_is_for(tmp_path, monkeypatch, c
     where = ["--config", f"{tmp_path}/corosync.conf", "--state-dir", f"{tmp_path}/state", "--keyfile", f"{tmp_path}/k"]
     assert ctl.main(["--socket", f"{tmp_path}/socket", "cluster", "join", World().issue().to_text(), *where]) == 1
     said = capsys.readouterr().err
-    assert 'this host is already node 2 of cluster "sea"' in said
+    assert 'this host is already a node of cluster "sea"' in said
     assert "To join again, run totemctl cluster leave" in said
     assert "then totemctl cluster join --replace" in said
 

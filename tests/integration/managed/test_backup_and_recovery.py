@@ -88,7 +88,7 @@ def test_a_killed_restore_is_completed_by_the_same_command(site, tmp_path):
         wait_for("the upload has begun", has_begun, 60)
         killed.kill()
     if (new.state / "restoring").exists():
-        new.run(*restore)
+        assert "This host is new (id 2)." in new.run(*restore)
     assert tree_of(files) == tree
     assert files.stat("/0").version > last_version
     assert files.status()["limits"]["entries"] == 5000

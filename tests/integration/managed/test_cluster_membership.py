@@ -57,7 +57,7 @@ def test_hosts_join_at_once_with_one_ticket(lab: LoopbackCluster) -> None:
     assert "has been used" in late.join(shared, status=1)
     listing = hake.run("invite", "--list")
     assert f"for {len(hosts)} nodes (0 left)" in listing
-    assert listing.count("was added as node") == len(hosts)
+    assert listing.count("was added with id") == len(hosts)
     assert "cannot be combined" in hake.run("invite", "--uses", "2", "--node-name", "cod", status=64)
 
 
@@ -66,7 +66,7 @@ def test_cluster_lifecycle(lab: LoopbackCluster) -> None:
     lab.create(hake, token_ms=2000)
     first = ticket(hake)
     hake.run("create", "sea", *hake.files, status=1)
-    assert "node 2 (ling) of sea" in ling.join(first)
+    assert "ling (id 2) of sea" in ling.join(first)
     settled([hake, ling])
     tope = lab.add("tope", 3)
     assert json.loads(tope.join(ticket(hake, "--node-name", "tope"), "--json").splitlines()[-1])["nodeid"] == 3
@@ -107,7 +107,7 @@ def test_cluster_lifecycle(lab: LoopbackCluster) -> None:
     tope.stop()
 
     # Its name is free again, so it can join as a new node.
-    assert "node 4 (tope)" in tope.join(ticket(ling), "--replace")
+    assert "tope (id 4)" in tope.join(ticket(ling), "--replace")
     settled([hake, ling, tope])
 
     # A leave costs no node its quorum, and rotates the key.

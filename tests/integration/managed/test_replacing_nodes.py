@@ -103,7 +103,7 @@ def test_three_nodes_and_another_address(site):
     settled([hake, ling, spare])
     assert sending_key(hake) == sending_key(spare) != sending_key(tope)
     assert "would undo the replacement of tope" in ling.run("config", "rollback", str(version), status=1)
-    assert "to replace node 3" in hake.run("invite", "--list")
+    assert "to replace tope" in hake.run("invite", "--list")
 
     # The new vote and replica count, while the old host is still running and learns nothing.
     site.power_off("ling")

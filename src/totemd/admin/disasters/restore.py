@@ -78,6 +78,8 @@ class Restore:
             node_files.check_unused("restore")
         self.has_node = node_files.config.exists() and not describes_no_cluster(node_files.config)
         """Whether an interrupted restore of this backup has already made this host a node."""
+        self.node_name: str | None = None
+        """This node's name, once `fill` has reached its daemon."""
         manifest = backup.manifest
         ids = {node.nodeid: node.nodeid for node in manifest.nodes}
         items = [(path_of("/", one.names), one) for one in renumbered(without_runtime_state(backup.items, "/"), ids)]
@@ -202,6 +204,7 @@ class Restore:
             try:
                 with connect(socket, name="totemctl") as daemon:
                     self._check_is_new_node(daemon)
+                    self.node_name = daemon.status().name
                 status = files.status()
                 if status["writable"]:
                     return daemon.welcome.nodeid

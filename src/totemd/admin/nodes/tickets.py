@@ -44,6 +44,10 @@ class TicketUse:
     what: str
     nodeid: NodeId | None
 
+    def __str__(self) -> str:
+        # `who` has the name. For an added node, `what` gives only the id.
+        return f"{self.who} was added with id {self.nodeid}" if self.nodeid else f"{self.who} {self.what}"
+
 
 @record
 class TicketState:
@@ -145,5 +149,5 @@ def revoke_ticket(session: Session, ticket: Name, node: OnNode = None) -> tuple[
         TicketState, session.ask(session.on(node, requests.cluster_revoke(ticket)), TIMEOUT_S), "tickets"
     )
     for use in (use for each in revoked for use in each.uses if use.nodeid is not None):
-        session.warn(f"{use.who} {use.what} with this ticket. To remove that node: totemctl node remove {use.nodeid}")
+        session.warn(f"{use} with this ticket. To remove that node: totemctl node remove {use.nodeid}")
     return revoked

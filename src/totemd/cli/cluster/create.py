@@ -18,6 +18,7 @@ from totemd.config.knet import DEFAULT_PORT
 from totemd.host.core_files import disable_core_dumps
 from totemd.managed.editing.nodelist import ListedNode, check_cluster_name, new_cluster
 from totemd.managed.identity import new_identity
+from totemd.naming import name_and_id
 from totemd.presentation.terminal.command import print_result
 
 # A short time is enough, because a running ring sends several packets per second.
@@ -79,7 +80,7 @@ def _report(arguments: Namespace, files: NodeFiles, name: str, addresses: list[s
     start_command = replica_setup.start_hint(files.config)
     lines = [f"warning: {warning}" for warning in warnings]
     lines += [
-        f"The cluster {arguments.name} has one node: {name} (id {arguments.node_id}) at {', '.join(addresses)}.",
+        f"The cluster {arguments.name} has one node: {name_and_id(arguments.node_id, name)} at {', '.join(addresses)}.",
         f"  {files.config}  the configuration, identical on all nodes",
         f"  {files.key}  the cluster key; keep it secret",
         f"  {files.identity}  this node's identity",

@@ -25,6 +25,7 @@ from totemd.client import Files
 from totemd.diagnosis.names import counted
 from totemd.errors import printable, printable_lines
 from totemd.host.core_files import disable_core_dumps
+from totemd.naming import name_and_id
 from totemd.presentation.terminal.command import CommandError, connect, print_result, progress
 from totemd.presentation.terminal.interrupted import report_interrupt
 from totemd.presentation.terminal.operations import local_session
@@ -133,7 +134,8 @@ def restore(arguments: Namespace) -> int:
                 nodeid = operation.fill(
                     arguments.socket, files, timeout_s=arguments.timeout, tokens_above=arguments.tokens_above
                 )
-    text = "\n".join([about, *_after_restore(manifest, nodeid, with_tokens=not arguments.without_tokens)])
+    advice = _after_restore(manifest, nodeid, operation.node_name, with_tokens=not arguments.without_tokens)
+    text = "\n".join([about, *advice])
     unchecked = "the restore is complete, but not checked: see `totemctl health` and `totemctl firewall status`"
     with local_session(arguments) as session, report_interrupt(arguments, lambda: unchecked):
         outcome = Outcome(session, arguments.timeout, has_systemd=has_systemd)
@@ -166,8 +168,8 @@ def _about(manifest: Manifest, entries: int) -> str:
     return printable(f"{text} It may lack recent writes: {manifest.caveat}." if manifest.caveat else text)
 
 
-def _after_restore(manifest: Manifest, nodeid: int, *, with_tokens: bool) -> Iterator[str]:
-    yield f"Restored it as a new cluster with a new key. This host is node {nodeid}."
+def _after_restore(manifest: Manifest, nodeid: int, name: str | None, *, with_tokens: bool) -> Iterator[str]:
+    yield f"Restored it as a new cluster with a new key. This host is {name_and_id(nodeid, name)}."
     yield "Keep the old nodes off until they are reinstalled: they would run the same services and floating addresses."
     if with_tokens and manifest.api_tokens:
         yield "The API tokens work again, including any that were revoked after the backup."

@@ -37,6 +37,7 @@ from totemd.managed.join.link_addresses import choose_links
 from totemd.managed.join.messages import FROM_MEMBER_MAX, TEXTS_MAX, Report, decode, encode
 from totemd.managed.join.probe import ProbeOrder, Proofs
 from totemd.managed.join.ticket import TICKET_SIZE_MAX, Ticket, parse_ticket
+from totemd.naming import name_and_id
 from totemd.presentation.terminal.command import CommandError, print_result, print_warning, progress
 from totemd.presentation.terminal.command_line import WrongUsage
 from totemd.presentation.terminal.interrupted import report_interrupt
@@ -85,7 +86,8 @@ def _join(arguments: Namespace, signals: Signals) -> int:
         finish = _join_in_time(attempt, deadline)
         hint = _start(arguments, files)
     if hint is not None:
-        text = f"This host is node {finish.nodeid} ({name}) of {ticket.cluster}. It can vote once it joins the ring.\n"
+        text = f"This host is {name_and_id(finish.nodeid, name)} of {ticket.cluster}. "
+        text += "It can vote once it joins the ring.\n"
         text += f"Start its daemon within {finish.patience_s} s:\n  {hint}{_replica_hint(files)}"
         facts = {"nodeid": finish.nodeid, "name": name, "cluster_name": ticket.cluster, "put_aside": aside}
         print_result(arguments, text, **facts, counted=False, start=hint, changed=True)
@@ -105,12 +107,12 @@ _DAEMON_STARTED_HINT: Final = (
 def _finish(
     arguments: Namespace, files: NodeFiles, finish: Finish, deadline: float, name: str, cluster: str, aside: str | None
 ) -> int:
-    progress(arguments, f"waiting for this host (node {finish.nodeid}) to become a voting member")
+    progress(arguments, "waiting for this host to become a voting member")
     with report_interrupt(arguments, lambda: _DAEMON_STARTED_HINT):
         _wait_until_counted(arguments, finish.nodeid, deadline)
     files.end_joining()
     facts = {"nodeid": finish.nodeid, "name": name, "cluster_name": cluster, "put_aside": aside}
-    text = f"This host is node {finish.nodeid} ({name}) of {cluster}.{_replica_hint(files)}"
+    text = f"This host is {name_and_id(finish.nodeid, name)} of {cluster}.{_replica_hint(files)}"
     if _has_votes(arguments) and not replica_setup.wait_until_counted(files.config):
         text += "\nIts replica of the shared files is still catching up. Before you stop another node, check: "
         text += "totemctl files status"
@@ -158,7 +160,7 @@ def _check_may_join(arguments: Namespace, files: NodeFiles, begun: bool) -> bool
     """
     if (running := _running_node(arguments)) is not None:
         raise CommandError(
-            f'this host is already node {running[0]} of cluster "{running[1]}" and its daemon is running; tickets are '
+            f'this host is already a node of cluster "{running[1]}" and its daemon is running; tickets are '
             f"for new hosts. To join again, run totemctl cluster leave, then totemctl cluster join --replace. "
             f"If the node was already removed, run systemctl stop {daemon_unit()} instead of the leave command"
         )
@@ -287,7 +289,7 @@ class _Attempt:
         elif isinstance(action, Probe):
             more += joiner.probed(*self._probe(action.order, address))
         elif isinstance(action, Store):
-            progress(self._arguments, f"writing this host's configuration as node {action.reservation.nodeid}")
+            progress(self._arguments, "writing this host's configuration")
             self._store(action)
             more += joiner.stored()
         elif isinstance(action, Finish):
@@ -386,7 +388,7 @@ def _wait_until_counted(arguments: Namespace, nodeid: NodeId, deadline: float) -
             problem = f"the local daemon is not responding ({error})"
         time.sleep(POLL_S)
     raise JoinFailed(
-        f"this host was added as node {nodeid} but has no votes yet: {problem}. See the daemon's log. The cluster "
+        f"this host was added but has no votes yet: {problem}. See the daemon's log. The cluster "
         f"reserves the nodelist entry for {JOIN_TIMEOUT_S} s. To resume, run totemctl cluster join with the same "
         "ticket (without --replace)"
     )

@@ -8,7 +8,7 @@ from typing import Final
 from totemd.admin.errors import CommandError
 from totemd.admin.nodes import nodelist, power, tickets
 from totemd.admin.session import Session
-from totemd.diagnosis.names import counted
+from totemd.diagnosis.names import counted, names_of, node_label
 from totemd.errors import printable
 from totemd.managed.join.ticket import PREFIX, TICKET_SIZE_MAX, WITNESS_PREFIX, parse_any_ticket
 from totemd.naming import node_name
@@ -27,7 +27,7 @@ def invite(arguments: Namespace) -> int:
         if arguments.list:
             found = tickets.list_tickets(session, arguments.issuer)
             text = (
-                "\n".join(map(_ticket_text, found))
+                "\n".join(_ticket_text(session, ticket) for ticket in found)
                 or f"{arguments.issuer or 'This node'} has not issued any tickets recently."
             )
             print_result(arguments, text, tickets=found)
@@ -86,15 +86,15 @@ def _ticket_id(given: str) -> str:
     return parse_any_ticket(given).ident if PREFIX in given or WITNESS_PREFIX in given else given
 
 
-def _ticket_text(ticket: tickets.TicketState) -> str:
+def _ticket_text(session: Session, ticket: tickets.TicketState) -> str:
     whom = "for a witness" if ticket.witness else f"for {ticket.node_name or 'any node'}"
     if ticket.replaces:
-        whom = f"to replace node {ticket.replaces}"
+        whom = f"to replace {node_label(ticket.replaces, names_of(session.daemon.nodes()))}"
     if ticket.max_uses > 1:
         whom = f"for {ticket.max_uses} nodes ({ticket.uses_left} left)"
     until = f"{'until' if ticket.state == 'open' else 'was valid until'} {moment(ticket.expires)}"
     lines = [f"{ticket.id}  {ticket.state}, {until}, {whom}, {counted(ticket.votes, 'vote')}"]
-    lines += [f"          {moment(use.when)}  {use.who} {use.what}" for use in ticket.uses]
+    lines += [f"          {moment(use.when)}  {use}" for use in ticket.uses]
     return "\n".join(lines)
 
 

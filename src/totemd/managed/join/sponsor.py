@@ -227,7 +227,7 @@ class Sponsor:
         assert self._hello is not None
         nodeid = self._replaces.nodeid
         if self._hello.nodeid not in (None, nodeid):
-            raise OperatorError(f"this ticket replaces node {nodeid}, not {self._hello.nodeid}; omit --node-id")
+            raise OperatorError(f"this ticket is for the id {nodeid}, not {self._hello.nodeid}; omit --node-id")
         node = self._cluster.configuration.node(nodeid)
         if (
             node is None
@@ -235,7 +235,7 @@ class Sponsor:
             or (node.name and node.name.lower() != self._hello.name.lower())
         ):
             raise OperatorError(
-                f"node {nodeid} was replaced, renamed or removed after this ticket was issued; ask for a new ticket"
+                "the ticket's node was replaced, renamed or removed after this ticket was issued; ask for a new ticket"
             )
         self._cluster.plan_replacement(node)
         return node

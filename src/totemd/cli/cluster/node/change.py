@@ -2,10 +2,12 @@
 
 import sys
 from argparse import Namespace
+from collections.abc import Mapping
+from contextlib import suppress
 
 from totemd.admin.nodes import nodelist
 from totemd.client.errors import CannotConnect
-from totemd.diagnosis.names import counted
+from totemd.diagnosis.names import counted, names_of, node_label
 from totemd.errors import printable
 from totemd.presentation.render import jsonable
 from totemd.presentation.terminal.command import (
@@ -27,8 +29,12 @@ def set_node(arguments: Namespace) -> int:
         asks = sys.stdin.isatty() and not (arguments.yes or arguments.json)
         return not asks or ask_yes_no("Change the votes anyway? [y/N] ")
 
+    names: dict[int, str] = {}
     try:
         with report_pending_change(arguments), local_session(arguments) as session:
+            # The operation reports wrong usage first, and then a missing daemon.
+            with suppress(CannotConnect):
+                names = names_of(session.daemon.nodes())
             found = call(nodelist.set_node, session, arguments, timeout_s=arguments.timeout, confirm=confirm)
     except (CannotConnect, CommandError) as error:
         if error.code not in ("cannot_connect", "no_resources") or arguments.address is None:
@@ -43,11 +49,11 @@ def set_node(arguments: Namespace) -> int:
             f"{error}\nRun this command on a node that has quorum. If changed addresses have cost the cluster its "
             "quorum, add --without-quorum and run it on every node."
         ) from None
-    text = "\n".join(map(printable, _report(arguments, found)))
+    text = "\n".join(map(printable, _report(arguments, found, names)))
     return print_outcome(arguments, session, jsonable(found) | {"provisional": False}, text)
 
 
-def _report(arguments: Namespace, found: nodelist.NodeSettings) -> list[str]:
+def _report(arguments: Namespace, found: nodelist.NodeSettings, former_names: Mapping[int, str]) -> list[str]:
     link = f" on link {found.link}" if found.link else ""
     parts = (
         (arguments.name, f"the name {found.name}"),
@@ -55,12 +61,13 @@ def _report(arguments: Namespace, found: nodelist.NodeSettings) -> list[str]:
         (arguments.votes, counted(found.votes, "vote")),
     )
     values = " and ".join(text for given, text in parts if given is not None)
-    node = found.name if found.name and arguments.name is None else f"Node {found.nodeid}"
+    node = node_label(found.nodeid, former_names)
     if not found.changed:
         return [f"{node} already has {values}. Nothing was changed."]
     lines = [f"{node} has {values} in configuration version {found.version}."]
     if found.displaced:
-        lines.append(f"Node {found.displaced} had that address, and gets the one that has become free.")
+        displaced = node_label(found.displaced, former_names)
+        lines.append(f"{displaced} had that address, and gets the one that has become free.")
     if found.problems:
         lines += ["The network test found these problems:", *(f"  {problem}" for problem in found.problems)]
     elif arguments.address is not None and not found.member:

@@ -15,6 +15,7 @@ from totemd.daemon.managed.node_files import load_identity
 from totemd.errors import printable
 from totemd.host.state import read_file
 from totemd.managed.editing.nodelist import JOINING_VOTES
+from totemd.naming import name_and_id
 from totemd.presentation.terminal.command import CommandError, connect, print_result
 from totemd.seal.verdict import Reason
 
@@ -43,11 +44,11 @@ def report_existing_node(arguments: Namespace, files: NodeFiles, cluster: str, c
     node = _own_entry(document, files, cluster)
     if _is_rejected_as_removed(arguments):
         raise NotInCluster(f'this host was removed from cluster "{cluster}": the other nodes reject it')
-    nodeid, name = node.number("nodeid"), node.text("name") or ""
+    nodeid, name = node.number("nodeid") or 0, node.text("name") or ""
     links = [node.text(key) or "" for key in sorted(node.values) if link_number(key) is not None]
     warnings = _ignored_options(arguments, name, links)
     lines = [f"warning: {warning}" for warning in warnings]
-    lines.append(f"This host is already node {nodeid} ({name}) of {cluster}. Nothing was changed.")
+    lines.append(f"This host is already {name_and_id(nodeid, name)} of {cluster}. Nothing was changed.")
     facts = {"cluster_name": cluster, "cluster_id": own_id.hex(), "nodeid": nodeid, "name": name, "links": links}
     print_result(arguments, "\n".join(map(printable, lines)), changed=False, **facts, warnings=warnings)
     return True
