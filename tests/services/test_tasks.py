@@ -111,3 +111,11 @@ def test_memory_is_bounded_at_the_cost_of_who_uses_most(monkeypatch, size):
     for node in cluster.nodes.values():
         node.host.timers["tasks"]()
     assert cluster.change(3, owner=b"bob") is None
+
+
+def test_changes_within_the_limits_do_not_scan_the_rows(monkeypatch):
+    monkeypatch.setattr(tasks, "BYTES_MAX", 20)
+    cluster = Members()
+    cluster.change(1, key=b"first")
+    monkeypatch.setattr(Tasks, "_trim", lambda _: pytest.fail("scanned"))
+    assert [cluster.change(1, "void") for _ in range(4)] == [None] * 4

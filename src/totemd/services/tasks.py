@@ -74,6 +74,7 @@ class Tasks:
         self._questions = questions
         self._rows: dict[tuple[bytes, bytes], tuple[Row, float]] = {}
         """Each row with the time at which it expires, oldest first."""
+        self._result_bytes = 0
         self._working: dict[bytes, str] = {}
         """The progress of each attempt that a client of this node is working on."""
         for topic in _TOPICS:
@@ -167,23 +168,32 @@ class Tasks:
         name = row.owner, row.key
         known, _ = self._rows.get(name, (row, 0.0))
         if known.attempt == row.attempt or known.state == "void" or (row.state == "done" and known.state != "done"):
-            self._rows.pop(name, None)
+            self._drop(name)
             if row.state != "withdrawn":
                 self._rows[name] = row, self._host.now + KEPT_S
-                self._trim()
+                self._result_bytes += len(row.result)
+                # The first row starts the timer, which is enough within the limits.
+                if not 1 < len(self._rows) <= TASKS_KEPT_MAX or self._result_bytes > BYTES_MAX:
+                    self._trim()
+
+    def _drop(self, name: tuple[bytes, bytes]) -> None:
+        if kept := self._rows.pop(name, None):
+            self._result_bytes -= len(kept[0].result)
 
     def _trim(self) -> None:
         """Drop expired rows. Beyond the limits, whoever uses most loses their oldest, so nobody crowds out others."""
         rows, now = self._rows, self._host.now
         idle = {name: row for name, (row, _) in rows.items() if row.attempt not in self._working}
         for name in [name for name in idle if rows[name][1] <= now]:
-            del rows[name], idle[name]
+            self._drop(name)
+            del idle[name]
         while len(idle) > TASKS_KEPT_MAX or sum(len(row.result) for row in idle.values()) > BYTES_MAX:
             used: Counter[tuple[bytes, bool]] = Counter()
             for row in idle.values():
                 used[row.owner, row.is_fresh] += max(len(row.result), BYTES_MAX // TASKS_KEPT_MAX)
             ((most, _),) = used.most_common(1)
             name = next(name for name, row in idle.items() if (row.owner, row.is_fresh) == most)
-            del rows[name], idle[name]
+            self._drop(name)
+            del idle[name]
         if rows:
             self._host.set_timer("tasks", KEPT_S / 10, self._trim)
