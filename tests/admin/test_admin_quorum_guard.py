@@ -1,0 +1,26 @@
+"""What an operation does when the daemon's verdict on quorum is missing."""
+
+from unittest.mock import Mock
+
+import pytest
+
+from totemd.admin.errors import CommandError
+from totemd.admin.nodes.quorum_guard import AGREE_S, FORCED_S, spare_quorum, spare_quorum_in_removal
+from totemd.client.errors import Refused, TotemdClientError
+
+
+def failing(error):
+    return Mock(daemon=Mock(call=Mock(side_effect=error)))
+
+
+@pytest.mark.parametrize("error", [TotemdClientError("no answer"), Refused("too_big", "the record is full")])
+def test_without_a_verdict_a_removal_is_refused_and_a_forced_stop_is_not(error):
+    session = failing(error)
+    with pytest.raises(CommandError, match="effect on quorum is unknown"):
+        spare_quorum_in_removal(session, 2)
+    spare_quorum(session, 2, force=True)
+    assert [each.kwargs["timeout_s"] for each in session.daemon.call.mock_calls] == [AGREE_S, FORCED_S]
+
+
+def test_a_removal_works_with_a_daemon_of_an_older_release():
+    spare_quorum_in_removal(failing(Refused("bad_request", "unknown request")), 2)
