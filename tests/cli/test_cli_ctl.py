@@ -189,6 +189,17 @@ def test_kill_of_a_node_that_stays(ctl_run: Run, daemon: FakeDaemon, capsys: pyt
     assert "has not left the ring" in capsys.readouterr().err
 
 
+def test_kill_refused_by_the_last_count(ctl_run: Run, daemon: FakeDaemon, capsys: pytest.CaptureFixture[str]) -> None:
+    def refuse(connection: FakeConnection, ident: int, arguments: Frame) -> object:
+        connection.send({"id": ident, "error": {"code": "busy", "message": "the cluster would lose quorum"}})
+        return SILENCE
+
+    track_then(daemon, "kill")
+    daemon.handlers["kill"] = refuse
+    assert ctl_run("kill", "n2") == 1
+    assert "--force" in capsys.readouterr().err
+
+
 def test_kill_of_a_dead_node(ctl_run: Run, capsys: pytest.CaptureFixture[str]) -> None:
     assert ctl_run("kill", "n4") == 1
     assert "it is not a member" in capsys.readouterr().err

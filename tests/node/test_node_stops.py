@@ -5,7 +5,11 @@ from types import SimpleNamespace
 import pytest
 
 from markers import slow
-from worlds.detector_world import announce_pause, formed, lost_quorum
+from totemd.ipc.native.cfg_requests import HISTORY_S
+from totemd.services.api_tokens import sha256
+from totemd.sim.schedules.schedule import decode_schedule
+from totemd.sim.world import World
+from worlds.detector_world import announce_pause, formed, lost_quorum, power_off, went_on_without
 from worlds.ipc_world import HELLO, Client
 
 
@@ -22,7 +26,7 @@ class Caller:
 
     def reply(self):
         frames = []
-        assert self.world.run(20, lambda: frames.extend(self.client.take()) or bool(frames))
+        assert self.world.run_until(self.world.now + 20, lambda: frames.extend(self.client.take()) or bool(frames))
         return frames[0].get("ok", frames[0])
 
     def may_stop(self, nodeid):
@@ -30,6 +34,13 @@ class Caller:
 
     def give_up(self):
         self.life.call(self.client.session.closed)
+
+
+def scheduled(*lines):
+    starts = (f"at 0 start {nodeid}" for nodeid in (1, 2, 3))
+    world = World(decode_schedule("\n".join(["seed 1", "nodes 3", "calm 200", "link delay_s 0.001", *starts, *lines])))
+    world.run_until(4)
+    return world
 
 
 def living(world):
@@ -78,3 +89,60 @@ def test_a_member_that_steps_out_does_not_count():
     assert caller.may_stop(3)
     caller.ask("shutdown", on=3)
     assert world.run(5, lambda: living(world) == {1, 2})
+
+
+@pytest.mark.parametrize("asked", [1, *slow(2, 3)])
+@pytest.mark.parametrize("cut_off", [2, *slow(1)])
+def test_the_survivors_contact_with_the_witness_decides(cut_off, asked):
+    managed = f"totem cluster_id {1:032x}", "totem config_version 1", "totem crypto_cipher none"
+    world = scheduled("votes 1 1 0", "quorum witness 1", *managed, f"at 5 witness_cut {cut_off} 100 0")
+    world.run_until(10)
+    caller = Caller(world, asked)
+    verdict = caller.ask("stop_intent", nodeid=1).reply()
+    assert verdict["loses_quorum"] == (cut_off == 2)
+    assert verdict["without_witness"] == [2] * (cut_off == 2)
+    Caller(world, 2).ask("kill", nodeid=1)
+    world.run_until(16)
+    assert world.lives[2].node.status()["quorate"] != verdict["loses_quorum"]
+
+
+@pytest.mark.parametrize("force", [False, *slow(True)])
+def test_a_kill_counts_the_votes_again(force):
+    world = formed(3)
+    caller = Caller(world, 1)
+    assert not caller.ask("stop_intent", nodeid=2, force=force).reply()["loses_quorum"]
+    power_off(world, 3)
+    assert world.run(10, lambda: went_on_without(world, 3))
+    reply = caller.ask("kill", nodeid=2).reply()
+    caller.give_up()
+    world.run(3)
+    assert living(world) == ({1} if force else {1, 2})
+    assert force or reply["error"]["code"] == "busy"
+    assert not world.lives[1].node.ring.records.client_entries
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("asked", [(1, 2), (2, 1), (3, 1), (3, 3)])
+def test_of_two_concurrent_kills_one_happens(asked):
+    world = formed(3)
+    callers = {target: Caller(world, via).ask("stop_intent", nodeid=target) for target, via in enumerate(asked, 1)}
+    (winner,) = (target for target, caller in callers.items() if not caller.reply()["loses_quorum"])
+    for target, caller in callers.items():
+        caller.ask("kill", nodeid=target)
+    world.run(5)
+    assert living(world) == {1, 2, 3} - {winner}
+
+
+@pytest.mark.parametrize("disk_s", [3, *slow(0, 100)])
+def test_a_node_shares_the_entry_about_its_own_kill_unless_its_disk_hangs(disk_s):
+    world = scheduled("history 1")
+    caller = Caller(world, 1)
+    assert caller.ask("token_create", name="ops", role="admin", digest=sha256(b"secret")).reply() == {}
+    assert caller.ask("authenticate", secret="secret").reply()["name"] == "ops"
+    assert caller.may_stop(1)
+    world.run_until(5)
+    world.hosts[1].disk_delay_s = disk_s
+    caller.ask("kill", nodeid=1)
+    assert world.run_until(6 + min(disk_s, HISTORY_S), lambda: 1 not in living(world))
+    events = world.lives[2].node.api.history.find(limit=100)
+    assert sum(each.details.get("request") == "kill" for each in events) == (disk_s < HISTORY_S)

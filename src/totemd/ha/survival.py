@@ -4,6 +4,7 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 
 from totemd.client.records import Status, WitnessStatus
 from totemd.ids import NodeId
+from totemd.managed.witness import can_count_on_vote
 from totemd.record import record
 
 
@@ -46,13 +47,12 @@ def obstacle_without(
     left, alone = sum(votes.values()), None
     if left < ring.votes.quorum:
         voter = max(votes, key=votes.__getitem__)
-        # The survivor's own contact with the witness decides.
         witness = witness_views.get(voter, ring.witness) if ring.witness and left else None
         if witness is None:
             is_by_design = not ring.witness and ring.votes.expected - lost < ring.votes.quorum
             text = f"{without} there is no quorum ({left} of {ring.votes.expected} votes, {ring.votes.quorum} needed)"
             return Obstacle("voters" if is_by_design else "votes", text)
-        if witness.state != "ready" and witness.holder != voter:
+        if not can_count_on_vote(witness.state, is_holder=witness.holder == voter):
             return Obstacle("votes", f"{without} there is no quorum: {label(voter)} cannot count on the witness's vote")
         alone = voter if witness.covers_files and len(replicas) == 2 else None
 

@@ -80,3 +80,11 @@ def _raise_versions(record: WitnessRecord, sender: bytes, request: Request) -> W
     if request.store and (request.store != record.store or request.floor > record.floor):
         record = replace(record, store=request.store, floor=request.floor)
     return record
+
+
+def can_count_on_vote(state: str, *, is_holder: bool) -> bool:
+    """Return whether a voter would have the witness's vote without its peer, given a status of the witness.
+
+    Take the voter's own status if possible: the peer's says nothing about the voter's contact with the witness.
+    """
+    return state == "ready" or (is_holder and state in ("holding", "stale"))

@@ -33,7 +33,7 @@ from totemd.groups.layer import Groups
 from totemd.ids import NodeId, RingId
 from totemd.ipc.libqb.sessions import QbSessions
 from totemd.ipc.native.access import FILES, AccessPolicy
-from totemd.ipc.native.management import addressed
+from totemd.ipc.native.management import addressed, stops
 from totemd.ipc.native.ports import Credentials, Synchronized
 from totemd.ipc.native.requests import REQUESTS
 from totemd.ipc.native.services import Services
@@ -446,6 +446,7 @@ class Node:
             self._registry.add_internal(ServiceId.API_TOKENS, self.api.tokens)
         self.api.tasks = Tasks(self.service_host("ASK"), self.questions)
         addressed.serve(self.api, self.questions, REQUESTS.values(), lambda: self.configuration.seal is not None)
+        stops.serve(self.api, self.questions)
         self.qb = QbSessions(self.api, self)
         clients = Dismissal(self.context, self.cpg, self.quorum, self.votequorum, self.sessions, self.qb.sessions)
         self._shutdown = NodeShutdown(self.context, self.ring, self.cpg, self.votequorum, clients, self.reporter)

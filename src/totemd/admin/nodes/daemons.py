@@ -4,7 +4,7 @@ import time
 from typing import Annotated, Any, Final, TypeAlias
 
 from totemd.admin.errors import CommandError
-from totemd.admin.nodes.quorum_guard import spare_quorum
+from totemd.admin.nodes.quorum_guard import quorum_refusal, spare_quorum
 from totemd.admin.operation import Declaration, Field, NodeName, OnNode, Timeout, operation
 from totemd.admin.service_units import RUNNER_TRIGGER, has_runner, stop_runner, systemctl
 from totemd.admin.session import Session, find_node
@@ -24,8 +24,6 @@ MOVE_TIMEOUT_S: Final = 80.0
 """How long a shutdown waits for a drain."""
 ANSWER_S: Final = 30.0
 """How long another member may take to answer."""
-HISTORY_S: Final = 2.0
-"""The time that a daemon gets to store and share the event of its own kill."""
 
 _Force: TypeAlias = Annotated[bool, Field("Force it, even if the cluster loses quorum")]
 
@@ -173,14 +171,17 @@ def kill_node(
     label = node_label(found.nodeid, names_of(known))
     if found.state not in ("member", "leaving"):
         raise CommandError(f"cannot kill {label}: it is not a member", "not_exist")
-    if found.local and not session.is_local:
-        session.announce("kill", f"requested that {label} be stopped")
-        time.sleep(HISTORY_S)
     spare_quorum(session, found.nodeid, force=force)
     if found.local:
         session.exiting(Killed(found.nodeid, found.name, 0.0, True))
-    tracker, begin = client.track(), time.monotonic()
-    client.kill(found.nodeid, reason)
+    tracker = client.track()
+    try:
+        client.call(requests.kill(found.nodeid, reason), timeout_s=ANSWER_S)
+    except Refused as refusal:
+        if refusal.code != "busy":
+            raise
+        raise quorum_refusal(f"{label} was not stopped: {refusal.message}") from None
+    begin = time.monotonic()
     if not (client.wait_closed(wait) is not None if found.local else _has_left(tracker, found.nodeid, begin + wait)):
         raise CommandError(f"{label} was told to exit, but has not left the ring within {wait:g} s", "timeout")
     return Killed(found.nodeid, found.name, round(time.monotonic() - begin, 3), found.local)

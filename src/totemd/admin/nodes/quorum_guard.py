@@ -23,6 +23,7 @@ class _Verdict:
     loses_quorum: bool = False
     stopping: tuple[NodeId, ...] = ()
     paused: tuple[NodeId, ...] = ()
+    without_witness: tuple[NodeId, ...] = ()
 
 
 def spare_quorum(session: Session, nodeid: NodeId, *, force: bool) -> None:
@@ -31,9 +32,13 @@ def spare_quorum(session: Session, nodeid: NodeId, *, force: bool) -> None:
     if verdict.loses_quorum:
         text = _explain(session, nodeid, verdict)
         if not force:
-            advice = "The node keeps running; to stop it anyway, use --force (API: force)"
-            raise CommandError(f"{text}. {advice}", "loses_quorum")
+            raise quorum_refusal(text)
         session.warn(text)
+
+
+def quorum_refusal(text: str) -> CommandError:
+    """Return the error for a stop that would cost quorum."""
+    return CommandError(f"{text}. The node keeps running; to stop it anyway, use --force (API: force)", "loses_quorum")
 
 
 def spare_quorum_in_removal(session: Session, nodeid: NodeId) -> None:
@@ -68,4 +73,6 @@ def _explain(session: Session, nodeid: NodeId, verdict: _Verdict) -> str:
     beside = f", since a stop of {node_list(verdict.stopping, names)} is under way" if verdict.stopping else ""
     if verdict.paused:
         beside += f", during the announced pause of {node_list(verdict.paused, names)}"
+    if verdict.without_witness:
+        beside += f", because {node_list(verdict.without_witness, names)} cannot count on the witness's vote"
     return f"the cluster loses quorum without {node_label(nodeid, names)}{beside}"

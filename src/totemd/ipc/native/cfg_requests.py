@@ -2,16 +2,18 @@
 corosync.conf.
 """
 
+from functools import partial
 from typing import Final
 
 from totemd.errors import Code, ServiceError
 from totemd.ipc.native.arguments import BOOLEAN, NODE_ID, Argument, Arguments, choice, integer, text
 from totemd.ipc.native.client import Client
+from totemd.ipc.native.cluster_requests import deferred_answer
 from totemd.ipc.native.management.addressed import addressed
-from totemd.ipc.native.management.stops import StopIntent, Verdict
+from totemd.ipc.native.management.stops import StopIntent, spares_quorum
 from totemd.ipc.native.ports import Done
 from totemd.ipc.native.services import Services
-from totemd.ipc.native.table import Request
+from totemd.ipc.native.table import LATER, Request
 from totemd.services.base import Listener
 from totemd.services.cfg import ShutdownKind
 from totemd.services.pauses import PAUSE_MAX_S
@@ -21,48 +23,54 @@ _SHUTDOWN_KINDS: Final = {kind.name.lower(): kind for kind in ShutdownKind}
 # This is only a first check. The cfg service enforces a lower limit, in bytes, with its own error message.
 _REASON_CHARACTERS_MAX: Final = 4096
 """The maximum length, in characters, of the reason that a client gives for killing a node."""
+HISTORY_S: Final = 10.0
+"""How long a hanging disk can delay a node's kill of itself."""
 
 
 def _kill(services: Services, client: Client, ident: int, given: Arguments) -> object:
-    services.cfg.kill_node(given["nodeid"], given["reason"])
-    StopIntent(services, given["nodeid"]).grant_until_gone()
-    return {}
+    target = given["nodeid"]
+    intent, force = StopIntent(services, target), not spares_quorum(client, target)
+    # Only this daemon has the history's entry about a token's request so far.
+    history = services.history if client.token_digest and target == services.node.nodeid else None
+
+    def kill() -> None:
+        services.cfg.kill_node(target, given["reason"])
+        intent.grant_until_gone()
+
+    if force and history is None:
+        kill()
+        return {}
+    answer = deferred_answer(client, ident)
+
+    def kill_and_answer() -> None:
+        kill()
+        answer({})
+
+    carry_out = partial(intent.carry_out, kill_and_answer, answer, force=force)
+    if history is None:
+        carry_out()
+    else:
+        history.when_shared(carry_out, HISTORY_S)
+    return LATER
 
 
 def _shutdown(services: Services, caller: Listener, given: Arguments, done: Done) -> None:
     intent = StopIntent(services, services.node.nodeid)
-
-    def refuse(error: ServiceError) -> None:
-        intent.disconnect()
-        done(error)
 
     def decided(code: Code) -> None:
         if code is Code.OK:
             intent.grant()
             done({})
         else:
-            refuse(ServiceError(code, "a client vetoed the shutdown or did not answer in time"))
+            intent.disconnect()
+            done(ServiceError(code, "a client vetoed the shutdown or did not answer in time"))
 
-    def checked(verdict: Verdict | ServiceError | None) -> None:
-        if isinstance(verdict, ServiceError):
-            refuse(verdict)
-        elif verdict and verdict["loses_quorum"]:
-            refuse(ServiceError(Code.BUSY, "the cluster would lose quorum without it"))
-        else:
-            try:
-                services.cfg.try_shutdown(kind, caller, decided)
-            except ServiceError as error:
-                refuse(error)
-
-    kind = _SHUTDOWN_KINDS[given["kind"]]
-    if not given["on"]:
-        services.cfg.try_shutdown(kind, caller, decided)
-    elif given["force"]:
-        intent.grant()
-        checked(None)
-    else:
+    stop = partial(services.cfg.try_shutdown, _SHUTDOWN_KINDS[given["kind"]], caller, decided)
+    if given["on"]:
         # A caller on another node may have given up by now, which has ended its intent.
-        intent.check(checked, force=False)
+        intent.carry_out(stop, done, force=given["force"])
+    else:
+        stop()
 
 
 def _reload(services: Services, caller: Listener, given: Arguments, done: Done) -> None:

@@ -65,6 +65,8 @@ class History:
         """
         self._settled = 0
         """The number of local history events since startup that have been either replicated or discarded."""
+        self._waiting: dict[int, list[Callable[[], None]]] = {}
+        """The callbacks of `when_shared`, by the value of `_settled` that they wait for."""
         self._others_dirty = False
         """Whether some events from other nodes are not on this disk yet."""
         self._listeners: list[Listener] = []
@@ -106,6 +108,19 @@ class History:
             self._settled += 1
         self.store_own_events()
         self._notify(event)
+
+    def when_shared(self, done: Callable[[], None], timeout_s: float) -> None:
+        """Call `done` when this node's events so far are stored and delivered in the ring, or after `timeout_s`."""
+        self._waiting.setdefault(self._noted, []).append(done)
+        self._end_wait(self._noted, timeout_s if self._unreplicated else 0.0)
+
+    def _end_wait(self, count: int, after_s: float) -> None:
+        def end() -> None:
+            for done in self._waiting.pop(count):
+                done()
+
+        if count in self._waiting:
+            self._host.set_timer(f"shared {count}", after_s, end)
 
     def last_own(self, kind: str | None = None) -> HistoryEvent | None:
         """Return this node's latest event, optionally of a given kind."""
@@ -189,6 +204,7 @@ class History:
             if log is self.own and self._unreplicated and self._unreplicated[0].data == entry.data:
                 del self._unreplicated[0]
                 self._settled += 1
+                self._end_wait(self._settled, 0.0)
                 continue
             # This may include this node's own events that its disk has lost.
             self._notify(decode_event(node, entry.number, entry.data))

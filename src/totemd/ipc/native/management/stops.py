@@ -4,7 +4,7 @@ The intent is an entry of this node's member record. So all intents have one ord
 connection, so a daemon that carries out a stop has one of its own.
 """
 
-from collections.abc import Callable, Collection
+from collections.abc import Callable
 from contextlib import suppress
 from itertools import count
 from typing import Final, TypedDict
@@ -17,12 +17,16 @@ from totemd.ipc.native.client import Client
 from totemd.ipc.native.cluster_requests import deferred_answer
 from totemd.ipc.native.services import Services
 from totemd.ipc.native.table import LATER, Request
-from totemd.services.votequorum.service import VoteQuorum
+from totemd.managed.witness import can_count_on_vote
+from totemd.services.questions.service import Answers, Questions
+from totemd.services.questions.topics import Failure
 from totemd.totem.api import RingMembership
 
 _INTENT: Final = -11
 """The key in `Client.subscriptions` of the client's `StopIntent`."""
 _PREFIX: Final = "totemd.stop-"
+_WITNESS_VOTE: Final = "witness_vote"
+_ANSWER_S: Final = 10.0
 
 
 class Verdict(TypedDict):
@@ -31,6 +35,8 @@ class Verdict(TypedDict):
     loses_quorum: bool
     stopping: list[NodeId]
     paused: list[NodeId]
+    without_witness: list[NodeId]
+    """The remaining voter, if it cannot count on the witness."""
 
 
 class StopIntent:
@@ -38,6 +44,7 @@ class StopIntent:
 
     def __init__(self, services: Services, target: NodeId) -> None:
         self.target = target
+        self.is_forced = False
         self._services = services
         self._name = ""
         self._is_granted = False
@@ -56,15 +63,14 @@ class StopIntent:
     def check(self, done: Callable[[Verdict | ServiceError], None], *, force: bool) -> None:
         """Publish the intent. Once it is agreed, grant or withdraw it, and call `done`."""
         services, target = self._services, self.target
+        self.is_forced = force
         entries, votes = services.entries, services.votequorum
         if entries is None or votes is None:
-            return done(Verdict(loses_quorum=False, stopping=[], paused=[]))
+            return done(Verdict(loses_quorum=False, stopping=[], paused=[], without_witness=[]))
         if votes.electorate.synchronizing:
             raise ServiceError(Code.TRY_AGAIN, "cannot count the votes while the ring is synchronizing; try again")
 
         def agreed() -> None:
-            if self._name not in entries.records.client_entries:
-                return done(ServiceError(Code.NOT_EXIST, "the intent to stop the node has been withdrawn"))
             records = entries.records.members
             members, others = set(records), records.keys() - {target}
             intents = [it for one in records.values() for name, it in one.entries.items() if name.startswith(_PREFIX)]
@@ -74,15 +80,60 @@ class StopIntent:
             stopping = others & {int.from_bytes(it[:4]) for it in intents}
             stopping |= {nodeid for nodeid in others if marks_in(records[nodeid].entries) & Mark.GOING}
             paused = others.intersection(services.presence.stepping_out() if services.presence else ())
-            has_quorum = bool(others) and _suffice(services, votes, members)
-            loses = has_quorum and not _suffice(services, votes, others - stopping - paused)
-            if loses and not force:
-                self.disconnect()
+            staying = others - stopping - paused
+            voters = [one.nodeid for one in votes.electorate.present() if one.votes and one.nodeid in staying]
+            asked = voters if len(voters) == 1 and services.witness and services.witness.status() else []
+
+            def decide(loses: bool) -> None:
+                if self._name not in entries.records.client_entries:
+                    return done(ServiceError(Code.NOT_EXIST, "the intent to stop the node has been withdrawn"))
+                if loses and not force:
+                    self.disconnect()
+                else:
+                    self.grant()
+                verdict = Verdict(
+                    loses_quorum=loses,
+                    stopping=sorted(stopping),
+                    paused=sorted(paused),
+                    without_witness=asked if loses else [],
+                )
+                return done(verdict)
+
+            has_quorum = votes.would_be_quorate(members) or _has_witness(services, services.node.nodeid)
+            is_short = bool(others) and has_quorum and not (staying and votes.would_be_quorate(staying))
+            if is_short and asked:
+                _ask_survivor(services, asked[0], lambda has_vote: decide(not has_vote))
             else:
-                self.grant()
-            return done(Verdict(loses_quorum=loses, stopping=sorted(stopping), paused=sorted(paused)))
+                decide(is_short)
 
         return self._put(agreed)
+
+    def carry_out(self, stop: Callable[[], None], refuse: Callable[[ServiceError], None], *, force: bool) -> None:
+        """Call `stop` if quorum survives that, or with `force`. Otherwise, or if it raises, withdraw and `refuse`."""
+
+        def checked(verdict: Verdict | ServiceError | None) -> None:
+            if isinstance(verdict, ServiceError):
+                failed(verdict)
+            elif verdict and verdict["loses_quorum"]:
+                failed(ServiceError(Code.BUSY, "the cluster would lose quorum without it"))
+            else:
+                try:
+                    stop()
+                except ServiceError as error:
+                    failed(error)
+
+        def failed(error: ServiceError) -> None:
+            self.disconnect()
+            refuse(error)
+
+        if force:
+            self.grant()
+            checked(None)
+        else:
+            try:
+                self.check(checked, force=False)
+            except ServiceError as error:
+                failed(error)
 
     def grant(self) -> None:
         """Publish that the stop goes ahead. A full record must not prevent a forced stop."""
@@ -108,11 +159,34 @@ class StopIntent:
             self._services.entries.forget(self)
 
 
-def _suffice(services: Services, votes: VoteQuorum, nodes: Collection[NodeId]) -> bool:
-    witness = services.witness.status() if services.witness else None
-    if witness and witness["state"] == "ready":
-        return any(voter.votes for voter in votes.electorate.present() if voter.nodeid in nodes)
-    return bool(nodes) and votes.would_be_quorate(nodes)
+def _has_witness(services: Services, voter: NodeId) -> bool:
+    seen = services.witness.status() if services.witness else None
+    return seen is not None and can_count_on_vote(str(seen["state"]), is_holder=seen["holder"] == voter)
+
+
+def _ask_survivor(services: Services, voter: NodeId, done: Callable[[bool], None]) -> None:
+    """Tell `done` whether `voter` can count on the witness. Only for an older release does this node's view decide."""
+
+    def answered(answers: Answers) -> None:
+        answer = answers[voter]
+        done(_has_witness(services, voter) if answer.failure == Failure.UNSUPPORTED else answer.data[:1] == b"\1")
+
+    assert services.questions is not None, "a node with a witness has every service"
+    try:
+        services.questions.ask(_WITNESS_VOTE, b"", [voter], _ANSWER_S, answered)
+    except ServiceError:
+        done(False)
+
+
+def serve(services: Services, questions: Questions) -> None:
+    """Tell the members that ask whether this node can count on the witness."""
+    questions.serve(_WITNESS_VOTE, lambda asked: asked.reply(bytes([_has_witness(services, questions.nodeid)])))
+
+
+def spares_quorum(client: Client, target: NodeId) -> bool:
+    """Return whether the client wants `target` stopped only if quorum survives that."""
+    intent = client.subscriptions.get(_INTENT)
+    return isinstance(intent, StopIntent) and intent.target == target and not intent.is_forced
 
 
 def _intend(services: Services, client: Client, ident: int, given: Arguments) -> object:
