@@ -75,6 +75,7 @@ def test_nodes_without_votes_are_switched_off(make_site):
     site = make_site(4)
     for name in "n3", "n4":
         assert "warning" not in site.shell("n1", f"totemctl node set {name} --votes 0")
+        site.voteless.add(name)
     for name in "n3", "n4":
         faults.power_off(site, site.node(name))
     since = time.monotonic()

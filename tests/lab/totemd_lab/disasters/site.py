@@ -68,6 +68,7 @@ class DisasterSite(BootedCluster):
         self._given_up: list[tuple[float, float]] = []
         self._unused = [f"n{number}" for number in range(nodes + 1, nodes + SPARES_MAX + 1)]
         self.members = [f"n{number}" for number in range(1, nodes + 1)]
+        self.voteless: set[str] = set()
         self.roles: dict[str, str] = {}
         """The hosts that phrases in advice stand for, such as "the new host"."""
         names = [*self.members, *self._unused, *CLONES]
@@ -222,8 +223,8 @@ class DisasterSite(BootedCluster):
             return f"the service runs on no member, but on {self.owners()}"
         for name in self.members:
             status, output = self.node(name).run("totemctl", "health", "--timeout", "10")
-            # Health is right to warn that two nodes without a witness have no takeover.
-            is_pair = len(self.members) == 2 and status == 1
+            # Health is right to warn that two voters without a witness have no takeover.
+            is_pair = len(set(self.members) - self.voteless) == 2 and status == 1
             if status and not (is_pair and output.count("\nWARNING ") == output.count("add a witness or a third") > 0):
                 return f"{name}# totemctl health\n{output}"
         ring = json.loads(self.shell(self.members[0], "totemctl status --json"))["members"]
