@@ -31,7 +31,7 @@ SCRIPT: Final = STATE / "table.nft"
 LAST_GOOD: Final = STATE / "ruleset.nft"
 FACTS: Final = STATE / "host.json"
 WRAPPER: Final = STATE / "nft"
-"""Not in /run, which is often mounted noexec."""
+"""Not in /run: release 0.3.0 leaves the drop-in behind, but disarms it by removing STATE."""
 LEFT: Final = Path("/var/lib/totemd-firewall.left")
 """Marks a host that has left the cluster. Its replica may still say that the firewall is enabled."""
 RUN: Final = Path("/run/totemd-firewall")
@@ -213,13 +213,14 @@ def _wrap(nft: Path) -> None:
     script = nftables_unit.wrapper(REAL_NFT, SCRIPT).encode()
     if not _has(WRAPPER, script):
         replace_file(WRAPPER, script, mode=0o755)
-    mounts = f"BindReadOnlyPaths=-{nft}:{REAL_NFT} -{WRAPPER}:{nft}"
-    path, text = nftables_unit.DROP_IN, f"[Service]\n{mounts}\n"
+    # The mount would inherit noexec from the wrapper's file system.
+    settings = [f"BindReadOnlyPaths=-{nft}:{REAL_NFT} -{WRAPPER}:{nft}", f"ExecPaths=-{nft}"]
+    path, text = nftables_unit.DROP_IN, "\n".join(["[Service]", *settings, ""])
     if not _has(path, text.encode()):
         REAL_NFT.touch()
         # On a host that forbids the mounts or the script, the drop-in would break the unit.
-        trial = ["systemd-run", "--collect", "--property=Type=oneshot", f"--property={mounts}", str(nft), "--version"]
-        subprocess.run(trial, capture_output=True, timeout=10, check=True)
+        trial = ["systemd-run", "--collect", *(f"--property={one}" for one in ("Type=oneshot", *settings))]
+        subprocess.run([*trial, str(nft), "--version"], capture_output=True, timeout=10, check=True)
         path.parent.mkdir(exist_ok=True)
         path.write_text(text)
         _output("systemctl", "daemon-reload")

@@ -257,14 +257,23 @@ def test_no_connection_passes_while_nftables_service_reloads(tmp_path):
         assert site.shell("hake", "systemctl restart nftables && nft list tables") == "table inet filter\n"
 
 
-def test_a_host_that_cannot_run_the_wrapper_keeps_its_nftables_service():
+def test_nftables_service_works_with_a_forbidden_noexec_or_missing_wrapper():
     with ExitStack() as stack:
         site, state = Firewalls(stack, NAMES[:1], NAMES[:1]), "/var/lib/totemd-firewall"
         site.type(blocks(PAGE)[0][:-1])
         site.shell("hake", f"mkdir {state} && mount -t tmpfs -o noexec none {state}")
+        ban = "/etc/systemd/system/run-.service.d"
+        site.shell(
+            "hake", f"mkdir {ban}; cat >{ban}/a.conf; systemctl daemon-reload", "[Service]\nExecStartPre=false\n"
+        )
         assert "totemctl firewall apply" in site.shell("hake", "totemctl firewall enable --timeout 60")
         site.shell("hake", "systemctl reload nftables && totemctl firewall apply")
         assert site.has_open({WEB, SSH}, ["hake"])
+        site.shell("hake", f"rm -r {ban} && systemctl daemon-reload && totemctl firewall apply")
+        site.shell("hake", "systemctl mask --now totemd-firewall.timer totemd-firewall.service", check=False)
+        assert "totemd" in site.shell("hake", "systemctl reload nftables && nft list tables")
+        tables = site.shell("hake", f"umount {state} && systemctl restart nftables && nft list tables")
+        assert tables == "table inet filter\n"
 
 
 def test_an_import_leaves_ssh_open_and_its_advice_works():
