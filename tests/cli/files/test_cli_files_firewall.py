@@ -1,17 +1,19 @@
 """No import or restore of the whole tree changes what the firewall filters."""
 
 import time
+from hashlib import sha256
 
 import pytest
 
 from lonely_files import LonelyFiles
 from totemd.client import open_files
+from totemd.files.reserved import is_closed_to_tokens
 from totemd.firewall.shared import ENABLED, ROOT, RULESET
 from worlds.file_trees import restore_at, totemctl
 
 pytestmark = pytest.mark.realtime
 
-ASIDE = f"{ROOT}.imported/ruleset.nft"
+ASIDE = f"{ROOT}/imported-{sha256(b'theirs').hexdigest()[:12]}.nft"
 
 
 @pytest.fixture(scope="module")
@@ -38,10 +40,13 @@ def test_another_ruleset_is_stored_beside_the_running_one(socket, files, tmp_pat
     (tmp_path / ROOT[1:]).mkdir()
     for path in paths:
         (tmp_path / path[1:]).write_text("theirs")
-    before = files.read_tree(ROOT).entries
+    before = list(files.list(ROOT))
+    assert totemctl(socket, "import", tmp_path)[0] == 1
     status, result = totemctl(socket, *command.split(), tmp_path)
-    assert (status, files.read_tree(ROOT).entries, files.get(ASIDE).data) == (0, before, b"theirs")
+    assert (status, files.get(ASIDE).data, is_closed_to_tokens(ASIDE)) == (0, b"theirs", True)
     assert f"files get {ASIDE}" in str(result)
+    files.remove(ASIDE)
+    assert list(files.list(ROOT)) == before
 
     files.remove(ENABLED)
     assert totemctl(socket, *command.split(), tmp_path)[0] == 0

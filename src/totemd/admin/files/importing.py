@@ -2,6 +2,7 @@
 
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
+from hashlib import sha256
 from pathlib import Path
 from typing import Final
 
@@ -61,9 +62,12 @@ def upload_directory(session: Session, path: FilePath, source: Path, mode: int |
     # The store returns the path in normalized form.
     directory, is_atomic = files.stat(path if kind else parent(path)).path, False
     if kind:
-        items, advice = _spare_firewall(files, items) if directory == "/" else (items, "")
+        items, beside, advice = _spare_firewall(files, items) if directory == "/" else (items, [], "")
         items = without_runtime_state(items, directory)
         merge(uploader, items, directory)
+        if beside:
+            merge(uploader, beside, FIREWALL)
+            items += beside
         if advice:
             session.warn(advice)
     else:
@@ -73,33 +77,40 @@ def upload_directory(session: Session, path: FilePath, source: Path, mode: int |
     return Upload(str(source), path, len(items[1:]), is_atomic, refused_metadata(uploader, directory, session.warn))
 
 
-def _spare_firewall(files: Files, items: list[Item]) -> tuple[list[Item], str]:
-    """Adapt an upload to / so that it cannot change what the nodes filter. Also return what to tell the user."""
+def _spare_firewall(files: Files, items: list[Item], *, replaces: bool = True) -> tuple[list[Item], list[Item], str]:
+    """Split an upload to / so that it cannot change what the nodes filter.
+
+    Return the items for /, those to merge into the running firewall's directory, and what to tell the user.
+    """
     top = (FIREWALL[1:],)
     theirs = {path_of("/", item.names): item for item in items if item.names[:1] == top}
     if not theirs:
-        return items, ""
+        return items, [], ""
     # A replica that is behind may not know that the firewall is on.
     files.barrier(timeout_s=TIMEOUT_S)
     ours = read_shared(files)
     items = [item for item in items if not is_activation(path_of("/", item.names))]
     if not ours.is_enabled:
         advice = "the firewall stays disabled: check the imported ruleset, then run totemctl firewall enable"
-        return items, advice if ENABLED in theirs else ""
-    is_only_ruleset = {path for path in theirs if not is_activation(path)} == {FIREWALL, RULESET}
-    if is_only_ruleset and theirs[RULESET].size == len(ours.ruleset) and theirs[RULESET].read() == ours.ruleset:
-        return [item for item in items if item.names[:1] != top], ""
-    # The source may hold the result of an earlier import, too.
-    aside, taken = top[0], {item.names[0] for item in items if item.names}
-    while aside in taken:
-        aside += ".imported"
-    advice = f"the running firewall is unchanged, and the source's {FIREWALL} is now in /{aside}"
-    if RULESET in theirs:
-        advice += (
-            f": to apply its ruleset, run `totemctl files get /{aside}{RULESET.removeprefix(FIREWALL)} >rules.nft`, "
+        return items, [], advice if ENABLED in theirs else ""
+    if not replaces:
+        # The upload refuses, since the directory exists.
+        return items, [], ""
+    if any(path in theirs and theirs[path].kind != kind for path, kind in ((FIREWALL, DIRECTORY), (RULESET, FILE))):
+        raise CommandError(f"nothing was changed because the source's {RULESET} is not a regular file")
+    beside = {path: replace(one, names=one.names[1:]) for path, one in theirs.items() if not is_activation(path)}
+    advice = ""
+    if (ruleset := beside.pop(RULESET, None)) and (data := ruleset.read()) != ours.ruleset:
+        # Root is advised to apply this file, so it stays in the directory that API tokens cannot write.
+        name = f"imported-{sha256(data).hexdigest()[:12]}.nft"
+        beside[f"{FIREWALL}/{name}"] = replace(ruleset, names=(name,))
+        advice = (
+            "the running firewall is unchanged: to apply the source's ruleset, run "
+            f"`totemctl files get {FIREWALL}/{name} >rules.nft`, "
             "check that it admits your ssh connection, and run `totemctl firewall set rules.nft`"
         )
-    return [replace(one, names=(aside, *one.names[1:])) if one.names[:1] == top else one for one in items], advice
+    others = [item for item in items if item.names[:1] != top]
+    return others, list(beside.values()) if beside.keys() - {FIREWALL} else [], advice
 
 
 @contextmanager
@@ -151,11 +162,11 @@ def import_files(session: Session, source: Path, replaces: bool = False, without
             )
         if without_private or not is_encrypted:
             items = [item for item in items if item.names[:1] != (PRIVATE,)]
-        items, advice = _spare_firewall(files, items)
+        items, beside, advice = _spare_firewall(files, items, replaces=replaces)
         hosts = cluster_hosts(session, files.status())
         renumbering = _renumber(session, without_runtime_state(items, "/"), names, hosts)
         items = renumbering.items
-        count = sum(1 for item in items if item.names)
+        count = sum(1 for item in items if item.names) + len(beside)
         progress.note(f"importing {count} entries")
         uploader = Uploader(files, progress)
         services = []
@@ -171,10 +182,12 @@ def import_files(session: Session, source: Path, replaces: bool = False, without
             if renumbering.to_reserve:
                 reserve(session.daemon, renumbering.to_reserve)
 
-        is_atomic = upload_tree(uploader, items, "/", replaces=replaces, prepare=prepare) and not services
+        is_atomic = upload_tree(uploader, items, "/", replaces=replaces, prepare=prepare) and not (services or beside)
         if services:
             progress.note(f"merging the imported service definitions into {SERVICES}; other services are kept")
             merge(uploader, services, "/")
+        if beside:
+            merge(uploader, beside, FIREWALL)
     if advice:
         session.warn(advice)
     return Upload(str(source), "/", count, is_atomic, refused_metadata(uploader, "/", session.warn))
