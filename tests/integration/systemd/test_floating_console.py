@@ -12,7 +12,7 @@ from totemd_lab.failover.clusters import WebServers
 from totemd_lab.places import Namespace
 from totemd_lab.requirements import refuse
 
-pytestmark = [pytest.mark.root, pytest.mark.systemd]
+pytestmark = [pytest.mark.root, pytest.mark.systemd, pytest.mark.timeout(900)]
 
 ADDRESS = "192.0.2.10"
 URL = f"https://{ADDRESS}:5480"
@@ -66,22 +66,35 @@ def test_each_button_acts_once_and_the_page_comes_back(tmp_path, script):
             return ctl("--json history --limit 1000").count("API token alice requested")
 
         def click(name):
-            page.get_by_role("button", name=name, exact=True).first.click()
+            button = page.get_by_role("button", name=name, exact=True).first
+            action = json.loads(button.get_attribute("data-action") or "{}")
+            button.click()
+            return action
+
+        def end_of_task(action, state):
+            page.locator("#action").wait_for(state="hidden")
+            if state == "done" and "then" in action:
+                page.wait_for_url(URL + action["then"])
+            task = page.locator("#tasks [data-state]:not([data-state=running])")
+            assert task.get_attribute("data-state") == state, task.inner_text()
+            text = task.inner_text()
+            task.get_by_role("button").click()
+            return text
+
+        def end_of_dialog():
+            page.locator("#action-result", has_text="Done.").wait_for()
+            click("Close")
 
         def act(path, button, holder, typed="", state="done", prepare=lambda: None, meanwhile=lambda: None):
             page.goto(URL + path)
             before = actions()
-            click(button)
+            action = click(button)
             prepare()
             if typed:
                 page.get_by_label("To confirm").fill(typed)
             page.locator("#action-run").click()
             meanwhile()
-            page.locator("#action").wait_for(state="hidden")
-            task = page.locator("#tasks [data-state]:not([data-state=running])")
-            assert task.get_attribute("data-state") == state, task.inner_text()
-            text = task.inner_text()
-            task.get_by_role("button").click()
+            text = end_of_task(action, state) if action["long"] else end_of_dialog()
             cluster.wait(f"{holder} has the address", lambda: holders() == [holder])
             page.wait_for_event("response", lambda response: "/view/" in response.url and response.ok)
             page.locator("main:not(.stale) h1").wait_for()
@@ -94,8 +107,30 @@ def test_each_button_acts_once_and_the_page_comes_back(tmp_path, script):
             page.get_by_label("First choice").select_option(label="ling")
             for name in NAMES:
                 page.get_by_role("checkbox", name=name).set_checked(name != "hake")
+            preview("Save")
+
+        def describe_a_rival():
+            page.get_by_label("Name", exact=True).fill("rival")
+            page.get_by_label("Floating addresses").fill("192.0.2.11/24")
+            page.locator("#action").get_by_text("Placement").click()
+            page.get_by_role("checkbox", name="hake").check()
+            preview("Add")
+
+        def preview(verb):
             click("Preview")
-            page.locator("#action-run", has_text="Save").wait_for()
+            page.locator("#action-run", has_text=verb).wait_for()
+
+        def fail_in_maintenance(name, service=""):
+            ctl(f"service maintenance on {service}")
+            for each in NAMES:
+                cluster.shell(each, f"systemctl {'stop' if each == name else 'start'} nginx")
+
+        def move_to_hake():
+            ctl("service move console hake")
+
+        def revive_hake():
+            cluster.shell("hake", "systemctl start totemd")
+            cluster.wait_for_runner("hake")
 
         def start_again():
             cluster.wait("the address is gone", lambda: not holders())
@@ -120,15 +155,47 @@ def test_each_button_acts_once_and_the_page_comes_back(tmp_path, script):
         act("/services", "Move to ling", "ling")
         act("/services", "Restart", "ling")
         act("/node?id=2", "Drain ling", "hake")
-        ctl("node undrain ling")
+        # Placement moves a service only after FAILBACK_S, so the next three share one move.
+        ctl("node drain tope")
+        act("/services", "Add a service", "hake", prepare=describe_a_rival)
+        ctl("service stop rival")
+        ctl("service set console --apart-from rival")
+        act("/services", "Start", "hake")
+        act("/services", "Undrain ling", "ling")
+        for words in ("service stop rival", "node undrain tope", "service move console hake"):
+            ctl(words)
+
+        # A followed check that has failed meanwhile moves the address as soon as maintenance ends.
+        cluster.shell("hake", "systemctl start nginx")
+        ctl("service set console --follow tcp://127.0.0.1:80 --allow hake,ling")
+        fail_in_maintenance("hake")
+        act("/services", "End maintenance", "ling")
+        fail_in_maintenance("ling", "console")
+        act("/services", "End its maintenance", "hake")
+        ctl("service set console --clear follow --clear allow")
+
         act("/node?id=1", "Shut down the daemon", "ling", "hake")
         assert "loses quorum" in act("/node?id=2", "Shut down the daemon", "ling", "ling", "failed")
         assert running() == ["ling", "tope"]
-        cluster.shell("hake", "systemctl start totemd")
-        cluster.wait_for_runner("hake")
-        ctl("service move console hake")
+        revive_hake()
+        move_to_hake()
         act("/services", "Edit", "ling", prepare=allow_only_the_others)
-        # This is offered only for other nodes, but the address can move while its dialog is open.
+        # These are offered only for other nodes, but the address can move while their dialog is open.
         ctl("service set console --clear allow --prefer ling")
-        act("/node?id=1", "Stop the daemon", "ling", "hake", prepare=lambda: ctl("service move console hake"))
-        assert (running(), errors) == (["ling", "tope"], [])
+        act("/node?id=1", "Stop the daemon", "ling", "hake", prepare=move_to_hake)
+        assert running() == ["ling", "tope"]
+        revive_hake()
+        assert "from another node" in act("/node?id=1", "Remove", "hake", "hake", "failed", prepare=move_to_hake)
+        page.get_by_text("drain this node first").wait_for()
+        ctl("node drain hake")
+        act("/node?id=1", "Remove", "ling", "hake")
+        assert running() == ["ling", "tope"]
+
+        # Only maintenance keeps the address without quorum.
+        ctl("service maintenance on")
+        page.goto(f"{URL}/services")
+        action = click("End maintenance")
+        cluster.shell("tope", "systemctl stop totemd")
+        page.locator("#action-run").click()
+        assert "quorum" in end_of_task(action, "failed")
+        assert (holders(), errors) == (["ling"], [])
