@@ -146,3 +146,13 @@ def test_a_node_shares_the_entry_about_its_own_kill_unless_its_disk_hangs(disk_s
     assert world.run_until(6 + min(disk_s, HISTORY_S), lambda: 1 not in living(world))
     events = world.lives[2].node.api.history.find(limit=100)
     assert sum(each.details.get("request") == "kill" for each in events) == (disk_s < HISTORY_S)
+
+
+@pytest.mark.parametrize("force", [True, *slow(False)])
+def test_a_stop_that_the_survivor_announces_before_its_answer_counts_if_it_goes_ahead(force):
+    managed = f"totem cluster_id {1:032x}", "totem config_version 1", "totem crypto_cipher none"
+    world = scheduled("votes 1 1 0", "quorum witness 1", *managed)
+    world.run_until(10)
+    first = Caller(world, 1).ask("stop_intent", nodeid=1)
+    Caller(world, 1).ask("stop_intent", nodeid=2, force=force)
+    assert first.reply()["loses_quorum"] == force

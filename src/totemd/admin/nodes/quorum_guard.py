@@ -74,5 +74,5 @@ def _explain(session: Session, nodeid: NodeId, verdict: _Verdict) -> str:
     if verdict.paused:
         beside += f", during the announced pause of {node_list(verdict.paused, names)}"
     if verdict.without_witness:
-        beside += f", because {node_list(verdict.without_witness, names)} cannot count on the witness's vote"
+        beside += f", because {node_list(verdict.without_witness, names)} has not confirmed the witness's vote"
     return f"the cluster loses quorum without {node_label(nodeid, names)}{beside}"

@@ -70,14 +70,14 @@ class StopIntent:
         if votes.electorate.synchronizing:
             raise ServiceError(Code.TRY_AGAIN, "cannot count the votes while the ring is synchronizing; try again")
 
-        def agreed() -> None:
+        def count_votes(has_witness: dict[NodeId, bool], earlier: set[NodeId]) -> None:
             records = entries.records.members
             members, others = set(records), records.keys() - {target}
             intents = [it for one in records.values() for name, it in one.entries.items() if name.startswith(_PREFIX)]
             # A later intent that is yet to be refused must not fail the second check of an earlier one.
-            if target.to_bytes(4) + b"\1" in intents:
+            if has_witness or target.to_bytes(4) + b"\1" in intents:
                 intents = [it for it in intents if it[4:5] == b"\1"]
-            stopping = others & {int.from_bytes(it[:4]) for it in intents}
+            stopping = others & ({int.from_bytes(it[:4]) for it in intents} | earlier)
             stopping |= {nodeid for nodeid in others if marks_in(records[nodeid].entries) & Mark.GOING}
             paused = others.intersection(services.presence.stepping_out() if services.presence else ())
             staying = others - stopping - paused
@@ -101,12 +101,13 @@ class StopIntent:
 
             has_quorum = votes.would_be_quorate(members) or _has_witness(services, services.node.nodeid)
             is_short = bool(others) and has_quorum and not (staying and votes.would_be_quorate(staying))
-            if is_short and asked:
-                _ask_survivor(services, asked[0], lambda has_vote: decide(not has_vote))
+            if is_short and asked and not has_witness:
+                # The survivor may announce its own stop before it answers, so count again.
+                _ask_survivor(services, asked[0], lambda has_vote: count_votes({asked[0]: has_vote}, stopping))
             else:
-                decide(is_short)
+                decide(is_short and not any(map(has_witness.get, asked)))
 
-        return self._put(agreed)
+        return self._put(lambda: count_votes({}, set()))
 
     def carry_out(self, stop: Callable[[], None], refuse: Callable[[ServiceError], None], *, force: bool) -> None:
         """Call `stop` if quorum survives that, or with `force`. Otherwise, or if it raises, withdraw and `refuse`."""
@@ -161,7 +162,9 @@ class StopIntent:
 
 def _has_witness(services: Services, voter: NodeId) -> bool:
     seen = services.witness.status() if services.witness else None
-    return seen is not None and can_count_on_vote(str(seen["state"]), is_holder=seen["holder"] == voter)
+    if seen is None or (seen["state"] == "stale" and voter == services.node.nodeid):
+        return False
+    return can_count_on_vote(str(seen["state"]), is_holder=seen["holder"] == voter)
 
 
 def _ask_survivor(services: Services, voter: NodeId, done: Callable[[bool], None]) -> None:
