@@ -115,7 +115,13 @@ class Session(ExitStack):
         That is the operation's only entry, so call this before using the store. Its steps still go to the logs.
         """
         if not (self.is_local or self._has_announced) and "token_announce" in self.daemon.welcome.features:
-            self.ask(token_announce(right, text))
+            try:
+                self.ask(token_announce(right, text))
+            except CommandError as error:
+                if right != "service_steer" or "API token of any role" not in str(error):
+                    raise
+                # A daemon of 0.3.0 knows only the wider right.
+                self.ask(token_announce("service_change", text))
             self._has_announced = True
 
     def label(self, node: str | None) -> str:
