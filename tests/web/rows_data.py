@@ -193,9 +193,9 @@ ADMIN_FILES = (
 )
 
 SERVICES = (
-    ("put_service", ADD, f"PUT {APP}", SETTINGS, service(defined=False), runs_on("ling")),
+    ("put_service", ADD, f"PUT {APP}", SETTINGS, service(defined=False), runs_on("ling"), "there is no quorum"),
     ("put_service", f"{ADD} --dry-run", f"PUT {APP}?dry_run=true", SETTINGS, service(defined=False), IS_GONE),
-    ("set_service", "service set app --check-failures 7", f"PATCH {APP}", {"check_failures": 7}, RUNNING, holds(lambda _, app, v: app.definition.supervision.check_failures == 7)),
+    ("set_service", "service set app --check-failures 7", f"PATCH {APP}", {"check_failures": 7}, RUNNING, holds(lambda _, app, v: app.definition.supervision.check_failures == 7), "there is no quorum"),
     ("start_service", "service start app", f"POST {APP}/start", None, STOPPED, runs_on("hake")),
     ("stop_service", "service stop app", f"POST {APP}/stop", None, RUNNING, holds(lambda _, app, v: app.state == "stopped")),
     ("restart_service", "service restart app", f"POST {APP}/restart", None, RUNNING, holds(lambda _, app, v: app.definition.restart)),
