@@ -11,16 +11,19 @@ from totemd.admin.session import Session
 from totemd.client.errors import Refused
 from totemd.client.protocol import TOTEMD, socket_path
 from totemd.firewall import node
-from totemd.firewall.endpoints import endpoints
+from totemd.firewall.endpoints import Endpoint, endpoints
 from totemd.firewall.review import Review
 from totemd.firewall.ruleset import FirewallError, compile_ruleset
 from totemd.firewall.shared import ENABLED, ROOT, RULESET
 from totemd.firewall.status import NodeFirewall, Shared, read_shared
+from totemd.ha.core.model import OWNERS
 from totemd.record import record
 from totemd.written import decode_text, plain_spaces
 
 RULESET_MAX_BYTES: Final = 1024 * 1024
 POLL_S: Final = 0.1
+PORT_REPORT_S: Final = 12.0
+"""How long after a service's start its runner has reported the ports: two of its surveys."""
 
 _LOCAL: Final = "It decides who can reach the hosts, and nft checks the ruleset as root."
 _ON_HOST: Final = "It changes this host's nftables."
@@ -155,10 +158,29 @@ def _check(session: Session, data: bytes) -> None:
         compiled = compile_ruleset(data, traffic)
     except FirewallError as error:
         raise CommandError(f"nothing was changed: {error}", "invalid") from None
-    view = session.services.view()
-    served = [name for name, one in view.snapshot.definitions.items() if one.started and one.resources.addresses]
-    for warning in Review(compiled, traffic, endpoints(session.store, view.nodes, view.snapshot)).warnings(served):
+    services, found = _services_and_ports(session)
+    for warning in Review(compiled, traffic, found).warnings(services):
         session.warn(warning)
+
+
+def _services_and_ports(session: Session) -> tuple[set[str], list[Endpoint]]:
+    """Return the services that should run, and the known ports. Wait for those of a service that has just started."""
+    deadline = time.monotonic() + PORT_REPORT_S
+    while True:
+        view = session.services.view()
+        services = {name for name, one in view.snapshot.definitions.items() if one.started}
+        found = list(endpoints(session.store, view.nodes, view.snapshot))
+        unknown = services - {one.service for one in found}
+        if time.monotonic() > deadline or not any(_has_just_changed(session, name) for name in unknown):
+            return services, found
+        time.sleep(5 * POLL_S)
+
+
+def _has_just_changed(session: Session, service: str) -> bool:
+    try:
+        return time.time() - session.store.get(f"{OWNERS}/{service}").mtime_ns / 1e9 < PORT_REPORT_S
+    except Refused:
+        return False
 
 
 def _put(shared: Shared, path: str, data: bytes) -> list[dict[str, object]]:

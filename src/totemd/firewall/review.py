@@ -42,7 +42,7 @@ class Review:
         self._sets = Algebra()
 
     def warnings(self, services: Iterable[str] = ()) -> Iterator[str]:
-        """Yield what the administrator has to know before relying on the ruleset. `services` have clients."""
+        """Yield what the administrator has to know before relying on the ruleset. `services` should run."""
         for port in self._compiled.filtered_ssh_ports:
             yield f"the ruleset filters ssh on port {port}: try a new login before you close this one"
         try:

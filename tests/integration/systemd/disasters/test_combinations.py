@@ -65,5 +65,9 @@ def test_those_faults_are_mended(present, tmp_path, fault):
     assert play(FAULTS[fault][0], present, evidence=tmp_path) >= 1
 
 
+def test_a_ruleset_names_a_service_that_has_just_started(present, tmp_path):
+    assert play(Round(0, 1, ["wiki", "firewall-web"], [("restart", "cli")]), present, evidence=tmp_path) >= 1
+
+
 def test_a_drawn_round_has_no_violation(present, tmp_path):
     assert play(draw(1), present, evidence=tmp_path) >= 5
