@@ -120,7 +120,11 @@ def validate(view: View, name: str, settings: Definition) -> None:
         view.snapshot.check_room(name, settings.resources)
     except InvalidDocument as error:
         raise Refused("invalid", str(error)) from None
-    if unknown := {*settings.prefer, *settings.allow} - {node.nodeid for node in view.nodes}:
+    known = {node.nodeid for node in view.nodes}
+    if old := view.snapshot.definitions.get(name):
+        # A node that was named earlier may have left, or be yet to return after a restore.
+        known.update(old.prefer, old.allow)
+    if unknown := {*settings.prefer, *settings.allow} - known:
         raise Refused("invalid", f"not in this cluster: {view.label(*sorted(unknown))}; correct --prefer and --allow")
     if settings.allow and (banned := set(settings.prefer) - set(settings.allow)):
         raise Refused(

@@ -69,5 +69,9 @@ def test_a_ruleset_names_a_service_that_has_just_started(present, tmp_path):
     assert play(Round(0, 1, ["wiki", "firewall-web"], [("restart", "cli")]), present, evidence=tmp_path) >= 1
 
 
+def test_a_restored_service_can_be_mended_before_its_other_nodes_return(present, tmp_path):
+    assert play(Round(0, 2, ["limited-shop"], backup="cli"), present, evidence=tmp_path) >= 1
+
+
 def test_a_drawn_round_has_no_violation(present, tmp_path):
     assert play(draw(1), present, evidence=tmp_path) >= 5
