@@ -82,7 +82,7 @@ def test_mistakes_are_explained_and_change_nothing(site):
         ("add db --unit a --grace 0", 1, "invalid grace period"),
         ("add db --unit a --watchdog 2", 1, "invalid watchdog timeout"),
         ("add db --unit a --prefer hake,cod", 1, "'cod' is not a node"),
-        ("add db --unit a --prefer hake --allow ling", 1, "add hake to --allow"),
+        ("add db --unit a --prefer hake --allow ling", 1, "change --prefer, or add hake to --allow"),
         ("add db --unit a --failback", 1, "needs --prefer"),
         ("add db --unit php8.2-fpm", 1, "did you mean php8.2-fpm.service?"),
         ("add db --unit postgresql@9.6-main", 1, "did you mean postgresql@9.6-main.service?"),

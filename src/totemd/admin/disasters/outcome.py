@@ -1,15 +1,18 @@
 """Finds out what does not work after a restore, and how to mend it."""
 
+import re
 import shlex
 import time
 from collections.abc import Iterator
 from contextlib import suppress
-from ipaddress import ip_interface, ip_network
+from ipaddress import ip_address, ip_interface, ip_network
 from typing import Final
+from urllib.parse import urlsplit
 
 from totemd.admin.disasters.recover import is_stranded, should_run
 from totemd.admin.errors import CommandError
 from totemd.admin.firewall import enable_firewall
+from totemd.admin.service_nodes import NOBODY
 from totemd.admin.session import Session
 from totemd.admin.web_access import enable_remote_access, node_hosts, wait_for_access
 from totemd.client.errors import Refused, TotemdClientError
@@ -18,7 +21,7 @@ from totemd.firewall.node import local_traffic
 from totemd.firewall.shared import RULESET
 from totemd.firewall.status import read_shared
 from totemd.ha.core.documents import InvalidDocument, decode
-from totemd.ha.core.model import Resources
+from totemd.ha.core.model import Definition
 from totemd.ha.status import ServiceStatus, View
 from totemd.host.addresses import machine_subnets
 from totemd.host.web.settings import AUTHORITY, KEY, SETTINGS, Settings, in_scope
@@ -26,6 +29,8 @@ from totemd.record import record
 
 POLL_S: Final = 0.3
 
+_IPV4: Final = re.compile(r"\d+(?:\.\d+){3,}")
+_IPV6: Final = re.compile(r"(?:[0-9a-f]*:){2,}[0-9a-f.]*", re.IGNORECASE)
 _EDIT_RULESET: Final = (
     f"run `totemctl files get {RULESET} >rules.nft`, adapt that file to this site, and run "
     "`totemctl firewall set rules.nft`"
@@ -104,8 +109,8 @@ class Outcome:
         deadline, reported = time.monotonic() + self._timeout_s, ""
         while True:
             view = self._session.services.view()
-            idle = [one for one in view.overview().services if one.state != "running"]
-            due = [one for one in idle if should_run(view, one) and not is_stranded(view, one)]
+            idle = [one for one in view.overview().services if one.state != "running" and should_run(view, one)]
+            due = [one for one in idle if not is_stranded(view, one) and not view.awaits_check(one.name)]
             # A service that waits for another is settled when that one is.
             names = ", ".join(one.name for one in due if one.state != "failed" and not one.waits_for)
             if not names or time.monotonic() >= deadline:
@@ -117,16 +122,17 @@ class Outcome:
 
     def _check_service(self, view: View, service: ServiceStatus) -> None:
         name, definition = service.name, service.definition
+        remedy = "; then ".join(_steps(view, service)) or (
+            f"install or repair what `totemctl service status {name}` names, and run `totemctl service start {name}`"
+        )
         if service.state != "running" and (definition is None or should_run(view, service)):
             why = self.services_not_running[name] = service.reason or service.state
-            remedy = "; then ".join(_remedies(view, service))
             self.problems.append(Problem(f"service {name}", f"The service {name} does not run: {why}", remedy))
         elif definition and definition.started and service.state != "running":
-            self.notes.append(f"The service {name} is in maintenance: {service.reason}.")
-        elif definition and (options := _new_addresses(definition.resources)):
+            self.notes.append(f"The service {name} is in maintenance. To start it, {remedy}.")
+        elif definition and _new_addresses(definition):
             self.notes.append(
-                f"The service {name} has an address outside this host's subnets. Unless that is routed here, run "
-                f"`totemctl service set {name} {options}`."
+                f"The service {name} has an address outside this host's subnets. Unless that is routed here, {remedy}."
             )
 
     def _check_firewall(self, view: View) -> None:
@@ -147,34 +153,51 @@ class Outcome:
             self.problems.append(Problem(subject, text, _EDIT_RULESET))
 
 
-def _remedies(view: View, service: ServiceStatus) -> Iterator[str]:
+def _steps(view: View, service: ServiceStatus) -> Iterator[str]:
+    """Yield the steps that let this node run the service. A step may be refused until the earlier ones are done."""
     name, definition, me = service.name, service.definition, view.ring.nodeid
     if definition is None:
         yield f"see `totemctl service status {name}`"
         return
-    is_drained, is_barred = me in view.snapshot.policy.drained, definition.allow and me not in definition.allow
     if not view.present:
         yield "run `systemctl start totemd-services`"
-    if is_drained:
+    if view.snapshot.policy.maintenance:
+        yield "run `totemctl service maintenance off`"
+    if definition.maintenance:
+        yield f"run `totemctl service maintenance off {name}`"
+    if me in view.snapshot.policy.drained:
         yield f"run `totemctl node undrain {shlex.quote(view.ring.name or str(me))}`"
-    if options := (_new_addresses(definition.resources) + (" --clear allow" if is_barred else "")).strip():
-        joining = "let one of its allowed nodes join, or " if options == "--clear allow" else ""
+    is_barred = definition.allow and me not in definition.allow
+    if options := (_new_addresses(definition) + (" --clear allow" if is_barred else "")).strip():
+        can_join = options == "--clear allow" and definition.allow != (NOBODY,)
+        joining = "let one of its allowed nodes join, or " if can_join else ""
         yield f"{joining}run `totemctl service set {name} {options}`"
-    elif service.waits_for:
+    if definition.started and (fitness := view.placement(name).fitness.get(me)) and fitness.check_fails:
+        yield f"make the followed check {definition.follow} pass on this host"
+    if service.waits_for:
         yield f"get {', '.join(service.waits_for)} to run"
-    elif view.present and not is_drained:
-        yield f"install or repair what `totemctl service status {name}` names, and run `totemctl service start {name}`"
 
 
-def _new_addresses(resources: Resources) -> str:
+def _new_addresses(definition: Definition) -> str:
     """Return the options of `service set` that replace the addresses outside this host's subnets; "" if none is."""
+    resources, command = definition.resources, definition.supervision.check_command
     floating = {address: ip_interface(address).ip for address in resources.addresses}
     subnets = [ip_network(own, strict=False) for own in machine_subnets() if own[0] not in resources.exclusive]
-    foreign = {address: ip for address, ip in floating.items() if not any(ip in subnet for subnet in subnets)}
-    words = [f"--address {'ADDRESS/PREFIX' if address in foreign else address}" for address in floating]
-    for ip in foreign.values():
-        if str(ip) in resources.check:
-            words.append(f"--check {shlex.quote(resources.check.replace(str(ip), 'ADDRESS', 1))}")
+    foreign = {ip for ip in floating.values() if not any(ip in subnet for subnet in subnets)}
+
+    def is_foreign(host: str) -> bool:
+        with suppress(ValueError):
+            return ip_address(host) in foreign
+        return False
+
+    words = [f"--address {'ADDRESS/PREFIX' if ip in foreign else address}" for address, ip in floating.items()]
+    if is_foreign(host := urlsplit(resources.check).hostname or ""):
+        url = re.sub(re.escape(host), "ADDRESS", resources.check, count=1, flags=re.IGNORECASE)
+        words.append(f"--check {shlex.quote(url)}")
+    for pattern in (_IPV6, _IPV4):
+        command = pattern.sub(lambda found: "ADDRESS" if is_foreign(found[0]) else found[0], command)
+    if command != definition.supervision.check_command:
+        words.append(f"--check-command {shlex.quote(command)}")
     if resources.interface:
         words.append("--clear interface")
     return " ".join(words) if foreign else ""
