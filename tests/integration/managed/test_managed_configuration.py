@@ -14,13 +14,16 @@ from contextlib import suppress
 from pathlib import Path
 from unittest.mock import patch
 
+import psutil
 import pytest
 
+from totemd.client import blocking, requests
 from totemd.client.errors import Refused, TotemdClientError
 from totemd.client.records import Delivered
 from totemd.config.parser import parse
 from totemd.seal.keys import KeyRing
 from totemd_lab.loopback import LoopbackCluster, LoopbackNode, managed_cluster, retry_until
+from totemd_lab.waiting import wait_for
 
 pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.forked]
 
@@ -389,11 +392,12 @@ def test_a_node_that_was_asked_to_leave_stays_after_ctrl_c(tmp_path: Path) -> No
         third.pause()
         with subprocess.Popen(second.command("cluster", "leave"), stderr=subprocess.PIPE, text=True) as leaving:
             assert leaving.stderr is not None
-            assert "giving up this node's votes" in leaving.stderr.readline()
-            # The daemon handles requests in order, so this reply proves that it has read the leave request.
-            second.json("status")
+            # The command waits for the ring before it asks to leave. A client that asks at once gives up meanwhile.
+            wait_for("the command connects", lambda: psutil.Process(leaving.pid).net_connections("unix"), 20)
+            with blocking.connect(second.socket) as client, pytest.raises(TotemdClientError, match=r"within|answer"):
+                client.call(requests.cluster_leave(), timeout_s=1)
             leaving.send_signal(signal.SIGINT)
-            assert leaving.wait(20) == 130
+            assert leaving.wait(20) == 130, leaving.stderr.read()
             assert "no change is pending" in leaving.stderr.read()
         third.resume()
         cluster.wait_quorate()
