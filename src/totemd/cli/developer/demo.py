@@ -1,6 +1,6 @@
 """`totemctl demo` (and `make demo`): a narrated run of three real daemons on this host.
 
-The demo needs no root, uses only loopback, takes under a minute, and leaves no process or file behind even if it fails.
+The demo needs no root, uses only loopback, and leaves no process or file behind even if it fails.
 demo_cluster.py manages the daemons; this module has the scenario.
 """
 
@@ -26,9 +26,10 @@ from totemd.presentation.terminal.command_line import EXIT_ERROR, print_error
 MESSAGES_PER_CLIENT: Final = 300
 GROUP: Final = b"demo"
 
-TIME_LIMIT_S: Final = 55.0
+TIME_LIMIT_S: Final = 300.0
 """The time limit for the whole demo. A step that would exceed it fails."""
-STEP_LIMIT_S: Final = 20.0
+STEP_LIMIT_S: Final = 90.0
+"""Only ends a hang. On a busy host, the daemons can need 20 s just to load their code."""
 POLL_S: Final = 0.05
 
 
