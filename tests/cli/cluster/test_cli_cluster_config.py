@@ -457,7 +457,7 @@ def test_history(
     assert run("config", "history") == 0
     assert capsys.readouterr().out == (
         "Version  When                 Kind        Outcome      What\n"
-        "*     7  2027-01-15 08:00:00  edit        committed    longer timeout (uid 0 on node 1)\n"
+        "*     7  2027-01-15 08:00:00  edit        committed    longer timeout (uid 0 on n1)\n"
         "      8  2027-01-15 08:00:00  edit        rejected     bad\\x07\n"
         "         n2: \\x1b[31mno such address\n"
         "         node 4: no\n"
