@@ -60,12 +60,12 @@ def opened(pid, address, kind, port):
     one.bind((address, port))
     return one
 servers, clients = [], []
-for (source, source_pid), (target, target_pid), protocol, port, _ in (cases := json.load(sys.stdin)):
+for (source, source_pid, source_port), (target, target_pid), protocol, port, _ in (cases := json.load(sys.stdin)):
     kind = socket.SOCK_STREAM if protocol == "tcp" else socket.SOCK_DGRAM
     # A list stands for a forwarded port.
     address, port, inner_port = port if isinstance(port, list) else (target, port, port)
     servers.append(opened(target_pid, target, kind, inner_port))
-    clients.append(opened(source_pid, source, kind, 0))
+    clients.append(opened(source_pid, source, kind, source_port))
     if protocol == "tcp":
         servers[-1].listen()
         clients[-1].connect_ex((address, port))
@@ -88,6 +88,8 @@ class Network:
     def __init__(self, stack):
         bridge = stack.enter_context(closing(Bridge()))
         self.pids, self.places = {}, []
+        # The kernel would repeat source ports, and conntrack may count such a connection as established.
+        self.ports = iter(range(41000, 65536))
         for addresses in (NODE, PEER, STRANGER):
             place = stack.enter_context(closing(Namespace(mounts=())))
             bridge.attach(place, f"{addresses[4]}/24")
@@ -111,7 +113,7 @@ class Network:
 
     def wrong(self, cases):
         """Return those of the (source, target, protocol, port, passes) that real packets contradict."""
-        given = [[[one, self.pids[one]], [other, self.pids[other]], *rest] for one, other, *rest in cases]
+        given = [[[one, self.pids[one], next(self.ports)], [to, self.pids[to]], *rest] for one, to, *rest in cases]
         got = json.loads(run(self.node, [sys.executable, "-c", PROBE], text_in=json.dumps(given)).stdout)
         return [case for case, passed in zip(cases, got, strict=True) if case[-1] != passed]
 
