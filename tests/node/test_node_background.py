@@ -37,7 +37,7 @@ def test_an_absent_node_is_looked_for_without_bursts(count):
     assert peak(world.watch(20)) <= 6 * count + 10
 
 
-@pytest.mark.parametrize("count", [2, 3, 9])
+@pytest.mark.parametrize("count", [2, 3, *slow(9)])
 def test_all_members_learn_each_others_side_ports(count):
     """[PATH-3]"""
     world = TrafficWorld(count)
@@ -102,7 +102,7 @@ def test_a_late_node_loses_quorum_as_soon_as_any_other(count):
     assert 1 in lost_quorum(world, began)
 
 
-@pytest.mark.parametrize("split_s", [3.3, 9])
+@pytest.mark.parametrize("split_s", [3.3, *slow(9)])
 @pytest.mark.parametrize(("count", "within_s"), [(4, 15), *slow((5, 15), (7, 30))])
 def test_one_late_node_passes_its_probation_with_a_healthy_majority(count, within_s, split_s):
     """[BACK-4] [BACK-5] Echoes and probes at the members' own pace would be more than it can read."""
@@ -113,7 +113,7 @@ def test_one_late_node_passes_its_probation_with_a_healthy_majority(count, withi
     assert world.run(within_s, lambda: is_quorate(world))
 
 
-@pytest.mark.parametrize("split_s", [3.3, 9, 15])
+@pytest.mark.parametrize("split_s", [3.3, *slow(9, 15)])
 def test_a_node_that_was_late_once_is_missed_as_soon_as_any_other(split_s):
     """[BACK-5] Its last heartbeat before the merge may have announced rare ones."""
     world = under_quota(2, (1, 2), 2.2)
@@ -151,7 +151,7 @@ def count_of(kind, packets):
     return sum(data[3:4] == bytes([kind]) for _, _, data in packets)
 
 
-@pytest.mark.parametrize("seconds", [0.3, 0.6, 0.9, 1.2])
+@pytest.mark.parametrize("seconds", [0.6, *slow(0.3, 0.9, 1.2)])
 @pytest.mark.parametrize("count", [3, *slow(4, 7)])
 def test_late_daemons_without_quorum_do_not_flood_a_slow_member_with_tokens(count, seconds):
     """[BACK-4] Waiting must cost them no more than the idle ring's rotations."""
@@ -243,7 +243,7 @@ def test_a_peers_slow_uplink_does_not_count_as_this_nodes_slow_link(count):
     assert not any(link.inbound_kbit for life in world.living for link in life.node.ring.core.detector.links.values())
 
 
-@pytest.mark.parametrize("jitter_s", [0.0001, 0.01, 0.3])
+@pytest.mark.parametrize("jitter_s", [0.01, *slow(0.0001, 0.3)])
 def test_jitter_seldom_looks_like_a_slow_link(jitter_s):
     """[LATE-28]"""
     random, slow = Random(1), 0

@@ -5,6 +5,7 @@ from random import Random
 import pytest
 from test_ha_decisions import RunnerWorld
 
+from markers import slow
 from totemd.ha.core.documents import InvalidDocument, decode, encode
 from totemd.ha.core.failback import FAILBACK_S
 from totemd.ha.core.following import DAMPING_S, RECOVERIES_MAX
@@ -94,7 +95,7 @@ def test_failback_and_moves_choose_only_among_the_nodes_that_pass():
     assert (cluster.run(FAILBACK_S - 1, 300), cluster.run(3)) == ([], [3])
 
 
-@pytest.mark.parametrize("seed", range(5))
+@pytest.mark.parametrize("seed", [0, *slow(1, 2, 3, 4)])
 def test_a_flapping_check_costs_few_writes_and_never_gives_two_holders(seed):
     cluster, random, seconds = following(), Random(seed), 300
     for _ in range(seconds * 5):

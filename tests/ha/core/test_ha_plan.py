@@ -6,6 +6,7 @@ from collections import Counter
 import pytest
 from test_ha_decisions import Node, RunnerWorld
 
+from markers import slow
 from totemd.ha.core.documents import encode
 from totemd.ha.core.failback import FAILBACK_S
 from totemd.ha.core.model import DEFINITIONS, NODES, POLICY, Definition, Policy, Resources
@@ -66,7 +67,7 @@ def assert_even(where, count, nodes):
     assert {load[nodeid] for nodeid in nodes} <= {count // len(nodes), -(-count // len(nodes))}, load
 
 
-@pytest.mark.parametrize("seed", range(12))
+@pytest.mark.parametrize("seed", [0, 1, 2, *slow(*range(3, 12))])
 def test_services_spread_evenly_at_first_and_when_a_node_goes_and_nothing_else_moves(seed):
     draw = random.Random(seed)
     nodes, count = (3, 30) if seed < 2 else (draw.randint(2, 6), draw.randint(1, 40))
@@ -105,7 +106,7 @@ def test_preferred_and_restricted_services_count_and_stopped_ones_do_not():
     }
 
 
-@pytest.mark.parametrize("seed", range(8))
+@pytest.mark.parametrize("seed", [0, 1, *slow(*range(2, 8))])
 def test_partners_are_apart_despite_load_and_preference_and_after_a_failover(seed):
     cluster = Crowd(seed, 3 + seed % 2)
     pairs = [(f"a{number}", f"b{number}")[:: cluster.random.choice((1, -1))] for number in range(6)]
@@ -176,7 +177,7 @@ def test_of_two_partners_the_one_that_is_not_in_maintenance_moves(frozen):
     assert cluster.settle()[frozen] == 1
 
 
-@pytest.mark.parametrize("seed", range(100, 140))
+@pytest.mark.parametrize("seed", [*range(100, 108), *slow(*range(108, 140))])
 def test_moves_for_failback_and_partners_end_and_none_returns_to_the_node_that_it_left(seed):
     draw = random.Random(seed)
     nodes = range(1, draw.randint(2, 4) + 1)
