@@ -76,7 +76,7 @@ class Firewalls(BootedCluster):
     def wait_reported(self, name, text):
         self.wait(text, lambda: re.search(f"{name} .*({text})", self.shell("ling", "totemctl firewall status")))
         health = self.shell("ling", "totemctl health --timeout 10", check=False)
-        assert re.search(f"WARNING +firewall_rules .*{NAMES.index(name) + 1}.*({text})", health), health
+        assert re.search(f"WARNING +firewall_rules .*{name}.*({text})", health), health
 
     def has_no_trace(self, name):
         traces = "nft list tables; ls -d /var/lib/totemd-firewall /etc/systemd/system/*/totemd-firewall* 2>/dev/null"
