@@ -11,6 +11,7 @@ from totemd.diagnosis.finding import Outcome, passed
 from totemd.diagnosis.health.metrics import metrics_text
 from totemd.diagnosis.health.model import Measured, ReplicaStatus, StoreReport, StoreStatus, SurveyResults
 from totemd.diagnosis.health.registry import diagnose, evaluate
+from totemd.ha.survival import Replica, obstacle_without
 from totemd.web.dashboard import quorum_margin
 from worlds.noting import HistoryWorld
 
@@ -122,3 +123,13 @@ def test_only_the_other_nodes_slow_disk_explains_a_held_vote(holder, slow):
     found = {each.check: each for each in diagnose(state, evaluate(state))}
     assert found["quorum_margin"].caused_by == (None if holder == slow else found["files_disk"])
     assert "start" not in found["quorum_margin"].remedy
+
+
+@pytest.mark.parametrize("survivor", [1, 2])
+@pytest.mark.parametrize("state", ["holding", "stale", "unreachable"])
+def test_the_recorded_holder_takes_over_only_if_it_says_that_it_holds_the_vote(survivor, state):
+    own, peers = replace(READY, state=state, holder=survivor), replace(READY, state="stale", holder=survivor)
+    local, views = (own, {2: peers}) if survivor == 1 else (peers, {2: own})
+    replicas = [Replica(1, True), Replica(2, True)]
+    obstacle = obstacle_without(3 - survivor, [survivor], measured(local).status, replicas, views, str)
+    assert (obstacle is None) == (state == "holding")

@@ -52,7 +52,8 @@ def obstacle_without(
             is_by_design = not ring.witness and ring.votes.expected - lost < ring.votes.quorum
             text = f"{without} there is no quorum ({left} of {ring.votes.expected} votes, {ring.votes.quorum} needed)"
             return Obstacle("voters" if is_by_design else "votes", text)
-        if not can_count_on_vote(witness.state, is_holder=witness.holder == voter):
+        is_own = voter in witness_views or voter == ring.nodeid
+        if not can_count_on_vote(witness.state, is_holder=witness.holder == voter, is_own=is_own):
             return Obstacle("votes", f"{without} there is no quorum: {label(voter)} cannot count on the witness's vote")
         alone = voter if witness.covers_files and len(replicas) == 2 else None
 

@@ -82,9 +82,10 @@ def _raise_versions(record: WitnessRecord, sender: bytes, request: Request) -> W
     return record
 
 
-def can_count_on_vote(state: str, *, is_holder: bool) -> bool:
+def can_count_on_vote(state: str, *, is_holder: bool, is_own: bool) -> bool:
     """Return whether a voter would have the witness's vote without its peer, given a status of the witness.
 
     Take the voter's own status if possible: the peer's says nothing about the voter's contact with the witness.
+    A stale peer shows that the holder has the vote, but a holder that is stale itself has lost data.
     """
-    return state == "ready" or (is_holder and state in ("holding", "stale"))
+    return state == "ready" or (is_holder and state == ("holding" if is_own else "stale"))

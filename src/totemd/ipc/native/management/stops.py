@@ -162,9 +162,11 @@ class StopIntent:
 
 def _has_witness(services: Services, voter: NodeId) -> bool:
     seen = services.witness.status() if services.witness else None
-    if seen is None or (seen["state"] == "stale" and voter == services.node.nodeid):
+    if seen is None:
         return False
-    return can_count_on_vote(str(seen["state"]), is_holder=seen["holder"] == voter)
+    return can_count_on_vote(
+        str(seen["state"]), is_holder=seen["holder"] == voter, is_own=voter == services.node.nodeid
+    )
 
 
 def _ask_survivor(services: Services, voter: NodeId, done: Callable[[bool], None]) -> None:
