@@ -131,7 +131,7 @@ class Task:
 
     def may_have_acted(self) -> bool:
         """Return False if it is certain that nothing has changed. An error speaks only for the last request."""
-        return bool(self._progress or {*self._ledger.unanswered.values(), *self._ledger.accepted} - _HARMLESS)
+        return bool({*self._ledger.unanswered.values(), *self._ledger.accepted} - _HARMLESS)
 
     def report(self, progress: str) -> None:
         """Publish the step that the change has reached."""

@@ -108,9 +108,7 @@ def remove_node(
     with evacuated(session, node, timeout_s, moves=force):
         action = "stopping the node's daemon, then removing the node" if force else "removing the node"
         before = session.daemon.status()
-        # After a report of progress, a refusal would count as an unknown outcome.
-        if before.quorate:
-            session.progress(f"{action}, waiting up to {timeout_s:g} s")
+        session.progress(f"{action}, waiting up to {timeout_s:g} s")
         try:
             found = session.ask(requests.cluster_remove(node, force=force), timeout_s)
         except CommandError as error:
@@ -187,7 +185,6 @@ def set_node(
             if not confirm():
                 raise CommandError("the votes were not changed")
     session.require("node_set", "`node set`")
-    if session.daemon.status().quorate:
-        session.progress(f"checking and applying the change, waiting up to {timeout_s:g} s")
+    session.progress(f"checking and applying the change, waiting up to {timeout_s:g} s")
     request = requests.cluster_set_node(node, address=address, link=link or 0, name=name, votes=votes, force=force)
     return decode(NodeSettings, session.ask(request, timeout_s))
