@@ -115,13 +115,10 @@ class Session(ExitStack):
         That is the operation's only entry, so call this before using the store. Its steps still go to the logs.
         """
         if not (self.is_local or self._has_announced) and "token_announce" in self.daemon.welcome.features:
-            try:
-                self.ask(token_announce(right, text))
-            except CommandError as error:
-                if right != "service_steer" or "API token of any role" not in str(error):
-                    raise
-                # A daemon of 0.3.0 knows only the wider right.
-                self.ask(token_announce("service_change", text))
+            # A daemon of 0.3.0 knows only the wider right, which every admin has.
+            if right == "service_steer" and self.identity and self.identity.role == "admin":
+                right = "service_change"
+            self.ask(token_announce(right, text))
             self._has_announced = True
 
     def label(self, node: str | None) -> str:
