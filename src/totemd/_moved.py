@@ -973,6 +973,7 @@ MOVED_NAMES = {
         "host.shortage.deadline": "SLEEP_MAX_S",
     },
     "ha.runner.guests.definition": {"ha.definitions": "BYTES_MAX"},
+    "ha.runner.latent.survey": {"ha.core.model": "SURVEY_S"},
     "ha.runner.process": {"ha.core.shutdown": "RELEASE_S", "ha.runner.deadman": "HANG_S"},
     "ha.runner.units": {"ha.mounts.table": "mount_point"},
     "ha.runner.workload": {

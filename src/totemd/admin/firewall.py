@@ -16,13 +16,13 @@ from totemd.firewall.review import Review
 from totemd.firewall.ruleset import FirewallError, compile_ruleset
 from totemd.firewall.shared import ENABLED, ROOT, RULESET
 from totemd.firewall.status import NodeFirewall, Shared, read_shared
-from totemd.ha.core.model import OWNERS
+from totemd.ha.core.model import OWNERS, SURVEY_S
 from totemd.record import record
 from totemd.written import decode_text, plain_spaces
 
 RULESET_MAX_BYTES: Final = 1024 * 1024
 POLL_S: Final = 0.1
-PORT_REPORT_S: Final = 12.0
+PORT_REPORT_S: Final = 2 * SURVEY_S + 2
 """How long after a service's start its runner has reported the ports: two of its surveys."""
 
 _LOCAL: Final = "It decides who can reach the hosts, and nft checks the ruleset as root."

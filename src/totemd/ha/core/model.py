@@ -455,6 +455,10 @@ class Listener:
     port: int
 
 
+SURVEY_S: Final = 5.0
+"""How often a runner examines the exposure of each service."""
+
+
 @record
 class Exposure:
     """What connects a service to its clients on one node. The other nodes compare it with what they have."""

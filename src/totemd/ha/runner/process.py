@@ -22,7 +22,7 @@ from totemd.client.files import DEFAULT_SOCKET
 from totemd.errors import printable
 from totemd.files.reserved import RUNNER_ROLE
 from totemd.ha import host_files
-from totemd.ha.core.model import DEFINITIONS, ROOT, RUNNERS, Assessment, Definition, LogAnswer, LogInquiry
+from totemd.ha.core.model import DEFINITIONS, ROOT, RUNNERS, SURVEY_S, Assessment, Definition, LogAnswer, LogInquiry
 from totemd.ha.core.ownership import Contender, Done, LeaseState
 from totemd.ha.core.placement import SHUTTING_DOWN
 from totemd.ha.core.ports import Answered, Condition, Purpose
@@ -38,7 +38,7 @@ from totemd.ha.runner.deadman import Deadman
 from totemd.ha.runner.footprint import Footprint
 from totemd.ha.runner.inquiries import Inquiries
 from totemd.ha.runner.inventory import Inventory
-from totemd.ha.runner.latent.survey import SURVEY_S, Subject, Survey
+from totemd.ha.runner.latent.survey import Subject, Survey
 from totemd.ha.runner.lifecycle.presence import Leftover, read_leftovers
 from totemd.ha.runner.units import template_of
 from totemd.ha.runner.watchdog import Watchdog

@@ -31,7 +31,6 @@ from totemd.host.processes import EXAMINED_MAX, cgroup_processes
 from totemd.limits import SERVICES_MAX
 from totemd.record import record
 
-SURVEY_S: Final = 5.0
 CONFIRMATIONS: Final = 3
 """The number of consecutive surveys that must find a fault. The other nodes' reports may be one survey old."""
 LISTENERS_MAX: Final = 16
