@@ -149,6 +149,8 @@ def test_commands_run_once_and_need_force_to_end_quorum(cluster):
     assert cluster.via(2, "PATCH /nodes/hake", {"name": "cod"}).status == 503
     addresses = {node.name: f"127.9.0.{number + 1}" for number, node in enumerate(cluster.nodes)}
     assert cluster.via(2, "POST /configuration/links", {"addresses": addresses}).status == 503
+    words = "--change-id=c", "cluster", "config", "set", "totem.token", "4000"
+    assert "repeating" not in ctl(tope, *words, status=2) + ctl(tope, *words, status=2)
     ling.start()
     wait_for("the refusal was not final", lambda: cluster.via(2, "POST /tickets", key="later").status == 200, 60)
 

@@ -8,6 +8,9 @@ import pytest
 import trio
 from starlette.requests import Request as HttpRequest
 
+from totemd.admin.background import BackgroundCall
+from totemd.admin.errors import CommandError
+from totemd.admin.session import Session
 from totemd.cli.ctl import build_parser
 from totemd.client import blocking
 from totemd.client.errors import Refused
@@ -68,7 +71,7 @@ def test_an_id_is_freed_only_if_nothing_has_changed(world, way, do, given, chang
     def act(*_):
         runs.append(do)
         with suppress(Refused):
-            Connection(world).call(Request(do, given, repr))
+            BackgroundCall(lambda: Connection(world).call(Request(do, given, repr))).result()
         raise Refused("no_quorum", "no quorum")
 
     for _ in range(2):
@@ -92,3 +95,17 @@ def test_a_repeat_with_other_content_is_refused(world, tmp_path, words):
     with pytest.raises(Refused, match="different request"):
         totemctl(command, *words.split(), str(file))
     command.assert_called_once()
+
+
+@pytest.mark.parametrize("meanwhile", [{}, {"quorate": False}, {"ring": 2}, {"version": 8}, {"withdrawn": False}])
+def test_a_refused_change_of_the_configuration_is_open_if_it_may_have_begun(meanwhile):
+    def seen(**changed):
+        facts = Mock(**{"quorate": True, "ring": 1, "version": 7, "withdrawn": True} | changed)
+        facts.configuration = facts.pending = facts
+        return facts
+
+    daemon = Mock(status=Mock(side_effect=[seen(), seen(**meanwhile)]), config_show=lambda: seen(**meanwhile))
+    session = Mock(daemon=daemon, ask=Mock(side_effect=CommandError("no quorum", "no_resources")))
+    with pytest.raises(CommandError, match="no quorum") as raised:
+        Session.reconfigure(session, Request("cluster_leave", {}, repr), 1)
+    assert (raised.value.code, raised.value.exit_status) == ("open" if meanwhile else "no_resources", 2)

@@ -7,6 +7,7 @@ command then ends with a traceback, or hangs at exit. `SimpleQueue` and `_thread
 from _thread import start_new_thread
 from collections.abc import Callable
 from contextlib import suppress
+from contextvars import copy_context
 from queue import Empty, SimpleQueue
 from typing import Generic, TypeVar
 
@@ -14,7 +15,7 @@ T = TypeVar("T")
 
 
 class BackgroundCall(Generic[T]):
-    """A call that starts at once. The process does not wait for it at exit."""
+    """A call that starts at once, in the caller's context. The process does not wait for it at exit."""
 
     _value: T
 
@@ -22,7 +23,7 @@ class BackgroundCall(Generic[T]):
         self.is_done = False
         self._error: BaseException | None = None
         self._ended: SimpleQueue[None] = SimpleQueue()
-        start_new_thread(self._run, (call,))
+        start_new_thread(copy_context().run, (self._run, call))
 
     def _run(self, call: Callable[[], T]) -> None:
         try:

@@ -178,6 +178,26 @@ class Session(ExitStack):
         except Refused as refusal:
             raise CommandError(refusal.message, refusal.code) from None
 
+    def reconfigure(self, request: Request[T], timeout_s: float) -> T:
+        """Like `ask`, for a change of the configuration. The code is "open" if it may have begun despite a refusal.
+
+        Such a change can have several steps, and a later ring can commit the step during which quorum was lost.
+        """
+        before = self.daemon.status()
+        try:
+            return self.ask(request, timeout_s)
+        except CommandError as error:
+            if not (before.quorate and before.configuration and before.configuration.cluster_id):
+                raise
+            ring, shown = self.daemon.status(), self.daemon.config_show()
+            lost_quorum = error.code == "no_resources" and not (ring.quorate and ring.ring == before.ring)
+            is_pending = shown.pending and not shown.pending.withdrawn
+            if not (lost_quorum or is_pending or shown.version != before.configuration.version):
+                raise
+            unknown = CommandError(f"the change may be incomplete: {error}", "open")
+            unknown.exit_status = error.exit_status
+            raise unknown from None
+
     def require(self, feature: str, purpose: str) -> None:
         """Raise CommandError if the daemon lacks a protocol feature, saying that it is too old for `purpose`."""
         if feature not in self.daemon.welcome.features:

@@ -14,6 +14,7 @@ from totemd.admin.session import Session
 from totemd.client import requests
 from totemd.client.config_records import ChangeOutcome, ChangeProgress, ConfigurationVersion, NodeReason
 from totemd.client.errors import Refused, TotemdClientError
+from totemd.client.protocol import LEDGER
 from totemd.config import Configuration
 from totemd.config.document import Document
 from totemd.config.model import ConfigWarning
@@ -148,6 +149,9 @@ def propose(
     """Send a request that changes the configuration, and wait for its effect. Raise ChangeRefused if it has none."""
     outcome = _decide(session, request)
     if not outcome.accepted:
+        # This refusal comes as an ordinary reply.
+        if not outcome.undecided and (ledger := LEDGER.get()):
+            ledger.accepted.discard(request.do)
         raise ChangeRefused(outcome)
     session.progress(f"Configuration version {outcome.version} is active on all members.")
     for reason in outcome.reasons:

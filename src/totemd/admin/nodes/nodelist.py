@@ -107,19 +107,8 @@ def remove_node(
             spare_quorum_in_removal(session, each.nodeid)
     with evacuated(session, node, timeout_s, moves=force):
         action = "stopping the node's daemon, then removing the node" if force else "removing the node"
-        before = session.daemon.status()
         session.progress(f"{action}, waiting up to {timeout_s:g} s")
-        try:
-            found = session.ask(requests.cluster_remove(node, force=force), timeout_s)
-        except CommandError as error:
-            # A removal has several steps, and a later ring can commit the step during which quorum was lost.
-            if before.quorate and before.configuration and before.configuration.cluster_id:
-                after = session.daemon.config_show()
-                if error.code == "no_resources" or after.pending or after.version != before.configuration.version:
-                    unknown = CommandError(f"the removal of node {node} may be incomplete: {error}", "open")
-                    unknown.exit_status = error.exit_status
-                    raise unknown from None
-            raise
+        found = session.reconfigure(requests.cluster_remove(node, force=force), timeout_s)
     removal = decode(Removal, found, secrets=replica_setup.secrets(session))
     replica_setup.forget_device(session, removal.nodeid)
     return removal
@@ -139,7 +128,7 @@ def leave(session: Session, timeout_s: Timeout = 60.0) -> Departure:
     spare_quorum_in_removal(session, session.daemon.welcome.nodeid)
     with evacuated(session, None, timeout_s, moves=True):
         session.progress("giving up this node's votes")
-        found = session.ask(requests.cluster_leave(), timeout_s)
+        found = session.reconfigure(requests.cluster_leave(), timeout_s)
         session.progress("waiting for the daemon to stop")
         ended = session.daemon.wait_closed(timeout_s) is not None
     if has_runner(session.socket) and stop_runner():
@@ -187,4 +176,4 @@ def set_node(
     session.require("node_set", "`node set`")
     session.progress(f"checking and applying the change, waiting up to {timeout_s:g} s")
     request = requests.cluster_set_node(node, address=address, link=link or 0, name=name, votes=votes, force=force)
-    return decode(NodeSettings, session.ask(request, timeout_s))
+    return decode(NodeSettings, session.reconfigure(request, timeout_s))

@@ -119,10 +119,12 @@ class Once(ExitStack):
 
     def _finish(self, status: int, error: TotemdError | None) -> None:
         if self._task:
-            from totemd.admin.errors import NOT_APPLIED
+            from totemd.admin.errors import NOT_APPLIED, NoQuorumError
             from totemd.client.errors import CannotConnect
 
             is_void = isinstance(error, CannotConnect) or getattr(error, "code", "") in NOT_APPLIED
+            # Some commands print their refusal themselves.
+            is_void |= error is None and status == NoQuorumError.exit_status
             output, text = self._output.kept.decode(), str(error or "")
             # An id that a person has chosen may be guessed.
             if self._arguments.change_id and re.search(_SECRET, output) and not self._task.has_private_ring():
