@@ -49,7 +49,7 @@ def of_hosts(check: HostCheck, evidence: str) -> Callable[[Measured], list[Findi
             return failures
         if silent := tuple(each.nodeid for each in state.hosts if each.nodeid not in known):
             return [found("unknown.host", silent)]
-        return [passed(f"{evidence} ({len(known)} of {len(state.status.members)} members report)")]
+        return [passed(say("{} ({} of {} members report)", evidence, len(known), len(state.status.members)))]
 
     return condition
 
