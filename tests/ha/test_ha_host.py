@@ -4,6 +4,7 @@ import errno
 import itertools
 import json
 import os
+import select
 import subprocess
 
 import pytest
@@ -122,3 +123,16 @@ def test_a_failed_read_never_hides_what_an_earlier_runner_has_left(tmp_path, mon
     with pytest.raises(OSError, match="open files"):
         presence.read_leftovers()
     assert [one.footprint.escaped for one in presence.read_leftovers().values()] == [[[7, 8]]] * 2
+
+
+@pytest.mark.parametrize(("kill", "output"), [(cgroups.kill_together, b""), (cgroups.kill_processes, b"next step\n")])
+def test_a_script_that_is_killed_together_with_its_child_does_not_go_on(kill, output):
+    with subprocess.Popen(["sh", "-c", "sleep 30 & echo $!; wait; echo next step"], stdout=subprocess.PIPE) as script:
+
+        def child_first():
+            yield int(script.stdout.readline())
+            select.select([script.stdout], [], [], 10 if output else 0.2)
+            yield script.pid
+
+        kill(child_first())
+        assert script.stdout.read() == output

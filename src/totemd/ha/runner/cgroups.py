@@ -75,7 +75,19 @@ def kill_each(cgroup: str, *, spare_stop_commands: bool = False) -> None:
         if not (new := cgroup_processes(cgroup) - seen):
             return
         seen |= new
-        kill_processes(pid for pid in new if not (spare_stop_commands and _is_stop_command(pid)))
+        kill_together(pid for pid in new if not (spare_stop_commands and _is_stop_command(pid)))
+
+
+def kill_together(pids: Iterable[int]) -> None:
+    """Stop processes, then kill them. A script that outlived its child would go on, and might report success."""
+    stopped = []
+    try:
+        for pid in pids:
+            stopped.append(pid)
+            with suppress(OSError):
+                os.kill(pid, signal.SIGSTOP)
+    finally:
+        kill_processes(stopped)
 
 
 def kill_processes(pids: Iterable[int]) -> None:
