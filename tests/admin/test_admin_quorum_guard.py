@@ -24,3 +24,10 @@ def test_without_a_verdict_a_removal_is_refused_and_a_forced_stop_is_not(error):
 
 def test_a_removal_works_with_a_daemon_of_an_older_release():
     spare_quorum_in_removal(failing(Refused("bad_request", "unknown request")), 2)
+
+
+def test_a_removal_waits_for_another_without_counting_against_it():
+    busy, free = Mock(loses_quorum=True, stopping=(3,)), Mock(loses_quorum=False)
+    session = failing([busy, free, free])
+    spare_quorum_in_removal(session, 2)
+    assert [each.args[0].arguments["force"] for each in session.daemon.call.mock_calls] == [False, False, True]

@@ -1,5 +1,6 @@
 """Keeps operations that stop nodes from costing quorum, alone or together. Each counts until its session ends."""
 
+import random
 import time
 from typing import Final
 
@@ -15,6 +16,8 @@ from totemd.record import record
 AGREE_S: Final = 30.0
 FORCED_S: Final = 2.0
 """How long a forced stop waits to learn its effect on quorum."""
+TURN_S: Final = 10.0
+"""How long a removal waits for the stops that are in its way."""
 POLL_S: Final = 0.1
 
 
@@ -43,6 +46,13 @@ def quorum_refusal(text: str) -> CommandError:
 
 def spare_quorum_in_removal(session: Session, nodeid: NodeId) -> None:
     """Refuse to remove a running node if that costs quorum together with a stop. The daemon checks the rest."""
+    # The other stop may be a removal too, which lowers the quorum. A refused intent does not count against it.
+    deadline = time.monotonic() + TURN_S
+    while time.monotonic() < deadline:
+        verdict = _intend(session, nodeid, force=False, must_know=True)
+        if not (verdict.loses_quorum and verdict.stopping):
+            break
+        time.sleep(random.uniform(POLL_S, 5 * POLL_S))
     verdict = _intend(session, nodeid, force=True, must_know=True)
     if verdict.loses_quorum and (verdict.stopping or verdict.paused):
         raise CommandError(f"nothing was changed: {_explain(session, nodeid, verdict)}", "loses_quorum")
