@@ -25,7 +25,7 @@ from worlds.node_world import World
 
 pytestmark = [pytest.mark.realtime, pytest.mark.libraries]
 
-CHAPTER = (Path(__file__).parents[2] / "protocol" / "8-native-socket.md").read_text()
+CHAPTER = (Path(__file__).parents[2] / "protocol" / "08-native-socket.md").read_text()
 
 OTHER_NAMES = {
     "votes": "set_votes",  # "votes" alone would read as a getter

@@ -1,6 +1,6 @@
 """Fixtures that run released versions of totemd with the current one.
 
-protocol/9-proof.md states the compatibility promise.
+protocol/09-proof.md states the compatibility promise.
 """
 
 from collections.abc import Iterator

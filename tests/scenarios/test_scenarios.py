@@ -77,7 +77,7 @@ def test_unknown_commands_are_named() -> None:
 
 
 def test_every_table_row_is_exercised_in_every_state() -> None:
-    chapter = (HERE.parents[1] / "protocol" / "3-membership.md").read_text()
+    chapter = (HERE.parents[1] / "protocol" / "03-membership.md").read_text()
     rows = re.findall(r"^\| \[(MEM-[A-Z]+)\] \|", chapter, re.MULTILINE)
     assert len(rows) == 12
     walked = re.findall(r"^# \[(MEM-[A-Z]+)\] ([A-Z]+)$", (HERE / "state_table.txt").read_text(), re.MULTILINE)

@@ -2,7 +2,7 @@
 
     PYTHONPATH=tests/lab python tests/sim/find_schedules.py [PART OF A FAULT'S NAME ...]
 
-Without arguments all faults are checked. The table in protocol/9-proof.md is updated too.
+Without arguments all faults are checked. The table in protocol/09-proof.md is updated too.
 """
 
 from __future__ import annotations
@@ -24,7 +24,7 @@ from totemd.sim.schedules.shrink import shrink
 if TYPE_CHECKING:
     from collections.abc import Iterator
 
-CHAPTER = Path(__file__).parents[2] / "protocol" / "9-proof.md"
+CHAPTER = Path(__file__).parents[2] / "protocol" / "09-proof.md"
 TABLE_HEAD = "| in | planted fault | must violate one of |\n|---|---|---|\n"
 
 RESEEDS = 50

@@ -8,7 +8,7 @@ from totemd.diagnosis.older import plain_reason
 from totemd.ids import RingId
 from totemd.totem.causes import Cause, CauseKind, Departure, describe
 
-CHAPTER = Path(__file__).parents[2] / "protocol" / "8-native-socket.md"
+CHAPTER = Path(__file__).parents[2] / "protocol" / "08-native-socket.md"
 
 SENTENCES = {
     "node 3 joins": Cause(CauseKind.JOINS, (3,)),
