@@ -61,9 +61,9 @@ def test_the_full_tier_runs_every_test_once():
 @pytest.mark.slow
 @pytest.mark.gate
 def test_the_short_tier_has_the_basic_suite_and_system_tests_of_each_main_area():
-    (basic, gate), (full_basic, system, _) = pytest_arguments(), pytest_arguments("--full")
-    assert basic == full_basic
-    assert set(collected(*gate)) < set(collected(*system))
+    basic, gate = pytest_arguments()
+    assert [basic] == pytest_arguments("--part", "basic")
+    assert set(collected(*gate)) < set(collected("--suite", "system"))
     assert [area for area, part in GATED.items() if not any(part in test for test in collected(*gate))] == []
 
 
@@ -102,6 +102,11 @@ def test_each_requirement_is_locked_for_each_python_of_the_forge(python):
         assert wanted.name == "totemd" or (version and version in wanted.specifier), f"run `make lock` for {wanted}"
 
 
+def test_the_forge_runs_every_part():
+    parts = re.search(r"""'(\["basic".*?\])'""", (ROOT / ".github/workflows/ci.yml").read_text())[1]
+    assert pytest_arguments("--part", *ast.literal_eval(parts)) == pytest_arguments("--full")
+
+
 def test_paths_select_their_tests_of_both_suites():
     (arguments,) = pytest_arguments("--full", "./tests/witness/", __file__)
     assert arguments[-2:] == ["tests/witness", "tests/test_tiers.py"]
@@ -109,7 +114,11 @@ def test_paths_select_their_tests_of_both_suites():
 
 
 @pytest.mark.parametrize(
-    "line", ["--ful", "full", "''", "tests/wire", "--full -k", "--full tests/none", "--full src", "--full tests/.."]
+    "line",
+    [
+        *("--ful", "full", "''", "tests/wire", "--full -k", "--full tests/none", "--full src", "--full tests/.."),
+        *("--part", "--part ring", "--part ''", "--part 'rings services'", "--part tests/wire", "--full --part rings"),
+    ],
 )
 def test_wrong_arguments_are_refused(line):
     done = run("bash", ".ci/run", "--dry-run", *shlex.split(line))

@@ -39,8 +39,11 @@ jobs:
 
   test:
     runs-on: ubuntu-latest
-    # The short tier needs 20 minutes. The full tier needs hours, and gets the longest time that GitHub allows.
-    timeout-minutes: ${{ (github.event_name == 'schedule' || github.event_name == 'workflow_dispatch') && 360 || 40 }}
+    strategy:
+      fail-fast: false
+      matrix:
+        part: ${{ fromJSON((github.event_name == 'schedule' || github.event_name == 'workflow_dispatch') && '["basic", "components", "rings", "services", "disasters", "hosts", "releases", "kernels"]' || '["short"]') }}
+    timeout-minutes: ${{ matrix.part == 'short' && 40 || 120 }}
     container:
       # The tests compare totemd with Debian 12's corosync. They need privileges for namespaces and FUSE mounts,
       # and an init process that reaps the daemons they kill.
@@ -54,4 +57,4 @@ jobs:
           fetch-depth: 0
           persist-credentials: false
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - run: .ci/run ${{ (github.event_name == 'schedule' || github.event_name == 'workflow_dispatch') && '--full' || '' }}
+      - run: .ci/run ${{ matrix.part != 'short' && format('--part {0}', matrix.part) || '' }}
