@@ -13,7 +13,7 @@ from totemd.cli.ctl import build_parser
 from totemd_lab.requirements import require
 
 PACKAGING = Path(__file__).parents[2] / "packaging"
-PAGE = Path(__file__).parents[2] / "docs" / "installation.md"
+PAGE = Path(__file__).parents[2] / "docs" / "dependent-units.md"
 REPLACING = Path(__file__).parents[2] / "src" / "totemd" / "cli" / "corosync.service"
 UNITS = (
     *("totemd.service", "totemd-files.service", "totemd-quorum.service", "totemd-quorum.target", "corosync.service"),
@@ -188,10 +188,10 @@ def test_sysctl_is_what_the_sockets_ask_for() -> None:
 
 
 def test_docs_list_every_file_and_their_example_unit_is_valid(units: Path) -> None:
-    page = PAGE.read_text()
+    page, reference = PAGE.read_text(), PAGE.with_name("host-reference.md").read_text()
     for directory in ("systemd", "sysusers.d", "tmpfiles.d", "sysctl.d", "needrestart"):
         for file in (PACKAGING / directory).iterdir():
-            assert f"`{directory}/{file.name}`" in page
+            assert f"`{directory}/{file.name}`" in reference
     example = re.search(r"^```ini\n# /etc/systemd/system/(\S+)\n(.*?)^```", page, re.MULTILINE | re.DOTALL)
     assert example is not None
     (units / example[1]).write_text(re.sub("^ExecStart=.*", "ExecStart=/bin/true", example[2], flags=re.MULTILINE))

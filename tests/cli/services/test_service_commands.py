@@ -270,5 +270,5 @@ def test_services_move_before_their_node_is_removed_and_status_works_without_quo
 
 
 def test_the_manual_explains_every_state():
-    page = (Path(__file__).parents[3] / "docs/services.md").read_text().lower()
+    page = (Path(__file__).parents[3] / "docs/service-reference.md").read_text().lower()
     assert [state for state, text in STATES.items() if f"| `{state}` | {text}. |" not in page] == []

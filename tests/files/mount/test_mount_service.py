@@ -26,7 +26,7 @@ ExecReload=cat {CONF}
 
 
 def documented(unit):
-    page = (ROOT / "docs/installation.md").read_text()
+    page = (ROOT / "docs/dependent-units.md").read_text()
     return re.search(rf"^# /etc/systemd/system/{unit}\n(.*?)^```", page, re.MULTILINE | re.DOTALL)[1]
 
 
