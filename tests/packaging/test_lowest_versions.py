@@ -1,7 +1,6 @@
 """The oldest dependency versions that pyproject.toml allows must work, since pip will not upgrade them."""
 
 import os
-import re
 import subprocess
 import sys
 import tomllib
@@ -26,7 +25,7 @@ def environment(tmp_path_factory):
     tmp_path = tmp_path_factory.mktemp("oldest")
     project = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]
     wanted = [*project["optional-dependencies"]["web"], *project["dependencies"]]
-    oldest = [re.sub(">=", "==", requirement) for requirement in wanted]
+    oldest = [requirement.partition(",")[0].replace(">=", "==") for requirement in wanted]
     assert all("==" in requirement for requirement in oldest)
     install = [sys.executable, "-m", "pip", "install", "--quiet", "--disable-pip-version-check", "--target", tmp_path]
     install.append("--no-compile")  # most of it is never used

@@ -1,6 +1,8 @@
 """A request that arrives while the server closes its connection is either answered or not carried out."""
 
+import inspect
 import os
+import re
 from functools import partial
 
 import pytest
@@ -8,12 +10,18 @@ import trio
 import trio.testing
 from hypercorn.app_wrappers import ASGIWrapper
 from hypercorn.config import Config
+from hypercorn.trio.tcp_server import TCPServer
 from hypercorn.trio.worker_context import WorkerContext
 
 from totemd.web.connection_quota import ConnectionQuota
 from totemd.web.http.connection import Connection
 
-pytestmark = pytest.mark.realtime
+pytestmark = [pytest.mark.realtime, pytest.mark.libraries]
+
+
+@pytest.mark.parametrize("name", [name for name in vars(Connection) if re.match("_[a-z]", name)])
+def test_hypercorn_calls_the_private_methods_that_we_override(name):
+    assert f"self.{name}(" in inspect.getsource(TCPServer)
 
 
 async def race(closer, is_reused, lead_ticks):
