@@ -13,11 +13,13 @@ RUN apt-get update \
     && apt-get install --yes --no-install-recommends python3 python3-venv \
     && if [ "$COMPILE" != 0 ]; then apt-get install --yes --no-install-recommends gcc libc6-dev python3-dev; fi
 WORKDIR /source
-COPY pyproject.toml hatch_build.py README.md LICENSE ./
+COPY pyproject.toml constraints.txt hatch_build.py README.md LICENSE ./
 COPY protocol/totemd_protocol protocol/totemd_protocol
 COPY packaging packaging
 COPY src src
 COPY docs docs
+# Unlike pip's options, these also reach the build tools.
+ENV PIP_CONSTRAINT=constraints.txt PIP_BUILD_CONSTRAINT=constraints.txt
 # pip compiles to bytecode, which an unprivileged process could not store later.
 RUN python3 -m venv /opt/totemd \
     && TOTEMD_COMPILE=$COMPILE /opt/totemd/bin/pip install --no-cache-dir ".[web]" \

@@ -20,6 +20,7 @@ from pathlib import Path
 
 from totemd import __version__
 from totemd_lab.configuration import Member, RingSettings, corosync_conf
+from totemd_lab.constraints import assert_locked
 from totemd_lab.page import LOOK
 from totemd_lab.places import Bridge, LabError, Namespace, Process
 from totemd_lab.waiting import wait_until
@@ -239,6 +240,7 @@ def play_tickets(containers: Sequence[Container]) -> None:
         do(one, "totemctl", "cluster", "join", ticket, "--node-name", one.member.name, "--no-start")
         one.start()
         expect(containers[:count], list(range(1, count + 1)))
+    assert_locked(do(first, "sh", "-c", "ls /opt/totemd/lib/*/site-packages"))
     do(first, "totemctl", "cluster", "rotate-key")
     expect(containers, [1, 2, 3])
     print("ok: two have joined by tickets, and all three have a new key", flush=True)

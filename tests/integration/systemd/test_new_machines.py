@@ -15,6 +15,7 @@ import pytest
 from test_service_replaces_corosync import place_of_resource, running
 
 from totemd_lab.booted import ROOT, BootedCluster, BootedNode
+from totemd_lab.constraints import CONSTRAINTS, assert_locked
 from totemd_lab.requirements import refuse
 from totemd_lab.waiting import wait_until
 
@@ -83,8 +84,8 @@ def brought(tmp_path_factory: pytest.TempPathFactory) -> Path:
     directory = tmp_path_factory.mktemp("brought")
     fetched(PYTHON, "-m", "venv", directory / "python")
     wheels = directory / "wheels"
-    pip = ("env", "TOTEMD_COMPILE=0", directory / "python/bin/pip")
-    fetched(*pip, "wheel", "--quiet", "--wheel-dir", wheels, f"{ROOT}[web]", "hatchling>=1.27", "shtab>=1.14.2")
+    pip = ("env", "TOTEMD_COMPILE=0", directory / "python/bin/pip", "wheel", "--quiet")
+    fetched(*pip, "--constraint", CONSTRAINTS, "--wheel-dir", wheels, f"{ROOT}[web]", "hatchling", "shtab")
     shutil.rmtree(directory / "python")
     for name in ("packages", "lists"):
         (directory / name / "partial").mkdir(parents=True)
@@ -108,6 +109,7 @@ def machines(brought: Path) -> Iterator[list[BootedNode]]:
             shutil.copytree(brought, machine.out, dirs_exist_ok=True)
         on_each(made, lambda machine: told(machine, FORGET))
         on_each(made, lambda machine: told(machine, INSTALL))
+        assert_locked(told(made[0], "ls /opt/totemd/lib/*/site-packages"))
         yield made
 
 
