@@ -1,5 +1,10 @@
 """Inject random incidents into real clusters, and score the health checks and `totemctl why`.
 
+Each run draws 2 to 5 nodes and one or two incidents. No node may report OK while its test message or write has been
+failing for more than 5 s. After 30 s, `why` must name the cause and nodes of a current incident first in nine runs of
+ten, and say "unknown" in the rest. Overload is imitated by suspending the daemon, slow disks and clock jumps by a
+preloaded library. A daemon that keeps stalling for just under the failure timeout can be taken for a one-way cut.
+
 Needs root, nftables, gcc, corosync-qnetd and corosync-qdevice. The nodes run in network namespaces, so no traffic
 leaves the host. Exit status: 0 passed, 1 failed, 2 usage error.
 """
