@@ -1,9 +1,5 @@
-"""The web UI in chromium: management tasks on a real cluster, 32 nodes, phones, the keyboard, and axe's checks.
+"""The web UI in chromium: management tasks on a real cluster, 32 nodes, phones, the keyboard, and axe's checks."""
 
-SCREENSHOTS=DIRECTORY saves a picture of every page that is checked.
-"""
-
-import os
 import shutil
 import subprocess
 from itertools import permutations
@@ -76,8 +72,6 @@ def check(page, name):
     for screen, (width, height, scheme) in SCREENS.items():
         page.set_viewport_size({"width": width, "height": height})
         page.emulate_media(color_scheme=scheme)
-        if directory := os.environ.get("SCREENSHOTS"):
-            page.screenshot(path=f"{directory}/{name}-{screen}.png", full_page=True, caret="initial")
         violations = page.evaluate("axe.run({resultTypes: ['violations']}).then(found => found.violations)")
         assert [(each["id"], each["nodes"][0]["html"]) for each in violations] == [], (name, screen)
         assert page.evaluate("document.documentElement.scrollWidth") <= width, (name, screen)

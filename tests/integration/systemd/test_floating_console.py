@@ -1,12 +1,17 @@
-"""In chromium, each button that can move the console's own address acts once, and the page comes back by itself."""
+"""In chromium, each button that can move the console's own address acts once, and the page comes back by itself.
+
+SCREENSHOTS=docs retakes the manual's pictures, after MINUTES of traffic. MINUTES=60 fills the charts.
+"""
 
 import json
+import os
 import shlex
 import shutil
 from contextlib import ExitStack, closing
 
 import pytest
 
+from totemd_lab import faults
 from totemd_lab.booted import NAMES
 from totemd_lab.failover.clusters import WebServers
 from totemd_lab.places import Namespace
@@ -16,6 +21,7 @@ pytestmark = [pytest.mark.root, pytest.mark.systemd, pytest.mark.timeout(900)]
 
 ADDRESS = "192.0.2.10"
 URL = f"https://{ADDRESS}:5480"
+MINUTES = int(os.environ.get("MINUTES", "0"))
 
 # The first reply to each change is lost, and its repeat comes when the address has had time to move.
 LOSE_REPLIES = """
@@ -44,6 +50,14 @@ def open_browser(stack, cluster, directory):
     page = stack.enter_context(closing(browser)).new_page()
     page.set_default_timeout(90_000)
     return page
+
+
+def log_in(page, cluster):
+    created = json.loads(cluster.shell("tope", "totemctl --json token create alice --role admin"))
+    page.goto(URL)
+    page.get_by_label("API token").fill(created["token"])
+    page.get_by_role("button", name="Log in", exact=True).click()
+    page.locator("#logout").wait_for()
 
 
 @pytest.mark.parametrize("script", ["0", LOSE_REPLIES], ids=["plain", "lost replies"])
@@ -146,10 +160,7 @@ def test_each_button_acts_once_and_the_page_comes_back(tmp_path, script):
         page = open_browser(stack, cluster, tmp_path)
         page.on("pageerror", lambda error: errors.append(error))
         page.add_init_script(script)
-        page.goto(URL)
-        page.get_by_label("API token").fill(json.loads(ctl("--json token create alice --role admin"))["token"])
-        click("Log in")
-        page.locator("#logout").wait_for()
+        log_in(page, cluster)
 
         act("/services", "Stop", "hake", "console", meanwhile=start_again)
         act("/services", "Move to ling", "ling")
@@ -199,3 +210,43 @@ def test_each_button_acts_once_and_the_page_comes_back(tmp_path, script):
         page.locator("#action-run").click()
         assert "quorum" in end_of_task(action, "failed")
         assert (holders(), errors) == (["ling"], [])
+
+
+@pytest.mark.timeout(900 + 60 * MINUTES)
+def test_the_overview_shows_what_the_manuals_screenshots_do(tmp_path):
+    if not all(map(shutil.which, ("nginx", "chromium"))):
+        refuse("needs the packages nginx and chromium")
+    directory = os.environ.get("SCREENSHOTS", tmp_path)
+    writer = "[Service]\nExecStart=bash -c 'while sleep 0.$RANDOM; do date >/etc/totemd/shared/last-job; done'\n"
+    with ExitStack() as stack:
+        cluster = WebServers(stack)
+        for host in cluster.nodes:
+            host.add_fuse()
+            cluster.shell(host.name, "install -Dm644 /dev/stdin /etc/systemd/system/jobs.service", writer)
+        cluster.create_cluster(NAMES, failure_timeout_s=5)
+        cluster.add_subnet()
+        for words in (
+            "files wait",
+            f"service add console --address {ADDRESS}/24 --prefer hake",
+            "web enable",
+            "service add jobs --unit jobs.service --prefer ling",
+            "service add web --unit nginx.service --address 192.0.2.11/24 --prefer tope",
+        ):
+            cluster.shell("hake", f"totemctl {words}")
+        page = open_browser(stack, cluster, tmp_path)
+        log_in(page, cluster)
+        page.get_by_role("cell", name="running").nth(2).wait_for()
+        for wait_ms in [0] + [60_000] * MINUTES:
+            page.wait_for_timeout(wait_ms)
+            height = page.locator("#checks").bounding_box()["y"]
+            clip = {"x": 0, "y": 0, "width": 1280, "height": height}
+            page.screenshot(path=f"{directory}/web-cluster.png", full_page=True, clip=clip, caret="initial")
+
+        page.set_viewport_size({"width": 375, "height": 880})
+        page.emulate_media(color_scheme="dark")
+        faults.power_off(cluster, cluster.node("tope"))
+        page.get_by_role("row").filter(has_text="192.0.2.11").filter(has_text="running", has_not_text="tope").wait_for()
+        page.wait_for_timeout(15_000)  # Let the diagnosis settle.
+        page.reload()
+        page.get_by_text("2 of 3 votes").first.wait_for()
+        page.screenshot(path=f"{directory}/web-phone.png", caret="initial")
