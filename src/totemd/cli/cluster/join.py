@@ -1,4 +1,4 @@
-"""`totemctl cluster join`: add this host to a cluster, using a one-time credential (ticket) issued by a member.
+"""`totemctl cluster join`: add this host to a cluster, using a credential (ticket) issued by a member.
 
 The protocol logic is in `managed.join.joiner`. This module does the I/O: connecting to the member, testing the network,
 writing files and starting the daemon.

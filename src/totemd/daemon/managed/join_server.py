@@ -1,6 +1,6 @@
 """The TLS server that a new node contacts to be added to the cluster.
 
-The server runs only while a join ticket (a one-time credential) is valid. To resist denial of service, it limits the
+The server runs only while a join ticket (a credential) is valid. To resist denial of service, it limits the
 number and duration of connections, and the size of the first message. At the connection limit, an unauthenticated
 connection is dropped to make room.
 

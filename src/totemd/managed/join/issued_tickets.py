@@ -114,7 +114,7 @@ class TooManyTickets(Exception):
 
 
 class Tickets:
-    """The join tickets (one-time credentials for new nodes) that this member has issued."""
+    """The join tickets (credentials for new nodes) that this member has issued."""
 
     def __init__(self) -> None:
         self._tickets: dict[bytes, IssuedTicket] = {}
@@ -191,7 +191,7 @@ class Tickets:
     def open_until(self, now: int) -> int:
         """Return the Unix time at which the last of this member's join tickets expires; 0 if none is unexpired.
 
-        A ticket is a new node's one-time credential. The member listens for joining nodes until that time.
+        A ticket is a new node's credential. The member listens for joining nodes until that time.
         """
         return max((ticket.expires for ticket in self._tickets.values() if ticket.expires > now), default=0)
 

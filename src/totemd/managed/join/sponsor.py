@@ -146,7 +146,7 @@ class Sponsor:
         They are the node's public key and, if its join ticket is single-use, the ticket's hash.
         """
         self._claimed = False
-        """Whether the joining node's one-time credential (its ticket) is provisionally marked as used.
+        """Whether the joining node's credential (its ticket) is provisionally marked as used.
 
         This is the case while the cluster decides whether to add the node. A rejection makes the ticket usable again.
         """

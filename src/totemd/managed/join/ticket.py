@@ -51,7 +51,7 @@ class BadTicket(OperatorError):
 
 @record
 class Ticket:
-    """A one-time credential with which a new node is added to the cluster. An existing node issues it.
+    """A credential with which a new node is added to the cluster. An existing node issues it.
 
     `contacts` are the issuer's (IP address, TCP port) pairs. `expires` is Unix time by the issuer's clock. The new node
     may have up to `votes` quorum votes.
