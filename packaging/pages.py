@@ -229,7 +229,7 @@ To change how quickly the cluster excludes a failed host, set `silence` in secti
 """
 
 LIMITS: Final[Sequence[tuple[str, str, str]]] = (
-    ("Nodes in a ring", "PROCESSOR_COUNT_MAX", "designed for 2 to 32; [tested with up to 64](performance.md#64-nodes)"),
+    ("Nodes in a ring", "PROCESSOR_COUNT_MAX", "designed for 2 to 32; tested with up to 32 daemons on one host"),
     ("Votes of a node in a managed cluster", "VOTES_MAX", ""),
     ("Removed nodes that a cluster remembers", "REMOVED_NODES_MAX", "beyond that the oldest is forgotten"),
     ("Lifetime of a ticket", "TICKET_TTL_MAX_S", ""),
@@ -469,7 +469,7 @@ message was dropped. These are the less obvious ones. In a label, "sealed" means
 COMMANDS_HEAD: Final = """\
 # Commands
 
-This page has the same content as `--help` and the man pages. [`totemctl`](#totemctl) is the administration tool,
+This page is generated from `--help`, as the man pages are. [`totemctl`](#totemctl) is the administration tool,
 [`totemd`](#totemd) the daemon, [`totemd-files`](#totemd-files) the store and mount of the shared files, and
 [`totemd-services`](#totemd-services) the runner of highly available services.
 
@@ -486,14 +486,15 @@ A plain number is in seconds, unless the name says `ms`.
 
 ## Exit statuses
 
-The general statuses apply to each `totemctl` command that states no others.
+Every command exits with 64 after a usage error. The general statuses apply to each `totemctl` command that states no
+others.
 
 {statuses}
 
 ## Old spellings
 
-These work as before, with the same options. A node that still runs 0.2.0 lacks `totemctl node` and `totemctl doctor`,
-so advice that is meant for another node uses the old spelling.
+These take the same options. Advice that is meant for another node uses them, because of
+[mixed versions](upgrade.md#mixed-versions).
 
 {spellings}
 """
@@ -506,6 +507,13 @@ EXIT_STATUSES: Final = {
 }
 COMMON_FROM: Final = 8
 """An option that this many commands describe in the same words is described once."""
+LINKED_FROM: Final = 6
+"""A repeated description of this many words becomes a link. A shorter one is quicker to read in place."""
+USAGE_STATUS: Final = re.compile(r",\s64\susage\serror")
+JSON_KEYS: Final = re.compile(r"(?:^.* has these keys:\n+(?:  .*\n+)+)+", re.MULTILINE)
+
+Described = dict[str, manuals.Command]
+"""The command in whose section each text first appeared."""
 
 
 def markdown_text(text: str) -> str:
@@ -542,17 +550,54 @@ def listed_options(command: manuals.Command) -> list[argparse.Action]:
     return [action for action in manuals._own_options(command) if action.help != argparse.SUPPRESS]
 
 
-def notes(command: manuals.Command) -> Iterator[str]:
-    """Yield the paragraphs of a command's epilog, without the exit statuses that the page states once."""
+def command_link(command: manuals.Command, first_word: int = 1) -> str:
+    """Return a link to a command's section, which names the command from `first_word` on."""
+    return f"[`{' '.join(command.words[first_word:] or command.words)}`](#{'-'.join(command.words)})"
+
+
+def repeats_synopsis(block: str, command: manuals.Command) -> bool:
+    """Return whether a block is an example of the bare command, with at most a name."""
+    return bool(re.fullmatch(rf"```text\n{' '.join(command.words)}( [a-z]+)?\n```", block))
+
+
+def notes(command: manuals.Command, described: Described) -> Iterator[str]:
+    """Yield the paragraphs of a command's epilog, without what the page states elsewhere."""
     shared = {markdown_text(text): kind for kind, text in EXIT_STATUSES.items()}
-    for paragraph in help_paragraphs(command.parser.epilog or ""):
-        if paragraph not in shared:
-            yield paragraph
-        elif shared[paragraph] != "general":
-            yield f"Exit status: as for [{shared[paragraph]}](#exit-statuses)."
+    epilog = command.parser.epilog or ""
+    if keys := JSON_KEYS.search(epilog):
+        first = described.setdefault(keys[0], command)
+        if first is not command:
+            epilog = epilog.replace(keys[0], "")
+            yield f"With --json, the output is that of {command_link(first)}."
+    for paragraph in help_paragraphs(epilog):
+        if paragraph in shared:
+            if shared[paragraph] != "general":
+                yield f"Exit status: as for [{shared[paragraph]}](#exit-statuses)."
+        elif not repeats_synopsis(paragraph, command):
+            yield USAGE_STATUS.sub("", paragraph)
 
 
-def command_section(command: manuals.Command, common: Sequence[tuple[str, str]]) -> Iterator[str]:
+def argument_blocks(
+    command: manuals.Command, options: Sequence[argparse.Action], described: Described
+) -> Iterator[str]:
+    """Yield the descriptions of a command's arguments, with links for the options that an earlier command has."""
+    rows = [argument_row(action, command) for action in command.positionals() if action.help]
+    repeated: dict[str, list[str]] = {}
+    for action in options:
+        row = argument_row(action, command)
+        first = described.setdefault(" ".join(row), command)
+        if first is command or len(row[1].split()) < LINKED_FROM:
+            rows.append(row)
+        else:
+            repeated.setdefault(command_link(first), []).append(f"`{action.option_strings[-1]}`")
+    rows += [(", ".join(flags), f"as for {link}") for link, flags in repeated.items()]
+    if len(rows) == 1:
+        yield ": ".join(rows[0])
+    elif rows:
+        yield "\n".join(table(("argument", "description"), rows))
+
+
+def command_section(command: manuals.Command, common: Sequence[tuple[str, str]], described: Described) -> Iterator[str]:
     """Yield the Markdown blocks that describe one command. The options in `common` appear only in its synopsis."""
     parser, name = command.parser, " ".join(command.words)
     options = [action for action in listed_options(command) if argument_row(action, command) not in common]
@@ -562,17 +607,18 @@ def command_section(command: manuals.Command, common: Sequence[tuple[str, str]])
         optional = action.nargs in ("?", "*")
         word = argument_name(action) + (" ..." if action.nargs in ("*", "+") else "")
         synopsis.append(f"[{word}]" if optional else word)
-    if command.children:
-        synopsis.append("COMMAND ...")
     yield f"{'#' * (min(len(command.words), 3) + 1)} {name}"
-    yield f"`{' '.join(synopsis)}`"
+    if synopsis != [name]:
+        yield f"`{' '.join(synopsis)}{' COMMAND ...' if command.children else ''}`"
     yield from help_paragraphs(parser.description or command.brief)
-    if actions := [*command.positionals(), *options]:
-        yield "\n".join(table(("argument", "description"), [argument_row(action, command) for action in actions]))
-    if command.children:
-        rows = [(f"[`{one.words[-1]}`](#{'-'.join(one.words)})", markdown_text(one.brief)) for one in command.children]
+    yield from argument_blocks(command, options, described)
+    if name == "totemctl":
+        # The page's table of contents. A group needs no summaries, because its commands follow it directly.
+        rows = [(command_link(child), markdown_text(child.brief)) for child in command.children]
         yield "\n".join(table(("command", "description"), rows))
-    yield from notes(command)
+    elif command.children:
+        yield f"Commands: {', '.join(command_link(child, -1) for child in command.children)}."
+    yield from notes(command, described)
 
 
 def commands_page() -> str:
@@ -585,14 +631,16 @@ def commands_page() -> str:
     ]
     uses = Counter(argument_row(action, command) for command in commands for action in listed_options(command))
     common = sorted(row for row, count in uses.items() if count >= COMMON_FROM)
-    statuses = [(kind, " ".join(text.split()[2:])) for kind, text in EXIT_STATUSES.items()]
+    statuses = [(kind, " ".join(USAGE_STATUS.sub("", text).split()[2:])) for kind, text in EXIT_STATUSES.items()]
     spellings = [(f"`{old}`", f"[`{new}`](#totemctl-{new.replace(' ', '-')})") for new, old in OLD_SPELLINGS.items()]
     head = COMMANDS_HEAD.format(
         options="\n".join(table(("option", "description"), common)),
         statuses="\n".join(table(("kind", "statuses"), statuses)),
         spellings="\n".join(table(("old spelling", "command"), spellings)),
     )
-    return head + "".join(f"\n{block}\n" for command in commands for block in command_section(command, common))
+    described: Described = {}
+    blocks = [block for command in commands for block in command_section(command, common, described)]
+    return head + "".join(f"\n{block}\n" for block in blocks)
 
 
 OPERATIONS_HEAD: Final = """\
@@ -603,18 +651,55 @@ Each management operation has one implementation, which `totemctl`, the [HTTP AP
 
 """
 
+OPERATION_NAMES: Final = {
+    "cluster invite --replace NODE": "Replace a node",
+    "node remove NODE": "Remove a node",
+    "node set NODE": "Change a node",
+    "node readmit NODE": "Readmit a node",
+    "node drain NODE": "Drain a node",
+    "node undrain NODE": "Undrain a node",
+    "node usage": "Show the hosts' usage",
+    "reload": "Reload the configuration",
+    "token create NAME": "Create an API token",
+    "token list": "List the API tokens",
+    "token revoke NAME": "Revoke an API token",
+    "firewall status": "Show the firewall",
+    "cluster config diff FILE": "Compare configurations",
+    "cluster config validate FILE": "Validate a configuration",
+    "cluster config rollback VERSION": "Roll back the configuration",
+    "cluster link list": "List the links",
+    "cluster witness status": "Show the witness",
+    "cluster witness takeover": "Take over the witness's vote",
+    "cluster recover": "Recover the cluster",
+    "files rm PATH": "Delete a file",
+    "files mv PATH TO": "Move a file",
+    "files ln TO PATH": "Create a symbolic link",
+    "service set NAME": "Edit a service",
+    "service start NAME": "Start a service",
+    "service stop NAME": "Stop a service",
+    "service restart NAME": "Restart a service",
+    "service move NAME NODE": "Move a service",
+    "service remove NAME": "Remove a service",
+    "service takeover NAME": "Take over a service",
+    "service maintenance on NAME": "Begin a service's maintenance",
+    "service maintenance off NAME": "End a service's maintenance",
+}
+"""Full names, by command, for the titles that are clear only beside their object in the web UI."""
+
 
 def operations_page() -> str:
     """Return the text of docs/operations.md."""
-    remote, local = [], []
+    remote = []
+    local: dict[str, list[tuple[str, str]]] = {}
     for each in catalogue.declarations():
-        named = (each.title, f"`totemctl {each.command}`" if each.command else "")
+        named = (OPERATION_NAMES.get(each.command, each.title), f"`totemctl {each.command}`" if each.command else "")
         if each.local:
-            local.append((*named, each.local))
+            local.setdefault(each.local, []).append(named)
         else:
             remote.append((*named, f"`{(each.node_route or each.route).replace('*', '')}`", each.role))
     lines = [*table(("operation", "command", "route", "role"), remote), "", "## Only on the host", ""]
-    lines += ["No API token can run these, whatever its role.", "", *table(("operation", "command", "reason"), local)]
+    rows = [(*named, "As above." if at else reason) for reason, same in local.items() for at, named in enumerate(same)]
+    lines += ["No API token can run these, whatever its role.", "", *table(("operation", "command", "reason"), rows)]
     return OPERATIONS_HEAD + "\n".join(lines) + "\n"
 
 

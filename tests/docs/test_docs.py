@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 
+import manuals
 import pages
 from totemd import __version__
 from totemd.cli import ctl
@@ -43,6 +44,24 @@ def name_of(path: Path) -> str:
 @pytest.mark.parametrize("name", pages.PAGES)
 def test_generated_pages_are_up_to_date(name: str) -> None:
     assert (ROOT / "docs" / name).read_text() == pages.PAGES[name](), "run `make pages`"
+
+
+def test_each_option_is_described_in_its_section_or_one_link_away() -> None:
+    parts = re.split(r"^##+ (.*)$", (ROOT / "docs/commands.md").read_text(), flags=re.M)
+    sections = {heading.replace(" ", "-"): text for heading, text in zip(parts[1::2], parts[2::2], strict=True)}
+    for command in (command for program in manuals.programs().values() for command in program.walk()):
+        own = sections["-".join(command.words)]
+        for action in pages.listed_options(command):
+            flag = action.option_strings[-1]
+            places = ["Common-options", *re.findall(rf"`{flag}`.* as for .*\(#(.*)\)", own)]
+            assert flag in own, command.words
+            assert pages.argument_row(action, command)[1] in own + "".join(sections[place] for place in places)
+
+
+def test_each_operation_has_its_own_name_with_an_object() -> None:
+    names = re.findall(r"^\| ([A-Z].*?) \|", (ROOT / "docs/operations.md").read_text(), re.M)
+    assert [name for name in names if " " not in name or names.count(name) > 1] == []
+    assert set(pages.OPERATION_NAMES.values()) <= set(names)
 
 
 def test_each_supported_key_is_documented() -> None:

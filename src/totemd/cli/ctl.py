@@ -98,7 +98,7 @@ the renewal. To be safe, set --lease to more than twice the failover time shown 
 cluster without a witness, the lock is still lost if the other node stays down.
 
 With a shorter --lease, the lock usually still survives another node's failure or pause, provided that:
-  - all nodes run totemd and totemd-files 0.2.0 or later,
+  - all nodes run totemd and totemd-files,
   - heartbeat failure detection is on (no node has totem.silence set to 0),
   - this node reaches a majority of the votes, not counting a quorum device, and
   - this node reaches at least half of the replicas of the shared files.
@@ -188,7 +188,7 @@ def build_parser(words: Collection[str] | None = None, *, old_spellings: bool = 
     # The parsers of `cluster`, `files`, `web` and `alerts` are large, so skipping them speeds up startup.
     parser = Parser(
         prog="totemctl",
-        description="Query and control totemd on this host: membership, votes, messages, configuration map.",
+        description="Set up, inspect and manage a totemd cluster: its nodes, quorum, services, shared files and locks.",
         epilog=_EPILOG,
         formatter_class=partial(GroupedHelp, groups=_COMMAND_GROUPS),
         parents=[common_options(default=True)],
@@ -501,7 +501,7 @@ The value of "cause" is one of:
   excluded     this node is kept out of the ring because of bad links
   lease        enough votes are present, but too few nodes confirm theirs
   disk         a node cannot write to its disk
-  loss         the network loses packets, or the token is lost repeatedly
+  loss         the network loses packets, or the ring token is lost repeatedly
   overload     a daemon stalled under high load, or stalls repeatedly
   frozen       a daemon stalled for a while, with no sign of high load
   no_quorum    this node has no quorum, and no more specific cause applies
@@ -520,7 +520,7 @@ healthy cluster, it can be the kind of the last change in `totemctl history`."""
         "report",
         "cli.monitoring.report:report",
         "collect diagnostics for a bug report",
-        "Write an archive with state, counters, history, recent token activity, this node's configuration and the\n"
+        "Write an archive with state, counters, history, ring token activity, this node's configuration and the\n"
         "end of its log. Keys and tickets are omitted; names and addresses are included.",
         """\
 Create a report on each affected node soon after the incident, because the record of the ring's token activity covers

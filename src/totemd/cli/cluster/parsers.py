@@ -68,7 +68,7 @@ states:
   never    configured, but not seen since this daemon started
   removed  removed from the cluster; cannot return with its old identity
 
-The version is unknown for absent nodes, and for those that run corosync or a totemd before 0.2.0. --json always
+The version is unknown for absent nodes, and for those that do not report it, such as corosync. --json always
 includes the versions.""",
     )
     nodes.add_argument("--all", action="store_true", help="include absent and removed nodes")
