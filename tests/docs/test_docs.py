@@ -95,6 +95,17 @@ def test_links_resolve(page: Path) -> None:
         assert not anchor or anchor in anchors(target), link
 
 
+def test_the_evidence_of_the_guarantees_exists() -> None:
+    evidence = (ROOT / "docs/guarantees.md").read_text().partition("\n## Evidence\n")[2].partition("\n## ")[0]
+    tests, properties = re.findall(r"`(test[^`]*)`", evidence), re.findall(r'"[^"]+"', evidence)
+    assert tests
+    assert properties
+    known = {name for path in ROOT.glob("tests/**/test_*.py") for name in (path.name, name_of(path.parent))}
+    assert set(tests) - known == set()
+    simulator = "".join(path.read_text() for path in ROOT.glob("src/totemd/sim/**/*.py"))
+    assert [name for name in properties if name not in simulator] == []
+
+
 def commands(page: Path) -> Iterator[list[str]]:
     """Extract the arguments of each totemctl and totemd command on a page."""
     text = page.read_text()

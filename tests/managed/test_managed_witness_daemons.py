@@ -96,6 +96,17 @@ def test_a_restarted_witness_waits_for_the_holder():
     assert witness.ask(A, FIRST) is Result.OK
 
 
+def test_a_restart_of_the_witness_begins_the_wait_of_another_host_again():
+    witness = Witness()
+    witness.ask(A, FIRST, Action.CLAIM)
+    witness.now += 100
+    witness.restart()
+    witness.now += 119
+    assert witness.ask(A, OTHER_HOST, Action.CLAIM) is Result.MOVED
+    witness.now += 1
+    assert witness.ask(A, OTHER_HOST, Action.CLAIM) is Result.OK
+
+
 def test_the_other_node_speaks_for_an_original_that_cannot_reach_the_witness():
     witness = Witness()
     witness.ask(A, SECOND)
@@ -125,12 +136,13 @@ def test_a_removed_node_is_refused_whoever_has_the_vote(holder, action):
 
 
 @pytest.mark.parametrize("order", [(A, B), (B, A)])
-def test_the_holder_wins_if_both_nodes_have_removed_each_other(order):
+@pytest.mark.parametrize("is_held", [False, True])
+def test_the_holder_or_else_the_first_wins_if_both_nodes_have_removed_each_other(order, is_held):
     witness, daemons = Witness(), {A: FIRST, B: PEER}
-    witness.ask(B, PEER, Action.CLAIM)
+    witness.ask(B, PEER, Action.CLAIM if is_held else Action.POLL)
     for key in order * 2:
         witness.ask(key, daemons[key], removed=A if key == B else B, removed_in=6)
-    assert witness.record.removed == (A,)
+    assert witness.record.removed == (A if is_held else order[1],)
 
 
 def test_a_restored_node_cannot_remove_a_later_member():

@@ -1,6 +1,7 @@
 """Removed nodes and clones in the simulator (chapter "Identity"). The tests play the hosts that must not serve."""
 
 from functools import partial
+from math import inf
 from random import Random
 
 import pytest
@@ -10,8 +11,11 @@ from totemd.managed.editing.provisional import ProvisionalAddress
 from totemd.managed.witness_daemons import IN_CONTACT_S, Daemons
 from totemd.node.links.admission import Admission
 from totemd.node.standing.removal import REMOVED_FILE, Removal
+from totemd.node.standing.seniority import Seniority
 from totemd.node.standing.standing import Standing
+from totemd.seal.keys import new_key
 from totemd.sim.administrator.outsiders import Outsider
+from totemd.sim.administrator.recovery import Recovery
 from totemd.sim.administrator.world import AdministeredWorld
 from totemd.sim.history import End, QuorumChanged
 from totemd.sim.schedules.schedule import decode_schedule
@@ -24,7 +28,7 @@ TOTEM = f"cluster_id {1:032x}", "secauth on", "silence 1000", "seqno_unchanged_c
 
 
 def cluster(nodes, *actions, witness=0, votes="", started=None, founders=None, until=4.0):
-    lines = ["seed 1", f"nodes {nodes}", f"founders {founders or nodes}", f"quorum witness {witness}", "calm 100"]
+    lines = ["seed 1", f"nodes {nodes}", f"founders {founders or nodes}", f"quorum witness {witness}", "calm 200"]
     lines += [f"votes {votes or ' '.join('1' * nodes)}", *(f"totem {setting}" for setting in TOTEM)]
     lines += [f"at 0 start {nodeid + 1}" for nodeid in range(started or nodes)] + [f"at {each}" for each in actions]
     world = AdministeredWorld(decode_schedule("\n".join(lines)))
@@ -75,6 +79,13 @@ def test_a_cold_start_waits_only_for_absent_nodes(started, earliest_s):
     assert earliest_s <= first < earliest_s + 0.3
 
 
+def test_a_start_waits_one_failure_timeout_for_a_silent_witness():
+    """[IDENT-3]"""
+    restart = "4 off 1 1", "4 off 2 1", "4 witness_cut 1 50 0", "4 witness_cut 2 50 0", "5 start 1", "5 start 2"
+    first = min(event.time for event in quorum_events(cluster(2, *restart, witness=1, until=7), 5) if event.quorate)
+    assert TIMEOUT_S <= first - 5 < TIMEOUT_S + 0.3
+
+
 def test_a_node_that_joins_a_quorate_ring_does_not_wait():
     assert cluster(5, "3 start 4", started=3, until=3.4).lives[4].node.has_quorum
 
@@ -104,6 +115,44 @@ def test_removed_nodes_tell_each_other_and_stay_out():
     assert [(daemon.was_quorate, daemon.node.context.members) for daemon in daemons] == [
         (False, (n,)) for n in (2, 3, 4)
     ]
+
+
+def test_a_removed_majority_gives_up_when_it_meets_the_survivor():
+    world = cluster(3, "4 recover 1 0 0", "15 split 1|2,3", until=16)
+    began, daemons = world.now, [boot(world, host) for host in world._site.former.values()]
+    run(world, 4)
+    assert [daemon.is_quorate for daemon in daemons] == [True, True]
+    world.network.heal()
+    run(world, 5)
+    assert [(daemon.is_quorate, "removed" in kinds(daemon)) for daemon in daemons] == [(False, True)] * 2
+    assert quorum_events(world, began) == []
+
+
+@pytest.mark.parametrize(("changes", "is_told"), [(7, True), (8, False)])
+def test_a_removed_node_is_told_for_seven_changes_of_the_key(changes, is_told):
+    world = cluster(2, "4 recover 1 0 0", until=16)
+    seal = world.lives[1].node.encrypted_envelope.seal
+    # The removal was the first change.
+    for seed in range(changes - 1):
+        seal.set_keys(seal.keys.sending_with(new_key(Random(seed).randbytes)).settled())
+    daemon = boot(world, world._site.former[2])
+    run(world, 5)
+    assert ("removed" in kinds(daemon)) == is_told
+
+
+def test_two_sides_that_have_removed_each_other_both_stay():
+    """[IDENT-6]. The checkers rightly object to two clusters, so their findings are dropped."""
+    world = cluster(2, "4 split 1|2", until=7)
+    world.violated = lambda *_: None
+    for nodeid in (1, 2):
+        world._terminal.run(Recovery(world._terminal, world._commands, {nodeid}).run(), inf)
+    run(world, 12)
+    assert [life.node.configuration.votes for life in world.living] == [{1: 1}, {2: 1}]
+    world.network.heal()
+    run(world, 15)
+    assert [(life.node.has_quorum, life.node.context.members) for life in world.living] == [(True, (1,)), (True, (2,))]
+    for life in world.living:
+        assert "packets of another ring" in str(life.node.status()["warnings"])
 
 
 def test_a_stale_node_returns_if_its_notice_came_from_a_removed_node():
@@ -249,6 +298,30 @@ def test_a_snapshot_does_not_displace_an_original_that_has_reverted_a_change():
     assert ("clone" in kinds(original), "clone" in kinds(copy)) == (False, True)
 
 
+@pytest.mark.parametrize("is_edited", [False, True])
+def test_a_snapshot_with_more_time_in_quorum_loses_only_to_a_newer_configuration(is_edited):
+    """[IDENT-15]"""
+    world = cluster(1, *["5 edit 1 3000 1"] * is_edited, "8 off 1 1", "20 start 1")
+    connect = keep_apart(world)
+    copy = boot(world, *clones_of(world, [1]))
+    run(world, 19)
+    connect()
+    run(world, 5)
+    assert (world.lives[1].node.has_quorum, copy.is_quorate) == (is_edited, not is_edited)
+
+
+def served_s(world, nodeid):
+    return world.lives[nodeid].node.standing._run().progress.served_ms / 1000
+
+
+def test_a_crash_forgets_at_most_a_minute_of_quorum_until_the_node_meets_a_member():
+    """[IDENT-15]"""
+    world = cluster(2, "130 off 2 1", "130 split 1|2", "131 start 2", "134 heal", until=133)
+    assert 130 - 60 <= served_s(world, 2) < 125
+    run(world, 8)
+    assert served_s(world, 2) >= served_s(world, 1) - 1 > 130
+
+
 def test_a_copy_does_not_become_newer_by_committing_its_address():
     """[IDENT-15]"""
     world = cluster(1, "2 move 1", "6 move 1", until=5.9)
@@ -302,6 +375,10 @@ def test_a_member_with_an_older_disk_enters_only_a_later_ring():
 
 
 PLANTED = [
+    (
+        Mutation("IDENT-15: no catching up", Seniority.met, "max(0, behind_ms)", "0", ()),
+        test_a_crash_forgets_at_most_a_minute_of_quorum_until_the_node_meets_a_member,
+    ),
     (
         Mutation("IDENT-3: no asking", Standing.start, "self._asks_until = until", "pass", ()),
         partial(test_a_cold_start_waits_only_for_absent_nodes, 2, TIMEOUT_S),

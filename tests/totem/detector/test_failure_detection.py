@@ -117,6 +117,13 @@ def test_a_stalled_daemon_is_evicted_after_token_and_consensus():
     assert world.run(30, world.whole)
 
 
+def test_a_stalled_daemon_gets_a_lease_that_is_longer_than_token_and_consensus():
+    world = formed(3, token_ms=1000, silence_ms=5000)
+    stall(world, 2, 20)
+    assert not world.run(5, lambda: went_on_without(world, 2))
+    assert world.run(1, lambda: went_on_without(world, 2))
+
+
 def with_sbd(world, nodeid):
     """Join sbd's process group on a node, and return the client."""
     life, client = world.lives[nodeid], Mock(spec=["push"], push=lambda event: None)
@@ -140,6 +147,13 @@ def test_a_crash_on_a_node_with_sbd_is_noticed_no_sooner_than_by_corosync(silenc
     with_sbd(world, victim)
     # corosync counts from the token's last visit too.
     assert time_until_gone(world, victim, lambda: will(world, world.lives[victim], 0, 0, 0)) > PATIENCE_S - 0.3
+
+
+def test_a_crash_on_a_node_with_sbd_is_noticed_after_one_lease_without_icmp():
+    world = formed(3)
+    with_sbd(world, 2)
+    world.hosts[2].answers = lambda now: False
+    assert 1 < time_until_gone(world, 2, lambda: will(world, world.lives[2], 0, 0, 0)) < 2
 
 
 def test_sbd_delays_neither_a_power_failure_nor_the_crash_of_another_node():
@@ -173,6 +187,22 @@ def test_a_short_outage_causes_no_ring_or_quorum_change(silence_ms, how):
         world.run(PATIENCE_S + 3)
         assert rings(world, began) == set()
         assert not quorum_reported_by(world, began)
+
+
+@pytest.mark.parametrize("victim", [1, 2, 3])
+@pytest.mark.parametrize("safe", [False, True])
+def test_messages_wait_through_a_short_outage(victim, safe):
+    world = formed(3, 3 * victim)
+    began = world.now
+    cut_off(world, victim)
+    for _ in range(9):
+        assert all(world.send(nodeid, safe=safe) for nodeid in world.hosts)
+        world.run(0.11)
+    world.network.heal()
+    world.run(3)
+    assert rings(world, began) == quorum_reported_by(world, began) == set()
+    assert world.heard(1) == world.heard(2) == world.heard(3)
+    assert len(world.heard(1)) == 27
 
 
 @pytest.mark.parametrize("who", ["1|2,3", "1,2|3", "1|2|3"])

@@ -8,7 +8,9 @@ from markers import slow
 from totemd.sim.history import Delivered, GroupChanged, QuorumChanged
 from totemd.sim.schedules.schedule import NetworkPath
 from totemd.totem.sequencing.sequencer import DOMINANT_SCORE
-from worlds.detector_world import events, just_formed, links_of
+from totemd.wire.packets import PacketType
+from worlds.detector_world import cut_off, events, just_formed, links_of
+from worlds.node_world import World
 
 MAJORITY_WRITES = 2
 
@@ -115,3 +117,36 @@ def test_a_burst_after_the_cut_is_not_delivered_with_quorum(writer, silence_ms):
         3, {writer}, writer, seed=0, silence_ms=silence_ms, gap_s=0.0001, size=40, waits=False, prelude=0
     )
     assert len(set(database(world, writer, began)) - set(database(world, 3, began))) <= 1
+
+
+@pytest.mark.parametrize("side", [{1}, *slow({3}, {1, 2})], ids=str)
+def test_safe_messages_that_the_majority_lacks_are_delivered_only_without_quorum(side):
+    world, writer = just_formed(2 * len(side) + 1), max(side)
+    world.run(2)
+    began = world.now
+    world.network.blocked = links_of(world, side, "both")
+    assert world.send(writer, count=5, safe=True) == 5
+    world.run(4)
+    assert (database(world, writer, began), len(world.heard(writer))) == ([], 5)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("writer", [1, 2])
+def test_without_a_sequencer_a_node_that_is_cut_off_gets_back_only_one_token_visit(writer):
+    world = World(3, totem=(("token", "3000"), ("silence", "1000"), ("direct_token", "no")))
+    for nodeid in world.hosts:
+        world.start(nodeid)
+    assert world.run(60, world.whole)
+    world.run(2)
+    began, transmit = world.now, world.transmit
+
+    def cut_behind_the_token(host, target, data, *, unicast):
+        transmit(host, target, data, unicast=unicast)
+        if target == writer and data[3] == PacketType.ORF_TOKEN:
+            cut_off(world, writer)
+
+    world.transmit = cut_behind_the_token
+    write(world, writer, 0.6, 0.005, 40, waits=False)
+    world.run(4)
+    alone = set(database(world, writer, began)) - set(world.heard(3))
+    assert len({event.time for event in events(world, Delivered, began) if event.message in alone}) == 1
