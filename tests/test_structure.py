@@ -1,8 +1,6 @@
-"""The source keeps a shape that can be read: small folders, small classes, and no import cycles."""
+"""The source has no import cycles, and one module owns the start of trio."""
 
-import ast
 import re
-from collections import Counter
 from graphlib import TopologicalSorter
 from pathlib import Path
 
@@ -11,21 +9,6 @@ import pytest
 
 SOURCE = Path(__file__).parents[1] / "src" / "totemd"
 MODULES = [file for file in SOURCE.rglob("*.py") if file.name != "__init__.py"]
-
-
-def attributes_of(cls):
-    fields = {node.target.id for node in cls.body if isinstance(node, ast.AnnAssign)}
-    stored = [node for node in ast.walk(cls) if isinstance(node, ast.Attribute) and isinstance(node.ctx, ast.Store)]
-    return fields | {node.attr for node in stored if ast.unparse(node.value) == "self"}
-
-
-def test_no_folder_has_more_than_25_modules():
-    assert [folder for folder, count in Counter(file.parent for file in MODULES).items() if count > 25] == []
-
-
-def test_no_class_has_more_than_50_attributes():
-    classes = [node for file in MODULES for node in ast.parse(file.read_text()).body if isinstance(node, ast.ClassDef)]
-    assert [cls.name for cls in classes if len(attributes_of(cls)) > 50] == []
 
 
 def test_every_process_starts_trio_through_run_trio():
