@@ -14,17 +14,13 @@ from totemd.ids import NodeId
 from totemd.record import record
 
 TIMEOUT_S: Final = 2.0, 60.0
-"""The (minimum, maximum) seconds that the lock server totemd-files may be silent before totemd disconnects it.
+"""The (minimum, maximum) seconds that the store may be silent before the daemon disconnects it.
 
-A lock expires unless it is renewed within a set time, its lease. Within these bounds, the timeout is half the shortest
-lease on the node.
+Within these bounds, the timeout is half the shortest lease on the node.
 """
 
 POLLS: Final = 4
-"""The number of heartbeats that the lock server totemd-files sends to totemd per watchdog timeout.
-
-If none arrives within that timeout (`Extensions.timeout_s`), totemd considers the server frozen.
-"""
+"""The number of heartbeats that the store sends to the daemon per `Extensions.timeout_s`."""
 
 AGAIN_S: Final = 0.05
 """Seconds between attempts to renew a client's cluster lock without the other nodes.
@@ -69,10 +65,7 @@ class Extensions:
         self._shortest_s = inf
         """The shortest lease, in seconds, among the locks that local clients hold or wait for."""
         self._requested_s = inf
-        """The shortest lease (time until a lock expires), in seconds, that a local client has recently asked for.
-
-        `expect` records each request here, and the periodic call of `review` resets the value to infinity.
-        """
+        """The shortest lease, in seconds, that a local client has asked for since the last `review`."""
 
     @property
     def timeout_s(self) -> float:
@@ -80,7 +73,7 @@ class Extensions:
         return min(max(TIMEOUT_S[0], min(self._shortest_s, self._requested_s) / 2), TIMEOUT_S[1])
 
     def expect(self, lease_s: float) -> None:
-        """Record that a local client is about to request a lock that lasts `lease_s` seconds unless renewed."""
+        """Record that a local client is about to request a lock with a lease of `lease_s` seconds."""
         # A short lease lowers `timeout_s`, so that a hang of this process does not delay the expiry for long.
         self._requested_s = min(self._requested_s, lease_s)
 
@@ -118,10 +111,8 @@ class Extensions:
     def committed(self, name: str, token: int, term: int, submitted_at: float) -> None:
         """Record that the cluster has granted or renewed the lock `name` for a client on this node.
 
-        - `token` is the lock's fencing token.
-        - `submitted_at` is when the request was sent. The lock's time to live starts then.
-        - `term` identifies the uninterrupted period of quorum in which the request was sent. While that period lasts,
-          this node may renew the lock without asking the other nodes.
+        The lease starts at `submitted_at`, when the request was sent. This node may renew the lock locally while `term`
+        lasts.
         """
         # The caller reads `term` from `self.term` before it sends the request.
         lock = self._state.locks.get(name)
@@ -134,7 +125,7 @@ class Extensions:
             del self._held_locks[name]
 
     def may_extend(self, name: str, now: float) -> bool:
-        """Return whether this node may renew the cluster lock `name` locally, without asking the other nodes."""
+        """Return whether this node may renew the lock `name` locally."""
         # The lease must still be running. An unchanged `term` shows that the daemon has kept its quorum lease ever
         # since the cluster last committed an `Acquire` or `Renew` for the lock.
         hold = self._held_locks.get(name)

@@ -52,7 +52,7 @@ class Countdown:
 
 
 class Leases:
-    """This node's timers for freeing cluster locks that are not renewed within their time to live (lease)."""
+    """This node's timers for freeing the locks that are not renewed within their lease."""
 
     # `life` identifies this run of the process. It is a random id, chosen at startup.
 
@@ -63,41 +63,28 @@ class Leases:
         # Only these processes may renew their clients' locks without asking the other nodes, because their hanging
         # would be detected.
         self._watched: frozenset[Member] = frozenset()
-        """The totemd-files processes, on all nodes, that are monitored for hangs by the daemon on their node."""
+        """The stores, on all nodes, that their daemon monitors for hangs."""
         self._members: frozenset[Member] = frozenset()
         self._incarnations: dict[Member, bytes] = {}
-        """The random id that each totemd-files process chose at startup, by (node id, pid), if it has announced that
-        id.
-        """
+        """The incarnation of each store that has announced it."""
         # A process that has left the group stays in the map for as long as its clients hold locks.
         self._member_by_incarnation: dict[bytes, Member] = {}
-        """Maps the random startup id of a totemd-files process to its (node id, pid)."""
+        """The (node id, pid) of each incarnation."""
         self._round = b""
-        """The id of the current replication round, or empty between rounds. A round lasts until membership or quorum
-        changes.
-        """
+        """The id of the current round, or empty between rounds."""
         self._stagger_s = 0.0
         self._due: dict[str, float] = {}
-        """The time at which this node will ask the cluster to expire each lock, by lock name.
-
-        Empty while file replication is suspended, as during a membership change.
-        """
+        """When this node will ask the cluster to expire each lock, by name. Empty between rounds."""
         self._spared: dict[NodeId, float] = {}
         """Until when the locks of each paused node do not expire."""
         self._heap: list[tuple[float, str]] = []
         self._deferred: list[tuple[bytes, Countdown]] = []
-        """Lock expiry times received from other nodes, saved until this node's lock table is up to date.
-
-        Each is stored with its round id. That id changes with membership or quorum, which reveals obsolete entries.
-        """
+        """Other nodes' countdowns, saved until the lock table is up to date. The round's id reveals obsolete ones."""
 
     # Membership
 
     def set_watched(self, members: Collection[Member]) -> None:
-        """Record `members`, the totemd-files processes that their local totemd will disconnect if they hang.
-
-        Only these processes may renew their clients' locks without asking the other nodes.
-        """
+        """Record the stores that their daemon will disconnect if they hang."""
         # They are the members of the cpg group `totemd.locks`.
         self._watched = frozenset(members)
 
@@ -109,7 +96,7 @@ class Leases:
         }
 
     def note_incarnation(self, member: Member, life: bytes) -> None:
-        """Record `life`, the random id that the totemd-files process `member` chose at startup."""
+        """Record the incarnation `life` of the store `member`."""
         self._incarnations[member], self._member_by_incarnation[life] = life, member
 
     def _may_extend(self, incarnation: bytes) -> bool:
@@ -128,7 +115,7 @@ class Leases:
     # Rounds
 
     def round_ended(self) -> None:
-        """Postpone releasing timed-out locks until replication resumes after a membership or quorum change."""
+        """Postpone releasing timed-out locks until the next round."""
         # The timers in `_countdowns` keep running meanwhile.
         self._round, self._due, self._heap = b"", {}, []
         if not self._watched:
@@ -145,10 +132,10 @@ class Leases:
         self._member_by_incarnation = {incarnation: member for member, incarnation in self._incarnations.items()}
 
     def begin(self, round_: bytes, locks: Mapping[str, Lock], later_s: float, now: float) -> None:
-        """Resume releasing timed-out locks, once the local replica is up to date after a membership or quorum change.
+        """Resume releasing timed-out locks, once the local replica is up to date in the round `round_`.
 
-        `round_` identifies the period until the next such change. For locks held on other nodes, this node waits
-        `later_s` extra seconds, so that the nodes do not all request the same release at once.
+        For locks held on other nodes, this node waits `later_s` extra seconds, so that the nodes do not all request the
+        same release at once.
         """
         self._round, self._stagger_s = round_, later_s
         self._countdowns = {name: one for name, one in self._countdowns.items() if name in locks}
@@ -171,11 +158,7 @@ class Leases:
     # Locks
 
     def follow(self, name: str, lock: Lock | None, now: float) -> None:
-        """Update this node's expiry timer for the cluster lock `name`. `lock` is its new state, or None if free.
-
-        A new holder or a renewal restarts the timer. Normally only the holder's node runs a timer. The other nodes
-        start theirs when they lose contact with totemd-files on that node.
-        """
+        """Update this node's expiry timer for the lock `name`. `lock` is its new state, or None if free."""
         known = self._countdowns.get(name)
         if lock is not None and known is not None and known.expire == _expiry(name, lock):
             return
@@ -185,7 +168,7 @@ class Leases:
             self.restart(name, lock, now)
 
     def restart(self, name: str, lock: Lock, now: float) -> None:
-        """Restart the expiry timer of the cluster lock `name`, giving the lock its full time to live (lease)."""
+        """Restart the expiry timer of the lock `name`, with its full lease."""
         holder = lock.holder.life
         self._set(Countdown(now + _wait_s(lock.lease_ms), _expiry(name, lock), holder == self._incarnation, holder))
 

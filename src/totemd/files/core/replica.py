@@ -167,7 +167,7 @@ class Replica:
         """
         self.quorate = False
         self.present: frozenset[bytes] = frozenset()
-        """The ids of the replicas that reported their state after the last change of membership or quorum."""
+        """The ids of the replicas that reported their state in the last round."""
         self.damaged: frozenset[bytes] = frozenset()
         """The ids of the connected replicas that have lost writes from their disks and have not caught up yet."""
         self.marks = Marks()
@@ -190,10 +190,7 @@ class Replica:
         self._members: tuple[Member, ...] = ()
         self._me: Member = (identity.nodeid, 0)
         self._excluded: frozenset[Member] = frozenset()
-        """The file servers (totemd-files processes) that are in the cpg group but are left out of replication.
-
-        When the replicas last compared their states, these did not answer in time or had no quorum.
-        """
+        """The stores in the group that the last round left out, because they were late or had no quorum."""
         self._round = b""
         self._awaited: frozenset[Member] = frozenset()
         self._peers: dict[Member, Peer] = {}
@@ -216,10 +213,7 @@ class Replica:
         It holds the list's version number from the last check that found nothing to do, or -1 to force a check.
         """
         self._begin_in_flight = False
-        """Whether this node has multicast a `Begin` message that the ring has not delivered back to it yet.
-
-        `Begin` asks all replicas to compare their states, so that replication can resume from the newest.
-        """
+        """Whether this node has multicast a `Begin` that the ring has not delivered back to it yet."""
         self._portions = Portions()
         self.capable_lives: frozenset[bytes] = frozenset()
         """The stores that have announced `SLICES` in the member records."""
@@ -281,16 +275,11 @@ class Replica:
         return peer is not None and peer.is_awaited
 
     def nodeid_of(self, life: bytes) -> int:
-        """Return the id of the node that runs the totemd-files process identified by `life`; 0 if the process is
-        gone.
-        """
+        """Return the id of the node whose store has the incarnation `life`; 0 if that store is gone."""
         return next((member[0] for member, peer in self._peers.items() if peer.hello.life == life), 0)
 
     def counts(self, message: Send) -> bool:
-        """Return True if a queued file replication message should still be sent, and False if it is obsolete.
-
-        Most messages become obsolete when the membership or quorum changes.
-        """
+        """Return whether a queued message should still be sent. Most become obsolete when their round ends."""
         return message.round in (b"", self._round)
 
     def replica_set(self) -> ReplicaSet:
@@ -306,10 +295,7 @@ class Replica:
     # Inputs
 
     def view(self, me: Member, members: Collection[Member], now: float) -> None:
-        """Handle a membership change of the cpg group that the file replicas form. `me` is this process.
-
-        Replication is suspended until the `members` have compared their states and agreed on the newest.
-        """
+        """Handle a membership change of the replicas' group, which ends the round. `me` is this process."""
         self.now = now
         self._reassembler.keep(self._members, members)
         self._me, self._members = me, tuple(sorted(members))
@@ -377,16 +363,13 @@ class Replica:
         self._update_replica_set()
 
     def ask_about_witness(self, now: float) -> None:
-        """Ask totemd whether the cluster has a witness, the tie-breaking server for two-node clusters.
-
-        Call this after connecting to totemd, and whenever the configuration changes.
-        """
+        """Ask totemd whether the cluster has a witness. Call this after connecting, and after configuration changes."""
         self.now = now
         self.witness.report_soon(now)
         self._report_to_witness()
 
     def witness_replied(self, reply: StoreView, now: float) -> None:
-        """Handle totemd's report on the witness, the tie-breaker of a two-node cluster.
+        """Handle totemd's report on the witness.
 
         This replica may accept writes without the other node only while this node has the witness's vote.
         """
@@ -559,10 +542,7 @@ class Replica:
         self._send_operations()
 
     def promised(self, epoch: int, now: float) -> None:
-        """Tell the other replicas that this one rejects all ballot numbers below `epoch`, as in a Paxos promise.
-
-        Call this when `epoch` has been saved to disk.
-        """
+        """Tell the other replicas that this one has promised `epoch`. Call this once the promise is on disk."""
         self.now = now
         if self._decision is not None and epoch == self._decision.epoch:
             self._send(Promised(self._round))
@@ -631,10 +611,7 @@ class Replica:
         assert (phase is CURRENT) == (self._me in self._peers and self._peers[self._me].synced)
 
     def _end_round(self, reason: str) -> None:
-        """Suspend replication and block writes. `reason` is the cause to report to clients.
-
-        Incoming operations are ignored until the replicas have compared their states and agreed on the newest.
-        """
+        """Block writes, and ignore incoming operations until the next round. Clients are told `reason`."""
         self._round = b""
         self._awaited = frozenset()
         self._peers = {}
@@ -656,14 +633,11 @@ class Replica:
         self.reads.fail(text)
 
     def _coordinator(self) -> Member:
-        """Return the replica that is responsible for starting the resynchronization of all replicas.
-
-        Of the responsive replicas, the one with the lowest node id is chosen.
-        """
+        """Return the replica that starts the next round: the responsive one with the lowest node id."""
         return next((member for member in self._members if member not in self._excluded), self._me)
 
     def _request_round(self) -> None:
-        """Ask all replicas to compare their states, so that replication can resume from the newest state."""
+        """Ask all replicas to begin a round."""
         self._send(RoundRequest())
         self._arm_round_timer()
 

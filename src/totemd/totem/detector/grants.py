@@ -1,7 +1,6 @@
 """Keeps a node's vote from counting in two rings at once, and tells votequorum whose votes count.
 
-Node A lets node B count A's vote for a limited time. This is called a grant, or quorum lease. During that time, A's
-vote does not count in any ring that excludes B (protocol/, chapter "Quorum lease").
+lease.py defines the quorum lease, or grant, and has the safety argument.
 """
 
 from collections.abc import Collection
@@ -36,10 +35,7 @@ def assume_previous_grants(core: Core, bound_s: float) -> None:
 
 
 def report(core: Core) -> None:
-    """Tell votequorum which members' votes count towards quorum now, and schedule the next check.
-
-    A member's vote counts only for a limited time after that member last confirmed it.
-    """
+    """Tell votequorum which members' votes count towards quorum now, and schedule the next check."""
     detector, lease, membership, now = core.detector, core.detector.lease, core.membership, core.now
     counted: frozenset[NodeId] | None = None
     detector.lease_deadline = inf
@@ -71,8 +67,7 @@ def report(core: Core) -> None:
 def may_grant(core: Core, holder: NodeId) -> bool:
     """Return whether this node may renew the quorum lease of member `holder`.
 
-    A quorum lease lets `holder` count this node's vote for a limited time. A member that this node considers failed
-    gets no renewal.
+    A member that this node considers failed gets no renewal.
     """
     membership = core.membership
     return holder in membership.proc and holder not in membership.failed
@@ -81,8 +76,7 @@ def may_grant(core: Core, holder: NodeId) -> bool:
 def length_s(core: Core, holder: NodeId, asked_at: float) -> float:
     """Return the duration, in seconds, of the quorum lease to give to member `holder`.
 
-    A quorum lease lets `holder` count this node's vote for a limited time. The duration runs from `asked_at`, the time
-    at which `holder` requested the lease.
+    The duration runs from `asked_at`, the time at which `holder` requested the lease.
     """
     # The lease is extended to cover an announced pause of `holder`. It also covers a pause of this node
     # if quorum needs this node's vote. It never exceeds the maximum recorded on disk, because a restarted daemon waits
@@ -98,12 +92,9 @@ def length_s(core: Core, holder: NodeId, asked_at: float) -> float:
 
 
 def release(core: Core, holder: NodeId, ring_seq: int, *, gone: bool = False) -> None:
-    """Record that node `holder` has given up its quorum lease before the lease expired.
+    """Record that node `holder` gave up its quorum lease early, in ring number `ring_seq`.
 
-    A quorum lease lets `holder` count this node's vote for a limited time. While the lease lasts, this node cannot vote
-    in a ring without `holder`.
-
-    `ring_seq` identifies the ring in which `holder` gave up the lease. `gone` means that `holder` has left or crashed.
+    `gone` means that `holder` has left or crashed.
     """
     # Nothing is released if this node has granted `holder` a quorum lease in a newer ring.
     detector = core.detector
@@ -114,11 +105,7 @@ def release(core: Core, holder: NodeId, ring_seq: int, *, gone: bool = False) ->
 
 
 def waits_until(core: Core, candidates: Collection[NodeId]) -> float:
-    """Return the time until which this node delays forming a ring of `candidates`, or -inf for no delay.
-
-    A node that is cut off goes on counting this node's vote for a limited time, called its quorum lease. The delay
-    lasts until the leases of all nodes left out of the new ring have expired.
-    """
+    """Return the time until which this node delays forming a ring of `candidates`, or -inf for no delay."""
     # A quorate node first waits until the quorum leases that it granted to the nodes left out have expired. The wait is
     # not needed for safety. It avoids a brief loss of quorum in the new ring, and lets the other side notice the
     # partition first.
@@ -137,14 +124,12 @@ def waits_until(core: Core, candidates: Collection[NodeId]) -> float:
 def is_covered(core: Core, bound_s: float) -> bool:
     """Return whether this node can safely give out quorum leases that last about `bound_s` seconds.
 
-    A quorum lease lets a peer count this node's vote for a limited time. After a crash, the daemon must wait for its
-    old leases to expire, so it needs to know their length. A length above the configured failure timeout is therefore
-    safe only once it is saved on disk.
+    After a crash, the daemon must wait for its old leases to expire, so it needs to know their length. A length above
+    the configured failure timeout is therefore safe only once it is saved on disk.
 
     When returning False, also start saving `bound_s`.
     """
     # `bound_s` is the failure timeout plus any planned pause (`totemctl node pause`).
-    # A restarted daemon relies on this limit to know how long its earlier leases may remain valid.
     if bound_s > max(core.detector.stored_bound_s, core.parameters.silence_s):
         core.detector.voting.store_bound(bound_s)
     return bound_s <= max(core.detector.stored_bound_s, core.parameters.silence_s)
@@ -153,8 +138,7 @@ def is_covered(core: Core, bound_s: float) -> bool:
 def needed_bound_s(core: Core) -> float:
     """Return the length in seconds of this node's longest quorum lease, without the margin for renewal.
 
-    A quorum lease lets a peer count this node's vote for a limited time. The result is saved on disk, so that a
-    restarted daemon knows how long to wait for its old leases to expire.
+    The result is saved on disk, so that a restarted daemon knows how long to wait for its old leases to expire.
     """
     # The value is a failure timeout plus any planned pause, in seconds. It must cover both existing leases and new
     # ones.
@@ -169,8 +153,7 @@ def needed_bound_s(core: Core) -> float:
 def bound_stored(core: Core, seconds: float) -> None:
     """Record that `seconds`, a new upper bound on the length of quorum leases, has been saved to disk.
 
-    A quorum lease lets a peer count this node's vote for a limited time. A restarted daemon reads the bound to know how
-    long to wait for its old leases to expire.
+    A restarted daemon reads the bound to know how long to wait for its old leases to expire.
 
     The bound is the failure timeout plus any planned pause (`totemctl node pause`); it excludes the renewal margin.
     """

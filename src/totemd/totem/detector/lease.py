@@ -34,11 +34,7 @@ much.
 
 
 class Lease:
-    """Tracks the quorum leases that this node has granted and received.
-
-    A quorum lease from node A allows node B to count A's vote for a limited time. Until the lease ends, A's vote does
-    not count in any ring that excludes B. All times are by this node's clock.
-    """
+    """The quorum leases that this node has granted and received. All times are by this node's clock."""
 
     def __init__(self, me: NodeId) -> None:
         self._me = me
@@ -59,17 +55,10 @@ class Lease:
         # Quorum leases that the member granted before that ring are ignored, because it may have cancelled them while
         # the two nodes were apart.
         self._together_since: dict[NodeId, int] = {}
-        """For each member whose vote may count, the ring sequence number at which it last joined this node's ring.
-
-        This node may count a member's vote only with that member's permission. Permissions from earlier rings are
-        ignored.
-        """
+        """For each member whose vote may count, the ring sequence number at which it last joined this node's ring."""
         self._truncated_at = self._truncated_to = -inf
         self._given: dict[NodeId, tuple[float, int]] = {}
-        """The leases that this node has granted, each of which lets a peer count this node's vote for a limited time.
-
-        Maps the peer's id to (expiry time, sequence number of the ring in which the lease was last renewed).
-        """
+        """The leases that this node has granted, as {holder: (expiry time, ring number of the last renewal)}."""
         # The ring whose token circulates: the installed one, or one in recovery.
         self._token_members: tuple[NodeId, ...] = ()
         self._token_ring_seq = 0
@@ -91,8 +80,8 @@ class Lease:
     def token_begins(self, members: tuple[NodeId, ...], ring_seq: int, length_s: float) -> None:
         """Start renewing quorum leases through the token of the new ring `ring_seq`.
 
-        A quorum lease lets one node count another node's vote for a limited time. Each token rotation renews the leases
-        among `members` for `length_s` seconds. `members` is empty if the ring uses no leases.
+        Each token rotation renews the leases among `members` for `length_s` seconds. `members` is empty if the ring
+        uses no leases.
         """
         self._record_token()
         self._token_members, self._token_ring_seq, self._token_length_s = members, ring_seq, length_s
@@ -100,8 +89,6 @@ class Lease:
 
     def token_arrived(self, now: float, rested_s: float) -> None:
         """Record that the token has completed a rotation, which renews the members' quorum leases.
-
-        A quorum lease lets one node count another's vote for a limited time.
 
         `rested_s` is a lower bound on how long the representative held the idle token before this rotation. It is used
         to calculate when the other members' leases expire.
@@ -118,10 +105,7 @@ class Lease:
         self._passed_at = now
 
     def _record_token(self) -> None:
-        """Renew the quorum leases between this node and the other members, based on the last token rotation.
-
-        A quorum lease lets one node count another's vote for a limited time.
-        """
+        """Renew the quorum leases between this node and the other members, based on the last token rotation."""
         # This is done on demand rather than at each visit, to keep token handling fast.
         self._record_promises()
         if self._token_ring_seq == self._ring_seq:
@@ -141,8 +125,7 @@ class Lease:
     def restarted(self, nodes: Collection[NodeId], until: float, ring_seq: int) -> None:
         """After a restart, assume that all `nodes` hold a quorum lease from this node up to the time `until`.
 
-        A quorum lease lets a peer count this node's vote for a limited time. The restarted daemon no longer knows which
-        peers really hold one.
+        The restarted daemon no longer knows which peers really hold one.
 
         `ring_seq` must exceed every ring sequence number used before the restart, so that a delayed message from an old
         ring cannot cancel these leases.
@@ -174,10 +157,7 @@ class Lease:
             self._given[holder] = max(until, known_until), max(ring_seq, known_seq)
 
     def promised_until(self, holder: NodeId) -> float:
-        """Return when the quorum lease that this node gave to node `holder` expires; -inf if there is none.
-
-        A quorum lease lets `holder` count this node's vote for a limited time.
-        """
+        """Return when the quorum lease that this node gave to node `holder` expires; -inf if there is none."""
         self._record_promises()
         return self._given[holder][0] if holder in self._given else -inf
 
@@ -192,8 +172,7 @@ class Lease:
     def release(self, holder: NodeId, ring_seq: int) -> bool:
         """Cancel the quorum lease of node `holder`, which gave the lease up in ring number `ring_seq`.
 
-        A quorum lease lets `holder` count this node's vote for a limited time. If `holder` has since received a lease
-        in a newer ring, do nothing and return False.
+        If `holder` has since received a lease in a newer ring, do nothing and return False.
         """
         self._record_promises()
         if holder in self._given and ring_seq < self._given[holder][1]:
@@ -206,8 +185,7 @@ class Lease:
     def shorten(self, holder: NodeId, ring_seq: int, until: float) -> None:
         """Make the quorum lease of node `holder` expire no later than the time `until`.
 
-        A quorum lease lets `holder` count this node's vote for a limited time. `holder` announced the earlier expiry in
-        ring number `ring_seq`. A lease from a newer ring is left unchanged.
+        `holder` announced the earlier expiry in ring number `ring_seq`. A lease from a newer ring is left unchanged.
         """
         self._record_token()
         if holder in self._given and ring_seq >= self._given[holder][1]:
@@ -230,12 +208,8 @@ class Lease:
     ) -> None:
         """Update the quorum leases for a newly installed ring of `members`.
 
-        A quorum lease is one node's time-limited promise to another not to vote in a ring without it. This node counts
-        a member's vote only while it has that promise from the member.
-
-        - `stayed`: the members of the transitional configuration. Only their promises to this node remain valid.
-        - `withheld`: the members that cannot vote yet, because they may still be bound by a promise to a node outside
-          the new ring.
+        - `stayed`: the members of the transitional configuration. Only their grants to this node remain valid.
+        - `withheld`: the members that cannot vote yet, because a node outside the new ring may still hold their grant.
         """
         self._record_token()
         self.members, self._ring_seq, self.withheld = members, ring_seq, set(withheld)
@@ -245,10 +219,9 @@ class Lease:
         self.forfeited = False
 
     def receive_grant(self, grantor: NodeId, ring_seq: int, asked_at: float, length_s: float) -> None:
-        """Record a quorum lease, which lets this node count the vote of node `grantor` for `length_s` seconds.
+        """Record a lease of `length_s` seconds that node `grantor` gave in ring number `ring_seq`.
 
-        The lease starts at `asked_at`, the time when this node requested it. `ring_seq` is the number of the ring in
-        which the lease was granted.
+        The lease starts at `asked_at`, the time when this node requested it.
         """
         if grantor in self._together_since and ring_seq >= self._together_since[grantor]:
             self._hold(grantor, asked_at, length_s)
@@ -264,8 +237,7 @@ class Lease:
     def truncate(self, now: float, length_s: float) -> None:
         """Make all quorum leases that this node holds expire within `length_s` seconds.
 
-        A quorum lease is a member's time-limited permission for this node to count its vote. The deadline also applies
-        to leases that this node has already requested but not yet received.
+        The deadline also applies to leases that this node has already requested but not yet received.
         """
         self._truncated_at, self._truncated_to = now, now + length_s * (1 - DRIFT)
         self._held = {nodeid: min(until, self._truncated_to) for nodeid, until in self._held.items()}
@@ -280,11 +252,7 @@ class Lease:
         self._held.pop(grantor, None)
 
     def held_until(self) -> dict[NodeId, float]:
-        """Return the expiry time of the quorum lease that each other member has given to this node, by node id.
-
-        A lease lets this node count that member's vote for a limited time. The expiry time is -inf if there is no
-        lease.
-        """
+        """Return when the lease from each other member expires, by node id; -inf if there is none."""
         self._record_token()
         # This includes the members in `self.withheld`, whose votes do not count yet.
         return {nodeid: self._held.get(nodeid, -inf) for nodeid in self.members if nodeid != self._me}
