@@ -6,7 +6,6 @@ import re
 import signal
 import subprocess
 import sys
-import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from pathlib import Path
@@ -14,8 +13,8 @@ from pathlib import Path
 import pytest
 
 from totemd.cli.developer import demo
-from totemd.cli.developer.demo_cluster import Cluster, Daemon, DemoFailed
-from totemd_lab.loopback import Store, stores
+from totemd.testing import Cluster
+from totemd_lab.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.realtime]
 
@@ -89,12 +88,13 @@ def test_interrupted_demo_cleans_up(directory: Path, number: signal.Signals) -> 
 
 def test_demo_whose_daemon_dies_says_so(directory: Path) -> None:
     with start_demo(directory) as process:
-        victim = int(read_until(process, "== 3.").split()[-1].rstrip(")"))
-        others = [pid for pid in processes_with(str(directory)) if pid != victim]
-        os.kill(others[0], signal.SIGKILL)
+        read_until(process, "== 3.")
+        (alpha,) = directory.glob("*/alpha")
+        for pid in processes_with(str(alpha)):
+            os.kill(pid, signal.SIGKILL)
         _, err = process.communicate(timeout=60)
     assert process.returncode == 1
-    assert re.search(r"--- (alpha|beta) \(exited with status -9\), end of its log:\n.+", err)
+    assert re.search(r"--- totemd on alpha \(exited with status -9\), end of its log:\n.+", err)
     assert "Traceback" not in err
 
 
@@ -123,21 +123,17 @@ def test_a_signal_during_process_startup_is_deferred() -> None:
         os.kill(os.getpid(), signal.SIGTERM)
 
 
-def test_daemon_that_does_not_start_shows_its_log(tmp_path: Path) -> None:
-    daemon = Daemon("alpha", 1, tmp_path)
-    (tmp_path / "corosync.conf").write_text("nonsense {\n")
-    daemon.start()
-    while daemon.running:
-        time.sleep(0.01)
-    with pytest.raises(DemoFailed, match="alpha exited with status 1"):
-        daemon.check_alive()
-    assert "corosync.conf" in daemon.log_tail()
+def test_killed_demo_cleans_up(directory: Path) -> None:
+    with start_demo(directory) as process:
+        read_until(process, "== 2.")
+        process.kill()
+    assert wait_until(lambda: not any(directory.iterdir()) and not processes_with(str(directory)), 20)
 
 
 @contextmanager
-def example(name: str, daemon: Daemon | Store) -> Iterator["subprocess.Popen[str]"]:
+def example(name: str, socket: Path) -> Iterator["subprocess.Popen[str]"]:
     """Run an example until the block ends, and end it with Ctrl-C."""
-    command = [sys.executable, str(EXAMPLES / name), str(daemon.socket)]
+    command = [sys.executable, str(EXAMPLES / name), str(socket)]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as process:
         try:
             yield process
@@ -155,23 +151,15 @@ def type_numbers(process: "subprocess.Popen[str]", *lines: str) -> None:
 
 
 @pytest.mark.slow
-def test_examples_with_real_daemons(directory: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr("tempfile.tempdir", str(directory))
+def test_examples_with_real_daemons() -> None:
     with Cluster() as cluster:
-        for daemon in cluster.daemons:
-            daemon.start()
-        with demo.Signals() as signals:
-            demo.Narrator(signals, as_json=True).wait("the ring", lambda: demo.whole(cluster.daemons))
-        with example("watch_quorum.py", cluster.daemons[0]) as watch:
+        with example("watch_quorum.py", cluster.nodes[0].socket) as watch:
             assert read_until(watch, "quorate").startswith("quorate: 3 of 3 votes")
-        with (
-            stores([daemon.socket for daemon in cluster.daemons], tmp_path) as found,
-            example("replicated_counter.py", found[0]) as first,
-        ):
+        with example("replicated_counter.py", cluster.nodes[0].files_socket) as first:
             read_until(first, "value: 0")
             type_numbers(first, "5", "-2", "nonsense")
             read_until(first, "value: 3")
-            with example("replicated_counter.py", found[1]) as second:
+            with example("replicated_counter.py", cluster.nodes[1].files_socket) as second:
                 read_until(second, "value: 3")
                 type_numbers(second, "4")
                 read_until(second, "value: 7")

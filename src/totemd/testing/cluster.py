@@ -109,6 +109,9 @@ class Cluster:
     directory: Path
     """The temporary directory, which has each node's configuration, state and logs. Only its owner has access."""
 
+    _cluster_name = "testing"
+    _node_names: tuple[str, ...] = tuple(f"node{nodeid}" for nodeid in range(1, NODES_MAX + 1))
+
     def __init__(
         self,
         size: int = 3,
@@ -131,6 +134,7 @@ class Cluster:
         self._wants_witness = witness
         self._totem = {"silence": round(failure_timeout_s * 1000)}
         self._configuration = configuration
+        self._endpoints: dict[str, tuple[str, int]] = {}
         self._sides: list[int] = []
         """The number of the partition that each node is in."""
         self._relay: subprocess.Popen[bytes] | None = None
@@ -150,6 +154,18 @@ class Cluster:
         self._cleanup.close()
 
     def _start(self) -> None:
+        self._prepare()
+        for node in self.nodes:
+            node.start()
+        self.wait()
+        if self._wants_witness:
+            assert self._relay is not None
+            address, port = self._endpoints[self.nodes[0].name]
+            self._add_witness(f"{address.rpartition('.')[0]}.254", port, self._relay.pid)
+            self.wait()
+
+    def _prepare(self) -> None:
+        """Create the directory, the network and the nodes, without starting them."""
         parent = None if len(tempfile.gettempdirb()) <= TMPDIR_BYTES_MAX else "/tmp"
         self.directory = Path(self._cleanup.enter_context(tempfile.TemporaryDirectory(prefix="totemd-", dir=parent)))
         command = [sys.executable, "-I", Path(__file__).with_name("relay.py"), self._size, self.directory]
@@ -159,18 +175,12 @@ class Cluster:
             subprocess.Popen([*map(str, command)], bufsize=0, stdin=pipe, stdout=pipe, stderr=pipe, process_group=0)
         )
         self._cleanup.callback(self._relay.kill)
-        endpoints = {f"node{nodeid}": endpoint for nodeid, endpoint in enumerate(self._ask_relay(""), 1)}
+        endpoints = self._endpoints = dict(zip(self._node_names, self._ask_relay(""), strict=False))
         self._sides = [0] * self._size
         for nodeid, (name, text) in enumerate(zip(endpoints, self._configure(endpoints), strict=True), 1):
             node = ClusterNode(nodeid, self.directory / name, text + self._configuration, self._relay.pid)
             self.nodes += (node,)
             self._cleanup.callback(node.kill)
-            node.start()
-        self.wait()
-        if self._wants_witness:
-            address, port = endpoints["node1"]
-            self._add_witness(f"{address.rpartition('.')[0]}.254", port, self._relay.pid)
-            self.wait()
 
     def _configure(self, endpoints: dict[str, tuple[str, int]]) -> list[str]:
         """Return each node's corosync.conf. For a managed cluster, also write its keys."""
@@ -178,8 +188,8 @@ class Cluster:
         ports = [port for _, port in endpoints.values()]
         if self._is_managed:
             directories = {self.directory / name: address for name, address in addresses.items()}
-            return [provision("testing", directories, ports[0], self._totem)] * self._size
-        totem = {"cluster_name": "testing", "transport": "udpu", **self._totem}
+            return [provision(self._cluster_name, directories, ports[0], self._totem)] * self._size
+        totem = {"cluster_name": self._cluster_name, "transport": "udpu", **self._totem}
         return [configuration_text(addresses, totem, {"mcastport": port}) for port in ports]
 
     def _add_witness(self, address: str, port: int, group: int) -> None:
@@ -240,19 +250,20 @@ class Cluster:
         call it in a thread: `await asyncio.to_thread(cluster.wait)`.
         """
         deadline = time.monotonic() + timeout_s
-        while True:
-            for process in self._processes():
-                if process.wanted and not process.running:
-                    raise ClusterError(f"{process.name} exited unexpectedly\n{process.log_tail()}")
-            try:
-                problem = "; ".join(filter(None, (self._unsettled(node) for node in self.nodes if node.daemon.wanted)))
-            except TotemdClientError as error:
-                problem = str(error)
-            if not problem:
-                return
+        while problem := self._problem():
             if time.monotonic() >= deadline:
                 raise ClusterError(f"the cluster did not settle within {timeout_s:g} s: {problem}\n{self.log_tails()}")
             time.sleep(POLL_S)
+
+    def _problem(self) -> str:
+        """Return why the cluster has not settled, or "". Raise ClusterError if a process has exited by itself."""
+        for process in self._processes():
+            if process.wanted and not process.running:
+                raise ClusterError(f"{process.name} exited unexpectedly\n{process.log_tail()}")
+        try:
+            return "; ".join(filter(None, (self._unsettled(node) for node in self.nodes if node.daemon.wanted)))
+        except TotemdClientError as error:
+            return str(error)
 
     def _unsettled(self, node: ClusterNode) -> str:
         """Return what is still wrong with a node's ring, quorum or shared files, or "" if all are as expected.

@@ -1,4 +1,4 @@
-"""The processes and configuration of a cluster on loopback, for `totemd.testing` and `totemctl demo`."""
+"""The processes and configuration of a cluster on loopback."""
 
 import signal
 import subprocess

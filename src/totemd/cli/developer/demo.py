@@ -1,7 +1,7 @@
 """`totemctl demo` (and `make demo`): a narrated run of three real daemons on this host.
 
 The demo needs no root, uses only loopback, and leaves no process or file behind even if it fails.
-demo_cluster.py manages the daemons; this module has the scenario.
+`totemd.testing` manages the daemons; this module has the scenario.
 """
 
 import contextlib
@@ -11,17 +11,18 @@ import json
 import sys
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from typing import Any, Final
 
 from totemd.cli import ctl
-from totemd.cli.developer.demo_cluster import Cluster, Daemon, DemoFailed
+from totemd.cli.developer.demo_cluster import Cluster, DemoFailed
 from totemd.cli.signals import Interrupted, Signals
 from totemd.client import blocking
 from totemd.client.blocking import BlockingClient
 from totemd.client.errors import TotemdClientError
 from totemd.client.records import Delivered, MembersChanged, Membership
 from totemd.presentation.terminal.command_line import EXIT_ERROR, print_error
+from totemd.testing import ClusterError, ClusterNode
 
 MESSAGES_PER_CLIENT: Final = 300
 GROUP: Final = b"demo"
@@ -49,12 +50,12 @@ class Narrator:
     def step(self, title: str) -> None:
         self.say(f"\n== {title}")
 
-    def start(self, *daemons: Daemon) -> None:
+    def start(self, *nodes: ClusterNode) -> None:
         """Start daemons of the demo cluster."""
         # Defer Ctrl-C, or it could arrive after a process has started but before it is recorded for cleanup.
         with self.signals.held():
-            for daemon in daemons:
-                daemon.start()
+            for node in nodes:
+                node.daemon.start()
 
     def limit_s(self) -> float:
         """Return the timeout for the demo's next step: the limit per step, or the demo's remaining time if less."""
@@ -92,15 +93,19 @@ def run(*, as_json: bool) -> int:
     """
     begin_s = time.monotonic()
     try:
-        with Signals() as signals, Cluster() as cluster:
+        with Signals() as signals, contextlib.ExitStack() as cleanup:
+            with signals.held():
+                cluster = cleanup.enter_context(Cluster())
             narrator = Narrator(signals, as_json=as_json)
             try:
                 _run_steps(narrator, cluster)
             except (DemoFailed, TotemdClientError) as error:
+                # A dying daemon closes its sockets, which is how we notice, shortly before the process exits.
+                time.sleep(0.2)
                 raise DemoFailed(f"{error}\n{cluster.log_tails()}") from None
             finally:
                 signals.ignore()
-    except DemoFailed as error:
+    except ClusterError as error:
         print_error(f"the demo FAILED: {error}", EXIT_ERROR, as_json=as_json)
         return EXIT_ERROR
     except Interrupted as interrupt:
@@ -115,10 +120,9 @@ def run(*, as_json: bool) -> int:
 
 
 def _run_steps(narrator: Narrator, cluster: Cluster) -> None:
-    names = ", ".join(f"{daemon.name} ({daemon.address})" for daemon in cluster.daemons)
     narrator.say("totemd lets a group of hosts agree on who is in the group and on the order of their messages.")
-    narrator.say(f"In this demo, the nodes are three daemons on this host: {names}.")
-    narrator.say(f"They talk over {cluster.where}.")
+    narrator.say(f"In this demo, the nodes are three daemons on this host: {cluster.describe()}.")
+    narrator.say("They talk over UDP, on loopback.")
     _form_ring(narrator, cluster)
     _show_total_order(narrator, cluster)
     _crash(narrator, cluster)
@@ -129,17 +133,17 @@ def _run_steps(narrator: Narrator, cluster: Cluster) -> None:
 
 def _form_ring(narrator: Narrator, cluster: Cluster) -> None:
     narrator.step("1. Three daemons start and form one ring")
-    narrator.start(*cluster.daemons)
-    took_s = narrator.wait("all three nodes to form one ring with quorum", lambda: whole(cluster.daemons))
+    narrator.start(*cluster.nodes)
+    took_s = narrator.wait("all three nodes to form one ring with quorum", cluster.is_settled)
     narrator.facts["formed_s"] = round(took_s, 2)
-    _show_status(narrator, cluster.daemons[0], expected=0)
+    _show_status(narrator, cluster.nodes[0], expected=0)
 
 
 def _show_total_order(narrator: Narrator, cluster: Cluster) -> None:
-    total = MESSAGES_PER_CLIENT * len(cluster.daemons)
+    total = MESSAGES_PER_CLIENT * len(cluster.nodes)
     narrator.step(f"2. Three clients multicast {MESSAGES_PER_CLIENT} messages each, all at once")
     narrator.say("   Each node counts the messages that it receives, and hashes them in the order of delivery.")
-    senders = SenderGroup(cluster.daemons, narrator.limit_s())
+    senders = SenderGroup(cluster.nodes, narrator.limit_s())
     narrator.wait(f"{total} deliveries on each node", senders.finished)
     for name, (count, digest) in senders.results.items():
         narrator.say(f"   {name:<8} {count} messages, sha256 {digest[:32]}...")
@@ -150,8 +154,8 @@ def _show_total_order(narrator: Narrator, cluster: Cluster) -> None:
 
 
 def _crash(narrator: Narrator, cluster: Cluster) -> None:
-    first, second, victim = cluster.daemons
-    narrator.step(f"3. {victim.name} is killed (kill -9 {victim.pid})")
+    first, second, victim = cluster.nodes
+    narrator.step(f"3. {victim.name} is killed (kill -9 {victim.daemon.pid})")
     took_s = _kill(narrator, victim, [first, second])
     narrator.say(
         f"   {first.name} and {second.name} agree on a membership without {victim.name}, {took_s:.1f} s after the kill."
@@ -161,34 +165,34 @@ def _crash(narrator: Narrator, cluster: Cluster) -> None:
 
 
 def _lose_quorum(narrator: Narrator, cluster: Cluster) -> None:
-    survivor, victim, _ = cluster.daemons
-    narrator.step(f"4. {victim.name} is killed as well (kill -9 {victim.pid})")
+    survivor, victim, _ = cluster.nodes
+    narrator.step(f"4. {victim.name} is killed as well (kill -9 {victim.daemon.pid})")
     _kill(narrator, victim, [survivor])
-    narrator.wait("the loss of quorum", lambda: not quorate(survivor))
+    narrator.wait("the loss of quorum", cluster.is_settled)
     narrator.say("   One vote of three is not a majority: quorum is lost, and `totemctl status` says so.")
     _show_status(narrator, survivor, expected=2)
     narrator.facts["exit_status_without_quorum"] = 2
 
 
 def _heal(narrator: Narrator, cluster: Cluster) -> None:
-    _, second, third = cluster.daemons
+    _, second, third = cluster.nodes
     narrator.step(f"5. {second.name} and {third.name} start again")
     narrator.start(second, third)
-    narrator.facts["healed_s"] = round(narrator.wait("a whole ring", lambda: whole(cluster.daemons)), 2)
+    narrator.facts["healed_s"] = round(narrator.wait("a whole ring", cluster.is_settled), 2)
     _show_status(narrator, third, expected=0)
 
 
 def _stop(narrator: Narrator, cluster: Cluster) -> None:
     narrator.step("6. All leave cleanly (SIGTERM)")
-    for daemon in cluster.daemons:
-        daemon.terminate()
-    narrator.wait("the daemons to exit", lambda: not any(daemon.running for daemon in cluster.daemons))
-    for daemon in cluster.daemons:
-        if daemon.exit_status != 0:
-            raise DemoFailed(f"{daemon.name} exited with status {daemon.exit_status}")
+    for node in cluster.nodes:
+        node.daemon.terminate()
+    narrator.wait("the daemons to exit", lambda: not any(node.daemon.running for node in cluster.nodes))
+    for node in cluster.nodes:
+        if node.daemon.exit_status != 0:
+            raise DemoFailed(f"{node.name} exited with status {node.daemon.exit_status}")
 
 
-def _kill(narrator: Narrator, victim: Daemon, survivors: list[Daemon]) -> float:
+def _kill(narrator: Narrator, victim: ClusterNode, survivors: Sequence[ClusterNode]) -> float:
     """Kill the daemon `victim` with SIGKILL, and return the seconds that the others take to form a ring without it."""
     watchers = [MembershipWatcher(survivor, victim.nodeid, narrator.limit_s()) for survivor in survivors]
     begin_s = time.monotonic()
@@ -197,38 +201,17 @@ def _kill(narrator: Narrator, victim: Daemon, survivors: list[Daemon]) -> float:
     return max(watcher.seen_s for watcher in watchers) - begin_s
 
 
-def _show_status(narrator: Narrator, daemon: Daemon, *, expected: int) -> None:
+def _show_status(narrator: Narrator, node: ClusterNode, *, expected: int) -> None:
     """Run `totemctl status` and show its output. Raise DemoFailed unless the exit status is `expected`."""
     output = io.StringIO()
     with contextlib.redirect_stdout(output), contextlib.redirect_stderr(output):
-        status = ctl.main(["--socket", str(daemon.socket), "status"])
-    narrator.say(f"   $ totemctl status                  # on {daemon.name}")
+        status = ctl.main(["--socket", str(node.socket), "status"])
+    narrator.say(f"   $ totemctl status                  # on {node.name}")
     for line in output.getvalue().splitlines():
         narrator.say(f"   {line}".rstrip())
     narrator.say(f"   (exit status {status})")
     if status != expected:
         raise DemoFailed(f"`totemctl status` exited with {status}, expected {expected}")
-
-
-def whole(daemons: list[Daemon]) -> bool:
-    """Return whether all `daemons` are up, in one ring together, quorate and synchronized."""
-    rings = set()
-    for daemon in daemons:
-        daemon.check_alive()
-        try:
-            with blocking.connect(daemon.socket, name="demo") as client:
-                status = client.status()
-        except TotemdClientError:
-            return False
-        if not status.quorate or status.syncing or len(status.members) != len(daemons):
-            return False
-        rings.add(status.ring)
-    return len(rings) == 1
-
-
-def quorate(daemon: Daemon) -> bool:
-    with blocking.connect(daemon.socket, name="demo") as client:
-        return client.status().quorate
 
 
 class Worker:
@@ -237,22 +220,21 @@ class Worker:
     `finished` raises DemoFailed if the thread has failed.
     """
 
-    def __init__(self, daemon: Daemon, limit_s: float) -> None:
-        self.daemon = daemon
+    def __init__(self, node: ClusterNode, limit_s: float) -> None:
+        self.node = node
         self._deadline_s = time.monotonic() + limit_s
         self._failure: Exception | None = None
-        self._client = blocking.connect(daemon.socket, name="demo")
+        self._client = blocking.connect(node.socket, name="demo")
         self._thread = threading.Thread(target=self._run, daemon=True)
 
     def start(self) -> None:
         self._thread.start()
 
     def finished(self) -> bool:
-        self.daemon.check_alive()
         if self._thread.is_alive():
             return False
         if self._failure is not None:
-            raise DemoFailed(f"a client of {self.daemon.name}: {self._failure}")
+            raise DemoFailed(f"a client of {self.node.name}: {self._failure}")
         return True
 
     def remaining_s(self) -> float:
@@ -276,8 +258,8 @@ class Worker:
 class MembershipWatcher(Worker):
     """A demo client thread that records the time at which a given node disappears from the ring membership."""
 
-    def __init__(self, daemon: Daemon, gone: int, limit_s: float) -> None:
-        super().__init__(daemon, limit_s)
+    def __init__(self, node: ClusterNode, gone: int, limit_s: float) -> None:
+        super().__init__(node, limit_s)
         self._gone = gone
         self._tracker = self._client.track()
         self.seen_s = 0.0
@@ -297,8 +279,8 @@ class Sender(Worker):
     Equal hashes on all nodes show that the delivery order was the same.
     """
 
-    def __init__(self, daemon: Daemon, nodes: int, limit_s: float) -> None:
-        super().__init__(daemon, limit_s)
+    def __init__(self, node: ClusterNode, nodes: int, limit_s: float) -> None:
+        super().__init__(node, limit_s)
         self._nodes = nodes
         self.count = 0
         self.digest = hashlib.sha256()
@@ -311,7 +293,7 @@ class Sender(Worker):
             if isinstance(event, MembersChanged):
                 members = len(event.members)
         for number in range(MESSAGES_PER_CLIENT):
-            group.multicast(f"{self.daemon.name} says {number}".encode(), timeout_s=self.remaining_s())
+            group.multicast(f"{self.node.name} says {number}".encode(), timeout_s=self.remaining_s())
         while self.count < MESSAGES_PER_CLIENT * self._nodes:
             event = group.next_event(self.remaining_s())
             if isinstance(event, Delivered):
@@ -322,8 +304,8 @@ class Sender(Worker):
 class SenderGroup:
     """A set of demo clients, one per node, that multicast at the same time and record the order of delivery."""
 
-    def __init__(self, daemons: list[Daemon], limit_s: float) -> None:
-        self._senders = [Sender(daemon, len(daemons), limit_s) for daemon in daemons]
+    def __init__(self, nodes: Sequence[ClusterNode], limit_s: float) -> None:
+        self._senders = [Sender(node, len(nodes), limit_s) for node in nodes]
         for sender in self._senders:
             sender.start()
 
@@ -335,4 +317,4 @@ class SenderGroup:
     @property
     def results(self) -> dict[str, tuple[int, str]]:
         """For each node's name, the number of messages delivered there and a hash of them in delivery order."""
-        return {sender.daemon.name: (sender.count, sender.digest.hexdigest()) for sender in self._senders}
+        return {sender.node.name: (sender.count, sender.digest.hexdigest()) for sender in self._senders}
