@@ -1,6 +1,7 @@
-"""The source has no import cycles, and one module owns the start of trio."""
+"""The source has the documented layers and no import cycles, and one module owns the start of trio."""
 
 import re
+import tomllib
 from graphlib import TopologicalSorter
 from pathlib import Path
 
@@ -9,6 +10,14 @@ import pytest
 
 SOURCE = Path(__file__).parents[1] / "src" / "totemd"
 MODULES = [file for file in SOURCE.rglob("*.py") if file.name != "__init__.py"]
+
+
+def test_the_manual_shows_the_layers_that_the_linter_enforces():
+    root = SOURCE.parents[1]
+    contracts = tomllib.loads((root / "pyproject.toml").read_text())["tool"]["importlinter"]["contracts"]
+    (enforced,) = (contract["layers"] for contract in contracts if contract["type"] == "layers")
+    shown = (root / "docs/architecture.md").read_text().partition("## Layers")[2].split("```")[1]
+    assert [layer.strip().replace(",", " |") for layer in shown.split(">")] == enforced
 
 
 def test_every_process_starts_trio_through_run_trio():
