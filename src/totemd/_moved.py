@@ -890,7 +890,7 @@ MOVED_NAMES = {
     "cli.cluster.files": {"admin.service_units": "has_unit", "daemon.managed.path_allowlist": "LOG_DIRECTORY"},
     "cli.cluster.join": {"admin.inviter": "ANSWER_TIMEOUT_S CONNECT_TIMEOUT_S EXPIRED_TIMEOUT_S JoinLacksQuorum"},
     "cli.cluster.link": {"admin.configuration.links": "LINK_UP_TIMEOUT_S POLL_S"},
-    "cli.cluster.members": {"admin.nodes.tickets": "INVITE_TIMEOUT_S"},
+    "cli.cluster.members": {"admin.nodes.tickets": "INVITE_TIMEOUT_S", "presentation.outcomes": "SECRETS_NAMED_MAX"},
     "cli.cluster.unattended.settings": {"admin.configuration.settings": "ATTEMPTS_MAX"},
     "cli.commands_ring": {
         "admin.errors": "CommandError NoQuorumError",
@@ -921,7 +921,10 @@ MOVED_NAMES = {
         "presentation.events": "reason_text",
         "presentation.times": "moment",
     },
-    "cli.monitoring.report": {"admin.monitoring.report": "COMMAND_S LOG_LINES OUTPUT_MAX PAGE daemon_data"},
+    "cli.monitoring.report": {
+        "admin.monitoring.report": "COMMAND_S LOG_LINES OUTPUT_MAX PAGE daemon_data",
+        "presentation.report": "about pack",
+    },
     "cli.monitoring.why": {"admin.monitoring.state": "EVENTS", "presentation.findings": "sentence"},
     "cli.services.changing": {"cli.services.defining": "add"},
     "cli.services.showing": {"presentation.terminal.command": "warn"},

@@ -9,7 +9,6 @@ import pytest
 from fake_daemon import STATUS, FakeDaemon, FakeRefusal
 from totemd.admin import service_units
 from totemd.cli import ctl
-from totemd.cli.monitoring import why
 from totemd.client.errors import CannotConnect
 from totemd.services.history.event import EventKind, HistoryEvent, encode_event
 from totemd.services.history.node_log import NodeLog, make_entry
@@ -95,13 +94,13 @@ def test_an_older_daemon_has_no_history(run, daemon, capsys):
 
 
 def test_an_unresponsive_daemon_is_not_reported_as_crashed(run, monkeypatch, capsys):
-    def connect(arguments):
+    def connect(socket, *, name):
         try:
             raise TimeoutError
         except TimeoutError:
             raise CannotConnect("socket", "it does not answer") from None
 
-    monkeypatch.setattr(why, "connect", connect)
+    monkeypatch.setattr("totemd.admin.monitoring.state.connect", connect)
     assert run("why") == 1
     assert capsys.readouterr().out.startswith("The daemon is running but does not answer")
 

@@ -14,7 +14,6 @@ from totemd.diagnosis.detector_messages import quorum_blocker
 from totemd.diagnosis.failure_timeout import timeout_lines
 from totemd.diagnosis.finding import Finding
 from totemd.diagnosis.names import counted, names_of, names_or_addresses, node_label, with_names
-from totemd.errors import printable
 from totemd.naming import join_texts, mentions_of
 from totemd.presentation import render
 from totemd.presentation.health_summary import problem_texts, service_texts, verdict_facts, verdict_text
@@ -131,6 +130,7 @@ def votes(arguments: Namespace) -> int:
 def reload(arguments: Namespace) -> int:
     # Imported here, so that `totemctl status` starts quickly.
     from totemd.admin.nodes import daemons
+    from totemd.presentation import outcomes
     from totemd.presentation.terminal.operations import local_session, print_outcome
 
     with local_session(arguments) as session:
@@ -144,31 +144,14 @@ def reload(arguments: Namespace) -> int:
         configuration = session.daemon.status().configuration
         known = session.daemon.nodes() if others.refused or others.silent else ()
     names, in_json = names_of(known), names_or_addresses(known)
-    waiting = list(render.pending_restart_lines(configuration))
-    if others.refused or others.silent:
-        text = (
-            "The configuration file of this node was reloaded."
-            if waiting
-            else "The configuration file of this node was reloaded and is in effect."
-        )
-    elif waiting:
-        text = "The configuration file was reloaded."
-    else:
-        text = "The configuration file was reloaded and is in effect."
-    if others.silent:
-        unknown = ", ".join(node_label(nodeid, names) for nodeid in others.silent)
-        waiting.append(f"No reload result from {unknown}. Check the log there to see whether the file was reloaded.")
+    text = outcomes.reload(others, list(render.pending_restart_lines(configuration)), names)
     refused = {int(nodeid): reason for nodeid, reason in others.refused.items()}
     facts = render.jsonable(others) | {
         "refused": [{"nodeid": nodeid, "name": in_json.get(nodeid), "reason": why} for nodeid, why in refused.items()]
     }
-    print_result(arguments, "\n".join([text, *waiting]), reloaded=True, **facts, changed=True)
-    for nodeid, reason in () if arguments.json else refused.items():
-        print(
-            f"totemctl: {node_label(nodeid, names)} rejected its configuration file and keeps its "
-            f"previous settings: {printable(reason)}",
-            file=sys.stderr,
-        )
+    print_result(arguments, text, reloaded=True, **facts, changed=True)
+    for line in () if arguments.json else outcomes.reload_refusals(others, names):
+        print(f"totemctl: {line}", file=sys.stderr)
     return EXIT_ERROR if others.refused else EXIT_OK
 
 

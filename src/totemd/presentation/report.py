@@ -2,12 +2,18 @@
 
 import io
 import json
+import os
 import platform
 import tarfile
 import time
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
+from pathlib import Path
 
+from totemd.admin.errors import CommandError
+from totemd.admin.monitoring.report import Report
 from totemd.admin.secrets import without_secrets
+from totemd.diagnosis.finding import Finding
+from totemd.presentation.findings import explanations
 from totemd.presentation.render import jsonable
 from totemd.presentation.terminal.command_line import version_line
 
@@ -38,3 +44,26 @@ def pack(directory: str, parts: Mapping[str, object]) -> bytes:
             entry.size, entry.mtime, entry.mode = len(data), int(time.time()), 0o600
             archive.addfile(entry, io.BytesIO(data))
     return packed.getvalue()
+
+
+def save(collected: Report, findings: Sequence[Finding], output: str | None = None) -> tuple[Path, list[str]]:
+    """Write the archive, by default into the current directory. Return its path and the names of its parts."""
+    name = report_name(collected.nodeid)
+    parts = {**collected.parts, "about.txt": about(), "why.json": explanations(findings)}
+    path = Path(output or f"{name}.tar.gz")
+    _write(path, pack(name, parts))
+    return path, sorted(parts)
+
+
+def saved_text(path: Path) -> str:
+    """Say where the archive is, and what it reveals."""
+    return f"Wrote {path}. It contains node names and addresses, but no secrets (keys or join tickets)."
+
+
+def _write(path: Path, archive: bytes) -> None:
+    """Write the archive to a new file that only its owner can read. Raise CommandError on failure."""
+    try:
+        with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600), "wb") as file:
+            file.write(archive)
+    except OSError as error:
+        raise CommandError(f"cannot write {path}: {error.strerror}; choose another path with --output FILE") from None

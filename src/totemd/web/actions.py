@@ -14,9 +14,8 @@ from totemd.client.records import Node, Status
 from totemd.diagnosis.finding import Remedy
 from totemd.diagnosis.names import counted
 from totemd.record import record, replace
-from totemd.spellings import OLD_SPELLINGS
-from totemd.web.agent import ALLOWED_COMMANDS
 from totemd.web.agent import arguments_for as arguments_for  # Its released import path.
+from totemd.web.agent_operations import OPERATIONS
 from totemd.web.fields import Field, argument_field
 
 
@@ -56,8 +55,7 @@ def action(operation: str, /, *, node: Node | None = None, ask: Any = None, **gi
     # The agent's commands for these operations name no node, and so act on its own.
     is_remote = bool(found.declared.node_route and node and not node.local)
     if not (is_remote or any(given.values())):
-        stem = " ".join(_stem(found.declared.command))
-        allowed = (each for each in ALLOWED_COMMANDS if _stem(each)[1:] == OLD_SPELLINGS.get(stem, stem).split())
+        allowed = (each for each, (permitted, _) in OPERATIONS.items() if permitted is found)
         run = next(({"command": each, "nodeid": node and node.nodeid} for each in allowed), None)
     if node is not None:
         if is_remote and "NODE" not in command:
@@ -107,11 +105,6 @@ def remedy_actions(remedy: Remedy, nodes: Sequence[Node]) -> list[tuple[str, Act
 @cache
 def _operations() -> dict[str, Operation[..., Any]]:
     return {each.name: each for each in catalogue.operations()}
-
-
-def _stem(command: str) -> list[str]:
-    """Return the words that name a command, without its placeholders and values."""
-    return [word for word in command.split() if word.lstrip("-")[:1].islower()]
 
 
 def _is_plain(name: str) -> bool:

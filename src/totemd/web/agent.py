@@ -1,42 +1,31 @@
-"""The agent, a process that runs totemctl commands on behalf of the web UI.
+"""The agent, a process that runs management operations on behalf of the web UI.
 
 A user starts the agent with `totemctl web login --act` and leaves it running. The web server then forwards the user's
-actions to the agent. The agent runs only allowlisted commands. They run with that user's privileges, which the daemon
+actions to the agent. The agent runs only those in OPERATIONS. They run with that user's privileges, which the daemon
 checks as usual.
 
 This is an alternative to logging in with `totemctl web login --role`.
 """
 
+import io
 import json
-import subprocess
-import sys
+import signal
 import time
+from argparse import Namespace
 from collections.abc import Mapping
+from contextlib import nullcontext, redirect_stderr, redirect_stdout
 from typing import Any, Final
 
 import trio
 
 from totemd.client.errors import ConnectionLost
-from totemd.errors import printable
+from totemd.errors import TotemdError, printable
+from totemd.presentation.terminal.interrupted import report_pending_change
+from totemd.presentation.terminal.once import Once
+from totemd.presentation.terminal.operations import local_session
+from totemd.web.agent_operations import CONFIGURATION_CHANGES, OPERATIONS, perform
 
-ALLOWED_COMMANDS: Final = (
-    "totemctl cluster invite",
-    "totemctl report",
-    "totemctl cluster rotate-key",
-    "totemctl reload",
-    "totemctl cluster config rollback",
-    "totemctl cluster doctor",
-    "totemctl kill NODE",
-    "totemctl cluster readmit NODE",
-    "totemctl cluster remove NODE",
-    "totemctl shutdown",
-    "totemctl pause 15",
-    "totemctl cluster leave",
-)
-"""All that the web server can make the agent run. NODE stands for a node id.
-
-The spellings are those of 0.2.0, because the server and the agent may be of different versions.
-"""
+ALLOWED_COMMANDS: Final = tuple(OPERATIONS)
 
 LINE_BYTES_MAX: Final = 256 * 1024
 
@@ -44,7 +33,7 @@ OUTPUT_MAX: Final = 64 * 1024
 """The maximum number of characters kept of a command's output."""
 
 COMMAND_S: Final = 90.0
-"""The time after which a totemctl command started from the web UI is killed."""
+"""The time after which the agent abandons an operation."""
 
 # That process never replies while it is suspended with Ctrl-Z.
 ANSWER_S: Final = COMMAND_S + 10.0
@@ -130,26 +119,48 @@ def arguments_for(entry: object, nodeid: object) -> list[str] | None:
 
 
 def carry_out(request: Mapping[str, Any]) -> Mapping[str, object]:
-    """Run a totemctl command chosen in the web UI, if it is allowed, and return a reply with its output."""
+    """Run an operation chosen in the web UI, if it is allowed, and return a reply with its output."""
     words = arguments_for(request.get("command"), request.get("nodeid"))
     if words is None:
         return {"number": request.get("number"), "text": "The web UI is not allowed to run this command."}
     print(f"{time.strftime('%H:%M:%S')} totemctl {' '.join(words)}", flush=True)
-    # -P keeps Python from importing modules from the current directory.
-    argv = [sys.executable, "-P", "-m", "totemd.cli.ctl", *words]
+    output = io.StringIO()
     try:
-        done = subprocess.run(
-            argv,
-            stdin=subprocess.DEVNULL,
-            stdout=subprocess.PIPE,
-            stderr=subprocess.STDOUT,
-            timeout=COMMAND_S,
-            check=False,
-        )
-    except subprocess.TimeoutExpired:
-        text = f"The command was killed because it took more than {COMMAND_S:g} s."
-    else:
-        text = done.stdout.decode(errors="replace")[:OUTPUT_MAX]
-        text += f"\nExit status {done.returncode}" if done.returncode else ""
-    print("".join(f"  {printable(line)}\n" for line in text.splitlines()), end="", flush=True)
-    return {"number": request.get("number"), "text": text or "Done."}
+        with redirect_stdout(output), redirect_stderr(output):
+            _run(request, words)
+    except _TooSlow:
+        print(f"The command was abandoned after {COMMAND_S:g} s. It may still take effect.", file=output)
+    except (TotemdError, OSError) as error:
+        print(f"totemctl: {error}\nExit status {getattr(error, 'exit_status', 1)}", file=output)
+    finally:
+        text = output.getvalue()[:OUTPUT_MAX]
+        print("".join(f"  {printable(line)}\n" for line in text.splitlines()), end="", flush=True)
+    return {"number": request.get("number"), "text": text}
+
+
+class _TooSlow(KeyboardInterrupt):
+    """Unwinds an operation as Ctrl-C would, so that no later request waits behind it and then runs unexpectedly."""
+
+
+def _run(request: Mapping[str, Any], words: list[str]) -> None:
+    """Run an allowed request as a task of this user, and print its progress and result."""
+    options = Namespace(socket=None, json=False, change_id=None, first_word=words[0])
+    once = options.observer = Once(options, words)
+
+    def command() -> int:
+        changes_cluster = OPERATIONS[request["command"]][0] in CONFIGURATION_CHANGES
+        with report_pending_change(options) if changes_cluster else nullcontext(), local_session(options) as session:
+            session.on_progress = print
+            print(perform(session, request["command"], request.get("nodeid")))
+        return 0
+
+    def abandon(*_: object) -> None:
+        raise _TooSlow
+
+    before = signal.signal(signal.SIGALRM, abandon)
+    signal.setitimer(signal.ITIMER_REAL, COMMAND_S)
+    try:
+        once.run(command)
+    finally:
+        signal.setitimer(signal.ITIMER_REAL, 0)
+        signal.signal(signal.SIGALRM, before)

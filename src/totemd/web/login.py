@@ -64,8 +64,11 @@ def _run_ui_commands(service: "_Service", arguments: Namespace) -> None:
 
     Continue until Ctrl-C, or until the web server stops.
     """
+    from totemd.host.core_files import disable_core_dumps
     from totemd.web.agent import carry_out
 
+    # The network test reads the cluster's key.
+    disable_core_dumps()
     progress(arguments, "waiting for commands from the web UI, to run with your privileges; press Ctrl-C to stop")
     while request := service.receive():
         service.send(carry_out(request))

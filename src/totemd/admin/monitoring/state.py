@@ -1,19 +1,22 @@
 """Collects the input for the health checks from the local totemd and totemd-files (the replicated file service)."""
 
 import os
+from collections.abc import Mapping
+from pathlib import Path
 from typing import Final
 
 from totemd.admin.secrets import masked_event
 from totemd.admin.service_units import FILES_UNIT, REPLACING_FILE, is_masked
-from totemd.client.blocking import BlockingClient
-from totemd.client.errors import Refused, TotemdClientError
+from totemd.client.blocking import BlockingClient, connect
+from totemd.client.errors import CannotConnect, Refused, TotemdClientError
 from totemd.client.files import TOTEMD_FILES
 from totemd.client.protocol import TOTEMD, socket_path
 from totemd.client.records import HistoryEvent, Status
-from totemd.diagnosis.finding import Finding, unknown
+from totemd.diagnosis.finding import Finding, found, unknown
 from totemd.diagnosis.health.measure import TIMEOUT_S, measure
 from totemd.diagnosis.health.model import Measured
-from totemd.diagnosis.health.registry import evaluate, without_daemon
+from totemd.diagnosis.health.registry import diagnose, evaluate, without_daemon
+from totemd.diagnosis.names import names_of
 
 EVENTS: Final = 1000
 """The number of recent history events that are searched for the cause of a problem."""
@@ -43,6 +46,26 @@ def measured(client: BlockingClient, socket: str | None, timeout_s: float = TIME
 def observed(client: BlockingClient, status: Status, socket: str | None, timeout_s: float = TIMEOUT_S) -> Measured:
     """Collect the input for the health checks without sending a test message or write. Read-only access suffices."""
     return _measure(client, status, socket, timeout_s, probe=False)
+
+
+def diagnosed(
+    socket: str | None, config: str, state_dir: Path | str | None
+) -> tuple[tuple[Finding, ...], Mapping[int, str]]:
+    """Return the findings, and the names of the nodes. Without a daemon, there are no names."""
+    try:
+        with connect(socket, name="totemctl") as client:
+            state = measured(client, socket)
+        return diagnose(state, evaluate(state)), names_of(state.nodes)
+    except CannotConnect as error:
+        if isinstance(error.__context__, PermissionError):
+            # The daemon may well be running; this user just has no access to it.
+            raise
+        if isinstance(error.__context__, TimeoutError):
+            return (found("hang.local"),), {}
+        # Imported here, because the command must start quickly if the daemon runs.
+        from totemd.diagnosis.startup import why_not_running
+
+        return (why_not_running(error, config, state_dir),), {}
 
 
 def quick_results(client: BlockingClient, status: Status, socket: str | None) -> tuple[Finding, ...]:

@@ -20,6 +20,7 @@ from totemd.cli.cluster.config import NOT_QUORATE, REFUSED, print_refusal, print
 from totemd.client.config_records import ConfigurationVersion
 from totemd.errors import TotemdError, printable_lines
 from totemd.managed.text import difference
+from totemd.presentation import outcomes
 from totemd.presentation.render import jsonable
 from totemd.presentation.terminal.command import CommandError, ask_yes_no, connect, print_json, print_result
 from totemd.presentation.terminal.command_line import EXIT_ERROR, EXIT_OK
@@ -157,7 +158,7 @@ def run_change(
     elif not result.changed:
         print(needless(result.version))
     elif result.confirmed:
-        print("Confirmed: the cluster has quorum with the new configuration.")
+        print(outcomes.CONFIRMED)
     if result.confirmed and not arguments.json:
         print_restart_notice(result)
     return EXIT_OK if result.confirmed else NOT_QUORATE

@@ -17,6 +17,7 @@ from totemd.diagnosis.older import author
 from totemd.errors import printable, printable_lines
 from totemd.host.core_files import disable_core_dumps
 from totemd.host.state import sync_directory
+from totemd.presentation import outcomes
 from totemd.presentation.render import jsonable
 from totemd.presentation.table import Table
 from totemd.presentation.terminal.command import CommandError, print_json, print_result
@@ -158,11 +159,7 @@ def shown(lines: str) -> str:
 def print_restart_notice(outcome: ChangeOutcome | Change) -> None:
     """Print the settings that take effect only after a restart."""
     if outcome.after_restart:
-        print(
-            f"These settings need a daemon restart: {', '.join(map(printable, outcome.after_restart))}.\n"
-            "Packet settings (transport, ciphers, sizes) must change on all nodes at once: stop all daemons,"
-            "\nthen start them. A node that is restarted alone loses contact with the others."
-        )
+        print(outcomes.restart_notice(outcome.after_restart))
 
 
 def print_refusal(what: str, outcome: ChangeOutcome) -> None:

@@ -3,7 +3,6 @@
 import signal
 from argparse import Namespace
 from contextlib import ExitStack
-from typing import Final
 
 from totemd.admin.errors import CommandError
 from totemd.admin.nodes import nodelist, power, tickets
@@ -12,14 +11,13 @@ from totemd.diagnosis.names import counted, names_of, node_label
 from totemd.errors import printable
 from totemd.managed.join.ticket import PREFIX, TICKET_SIZE_MAX, WITNESS_PREFIX, parse_any_ticket
 from totemd.naming import node_name
+from totemd.presentation import outcomes
 from totemd.presentation.terminal.command import ask_yes_no, print_result
 from totemd.presentation.terminal.command_line import EXIT_ERROR, EXIT_OK, WrongUsage
 from totemd.presentation.terminal.interrupted import report_pending_change
 from totemd.presentation.terminal.operations import local_session, print_outcome
 from totemd.presentation.terminal.secret_words import read_secret
 from totemd.presentation.times import moment
-
-SECRETS_NAMED_MAX: Final = 20
 
 
 def invite(arguments: Namespace) -> int:
@@ -67,16 +65,7 @@ def invite(arguments: Namespace) -> int:
 
 
 def _instructions(arguments: Namespace, made: tickets.NewTicket) -> str:
-    issuer = "" if arguments.issuer is None else f" --issuer {arguments.issuer}"
-    address, port = made.contacts[0]
-    host, times = ("the", "once") if arguments.uses == 1 else ("each", f"{arguments.uses} times in all")
-    return (
-        f"{made.ticket}\n\nOn {host} new host, before {moment(made.expires)}, run:\n"
-        f"  totemctl {'witness' if arguments.witness else 'cluster'} join\n"
-        f"The command prompts for the ticket and must be able to reach {address} at TCP port {port}.\n"
-        f"Anyone who has the ticket can join with it, {times}. "
-        f"To revoke the ticket: totemctl cluster invite --revoke {made.id}{issuer}"
-    )
+    return outcomes.invitation(made, uses=arguments.uses, witness=arguments.witness, issuer=arguments.issuer)
 
 
 def _ticket_id(given: str) -> str:
@@ -101,20 +90,13 @@ def _ticket_text(session: Session, ticket: tickets.TicketState) -> str:
 def remove(arguments: Namespace) -> int:
     with report_pending_change(arguments), local_session(arguments) as session:
         done = nodelist.remove_node(session, arguments.node, arguments.force, arguments.timeout)
-    text = f"Removed {node_name(done.nodeid, done.name)} in configuration version {done.version}. "
-    text += "The remaining nodes have a new cluster key. " if done.sealed else ""
-    text += "The removed host can return only as a new node, with a new ticket."
-    return _print_removal(arguments, session, done, text)
+    return print_outcome(arguments, session, done, outcomes.removal(done))
 
 
 def leave(arguments: Namespace) -> int:
     with report_pending_change(arguments), local_session(arguments) as session:
         done = nodelist.leave(session, arguments.timeout)
-    text = f"{node_name(done.nodeid, done.name)} is leaving the cluster and no longer counts towards quorum. "
-    text += "The local daemon has stopped. " if done.ended else "The local daemon is still running: stop it. "
-    text += "The other nodes will now remove this node permanently. "
-    text += "The cluster key will be rotated. " if done.sealed else ""
-    _print_removal(arguments, session, done, f"{text}To join a cluster again: totemctl cluster join --replace")
+    print_outcome(arguments, session, done, outcomes.departure(done))
     return EXIT_OK if done.ended else EXIT_ERROR
 
 
@@ -129,14 +111,3 @@ def shut_down(arguments: Namespace) -> int:
 
     with ExitStack() as handlers, local_session(arguments) as session:
         return print_outcome(arguments, session, power.shut_down_cluster(session, arguments.timeout, outlast_session))
-
-
-def _print_removal(arguments: Namespace, session: Session, done: nodelist.Removal, text: str) -> int:
-    # Older daemons send no advice.
-    text += f"\n{done.advice}." if done.advice else ""
-    if done.secrets:
-        text += "\nReplace the secrets in these shared files, because the removed node may have seen them:"
-        text += "".join(f"\n  {printable(path)}" for path in done.secrets[:SECRETS_NAMED_MAX])
-    if (more := len(done.secrets) - SECRETS_NAMED_MAX) > 0:
-        text += f"\n  and {more} more"
-    return print_outcome(arguments, session, done, text)
