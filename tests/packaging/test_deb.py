@@ -7,20 +7,24 @@ import subprocess
 import time
 import tomllib
 from collections.abc import Iterator
-from contextlib import ExitStack
-from functools import partial
+from contextlib import ExitStack, contextmanager
+from functools import cache, partial
+from itertools import groupby
 from pathlib import Path
 
 import pytest
 
 from totemd import __version__
 from totemd_lab.booted import BootedCluster, BootedNode
+from totemd_lab.booted.shared_disk import DEVICE, mount_unit
+from totemd_lab.constraints import assert_locked, locked
 from totemd_lab.judges import clients
+from totemd_lab.judges.holders import Holders, copies
 from totemd_lab.judges.outages import Observer
-from totemd_lab.judges.probes import IPV4
+from totemd_lab.judges.probes import INTERVAL_S, IPV4
 from totemd_lab.judges.writes import lost_writes, read_reports
 from totemd_lab.places import LabError
-from totemd_lab.released import THIRD_RELEASE, NoHistoryError, extract_source
+from totemd_lab.released import FOURTH_RELEASE, THIRD_RELEASE, NoHistoryError, extract_source
 from totemd_lab.requirements import refuse, require
 from totemd_lab.waiting import wait_until
 
@@ -82,6 +86,13 @@ StandardOutput=append:/lab/out/write
 StandardError=journal
 """
 """A program that keeps using the released client."""
+LEDGER = """\
+[Service]
+ExecStart=sh -ec 'while sleep 0.2; do read id </proc/sys/kernel/random/uuid; echo $$id >>/srv/ids; echo $$id; done'
+StandardOutput=append:/lab/out/ids
+StandardError=journal
+"""
+"""Appends to a file on the disk, and reports each line. It never syncs, so only a clean unmount keeps all lines."""
 pytestmark = [
     pytest.mark.root,
     pytest.mark.systemd,
@@ -204,6 +215,9 @@ def test_package_contents(packages: dict[str, Path], tmp_path: Path) -> None:
     tree = tmp_path / "tree"
     ran("dpkg-deb", "--extract", packages["totemd"], tree)
     assert ".symtab" not in ran("readelf", "--sections", *tree.rglob("*.so"))
+    assert_locked(contents)
+    (wheel,) = tree.rglob("totemd-*.dist-info/WHEEL")
+    assert f"Generator: hatchling {dict(locked())['hatchling']}\n" in wheel.read_text()
     # No paths from the build host.
     found = subprocess.run(["grep", "-rlF", "-e", str(ROOT), "-e", "/tmp/tmp.", tree], capture_output=True, check=False)
     assert (found.returncode, found.stdout) == (1, b"")
@@ -419,16 +433,50 @@ def test_a_build_without_a_package_index_fails_clearly(tmp_path: Path) -> None:
 
 
 @pytest.fixture(scope="module")
-def released(tmp_path_factory):
-    """Return the source of release 0.2.0, with its package in build/."""
-    try:
-        source = extract_source(THIRD_RELEASE, tmp_path_factory.mktemp("released"))
-    except NoHistoryError as error:
-        refuse(str(error))
-    # The archive has no file modes.
-    ran("chmod", "-R", "a+rx", source / "packaging")
-    ran("env", "COMPILE=0", source / "packaging/deb/build")
-    return source
+def build_release(tmp_path_factory):
+    @cache
+    def build_release(commit):
+        """Return the source of a release, with its package in build/."""
+        try:
+            source = extract_source(commit, tmp_path_factory.mktemp("released"))
+        except NoHistoryError as error:
+            refuse(str(error))
+        # The archive has no file modes.
+        ran("chmod", "-R", "a+rx", source / "packaging")
+        ran("env", "COMPILE=0", source / "packaging/deb/build")
+        return source
+
+    return build_release
+
+
+@contextmanager
+def service_on_a_disk(room, servers, holders):
+    """Run the ledger on a shared disk. At the end, move it to each server, and check the disk against its reports."""
+
+    def reported(name):
+        return (room.node(name).out / "ids").read_text().split()
+
+    def wait_for_a_line(*names):
+        before = list(map(reported, names))
+        room.wait("the ledger grows", lambda: list(map(reported, names)) != before)
+
+    disk = room.add_shared_disk()
+    for name in servers:
+        room.shell(name, "touch /lab/out/ids")
+    room.shell(servers[0], f"totemctl service add db --unit srv.mount --unit ledger.service --prefer {servers[0]}")
+    wait_for_a_line(*servers)
+    yield
+    wait_for_a_line(*servers)
+    for name in reversed(servers):
+        room.shell(name, f"totemctl service move db {name}")
+        wait_for_a_line(name)
+    room.shell(servers[0], "totemctl service stop db")
+    assert max(sum(DEVICE in parts for parts in held.values()) for _, held in holders.samples()) == 1
+    assert not disk.damage()
+    lines = [line for name in servers for line in reported(name)]
+    with disk.opened() as files:
+        assert not list(lost_writes("the disk", lines, (files / "ids").read_text().split()))
+    print(f"the disk has all {len(lines)} lines")
 
 
 def with_apt(machine, packages):
@@ -446,16 +494,24 @@ def with_make_install(machine, _):
 
 
 @pytest.mark.parametrize(
-    ("upgrade_command", "order"),
-    [(with_apt, NAMES), (with_apt, NAMES[::-1]), (with_make_install, NAMES)],
-    ids=["apt-owner-first", "apt-witness-first", "make-install"],
+    ("commit", "upgrade_command", "order"),
+    [
+        pytest.param(FOURTH_RELEASE, with_apt, NAMES, id="0.3.0-apt-owner-first"),
+        pytest.param(THIRD_RELEASE, with_apt, NAMES, id="0.2.0-apt-owner-first"),
+        pytest.param(THIRD_RELEASE, with_apt, NAMES[::-1], id="0.2.0-apt-witness-first"),
+        pytest.param(THIRD_RELEASE, with_make_install, NAMES, id="0.2.0-make-install"),
+    ],
 )
-def test_a_busy_cluster_of_the_last_release_is_upgraded_node_by_node(packages, released, room, upgrade_command, order):
+def test_a_busy_cluster_is_upgraded_node_by_node(packages, build_release, room, commit, upgrade_command, order):
+    released = build_release(commit)
     servers, (old,) = NAMES[:2], released.glob("build/totemd_*.deb")
     units = {"nginx.service": Path("/lib/systemd/system/nginx.service").read_text(), "write.service": WRITER}
+    units |= {"srv.mount": mount_unit("/srv"), "ledger.service": LEDGER}
     for number, name in enumerate(NAMES, 1):
         machine = boot(room, number, 0, units, name)
         machine.add_fuse()
+        # As on a real host, so that sandboxed units see an unmount.
+        machine.must("mount", "--make-rshared", "/")
         shutil.copytree(released / "src", machine.out / "released")
         machine.must("ip", "address", "add", f"192.0.2.{number}/24", "dev", "eth0")
         machine.must("apt-get", "install", "--yes", put(machine, old))
@@ -481,18 +537,28 @@ def test_a_busy_cluster_of_the_last_release_is_upgraded_node_by_node(packages, r
 
     with ExitStack() as stack:
         observer = Observer(stack, room, ("nginx.service", IPV4))
+        holders = Holders(stack)
         room.shell("hake", f"totemctl service add web --unit nginx.service --address {IPV4}/24 --prefer ling")
         room.shell("hake", "totemctl files mkdir /load")
         for name in servers:
             room.shell(name, "systemctl start write")
+        if commit != THIRD_RELEASE:
+            stack.enter_context(service_on_a_disk(room, servers, holders))
         observer.start_requests()
         settle()
         # Count requests, which start at a fixed rate: on a busy host, gaps between answers exceed a move's anyway.
         in_a_move = requests_lost_by("hake", "totemctl service move web hake")
         for name in order:
+            first = len(holders.samples()) - 1
             lost = requests_lost_by(name, upgrade_command(room.node(name), packages))
-            print(f"{lost} requests failed while {name} was upgraded, {in_a_move} in a move")
-            assert lost <= in_a_move
+            seen = (host for sample in holders.samples()[first:] for host in copies(sample, {IPV4}))
+            owners = [host for host, _ in groupby(seen)]
+            print(f"{lost} requests failed while {name} was upgraded, {in_a_move} in a move; owners: {owners}")
+            # The service moves away once, except from a runner of 0.2.0, which is replaced in place.
+            moves = owners[0] == name and commit != THIRD_RELEASE
+            assert len(owners) == 1 + moves
+            # Two moves differ by chance, but a wait for the failure timeout would add more than a second.
+            assert lost <= in_a_move + (1 / INTERVAL_S if moves else 0)
             assert __version__ in room.shell(name, "totemctl --version")
         assert room.shell("hake", "totemctl cluster nodes --versions").count(__version__) == len(servers)
         requests_lost_by("ling", "totemctl service move web ling")
@@ -502,3 +568,4 @@ def test_a_busy_cluster_of_the_last_release_is_upgraded_node_by_node(packages, r
     settle()
     for name in servers:
         assert not list(lost_writes(name, written, room.shell(name, "totemctl files ls /load").split()))
+    print(f"both stores have all {len(written)} files")
