@@ -68,7 +68,8 @@ def describe(
         )
         return "stale", (
             f"this node is stale: {cause}. Start or reconnect {other}. If {other} is lost for good, "
-            "`totemctl cluster witness takeover --yes` lets this node continue without the latest writes"
+            "`totemctl cluster recover` lets this node continue without the latest writes; "
+            "to keep the lost node's id for a replacement, use `totemctl cluster witness takeover --yes`"
         )
     if not record.config_version:
         return "enrolling", "the witness cannot vote until both nodes have stored the configuration that adds it"
