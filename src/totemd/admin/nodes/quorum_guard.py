@@ -2,6 +2,7 @@
 
 import random
 import time
+from itertools import count
 from typing import Final
 
 from totemd.admin.errors import CommandError
@@ -48,10 +49,12 @@ def spare_quorum_in_removal(session: Session, nodeid: NodeId) -> None:
     """Refuse to remove a running node if that costs quorum together with a stop. The daemon checks the rest."""
     # The other stop may be a removal too, which lowers the quorum. A refused intent does not count against it.
     deadline = time.monotonic() + TURN_S
-    while time.monotonic() < deadline:
+    for attempt in count():
         verdict = _intend(session, nodeid, force=False, must_know=True)
-        if not (verdict.loses_quorum and verdict.stopping):
+        if not (verdict.loses_quorum and verdict.stopping) or time.monotonic() > deadline:
             break
+        if not attempt:
+            session.progress(f"waiting up to {TURN_S:g} s for another node's stop")
         time.sleep(random.uniform(POLL_S, 5 * POLL_S))
     verdict = _intend(session, nodeid, force=True, must_know=True)
     if verdict.loses_quorum and (verdict.stopping or verdict.paused):
