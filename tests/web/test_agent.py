@@ -18,6 +18,11 @@ def test_a_slow_operation_is_abandoned(monkeypatch):
     assert "abandoned" in run("reload")
 
 
+def test_an_unexpected_error_gets_a_reply(monkeypatch):
+    monkeypatch.setattr(agent, "perform", lambda *_: __import__("totemd.gone"))
+    assert "No module named" in run("reload")
+
+
 @pytest.mark.slow
 @pytest.mark.realtime
 def test_every_operation_runs(monkeypatch, tmp_path):

@@ -132,6 +132,9 @@ def carry_out(request: Mapping[str, Any]) -> Mapping[str, object]:
         print(f"The command was abandoned after {COMMAND_S:g} s. It may still take effect.", file=output)
     except (TotemdError, OSError) as error:
         print(f"totemctl: {error}\nExit status {getattr(error, 'exit_status', 1)}", file=output)
+    except Exception as error:
+        # An upgrade may have replaced the modules that an operation imports.
+        print(f"totemctl: {error!r}; start `totemctl web login --act` again\nExit status 1", file=output)
     finally:
         text = output.getvalue()[:OUTPUT_MAX]
         print("".join(f"  {printable(line)}\n" for line in text.splitlines()), end="", flush=True)
@@ -158,7 +161,8 @@ def _run(request: Mapping[str, Any], words: list[str]) -> None:
         raise _TooSlow
 
     before = signal.signal(signal.SIGALRM, abandon)
-    signal.setitimer(signal.ITIMER_REAL, COMMAND_S)
+    # The alarm repeats, because the clean-up may wait for the same hung daemon.
+    signal.setitimer(signal.ITIMER_REAL, COMMAND_S, (ANSWER_S - COMMAND_S) / 4)
     try:
         once.run(command)
     finally:

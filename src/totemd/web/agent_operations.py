@@ -11,7 +11,7 @@ from totemd.admin.monitoring.state import diagnosed
 from totemd.admin.nodes import daemons, nodelist, tickets
 from totemd.admin.operation import Operation
 from totemd.admin.session import Session
-from totemd.diagnosis.doctor.report import summary
+from totemd.diagnosis.doctor.report import PROBLEM, summary
 from totemd.diagnosis.names import names_of
 from totemd.host.configuration import DEFAULT_FILE
 from totemd.presentation import outcomes, report
@@ -52,7 +52,7 @@ def perform(session: Session, command: str, nodeid: object) -> str:
         case nodelist.Removal():
             lines = [outcomes.removal(result)]
         case Change(confirmed=False):
-            lines, is_complete = [f"Version {result.version} is not confirmed."], False
+            raise CommandError(f"Version {result.version} is not confirmed.", "no_quorum")
         case Change():
             lines = [outcomes.CONFIRMED if result.changed else f"Version {result.version}."]
             lines += [outcomes.restart_notice(result.after_restart)] if result.after_restart else []
@@ -63,6 +63,7 @@ def perform(session: Session, command: str, nodeid: object) -> str:
             is_complete = not result.refused
         case DoctorReport():
             lines = [*map(str, result.findings), summary(result.findings)]
+            is_complete = all(line.verdict != PROBLEM for line in result.findings)
         case Report():
             path, _ = report.save(result, diagnosed(session.socket, DEFAULT_FILE, None)[0])
             lines = [report.saved_text(path)]
