@@ -18,6 +18,8 @@ BEFORE ?=
 LOCK_ARGS ?=
 
 INSTALL := -m pip install --disable-pip-version-check --constraint constraints.txt
+# Unlike that option, these also reach the compiler that pip installs.
+LOCKED_BUILD := PIP_CONSTRAINT=constraints.txt PIP_BUILD_CONSTRAINT=constraints.txt
 
 # $(call logged,FILE,COMMAND): write the command's output to the file, and show it only if the command fails.
 logged = mkdir -p $(dir $1) && { $2; } >$1 2>&1 || { cat $1 >&2; exit 1; }
@@ -137,7 +139,7 @@ SHIPPED := pyproject.toml hatch_build.py LICENSE src protocol/totemd_protocol ex
 .venv-compiled/installed: .venv-compiled/sources
 	@echo "Compiling into $(@D) (log: $@.log)"
 	@test -x $(@D)/bin/python || $(PYTHON) -m venv $(@D)
-	@$(call logged,$@.log,$(@D)/bin/python $(INSTALL) ".[web]")
+	@$(call logged,$@.log,$(LOCKED_BUILD) $(@D)/bin/python $(INSTALL) ".[web]")
 	@touch $@
 
 compiled: .venv-compiled/installed
