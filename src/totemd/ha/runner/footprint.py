@@ -138,7 +138,7 @@ class Killer:
         return name in self._unmounting
 
     def _finish(self, footprint: Footprint, pauses_s: Collection[float]) -> None:
-        cgroups.kill_processes(footprint.escaped_pids())
+        cgroups.kill_together(footprint.escaped_pids())
         for cgroup in cgroups.find(footprint.spared):
             cgroups.kill_each(cgroup, spare_stop_commands=True)
         for attempt, pause_s in enumerate(pauses_s):
@@ -160,6 +160,7 @@ class Killer:
                 break
         self._searched_at = time.monotonic()
         try:
+            # One by one: the rest of the search could wait for a stopped user, such as a FUSE server.
             cgroups.kill_processes(users.find(Stack(footprint.mounts, footprint.disks), thorough=thorough))
         finally:
             self._searched_at = time.monotonic() if has_turn else 0.0

@@ -162,7 +162,7 @@ class UnitGroup:
         # Leftover processes could keep a later unit, such as a mount, from stopping.
         if unit.kind == "service":
             with SHORTAGES.tolerated():
-                cgroups.kill_processes(
+                cgroups.kill_together(
                     pid
                     for pid, started in self.escaped.get(unit.name, {}).items()
                     if cgroups.start_time(pid) == started

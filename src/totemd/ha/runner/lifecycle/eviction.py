@@ -52,10 +52,11 @@ class Evictor:
             for pid in pids:
                 if is_late:
                     done.append(f"killed {_named(pid)}, which still used {path}")
-                    cgroups.kill_processes([pid])
                 elif pid not in asked and users.parent(pid) not in asked:
                     done.append(f"asked {_named(pid)} to end, because it uses {path}")
                     users.ask_to_end(pid)
+            if is_late:
+                cgroups.kill_together(pids)
             # What these start from now on is part of their clean-up.
             asked = pids
             for text in done:
