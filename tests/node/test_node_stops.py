@@ -156,3 +156,12 @@ def test_a_stop_that_the_survivor_announces_before_its_answer_counts_if_it_goes_
     first = Caller(world, 1).ask("stop_intent", nodeid=1)
     Caller(world, 1).ask("stop_intent", nodeid=2, force=force)
     assert first.reply()["loses_quorum"] == force
+
+
+@pytest.mark.parametrize("via", [1, 3])
+@pytest.mark.parametrize("removal", [False, True])
+def test_the_verdict_says_whether_the_stop_in_the_way_is_a_removal(removal, via):
+    world = scheduled()
+    assert not Caller(world, via).ask("stop_intent", nodeid=1, removal=removal).reply()["loses_quorum"]
+    verdict = Caller(world, 2).ask("stop_intent", nodeid=2, removal=True).reply()
+    assert (verdict["loses_quorum"], verdict["stopping"], verdict["only_removals"]) == (True, [1], removal)

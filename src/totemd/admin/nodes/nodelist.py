@@ -104,11 +104,11 @@ def remove_node(
     """Delete another node from the cluster, and replace the encryption key."""
     for each in session.daemon.nodes() if force else ():
         if each.state == "member" and node in (each.name, str(each.nodeid)):
-            spare_quorum_in_removal(session, each.nodeid)
+            spare_quorum_in_removal(session, each.nodeid, timeout_s)
     with evacuated(session, node, timeout_s, moves=force):
         action = "stopping the node's daemon, then removing the node" if force else "removing the node"
         session.progress(f"{action}, waiting up to {timeout_s:g} s")
-        found = session.reconfigure(requests.cluster_remove(node, force=force), timeout_s)
+        found = session.ask(requests.cluster_remove(node, force=force), timeout_s)
     removal = decode(Removal, found, secrets=replica_setup.secrets(session))
     replica_setup.forget_device(session, removal.nodeid)
     return removal
@@ -125,10 +125,10 @@ def remove_node(
 )
 def leave(session: Session, timeout_s: Timeout = 60.0) -> Departure:
     """Remove this node from the cluster permanently, and stop its daemon."""
-    spare_quorum_in_removal(session, session.daemon.welcome.nodeid)
+    spare_quorum_in_removal(session, session.daemon.welcome.nodeid, timeout_s)
     with evacuated(session, None, timeout_s, moves=True):
         session.progress("giving up this node's votes")
-        found = session.reconfigure(requests.cluster_leave(), timeout_s)
+        found = session.ask(requests.cluster_leave(), timeout_s)
         session.progress("waiting for the daemon to stop")
         ended = session.daemon.wait_closed(timeout_s) is not None
     if has_runner(session.socket) and stop_runner():
@@ -176,4 +176,4 @@ def set_node(
     session.require("node_set", "`node set`")
     session.progress(f"checking and applying the change, waiting up to {timeout_s:g} s")
     request = requests.cluster_set_node(node, address=address, link=link or 0, name=name, votes=votes, force=force)
-    return decode(NodeSettings, session.reconfigure(request, timeout_s))
+    return decode(NodeSettings, session.ask(request, timeout_s))

@@ -17,8 +17,6 @@ from totemd.record import record
 AGREE_S: Final = 30.0
 FORCED_S: Final = 2.0
 """How long a forced stop waits to learn its effect on quorum."""
-TURN_S: Final = 10.0
-"""How long a removal waits for the stops that are in its way."""
 POLL_S: Final = 0.1
 
 
@@ -28,11 +26,12 @@ class _Verdict:
     stopping: tuple[NodeId, ...] = ()
     paused: tuple[NodeId, ...] = ()
     without_witness: tuple[NodeId, ...] = ()
+    only_removals: bool = False
 
 
 def spare_quorum(session: Session, nodeid: NodeId, *, force: bool) -> None:
     """Refuse a stop that would cost quorum; with `force`, warn."""
-    verdict = _intend(session, nodeid, force=force, must_know=not force)
+    verdict = _intend(session, nodeid, force=force)
     if verdict.loses_quorum:
         text = _explain(session, nodeid, verdict)
         if not force:
@@ -45,24 +44,27 @@ def quorum_refusal(text: str) -> CommandError:
     return CommandError(f"{text}. The node keeps running; to stop it anyway, use --force (API: force)", "loses_quorum")
 
 
-def spare_quorum_in_removal(session: Session, nodeid: NodeId) -> None:
+def spare_quorum_in_removal(session: Session, nodeid: NodeId, timeout_s: float) -> None:
     """Refuse to remove a running node if that costs quorum together with a stop. The daemon checks the rest."""
-    # The other stop may be a removal too, which lowers the quorum. A refused intent does not count against it.
-    deadline = time.monotonic() + TURN_S
+    # Removals take turns, because each lowers the quorum. A refused intent does not count against the other one.
+    deadline = time.monotonic() + timeout_s
     for attempt in count():
-        verdict = _intend(session, nodeid, force=False, must_know=True)
-        if not (verdict.loses_quorum and verdict.stopping) or time.monotonic() > deadline:
+        verdict = _intend(session, nodeid, force=False, removal=True)
+        if not (verdict.loses_quorum and verdict.stopping and verdict.only_removals) or time.monotonic() > deadline:
             break
         if not attempt:
-            session.progress(f"waiting up to {TURN_S:g} s for another node's stop")
+            session.progress(f"waiting up to {timeout_s:g} s for another node's removal")
         time.sleep(random.uniform(POLL_S, 5 * POLL_S))
-    verdict = _intend(session, nodeid, force=True, must_know=True)
+    verdict = _intend(session, nodeid, force=True, removal=True)
     if verdict.loses_quorum and (verdict.stopping or verdict.paused):
         raise CommandError(f"nothing was changed: {_explain(session, nodeid, verdict)}", "loses_quorum")
 
 
-def _intend(session: Session, nodeid: NodeId, *, force: bool, must_know: bool) -> _Verdict:
-    request = Request("stop_intent", {"nodeid": nodeid, "force": force}, lambda it: decode(_Verdict, it))
+def _intend(session: Session, nodeid: NodeId, *, force: bool, removal: bool = False) -> _Verdict:
+    must_know = removal or not force
+    request = Request(
+        "stop_intent", {"nodeid": nodeid, "force": force, "removal": removal}, lambda it: decode(_Verdict, it)
+    )
     timeout_s = AGREE_S if must_know else FORCED_S
     deadline = time.monotonic() + timeout_s
     while True:

@@ -37,14 +37,17 @@ class Verdict(TypedDict):
     paused: list[NodeId]
     without_witness: list[NodeId]
     """The remaining voter, if it cannot count on the witness."""
+    only_removals: bool
+    """Whether each voter in `stopping` is being removed, which will lower the quorum."""
 
 
 class StopIntent:
-    """One entry: the id of the node to stop in four bytes, and 1 once the stop may go ahead."""
+    """One entry: the id of the node to stop in four bytes, 1 once the stop may go ahead, and 1 for a removal."""
 
     def __init__(self, services: Services, target: NodeId) -> None:
         self.target = target
         self.is_forced = False
+        self.is_removal = False
         self._services = services
         self._name = ""
         self._is_granted = False
@@ -55,7 +58,7 @@ class StopIntent:
             name = self._name or next(name for name in names if name not in entries.records.client_entries)
             self._name = name
             try:
-                entries.put(self, name, self.target.to_bytes(4) + bytes([self._is_granted]), agreed)
+                entries.put(self, name, self.target.to_bytes(4) + bytes([self._is_granted, self.is_removal]), agreed)
             except ServiceError:
                 self._name = name if name in entries.records.client_entries else ""
                 raise
@@ -66,7 +69,7 @@ class StopIntent:
         self.is_forced = force
         entries, votes = services.entries, services.votequorum
         if entries is None or votes is None:
-            return done(Verdict(loses_quorum=False, stopping=[], paused=[], without_witness=[]))
+            return done(Verdict(loses_quorum=False, stopping=[], paused=[], without_witness=[], only_removals=True))
         if votes.electorate.synchronizing:
             raise ServiceError(Code.TRY_AGAIN, "cannot count the votes while the ring is synchronizing; try again")
 
@@ -74,14 +77,16 @@ class StopIntent:
             records = entries.records.members
             members, others = set(records), records.keys() - {target}
             intents = [it for one in records.values() for name, it in one.entries.items() if name.startswith(_PREFIX)]
+            removing = {int.from_bytes(it[:4]) for it in intents if it[5:6] == b"\1"}
             # A later intent that is yet to be refused must not fail the second check of an earlier one.
-            if has_witness or target.to_bytes(4) + b"\1" in intents:
+            if has_witness or target.to_bytes(4) + b"\1" in (it[:5] for it in intents):
                 intents = [it for it in intents if it[4:5] == b"\1"]
             stopping = others & ({int.from_bytes(it[:4]) for it in intents} | earlier)
             stopping |= {nodeid for nodeid in others if marks_in(records[nodeid].entries) & Mark.GOING}
             paused = others.intersection(services.presence.stepping_out() if services.presence else ())
             staying = others - stopping - paused
-            voters = [one.nodeid for one in votes.electorate.present() if one.votes and one.nodeid in staying]
+            voting = {one.nodeid for one in votes.electorate.present() if one.votes}
+            voters = list(voting & staying)
             asked = voters if len(voters) == 1 and services.witness and services.witness.status() else []
 
             def decide(loses: bool) -> None:
@@ -96,6 +101,7 @@ class StopIntent:
                     stopping=sorted(stopping),
                     paused=sorted(paused),
                     without_witness=asked if loses else [],
+                    only_removals=stopping & voting <= removing,
                 )
                 return done(verdict)
 
@@ -200,10 +206,19 @@ def _intend(services: Services, client: Client, ident: int, given: Arguments) ->
         if intent:
             intent.disconnect()
         intent = client.subscriptions[_INTENT] = StopIntent(services, given["nodeid"])
+    intent.is_removal = given["removal"]
     intent.check(deferred_answer(client, ident), force=given["force"])
     return LATER
 
 
 STOP_REQUESTS = (
-    Request("stop_intent", (Argument("nodeid", NODE_ID), Argument("force", BOOLEAN, False, False)), _intend),
+    Request(
+        "stop_intent",
+        (
+            Argument("nodeid", NODE_ID),
+            Argument("force", BOOLEAN, False, False),
+            Argument("removal", BOOLEAN, False, False),
+        ),
+        _intend,
+    ),
 )
