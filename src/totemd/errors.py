@@ -90,6 +90,8 @@ class ServiceError(CallerError):
     def __init__(self, code: Code, text: str) -> None:
         super().__init__(text)
         self.code = code
+        self.is_incomplete = False
+        """Whether a part of the request has taken effect, or still may."""
 
 
 class BadRequest(CallerError):

@@ -9,8 +9,6 @@ import trio
 from starlette.requests import Request as HttpRequest
 
 from totemd.admin.background import BackgroundCall
-from totemd.admin.errors import CommandError
-from totemd.admin.session import Session
 from totemd.cli.ctl import build_parser
 from totemd.client import blocking
 from totemd.client.errors import Refused
@@ -95,17 +93,3 @@ def test_a_repeat_with_other_content_is_refused(world, tmp_path, words):
     with pytest.raises(Refused, match="different request"):
         totemctl(command, *words.split(), str(file))
     command.assert_called_once()
-
-
-@pytest.mark.parametrize("meanwhile", [{}, {"quorate": False}, {"ring": 2}, {"version": 8}, {"withdrawn": False}])
-def test_a_refused_change_of_the_configuration_is_open_if_it_may_have_begun(meanwhile):
-    def seen(**changed):
-        facts = Mock(**{"quorate": True, "ring": 1, "version": 7, "withdrawn": True} | changed)
-        facts.configuration = facts.pending = facts
-        return facts
-
-    daemon = Mock(status=Mock(side_effect=[seen(), seen(**meanwhile)]), config_show=lambda: seen(**meanwhile))
-    session = Mock(daemon=daemon, ask=Mock(side_effect=CommandError("no quorum", "no_resources")))
-    with pytest.raises(CommandError, match="no quorum") as raised:
-        Session.reconfigure(session, Request("cluster_leave", {}, repr), 1)
-    assert (raised.value.code, raised.value.exit_status) == ("open" if meanwhile else "no_resources", 2)

@@ -5,11 +5,11 @@ from contextlib import ExitStack, suppress
 from functools import cached_property
 from typing import TYPE_CHECKING, Protocol, TypeVar
 
-from totemd.admin.errors import CommandError
+from totemd.admin.errors import EXIT_STATUSES, CommandError
 from totemd.client import blocking
 from totemd.client._blocking_connection import BlockingConnection
 from totemd.client.api_tokens import ApiToken, authenticate, token_announce
-from totemd.client.errors import Refused
+from totemd.client.errors import Incomplete, Refused
 from totemd.client.protocol import ClientProtocol
 from totemd.client.records import Node
 from totemd.client.requests import Request
@@ -172,31 +172,15 @@ class Session(ExitStack):
             self._on_warning(text)
 
     def ask(self, request: Request[T], timeout_s: float | None = None) -> T:
-        """Send a request to the daemon. Raise CommandError, with the daemon's code, if it refuses."""
+        """Send a request to the daemon. Raise CommandError if it refuses, with its code or "open"."""
         try:
             return self.daemon.call(request, timeout_s=timeout_s)
+        except Incomplete as refusal:
+            error = CommandError(f"the change may be incomplete: {refusal.message}", "open")
+            error.exit_status = EXIT_STATUSES.get(refusal.code, 1)
+            raise error from None
         except Refused as refusal:
             raise CommandError(refusal.message, refusal.code) from None
-
-    def reconfigure(self, request: Request[T], timeout_s: float) -> T:
-        """Like `ask`, for a change of the configuration. The code is "open" if it may have begun despite a refusal.
-
-        Such a change can have several steps, and a later ring can commit the step during which quorum was lost.
-        """
-        before = self.daemon.status()
-        try:
-            return self.ask(request, timeout_s)
-        except CommandError as error:
-            if not (before.quorate and before.configuration and before.configuration.cluster_id):
-                raise
-            ring, shown = self.daemon.status(), self.daemon.config_show()
-            lost_quorum = error.code == "no_resources" and not (ring.quorate and ring.ring == before.ring)
-            is_pending = shown.pending and not shown.pending.withdrawn
-            if not (lost_quorum or is_pending or shown.version != before.configuration.version):
-                raise
-            unknown = CommandError(f"the change may be incomplete: {error}", "open")
-            unknown.exit_status = error.exit_status
-            raise unknown from None
 
     def require(self, feature: str, purpose: str) -> None:
         """Raise CommandError if the daemon lacks a protocol feature, saying that it is too old for `purpose`."""

@@ -94,6 +94,10 @@ class TryAgain(Rejected):
     """The daemon cannot accept the request now. It sends a "ready" event when the client should retry."""
 
 
+class Incomplete(Refused):
+    """A change of the cluster's configuration failed, but a part of it has taken effect, or still may."""
+
+
 class Undecided(Refused):
     """A write to the replicated file system timed out, and may or may not have been applied.
 

@@ -11,7 +11,16 @@ from copy import copy
 from typing import Any, Final, TypeAlias
 
 from totemd.client._liveness import KEEPALIVE, Liveness
-from totemd.client.errors import ConnectionLost, CutOff, ProtocolError, Refused, Rejected, TotemdClientError, refusal
+from totemd.client.errors import (
+    ConnectionLost,
+    CutOff,
+    Incomplete,
+    ProtocolError,
+    Refused,
+    Rejected,
+    TotemdClientError,
+    refusal,
+)
 from totemd.client.records import QuorumStatus, Welcome, decode_event, decode_welcome
 from totemd.client.requests import Request
 from totemd.errors import BadFrame
@@ -355,7 +364,8 @@ def _encode(request_id: int, request: Request[Any]) -> bytes:
 def _error(value: object) -> Refused:
     if not isinstance(value, dict):
         raise ProtocolError(f"malformed error reply: expected a map, got {type(value).__name__}")
-    return refusal(str(value.get("code", "unknown")), str(value.get("message", "")), value.get("change"))
+    code, message = str(value.get("code", "unknown")), str(value.get("message", ""))
+    return Incomplete(code, message) if value.get("incomplete") else refusal(code, message, value.get("change"))
 
 
 def events_at_disconnect(begin: Request[Any]) -> tuple[QuorumStatus, ...]:

@@ -96,7 +96,7 @@ def add_link(
 ) -> LinkChange:
     """Add a link, after the members have tested it. With `force`, add it even if the test fails."""
     session.progress("testing the link on all members")
-    found = session.reconfigure(requests.cluster_add_link(addresses, force=force), timeout)
+    found = session.ask(requests.cluster_add_link(addresses, force=force), timeout)
     session.warnings += [f"the link was added despite this problem: {problem}" for problem in found["problems"]]
     # A new link is reported as down until its first pings are answered.
     deadline = time.monotonic() + (0 if found["problems"] else LINK_UP_TIMEOUT_S)
@@ -127,5 +127,5 @@ def remove_link(
     timeout: Timeout = 60.0,
 ) -> LinkChange:
     """Remove a link. Without `force`, this is refused while it is this node's only path to another node."""
-    found = session.reconfigure(requests.cluster_remove_link(number, force=force), timeout)
+    found = session.ask(requests.cluster_remove_link(number, force=force), timeout)
     return LinkChange(found["number"], found["version"])

@@ -66,7 +66,7 @@ def remove_witness(session: Session, timeout: Timeout = 60.0) -> RemovedWitness:
     """Remove the witness from the configuration. Both nodes must be running; the witness may be down."""
     session.require("witness", "a witness")
     session.progress(f"removing the witness from the configuration, waiting up to {timeout:g} s")
-    found = session.reconfigure(requests.cluster_remove_witness(), timeout)
+    found = session.ask(requests.cluster_remove_witness(), timeout)
     advice = (
         f"The witness still has a record of this cluster. To delete it, run on {found['address']}:\n"
         f"  totemctl witness forget {found['id']}"

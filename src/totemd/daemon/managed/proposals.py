@@ -107,6 +107,8 @@ class Proposer:
             # A change that the other nodes have already received is still decided, and this task handles the outcome.
             client.when_gone = lambda: self._changes.drop(change.ident)
         await decided.wait()
+        if client is not None and (outcomes[0].accepted or outcomes[0].undecided):
+            client.may_have_changed = True
         return outcomes[0]
 
     async def _with_new_key(self, change: Change, without: NodeId, successor_key: bytes | None) -> Change:

@@ -22,6 +22,8 @@ class Client:
         self.gone = False
         self.when_gone: Callable[[], None] | None = None
         """Callback for when the client disconnects."""
+        self.may_have_changed = False
+        """Whether the request has proposed a change that is committed or undecided."""
 
     def leave(self) -> None:
         """Record that the client has disconnected before its request finished, and run the disconnect callback."""
@@ -56,6 +58,8 @@ async def answer(node: Node, pump: Callable[[], None], work: Work, done: Done) -
         if not SHORTAGES.explain(error):
             raise
         result = ServiceError(Code.FAILED_OPERATION, f"this node is short of {lacking(error)}")
+    if isinstance(result, ServiceError):
+        result.is_incomplete = client.may_have_changed
     node.set_time(trio.current_time())
     done(result)
     pump()

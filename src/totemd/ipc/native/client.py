@@ -121,9 +121,12 @@ class Client:
         except BadFrame as error:
             self.refuse(ident, "too_big", f"the daemon cannot send its reply to this request: {error}")
 
-    def refuse(self, ident: int, code: str, message: str) -> None:
+    def refuse(self, ident: int, code: str, message: str, *, incomplete: bool = False) -> None:
         """Send an error reply to the request with the id `ident`."""
-        self._send({"id": ident, "error": {"code": code, "message": message}})
+        error: dict[str, object] = {"code": code, "message": message}
+        if incomplete:
+            error["incomplete"] = True
+        self._send({"id": ident, "error": error})
 
     def begin_later(self, ident: int) -> None:
         """Record that the request with the id `ident` will be answered later. Raise ServiceError (BUSY) if too many
@@ -149,10 +152,10 @@ class Client:
         self._deferred.pop(ident, None)
         self.answer(ident, value)
 
-    def refuse_later(self, ident: int, code: Code, message: str) -> None:
+    def refuse_later(self, ident: int, code: Code, message: str, *, incomplete: bool = False) -> None:
         """Complete the long-running request with the id `ident` by sending an error reply."""
         self._deferred.pop(ident, None)
-        self.refuse(ident, _CODE_WORDS[code], message)
+        self.refuse(ident, _CODE_WORDS[code], message, incomplete=incomplete)
 
     def check_subscription(self, ident: int) -> None:
         """Check that the request with the id `ident` may create a subscription. Raise BadRequest if the id is 0, and

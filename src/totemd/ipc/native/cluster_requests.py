@@ -48,7 +48,7 @@ class Answer:
 
     def __call__(self, result: Mapping[str, object] | ServiceError) -> None:
         if isinstance(result, ServiceError):
-            self._client.refuse_later(self._ident, result.code, str(result))
+            self._client.refuse_later(self._ident, result.code, str(result), incomplete=result.is_incomplete)
         else:
             self._client.answer_later(self._ident, result)
 
