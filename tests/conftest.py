@@ -79,7 +79,7 @@ def pytest_configure(config: pytest.Config) -> None:
         config.pluginmanager.register(FileTimes(count))
     if config.getoption("--failures-at-once") and not lanes.is_worker(config):
         config.pluginmanager.register(FailuresAtOnce(config))
-    if config.getoption("--quick"):
+    if config.getoption("--quick") or (config.getoption("--suite") == "basic" and not os.environ.get("CI")):
         settings.load_profile("quick")
 
 
