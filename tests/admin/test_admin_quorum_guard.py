@@ -27,8 +27,9 @@ def test_a_removal_works_with_a_daemon_of_an_older_release():
 
 
 def test_a_removal_waits_for_another_without_counting_against_it():
-    busy, free = Mock(loses_quorum=True, stopping=(3,), only_removals=True), Mock(loses_quorum=False)
-    session = failing([busy, free, free])
+    busy = Mock(loses_quorum=True, stopping=(3,), only_removals=True)
+    alone = Mock(loses_quorum=True, stopping=(), paused=())
+    session = failing([busy, alone, alone])
     spare_quorum_in_removal(session, 2, 60)
     assert [each.args[0].arguments["force"] for each in session.daemon.call.mock_calls] == [False, False, True]
 
@@ -36,7 +37,7 @@ def test_a_removal_waits_for_another_without_counting_against_it():
 @pytest.mark.parametrize(("only_removals", "timeout_s"), [(False, 60), (True, 0)])
 def test_a_removal_waits_neither_for_a_plain_stop_nor_beyond_its_timeout(only_removals, timeout_s):
     busy = Mock(loses_quorum=True, stopping=(3,), paused=(), without_witness=(), only_removals=only_removals)
-    session = failing([busy, busy])
+    session = failing([busy])
     session.daemon.nodes = list
     with pytest.raises(CommandError, match="a stop of node 3"):
         spare_quorum_in_removal(session, 2, timeout_s)

@@ -84,6 +84,18 @@ def test_a_change_with_an_unknown_outcome_is_not_reported_as_rejected() -> None:
     assert cluster.versions() == [2, 2, 2]
 
 
+@pytest.mark.parametrize("is_sent", [False, True])
+def test_a_change_that_expires_behind_another_is_undecided_once_it_was_sent(is_sent) -> None:
+    cluster = three()
+    cluster.propose(1, cluster.change(1, token="1500"))
+    if not is_sent:
+        cluster.step(1)
+    ident = cluster.propose(2, cluster.change(2, token="2000"))
+    cluster.step(1)
+    cluster.pass_time(DECIDE_S + 1)
+    assert (cluster.outcomes[ident].accepted, cluster.outcomes[ident].undecided) == (False, is_sent)
+
+
 def test_r12_versions_never_diverge_while_a_member_is_stalled() -> None:
     """The member's disk hangs. The others soon proceed, and it switches versions with them."""
     cluster = three()

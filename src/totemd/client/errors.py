@@ -9,6 +9,7 @@ TotemdClientError
 +-- Refused             the daemon answered one request with an error code; the connection stays open
 |   +-- Rejected        the request had no effect
 |   |   +-- TryAgain    retry later: the send queue is full or the members are synchronizing
+|   +-- Incomplete      a part of a change of the configuration has taken effect, or still may
 |   +-- Undecided       the outcome of a write to the shared files is not known yet
 +-- LockLost            a lock was not renewed in time, and another client may hold it
 +-- LeadershipLost      this process is no longer the leader of an election
@@ -77,7 +78,7 @@ class ProtocolError(TotemdClientError):
 class Refused(TotemdClientError):
     """The daemon answered with an error. `code` (such as "not_exist") is machine-readable; `message` is for people.
 
-    This includes `Undecided`. Catch `NotApplied` to be sure that a write had no effect.
+    This includes `Undecided` and `Incomplete`. Catch `NotApplied` to be sure that a write had no effect.
     """
 
     def __init__(self, code: str, message: str) -> None:

@@ -50,14 +50,19 @@ def spare_quorum_in_removal(session: Session, nodeid: NodeId, timeout_s: float) 
     deadline = time.monotonic() + timeout_s
     for attempt in count():
         verdict = _intend(session, nodeid, force=False, removal=True)
-        if not (verdict.loses_quorum and verdict.stopping and verdict.only_removals) or time.monotonic() > deadline:
-            break
+        if verdict.loses_quorum and not _is_obstructed(verdict):
+            verdict = _intend(session, nodeid, force=True, removal=True)
+        if not _is_obstructed(verdict):
+            return
+        if not (verdict.stopping and verdict.only_removals) or time.monotonic() >= deadline:
+            raise CommandError(f"nothing was changed: {_explain(session, nodeid, verdict)}", "loses_quorum")
         if not attempt:
             session.progress(f"waiting up to {timeout_s:g} s for another node's removal")
         time.sleep(random.uniform(POLL_S, 5 * POLL_S))
-    verdict = _intend(session, nodeid, force=True, removal=True)
-    if verdict.loses_quorum and (verdict.stopping or verdict.paused):
-        raise CommandError(f"nothing was changed: {_explain(session, nodeid, verdict)}", "loses_quorum")
+
+
+def _is_obstructed(verdict: _Verdict) -> bool:
+    return verdict.loses_quorum and bool(verdict.stopping or verdict.paused)
 
 
 def _intend(session: Session, nodeid: NodeId, *, force: bool, removal: bool = False) -> _Verdict:

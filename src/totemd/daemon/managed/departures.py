@@ -8,6 +8,7 @@ import trio
 
 from totemd.daemon.managed.proposals import Proposer
 from totemd.daemon.managed.replicas import POLL_S, KnownReplicas
+from totemd.daemon.managed.slow_requests import note_effect
 from totemd.errors import OperatorError, ServiceError
 from totemd.ids import NodeId
 from totemd.managed.change import Change
@@ -169,6 +170,7 @@ class Departures:
             return outcome
         node.set_time(trio.current_time())
         node.cfg.kill_node(plan.nodeid, "the node is being removed from the cluster")
+        note_effect()
         self._pump()
         # The acting member completes the removal as soon as the node is gone.
         if not await _until(lambda: node.configuration.node(plan.nodeid) is None, KILL_TIMEOUT_S):

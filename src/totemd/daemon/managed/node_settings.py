@@ -19,6 +19,7 @@ from totemd.daemon.managed.link_trials import LinkTester
 from totemd.daemon.managed.proposals import Compose, Proposer
 from totemd.daemon.managed.provisional_files import delete_provisional, load_provisional
 from totemd.daemon.managed.replicas import KnownReplicas
+from totemd.daemon.managed.slow_requests import note_effect
 from totemd.errors import MachineError, OperatorError, ServiceError
 from totemd.host.shortage.threads import in_thread, retry_in_thread
 from totemd.ids import NodeId
@@ -297,6 +298,7 @@ class NodeEditor:
         for each in await retry_in_thread(load_provisional, self._state_dir):
             if (each.nodeid, each.link) == (nodeid, link):
                 await in_thread(delete_provisional, self._state_dir, each)
+                note_effect()
                 await self._reload()
 
     async def _reload(self) -> None:

@@ -8,7 +8,7 @@ from typing import Final
 
 import trio
 
-from totemd.daemon.managed.slow_requests import CLIENT
+from totemd.daemon.managed.slow_requests import CLIENT, note_effect
 from totemd.errors import BadPacket, OperatorError
 from totemd.host.shortage.threads import in_thread
 from totemd.ids import NodeId
@@ -107,8 +107,8 @@ class Proposer:
             # A change that the other nodes have already received is still decided, and this task handles the outcome.
             client.when_gone = lambda: self._changes.drop(change.ident)
         await decided.wait()
-        if client is not None and (outcomes[0].accepted or outcomes[0].undecided):
-            client.may_have_changed = True
+        if outcomes[0].accepted or outcomes[0].undecided:
+            note_effect()
         return outcomes[0]
 
     async def _with_new_key(self, change: Change, without: NodeId, successor_key: bytes | None) -> Change:

@@ -23,7 +23,6 @@ class Client:
         self.when_gone: Callable[[], None] | None = None
         """Callback for when the client disconnects."""
         self.may_have_changed = False
-        """Whether the request has proposed a change that is committed or undecided."""
 
     def leave(self) -> None:
         """Record that the client has disconnected before its request finished, and run the disconnect callback."""
@@ -34,6 +33,12 @@ class Client:
 
 CLIENT: Final[ContextVar[Client | None]] = ContextVar("client", default=None)
 """A context variable with the client whose request the current task is handling; None in the daemon's own tasks."""
+
+
+def note_effect() -> None:
+    """Record that the current request has changed something, or still may, even if it fails later."""
+    if client := CLIENT.get():
+        client.may_have_changed = True
 
 
 async def answer(node: Node, pump: Callable[[], None], work: Work, done: Done) -> None:

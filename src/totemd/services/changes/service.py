@@ -562,12 +562,13 @@ class ReplicatedConfiguration:
             own = proposal.change.ident == attempt.subject.ident
             if self._host.now >= proposal.deadline or (own and late):
                 reasons = {**attempt.unable, **attempt.reasons}
+                undecided = own or proposal.on_its_way or proposal.uncertain
                 why = (
                     f"the request timed out, but the change may still take effect: {waits}"
-                    if own
+                    if undecided
                     else f"another configuration change is in progress: {waits}"
                 )
-                self._proposals.finish(proposal, Outcome(False, reasons=reasons, why=why, undecided=own))
+                self._proposals.finish(proposal, Outcome(False, reasons=reasons, why=why, undecided=undecided))
 
     def _must_repropose(self, holders: tuple[NodeId, ...]) -> bool:
         return self._host.nodeid == holders[0] and not self._environment.obstacle()

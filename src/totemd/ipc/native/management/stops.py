@@ -72,12 +72,13 @@ class StopIntent:
             return done(Verdict(loses_quorum=False, stopping=[], paused=[], without_witness=[], only_removals=True))
         if votes.electorate.synchronizing:
             raise ServiceError(Code.TRY_AGAIN, "cannot count the votes while the ring is synchronizing; try again")
+        removing: set[NodeId] = set()
 
         def count_votes(has_witness: dict[NodeId, bool], earlier: set[NodeId]) -> None:
             records = entries.records.members
             members, others = set(records), records.keys() - {target}
             intents = [it for one in records.values() for name, it in one.entries.items() if name.startswith(_PREFIX)]
-            removing = {int.from_bytes(it[:4]) for it in intents if it[5:6] == b"\1"}
+            removing.update(int.from_bytes(it[:4]) for it in intents if it[5:6] == b"\1")
             # A later intent that is yet to be refused must not fail the second check of an earlier one.
             if has_witness or target.to_bytes(4) + b"\1" in (it[:5] for it in intents):
                 intents = [it for it in intents if it[4:5] == b"\1"]
