@@ -2,6 +2,7 @@
 
 import tarfile
 
+import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
@@ -41,6 +42,7 @@ def test_no_setting_ever_names_another_host(saved, present, lists, can_reserve):
     assert (bool(definition.allow), definition.target) == (bool(allow), 0)
 
 
+@pytest.mark.slow
 @given(st.dictionaries(st.integers(1, 2**32 - 1), st.text(st.characters(codec="utf-8"), min_size=1), max_size=3))
 def test_any_names_fit_in_a_comment(names):
     assert names_from_comment(names_to_comment(names)) == names

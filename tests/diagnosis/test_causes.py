@@ -40,6 +40,7 @@ class Probing(HistoryWorld):
         return first.root_cause or first.cause, first.nodes
 
 
+@pytest.mark.slow
 def test_both_sides_blame_the_node_behind_an_mtu_black_hole():
     cluster = Probing()
     cluster.drops = lambda ends, size, **_: 3 in ends and size > 900

@@ -7,6 +7,7 @@ import pytest
 from worlds.node_world import World
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize(
     ("count", "totem"), [(2, ()), (3, ()), (3, (("token", "3000"),)), (3, (("direct_token", "no"),)), (6, ())]
 )

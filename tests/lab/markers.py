@@ -1,6 +1,6 @@
 """What the tests' markers mean. pyproject.toml describes each, and CONTRIBUTING.md the two tiers.
 
-`make test` runs the "basic" suite, which needs neither root nor system packages, and ends within five minutes on two
+`make test` runs the "basic" suite, which needs neither root nor system packages, and takes minutes on two
 CPUs. `make test-system` runs the rest, except for `make test-kernels`. Mark a test `slow` if it takes more than about
 two seconds and another test covers the same code in the basic suite.
 """

@@ -17,6 +17,7 @@ pytestmark = pytest.mark.simulation
 SIZES = [*slow(2, 5), 12, *slow(20, 32)]
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("count", SIZES)
 @pytest.mark.parametrize("links", [0, 1])
 def test_a_fresh_ring_sends_no_bursts(count, links):
@@ -212,7 +213,7 @@ def test_a_probation_fits_through_one_megabit(count, links):
     assert busiest_port_bits(world.watch(4)) < 1_000_000
 
 
-@pytest.mark.parametrize("links", [0, 1])
+@pytest.mark.parametrize("links", [0, *slow(1)])
 @pytest.mark.parametrize(("inbound", "outbound"), [(0.05, 0), (0, 0.05), *slow((0.1, 0.1), (0.02, 0))])
 def test_a_node_behind_a_slow_link_is_reported_with_its_speed(inbound, outbound, links):
     """[LATE-28]"""

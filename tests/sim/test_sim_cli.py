@@ -90,6 +90,7 @@ def test_a_schedule_with_a_wrong_option_is_wrong_usage(capsys: pytest.CaptureFix
     assert "token" in capsys.readouterr().err
 
 
+@pytest.mark.slow
 def test_a_violation_is_reported_shrunk_and_replayed(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str], tmp_path: Path
 ) -> None:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import Any
 
+import pytest
 from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
@@ -39,6 +40,8 @@ def test_bursts_are_delivered_in_one_order_and_then_freed(
 TOKEN_FIELDS = ("sender", "target", "seq", "token_seq", "aru", "aru_addr", "backlog", "fcc", "retrans_flg")
 
 
+@pytest.mark.slow
+@pytest.mark.gate
 @given(
     data=st.data(),
     changes=st.dictionaries(

@@ -83,6 +83,7 @@ def test_a_crash_at_any_moment_costs_no_timeout(make_cluster: Any, nodes: int, s
     assert cluster.now - began < 3 * AT_ONCE_S
 
 
+@pytest.mark.slow
 @PROPERTY
 @given(nodes=st.integers(2, 6), seed=st.integers(0, 1 << 32), data=st.data())
 def test_duplicate_wills_change_nothing_once_the_node_is_back(

@@ -53,6 +53,7 @@ def assert_trusted(certificate, sample):
     assert certificate.fingerprint == sample.fingerprint
 
 
+@pytest.mark.slow
 def test_key_and_chain_may_come_in_any_order(sample, tmp_path):
     for blocks in permutations([sample.key, sample.leaf, sample.middle, sample.root]):
         assert_trusted(load(tmp_path, b"".join(blocks)), sample)

@@ -28,6 +28,8 @@ def real_text(cluster):
         return client.config_show().text
 
 
+@pytest.mark.slow
+@pytest.mark.gate
 def test_secrets_are_masked_for_lower_roles_and_survive_a_round_trip(cluster):
     api, setting = cluster.api, "/configuration/settings/quorum.device.net.bmc_pass"
     text = re.sub(r"( *)name: (hake|ling)\n", r"\g<0>\1ipmi_password: secret.\2\n", real_text(cluster))

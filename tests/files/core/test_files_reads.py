@@ -24,6 +24,8 @@ def apply(random, state, view):
     view.applied(changes)
 
 
+@pytest.mark.slow
+@pytest.mark.gate
 @pytest.mark.parametrize("queued_bytes_max", [9000, committed.QUEUED_BYTES_MAX])
 def test_the_view_always_equals_the_state_at_its_version(queued_bytes_max):
     random, state = Random(queued_bytes_max), new_state()

@@ -434,6 +434,7 @@ def test_a_slow_stop_ends_with_a_kill_at_the_deadline_and_beside_an_owner(condit
         assert node.killed
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("text", ["x" * 20, "x" * 2000, "\U0001f41f" * 300], ids=["short", "long", "escaped"])
 def test_a_report_is_bounded(text):
     cluster, owner = running(SERVICES_MAX)

@@ -28,6 +28,7 @@ def ring(make_cluster):
     return WatchedRing(make_cluster)
 
 
+@pytest.mark.slow
 @pytest.mark.parametrize("mutation", TESTED_MUTATIONS, ids=lambda mutation: mutation.name)
 def test_a_planted_fault_fails_its_test(mutation, ring):
     (name,) = mutation.finds
