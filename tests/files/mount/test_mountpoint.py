@@ -22,7 +22,7 @@ def place(request, tmp_path, monkeypatch):
     """A mount point with a name that the mount table escapes, on a file system with or without the attribute."""
     require_mounts()
     if request.param == "tmpfs":
-        monkeypatch.setattr(mountpoint, "_FS_IOC_GETFLAGS", 0)
+        monkeypatch.setattr("totemd.host.portability._FS_IOC_GETFLAGS", 0)
     place = tmp_path / "the shared\\files"
     yield place
     mountpoint.remove_guard(place)
