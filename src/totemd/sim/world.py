@@ -204,18 +204,23 @@ class World(Cluster):
     def _check_votes(self) -> None:
         """Check that all running nodes agree on the total votes and on quorum at the end of the simulation."""
         # The caller skips this check where nodes may rightly disagree: each counts a quorum device's votes on its own.
+        # A vote that has just become valid reaches the other members with its node's next heartbeat.
+        if not self.run_until(self.now + LINGER_S, lambda: len(self._counts()) < 2):
+            text = "; ".join(
+                f"node {nodeid} counts {total} votes and needs {quorum} (quorate: {yes})"
+                for (total, quorum, yes), nodeid in self._counts().items()
+            )
+            self.violated("all count alike", "VQ-19", f"the members disagree on votes or quorum: {text}")
+
+    def _counts(self) -> dict[tuple[int, int, bool], NodeId]:
+        """Return one running node for each combination of total votes, quorum and verdict."""
         by_result: dict[tuple[int, int, bool], NodeId] = {}
         for life in self.living:
             if life.node.votequorum is not None:
                 info = life.node.votequorum.get_info()
                 quorate = life.node.votequorum.quorate
                 by_result.setdefault((info.total_votes, info.quorum, quorate), life.nodeid)
-        if len(by_result) > 1:
-            text = "; ".join(
-                f"node {nodeid} counts {total} votes and needs {quorum} (quorate: {yes})"
-                for (total, quorum, yes), nodeid in by_result.items()
-            )
-            self.violated("all count alike", "VQ-19", f"the members disagree on votes or quorum: {text}")
+        return by_result
 
     # Schedule actions
 
