@@ -186,7 +186,7 @@ def look_at_page(container: Container) -> None:
         assert wait_until(lambda: container.do("totemctl", "web", "login")[0] == 0, PATIENCE_S), container.log()
         link = json.loads(do(container, "totemctl", "web", "login", "--json"))["link"]
         text = do(container, "/opt/totemd/bin/python", "-c", LOOK, link)
-    assert "The ring: 3 of 3 nodes are in it" in text, text
+    assert "3 of 3 nodes are in the ring" in text, text
     print(f"ok: {container.member.name} serves the web UI, which shows the ring", flush=True)
 
 
