@@ -10,9 +10,11 @@ from totemd.client import open_files
 from totemd.client.api_tokens import authenticate
 from totemd.client.errors import Refused
 from totemd.files.reserved import FENCE_DEVICES, FENCE_SECRETS
+from totemd.ha import status
 from totemd.ha.core.ports import Power
 from totemd.ha.fencing import agent
 from totemd.host.clock import clock
+from totemd.releases import ClusterVersion, Part, ProgramVersion
 from totemd_lab.loopback import retry_until
 
 pytestmark = [pytest.mark.realtime, pytest.mark.forked, pytest.mark.root]
@@ -50,6 +52,16 @@ def test_a_disk_fails_over_only_while_its_nodes_have_devices(site, tmp_path):
     assert mode(site) == "unfenced"
     site.hake.halt()
     site.wait_for("there is no automatic takeover")
+
+
+def test_an_old_node_prevents_new_devices_only_while_its_runner_is_connected(site, tmp_path, monkeypatch):
+    old = ProgramVersion(1, "hake", Part.RUNNER, "0.3", is_present=False)
+    monkeypatch.setattr(status, "version_in", lambda ring: ClusterVersion.of([old]))
+    set_device = f"fence set tope {tmp_path}/device"
+    assert "hake" in site.ctl(set_device, 1).err
+    site.hake.halt()
+    retry_until("the device is accepted", lambda: not site.ctl(set_device, None).err)
+    assert "upgrade it, or it is not fenced" in site.ctl(f"fence set hake {tmp_path}/device").err
 
 
 def test_a_device_is_removed_only_if_no_service_relies_on_it(site):

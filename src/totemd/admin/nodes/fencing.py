@@ -21,7 +21,6 @@ from totemd.ha.trust import private_directory
 from totemd.host.clock import clock
 from totemd.ids import NodeId
 from totemd.record import record
-from totemd.releases import Feature, Release
 from totemd.written import decode_text
 
 DESCRIPTION_BYTES_MAX: Final = 16384
@@ -71,8 +70,9 @@ def set_device(
     """Check and test the description of a node's fence device, and store it."""
     view = _current(session)
     nodeid, text = find_node(view.nodes, node).nodeid, _read(file)
-    if refusal := view.version.refusal(Feature("power fencing", Release(0, 4))):
-        raise CommandError(refusal, "invalid")
+    # An old node without a connected runner is no obstacle: no service counts on its device (`View.fenceable`).
+    if old := sorted(view.too_old.intersection(view.present.values())):
+        raise CommandError(f"totemd-services on {view.label(*old)} is too old for fencing: upgrade it first", "invalid")
     agent = Agent(file, text)
     device = FenceDevice(agent.name, timeout_s)
     device.validate()
@@ -104,7 +104,9 @@ def set_device(
         }
         if names := ", ".join(sorted(exposed.intersection(view.names))):
             session.warn(f"from a node without a device, these services no longer fail over automatically: {names}")
-    if nodeid not in {*view.present.values(), *view.snapshot.reports, *view.members}:
+    if nodeid in view.too_old:
+        session.warn(f"{view.label(nodeid)} was last seen with an old release: upgrade it, or it is not fenced")
+    elif nodeid not in {*view.present.values(), *view.snapshot.reports, *view.members}:
         session.warn(f"{view.label(nodeid)} is down. If it has release 0.3.0 or older, upgrade it, or it is not fenced")
     return DeviceResult(nodeid, summary)
 
