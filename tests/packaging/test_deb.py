@@ -389,8 +389,11 @@ def test_package_and_make_install_can_replace_each_other(packages: dict[str, Pat
 def test_make_install_names_all_units_to_restart_when_totemd_runs_as_corosync(room):
     machine = room.boot(1, 1, {}, [])
     machine.must("totemctl", "replace-corosync")
-    machine.must("systemctl", "start", "corosync.service", "totemd-files.service")
-    assert re.findall("systemctl restart (.*)", make_install(machine)) == ["corosync", "totemd-files"]
+    assert "systemctl enable --now corosync" in make_install(machine)
+    units = "totemd-services corosync totemd-files"
+    machine.must("systemctl", "start", *units.split())
+    assert re.findall("systemctl restart (.*)", make_install(machine)) == [units]
+    machine.must("systemctl", "restart", *units.split())
 
 
 @pytest.mark.usefixtures("packages")
