@@ -47,6 +47,11 @@ NAMED_MAX: Final = 5
 """Maximum number of programs that a refusal names."""
 
 
+def is_too_old(version: str) -> bool:
+    """Return whether a program that shows `version` is older than the previous release, or of an unknown one."""
+    return release_of(version) < PREVIOUS
+
+
 class Part(StrEnum):
     """The programs that count for the cluster version. New ones go last, because the position is stored."""
 

@@ -15,7 +15,7 @@ from totemd.client.records import Node
 from totemd.client.requests import Request
 from totemd.diagnosis.names import names_of, node_label
 from totemd.naming import node_name
-from totemd.releases import PREVIOUS, release_of
+from totemd.releases import is_too_old
 
 if TYPE_CHECKING:
     from totemd.client import Files
@@ -149,7 +149,7 @@ class Session(ExitStack):
             label = node_label(found.nodeid, names_of(known))
             if found.state != "member":
                 raise CommandError(f"nothing was done, because {label} is not in this node's ring", "not_exist")
-            if release_of(found.version or "") < PREVIOUS:
+            if is_too_old(found.version or ""):
                 raise CommandError(f"{label} runs corosync or an older totemd: do this on that node", "not_supported")
         return found
 
@@ -178,7 +178,7 @@ class Session(ExitStack):
 
     def require_recent_daemon(self, purpose: str) -> None:
         """Raise CommandError if the daemon is older than the previous release, and so may not know `purpose`."""
-        if release_of(self.daemon.welcome.version) < PREVIOUS:
+        if is_too_old(self.daemon.welcome.version):
             raise CommandError(f"the running daemon is too old for {purpose}: upgrade and restart it", "not_supported")
 
 

@@ -24,7 +24,7 @@ from totemd.client.files import TOTEMD_FILES, FileEntry
 from totemd.ha.core import RUNNER_ENTRY, RUNNER_VERSION_ENTRY
 from totemd.ha.core.ownership import RETRY_S, Done, LeaseState
 from totemd.host.clock import clock
-from totemd.releases import PREVIOUS, release_of
+from totemd.releases import PREVIOUS, is_too_old
 
 STATE_FILE_BYTES_MAX: Final = 1 << 20
 """The largest shared file that `Follower` reads. To limit memory use, it reports larger files as empty."""
@@ -91,7 +91,7 @@ async def _announcing(
     if entry is None:
         yield
         return
-    if release_of(client.welcome.version) < PREVIOUS:
+    if is_too_old(client.welcome.version):
         raise ProtocolError(f"the running totemd is older than release {PREVIOUS}: upgrade and restart it")
     published: dict[str, bytes] = {}
 

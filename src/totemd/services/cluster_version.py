@@ -10,7 +10,7 @@ from typing import Final, NamedTuple
 
 from totemd.config.model import Configuration
 from totemd.errors import BadPacket, ServiceError
-from totemd.files.core import SLICES
+from totemd.files.core import SLICES, VERSION_ENTRY
 from totemd.ha.core import RUNNER_ENTRY, RUNNER_VERSION_ENTRY
 from totemd.ids import NodeId
 from totemd.releases import UNKNOWN, WITNESS_ID, ClusterVersion, Part, ProgramVersion, release_of
@@ -42,7 +42,7 @@ class _Entries(NamedTuple):
 
 
 _ENTRIES: Final = {
-    Part.STORE: _Entries("files.version", SLICES),
+    Part.STORE: _Entries(VERSION_ENTRY, SLICES),
     Part.RUNNER: _Entries(RUNNER_VERSION_ENTRY, RUNNER_ENTRY),
 }
 

@@ -34,7 +34,7 @@ from totemd.ipc.native.frames import encode_frame, frame_head
 from totemd.limits import FILES_BUFFER_BYTES
 from totemd.packed import bytes_head
 from totemd.record import record
-from totemd.releases import PREVIOUS, release_of
+from totemd.releases import is_too_old
 
 T = TypeVar("T")
 
@@ -167,7 +167,7 @@ class Daemon:
             raise ConnectionLost(
                 f"totemd did not answer the handshake within {HELLO_S:g} s; check its log, and restart it if it hangs"
             )
-        if release_of(self.welcome.version) < PREVIOUS:
+        if is_too_old(self.welcome.version):
             raise ProtocolError("the running totemd is too old for totemd-files: restart totemd to finish the upgrade")
 
     def _check(self) -> None:

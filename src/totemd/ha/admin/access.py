@@ -32,7 +32,7 @@ from totemd.ha.status import (
 from totemd.ha.survival import Replica
 from totemd.ha.trust import root_only
 from totemd.ids import NodeId
-from totemd.releases import PREVIOUS, release_of
+from totemd.releases import is_too_old
 
 ATTEMPTS_MAX: Final = 20
 """Maximum number of attempts for a read that conflicts with other clients' changes."""
@@ -137,7 +137,7 @@ class Access:
 
     def check_daemon(self) -> None:
         """Raise Refused if an upgrade of this node has skipped a release, and left its daemon running."""
-        if release_of(self.daemon.welcome.version) < PREVIOUS:
+        if is_too_old(self.daemon.welcome.version):
             raise Refused("invalid", "the running daemon is too old for this command: upgrade and restart it")
 
     def current_view(self) -> View:
