@@ -174,7 +174,7 @@ def test_the_other_version_acts_on_the_data(released, direction, namespace, tmp_
         devices = hosts.ask(hake, "fence list")
         tokens = {role: hosts.ask(hake, f"token create {role} --role {role}")["token"] for role in ("oncall", "admin")}
         tope.store.start()
-        wait_writable(cluster.stores)
+        check_equal(cluster.stores)
         stop_all(cluster)
 
         start_all(cluster, new)

@@ -10,6 +10,7 @@ from argparse import Namespace
 from contextlib import closing
 
 import pytest
+import trio
 
 from fake_daemon import FakeDaemon
 from lonely_files import LonelyFiles
@@ -20,9 +21,10 @@ from totemd.cli.files import restoring
 from totemd.cli.files.times import format_time, parse_time
 from totemd.client import Files, open_files
 from totemd.client.errors import Refused
-from totemd.client.files import SOCKET_VARIABLE
+from totemd.client.files import SOCKET_VARIABLE, lock_acquire
+from totemd.files.core.errors import FileError
 from totemd.files.core.rights import Caller
-from totemd.files.store import server
+from totemd.files.store import server, verification
 from totemd.presentation.terminal.command import CommandError
 from totemd_lab.waiting import wait_until
 
@@ -382,6 +384,35 @@ def test_verify_repairs_a_damaged_replica(lonely, files, told, capsys):
     assert main(["files", "verify"]) == 1
     assert "corrupt both in memory and on disk" in (said := capsys.readouterr().out)
     assert "move the database away" in said
+
+
+def test_verify_releases_its_lock_before_it_answers(lonely, files):
+    files.verify()
+    assert lonely.store.replica.committed == lonely.store.state.version
+    assert lonely.store.state.locks.get(verification.LOCK) is None
+
+
+def test_verify_takes_over_the_lock_only_from_a_store_that_is_gone(lonely, files, told):
+    files.call(lock_acquire(verification.LOCK, verification.LEASE_MS))
+    with pytest.raises(Refused, match="is taken"):
+        files.verify()
+    lonely.stop()
+    lonely.start()
+    assert told("verify")["equal"]
+
+
+def test_verify_releases_its_lock_once_quorum_is_back(lonely, files, monkeypatch):
+    async def lose_quorum(store, token, timeout_s):
+        lonely.set_quorate(False)
+        await trio.to_thread.run_sync(wait_until, lambda: store.replica.reason, 10)
+        raise FileError("no_quorum", "interrupted")
+
+    monkeypatch.setattr(verification, "findings", lose_quorum)
+    with pytest.raises(Refused, match="interrupted"):
+        files.verify()
+    assert len(files.locks()) == 1
+    lonely.set_quorate(True)
+    assert wait_until(lambda: not files.locks(), 10)
 
 
 def test_the_log_needs_no_quorum(lonely, files, told, capsys):

@@ -20,7 +20,6 @@ from totemd.files.core.operations import (
     GROUPS_MAX,
     NAME_MAX,
     STEPS_MAX,
-    Acquire,
     Change,
     RemoveReplica,
     SetLimits,
@@ -41,7 +40,6 @@ from totemd.files.store.arguments import (
     STEPS,
     TEXT,
     TIMEOUT,
-    TIMEOUT_S,
     step_from,
 )
 from totemd.files.store.callers import check_role, follow_token, token_caller
@@ -540,11 +538,8 @@ class Interface(LockRequests, HistoryRequests, ReadRequests, WebRequests):
         """
         # All replicas check their data as of the same point in the total order.
         store = self._store
-        _, outcome = await self._commit(Acquire(verification.LOCK, self._session, verification.LEASE_MS), TIMEOUT_S)
-        try:
-            found = await verification.findings(store, outcome.token, given["timeout_s"])
-        finally:
-            self._spawn(partial(self._release_later, verification.LOCK, outcome.token))
+        async with self._holding(verification.LOCK, verification.LEASE_MS) as token:
+            found = await verification.findings(store, token, given["timeout_s"])
         return {
             "copies": [
                 {

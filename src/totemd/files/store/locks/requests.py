@@ -1,8 +1,8 @@
 """Handles client requests to acquire, renew, release and list cluster locks (see protocol/, chapter "Files")."""
 
 import os
-from collections.abc import Awaitable
-from contextlib import AbstractAsyncContextManager, suppress
+from collections.abc import AsyncIterator, Awaitable
+from contextlib import AbstractAsyncContextManager, asynccontextmanager, suppress
 from functools import partial
 from typing import Final
 
@@ -40,6 +40,10 @@ GIVE_UP_AGAIN_S: Final = 1.0
 
 TICKET_MIN: Final = 2**62
 """The smallest ticket. Smaller session numbers stand for connections."""
+
+
+def _new_ticket() -> int:
+    return int.from_bytes(os.urandom(8)) >> 2 | TICKET_MIN
 
 
 class LockRequests(Handler):
@@ -103,7 +107,7 @@ class LockRequests(Handler):
     def acquire(self, given: Arguments, ident: int) -> Awaitable[Answer]:
         """Acquire a lock, waiting up to `wait_s` for it to become free."""
         # The wait is registered before its task starts, so that a withdrawal cannot overtake it.
-        ticket = given["ticket"] or int.from_bytes(os.urandom(8)) >> 2 | TICKET_MIN
+        ticket = given["ticket"] or _new_ticket()
         wait = self._waits.add(self._lock_name(given), ticket, self._caller)
         return self._acquire(wait, given["lease_ms"], given["wait_s"])
 
@@ -244,6 +248,41 @@ class LockRequests(Handler):
                 return {}
         await self._withdraw(name, ticket, timeout_s)
         return {}
+
+    @asynccontextmanager
+    async def _holding(self, name: str, lease_ms: int) -> AsyncIterator[int]:
+        """Hold a lock for work of the store itself, and yield its token. It guards nothing once that store is gone."""
+        wait = self._waits.add(name, _new_ticket(), self._caller)
+        needs_withdrawal = True
+        try:
+            try:
+                token = await self._acquire_or_take_over(Acquire(name, wait.ticket, lease_ms))
+            except FileError as error:
+                needs_withdrawal = error.code == "open"
+                raise
+            yield token
+        finally:
+            if needs_withdrawal:
+                self._spawn(partial(self._withdraw_until_done, wait))
+            else:
+                self._waits.remove(wait)
+        with trio.move_on_after(TIMEOUT_S):
+            await wait.ended.wait()
+
+    async def _acquire_or_take_over(self, wanted: Acquire) -> int:
+        """Acquire a lock that is free, or whose holder's store is gone. Return the token."""
+        try:
+            return await self._commit_in_turn(wanted, TIMEOUT_S)
+        except FileError as error:
+            if error.code != "locked":
+                raise
+        lock = self._store.state.locks.get(wanted.name)
+        replica = self._store.replica
+        if lock is not None and replica is not None and not replica.nodeid_of(lock.holder.life):
+            # Another store may release it first.
+            with suppress(FileError):
+                await self._release(wanted.name, lock.token, TIMEOUT_S)
+        return await self._commit_in_turn(wanted, TIMEOUT_S)
 
     def release_untold(self, name: str, token: int) -> None:
         """Release a lock whose grant could not be sent, because the client had disconnected."""
