@@ -390,10 +390,15 @@ def test_make_install_names_all_units_to_restart_when_totemd_runs_as_corosync(ro
     machine = room.boot(1, 1, {}, [])
     machine.must("totemctl", "replace-corosync")
     assert "systemctl enable --now corosync" in make_install(machine)
+    machine.must("systemctl", "start", "corosync.service", "totemd-files.service")
+    machine.must("totemctl", "files", "wait", "--no-mount")
+    # The runner stays only while there is a service.
+    machine.write("/etc/systemd/system/app.service", "[Service]\nExecStart=sleep infinity\n")
+    machine.must("totemctl", "service", "add", "app", "--unit", "app.service")
     units = "totemd-services corosync totemd-files"
-    machine.must("systemctl", "start", *units.split())
     assert re.findall("systemctl restart (.*)", make_install(machine)) == [units]
     machine.must("systemctl", "restart", *units.split())
+    machine.wait_active("app.service")
 
 
 @pytest.mark.usefixtures("packages")
