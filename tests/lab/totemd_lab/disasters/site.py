@@ -40,7 +40,7 @@ StandardError=journal
 WantedBy=multi-user.target
 """,
 }
-_LEADS_ON = re.compile(r"totemctl (why|health|cluster (doctor|witness status))")
+_LEADS_ON = re.compile(r"totemctl (why|health|(cluster )?doctor|cluster witness status)")
 
 
 def address_of(number: int) -> str:
