@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 import trio
 
+from markers import slow
 from totemd.config.model import WitnessSettings
 from totemd.daemon.witness.client import WitnessClient
 from totemd.host.tls_frames import pinning_context, receive_frame
@@ -19,6 +20,7 @@ from totemd.managed.join.messages import FIRST_MAX, Proof, Welcome, WitnessLogin
 from totemd.wire.witness import Action, Reply, Request, Result, WitnessRecord
 from totemd.witness.control import ask_server
 from totemd_lab.loopback import Witness
+from totemd_lab.requirements import require_compiled
 
 pytestmark = [pytest.mark.trio, pytest.mark.realtime, pytest.mark.forked]
 
@@ -69,14 +71,19 @@ def new_cluster(witness, nursery):
     return peers
 
 
-async def test_a_full_witness_needs_less_than_40_mib(witness, nursery):
+@pytest.mark.parametrize(("build", "limit_mib"), [("plain", 40), *slow(("compiled", 45))])
+async def test_a_full_witness_needs_little_memory(witness, nursery, build, limit_mib):
+    if build == "compiled":
+        require_compiled()
     for _ in range(WITNESS_CLUSTERS_MAX):
         one, two = new_cluster(witness, nursery)
         results = [await one.ask(), await two.ask(Action.CLAIM), await one.ask(Action.CLAIM)]
         assert results == [Result.OK, Result.OK, Result.HELD]
     peak_kib = int(Path(f"/proc/{witness.pid}/status").read_text().partition("VmHWM:")[2].split()[0])
     # Later versions of Python need up to 5 MiB more, just to import trio, ssl and cryptography.
-    assert peak_kib < (40 if sys.version_info < (3, 12) else 45) * 1024
+    if sys.version_info >= (3, 12):
+        limit_mib += 5
+    assert peak_kib < limit_mib * 1024
 
 
 async def test_the_holder_survives_a_crash_and_the_client_reconnects(witness, nursery):
