@@ -173,17 +173,28 @@ def test_a_repeated_request_names_exactly_the_oldest_missing_messages():
         assert requested(node) == [(3, seq) for seq in missing]
 
 
-def test_requests_are_doubtful_while_most_messages_arrive_before_any_answer_could():
+def test_requests_are_doubtful_while_over_a_quarter_of_the_last_44_messages_arrive_before_any_answer_could():
     random = Random(0)
     node = ScriptedNode(me=2)
-    share = 0
-    for seq in range(1, 200, 2):
+    late = []
+    for seq in range(1, 600, 2):
         node.receive(mcast(seq + 1))
-        assert [gap.is_doubtful for gap in node.packets(Gap)] == [share > 0.5]
-        hops = random.choice((0, 0.875, 1, 2))
+        assert [gap.is_doubtful for gap in node.packets(Gap)] == [4 * sum(late) > len(late)]
+        hops = random.choice((0, 0.875, 1, 1, 1, 2, 2, 2))
         node.wait(hops * ROUND_TRIP_S / 2)
         node.receive(mcast(seq))
-        share = 0.75 * share + 0.25 * (hops < 1)
+        late = [*late[-43:], hops < 1]
+
+
+def test_the_slowest_messages_of_a_reordered_burst_do_not_look_like_loss_but_a_lost_burst_does():
+    node = ScriptedNode(me=2)
+    for early, is_doubtful in [(30, True), (15, True), (0, False)]:
+        first = node.core.ordering.high + 1
+        burst = [mcast(seq) for seq in range(first, first + 44)]
+        node.receive(mcast(first + 44), *burst[:early])
+        node.wait(ROUND_TRIP_S)
+        node.receive(*burst[early:], mcast(first + 46), mcast(first + 45))
+        assert node.packets(Gap)[-1].is_doubtful == is_doubtful
 
 
 def test_a_round_answers_with_one_window_and_repeats_nothing_but_serves_every_member():

@@ -14,9 +14,6 @@ from totemd.wire.packets import Gap, encode_gap
 PACKETS_MAX: Final = BURST_PACKETS
 """Maximum number of missing messages that a node requests at a time."""
 
-LATE_MEMORY: Final = 4
-"""The number of requested messages from which a node judges whether its network reorders."""
-
 
 def ask(core: Core, informant: NodeId, up_to: int) -> None:
     """Request the messages after `high` and through `up_to`, which a packet of `informant` has revealed."""
@@ -48,8 +45,7 @@ def _request(core: Core, informant: NodeId, first: int, last: int) -> None:
         core.stats.retransmits_requested += count
         for seq in range(first, last + 1):
             core.traffic.requested_at.setdefault(seq, core.now)
-        is_doubtful = core.traffic.late_share > 0.5
-        gap = Gap(core.me, core.membership.ring, first, count, is_doubtful)
+        gap = Gap(core.me, core.membership.ring, first, count, core.traffic.reordering.is_likely)
         core.unicast(nodeid, encode_gap(gap))
 
 
@@ -59,7 +55,7 @@ def note_arrival(core: Core, seq: int) -> None:
     if seq in traffic.requested_at:
         hop_s = core.sequencing.round_trip.lap_s / len(core.membership.memb)
         was_late = core.now - traffic.requested_at.pop(seq) < hop_s
-        traffic.late_share += (float(was_late) - traffic.late_share) / LATE_MEMORY
+        traffic.reordering.note(was_late=was_late)
 
 
 def handle_gap(core: Core, gap: Gap) -> None:

@@ -1,11 +1,13 @@
 """What one node knows about the load that the ring puts on the network (protocol/, chapter "Congestion control")."""
 
+from collections import deque
 from math import inf
 from typing import Final
 
 from totemd.ids import NodeId
 from totemd.limits import MCAST_HEADER_SIZE
 from totemd.totem.ordering.congestion import PACKET_BYTES, QUEUEING_S, QUEUEING_SHARE, Baseline, CongestionWindow
+from totemd.totem.ordering.flow import BURST_PACKETS
 
 WINDOW_BYTES_MAX: Final = 1 << 20
 """No receive buffer overflows with this much."""
@@ -22,6 +24,10 @@ DATAGRAMS_MAX: Final = 24
 """A packet that takes more datagrams might never get through a queue of 64 KiB."""
 PACKETS_PER_WINDOW: Final = 4
 """A window holds at least this many large packets, and the sequencer polls the members as often in it."""
+
+# Under heavy jitter only about two thirds of the reordered messages come that soon, but a lost one hardly ever does.
+LATE_SHARE: Final = 0.25
+"""The network reorders if more than this share of the requested messages arrive before any answer could."""
 
 
 class Repairs:
@@ -60,6 +66,23 @@ class Repairs:
         self._sent_at[member, seq] = self._now
 
 
+class Reordering:
+    """Judges from the last requested messages whether a gap means that the network has only reordered them."""
+
+    def __init__(self) -> None:
+        # The messages of one request arrive in the order of their delay, so the last few often look lost.
+        # The memory therefore holds a whole request, and all entries have the same weight.
+        self._was_late: deque[bool] = deque(maxlen=BURST_PACKETS)
+
+    def note(self, *, was_late: bool) -> None:
+        """Record whether a requested message has arrived before any answer could."""
+        self._was_late.append(was_late)
+
+    @property
+    def is_likely(self) -> bool:
+        return sum(self._was_late) > LATE_SHARE * len(self._was_late)
+
+
 class Traffic:
     """The congestion windows, and the bookkeeping of the token's rotations and of repairs."""
 
@@ -72,8 +95,7 @@ class Traffic:
         """For all senders together in a rotation of the token. It also grows with the others' turns."""
         self.submissions = CongestionWindow(SUBMISSIONS_BYTES_MAX)
         """For this node's pending submissions."""
-        self.late_share = 0.0
-        """The smoothed share of this node's gap requests that were needless."""
+        self.reordering = Reordering()
         self.begin_ring(1)
 
     def begin_ring(self, members: int) -> None:
