@@ -8,6 +8,7 @@ from math import inf
 from typing import Final
 
 from totemd.ids import NodeId
+from totemd.totem.capabilities import TOTEMD
 from totemd.totem.core import Core
 from totemd.totem.membership.commit import RING_SEQ_STEP
 from totemd.totem.membership.last_will import counts, encode_leave, renew_will
@@ -32,7 +33,11 @@ class Farewell:
         self._unacknowledged = others
         self._acknowledged: set[NodeId] = set()
         self._waiting: set[NodeId] = set()
-        """The peers that know of the leave only from others, and wait for their grants to this node to expire."""
+        """The peers that may know of the leave only from others, and wait for their grants to this node to expire."""
+        all_run_totemd = all(core.records.seems_to_have(nodeid, TOTEMD) for nodeid in others)
+        if core.parameters.silence_s and all_run_totemd:
+            # The join in which a peer says that it waits may be lost, or come after this node has exited.
+            self._waiting.update(others)
         self._attempts = 0
         self._gone: Callable[[], None] | None = gone
         self._send_or_end()
@@ -47,24 +52,25 @@ class Farewell:
         sender = packet.system_from
         if core.membership.is_credible(packet.ring_seq):
             core.membership.token_ring_seq = max(core.membership.token_ring_seq, packet.ring_seq)
-        self._waiting.discard(sender)
         if packet.is_leave:
             # The sender is leaving too, and may not have passed our leave on.
             self._unacknowledged.discard(sender)
             self._acknowledged.discard(sender)
+            self._waiting.discard(sender)
         elif packet.flags & JOIN_WAITS:
             self._waiting.add(sender)
             return
         elif core.me in packet.failed_list or core.me not in packet.proc_list:
             self._unacknowledged.discard(sender)
             self._acknowledged.add(sender)
+            self._waiting.discard(sender)
         if not self._unacknowledged:
             self._end()
 
     def handle_timer(self) -> None:
         """Handle a timeout while waiting for peers to acknowledge this node's leave message.
 
-        Stop waiting if a peer has acknowledged and none waits, or if no attempts remain. Otherwise resend the message.
+        Stop if a peer has acknowledged and none may be waiting, or if no attempts remain. Otherwise resend the message.
         """
         if self._acknowledged and not self._waiting:
             # The nodes that acknowledged will tell the rest. Another leave would make a corosync node abandon its new
