@@ -285,7 +285,7 @@ class Gap:
     first: int
     count: int
     is_doubtful: bool = False
-    """Whether most messages that the sender has lately requested were only late."""
+    """Whether many messages that the sender has lately requested were only late."""
 
 
 @record
