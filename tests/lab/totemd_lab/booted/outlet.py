@@ -13,6 +13,7 @@ class Outlet:
 
     def __init__(self, node: BootedNode, file: Path) -> None:
         file.write_text("on")
+        self.switched_off = False
         self._node, self._file, self._closed = node, file.open(), threading.Event()
         # The default signal for a broken lease would end this process.
         fcntl.fcntl(self._file, fcntl.F_SETSIG, signal.SIGURG)
@@ -24,6 +25,7 @@ class Outlet:
         with self._file:
             while not self._closed.wait(0.05):
                 if fcntl.fcntl(self._file, fcntl.F_GETLEASE) != fcntl.F_RDLCK:
+                    self.switched_off = True
                     self._node.connect("")
                     self._node.kill()
                     return

@@ -1,4 +1,4 @@
-"""A stand-in for a booted host's watchdog device: a pipe that the lab reads. It resets nothing by itself."""
+"""A stand-in for a booted host's watchdog device: a pipe that the lab reads."""
 
 import os
 import select
@@ -26,10 +26,14 @@ fcntl.ioctl = ioctl
 
 
 class Watchdog:
-    """The device of one host's runner, which must not have started yet. The caller polls and clears `expired`."""
+    """The device of one host's runner, which must not have started yet. The caller polls and clears `expired`.
 
-    def __init__(self, stack: ExitStack, node: BootedNode) -> None:
+    Only with `cuts_power` does an expiry also end the host, which the caller then boots.
+    """
+
+    def __init__(self, stack: ExitStack, node: BootedNode, *, cuts_power: bool = False) -> None:
         self.expired = False
+        self._cuts_power = cuts_power
         self._node, self._over = node, threading.Event()
         os.mkfifo(node.out / "watchdog-pipe")
         self._pipe = os.open(node.out / "watchdog-pipe", os.O_RDWR)
@@ -53,3 +57,6 @@ class Watchdog:
             elif now > deadline:
                 self.expired |= self._node.running() and self._node.pid == boot
                 deadline = inf
+                if self.expired and self._cuts_power:
+                    self._node.connect("")
+                    self._node.kill()

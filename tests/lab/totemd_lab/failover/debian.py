@@ -101,12 +101,15 @@ class DebianServers(BootedCluster):
 
     def __init__(self, stack: ExitStack, image: Image, managers: Sequence[str]) -> None:
         units = {name: Path("/lib/systemd/system", name).read_text() for name in _STANDARD_UNITS}
-        super().__init__(NAMES, units | _UNITS, image=replace(image, prepare=_PREPARE))
+        super().__init__(NAMES, units | _UNITS, image=replace(image, prepare=_PREPARE + image.prepare))
         stack.enter_context(self)
         self.managers = dict(zip(NAMES, managers, strict=True))
         for host in self.nodes:
             host.add_fuse()
             self._configure_network(host.name)
+        self._form_cluster()
+
+    def _form_cluster(self) -> None:
         self.create_cluster(NAMES, failure_timeout_s=1)
 
     def _configure_network(self, node: str) -> None:

@@ -77,6 +77,7 @@ def _parse(mounts: bytes, ipv4: bytes, ipv6: bytes) -> frozenset[str]:
     return frozenset().union(
         (line.split()[1] for line in mounts.decode().splitlines()),
         re.findall(r"(\S+)\n(?: +/.*\n)*? +/32 host LOCAL", ipv4.decode()),
+        map("".join, re.findall(r"(\S+)\n +(/\d+) \w+ UNICAST", ipv4.decode())),
         (socket.inet_ntop(socket.AF_INET6, bytes.fromhex(line[:32])) for line in ipv6.decode().splitlines()),
     )
 
@@ -91,7 +92,7 @@ def _shared_disk(init: int) -> Iterator[str]:
 
 
 def _parts(cgroup: str) -> frozenset[str]:
-    """Ask the kernel for a booted host's mount points, shared disk, IP addresses, and units with processes."""
+    """Ask the kernel for a host's mount points, shared disk, IP addresses, IPv4 routes, and units with processes."""
     if not (init := _read(f"{cgroup}/init.scope/cgroup.procs").split()):
         return frozenset()
     tables = (_read_table(f"/proc/{int(init[0])}/{name}") for name in ("mounts", "net/fib_trie", "net/if_inet6"))

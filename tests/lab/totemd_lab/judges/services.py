@@ -40,6 +40,8 @@ Kind = Literal[
     "acted twice",
     "other result",
     "shut out",
+    "false ready",
+    "healthy host reset",
 ]
 
 PATIENCE_S = 30.0
