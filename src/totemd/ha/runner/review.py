@@ -9,7 +9,8 @@ import trio
 
 from totemd.errors import OperatorError
 from totemd.ha.core.model import ASKS_ITSELF, ESCAPES, MOUNT, Assessment, Caveat, Definition, Supervision
-from totemd.ha.definitions import StoreUnavailable, Unsafe
+from totemd.ha.core.observation import Observation, combine
+from totemd.ha.definitions import StoreUnavailable
 from totemd.ha.mounts import table
 from totemd.ha.runner import cgroups, escapes
 from totemd.ha.runner.checks import check
@@ -70,12 +71,17 @@ async def assess(inventory: Inventory, name: str, definition: Definition) -> Ass
     active = {key for key, state in states.items() if state not in ("inactive", "failed")}
     # A device that is active on several nodes does not tell where the service runs.
     devices = {unit.name for unit in members if unit.is_device} - active
-    active.update(drivers.remains(scope.members))
+    probed: dict[str, Observation] = {}
     try:
         with trio.fail_after(PROBE_S), suppress(StoreUnavailable):
-            active.update(await drivers.probe(scope.members, adopts=False))
-    except (Unsafe, trio.TooSlowError) as error:
-        objections.append(str(error) or f"a resource may be active, because the agents took over {PROBE_S:g} s to tell")
+            probed = await drivers.probe(scope, active, adopts=False)
+    except trio.TooSlowError:
+        objections.append(f"a resource may be active, because the agents took over {PROBE_S:g} s to tell")
+    for unit_name, seen in (*drivers.look(scope.members).items(), *probed.items()):
+        if seen.is_present:
+            active.add(unit_name)
+        elif not seen.is_absent:
+            objections.append(seen.evidence)
     dependents = [unit for unit in dependents if unit.name in active]
     for unit in (*members, *dependents):
         if vital := unit.vital or (unit.sets_up_network and "the network"):
@@ -99,7 +105,7 @@ async def assess(inventory: Inventory, name: str, definition: Definition) -> Ass
         shared_disks = await in_thread(drivers.identities, scope.members, abandon_on_cancel=True)
     return Assessment(
         shared_disks=shared_disks,
-        problem=next(iter((*scope.problems, *(fault.text for fault in faults))), ""),
+        problem=next(iter((*scope.problems, *(fault.text for fault in faults))), combine(*probed.values()).obstacle),
         objections=(*scope.conflicts, *objections),
         hazards=(*hazards, *(fault.text for fault in faults if fault.is_unsafe)),
         warnings=tuple(warnings.values()),

@@ -331,7 +331,7 @@ class SystemdWorkload:
 
     async def _stand_by(self) -> None:
         """Watch a service that this process has not started, or could not stop."""
-        await self._group.payloads.probe()
+        await self._group.payloads.probe(self._group.scope)
         if not (remains := await self._stopper.remains()):
             await self._enter(State.STOPPED)
             must_poll = self._definition.terms.watchdog_s or self._group.payloads.units

@@ -9,6 +9,7 @@ from typing import Final
 
 from totemd.errors import OperatorError, printable
 from totemd.ha import programs
+from totemd.ha.core.observation import Observation, present
 from totemd.ha.definitions import Unsafe, require_service
 
 BLOCK: Final = Path("/sys/block")
@@ -42,6 +43,10 @@ def remains(group: str) -> str:
     """Describe the group's active volumes, or return ""."""
     names = ", ".join(sorted(_active(group).values()))
     return f"the volume group {group} is still active ({names}); lsblk shows what uses it" if names else ""
+
+
+def look(group: str) -> Observation:
+    return present(remains(group))
 
 
 def _refuse_system_group(group: str) -> None:

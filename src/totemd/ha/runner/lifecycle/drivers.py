@@ -1,15 +1,17 @@
 """Examines the instances of our unit templates, for what systemd cannot know about them."""
 
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from functools import lru_cache, partial
 from typing import Final
 
 from totemd.errors import OperatorError
 from totemd.ha.agents import ocf
-from totemd.ha.core.templates import Instance, instance_of
+from totemd.ha.core.observation import Observation, maybe_present, present
+from totemd.ha.core.templates import Instance, Payload, instance_of, payload_of
 from totemd.ha.definitions import StoreUnavailable, Unsafe
 from totemd.ha.runner.guests import definition
 from totemd.ha.runner.guests import review as guests
+from totemd.ha.runner.scope import Scope
 from totemd.ha.storage import lvm
 from totemd.ha.storage.drbd import resource as drbd
 from totemd.ha.storage.drbd import settings as drbd_settings
@@ -25,13 +27,18 @@ class Driver:
 
     review: Callable[[str], object]
     """Raises OperatorError if a start would fail on this host, or Unsafe if it could do harm. Runs in a thread."""
-    remains: Callable[[str], str] | None = None
-    """Describes a payload that is still active, whatever the unit's state, or returns "". Must not block.
+    look: Callable[[str], Observation] | None = None
+    """Observes the payload, whatever the unit's state. A stop has worked once it is absent. Must not block.
 
     A template with this needs ha-KIND-cleanup@.service, which ends such a payload.
     """
-    probe: Callable[[str, bool], bool] | None = None
-    """Finds a payload that `remains` does not know; with True, it does from then on. Runs in a thread."""
+    probe: Callable[[str, bool, Sequence[str]], Observation] | None = None
+    """Observes a payload that the runner has not started, by slower means. Runs in a thread.
+
+    With True, `look` must from then on show what was present. The last argument lists the service's own mounts,
+    devices and agents that start earlier and are not active: what may lie on them is no obstacle.
+    Raises OSError or StoreUnavailable if it lacks the means to ask.
+    """
     subject: Callable[[str], str] = str
     """For the id of a warning."""
     identity: Callable[[str], str] | None = None
@@ -40,14 +47,21 @@ class Driver:
     """For how long the periodic audit reuses a review."""
 
 
+def _probe_agent(name: str, adopts: bool, _absent_storage: Sequence[str]) -> Observation:
+    try:
+        return present(f"the resource {name} is active" if ocf.probe(name, adopts) else "")
+    except Unsafe as error:
+        return maybe_present(str(error))
+
+
 DRIVERS: Final[Mapping[str, Driver]] = {
-    "lvm": Driver(lvm.review, lvm.remains, identity=lvm.identity),
-    "ocf": Driver(ocf.read, ocf.remains, ocf.probe, ocf.path_of, review_s=1.0),
+    "lvm": Driver(lvm.review, lvm.look, identity=lvm.identity),
+    "ocf": Driver(ocf.read, lambda name: present(ocf.remains(name)), _probe_agent, ocf.path_of, review_s=1.0),
     **{
         kind: Driver(partial(guests.review, kind), subject=partial(definition.path_of, kind), review_s=1.0)
         for kind in guests.PARSERS
     },
-    "drbd": Driver(drbd_settings.review, drbd.remains, drbd.probe),
+    "drbd": Driver(drbd_settings.review, drbd.look, drbd.observe),
 }
 
 
@@ -93,20 +107,26 @@ def identities(units: Iterable[str]) -> tuple[str, ...]:
 
 
 def verifiable(units: Iterable[str]) -> list[str]:
-    """Return the units for which `remains` decides whether a stop has worked."""
-    return [unit for unit, _, driver in _instances(units) if driver.remains]
+    """Return the units for which `look` decides whether a stop has worked."""
+    return [unit for unit, _, driver in _instances(units) if driver.look]
 
 
-def remains(units: Iterable[str]) -> dict[str, str]:
-    """Describe the active payloads of these units. Raises OSError."""
-    found = ((unit, driver.remains(instance.name)) for unit, instance, driver in _instances(units) if driver.remains)
-    return {unit: text for unit, text in found if text}
+def look(units: Iterable[str]) -> dict[str, Observation]:
+    """Observe the payloads of these units. Raises OSError."""
+    return {unit: driver.look(instance.name) for unit, instance, driver in _instances(units) if driver.look}
 
 
-async def probe(units: Iterable[str], *, adopts: bool) -> list[str]:
-    """Return the units whose payload someone else has started. Raises OSError, StoreUnavailable and Unsafe."""
-    return [
-        unit
-        for unit, instance, driver in _instances(units)
-        if driver.probe is not None and await in_thread(driver.probe, instance.name, adopts, abandon_on_cancel=True)
-    ]
+async def probe(scope: Scope, active: Collection[str], *, adopts: bool) -> dict[str, Observation]:
+    """Observe the payloads by slower means. `active` has the units that are up. Raises OSError and StoreUnavailable."""
+    observations = {}
+    for unit, instance, driver in _instances(scope.members):
+        if driver.probe is not None:
+            absent = [name for name in _storage_below(scope, unit) if name not in active]
+            observations[unit] = await in_thread(driver.probe, instance.name, adopts, absent, abandon_on_cancel=True)
+    return observations
+
+
+def _storage_below(scope: Scope, unit: str) -> list[str]:
+    """Return the members that start before `unit` and may bring its files. An agent can be a file system too."""
+    earlier = scope.started_before([unit]) | scope.reach([unit], lambda member: member.pulls)
+    return sorted(name for name in earlier - {unit} if name in scope.storage or payload_of(name) is Payload.FOREIGN)

@@ -7,6 +7,7 @@ from typing import Final
 from totemd.ha.core.templates import Payload, cleanup_of, payload_of
 from totemd.ha.definitions import StoreUnavailable
 from totemd.ha.runner.lifecycle import drivers
+from totemd.ha.runner.scope import Scope
 from totemd.ha.runner.systemd import Systemd, UnitState
 from totemd.host.clock import clock
 
@@ -33,16 +34,16 @@ class Payloads:
         if self.units != before:
             self._probe_at = 0.0
 
-    async def probe(self) -> None:
+    async def probe(self, scope: Scope) -> None:
         """Look for payloads that someone else has started, if that is due. Raises OSError."""
         if clock() >= self._probe_at:
             with suppress(StoreUnavailable):
-                await drivers.probe(self.units, adopts=True)
+                await drivers.probe(scope, (), adopts=True)
                 self._probe_at = clock() + PROBE_S
 
     def remains(self) -> dict[str, str]:
         """Describe the active payloads, by unit. Raises OSError."""
-        found = drivers.remains(self.units)
+        found = {unit: seen.evidence for unit, seen in drivers.look(self.units).items() if not seen.is_absent}
         self._retry_at = {unit: at for unit, at in self._retry_at.items() if unit in found}
         return found
 

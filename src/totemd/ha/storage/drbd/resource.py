@@ -4,13 +4,14 @@ import fcntl
 import os
 import re
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
 from totemd.errors import OperatorError, printable
 from totemd.ha import programs
+from totemd.ha.core.observation import Observation, present
 from totemd.ha.storage.drbd import core
 from totemd.ha.storage.drbd.core import Connection, Disk, Generation, Look, Role, Volume
 from totemd.record import replace
@@ -191,6 +192,15 @@ def probe(name: str, _adopts: bool) -> bool:
     with suppress(OperatorError):
         Resource(name).show()
     return bool(remains(name))
+
+
+def observe(name: str, adopts: bool, _absent_storage: Sequence[str]) -> Observation:
+    probe(name, adopts)
+    return look(name)
+
+
+def look(name: str) -> Observation:
+    return present(remains(name))
 
 
 def remains(name: str) -> str:
