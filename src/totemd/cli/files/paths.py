@@ -5,10 +5,8 @@ are installed at that point.
 """
 
 from argparse import ArgumentParser, ArgumentTypeError
-from typing import Final
 
-MOUNTPOINT: Final = "/etc/totemd/shared"
-"""Where totemd-files-mount.service mounts the shared files."""
+from totemd.files import MOUNTPOINT as MOUNTPOINT
 
 
 def shared_path(text: str) -> str:

@@ -20,6 +20,7 @@ from pathlib import Path
 from typing import Final
 
 from totemd.errors import MachineError, OperatorError, printable
+from totemd.files import MOUNTPOINT
 from totemd.host.portability import set_immutable, system_call
 
 FILES: Final = "totemd-files"
@@ -58,6 +59,11 @@ def mounted_source(directory: Path) -> str | None:
         if re.sub(rb"\\([0-7]{3})", lambda found: bytes([int(found[1], 8)]), mount_point) == wanted:
             source = os.fsdecode(name)
     return source
+
+
+def is_mounted() -> bool:
+    """Return whether the shared files are in place at MOUNTPOINT. Never blocks, and raises OSError."""
+    return mounted_source(Path(MOUNTPOINT)) == FILES
 
 
 def _resolved(directory: Path) -> Path:
