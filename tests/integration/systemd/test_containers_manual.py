@@ -8,6 +8,7 @@ import pytest
 
 from totemd_lab import faults
 from totemd_lab.booted import NAMES, ROOT, WORK_TREE, others
+from totemd_lab.booted.supervisors import install_podman
 from totemd_lab.console import steps
 from totemd_lab.failover.debian import DebianServers
 from totemd_lab.judges.holders import Programs
@@ -21,12 +22,6 @@ SERVERS = {"web": r"^\S+ \S+ /bin/httpd -f -p 8080 ", "app": r"^\S+ \S+ /bin/htt
 ROOT_FS = "--directory=/var/lib/machines/web"
 
 EXAMPLES = "mkdir -p /usr/share/totemd/examples && cp -r /lab/source/examples/containers /usr/share/totemd/examples"
-# The hosts' disks are overlays, their cgroups may have no controllers, and crun needs CAP_SYS_RESOURCE.
-PODMAN = {
-    "storage.conf": '[storage]\ndriver="vfs"\nrunroot="/run/containers/storage"\n'
-    'graphroot="/var/lib/containers/storage"\n',
-    "containers.conf": '[containers]\npids_limit=0\n[engine]\nruntime="runc"\n',
-}
 
 
 class Containers(DebianServers):
@@ -36,11 +31,8 @@ class Containers(DebianServers):
             subnet = f"[Network]\nAddress=192.0.2.{number}/24\n"
             self.node(node).write("/etc/systemd/network/eth0.network.d/subnet.conf", subnet)
             self.shell(node, f"ip address add 192.0.2.{number}/24 dev eth0")
-            # An upgrade of what the host has, such as systemd, would bring back the real host's units.
-            self.node(node).install("containers", upgrade=False)
+            install_podman(self.node(node))
             self.shell(node, EXAMPLES)
-            for name, text in PODMAN.items():
-                self.node(node).write(f"/etc/containers/{name}", text)
         self.shell("hake", "totemctl files wait")
         self.judge, self.first_judged = Programs(stack, SERVERS), 0
 
