@@ -7,6 +7,7 @@ from collections.abc import Callable
 from typing import Final
 
 from totemd.admin.errors import CommandError, NoQuorumError
+from totemd.firewall.advice import how_to_open
 from totemd.host.tls_frames import is_pinned, pinning_context
 from totemd.managed.join.joiner import Fail
 from totemd.managed.join.ticket import Ticket
@@ -84,8 +85,9 @@ def connect_to_member(ticket: Ticket, tell: Callable[[str], None]) -> ssl.SSLSoc
             f"this ticket has expired: it was valid until {until}, and now it is {now}; ask for a new one "
             f"(totemctl cluster invite{' --witness' if ticket.witness else ''})"
         )
+    opening = how_to_open("tcp", *sorted({port for _, port in ticket.contacts}))
     raise JoinFailed(
         f"cannot reach the member that issued the ticket: {'; '.join(failures)}. Check that its daemon is running, "
-        "the ticket is not revoked or used, and no firewall blocks the port",
+        f"the ticket is not revoked or used, and no firewall blocks the port there ({opening})",
         again=True,
     )

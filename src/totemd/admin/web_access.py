@@ -21,6 +21,7 @@ from totemd.client.records import Node, as_map
 from totemd.client.requests import Request
 from totemd.client.versions import cluster_version
 from totemd.config.uidgid import WEB_USER
+from totemd.firewall.advice import how_to_open
 from totemd.ha.core.documents import InvalidDocument, decode, encode
 from totemd.ha.core.model import DEFINITIONS, Definition
 from totemd.ha.trust import root_only
@@ -183,7 +184,8 @@ def enable_remote_access(
     for node in found if timeout_s else ():
         if node.state == "closed":
             session.warn(
-                f"{node.name} does not answer at {node.link}: check its firewall and `systemctl status totemd-web`"
+                f"{node.name} does not answer at {node.link}: check `systemctl status totemd-web` and its firewall "
+                f"({how_to_open('tcp', settings.port)})"
             )
         elif node.state == "other_certificate":
             session.warn(

@@ -11,6 +11,7 @@ from totemd.diagnosis.rules import RULES
 from totemd.diagnosis.rules.rule import Outcome as Outcome
 from totemd.diagnosis.rules.rule import Rule
 from totemd.diagnosis.rules.rule import Severity as Severity
+from totemd.firewall.advice import how_to_open
 from totemd.ids import NodeId
 from totemd.naming import Wording, join_texts, listed, named, say
 from totemd.record import record, replace
@@ -157,6 +158,8 @@ class _Wording(Wording):
         match value, format_spec:
             case None, _:
                 return ""
+            case _, "tcp" | "udp":
+                return how_to_open(format_spec, *(value if isinstance(value, list) else [value]))
             case list(), _:
                 return join_texts("; ", filter(None, (self.format_field(each, format_spec) for each in value)))
             case Finding(), "":

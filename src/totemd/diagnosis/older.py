@@ -84,3 +84,9 @@ def author(who: str) -> str:
     """Mark the node in the `who` of a configuration change. The daemon ends that field with its own id."""
     match = re.fullmatch(r"(.* o[nf] |)node ([0-9]{1,10})", who)
     return say("{}{}", match[1], mention(int(match[2]))) if match else who
+
+
+def unreachable_ports(text: str) -> list[int] | None:
+    """Return the ports that a runner's warning `unreachable` names."""
+    ports = re.search(r"TCP port (\d{1,5}(?:, \d{1,5})*)", text)
+    return [int(port) for port in ports[1].split(", ")] if ports else None

@@ -14,6 +14,7 @@ from totemd.config.model import Configuration, TransportKind
 from totemd.daemon.start_files import protection
 from totemd.diagnosis.absences import is_managed
 from totemd.diagnosis.detector_messages import lease_text
+from totemd.diagnosis.doctor.firewalls import MANAGED_CHAINS, managers
 from totemd.diagnosis.doctor.host import (
     IFF_LOOPBACK,
     IFF_MULTICAST,
@@ -30,6 +31,8 @@ from totemd.diagnosis.finding import Finding, because, found
 from totemd.diagnosis.host_files import write_fault
 from totemd.diagnosis.names import counted
 from totemd.errors import TotemdError
+from totemd.firewall.advice import Ports, firewalld_command, nft_command
+from totemd.firewall.traffic import Traffic, open_ports
 from totemd.host.addresses import IFF_UP, Interface, interface_of
 from totemd.host.configuration import resolve
 from totemd.limits import IP_UDP_HEADERS, MCAST_HEADER_SIZE, NET_MTU_DEFAULT
@@ -231,15 +234,33 @@ def _check_firewall(configuration: Configuration, status: Status | None, ports: 
     if not wanted:
         return ok("firewall", text)
     needed = f"{wanted} must be open to {'nodes that join' if whole else 'the other nodes'}"
-    filters, known = input_filters(), text and f"{text}; "
-    if filters is None:
+    known = text and f"{text}; "
+    transport = configuration.transport
+    join_ports = (configuration.join_port,) if join else ()
+    ranges = [Ports(*span) for span in open_ports(Traffic((transport.port,), join_ports))]
+    # A switch that snoops stops forwarding multicast to a host that ignores its queries.
+    igmp = transport.kind is TransportKind.UDP and not transport.ipv6
+    interface = interface_of(transport.local_address)
+    peers = [node.address for node in configuration.nodes if node.nodeid != configuration.local.nodeid]
+    active = list(managers(ranges, interface.name if interface else "", peers, igmp=igmp))
+    filters = input_filters()
+    if filters is None and not active:
         return found("firewall.untested", known=known, needed=needed)
-    if not filters:
-        return ok("firewall", f"{known}no local firewall rule drops traffic to {wanted}")
-    rules = [f"udp dport {{ {ports.replace(' and ', ', ')} }}"] if not whole else []
-    rules += [f"tcp dport {configuration.join_port}"] if join else []
-    commands = "; ".join(f"nft insert rule {filters[0]} {rule} accept" for rule in rules)
-    return found("firewall.drops", known=known, needed=needed, chain=filters[0], rules=commands)
+
+    commands = {manager.name: manager.command for manager in active if manager.command}
+    for chain in filters or ():
+        is_managed_chain = bool(active) and chain.startswith(MANAGED_CHAINS)
+        if chain.startswith("inet firewalld ") and not active:
+            commands["firewalld"] = firewalld_command(ranges, igmp=igmp)
+        # The cluster's own firewall always admits these ports.
+        elif not (is_managed_chain or chain.startswith("inet totemd ")):
+            commands[f"the firewall chain {chain}"] = nft_command(ranges, chain, igmp=igmp)
+    if commands:
+        rules = " && ".join(commands.values())
+        return found("firewall.drops", known=known, needed=needed, firewall=next(iter(commands)), rules=rules)
+    if active:
+        return ok("firewall", f"{known}{active[0].name} has rules that allow {wanted}")
+    return ok("firewall", f"{known}no local firewall rule drops traffic to {wanted}")
 
 
 def check_key(configuration: Configuration) -> Iterator[Finding]:

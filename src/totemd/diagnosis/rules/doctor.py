@@ -141,10 +141,11 @@ RULES: Final = {
     ),
     "firewall.untested": _unknown(
         "{known}{needed}, which was not tested",
-        "run `totemctl doctor` as root with nft(8) installed, or check the rules: nft list ruleset, iptables -S",
+        "run `totemctl doctor` as root with nft(8) installed, or check the rules: firewall-cmd --list-all, "
+        "ufw status, nft list ruleset, iptables -S",
     ),
     "firewall.drops": Rule(
-        "{known}the firewall chain {chain} drops some incoming traffic and might block the cluster's ports: {needed}",
+        "{known}{firewall} drops some incoming traffic and might block the cluster's ports: {needed}",
         "unless a firewall rule already allows the cluster's ports, run: {command}",
         "{rules}",
     ),
@@ -197,14 +198,14 @@ RULES: Final = {
     "network.silent": _unknown(
         "{peer} is not in the ring, and no probes arrived from it: doctor is not running there, "
         "or the probe port UDP {port} is blocked",
-        "run `{command}` on this node and on {peer} at the same time",
+        "run `{command}` on this node and on {peer} at the same time, with that port open on both ({port:udp})",
         DOCTOR,
         "run_network_test",
     ),
     "network.one_way": _problem(
         "this node receives probes from {peer}, but not the other way round",
-        "in the firewall of {peer}, open the ring's UDP ports and the doctor's test port {port}; also check the route "
-        "to that node",
+        "in the firewall of {peer}, open the ring's UDP ports, as `totemctl doctor` there advises, and the doctor's "
+        "test port {port} ({port:udp}); also check the route to that node",
     ),
     "network.stranger": Rule(
         "received {count} probes from {source}, whose node id and address do not match the nodelist: "

@@ -15,7 +15,8 @@ DOCTOR: Final = "totemctl doctor"
 TEST_NETWORK: Final = "test the network: run `{command}` on two nodes at once"
 _CABLE: Final = "check the cables, switches and firewalls between the nodes"
 _QUARANTINE: Final = "troubleshooting.md#a-node-is-quarantined"
-_OPEN_PORT: Final = "allow the ring's UDP port in both directions (nft list ruleset; firewall-cmd --list-all)"
+_ASK_DOCTOR: Final = f"`{DOCTOR}` on each host prints the command for its firewalld, ufw or nftables"
+_OPEN_PORT: Final = f"allow the ring's UDP port in both directions: {_ASK_DOCTOR}"
 _RETIRE: Final = "run `systemctl stop {daemon}` and `totemctl cluster separate --yes`"
 _STOP_CLONE: Final = (
     f"on the copy (the host that should not have this node id), {_RETIRE}; that host can then join as a new node"
@@ -113,7 +114,7 @@ RULES: Final = {
     "isolated.firewall": Rule(
         "{nodes} receives nothing from the other daemons, although the hosts of {others} answer: "
         "most likely the firewall on {nodes} drops the ring's packets",
-        "allow the ring's UDP port and multicast in this host's firewall (see `nft list ruleset`)",
+        f"allow the ring's UDP port and multicast in this host's firewall: {_ASK_DOCTOR}",
         undecided=_ALONE,
     ),
     "isolated.fault": Rule("{cause}; this node is alone", "{cause:remedy}"),

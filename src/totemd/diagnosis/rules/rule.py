@@ -27,6 +27,7 @@ class Rule:
 
     - `{nodes}`, any other tuple, and `{id:node}` print nodes, with their names if these are known.
     - `{nodes:has|have}` prints the singular or the plural, and `{path:quoted}` a word for the shell.
+    - `{port:tcp}` and `{port:udp}` print the commands that open a port, or a list of them, in firewalld and ufw.
     - `{daemon}` prints the daemon's systemd unit, which may be "corosync".
     - An event, and `{text:reported}`, print a daemon's own words.
     - `{cause}`, and any other finding or list of findings, print their sentences.
