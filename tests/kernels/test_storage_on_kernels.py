@@ -10,6 +10,7 @@ import pytest
 
 import drbd_traces
 from totemd_lab.booted import NETWORK, ROOT
+from totemd_lab.booted.outlet import INSTALL_AGENT
 from totemd_lab.kernels.cluster import DISK_BYTES, KernelCluster
 from totemd_lab.kernels.node import OWN_DISK, SHARED_DISK
 from totemd_lab.kernels.storage import FAILURE_TIMEOUT_S, PAGE, PATIENCE_S, MirroredService, Service, Writer, recipe
@@ -234,8 +235,9 @@ class TestSharedDisk:
     def test_a_fence_agent_ends_a_host_with_a_hung_disk(self, cluster, files):
         for node in cluster.servers:
             (cluster.shared / node.name).write_text("on")
+            cluster.shell(cluster.peer(node).name, INSTALL_AGENT)
             # The agent waits for the lab before it confirms.
-            device = "(?s)fence_ipmilan.*EOF", "fence_dummy\nstatus_file=/lab/shared/ling\npower_wait=2\nEOF"
+            device = "(?s)fence_ipmilan.*EOF", "fence_lab\nstatus_file=/lab/shared/ling\npower_wait=2\nEOF"
             for step in recipe("Power fencing", device, (r"\bling\b", node.name)):
                 cluster.shell(cluster.peer(node).name, step.command)
         cluster.shell("hake", "totemctl service set files --watchdog 0")

@@ -187,3 +187,21 @@ def test_the_other_version_acts_on_the_data(released, direction, namespace, tmp_
         assert Kept().missing(listings[released], listings[PRESENT]) == []
         check_tokens(hosts, tokens, tmp_path_factory.mktemp("w"))
         check_equal(cluster.stores)
+
+
+@pytest.mark.parametrize("released", [FIFTH_RELEASE], indirect=True, ids=["0.4.0"])
+def test_a_release_that_knows_one_device_uses_none_of_several(released, namespace, tmp_path_factory):
+    with cluster_with_files(tmp_path_factory.mktemp("d"), PRESENT, "hake", "ling", "tope") as cluster:
+        hosts = Hosts(cluster, namespace, PRESENT)
+        hosts.path("/run/a").write_text(f'fence_lab\npassword="{PASSWORD}"\n')
+        hosts.path("/run/b").write_text("fence_lab\n")
+        set_both = "totemctl fence set ling /run/a /run/b --force"
+        hosts.run(hosts.hake, set_both)
+        stop_all(cluster)
+        start_all(cluster, released)
+        assert "several fence devices" in hosts.run(hosts.hake, set_both, status=1).stderr
+
+        hosts.installed = released
+        assert len(hosts.ask(hosts.hake, "fence list")["devices"]) == 1
+        # Its runners read the description in the same way.
+        assert "expected name=value" in hosts.run(hosts.hake, "totemctl fence test ling", status=1).stderr

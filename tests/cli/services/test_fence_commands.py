@@ -105,8 +105,23 @@ def test_a_removed_node_loses_its_device(site, monkeypatch):
     monkeypatch.setenv("TOTEMD_FILES_SOCKET", str(site.tope.store.socket))
     assert agent.call_stored(2, "off", clock() + 30) == (Power.OFF, "")
     with Session(store_socket=str(site.tope.store.socket), token=None) as session:
+        before = {entry.path for entry in session.store.list(FENCE_SECRETS)}
         for nodeid in (2, 3):
             forget_device(session, nodeid)
         assert session.warnings == []
-        assert [one.path for one in session.store.list(FENCE_SECRETS)] == [f"{FENCE_SECRETS}/1"]
+        assert before - {entry.path for entry in session.store.list(FENCE_SECRETS)} == {f"{FENCE_SECRETS}/2"}
     assert agent.call_stored(2, "off", clock() + 30)[0] is Power.UNKNOWN
+
+
+def test_a_node_gets_several_devices_in_one_command(site, tmp_path):
+    (tmp_path / "second").write_text("fence_test\npassword=other")
+    set_device = f"fence set ling {tmp_path}/device"
+    assert "are the same" in site.ctl(f"{set_device} {tmp_path}/device", 1).err
+    site.ctl(f"{set_device} {tmp_path}/second --timeout 9")
+    assert "ling: fence_test and fence_test, timeout 9 s" in site.ctl("fence list").out
+    assert site.ctl("fence test ling").out.count("ling is on") == 2
+    (tmp_path / "fence_test").write_text(f"{AGENT}! grep -q other")
+    assert "fence device 2 of ling fails" in site.ctl("fence test ling", 1).err
+    (tmp_path / "second").write_text("fence_crosslink")
+    assert "does not switch power" in site.ctl(f"{set_device} {tmp_path}/second --force", 1).err
+    assert "replaces" in site.ctl(set_device).out

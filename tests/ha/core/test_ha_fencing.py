@@ -280,3 +280,13 @@ def test_a_broken_device_leaves_a_blocked_member_time_for_its_other_services():
     assert site.calls == [(2, 1), (3, 1)]
     site.run(2 * TIMEOUT_S)
     assert len(site.calls) == 3
+
+
+def test_a_stored_agent_that_switches_nothing_frees_nothing():
+    site = Site()
+    site.put(f"{FENCE_DEVICES}/1", encode(FenceDevice("fence_crosslink", TIMEOUT_S)))
+    site.run(5)
+    site.owner.leave()
+    site.assert_nothing_happens(200)
+    assert site.reported().lies
+    assert "does not switch power" in site.reported().holdup

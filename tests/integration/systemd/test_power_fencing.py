@@ -1,6 +1,6 @@
 """The section "Power fencing" of docs/storage.md, on two booted hosts with a witness and a shared disk.
 
-ling is fenced with Debian's fence_ipmilan, through a simulated board on hake's loopback, and hake with fence_dummy.
+ling is fenced with Debian's fence_ipmilan, through a simulated board on hake's loopback, and hake by an outlet.
 """
 
 import json
@@ -10,7 +10,7 @@ from contextlib import ExitStack, closing
 import pytest
 
 from totemd_lab.booted import NAMES, ROOT, BootedCluster
-from totemd_lab.booted.outlet import Outlet
+from totemd_lab.booted.outlet import Outlet, install_agent
 from totemd_lab.booted.shared_disk import mount_unit
 from totemd_lab.console import steps
 
@@ -68,13 +68,14 @@ def set_up(cluster):
     cluster.type(recipe)
     assert "no automatic takeover from a node without a fence device" in cluster.shell("hake", ADD)
     for text, words in (
-        ("fence_dummy\nstatus_file=/run/missing", "is off while it runs"),
-        ("fence_dummy\nstatus_fil=x", "did you mean status_file"),
+        ("fence_lab\nstatus_file=/run/missing", "is off while it runs"),
+        ("fence_lab\nstatus_fil=x", "did you mean status_file"),
         ("fence_scsi", "cannot switch"),
+        ("fence_dummy\nstatus_file=/lab/out/power", "does not switch"),
         ("fence_none", "not installed"),
     ):
         assert words in cluster.shell("ling", "! totemctl fence set hake -", text)
-    cluster.shell("ling", "totemctl fence set hake -", "fence_dummy\nstatus_file=/lab/out/power")
+    cluster.shell("ling", "totemctl fence set hake -", "fence_lab\nstatus_file=/lab/out/power")
     hake = cluster.node("hake")
     cluster.wait("the warnings end", lambda: [node["warnings"] for node in status(hake)["nodes"]] == [[], []])
     assert "by powering it off" in cluster.shell("hake", "totemctl service status data")
@@ -87,6 +88,7 @@ def test_the_old_owner_is_off_before_the_new_one_mounts():
         cluster.add_shared_disk()
         for host, peer in ((hake, ling), (ling, hake)):
             host.install("fencing", upgrade=False)
+            install_agent(host)
             stack.enter_context(closing(Outlet(host, peer.out / "power")))
         for name, text in BOARD.items():
             hake.write(f"/etc/board/{name}", text)

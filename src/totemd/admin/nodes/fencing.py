@@ -1,6 +1,8 @@
 """The operations on the nodes' fence devices."""
 
 import os
+from collections.abc import Sequence
+from itertools import combinations
 from typing import Final
 
 from totemd.admin.errors import CommandError
@@ -15,15 +17,18 @@ from totemd.ha.core.documents import encode
 from totemd.ha.core.fence_devices import SAYS_OFF
 from totemd.ha.core.model import FENCE_DEVICES, FENCEABLE, ROOT, FenceDevice
 from totemd.ha.core.ports import Power
-from totemd.ha.fencing.agent import Agent
+from totemd.ha.fencing.agent import SEPARATOR, Agent, agents_in, stored_agents
 from totemd.ha.status import DeviceStatus, View, about_unfenced
 from totemd.ha.trust import private_directory
 from totemd.host.clock import clock
 from totemd.ids import NodeId
 from totemd.record import record
+from totemd.releases import Feature, Release
 from totemd.written import decode_text
 
 DESCRIPTION_BYTES_MAX: Final = 16384
+DEVICES_MAX: Final = 8
+SEVERAL_DEVICES: Final = Feature("having several fence devices for a node", Release(0, 5))
 
 _LOCAL: Final = "The agent runs as root, and its parameters are secret."
 
@@ -65,21 +70,27 @@ def list_devices(session: Session) -> FenceDevices:
 
 @operation(Declaration("Set a fence device", "fence set NODE FILE", "The node can then be powered off.", local=_LOCAL))
 def set_device(
-    session: Session, node: NodeName, file: str, timeout_s: Timeout = 60.0, force: bool = False
+    session: Session,
+    node: NodeName,
+    file: str,
+    timeout_s: Timeout = 60.0,
+    force: bool = False,
+    more_files: tuple[str, ...] = (),
 ) -> DeviceResult:
-    """Check and test the description of a node's fence device, and store it."""
+    """Check and test the description of each fence device of a node, and store them in place of its former ones."""
     view = _current(session)
-    nodeid, text = find_node(view.nodes, node).nodeid, _read(file)
+    nodeid = find_node(view.nodes, node).nodeid
     # An old node without a connected runner is no obstacle: no service counts on its device (`View.fenceable`).
     if old := sorted(view.too_old.intersection(view.present.values())):
         raise CommandError(f"totemd-services on {view.label(*old)} is too old for fencing: upgrade it first", "invalid")
-    agent = Agent(file, text)
-    device = FenceDevice(agent.name, timeout_s)
+    agents, data = _described(view, (file, *more_files))
+    device = FenceDevice(" and ".join(agent.name for agent in agents), timeout_s)
     device.validate()
-    agent.check(timeout_s)
+    for agent in agents:
+        agent.check(timeout_s)
     if not force:
-        _test(view, nodeid, agent, timeout_s, ". Nothing was changed; --force skips this test")
-    path, data = f"{FENCE_SECRETS}/{nodeid}", SECRET_LABEL + text.encode()
+        _test(view, nodeid, agents, clock() + timeout_s, ". Nothing was changed; --force skips this test")
+    path = f"{FENCE_SECRETS}/{nodeid}"
     session.store.change(
         [
             *private_directory(FENCE_SECRETS),
@@ -92,7 +103,9 @@ def set_device(
     session.services.account_for_fence_devices()
     if view.ring.quorum_overlap:
         session.warn(f"no node will be fenced, because {view.ring.quorum_overlap}")
-    summary = f"{view.label(nodeid)} is now fenced with {agent.name}."
+    summary = f"{view.label(nodeid)} is now fenced with {device.agent}."
+    if nodeid in view.snapshot.fence_devices:
+        summary += " This replaces what it had: for several devices, name all their files in one command."
     if others := sorted({one.nodeid for one in view.nodes} - {nodeid, *view.snapshot.fence_devices}):
         summary += f" Still without a device: {view.label(*others)}."
         reports = (one for other in others for one in view.snapshot.fitness.get(other, {}).values())
@@ -116,10 +129,9 @@ def try_device(session: Session, node: NodeName) -> DeviceResult:
     """Ask a node's fence device from this host whether the node is on. Nothing is switched."""
     view = _current(session)
     nodeid = _with_device(view, node)
-    path = f"{FENCE_SECRETS}/{nodeid}"
-    agent = Agent(path, definitions.read_from(session.store, path, check=definitions.check_author))
-    power = _test(view, nodeid, agent, view.snapshot.fence_devices[nodeid].timeout_s)
-    return DeviceResult(nodeid, f"{agent.name} says that {view.label(nodeid)} is {power.value}.")
+    deadline = clock() + view.snapshot.fence_devices[nodeid].timeout_s
+    agents = stored_agents(session.store, nodeid, deadline)
+    return DeviceResult(nodeid, _test(view, nodeid, agents, deadline))
 
 
 @operation(Declaration("Remove a fence device", "fence remove NODE", "Services can lose their fencing.", local=_LOCAL))
@@ -165,10 +177,33 @@ def _read(file: str) -> str:
         raise CommandError(str(error), "invalid") from None
 
 
-def _test(view: View, nodeid: NodeId, agent: Agent, timeout_s: float, advice: str = "") -> Power:
-    power, error = agent.call("status", clock() + timeout_s)
-    if error and nodeid == view.ring.nodeid:
-        error += "; many hosts cannot reach their own management board, so try this on another node"
-    if error or (power is Power.OFF and nodeid in view.members):
-        raise CommandError(f"the fence device of {view.label(nodeid)} fails its test: {error or SAYS_OFF}{advice}")
-    return power
+def _described(view: View, files: Sequence[str]) -> tuple[list[Agent], bytes]:
+    """Return the devices in `files`, and their description as it is stored."""
+    agents = []
+    texts = []
+    for file in files:
+        texts.append(_read(file))
+        agents += agents_in(file, texts[-1])
+    data = SECRET_LABEL + f"\n{SEPARATOR}\n".join(texts).encode()
+    if len(agents) > DEVICES_MAX or len(data) > definitions.BYTES_MAX:
+        limits = f"{DEVICES_MAX} fence devices, described in {definitions.BYTES_MAX} bytes"
+        raise CommandError(f"a node can have at most {limits}", "invalid")
+    if any(first.is_same_device(second) for first, second in combinations(agents, 2)):
+        raise CommandError("two descriptions are the same: each must name its own device or outlet", "invalid")
+    if len(agents) > 1 and (refusal := view.version.refusal(SEVERAL_DEVICES)):
+        raise CommandError(refusal, "invalid")
+    return agents, data
+
+
+def _test(view: View, nodeid: NodeId, agents: Sequence[Agent], deadline: float, advice: str = "") -> str:
+    """Return what each device says about its node. Raise CommandError if one fails or is wrong."""
+    sentences = []
+    for number, agent in enumerate(agents, 1):
+        power, error = agent.call("status", deadline)
+        if error and nodeid == view.ring.nodeid:
+            error += "; many hosts cannot reach their own management board, so try this on another node"
+        if error or (power is Power.OFF and nodeid in view.members):
+            device = f"fence device {number}" if len(agents) > 1 else "the fence device"
+            raise CommandError(f"{device} of {view.label(nodeid)} fails its test: {error or SAYS_OFF}{advice}")
+        sentences.append(f"{agent.name} says that {view.label(nodeid)} is {power.value}.")
+    return " ".join(sentences)

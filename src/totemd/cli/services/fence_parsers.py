@@ -10,8 +10,9 @@ def add_commands(commands: Commands) -> None:
         "set",
         "admin.nodes.fencing:set_device",
         "test a node's fence device and store it",
-        "Check the description of a node's fence device, test it from this host, and store it. Needs root.",
-        "example:\n  totemctl fence set ling ling.fence",
+        "Check the description of a node's fence device, test it from this host, and store it. "
+        "It replaces all devices that the node had. Needs root.",
+        "examples:\n  totemctl fence set ling ling.fence\n  totemctl fence set ling strip-a.fence strip-b.fence",
     )
     commands.add(
         "list",
@@ -38,12 +39,19 @@ def add_commands(commands: Commands) -> None:
         "file", metavar="FILE", help="a line with the agent's name, then name=value lines; - for standard input"
     )
     store.add_argument(
+        "more_files",
+        metavar="FILE",
+        nargs="*",
+        default=(),
+        help="further devices, as for a second power supply; they are switched in order, and all must confirm",
+    )
+    store.add_argument(
         "--timeout",
         metavar="TIME",
         dest="timeout_s",
         type=Duration(600, 1),
         default=60.0,
-        help="the time after which any call of the agent is killed (default: 60 s)",
+        help="how long all devices together may take; the agents are told, and killed after it (default: 60 s)",
     )
     store.add_argument("--force", action="store_true", help="store the device without testing it")
     remove.add_argument("--force", action="store_true", help="remove it even if a service relies on it")

@@ -65,6 +65,9 @@ class Metadata:
         self.actions = {one.get("name", ""): one.attrib for one in reversed(root.findall("actions/action"))}
         """The attributes of the first action of each name."""
 
+    def has_parameter(self, name: str) -> bool:
+        return name in self._parameters
+
     def check(self, path: str, values: Mapping[str, str], supplied: Collection[str] = ()) -> None:
         """Raise OperatorError for an unknown, missing or invalid parameter. The caller adds those in `supplied`."""
         for name, value in values.items():

@@ -7,6 +7,7 @@ from totemd.ha.core.model import FENCE_DEVICES, DeviceReport
 from totemd.ha.core.ownership import LeaseState
 from totemd.ha.core.ports import Host, Power
 from totemd.ha.core.snapshot import Snapshot
+from totemd.ha.core.switching import why_no_switch
 from totemd.ids import NodeId
 from totemd.record import replace
 
@@ -42,7 +43,10 @@ class DeviceTests:
         for nodeid in sorted(snapshot.fence_devices.keys() - {self._nodeid}):
             version = snapshot.versions[f"{FENCE_DEVICES}/{nodeid}"]
             result = known.get((nodeid, version))
-            if result is None:
+            if reason := why_no_switch(snapshot.fence_devices[nodeid].agent):
+                # Release 0.4.0 has accepted such agents. This verdict keeps its runners from using them too.
+                result = DeviceReport(nodeid, version, tested=True, problem=reason, lies=True)
+            elif result is None:
                 result = DeviceReport(nodeid, version)
                 self._suspects.discard(nodeid)
                 self.repeat(nodeid)
@@ -59,6 +63,8 @@ class DeviceTests:
             return
         due_since = {}
         for nodeid, result in self.results.items():
+            if why_no_switch(snapshot.fence_devices[nodeid].agent):
+                continue
             # An absent node's device is tested only to see its problem end.
             is_wanted = nodeid in lease.members or result.problem
             due_at = self._due_at.get(nodeid, -inf)

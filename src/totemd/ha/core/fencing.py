@@ -332,8 +332,9 @@ class Fencer:
         if target in snapshot.reports and snapshot.reports[target].is_too_old:
             return "its totemd-services is too old for fencing"
         device_reports = snapshot.device_reports(target, self._lease.present or {})
-        if any(report.lies for report in device_reports.values()):
-            return SAYS_OFF
+        for report in (self._tests.results[target], *device_reports.values()):
+            if report.lies:
+                return report.problem or SAYS_OFF
         if target in self._lease.members:
             return self._member_obstacle(target)
         return ""

@@ -7,6 +7,13 @@ from pathlib import Path
 
 from totemd_lab.booted.node import BootedNode
 
+INSTALL_AGENT = "mkdir -p /usr/local/sbin && ln -sf /usr/sbin/fence_dummy /usr/local/sbin/fence_lab"
+"""fence_dummy is refused, since it only writes a file. In the lab that file is a switch, and its agent is fence_lab."""
+
+
+def install_agent(node: BootedNode) -> None:
+    node.must("sh", "-c", INSTALL_AGENT)
+
 
 class Outlet:
     """`file` says "on". A lease holds up whoever opens it for writing, until the host has lost its power."""
