@@ -4,6 +4,9 @@ from collections.abc import Sequence
 from shlex import quote
 from typing import NamedTuple
 
+from totemd.config.model import TransportKind, TransportSettings
+from totemd.firewall.traffic import Traffic, open_ports
+
 
 class Ports(NamedTuple):
     protocol: str
@@ -20,6 +23,16 @@ class Ports(NamedTuple):
     @property
     def for_ufw(self) -> str:
         return f"{self.span(':')}/{self.protocol}"
+
+
+def ring_ports(transport: TransportSettings, join_ports: tuple[int, ...] = ()) -> list[Ports]:
+    """Return the ports that the cluster's own firewall would open."""
+    return [Ports(*span) for span in open_ports(Traffic((transport.port,), join_ports))]
+
+
+def needs_igmp(transport: TransportSettings) -> bool:
+    """A switch that snoops stops forwarding multicast to a host that ignores its queries."""
+    return transport.kind is TransportKind.UDP and not transport.ipv6
 
 
 def firewalld_command(ranges: Sequence[Ports], zone: str = "", *, igmp: bool = False) -> str:
@@ -48,5 +61,9 @@ def nft_command(ranges: Sequence[Ports], chain: str, *, igmp: bool = False) -> s
 
 def how_to_open(protocol: str, *numbers: int) -> str:
     """Return the commands for another host, whose kind of firewall is not known."""
-    ranges = [Ports(protocol, number, number) for number in numbers]
-    return f"firewalld's default zone: `{firewalld_command(ranges)}`; ufw: `{ufw_command(ranges)}`"
+    return how_to_open_ranges([Ports(protocol, number, number) for number in numbers])
+
+
+def how_to_open_ranges(ranges: Sequence[Ports], *, igmp: bool = False) -> str:
+    firewalld = firewalld_command(ranges, igmp=igmp)
+    return f"firewalld's default zone: `{firewalld}`; ufw: `{ufw_command(ranges, igmp=igmp)}`"

@@ -9,6 +9,7 @@ from totemd.config.transport import BROADCAST_ADDRESS
 from totemd.daemon.net.segments import CONTROL_SIZE, split
 from totemd.daemon.net.sockets import RingSockets
 from totemd.errors import MachineError
+from totemd.firewall.advice import how_to_open_ranges, needs_igmp, ring_ports
 from totemd.limits import DATAGRAM_SIZE_MAX
 from totemd.managed.join.messages import TEXT_MAX, TEXTS_MAX
 from totemd.managed.join.probe import PERIOD_S, PROBE_TIMEOUT_S, ProbeOrder, Prober, Proofs
@@ -48,6 +49,9 @@ def probe(order: ProbeOrder, address: str, warn: Callable[[str], None] | None = 
                 "A cluster with members that run an older totemd cannot do that, and refuses the join"
             )
             return (), prober.proofs()
+        if warn is not None and not prober.complete:
+            opening = how_to_open_ranges(ring_ports(settings), igmp=needs_igmp(settings))
+            warn(f"if this host or a member has a firewall, open the ring's ports there ({opening})")
         return tuple(problem[:TEXT_MAX] for problem in prober.problems()[:TEXTS_MAX]), prober.proofs()
     finally:
         sockets.close()

@@ -31,8 +31,7 @@ from totemd.diagnosis.finding import Finding, because, found
 from totemd.diagnosis.host_files import write_fault
 from totemd.diagnosis.names import counted
 from totemd.errors import TotemdError
-from totemd.firewall.advice import Ports, firewalld_command, nft_command
-from totemd.firewall.traffic import Traffic, open_ports
+from totemd.firewall.advice import firewalld_command, needs_igmp, nft_command, ring_ports
 from totemd.host.addresses import IFF_UP, Interface, interface_of
 from totemd.host.configuration import resolve
 from totemd.limits import IP_UDP_HEADERS, MCAST_HEADER_SIZE, NET_MTU_DEFAULT
@@ -236,10 +235,8 @@ def _check_firewall(configuration: Configuration, status: Status | None, ports: 
     needed = f"{wanted} must be open to {'nodes that join' if whole else 'the other nodes'}"
     known = text and f"{text}; "
     transport = configuration.transport
-    join_ports = (configuration.join_port,) if join else ()
-    ranges = [Ports(*span) for span in open_ports(Traffic((transport.port,), join_ports))]
-    # A switch that snoops stops forwarding multicast to a host that ignores its queries.
-    igmp = transport.kind is TransportKind.UDP and not transport.ipv6
+    ranges = ring_ports(transport, (configuration.join_port,) if join else ())
+    igmp = needs_igmp(transport)
     interface = interface_of(transport.local_address)
     peers = [node.address for node in configuration.nodes if node.nodeid != configuration.local.nodeid]
     active = list(managers(ranges, interface.name if interface else "", peers, igmp=igmp))
