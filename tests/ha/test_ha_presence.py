@@ -9,6 +9,9 @@ import pytest
 
 from totemd.ha import deadlines, host_files
 from totemd.ha.core.model import Resources
+from totemd.ha.core.observation import (
+    present,
+)
 from totemd.ha.deadlines import Deadline, Pulse
 from totemd.ha.mounts import table
 from totemd.ha.runner import cgroups
@@ -35,7 +38,7 @@ def host(tmp_path, monkeypatch):
 
 @pytest.fixture
 def service(host):
-    group = Stub(escaped={}, scope=Stub(members=RESOURCES.units), needing_stop_command=list, remains=AsyncMock())
+    group = Stub(escaped={}, scope=Stub(members=RESOURCES.units), needing_stop_command=list, observe=AsyncMock())
     return Presence(RESOURCES, Leftover(None, Footprint("web"), None), group, Mock(ips=[]), host.deadman)
 
 
@@ -114,7 +117,7 @@ def test_an_escaped_process_stays_recorded_until_it_ends_or_its_pid_is_reused(se
 @pytest.mark.trio
 async def test_a_service_has_stopped_only_when_every_part_has(service, host):
     for unit, mount, address, killing, spared in product(("", "remains"), repeat=5):
-        service.group.remains.return_value = unit
+        service.group.observe.return_value = present(unit)
         service.group.needing_stop_command = spared.split
         service.addresses.remains.return_value = address
         host.remains = mount
@@ -123,5 +126,5 @@ async def test_a_service_has_stopped_only_when_every_part_has(service, host):
         service.move_deadline(12.0)
         service.record()
         host.now = 15.0
-        assert bool(await service.remains()) == any((unit, mount, address, killing))
+        assert (await service.observe()).is_present == any((unit, mount, address, killing))
         assert service.clear() == (3.0 if unit and spared else 0.0)

@@ -16,6 +16,14 @@ from totemd.cli import ctl
 from totemd.client._contending import Follower, poll_lease
 from totemd.files.reserved import RUNNER_ROLE
 from totemd.ha.core.model import ROOT, RUNNERS, Assessment, Caveat, Exposure, LogAnswer, ManagedUnit
+from totemd.ha.core.observation import (
+    CLEAR,
+    Observation,
+    combine,
+    maybe_present,
+    present,
+    unable,
+)
 from totemd.ha.core.ownership import Contender
 from totemd.ha.core.ports import Power, Purpose
 from totemd.ha.core.runner import Runner
@@ -52,10 +60,11 @@ def assessment(faults, resources):
 
 
 class FakeWorkload:
-    """Starts and stops at once, unless its host has one of the faults: crashes, hangs, slow, paused, replica."""
+    """Starts and stops at once, unless its host has one of the faults: crashes, hangs, slow, paused, replica, blind."""
 
     detail = "exit status 1 \x1b[2J"
-    abandoned, unconfirmed, exposure = False, "", Exposure()
+    abandoned = False
+    exposure = Exposure()
     overdue_s = 0.0
 
     def __init__(self, faults, definition, publish_log):
@@ -68,6 +77,7 @@ class FakeWorkload:
     def update(self):
         found = assessment(self.faults, self.resources)
         self.problem, self.warnings, self.units = found.problem, found.warnings, found.units
+        self.probed = maybe_present("the probe timed out \x1b[2J") if "blind" in self.faults else CLEAR
         self.check_result = found.check_failure if self.follows else ""
         if self.wanted and "crashes" in self.faults:
             if self.condition is not State.FAILED:
@@ -77,6 +87,11 @@ class FakeWorkload:
             self.condition = State.PAUSED if "paused" in self.faults else State.RUNNING
         elif not self.wanted and self.condition not in (State.STOPPED, State.STRAY):
             self.condition = State.BLOCKED if "hangs" in self.faults else State.STOPPED
+
+    @property
+    def observation(self):
+        parts = self.probed if self.condition is State.STOPPED else present("a unit is active")
+        return combine(parts, unable(self.problem), Observation(max_age_s=60))
 
     def start(self, token):
         self.condition, self.wanted, self.token = State.STARTING, True, token

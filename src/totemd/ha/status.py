@@ -8,20 +8,26 @@ from totemd.client.records import Node, Status, WitnessStatus
 from totemd.client.versions import version_in
 from totemd.errors import printable
 from totemd.ha.core.model import (
-    CUT_OFF,
     DEFINITIONS,
-    MISSING,
     OWNERS,
-    PORT_TAKEN,
     ROOT,
     UNFENCED_DISK,
+    UNOBSERVED,
     Caveat,
     Definition,
     Fitness,
     ManagedUnit,
 )
+from totemd.ha.core.observation import (
+    Ability,
+    Activity,
+    Observation,
+    combine,
+    maybe_present,
+    maybe_unable,
+)
 from totemd.ha.core.ownership import FROZEN, RESERVED, OwnerRecord
-from totemd.ha.core.placement import NOT_EXAMINED, TOO_OLD, Placement
+from totemd.ha.core.placement import TOO_OLD, Placement
 from totemd.ha.core.plan import plan
 from totemd.ha.core.signals import Signals
 from totemd.ha.core.snapshot import Snapshot
@@ -46,8 +52,6 @@ STATES: Final = {
 }
 """The meaning of each state of a service."""
 
-_ACTIVE_ELSEWHERE: Final = "the service cannot start while some of its units or addresses are still active on {nodes}"
-
 EXPOSED: Final = f"users other than root can write the file: run `chown -R root` and `chmod -R go-w` on {ROOT}"
 """The error message for a file that totemd-services does not trust, because non-root users can write it."""
 
@@ -64,6 +68,25 @@ class ServiceWarning:
     id: str
     text: str
     acknowledged: bool
+
+
+@record
+class NodeObservation:
+    """What one node's host shows of one service."""
+
+    activity: str = Activity.UNKNOWN.value
+    """One of "present", "absent" or "unknown"."""
+    evidence: str = ""
+    ability: str = Ability.UNKNOWN.value
+    """One of "able", "unable" or "unknown"."""
+    obstacle: str = ""
+    max_age_s: int | None = None
+    """The node has confirmed this within so many seconds; None if it does not say."""
+
+    def __str__(self) -> str:
+        evidence = f" ({self.evidence})" if self.evidence else ""
+        age = f", at most {self.max_age_s} s ago" if self.max_age_s else ""
+        return f"{self.activity}{evidence}{age}"
 
 
 @record
@@ -85,6 +108,11 @@ class NodeFitness:
     """Whether `problem` is only that the followed check fails, which is normal on a standby."""
     reaches_gateway: bool = False
     """Whether it cannot reach the service, but reaches the gateway of that network."""
+    observation: NodeObservation = NodeObservation()
+    ready: bool = False
+    """Whether it is an allowed standby on which the service is absent, and able to start."""
+    has_copy: bool = False
+    """Whether parts of the service are active although the node is not the owner."""
 
 
 @record
@@ -350,7 +378,43 @@ class View:
             risk = risk or ESCAPING
         if risk:
             return Obstacle("safety", risk)
-        return self.obstacle_without(found.owner.nodeid if found else None, [n.nodeid for n in nodes if _is_able(n)])
+        if nodes and (copies := self.why_held_back(name)):
+            return Obstacle("safety", copies)
+        able = [node.nodeid for node in nodes if node.ready or self._awaits_only_check(name, node)]
+        return self.obstacle_without(found.owner.nodeid if found else None, able)
+
+    def _awaits_only_check(self, name: str, node: NodeFitness) -> bool:
+        return node.check_fails and not self.placement(name).forecast(node.nodeid).obstacle
+
+    def why_held_back(self, name: str) -> str:
+        """Say which copies, seen or possible, keep every node from taking the service; empty if none do."""
+        placement = self.placement(name)
+        nodeids = placement.strays or placement.unobserved
+        if not nodeids:
+            return ""
+        where = self.label(*nodeids)
+        evidence = printable(placement.observation(nodeids[0]).evidence)
+        if placement.strays:
+            return f"some of its units or addresses are still active on {where} ({evidence})"
+        ids = " ".join(f"{UNOBSERVED}:{nodeid}" for nodeid in nodeids)
+        return (
+            f"it may be active on {where} ({evidence}); fix that, or make sure that it is not active there and run "
+            f"`totemctl service acknowledge {name} {ids}`"
+        )
+
+    def _observation(self, placement: Placement, nodeid: NodeId) -> Observation:
+        """Return a node's observation, which is unknown unless the node could report a change (OWN-43)."""
+        if nodeid in placement.strays:
+            return placement.observation(nodeid)
+        if nodeid not in self.members:
+            cause = "the node is down or unreachable"
+        elif nodeid not in self.present.values():
+            cause = "totemd-services is not running on the node"
+        elif nodeid in self._absent_stores:
+            cause = "the node cannot report, because its replica of the shared files is offline"
+        else:
+            return placement.observation(nodeid)
+        return combine(maybe_present(cause), maybe_unable(cause))
 
     def _lost_dependency(self, name: str) -> Obstacle | None:
         """Find a service that `name` starts after, and that would not run again after the loss of the owner."""
@@ -388,14 +452,15 @@ class View:
         rows, placement, found = [], self.placement(name), self.held(name)
         for nodeid in sorted(node.nodeid for node in self.nodes):
             problem, report = placement.obstacle(nodeid), placement.fitness.get(nodeid) or Fitness("")
-            if placement.lacks_runner(nodeid) and nodeid not in self.members:
-                problem = "the node is down or unreachable"
-            elif placement.lacks_runner(nodeid) and nodeid in self.too_old:
-                problem = TOO_OLD
-            elif placement.lacks_runner(nodeid) and nodeid in self.present.values():
-                problem = NOT_EXAMINED
-            elif placement.lacks_runner(nodeid):
-                problem = "totemd-services is not running on the node"
+            seen = self._observation(placement, nodeid)
+            is_owner = found is not None and found.owner.nodeid == nodeid
+            has_copy = nodeid in placement.strays and not is_owner
+            if placement.lacks_runner(nodeid):
+                problem = TOO_OLD if nodeid in self.too_old & self.members else seen.obstacle
+            elif has_copy:
+                problem = problem or f"it has a copy of the service: {seen.evidence}"
+            elif not is_owner:
+                problem = problem or seen.obstacle
             warnings = shown_warnings(report.warnings, definition)
             texts = [one.text for one in warnings if not one.acknowledged]
             has_failed = report.failures or (found and (found.owner.nodeid, found.state) == (nodeid, State.FAILED))
@@ -413,6 +478,9 @@ class View:
                     log,
                     report.check_fails and problem == report.problem,
                     report.exposure.reaches_gateway,
+                    _shown_observation(seen),
+                    ready=seen.is_absent and not (problem or is_owner),
+                    has_copy=has_copy,
                 )
             )
         return tuple(rows)
@@ -430,10 +498,11 @@ class View:
 
     def _without_owner(self, name: str, nodes: Sequence[NodeFitness]) -> tuple[State, str]:
         placement = self.placement(name)
-        if placement.strays:
-            return State.WAITING, _ACTIVE_ELSEWHERE.format(nodes=self.label(*placement.strays))
-        if not self.snapshot.definitions[name].started:
-            return State.STOPPED, STATES[State.STOPPED]
+        copies = self.why_held_back(name)
+        if not (placement.definition.started or placement.strays):
+            return State.STOPPED, STATES[State.STOPPED] + (copies and f", but {copies}")
+        if copies:
+            return State.WAITING, f"the service cannot start while {copies}"
         if self.in_maintenance(name):
             scope = "" if self.snapshot.policy.maintenance else f" {name}"
             return State.WAITING, f"the service starts once you run `totemctl service maintenance off{scope}`"
@@ -479,8 +548,9 @@ class View:
             )
         if cannot_write and found.owner.nodeid in self.too_old:
             return State.UNKNOWN, f"{owner} cannot report on the service, last known as '{found.state}'; {TOO_OLD}"
-        if found.state == State.STARTING and (strays := placement.strays):
-            return State.WAITING, _ACTIVE_ELSEWHERE.format(nodes=self.label(*strays))
+        awaits_answer = placement.unobserved and placement.observation(found.owner.nodeid).is_absent
+        if found.state == State.STARTING and (placement.strays or awaits_answer):
+            return State.WAITING, f"the service cannot start while {self.why_held_back(name)}"
         if found.state == State.FAILED and not self.in_maintenance(name):
             return State.STOPPING, reason
         return parse_published(found.state), reason
@@ -516,7 +586,9 @@ class View:
                 f"{gone}, and there is no automatic takeover because {cause}; "
                 f"if {owner} is powered off, run `totemctl service takeover {name}`"
             )
-        if self.snapshot.definitions[name].started and all(node.problem for node in nodes):
+        if self.snapshot.definitions[name].started and (copies := self.why_held_back(name)):
+            return State.WAITING, f"{gone}, and the service cannot start while {copies}"
+        if self.snapshot.definitions[name].started and not self.placement(name).candidates:
             return State.FAILED, f"{gone}, and no other node can run the service ({problems(nodes)})"
         if self.snapshot.definitions[name].started and self.placement(name).awaited:
             return State.WAITING, f"{gone}, and {self.placement(name).why_waiting()}"
@@ -535,9 +607,10 @@ def about_unfenced(name: str) -> str:
     )
 
 
-def _is_able(node: NodeFitness) -> bool:
-    kinds = {one.id.partition(":")[0] for one in node.warnings if not one.acknowledged}
-    return (node.check_fails or not node.problem) and kinds.isdisjoint((MISSING, PORT_TAKEN, CUT_OFF))
+def _shown_observation(seen: Observation) -> NodeObservation:
+    evidence = printable(seen.evidence)
+    obstacle = printable(seen.obstacle)
+    return NodeObservation(seen.activity.value, evidence, seen.ability.value, obstacle, seen.max_age_s or None)
 
 
 def shown_warnings(caveats: Iterable[Caveat], definition: Definition) -> tuple[ServiceWarning, ...]:

@@ -23,6 +23,13 @@ from totemd.ha.core.model import (
     Policy,
     Resources,
 )
+from totemd.ha.core.observation import (
+    CLEAR,
+    combine,
+    present,
+    unable,
+    unseen,
+)
 from totemd.ha.core.ownership import AUTOMATIC, FROZEN, MANUAL, Contender, LeaseState, Terms, reservation
 from totemd.ha.core.placement import Placement
 from totemd.ha.core.ports import Purpose
@@ -42,6 +49,7 @@ class Workload:
 
     detail = "details"
     problem = unconfirmed = check_result = ""
+    probed = CLEAR
     warnings = units = ()
     exposure = Exposure()
     abandoned = is_slow = killed = False
@@ -54,8 +62,15 @@ class Workload:
 
     def __setattr__(self, key, value):
         super().__setattr__(key, value)
-        if key in ("condition", "problem", "unconfirmed", "warnings", "units", "check_result"):
+        if key in ("condition", "problem", "unconfirmed", "warnings", "units", "check_result", "probed"):
             self.node.runner.workload_changed(self.name)
+
+    @property
+    def observation(self):
+        parts = CLEAR if self.condition is State.STOPPED else present(self.detail)
+        return combine(
+            unseen(self.unconfirmed, parts) if self.unconfirmed else parts, unable(self.problem), self.probed
+        )
 
     def configure(self, definition):
         self.definition = definition

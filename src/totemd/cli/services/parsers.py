@@ -35,7 +35,9 @@ Each service has these keys:
                     [{nodeid, name, problem, warning, failures, last_failure,
                       warnings: [{id, text, acknowledged}],
                       units: [{name, origin, disk}], log, check_fails,
-                      reaches_gateway}]"""
+                      reaches_gateway, ready, has_copy,
+                      observation: {activity, evidence, ability, obstacle,
+                                    max_age_s}}]"""
 
 _OPERATIONS: Final = {
     "start": "start_service",

@@ -110,12 +110,15 @@ def _details(view: View, service: ServiceStatus) -> str:
             ("Takeover", f"not automatic, because {service.no_takeover}" if service.no_takeover else automatic),
         ]
     for node in service.nodes:
-        notes = ["owner"] if node.nodeid == service.nodeid else [] if node.problem else ["ready"]
+        notes = ["owner"] if node.nodeid == service.nodeid else ["ready"] if node.ready else []
         if node.problem:
             notes.append(f"{'not eligible' if node.check_fails else 'unavailable'}: {node.problem}")
         elif node.failures:
             notes.append(f"{counted(node.failures, 'recent failure')}: {node.last_failure}")
-        rows.append((f"On {node.name}", "; ".join(notes)))
+        rows.append((f"On {node.name}", "; ".join(notes) or "stopping"))
+    rows += [
+        ("Observed", f"on {line}") for line in by_text((node.name, str(node.observation)) for node in service.nodes)
+    ]
     rows += [("Warning", f"on {line}") for line in warning_lines(service.nodes)]
     lines = [f"{f'{title}:':<15} {text}" for title, text in rows if text]
     if any(node.warning and node.warnings for node in service.nodes):

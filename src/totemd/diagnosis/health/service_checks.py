@@ -20,6 +20,8 @@ from totemd.ha.core.model import (
     PAUSED_GUEST,
     PORT_TAKEN,
     REPLICATION,
+    STRAY_COPY,
+    UNOBSERVED,
     UNREACHABLE,
     UNSTARTABLE,
 )
@@ -133,10 +135,28 @@ def _path_faults(service: ServiceStatus, check: str) -> Iterator[Finding]:
 
 def _other_warnings(node: NodeFitness) -> str:
     # An outdated disk or a failed trial is the node's problem already.
-    known = (*_HARMS, *_LACKS, *_PATHS, OUTDATED_DISK, UNSTARTABLE)
+    known = (*_HARMS, *_LACKS, *_PATHS, OUTDATED_DISK, UNSTARTABLE, STRAY_COPY, UNOBSERVED)
     others = (one for one in node.warnings if one.id.partition(":")[0] not in known)
     # Runners of release 0.2.0 report one warning, without an id.
     return "; ".join(one.text for one in others if not one.acknowledged) if node.warnings else node.warning
+
+
+def _copies(service: ServiceStatus) -> Iterator[Finding]:
+    """Yield the copies on other nodes than the owner. One that was stopped at once would escape a periodic check."""
+    for node in service.nodes:
+        if node.has_copy:
+            yield found("services.copy", (node.nodeid,), (), service.name, text=node.observation.evidence)
+        elif service.definition is not None and service.definition.started:
+            yield from _warnings(service, node, {STRAY_COPY: "services.stopped_copy"})
+
+
+def _is_explained(node: NodeFitness) -> bool:
+    """Return whether the node's problem is a warning that has a rule of its own."""
+    return any(
+        node.problem in warning.text
+        for warning in node.warnings
+        if warning.id.partition(":")[0] in (*_LACKS.keys() - {REPLICATION}, UNOBSERVED) and not warning.acknowledged
+    )
 
 
 def running(overview: Overview) -> list[Finding]:
@@ -147,6 +167,7 @@ def running(overview: Overview) -> list[Finding]:
     failures = [_down(each, overview) for each in services if is_down(each)]
     failures += [fault for each in services for node in each.nodes for fault in _warnings(each, node, _HARMS)]
     failures += [fault for each in services for fault in _path_faults(each, "services")]
+    failures += [fault for service in services for fault in _copies(service)]
     return failures or [passed(", ".join(named) + more)]
 
 
@@ -166,6 +187,8 @@ def failover(overview: Overview) -> list[Finding]:
 def _risks(service: ServiceStatus, overview: Overview) -> Iterator[Finding]:
     if service.definition is not None and service.definition.maintenance:
         yield found("service_failover.unmanaged")
+    for node in service.nodes:
+        yield from _warnings(service, node, {UNOBSERVED: "service_failover.unobserved"})
     if service.definition is None or service.definition.maintenance or service.state != State.RUNNING:
         return
     stopped = [
@@ -175,11 +198,12 @@ def _risks(service: ServiceStatus, overview: Overview) -> Iterator[Finding]:
     allow = service.definition.allow
     allowed = [node for node in service.nodes if not allow or node.nodeid in allow]
     usable = [node for node in allowed if node.nodeid not in overview.drained]
-    for problem in dict.fromkeys(node.problem for node in usable if node.problem and not node.check_fails):
+    unfit = [node for node in usable if node.problem and not (node.check_fails or node.has_copy or _is_explained(node))]
+    for problem in dict.fromkeys(node.problem for node in unfit):
         same = [node for node in usable if node.problem == problem]
         yield found("service_failover.obstacle", obstacles=problems(same), involves=tuple(node.nodeid for node in same))
     for node in usable:
-        if node.failures and not node.problem:
+        if node.failures and (not node.problem or _is_explained(node)):
             yield found("service_failover.failed", node=node.name, failure=node.last_failure)
         yield from _warnings(service, node, _LACKS)
     yield from _path_faults(service, "service_failover")

@@ -203,6 +203,21 @@ RULES: Final = {
         "totemctl service status {needed}",
     ),
     "services.stranded": Rule("service {summary}", *_DETAILS, follows=("quorum", "members")),
+    "services.copy": Rule(
+        "service {service} is active on {nodes}, which does not own it: {text}",
+        "stop that copy if it stays, and find what has started it; `{command}` has the details",
+        "totemctl service status {service}",
+    ),
+    "services.stopped_copy": Rule(
+        "service {service} was active on {nodes}, which did not own it: {text}",
+        "find what has started it, and check the service's data; then `{command}` clears this",
+        "totemctl service start {service}",
+    ),
+    "service_failover.unobserved": Rule(
+        "no node can take service {service}, which may be active on {nodes}: {text}",
+        "fix that, or make sure that the service is not active there and run `{command}`",
+        "totemctl service acknowledge {service} {warning:quoted}",
+    ),
     "service_failover.invalid": Rule(
         "the shared file {path} is invalid: {error}",
         "correct or delete that file; `{command}` shows the effect",
@@ -251,7 +266,7 @@ RULES: Final = {
         "totemctl service set {service} --clear allow",
     ),
     "service_failover.obstacle": Rule(
-        "service {service} cannot run on {obstacles}", *_DETAILS, follows=("members", "units")
+        "service {service} cannot run on {obstacles}", *_DETAILS, follows=("members", "units", "files_replicas")
     ),
     "service_failover.warning": Rule("service {service} has a warning on {warnings}", *_DETAILS),
     "service_failover.failed": Rule("service {service} failed recently on {node}: {failure}", *_DETAILS, healed=True),

@@ -16,6 +16,7 @@ from totemd.ha.admin.order import check_startable, check_unneeded
 from totemd.ha.admin.preview import Preview
 from totemd.ha.admin.requests import (
     changeable,
+    check_movable,
     failure,
     find_service,
     log_removals,
@@ -32,7 +33,9 @@ from totemd.ha.core.model import (
     MOUNT,
     OWNERS,
     POLICY,
+    STRAY_COPY,
     UNFENCED_DISK,
+    UNOBSERVED,
     Definition,
 )
 from totemd.ha.core.ownership import FROZEN, UNFENCED, OwnerRecord
@@ -160,7 +163,9 @@ class Admin:
 
         def decide(view: View) -> Writes:
             definition = changeable(view, name)
-            if definition.started and not any(node.failures for node in view.service(name).nodes):
+            nodes = view.service(name).nodes
+            had_copy = any(warning.id == f"{STRAY_COPY}:{name}" for node in nodes for warning in node.warnings)
+            if definition.started and not had_copy and not any(node.failures for node in nodes):
                 return {}
             return request(view, name, replace(definition, started=True))
 
@@ -193,7 +198,8 @@ class Admin:
             if unknown := sorted(named - current - before):
                 known = ", ".join(sorted(current)) or "none"
                 raise Refused("not_found", f"{name} has no warning {unknown[0]!r}; its warnings: {known}")
-            if not (ids or undo) and (risky := sorted(one for one in current - before if one.startswith(ESCAPES))):
+            risky = sorted(one for one in current - before if one.startswith((ESCAPES, UNOBSERVED)))
+            if risky and not (ids or undo):
                 raise Refused(
                     "invalid",
                     f"accepting {risky[0]} allows automatic takeover although the payload may then run on two nodes: "
@@ -248,6 +254,7 @@ class Admin:
             target = nodeid or successor(view, name)
             if target == (placement.target or service.nodeid):
                 return {}
+            check_movable(view, name)
             if target not in placement.candidates:
                 raise Refused("invalid", f"cannot move {name} to {obstacle(service, target)}")
             check_startable(view, name)

@@ -66,11 +66,19 @@ def request(view: View, name: str, definition: Definition, target: NodeId = 0, *
     return {f"{DEFINITIONS}/{name}": new}
 
 
+def check_movable(view: View, name: str) -> None:
+    """Raise Refused if a possible copy would keep every other node from taking the service (OWN-42)."""
+    if view.placement(name).unobserved:
+        raise Refused("invalid", f"{name} cannot move while {view.why_held_back(name)}")
+
+
 def successor(view: View, name: str) -> NodeId:
     """Return the best node to move service `name` to. Raise Refused if no other node can run it."""
     service = view.service(name)
-    for nodeid in view.placement(name).candidates:
-        if nodeid != service.nodeid:
+    placement = view.placement(name)
+    check_movable(view, name)
+    for nodeid in placement.candidates:
+        if nodeid != service.nodeid and nodeid not in placement.last_resorts:
             return nodeid
     causes = problems(service.nodes) or "the cluster has only one node"
     if any(node.check_fails for node in service.nodes):

@@ -3,6 +3,7 @@
 import json
 from collections.abc import Callable
 from dataclasses import MISSING, fields, is_dataclass
+from enum import StrEnum
 from functools import cache
 from math import isfinite
 from typing import Any, Final, TypeVar, get_args, get_origin
@@ -71,6 +72,7 @@ def _converter(kind: Any, key: str) -> Callable[[Any], Any]:
     if is_dataclass(kind):
         return _record_converter(kind, key)
     item = _converter(get_args(kind)[0], key) if get_origin(kind) is tuple else None
+    members = {member.value: member for member in kind} if isinstance(kind, type) and issubclass(kind, StrEnum) else {}
 
     def convert(value: Any) -> Any:
         if type(value) is kind and (kind is str or kind is bool or (kind is float and isfinite(value))):
@@ -79,6 +81,8 @@ def _converter(kind: Any, key: str) -> Callable[[Any], Any]:
             return kind(value)
         if type(value) is list and item is not None:
             return tuple(map(item, value))
+        if type(value) is str and value in members:
+            return members[value]
         raise _invalid(key)
 
     return convert

@@ -1,10 +1,15 @@
 """Tracks the state of one service on this host, and carries out its starts and stops (OWN-16, OWN-17)."""
 
+from typing import Final
+
 from totemd.ha.core.model import Definition
 from totemd.ha.core.ports import Host, Purpose, Stop
 from totemd.ha.core.states import INACTIVE, TOLD_TO_STOP, TRANSITIONS, State, observed
 from totemd.ha.core.timer import Timer
 from totemd.record import replace
+
+SLOW_START_S: Final = 1.0
+"""A start that takes this long is worth a write that says what it waits for."""
 
 
 class LocalCopy:
@@ -24,6 +29,9 @@ class LocalCopy:
         """The stop that is under way, has failed, or has left the service HALTED."""
         self.placed_reason = ""
         """Why the service is on this node."""
+        self.has_started = False
+        """Whether this runner has started these units and addresses, and has kept the service since."""
+        self._last_stop_reason = ""
 
     @property
     def stop_reason(self) -> str:
@@ -60,13 +68,27 @@ class LocalCopy:
     def observe(self, *, is_owner: bool) -> None:
         """Follow what the host reports."""
         self._enter(observed(self.state, self.workload.condition, is_owner=is_owner))
+        assert not (self.state in INACTIVE and self.workload.observation.is_present), "OWN-6: a part is still active"
 
     def replace_workload(self, definition: Definition) -> None:
         """Manage the units and addresses of `definition` from now on."""
         assert self.state in INACTIVE, "nothing would stop the former units"
         self.workload.close()
         self.workload = self._host.workload(self._name, definition)
+        self.has_started = False
         self._enter(State.UNKNOWN)
+
+    def end_stay(self) -> None:
+        """Take note that the service is not this host's, so that the next start is no restart."""
+        self.has_started = False
+        self._last_stop_reason = ""
+
+    def why_starting(self) -> str:
+        """Say what a start waits for, or else what has led to it."""
+        is_slow = self.state is State.STARTING and self._timer.reached(self.entered_at + SLOW_START_S)
+        obstacle = self.workload.detail if is_slow else ""
+        cause = self._last_stop_reason and f"it is starting again because {self._last_stop_reason}"
+        return "; ".join(filter(None, (obstacle, cause))) or self.placed_reason
 
     def begin_adoption(self) -> None:
         """Keep what was found, until it is started as this runner's own."""
@@ -76,6 +98,7 @@ class LocalCopy:
         """Start what is not active yet, with the owner's fencing token."""
         assert token, "only the owner starts a service"
         self._enter(State.STARTING)
+        self.has_started = True
         self.workload.start(token)
 
     def begin_stop(self, stop: Stop) -> bool:
@@ -86,6 +109,7 @@ class LocalCopy:
             return False
         self._enter(State.STOPPING)
         self.stop = stop
+        self._last_stop_reason = stop.reason
         self.workload.stop(stop.purpose)
         return True
 

@@ -29,6 +29,7 @@ from urllib.parse import urlsplit
 from totemd.files import reserved
 from totemd.ha.core import RUNNERS as RUNNERS
 from totemd.ha.core.documents import InvalidDocument
+from totemd.ha.core.observation import UNEXAMINED, Observation
 from totemd.ha.core.ownership import Terms
 from totemd.ha.core.templates import payload_of
 from totemd.ids import NodeId
@@ -80,6 +81,9 @@ MOVE_REFUSED: Final = "move-refused"
 REPLICATION: Final = "replication"
 OUTDATED_DISK: Final = "outdated-disk"
 FROZEN_DISK: Final = "frozen-disk"
+# The kinds of warning about a copy that was stopped, and about a node that cannot tell whether it has one.
+STRAY_COPY: Final = "stray"
+UNOBSERVED: Final = "unobserved"
 
 ASKS_ITSELF: Final = (
     "the followed check asks the floating address {address}, which says nothing about the node that runs the check: "
@@ -505,6 +509,10 @@ class Fitness:
     """Whether `problem` is only that the followed check fails, which is normal on a standby."""
     power_fenced: bool = False
     """Whether the node's fence device lifts any warnings."""
+    observation: Observation = UNEXAMINED
+    """`problem` and `stray` follow from it. Release 0.4.0 reads and writes only those."""
+    unobserved: bool = False
+    """Whether `stray` is set only because the node cannot rule out a copy (OWN-42)."""
 
 
 @record

@@ -1,4 +1,4 @@
-"""What a host shows of a service: whether any of it is there, and whether it could start.
+"""What a host shows of a service: whether any of it is there, and whether it could start (OWN-40).
 
 Every part of a service reports in this form, and `combine` makes the node's one observation from theirs.
 """
@@ -41,6 +41,10 @@ class Observation:
     """Whether the activity is unknown only because the runner cannot look, after it last saw the service absent."""
     is_forecast: bool = False
     """Whether the obstacle is a prediction that may be wrong, so that a start is worth trying as the last resort."""
+    is_pending: bool = False
+    """Whether a part has yet to give its first result, and soon will."""
+    max_age_s: int = 0
+    """The age at which the runner would have made it unknown; 0 if it follows events, or the bound is not known."""
 
     @property
     def is_absent(self) -> bool:
@@ -109,6 +113,9 @@ UNEXAMINED: Final = Observation(
 )
 
 
+PENDING: Final = Observation(ability=Ability.UNKNOWN, obstacle=UNEXAMINED.obstacle, is_forecast=True, is_pending=True)
+
+
 def combine(*parts: Observation) -> Observation:
     """Return the observation of a whole: the worst activity and the worst ability. Among equals, the first counts."""
     most_active = max(parts, key=_activity_rank, default=CLEAR)
@@ -120,6 +127,8 @@ def combine(*parts: Observation) -> Observation:
         least_able.obstacle,
         most_active.has_lapsed,
         least_able.is_forecast,
+        any(part.is_pending for part in parts),
+        max((part.max_age_s for part in parts), default=0),
     )
 
 

@@ -6,7 +6,17 @@ There is no central manager: every node computes the same result from the same s
 from collections.abc import Iterable, Mapping
 from typing import Final
 
-from totemd.ha.core.model import UNSTARTABLE, Definition, Fitness
+from totemd.ha.core.model import CUT_OFF, MISSING, PORT_TAKEN, UNSTARTABLE, Definition, Fitness
+from totemd.ha.core.observation import (
+    UNEXAMINED,
+    Ability,
+    Observation,
+    combine,
+    maybe_unable,
+    present,
+    unable,
+    unlikely,
+)
 from totemd.ha.core.ownership import AUTOMATIC, FROZEN
 from totemd.ha.core.signals import Signal, Signals
 from totemd.ha.core.snapshot import Snapshot
@@ -15,9 +25,12 @@ from totemd.ids import NodeId
 from totemd.releases import PREVIOUS
 
 NO_RUNNER: Final = "totemd-services is not running on that node"
-NOT_EXAMINED: Final = "the node has not yet checked whether it can run the service"
+NOT_EXAMINED: Final = UNEXAMINED.obstacle
 SHUTTING_DOWN: Final = "the node is shutting down"
 TOO_OLD: Final = f"its totemd-services is older than release {PREVIOUS}: upgrade the node"
+_STRAY: Final = "some of its units or addresses are active"
+_FORECASTS: Final = (MISSING, PORT_TAKEN, CUT_OFF)
+"""The kinds of warning that predict a failed or useless start, unless an administrator has acknowledged them."""
 
 
 class Placement:
@@ -48,6 +61,8 @@ class Placement:
 
         The service is not started anywhere until those parts have stopped.
         """
+        self.unobserved: list[NodeId] = []
+        """The nodes that cannot rule out such parts. Meanwhile no node takes the service (OWN-42)."""
         self.fitness: dict[NodeId, Fitness] = {}
         """Each node's report on whether it can run the service.
 
@@ -62,7 +77,9 @@ class Placement:
             # A runner of release 0.4 whose entry does not fit joins this process group instead.
             if f"{instance}/{name}/stray/1" in present:
                 signalled = True
-            if signalled or (signalled is None and fitness is not None and fitness.stray):
+            if signalled is None and fitness is not None and fitness.unobserved:
+                self.unobserved.append(nodeid)
+            elif signalled or (signalled is None and fitness is not None and fitness.stray):
                 self.strays.append(nodeid)
         self._doubts: dict[NodeId, str] = {}
         able = [nodeid for nodeid in self.fitness if not self.obstacle(nodeid)]
@@ -78,6 +95,8 @@ class Placement:
         """The node to which an administrator is moving the service; 0 if none."""
         self.candidates = able
         """The nodes that can run the service; once planned, the best first."""
+        self.last_resorts = {nodeid for nodeid in able if self.forecast(nodeid).obstacle}
+        """The candidates on which a start is not expected to work (OWN-41)."""
         self.reason_to_move = ""
         """Why the plan has a better node for the running service; empty if it has none."""
         self.released = found is not None and found.has_ended(self.ended)
@@ -102,6 +121,30 @@ class Placement:
         """Once planned, those of the services in `Definition.after` that do not run."""
         self.dependents: set[NodeId] = set()
         """Once planned, the nodes that would have to stop a service before this one."""
+
+    def forecast(self, nodeid: NodeId) -> Observation:
+        """Return what speaks against a start on a node that has reported, without ruling it out."""
+        fitness = self.fitness[nodeid]
+        for warning in fitness.warnings:
+            if warning.id.partition(":")[0] in _FORECASTS and warning.id not in self.definition.acknowledged:
+                return unlikely(warning.text)
+        seen = fitness.observation
+        return unlikely(seen.obstacle if seen.is_forecast else "", seen.ability)
+
+    def observation(self, nodeid: NodeId) -> Observation:
+        """Return all that is known about the service on a node, apart from the administrator's bans."""
+        fitness = self.fitness.get(nodeid)
+        if fitness is None:
+            return combine(present(_STRAY if nodeid in self.strays else ""), UNEXAMINED)
+        seen = fitness.observation
+        if seen == UNEXAMINED:
+            # Release 0.4.0 reports no observation.
+            seen = present("the node owns the service" if nodeid == self.host else "")
+        is_unreported_copy = nodeid in self.strays and not seen.suggests_copy
+        problem = fitness.problem or self._doubts.get(nodeid, "")
+        is_uncertain = problem == seen.veto and seen.ability is not Ability.UNABLE
+        verdict = maybe_unable(problem) if is_uncertain else unable(problem)
+        return combine(verdict, seen, present(_STRAY if is_unreported_copy else ""), self.forecast(nodeid))
 
     def _doubt(self, nodeid: NodeId, source: NodeId) -> str:
         """Return why a node would probably fail to resume a guest that comes from `source`, or ""."""

@@ -49,16 +49,20 @@ class _Layout:
         placement = self._placements[name]
         clashes = Counter(self._nodes.get(other) for other in self._partners[name])
         first = placement.target or placement.origin
-        return sorted(
-            placement.candidates,
-            key=lambda node: (node != first, clashes[node], placement.preference(node), self._load[node], node),
-        )
+
+        def rank(node: NodeId) -> tuple[int, ...]:
+            is_last_resort = node in placement.last_resorts
+            return node != first, is_last_resort, clashes[node], placement.preference(node), self._load[node], node
+
+        return sorted(placement.candidates, key=rank)
 
     def reason_to_move(self, name: str, best: NodeId) -> str:
         """Return why a running service should move to the node `best`, or "" if it should stay."""
         placement, nodeid = self._placements[name], self._nodes[name]
         # Partners move one at a time. One that counted on another's move could find its new node taken, and return.
         if placement.definition.maintenance or not self.movers.isdisjoint(self._partners[name]):
+            return ""
+        if best in placement.last_resorts:
             return ""
         here, there = self.clashes(name, nodeid), self.clashes(name, best)
         named = [other for other in here if other in placement.definition.apart_from]

@@ -9,6 +9,7 @@ from enum import Enum
 from typing import Protocol, TypeAlias
 
 from totemd.ha.core.model import Caveat, Definition, Exposure, ManagedUnit, Resources
+from totemd.ha.core.observation import Observation
 from totemd.ha.core.ownership import Done
 from totemd.ha.core.states import State
 from totemd.ids import NodeId
@@ -70,7 +71,7 @@ class Workload(Protocol):
 
     @property
     def detail(self) -> str:
-        """Why the service is PAUSED, FAILED or BLOCKED, or what was found if it is STRAY."""
+        """Why the service is still STARTING, or PAUSED, FAILED or BLOCKED, or what was found if it is STRAY."""
 
     @property
     def abandoned(self) -> bool:
@@ -81,12 +82,8 @@ class Workload(Protocol):
         """For how long after its deadline the service may have been active, before it last became STOPPED."""
 
     @property
-    def unconfirmed(self) -> str:
-        """Why the host cannot confirm `condition` now; empty if it can."""
-
-    @property
-    def problem(self) -> str:
-        """Why this host cannot run the service, for example a missing unit; empty if it can."""
+    def observation(self) -> Observation:
+        """What the host shows. A service that was present becomes STOPPED only once this has been absent."""
 
     @property
     def check_result(self) -> str | None:

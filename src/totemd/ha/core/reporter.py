@@ -21,6 +21,7 @@ INVALID_REPORT_S: Final = 10.0
 def _shortened(fitness: Fitness, bytes_max: int) -> Fitness:
     """Cut the lists and texts of one entry until it fits."""
     short, count = fitness, 64
+    seen = fitness.observation
     while count and len(encode(short).rstrip()) + len(", ") > bytes_max:
         count //= 2
         length, units = 32 * (count + 1), fitness.units[:count]
@@ -33,6 +34,7 @@ def _shortened(fitness: Fitness, bytes_max: int) -> Fitness:
             last_failure=fitness.last_failure[:length],
             warnings=tuple(Caveat(one.id, one.text[:length]) for one in fitness.warnings[:count]),
             units=units,
+            observation=replace(seen, evidence=seen.evidence[: length // 4], obstacle=seen.obstacle[: length // 4]),
             exposure=replace(fitness.exposure, listeners=fitness.exposure.listeners[:count]),
         )
     return short

@@ -11,7 +11,18 @@ from totemd.ha.core.failback import Failback
 from totemd.ha.core.following import FollowedCheck
 from totemd.ha.core.incidents import LATE_STOP, Incidents
 from totemd.ha.core.local_copy import LocalCopy
-from totemd.ha.core.model import FENCEABLE, MOVE_REFUSED, OWNERS, Caveat, Definition, Fitness, Resources
+from totemd.ha.core.model import (
+    FENCEABLE,
+    MOVE_REFUSED,
+    OWNERS,
+    STRAY_COPY,
+    UNOBSERVED,
+    Caveat,
+    Definition,
+    Fitness,
+    Resources,
+)
+from totemd.ha.core.observation import Activity
 from totemd.ha.core.ownership import (
     AUTOMATIC,
     FROZEN,
@@ -281,14 +292,30 @@ class Service:
         return bool(self.placement.awaited) and self.state in (State.ASSIGNED, State.HALTED)
 
     def _is_stopped_elsewhere(self) -> bool:
-        # Implements rule OWN-12.
-        return self._examination.complete and not self.placement.strays
+        # Implements rules OWN-12 and OWN-42. A restart in place adds no copy to those that there may be.
+        is_in_doubt = self.placement.unobserved and not self._copy.has_started
+        return self._examination.complete and not self.placement.strays and not is_in_doubt
+
+    def _doubt(self) -> Caveat | None:
+        """Return a warning if this host may have a copy, although the runner has neither started nor seen one."""
+        seen = self.workload.observation
+        if not (self.stopped and seen.suggests_copy):
+            return None
+        return Caveat(f"{UNOBSERVED}:{self._me.nodeid}", f"a copy cannot be ruled out, because {seen.evidence}")
+
+    def _is_unobserved(self) -> bool:
+        doubt = self._doubt()
+        return doubt is not None and doubt.id not in self.definition.acknowledged
+
+    def _may_give_up(self) -> bool:
+        """Return whether the service is absent here, or other nodes know that it may not be (OWN-42)."""
+        return not self._is_unobserved() or self._me.nodeid in (*self.placement.unobserved, *self.placement.strays)
 
     def _problem(self) -> str:
         """Return why this node cannot run the service, or "" if it can."""
         if self.workload.condition is State.BLOCKED:
             return f"the service did not stop: {self.workload.detail}"
-        return self._incidents.problem or self.workload.problem or self.workload.unconfirmed
+        return self._incidents.problem or self.workload.observation.veto
 
     def _is_blocked(self) -> bool:
         """Return whether parts of the service are still active after a failed attempt to stop it.
@@ -373,6 +400,8 @@ class Service:
     def _observe_copy(self) -> None:
         was_inactive = self.state in INACTIVE
         self._copy.observe(is_owner=self._is_owner)
+        if not (self._is_owner or self.ownership.may_inherit(self._timer.now)):
+            self._copy.end_stay()
         if self._copy.has_refused_move:
             self._copy.give_up_move()
             self._incidents.warn(Caveat(f"{MOVE_REFUSED}:{self.name}", self._copy.placed_reason))
@@ -439,10 +468,14 @@ class Service:
             return None
         is_accounted_for = self.stopped or self._is_owner
         # Others wait for a missing report, so a slower check on the preferred node does not cost it the service.
-        if self._followed.is_pending and is_accounted_for:
+        is_pending = self._followed.is_pending or workload.observation.is_pending
+        is_unobserved = self._is_unobserved()
+        if is_pending and is_accounted_for and not is_unobserved:
             return None
         problem = situation.leaving.reason if situation.leaving else self._problem()
         warnings = [*workload.warnings, *self._incidents.warnings]
+        if doubt := self._doubt():
+            warnings.insert(0, doubt)
         power_fenced = self._me.nodeid in self.placement.fenceable and self._risks().needs_power_off
         if power_fenced:
             warnings = [warning for warning in warnings if not warning.id.startswith(FENCEABLE)]
@@ -453,7 +486,7 @@ class Service:
             self.definition.revision,
             problem=problem or self._followed.problem,
             warning="; ".join(warning.text for warning in unaccepted),
-            stray=not (is_accounted_for or self.ownership.may_inherit(now)),
+            stray=is_unobserved or not (is_accounted_for or self.ownership.may_inherit(now)),
             failures=len(self._incidents.failures),
             last_failure=self._incidents.last_cause,
             # A report that is too large loses the last ones.
@@ -462,6 +495,8 @@ class Service:
             exposure=workload.exposure,
             check_fails=bool(self._followed.failure) and not problem,
             power_fenced=power_fenced,
+            observation=workload.observation,
+            unobserved=is_unobserved,
         )
 
     # The second half: what to do
@@ -511,6 +546,8 @@ class Service:
     def _release(self, stop: Stop, now: float) -> None:
         assert self.state in INACTIVE, "OWN-6: the stop is not verified"
         assert self.ownership.record is not None
+        if not self._may_give_up():
+            return
         last = self._failback.counted(self.ownership.record)
         self.ownership.release(stop.reason[:REASON_LENGTH_MAX], now, last)
 
@@ -534,7 +571,9 @@ class Service:
         if self.removed or not self.definition.started:
             return _STOPPED_BY_ADMINISTRATOR
         refuses_move = self._incidents.refuses_move and not self._incidents.problem
-        if self._is_other_node(self.placement.target) and not refuses_move:
+        # OWN-42: no other node would take it, so a move would only end a service that works.
+        is_pinned = bool(self.placement.unobserved) and self._copy.has_started
+        if self._is_other_node(self.placement.target) and not (refuses_move or is_pinned):
             return Stop(Purpose.MOVE, reasons.MOVED)
         because = f"{self._host.label(self._me.nodeid)} released the service because"
         if situation.leaving:
@@ -545,10 +584,11 @@ class Service:
             return self._resignation
         # A running service stays where it is while, for example, a package upgrade replaces its unit file.
         problem = self._problem() if self.state in IDLE else self._incidents.problem
-        obstacle = self.placement.ban(self._me.nodeid) or problem or self._followed.failure
+        ban = "" if is_pinned else self.placement.ban(self._me.nodeid)
+        obstacle = ban or problem or self._followed.failure
         if obstacle:
             return Stop(Purpose.MOVE, f"{because} {obstacle}")
-        return self._resignation or self._failback.due
+        return self._resignation or (None if is_pinned else self._failback.due)
 
     def _is_put_off(self, stop: Stop, situation: Situation) -> bool:
         """Return whether a shutdown waits for other hosts to follow, or for a service that needs this one."""
@@ -628,8 +668,9 @@ class Service:
             return State.BLOCKED, self.workload.detail
         if self._is_blocked():
             return State.BLOCKED, self._own_record.reason
-        if self.workload.unconfirmed:
-            return State.UNKNOWN, self.workload.unconfirmed
+        seen = self.workload.observation
+        if seen.activity is Activity.UNKNOWN and self.state is not State.UNKNOWN:
+            return State.UNKNOWN, seen.evidence
         if self._awaits_others():
             return State.WAITING, self.placement.why_waiting()
         if self.state in FOREIGN:
@@ -649,8 +690,10 @@ class Service:
                 return State.FAILED, self.workload.detail
             case State.STOPPING:
                 return State.STOPPING, self._copy.stop_reason
+            case State.ASSIGNED if not self._examination.complete:
+                return State.STARTING, "the other nodes have yet to look for their own copies of the service"
             case _:
-                return State.STARTING, self._copy.placed_reason
+                return State.STARTING, self._copy.why_starting()
 
     def _record(self, terms: Terms, state: State, reason: str, request: int) -> OwnerRecord:
         """Return a record that names this process as the owner."""
@@ -692,7 +735,7 @@ class Service:
             reason = f"{self._host.label(self._me.nodeid)} could not start the service again"
             self._resignation = Stop(Purpose.MOVE, reason)
             self._begin_stop(self._resignation)
-        else:
+        elif self._may_give_up():
             ownership.end_tenure(now)
 
     def _is_write_late(self) -> bool:
@@ -733,7 +776,7 @@ class Service:
         is_unexpected = self.state is State.STRAY or was_examined(self.definition, self.ownership.record)
         if self.state in FOREIGN and is_unexpected:
             reason = f"the service was started outside the cluster's control ({self.workload.detail})"
-            self._incidents.warn(Caveat(f"stray:{self.name}", f"a copy had to be stopped, because {reason}"))
+            self._incidents.warn(Caveat(f"{STRAY_COPY}:{self.name}", f"a copy had to be stopped, because {reason}"))
             self._begin_stop(Stop(Purpose.DEADLINE, reason, kill_at=now + self.definition.terms.stop_s))
         elif self.state in FOREIGN:
             self._begin_stop(Stop(Purpose.ADMINISTRATOR, "from now on the cluster decides where the service runs"))

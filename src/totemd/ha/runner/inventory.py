@@ -67,6 +67,7 @@ class Inventory:
         self._may_reload = True
         self._must_reload = self._reload_refused = False
         self._outdated, self._scanned = trio.Event(), trio.Event()
+        self._audit_due = trio.Event()
         self._new_units = trio.open_memory_channel[str](NEW_UNITS_MAX)
         self.is_settled = False
         self.error = ""
@@ -118,6 +119,10 @@ class Inventory:
         self._uncache(units)
         self.is_settled = False
         self._outdated.set()
+
+    def audit_soon(self) -> None:
+        """Begin the next audit without the usual pause."""
+        self._audit_due.set()
 
     def _uncache(self, units: Collection[str]) -> None:
         for name in [name for name, unit in self._units.items() if name in units or unit.name in units]:
@@ -194,7 +199,9 @@ class Inventory:
 
     async def _audit_units(self) -> None:
         while True:
-            await trio.sleep(AUDIT_S)
+            with trio.move_on_after(AUDIT_S):
+                await self._audit_due.wait()
+            self._audit_due = trio.Event()
             found = await retry_in_thread(audit, self._scopes)
             for name in found.keys() & self._subscribers.keys():
                 self._subscribers[name].audited(found[name])

@@ -7,6 +7,13 @@ from typing import Final
 
 import trio
 
+from totemd.ha.core.observation import (
+    CLEAR,
+    Observation,
+    combine,
+    maybe_present,
+    present,
+)
 from totemd.ha.runner import cgroups, escapes
 from totemd.ha.runner.bus import SILENCE_MAX_S, SILENT, Silent
 from totemd.ha.runner.lifecycle.payloads import Payloads
@@ -43,7 +50,7 @@ class UnitGroup:
             self._systemd.unwatch(name, self.states[name])
         self.scope = scope
         self.states = {name: self.states.get(name) or self._systemd.watch(name, self.wake) for name in names}
-        self.payloads.follow(unit.name for unit in scope.stop_order())
+        self.payloads.follow(scope)
 
     def wake(self) -> None:
         """End the current or next `wait`."""
@@ -237,7 +244,7 @@ class UnitGroup:
     async def is_reduced_to(self, kept: Collection[str]) -> bool:
         """Return whether these units are as a running service needs them, and all others are gone."""
         others = self.scope.members.keys() - kept
-        if await self.remains(kept) or self._systemd.silent_s or any(cgroups.populated(others)):
+        if not (await self.observe(kept)).is_absent or self._systemd.silent_s or any(cgroups.populated(others)):
             return False
         with trio.move_on_after(KILL_WAIT_S) as wait:
             escaped = [process for name in others for process in self.escaped.get(name, {}).items()]
@@ -246,31 +253,30 @@ class UnitGroup:
         found = Findings(self.scope, self.states)
         return not wait.cancelled_caught and others.issuperset((*found.failed, *found.stopped, *found.starting))
 
-    async def remains(self, kept: Collection[str] = ()) -> str:
-        """Return why the units or their payloads do not allow calling the service stopped, or ""."""
-        if found := await self._units_remain(kept):
-            return found
-        return next((text for name, text in self.payloads.remains().items() if name not in kept), "")
+    async def observe(self, kept: Collection[str] = ()) -> Observation:
+        """Observe the units and their payloads, except those in `kept`."""
+        units = await self._observe_units(kept)
+        return combine(units, *(seen for name, seen in self.payloads.look().items() if name not in kept))
 
-    async def _units_remain(self, kept: Collection[str]) -> str:
+    async def _observe_units(self, kept: Collection[str]) -> Observation:
         unkillable = self.needing_stop_command()
         if not await self.refresh():
             # The kernel's view suffices, unless systemd has a stop command to run or a start to continue.
             for name, state in self.states.items():
                 if state.active in ("activating", "unknown") or (name in unkillable and state.active != "inactive"):
-                    return f"{name} may still be active, and {SILENT}"
-            return ""
+                    return maybe_present(f"{name} may still be active, and {SILENT}")
+            return CLEAR
         for name, state in self.states.items():
             # A pending start does not matter, because the guard makes systemd skip it.
             if not (state.is_down or name in kept):
-                return f"{name} is still {state.active}"
+                return present(f"{name} is still {state.active}")
             is_in_doubt = name in unkillable and name not in self.payloads.units
             if is_in_doubt and state.active == "failed" and await self._has_stopped_uncleanly(name):
-                return (
+                return present(
                     f"{name} did not stop cleanly; stop by hand whatever the unit started, "
                     f"then run: systemctl reset-failed {name}"
                 )
-        return ""
+        return CLEAR
 
     async def _has_stopped_uncleanly(self, name: str) -> bool:
         found = await self._systemd.properties(name)

@@ -8,6 +8,18 @@ from typing import Final
 import trio
 
 from totemd.ha.core.model import PORT_TAKEN, Caveat, Definition, Exposure, ManagedUnit
+from totemd.ha.core.observation import (
+    CLEAR,
+    PENDING,
+    UNEXAMINED,
+    Ability,
+    Observation,
+    combine,
+    present,
+    unable,
+    unlikely,
+    unseen,
+)
 from totemd.ha.core.ports import Purpose
 from totemd.ha.core.service import REASON_LENGTH_MAX
 from totemd.ha.core.states import State
@@ -20,7 +32,9 @@ from totemd.ha.runner.footprint import Footprint
 from totemd.ha.runner.guests.qemu.attendant import Attendant
 from totemd.ha.runner.inventory import Inventory
 from totemd.ha.runner.lifecycle.mount_watch import MountWatch
+from totemd.ha.runner.lifecycle.payloads import PROBE_VALID_S
 from totemd.ha.runner.lifecycle.presence import Leftover, Presence
+from totemd.ha.runner.lifecycle.reading import Reading
 from totemd.ha.runner.lifecycle.stopping import Stopper
 from totemd.ha.runner.monitor import CheckFollower, Findings, HealthCheck
 from totemd.ha.runner.review import caveats
@@ -38,7 +52,12 @@ BIND_WAIT_S: Final = 10.0
 """How long a service whose port was taken stays "starting". Its check may reach the other program meanwhile."""
 ESCAPE_CHECK_S: Final = 1.0, 300.0
 """The first and the longest interval between searches for processes that have left their unit."""
+FIRST_AUDIT_S: Final = 10.0
+"""How long the node's first report waits for the audit of what a start needs."""
+AUDIT_VALID_S: Final = 60
 
+_STARTED: Final = present("the cluster has started it")
+_UNAUDITED: Final = unlikely("the search for the files and users that a start needs does not end", Ability.UNKNOWN)
 _ALIVE: Final = (State.STARTING, State.RUNNING, State.PAUSED)
 _EXPIRED: Final = "the service was killed at its deadline, which totemd-services did not renew in time"
 
@@ -89,7 +108,14 @@ class SystemdWorkload:
         )
 
         self.condition = State.UNKNOWN
-        self.detail = self.problem = self.unconfirmed = ""
+        self.detail = ""
+        self._seen = UNEXAMINED
+        """The last look at the service's parts."""
+        self._blindness = ""
+        """Why that look cannot be confirmed now."""
+        self._error = ""
+        self._of_host = CLEAR
+        self._audit = Reading(PENDING, lambda _: _UNAUDITED, lambda: host.changed(name))
         self.warnings: tuple[Caveat, ...] = ()
         self.units: tuple[ManagedUnit, ...] = ()
         self.exposure = Exposure()
@@ -120,6 +146,14 @@ class SystemdWorkload:
     # The interface `Workload`
 
     @property
+    def observation(self) -> Observation:
+        payloads = self._group.payloads
+        parts = unseen(self._blindness, self._seen) if self._blindness else self._seen
+        probed = payloads.probed.observation if self.condition is State.STOPPED else CLEAR
+        age = Observation(max_age_s=PROBE_VALID_S if payloads.units else AUDIT_VALID_S)
+        return combine(self._of_host, parts, probed, self._audit.observation, age)
+
+    @property
     def check_result(self) -> str | None:
         return self._follower.result
 
@@ -136,6 +170,8 @@ class SystemdWorkload:
         self._has_new_token, self._environment = environment != self._environment, environment
         self._culprits = ()
         self.condition, self.abandoned = State.STARTING, False
+        self.detail = ""
+        self._seen = _STARTED
         self._surveyed = ()
         self._activity.cancel()
 
@@ -222,6 +258,9 @@ class SystemdWorkload:
 
     def rescoped(self, scope: Scope) -> None:
         is_new = vars(scope) != vars(self._group.scope)
+        if not self._scoped.is_set():
+            self._audit.renew(PENDING, FIRST_AUDIT_S)
+            self._host.inventory.audit_soon()
         self._scoped.set()
         if is_new:
             self._group.follow(scope)
@@ -234,7 +273,10 @@ class SystemdWorkload:
     def audited(self, caveats: tuple[Caveat, ...]) -> None:
         if caveats != self._audited:
             self._audited = caveats
-            self._group.wake()
+            # The warnings must not lag behind the news that the audit is done.
+            self._update_attributes(self._error)
+            self._host.changed(self._name)
+        self._audit.renew(CLEAR, AUDIT_VALID_S)
 
     # State
 
@@ -258,17 +300,27 @@ class SystemdWorkload:
     async def _watch_mounts(self, *, is_active: bool = True) -> None:
         await self._watch.follow(self._presence.footprint().mounts, is_active=is_active)
 
+    def _observe_host(self) -> Observation:
+        """Observe what a start needs from the host."""
+        scope = self._group.scope
+        return combine(
+            *map(unable, (*scope.problems, *scope.conflicts)),
+            unable(self._addresses.problem),
+            unable(self._host.watchdog.problem() if self._definition.terms.watchdog_s else ""),
+            unable(self._host.deadman.problem),
+            unable(self._drbd.problem),
+        )
+
     def _update_attributes(self, error: str = "") -> None:
         scope, has_watchdog = self._group.scope, bool(self._definition.terms.watchdog_s)
-        watchdog = self._host.watchdog.problem() if has_watchdog else ""
-        of_host = watchdog or self._host.deadman.problem or self._drbd.problem
-        self.problem = _first([*scope.problems, *scope.conflicts, self._addresses.problem, of_host, error])
-        self.unconfirmed = SILENT if self._systemd.silent_s and scope.members else error
+        self._error = error
+        self._of_host = self._observe_host()
+        self._blindness = SILENT if self._systemd.silent_s and scope.members else error
         # During maintenance, a new runner goes on publishing the state in which the previous one left the service.
         if self.condition is State.STRAY and self._files.owner.exists():
             findings = Findings(scope, self._group.states)
             down = (f"{name} is not active" for name in (*findings.failed, *findings.stopped))
-            self.unconfirmed = _first([self.unconfirmed, *down])
+            self._blindness = _first([self._blindness, *down])
         self.units = scope.managed
         found = [
             *(escapes.caveat(name, escapes.OBSERVED) for name in self._group.escaped if not has_watchdog),
@@ -283,7 +335,7 @@ class SystemdWorkload:
         ]
         self.warnings = tuple({caveat.id: caveat for caveat in found}.values())
 
-    async def _enter(self, condition: State, detail: str = "") -> None:
+    async def _enter(self, condition: State, detail: str = "", seen: Observation | None = None) -> None:
         if condition is State.STOPPED:
             await self._watch_mounts(is_active=False)
             await self._drbd.wait_for_result()
@@ -294,7 +346,10 @@ class SystemdWorkload:
             self.exposure = replace(self.exposure, listeners=())
             if self._group.scope.has_former_members:
                 self._host.inventory.forget(())
+            if self.condition is not State.UNKNOWN:
+                self._group.payloads.note_stopped()
         self.condition, self.detail = condition, _first([detail])
+        self._seen = seen or self._seen
         self._update_attributes()
         self._host.changed(self._name)
 
@@ -307,6 +362,8 @@ class SystemdWorkload:
             tasks.start_soon(self.guests.run)
             tasks.start_soon(self._watch.run)
             tasks.start_soon(self._drbd.run)
+            tasks.start_soon(self._audit.run)
+            tasks.start_soon(self._group.payloads.probed.run)
             await self._manage()
             tasks.cancel_scope.cancel()
 
@@ -331,22 +388,47 @@ class SystemdWorkload:
 
     async def _stand_by(self) -> None:
         """Watch a service that this process has not started, or could not stop."""
-        await self._group.payloads.probe(self._group.scope)
-        if not (remains := await self._stopper.remains()):
-            await self._enter(State.STOPPED)
-            must_poll = self._definition.terms.watchdog_s or self._group.payloads.units
+        if self.condition is State.UNKNOWN:
+            await self._group.payloads.probe()
+        async with trio.open_nursery() as tasks:
+            tasks.start_soon(self._group.payloads.keep_probing)
+            while True:
+                await self._look()
+
+    async def _look(self) -> None:
+        seen = await self._stopper.observe()
+        was_present = self.condition in (State.STRAY, State.BLOCKED) or self._presence.is_recorded
+        # OWN-42: without a sign of a copy there is nothing to stop, and the observation carries the doubt.
+        if seen.is_absent or not (seen.is_present or was_present):
+            await self._enter(State.STOPPED, seen=seen)
+            must_poll = self._definition.terms.watchdog_s or self._group.payloads.units or not seen.is_absent
             await self._group.wait(WATCHDOG_RECHECK_S if must_poll else inf)
         elif self.condition is State.BLOCKED:
-            await self._enter(State.BLOCKED, remains + await self._stopper.name_mount_users())
+            await self._enter(State.BLOCKED, seen.evidence + await self._stopper.name_mount_users(), seen)
             # The obstacle may go away, as when a disk answers again.
             self._stopper.try_again()
             await trio.sleep(RECHECK_S)
         else:
-            await self._enter(State.STRAY, remains.replace(" still ", " "))
+            evidence = seen.evidence.replace(" still ", " ")
+            await self._enter(State.STRAY, evidence, replace(seen, evidence=evidence))
             self._presence.record()
             await self._group.wait(RECHECK_S)
 
     async def _start(self) -> None:
+        async with trio.open_nursery() as tasks:
+            tasks.start_soon(self._name_slow_unit)
+            await self._activate()
+            tasks.cancel_scope.cancel()
+        await self._supervise()
+
+    async def _name_slow_unit(self) -> None:
+        while self.condition is State.STARTING:
+            if starting := Findings(self._group.scope, self._group.states).starting:
+                self.detail = f"{starting[0]} is starting"
+                self._host.changed(self._name)
+            await trio.sleep(RECHECK_S)
+
+    async def _activate(self) -> None:
         try:
             # systemd reads an inactive unit's file anew at its start, so the scope must be as new.
             if self.resources.units:
@@ -375,7 +457,6 @@ class SystemdWorkload:
         except OSError as error:
             await self._enter(State.FAILED, str(error))
             await trio.sleep_forever()
-        await self._supervise()
 
     @contextmanager
     def _before_deadline(self) -> Iterator[None]:
@@ -483,7 +564,8 @@ class SystemdWorkload:
                 pause_s = ESCAPE_CHECK_S[0]
 
     async def _stop(self) -> None:
-        await self._enter(*await self._stopper.run(self._definition, self.guests, self._environment))
+        condition, detail = await self._stopper.run(self._definition, self.guests, self._environment)
+        await self._enter(condition, detail, CLEAR if condition is State.STOPPED else None)
 
     async def _stay_halted(self) -> None:
         await self._group.wait()

@@ -5,6 +5,11 @@ from math import inf
 from typing import Final
 
 from totemd.ha.core.model import ESCAPES, MOUNT, Caveat, Definition, Exposure
+from totemd.ha.core.observation import (
+    CLEAR,
+    Observation,
+    present,
+)
 from totemd.ha.core.ports import Purpose
 from totemd.ha.core.states import State
 from totemd.sim.host import CLOCK_GRAIN_S, Host
@@ -133,7 +138,6 @@ class SimulatedWorkload:
     """Starts, stops and monitors one service on a simulated host. Implements `totemd.ha.core.ports.Workload`."""
 
     detail = "a simulated fault"
-    problem = unconfirmed = ""
     check_result: str | None = ""
     abandoned = False
     overdue_s = 0.0
@@ -171,6 +175,10 @@ class SimulatedWorkload:
     def warnings(self) -> tuple[Caveat, ...]:
         kinds = {ESCAPES: self._systemd.escapes, MOUNT: self._systemd.has_disk}
         return tuple(Caveat(f"{kind}:{self._name}", self.detail) for kind, applies in kinds.items() if applies)
+
+    @property
+    def observation(self) -> Observation:
+        return CLEAR if self.condition is State.STOPPED else present(self.detail)
 
     def configure(self, definition: Definition) -> None:
         if self._follows != bool(definition.follow):

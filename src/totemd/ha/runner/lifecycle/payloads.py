@@ -1,17 +1,24 @@
 """Finds and ends what the instances of our templates have active while systemd shows them as down."""
 
-from collections.abc import Callable, Iterable, Mapping
-from contextlib import suppress
+from collections.abc import Callable, Mapping
+from math import inf
 from typing import Final
 
+import trio
+
+from totemd.ha.core.observation import CLEAR, UNEXAMINED, Observation, combine, unseen
 from totemd.ha.core.templates import Payload, cleanup_of, payload_of
 from totemd.ha.definitions import StoreUnavailable
 from totemd.ha.runner.lifecycle import drivers
+from totemd.ha.runner.lifecycle.reading import Reading
 from totemd.ha.runner.scope import Scope
 from totemd.ha.runner.systemd import Systemd, UnitState
 from totemd.host.clock import clock
 
 PROBE_S: Final = 60.0
+REPROBE_S: Final = 5.0
+"""The pause after a probe that has failed, or has found something amiss."""
+PROBE_VALID_S: Final = 180
 RETRY_S: Final = 10.0
 """The pause after a cleanup that has failed."""
 
@@ -25,31 +32,72 @@ class Payloads:
         self.cleanups: dict[str, UnitState] = {}
         self._retry_at: dict[str, float] = {}
         self._probe_at = 0.0
+        self._scope = Scope()
+        self._probe_error = ""
+        self._rescoped = trio.Event()
+        self.probed = Reading(CLEAR, self._lapse, changed)
+        """What the probes add to `look`. It says nothing about a service that is active here."""
 
-    def follow(self, stop_order: Iterable[str]) -> None:
+    def follow(self, scope: Scope) -> None:
+        self._scope = scope
+        stop_order = [unit.name for unit in scope.stop_order()]
         for name, state in self.cleanups.items():
             self._systemd.unwatch(name, state)
         before, self.units = self.units, drivers.verifiable(stop_order)
         self.cleanups = {name: self._systemd.watch(name, self._changed) for name in map(cleanup_of, self.units)}
         if self.units != before:
             self._probe_at = 0.0
+            self.probed.renew(UNEXAMINED if self.units else CLEAR, inf)
+            self._rescoped.set()
 
-    async def probe(self, scope: Scope) -> None:
-        """Look for payloads that someone else has started, if that is due. Raises OSError."""
-        if clock() >= self._probe_at:
-            with suppress(StoreUnavailable):
-                await drivers.probe(scope, (), adopts=True)
-                self._probe_at = clock() + PROBE_S
+    def _lapse(self, last: Observation) -> Observation:
+        return unseen(self._probe_error or "the probe of its resources does not end", last)
 
-    def remains(self) -> dict[str, str]:
-        """Describe the active payloads, by unit. Raises OSError."""
-        found = {unit: seen.evidence for unit, seen in drivers.look(self.units).items() if not seen.is_absent}
-        self._retry_at = {unit: at for unit, at in self._retry_at.items() if unit in found}
-        return found
+    def note_stopped(self) -> None:
+        """Take a verified stop for the latest result."""
+        self.probed.renew(CLEAR, PROBE_VALID_S if self.units else inf)
+
+    async def keep_probing(self) -> None:
+        """Probe until cancelled."""
+        while True:
+            self._rescoped = trio.Event()
+            await self.probe()
+            with trio.move_on_after(max(self._probe_at - clock(), 0) if self.units else inf):
+                await self._rescoped.wait()
+
+    async def probe(self) -> None:
+        """Look for payloads that someone else has started, and for what would keep them from starting, if due."""
+        units = self.units
+        if not units or clock() < self._probe_at:
+            return
+        self._probe_at = clock() + REPROBE_S
+        try:
+            results = await drivers.probe(self._scope, (), adopts=True)
+        except (OSError, MemoryError, StoreUnavailable) as error:
+            self._probe_error = f"its resources cannot be probed: {error}"
+            if self.probed.observation == UNEXAMINED:
+                self.probed.renew(self._lapse(UNEXAMINED), inf)
+            return
+        if units != self.units:
+            return
+        self._probe_error = ""
+        # From now on `look` shows what is present, and also when it has gone.
+        seen = combine(*(result for result in results.values() if not result.is_present))
+        self._probe_at = clock() + (PROBE_S if seen == CLEAR else REPROBE_S)
+        self.probed.renew(seen, PROBE_VALID_S)
+        self._changed()
+
+    def look(self) -> dict[str, Observation]:
+        """Observe the payloads, by unit. Raises OSError."""
+        observations = drivers.look(self.units)
+        self._retry_at = {
+            unit: at for unit, at in self._retry_at.items() if not observations.get(unit, CLEAR).is_absent
+        }
+        return observations
 
     def clean_up(self, states: Mapping[str, UnitState], *, is_in_use: bool = False) -> bool:
         """Begin to end these units' next payload. Return whether that is under way. `is_in_use` makes devices wait."""
-        unit = next((unit for unit in self.remains() if unit in states), "")
+        unit = next((unit for unit, seen in self.look().items() if unit in states and not seen.is_absent), "")
         if not unit or not states[unit].is_down or self._systemd.silent_s:
             return False
         if not self.cleanups[cleanup_of(unit)].has_job:

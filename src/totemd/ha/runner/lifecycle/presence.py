@@ -7,6 +7,11 @@ from math import inf
 
 from totemd.ha.core.documents import InvalidDocument, decode
 from totemd.ha.core.model import Resources
+from totemd.ha.core.observation import (
+    Observation,
+    combine,
+    present,
+)
 from totemd.ha.deadlines import Deadline
 from totemd.ha.host_files import ServiceFiles, active_services, update
 from totemd.ha.mounts import table
@@ -113,15 +118,23 @@ class Presence:
         if self._shared:
             self._shared.note_active()
 
-    async def remains(self) -> str:
-        """Describe a part of the service that is still active, or return ""."""
-        found = await self.group.remains()
-        if found and self.recorded.spared:
+    @property
+    def is_recorded(self) -> bool:
+        """Whether this runner or an earlier one has started or seen the service, and not verified its stop."""
+        return bool(self.recorded.units or self.recorded.ips)
+
+    async def observe(self) -> Observation:
+        """Observe all parts of the service. Raises OSError."""
+        units = await self.group.observe()
+        if not units.is_absent and self.recorded.spared:
             # The dead man's switch cannot see what a stop command has yet to end.
             self.note_active()
-        if found := found or self.footprint().remains() or self.addresses.remains():
-            return found
-        return "" if await self._deadman.release(self._name) else "an unmount or kill has not finished"
+        if units.is_present:
+            return units
+        seen = combine(units, present(self.footprint().remains()), present(self.addresses.remains()))
+        if seen.is_absent and not await self._deadman.release(self._name):
+            return present("an unmount or kill has not finished")
+        return seen
 
     def clear(self) -> float:
         """Delete the record of a stopped service. Return for how long it may have outlasted its deadline."""

@@ -7,6 +7,10 @@ from typing import Final
 import trio
 
 from totemd.ha.core.model import Definition
+from totemd.ha.core.observation import (
+    Observation,
+    present,
+)
 from totemd.ha.core.ports import Purpose
 from totemd.ha.core.states import State
 from totemd.ha.mounts import seal, table
@@ -72,8 +76,9 @@ class Stopper:
                 await self._stop_units(definition)
         self.kept = ()
         addresses.remove()
-        if remains := await self._end(definition.supervision.stop_limit_s):
-            return State.BLOCKED, remains + await self.name_mount_users()
+        seen = await self._end(definition.supervision.stop_limit_s)
+        if not seen.is_absent:
+            return State.BLOCKED, seen.evidence + await self.name_mount_users()
         return State.STOPPED, ""
 
     def _is_optional(self) -> bool:
@@ -113,7 +118,7 @@ class Stopper:
                         # This directory goes away with the outer mount.
                         await in_thread(seal.unseal, path, abandon_on_cancel=True)
 
-    async def _end(self, limit_s: float) -> str:
+    async def _end(self, limit_s: float) -> Observation:
         """Kill whatever is left, and return what survives that."""
         group = self._group
         group.stop_all()
@@ -121,7 +126,7 @@ class Stopper:
             tasks.start_soon(self._keep_killing)
             began = progress_at = clock()
             written = 0
-            while (remains := await self.remains()) and clock() < progress_at + KILL_WAIT_S:
+            while not (seen := await self.observe()).is_absent and clock() < progress_at + KILL_WAIT_S:
                 is_busy = any(state.has_job for state in group.states.values()) and not self._systemd.silent_s
                 is_busy |= self._clean_up()
                 # An unmount may have much to flush.
@@ -132,7 +137,7 @@ class Stopper:
                 await group.wait(RECHECK_S if is_busy else KILL_AGAIN_S)
             tasks.cancel_scope.cancel()
         group.forget_busy_mounts()
-        return remains
+        return seen
 
     async def _keep_killing(self) -> None:
         """Kill the commands that systemd goes on to run, such as the next ExecStop=."""
@@ -153,12 +158,12 @@ class Stopper:
             return False
         return self._group.payloads.clean_up(self._group.states, is_in_use=bool(self._presence.footprint().remains()))
 
-    async def remains(self) -> str:
-        """Describe a part of the service that is still active, or return ""."""
+    async def observe(self) -> Observation:
+        """Observe all parts of the service, and the work of an earlier stop."""
         if self._evictor.is_busy:
             self._presence.note_active()
-            return "an unmount has not finished"
-        return await self._presence.remains()
+            return present("an unmount has not finished")
+        return await self._presence.observe()
 
     async def name_mount_users(self) -> str:
         """Return a clause that names the processes in the way of an unmount, or ""."""
