@@ -26,7 +26,7 @@ LOCKED_BUILD := PIP_CONSTRAINT=constraints.txt PIP_BUILD_CONSTRAINT=constraints.
 # $(call logged,FILE,COMMAND): write the command's output to the file, and show it only if the command fails.
 logged = mkdir -p $(dir $1) && { $2; } >$1 2>&1 || { cat $1 >&2; exit 1; }
 
-.PHONY: help demo test test-gate test-system test-all test-kernels test-bytecode before-tests before-kernels debian-image quick lint lock compiled bench fuzz mutate chaos man pages docs install deb image image-test clean FORCE
+.PHONY: help demo test test-gate test-system test-all test-kernels test-bytecode before-tests before-kernels debian-image quick lint lock compiled bench fuzz mutate chaos man pages docs install uninstall purge deb image image-test clean FORCE
 
 help:
 	@echo "make demo    run three local daemons: ordered messages, a crash, quorum lost and regained (no root)"
@@ -46,6 +46,7 @@ help:
 	@echo "             BEFORE=PYTHON or BEFORE=@COMMIT also compares throughput, idle CPU and memory with an earlier build"
 	@echo "make compiled install a build with compiled hot modules into .venv-compiled (needs a C compiler)"
 	@echo "make install install the daemon, its user and its units on this host, without starting them (root; docs/installation.md)"
+	@echo "make uninstall  undo that; make purge also deletes the state, the guards and the firewall (root; docs/upgrade.md)"
 	@echo "             install, deb and image compile the hot modules if possible (a minute or two); COMPILE=0 skips that"
 	@echo "make deb     build the Debian packages, into build (docs/installation.md)"
 	@echo "make image   build a container image with docker, podman or buildah; BASE= selects another Debian image (docs/installation.md)"
@@ -175,6 +176,12 @@ docs: $(VENV)/docs-installed
 # Variables from the command line (DESTDIR=, IMAGE= ...) reach these scripts through the environment.
 install:
 	packaging/install
+
+uninstall:
+	packaging/uninstall
+
+purge:
+	packaging/uninstall --purge
 
 deb:
 	packaging/deb/build

@@ -17,6 +17,7 @@ import pytest
 from totemd import __version__
 from totemd.releases import PREVIOUS
 from totemd_lab.booted import BootedCluster, BootedNode
+from totemd_lab.booted.image import Image
 from totemd_lab.booted.shared_disk import DEVICE, mount_unit
 from totemd_lab.constraints import assert_locked, locked
 from totemd_lab.judges import clients
@@ -41,7 +42,7 @@ PYTHON_WITHOUT_PIP = """\
 #!/bin/sh
 case $1 in
 -m)
-    mkdir -p "$3/bin" && cd "$3/bin" && ln -s /lab/bin/totem* . && ln -s "$0" pip && ln -s /bin/true python
+    mkdir -p "$3/bin" && cd "$3/bin" && ln -sf /lab/bin/totem* . && ln -sf "$0" pip && ln -sf /bin/true python
     touch ../pyvenv.cfg ;;
 wheel) mkdir "$6" && touch "$6/totemd.whl" ;;
 -I*) exec /usr/bin/python3 "$@" ;;
@@ -93,6 +94,16 @@ StandardOutput=append:/lab/out/ids
 StandardError=journal
 """
 """Appends to a file on the disk, and reports each line. It never syncs, so only a clean unmount keeps all lines."""
+BREAK_PYTHON = "mv /usr/bin/python3 /usr/bin/python3.away"
+REPAIR_PYTHON = "mv /usr/bin/python3.away /usr/bin/python3"
+ONLY_PACKAGES = """
+if [ -d /etc/tmpfiles.d ]; then
+    rm -rf /etc/tmpfiles.d /usr/local/sbin/totem* /usr/local/lib/systemd /usr/sbin/policy-rc.d /usr/lib/systemd/system/*
+fi
+rm /lab/bin/totem*
+SYSTEMD_UNIT_PATH=$SYSTEMD_UNIT_PATH:/usr/lib/systemd/system
+"""
+"""Prepares a host without totemd, on which the units of packages outlast a reboot."""
 pytestmark = [
     pytest.mark.root,
     pytest.mark.systemd,
@@ -281,8 +292,7 @@ def test_three_nodes_from_installation_to_purge(packages: dict[str, Path], room:
     third.must("dpkg", "--remove", "totemd")
     assert {third.property(unit, "ActiveState") for unit in SERVICES} == {"inactive"}
     third.must("sh", "-c", "! command -v totemctl && ls /var/lib/totemd/identity")
-    assert "systemctl start totemd" in third.must(*INSTALL, put(third, packages["totemd"]))
-    third.must("systemctl", "start", "totemd.service")
+    assert "started what the removal had stopped" in third.must(*INSTALL, put(third, packages["totemd"]))
     wait_for_all(first)
     third.must("dpkg", "--purge", "totemd")
     places = ("/etc", "/usr/sbin", "/usr/bin", "/usr/lib/systemd", "/usr/share/man", "/var/lib", "/var/log")
@@ -359,7 +369,7 @@ def test_package_replaces_corosync(packages: dict[str, Path], room: BootedCluste
     # Removing the package also undoes a manual replace-corosync.
     machine.must("totemctl", "replace-corosync")
     machine.must("systemctl", "start", "corosync.service")
-    machine.must("dpkg", "--remove", "totemd")
+    machine.must("sh", "-c", f"{BREAK_PYTHON} && dpkg --remove totemd")
     machine.must("sh", "-c", "! ls /etc/systemd/system/corosync.service /etc/systemd/system/totemd.service")
     assert machine.run("pgrep", "--full", "sbin/totemd")[1] == ""
 
@@ -424,6 +434,106 @@ def build_release(tmp_path_factory):
         return source
 
     return build_release
+
+
+def boot_for_removal(room):
+    units = {name: Path("/lib/systemd/system", name).read_text() for name in ("nftables.service", "network-pre.target")}
+    machine = room.boot(1, 0, units, name="hake")
+    machine.add_fuse()
+    app = "[Service]\nExecStart=sleep infinity\n[Install]\nWantedBy=multi-user.target\n"
+    machine.write("/etc/systemd/system/app.service", app)
+    return machine
+
+
+def add_service_and_firewall(room):
+    room.create_cluster(["hake"], failure_timeout_s=5)
+    room.shell("hake", "totemctl files wait && totemctl service add app --unit app.service")
+    room.shell("hake", "systemctl enable app nftables")
+    room.shell("hake", "totemctl firewall set /lab/source/examples/firewall/web.nft")
+    room.shell("hake", "totemctl firewall enable --timeout 60")
+
+
+def has_table(machine):
+    return "policy drop" in machine.run("nft", "list", "table", "inet", "totemd")[1]
+
+
+def reboot(machine):
+    machine.stop()
+    machine.start()
+    machine.wait_active("basic.target")
+
+
+def assert_protected(room):
+    """Check the guard and the firewall of a host on which totemd cannot run."""
+    machine = room.node("hake")
+    assert has_table(machine)
+    machine.must("systemctl", "start", "app")
+    assert machine.property("app", "ActiveState") == "inactive"
+    machine.must("nft", "flush", "ruleset")
+    room.wait("the table is repaired", partial(has_table, machine))
+    room.wait("nft is wrapped", lambda: machine.property("nftables", "BindReadOnlyPaths"))
+    assert "totemd" in room.shell("hake", "systemctl restart nftables && nft list tables")
+
+
+def assert_purged(machine):
+    assert not has_table(machine)
+    places = ("/etc", "/opt", "/usr/lib/systemd", "/usr/local", "/run/systemd/system", "/var/lib")
+    assert machine.must("find", *places, "-maxdepth", "4", "-name", "*totem[dc]*") == ""
+    assert machine.property("app", "UnitFileState") == "disabled"
+    machine.must("systemctl", "restart", "app", "nftables")
+    machine.wait_active("app")
+
+
+def test_guards_and_firewall_outlive_the_package_and_python(packages, build_release):
+    (released,) = build_release(PREVIOUS_RELEASE).glob("build/totemd_*.deb")
+    with BootedCluster(image=Image(prepare=ONLY_PACKAGES)) as room:
+        machine = boot_for_removal(room)
+        old = put(machine, released)
+        new = put(machine, packages["totemd"])
+        machine.must(*INSTALL, old)
+        add_service_and_firewall(room)
+        machine.must(*INSTALL, new)
+        machine.wait_active("app")
+
+        said = room.shell("hake", f"{BREAK_PYTHON} && dpkg --remove totemd")
+        assert_protected(room)
+        assert "another node may run them: app.service" in said
+        assert "last firewall stays" in said
+        reboot(machine)
+        assert_protected(room)
+
+        room.shell("hake", REPAIR_PYTHON)
+        for package in (new, old, new):
+            machine.must(*INSTALL, package)
+            assert has_table(machine)
+            machine.wait_active("app")
+            assert "applied" in room.shell("hake", "totemctl firewall apply && totemctl firewall status")
+
+        room.shell("hake", BREAK_PYTHON)
+        reboot(machine)
+        assert_protected(room)
+        for command in re.findall("^  here: (.*)", machine.must("dpkg", "--remove", "totemd"), re.MULTILINE):
+            room.shell("hake", command, "y\n")
+        assert_purged(machine)
+
+
+def test_guards_and_firewall_outlive_make_uninstall(room):
+    machine = boot_for_removal(room)
+    make_install(machine)
+    add_service_and_firewall(room)
+    uninstall = "make -C /lab/source uninstall"
+    assert "add PREFIX=/opt/totemd" in room.shell("hake", f"{uninstall} PREFIX=/opt/other", check=False)
+    said = room.shell("hake", uninstall)
+    reboot(machine)
+    assert_protected(room)
+
+    (advice,) = re.findall("^  (.*)", make_install(machine), re.MULTILINE)
+    room.shell("hake", advice)
+    machine.wait_active("app")
+    room.shell("hake", f"{BREAK_PYTHON} && rm /lab/bin/totem* /etc/tmpfiles.d/totemd.conf")
+    for command in re.findall("^  here: (.*)", said, re.MULTILINE):
+        room.shell("hake", f"cd /lab/source && {command}")
+    assert_purged(machine)
 
 
 def installation(machine):

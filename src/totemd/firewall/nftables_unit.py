@@ -13,6 +13,23 @@ DROP_IN: Final = Path(f"/run/systemd/system/{UNIT}.d/zz-totemd.conf")
 """It sorts last, because another drop-in may reset the list of mounts."""
 
 
+def installer(nft: Path, real_nft: Path, stand_in: Path) -> str:
+    """Return a script that makes the unit see `stand_in` at `nft`, and that program at `real_nft`, until a reboot."""
+    return f"""\
+set -e
+mounts='BindReadOnlyPaths=-{nft}:{real_nft} -{stand_in}:{nft}'
+# The mount would inherit noexec from the wrapper's file system.
+executable='ExecPaths=-{nft}'
+! grep -qsxF "$mounts" '{DROP_IN}' || exit 0
+touch '{real_nft}'
+# On a host that forbids the mounts or the wrapper, the drop-in would break the unit.
+systemd-run --quiet --collect --property=Type=oneshot --property="$mounts" --property="$executable" '{nft}' --version
+mkdir -p '{DROP_IN.parent}'
+printf '%s\\n' '[Service]' "$mounts" "$executable" >'{DROP_IN}'
+systemctl daemon-reload
+"""
+
+
 def wrapper(nft: Path, saved: Path) -> str:
     """Return a script that stands in for the program `nft`. `saved` is the file that loads the table."""
     return f"""\

@@ -14,7 +14,7 @@ from totemd.client._files import Files, files_at
 from totemd.client.errors import TotemdClientError
 from totemd.config.document import Document
 from totemd.errors import MachineError, OperatorError
-from totemd.firewall import nftables_unit
+from totemd.firewall import fallback, nftables_unit
 from totemd.firewall.review import openings
 from totemd.firewall.ruleset import REMOVAL, TABLE, Compiled, FirewallError, compile_ruleset, is_loaded, run
 from totemd.firewall.shared import REPORTS, ROOT, RULESET
@@ -25,13 +25,15 @@ from totemd.host.configuration import DEFAULT_FILE, read_text
 from totemd.host.state import replace_file
 from totemd.record import record
 
-# The units name these paths too.
+# The units and packaging/removal.sh name these paths too.
 STATE: Final = Path("/var/lib/totemd-firewall")
 SCRIPT: Final = STATE / "table.nft"
 LAST_GOOD: Final = STATE / "ruleset.nft"
 FACTS: Final = STATE / "host.json"
 WRAPPER: Final = STATE / "nft"
 """Not in /run: release 0.3.0 leaves the drop-in behind, but disarms it by removing STATE."""
+WRAP: Final = STATE / "wrap.sh"
+FALLBACK: Final = STATE / "fallback.sh"
 LEFT: Final = Path("/var/lib/totemd-firewall.left")
 """Marks a host that has left the cluster. Its replica may still say that the firewall is enabled."""
 RUN: Final = Path("/run/totemd-firewall")
@@ -202,8 +204,10 @@ def _arm() -> None:
     if not Path("/etc/systemd/system/sysinit.target.wants", BOOT_UNIT).exists():
         _output("systemctl", "enable", "--no-reload", BOOT_UNIT)
     _output("systemctl", "start", "--no-block", TIMER)
+    with suppress(OSError, MachineError):
+        _save(FALLBACK, fallback.script(saved=SCRIPT, listing=LISTING, unloaded=UNLOADED, wrap=WRAP).encode())
     # If this fails, the timer still repairs the table.
-    with suppress(OSError, MachineError, subprocess.SubprocessError):
+    with suppress(OSError, MachineError):
         if nft := shutil.which("nft"):
             _wrap(Path(nft).resolve())
 
@@ -213,17 +217,8 @@ def _wrap(nft: Path) -> None:
     script = nftables_unit.wrapper(REAL_NFT, SCRIPT).encode()
     if not _has(WRAPPER, script):
         replace_file(WRAPPER, script, mode=0o755)
-    # The mount would inherit noexec from the wrapper's file system.
-    settings = [f"BindReadOnlyPaths=-{nft}:{REAL_NFT} -{WRAPPER}:{nft}", f"ExecPaths=-{nft}"]
-    path, text = nftables_unit.DROP_IN, "\n".join(["[Service]", *settings, ""])
-    if not _has(path, text.encode()):
-        REAL_NFT.touch()
-        # On a host that forbids the mounts or the script, the drop-in would break the unit.
-        trial = ["systemd-run", "--collect", *(f"--property={one}" for one in ("Type=oneshot", *settings))]
-        subprocess.run([*trial, str(nft), "--version"], capture_output=True, timeout=10, check=True)
-        path.parent.mkdir(exist_ok=True)
-        path.write_text(text)
-        _output("systemctl", "daemon-reload")
+    _save(WRAP, nftables_unit.installer(nft, REAL_NFT, WRAPPER).encode())
+    _output("sh", str(WRAP))
 
 
 def is_unwrapped() -> bool:

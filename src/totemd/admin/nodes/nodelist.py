@@ -9,10 +9,11 @@ from totemd.admin.firewall import unload_after_leaving
 from totemd.admin.nodes.evacuation import evacuated
 from totemd.admin.nodes.quorum_guard import spare_quorum_in_removal
 from totemd.admin.operation import Declaration, Field, NodeName, Timeout, operation
-from totemd.admin.service_units import has_runner, release_managed_units, stop_runner
+from totemd.admin.service_units import release_managed_units, stop_runner
 from totemd.admin.session import Session
 from totemd.client import requests
 from totemd.client._decoding import decode
+from totemd.client.protocol import TOTEMD, socket_path
 from totemd.diagnosis.names import names_of
 from totemd.ids import NodeId
 from totemd.limits import LINKS_MAX, VOTES_MAX
@@ -131,7 +132,8 @@ def leave(session: Session, timeout_s: Timeout = 60.0) -> Departure:
         found = session.ask(requests.cluster_leave(), timeout_s)
         session.progress("waiting for the daemon to stop")
         ended = session.daemon.wait_closed(timeout_s) is not None
-    if has_runner(session.socket) and stop_runner():
+    # The guards exist even while the runner is stopped.
+    if socket_path(session.socket) == TOTEMD.socket and stop_runner():
         for notice in release_managed_units():
             session.warn(notice)
     unload_after_leaving(session)

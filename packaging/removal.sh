@@ -1,0 +1,255 @@
+# Removal, purge and reinstallation, for the packages and for `make install`. `make deb` copies this file into the
+# packages' scripts. Nothing here may need Python: a new Python is the usual reason why apt removes totemd.
+#
+# A host without totemd is still a node, and the others run its services. So only a purge ends its guards and firewall.
+
+unit_settings=/etc/systemd/system
+guard_name=zz-totemd-service.conf
+runner_files=/run/totemd-services
+firewall_state=/var/lib/totemd-firewall
+# These load and repair the last table without totemd.
+firewall_units="totemd-firewall-boot.service totemd-firewall.timer totemd-firewall.service"
+stopped_by_removal=/var/lib/totemd.stopped
+
+booted() {
+    [ -d /run/systemd/system ]
+}
+
+# runs UNIT: includes a unit that is still starting, for example because its address is missing.
+runs() {
+    booted && case $(systemctl show --value --property=ActiveState "$1") in
+    active | activating | reloading) ;;
+    *) false ;;
+    esac
+}
+
+# invoke VERB UNIT: a package must obey policy-rc.d.
+invoke() {
+    booted || return 0
+    if [ -n "${DPKG_MAINTSCRIPT_NAME:-}" ]; then
+        deb-systemd-invoke "$@"
+    else
+        systemctl "$@"
+    fi
+}
+
+stop() {
+    ! runs "$1" || invoke stop "$1"
+}
+
+replaces_corosync() {
+    grep -qs "totemctl replace-corosync" "$unit_settings/corosync.service"
+}
+
+has_firewall() {
+    [ -e "$firewall_state/table.nft" ]
+}
+
+# Move the services away. This ignores policy-rc.d, because the runner needs totemd's commands to stop them.
+stop_runner() {
+    if runs totemd-services.service; then
+        echo "totemd was being removed from it" >"$runner_files/leave-reason" || true
+    fi
+    for unit in totemd-services.path totemd-services.service totemd-services-shutdown.service; do
+        ! runs "$unit" || systemctl stop "$unit"
+    done
+}
+
+# Stop the daemon, and do what `totemctl replace-corosync --undo` does.
+restore_corosync() {
+    stop corosync.service
+    if runs corosync.service; then
+        echo "totemd: corosync.service still runs totemd. Stop it first: systemctl stop corosync" >&2
+        return 1
+    fi
+    systemctl --quiet disable corosync.service
+    systemctl --quiet unmask totemd.service
+    rm "$unit_settings/corosync.service"
+    ! booted || systemctl daemon-reload
+    echo "corosync.service is corosync's own unit again, and is not enabled. To go back, with totemd installed:"
+    echo "  totemctl replace-corosync && systemctl enable --now corosync"
+}
+
+stop_node() {
+    for unit in totemd totemd-files totemd-witness totemd-web totemd-alerts totemd-metrics.timer; do
+        # A removal must work on a full disk.
+        ! runs "$unit" || echo "$unit" >>"$stopped_by_removal" || true
+    done
+    # Cancel a pending wait for quorum, which would never end. If the wait is over, dependent units keep running.
+    if [ "$(systemctl show --value --property=ActiveState totemd-quorum.service 2>/dev/null)" = activating ]; then
+        stop totemd-quorum.service
+        systemctl reset-failed totemd-quorum.service 2>/dev/null || true
+    fi
+    stop_runner
+    for unit in totemd-witness totemd-web.path totemd-web totemd-metrics.timer totemd-alerts totemd-files-mount totemd-files; do
+        stop "$unit"
+    done
+    if replaces_corosync; then
+        restore_corosync
+    else
+        stop totemd
+    fi
+    # Without Python, the daemon and the store keep restarting, and each restart pulls these in again.
+    stop_runner
+    stop totemd-web.path
+    stop totemd-firewall.path
+    if ! totemd-files guard --undo 2>/dev/null && ! runs totemd-files-mount; then
+        umount --lazy /etc/totemd/shared 2>/dev/null || true
+        chattr -i /etc/totemd/shared 2>/dev/null || true
+    fi
+}
+
+# Print the enabled units that a removal has stopped, and forget them.
+take_stopped_units() {
+    [ -e "$stopped_by_removal" ] || return 0
+    for unit in $(sort -u "$stopped_by_removal"); do
+        if ! runs "$unit" && systemctl --quiet is-enabled "$unit" 2>/dev/null; then
+            printf ' %s' "$unit"
+        fi
+    done
+    rm "$stopped_by_removal"
+}
+
+# Release 0.4.0 did not write the scripts that keep the table without Python.
+refresh_firewall() {
+    if has_firewall && runs totemd-firewall.timer; then
+        rm -f /run/totemd-firewall/settled
+        systemctl start totemd-firewall.service 2>/dev/null || true
+    fi
+}
+
+# copy_firewall_units FROM TO
+copy_firewall_units() {
+    has_firewall || return 0
+    mkdir -p "$2"
+    for unit in $firewall_units; do
+        [ -e "$1/$unit" ] || continue
+        # A link needs no free space.
+        ln -f "$1/$unit" "$2/$unit" 2>/dev/null || cp --remove-destination "$1/$unit" "$2/$unit"
+        sync "$2/$unit" "$2"
+    done
+}
+
+# delete_firewall_units DIRECTORY
+delete_firewall_units() {
+    for unit in $firewall_units; do
+        rm -f "$1/$unit"
+    done
+}
+
+guarded_units() {
+    for guard in "$unit_settings"/*.d/"$guard_name"; do
+        [ ! -e "$guard" ] || basename "${guard%.d/*}"
+    done
+}
+
+# service_of UNIT: the last word of the guard's first line.
+service_of() {
+    sed -n '1s/.*[ /]//p' "$unit_settings/$1.d/$guard_name"
+}
+
+# Print the command that keeps the guarded units from starting at boot, if any is enabled.
+disable_command() {
+    enabled=""
+    for unit in $(guarded_units); do
+        case $(systemctl is-enabled -- "$unit" 2>/dev/null) in
+        enabled | indirect) enabled="$enabled '$unit'" ;;
+        esac
+    done
+    [ -z "$enabled" ] || printf 'systemctl disable%s\n' "$enabled"
+}
+
+# explain_removal BUILD_COMMAND PURGE_COMMAND
+explain_removal() {
+    guarded=$(guarded_units | paste -sd ' ')
+    [ -n "$guarded" ] || has_firewall || return 0
+    echo "totemd: removing totemd does not take this host out of its cluster. Until a purge, also after a reboot:"
+    [ -z "$guarded" ] || printf '  these units cannot start here, because another node may run them: %s\n' "$guarded"
+    ! has_firewall || echo "  the cluster's last firewall stays in force"
+    for record in "$runner_files"/*.resources; do
+        [ -e "$record" ] || continue
+        echo "Service $(basename "$record" .resources) may still run here: it is in maintenance, or did not stop."
+    done
+    echo "To resume, install totemd again. A new Python needs a new build: $1"
+    echo "To leave the cluster for good:"
+    echo "  on another node: totemctl node remove NODE"
+    disable_command | sed 's/^/  here: /'
+    echo "  here: $2"
+}
+
+# hold_service MOUNT: block the units of the mount's service, as totemd/ha/mounts/holds.py does.
+hold_service() {
+    service=$(service_of "$1")
+    for unit in $(guarded_units); do
+        # A template's drop-in would also block the instances that join a service later.
+        case $unit in *@.*) continue ;; esac
+        [ "$(service_of "$unit")" = "$service" ] || continue
+        hold=$unit_settings/$unit.d/zz-totemd-hold.$service.conf
+        cat >"$hold" <<END
+# totemd no longer manages this unit, and another host may be using the disk of $1.
+# To use it on this host, delete this file.
+[Unit]
+ConditionPathExists=!$hold
+END
+        sync "$hold" "${hold%/*}"
+    done
+    printf 'totemd: another host may be using the disk of %s, so the units of service %s stay blocked here.\n' "$1" "$service"
+    echo "To allow them on this host:"
+    echo "  rm -f $unit_settings/*.d/zz-totemd-hold.$service.conf && systemctl daemon-reload"
+    # The runner has had no chance to undo this after a power cut. Only it can tell its flag from an administrator's.
+    directory=$(systemd-escape --unescape --path -- "${1%.mount}" 2>/dev/null) || return 0
+    if ! grep -qF " $directory " /proc/mounts && lsattr -dl "$directory" 2>/dev/null | grep -qw Immutable; then
+        printf 'The directory under the mount is write-protected. To undo that, run chattr -R -i on %s\n' "$directory"
+    fi
+}
+
+release_guards() {
+    [ -n "$(guarded_units)" ] || return 0
+    for mount in $(guarded_units); do
+        case $mount in *.mount) hold_service "$mount" ;; esac
+    done
+    advice=$(disable_command)
+    for unit in $(guarded_units); do
+        rm "$unit_settings/$unit.d/$guard_name"
+        rmdir "$unit_settings/$unit.d" 2>/dev/null || true
+    done
+    echo "totemd: the cluster no longer controls the units of its services on this host."
+    [ -z "$advice" ] || printf 'Enabled units start at the next boot, even if the cluster runs them. To prevent that:\n  %s\n' "$advice"
+}
+
+release_firewall() {
+    for unit in $firewall_units; do
+        ! runs "$unit" || systemctl stop "$unit"
+    done
+    # In a chroot, the table would be the host's.
+    if [ -d "$firewall_state" ] && booted && nft delete table inet totemd 2>/dev/null; then
+        echo "totemd: the cluster's firewall no longer protects this host."
+    fi
+    rm -f "$unit_settings/sysinit.target.wants/totemd-firewall-boot.service"
+    rm -f /run/systemd/system/nftables.service.d/zz-totemd.conf
+    rm -rf "$firewall_state" "$firewall_state.left" /run/totemd-firewall
+}
+
+# Keeps /etc/corosync, which corosync also uses.
+purge_node() {
+    release_guards
+    release_firewall
+    rm -rf /var/lib/totemd /var/lib/totemd-files /var/lib/totemd-web /var/lib/totemd-alerts /var/log/totemd
+    rm -rf /var/cache/totemd-web /var/lib/totemd-witness /var/lib/totemd-services "$stopped_by_removal"
+    for unit in totemd totemd-files totemd-files-mount totemd-web totemd-alerts totemd-witness; do
+        rm -f "$unit_settings"/*.wants/"$unit.service"
+    done
+    rm -f "$unit_settings/totemd.service.wants/totemd-quorum.target" "$unit_settings/timers.target.wants/totemd-metrics.timer"
+    for directory in "$unit_settings/totemd.service.wants" "$unit_settings/totemd-files.service.wants" \
+        /etc/totemd/shared /etc/totemd/alerts.d /etc/totemd; do
+        rmdir "$directory" 2>/dev/null || true
+    done
+    [ ! -d /var/log/corosync ] || chown --recursive --from=totemd root /var/log/corosync || true
+    if [ -d /etc/corosync ]; then
+        # The totemd user is kept, as is usual for system users, but no longer owns any files.
+        chown --recursive --from=totemd root /etc/corosync || true
+        chown --recursive --from=:totemd :root /etc/corosync || true
+        chmod g-w /etc/corosync
+        echo "totemd: keeping /etc/corosync: corosync also uses the configuration and key"
+    fi
+}

@@ -1,0 +1,106 @@
+"""The shell code that keeps or releases guards and the firewall without Python. test_deb.py runs it on booted hosts."""
+
+import re
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from totemd.firewall import fallback, nftables_unit, node
+from totemd.ha import host_files
+
+LIBRARY = Path(__file__).parents[2] / "packaging/removal.sh"
+MOUNT = r"srv-my\x2ddata.mount"
+SERVICES = {MOUNT: "db", "db.service": "db", "db@.service": "db", "web.service": "db2"}
+SYSTEMCTL = """
+systemctl() {
+    case $* in
+    "is-enabled -- db"*) echo disabled ;;
+    is-enabled*) echo enabled ;;
+    disable*) printf '%s\\n' "$@" ;;
+    esac
+}
+"""
+NFT = """
+nft() {
+    if [ "$1" = -f ]; then cp "$2" kernel && echo loaded; else cat kernel; fi
+}
+"""
+
+
+def shell(directory, script):
+    return subprocess.run(["sh", "-euc", script], cwd=directory, stdout=subprocess.PIPE, text=True, check=True).stdout
+
+
+@pytest.fixture
+def call(tmp_path, monkeypatch):
+    """Write guards as the runner does, and return a function that runs the library on them."""
+    monkeypatch.setattr(host_files, "UNITS", tmp_path)
+    for unit, service in SERVICES.items():
+        host_files.update(host_files.guard_path(unit), host_files.guard_text(service, unit, watched=True))
+    paths = "unit_settings=$PWD runner_files=$PWD firewall_state=$PWD"
+    return lambda command: shell(tmp_path, f". '{LIBRARY}'\n{paths}\n{SYSTEMCTL}\n{command}")
+
+
+def test_the_library_has_the_paths_that_python_writes():
+    words = re.split(r'[\s="]', LIBRARY.read_text())
+    for path in (host_files.UNITS, host_files.RUN, node.STATE, node.RUN, node.SETTLED, nftables_unit.DROP_IN):
+        assert str(path) in words
+
+
+def test_a_removal_says_what_stays(call, tmp_path):
+    said = call("explain_removal build purge")
+    assert set(SERVICES) <= set(said.split())
+    assert "firewall" not in said
+    assert "may still run" not in said
+    disable, purge = re.findall("^  here: (.*)", said, re.MULTILINE)
+    assert call(disable).split() == ["disable", MOUNT, "web.service"]
+    assert purge == "purge"
+
+    call("release_guards")
+    assert call("explain_removal build purge") == ""
+    (tmp_path / node.SCRIPT.name).touch()
+    (tmp_path / host_files.ServiceFiles("db").resources.name).touch()
+    said = call("explain_removal build purge")
+    assert "last firewall stays" in said
+    assert "Service db may still run here" in said
+
+
+def test_a_purge_keeps_only_the_users_of_a_disk_blocked(call, tmp_path):
+    override = tmp_path / "web.service.d/override.conf"
+    override.touch()
+    said = call("release_guards")
+    holds = {host_files.hold_path("db", unit) for unit in (MOUNT, "db.service")}
+    assert set(tmp_path.glob("*/*")) == {override, *holds}
+    for hold in holds:
+        assert hold.read_text().endswith(f"[Unit]\nConditionPathExists=!{hold}\n")
+    allow, disable = re.findall("^  (.*)", said, re.MULTILINE)
+    assert "web.service" in call(disable)
+    call(allow)
+    assert set(tmp_path.glob("*/*")) == {override}
+
+
+def test_guards_stay_if_a_disk_cannot_be_blocked(call):
+    host_files.hold_path("db", MOUNT).mkdir()
+    with pytest.raises(subprocess.CalledProcessError):
+        call("release_guards")
+    assert host_files.read_guards().keys() == SERVICES.keys()
+
+
+@pytest.mark.parametrize(
+    ("change", "actions"),
+    [
+        ("true", ["wrapped"]),
+        ("echo 'rules# count 7' >kernel", ["wrapped"]),
+        ("echo other >kernel", ["loaded", "wrapped"]),
+        ("rm kernel listing", ["loaded", "wrapped"]),
+        ("rm kernel; : >listing", ["loaded", "wrapped"]),
+        ("rm kernel; touch unloaded", []),
+        ("rm kernel saved", []),
+    ],
+)
+def test_the_fallback_loads_only_a_wanted_table_that_is_damaged(tmp_path, change, actions):
+    script = NFT + fallback.script(**{name: tmp_path / name for name in ("saved", "listing", "unloaded", "wrap")})
+    shell(tmp_path, f"echo rules | tee saved listing kernel; echo echo wrapped >wrap; {change}")
+    assert shell(tmp_path, script).split() == actions
+    assert "loaded" not in shell(tmp_path, script)
