@@ -5,6 +5,8 @@ In two rounds of four, hosts have their own disks and run out of memory, tasks o
 With --disk, each round instead has one of these servers on a shared disk, and a client that writes to it.
 With --management, each round combines console, firewall, witness, services and changed nodes, sends operations through
 the CLI and the API with lost replies and repeats, and restores a backup in another subnet.
+With --host-tools, totemd comes from its package. docker, libvirt, apt, needrestart and timers act on the services,
+and resource agents get a wrong parameter or lack a program. Even seeds have watchdogs, and odd seeds switched outlets.
 """
 
 import argparse
@@ -13,7 +15,9 @@ import signal
 import sys
 import time
 from contextlib import ExitStack
+from functools import partial
 from math import inf
+from pathlib import Path
 from subprocess import TimeoutExpired
 
 from totemd_lab.booted import Image
@@ -21,6 +25,11 @@ from totemd_lab.booted.hardware import REQUIREMENTS, can_limit
 from totemd_lab.builds import snapshot
 from totemd_lab.failover import pressure, rounds
 from totemd_lab.failover.graphs import SHAPES
+from totemd_lab.failover.host_tools import rounds as tool_rounds
+from totemd_lab.failover.host_tools.judge import Tally
+from totemd_lab.failover.host_tools.site import build_package
+from totemd_lab.failover.host_tools.steps import STEPS as TOOL_STEPS
+from totemd_lab.failover.host_tools.workloads import WORKLOADS
 from totemd_lab.failover.management import rounds as management_rounds
 from totemd_lab.failover.management.steps import STEPS as MANAGEMENT_STEPS
 from totemd_lab.failover.steps import STEPS
@@ -40,10 +49,12 @@ def _parse() -> argparse.Namespace:
     shortages = f"{{{','.join(pressure.SHORTAGES)}}}[-on-standby][+FAULT], with the faults {', '.join(pressure.FAULTS)}"
     parser.add_argument("--management", action="store_true", help="combine features, operations and a restore")
     modes = f"with --disk: {', '.join(DISK_STEPS)}; with --management: {', '.join(MANAGEMENT_STEPS)}"
-    events = [*STEPS, f"{shortages}; {modes}"]
+    tools = f"let the hosts' own tools act on all workloads, or on some of: {', '.join(WORKLOADS)}"
+    parser.add_argument("--host-tools", nargs="*", choices=WORKLOADS, metavar="NAME", help=tools)
+    events = [*STEPS, f"{shortages}; {modes}; with --host-tools: {', '.join(TOOL_STEPS)}"]
     for flag, names, shown in (
         ("--shape", [*SHAPES], [*SHAPES]),
-        ("--event", [*STEPS, *pressure.EVENTS, *DISK_STEPS, *MANAGEMENT_STEPS], events),
+        ("--event", [*STEPS, *pressure.EVENTS, *DISK_STEPS, *MANAGEMENT_STEPS, *TOOL_STEPS], events),
         ("--disk", [*SERVERS], [*SERVERS]),
     ):
         parser.add_argument(flag, nargs="+", choices=names, default=(), metavar="NAME", help=f"use: {', '.join(shown)}")
@@ -59,16 +70,24 @@ def _parse() -> argparse.Namespace:
     if os.geteuid() != 0:
         parser.error("needs root")
     suited = MANAGEMENT_STEPS if arguments.management else DISK_STEPS if arguments.disk else [*STEPS, *pressure.EVENTS]
+    with_tools = arguments.host_tools is not None
+    if with_tools:
+        suited = TOOL_STEPS
     if unsuited := set(arguments.event) - set(suited):
         parser.error(f"not possible in this kind of round, see --help: {', '.join(sorted(unsuited))}")
     if arguments.management and (arguments.disk or arguments.shape or arguments.pressure or arguments.crowd):
         parser.error("--management excludes --disk, --shape, --pressure and --crowd")
+    if with_tools:
+        if arguments.management or arguments.disk or arguments.shape or arguments.pressure or arguments.crowd:
+            parser.error("--host-tools excludes --management, --disk, --shape, --pressure and --crowd")
+        if not tool_rounds.draw(arguments.seed, arguments.host_tools, arguments.event).events:
+            parser.error("none of these events suits these workloads")
     if arguments.disk:
         if arguments.shape or arguments.pressure or arguments.crowd:
             parser.error("--disk excludes --shape, --pressure and --crowd")
     elif arguments.users is not None or arguments.stop_seconds is not None:
         parser.error("--users and --stop-seconds need --disk")
-    elif not arguments.management and not can_limit():
+    elif not arguments.management and not with_tools and not can_limit():
         lack = f"shortages need {REQUIREMENTS}"
         if arguments.pressure or set(arguments.event) - set(STEPS):
             parser.error(lack)
@@ -77,7 +96,12 @@ def _parse() -> argparse.Namespace:
     return arguments
 
 
-def _play(arguments: argparse.Namespace, seed: int, image: Image, deadline: float, figures: pressure.Figures) -> int:
+def _play_with_tools(arguments: argparse.Namespace, package: Path, tally: Tally, seed: int, deadline: float) -> int:
+    drawn = tool_rounds.draw(seed, arguments.host_tools, arguments.event * arguments.repeat)
+    return tool_rounds.play(drawn, package, tally, deadline)
+
+
+def _play(arguments: argparse.Namespace, image: Image, figures: pressure.Figures, seed: int, deadline: float) -> int:
     events = arguments.event * arguments.repeat
     if arguments.management:
         return management_rounds.play(management_rounds.draw(seed, events), image, deadline)
@@ -95,13 +119,20 @@ def main() -> int:
     arguments = _parse()
     # Remove the hosts and their loop devices also when timeout(1) ends the run.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
-    passed, failed, figures = [], [], pressure.Figures()
+    passed = []
+    failed = []
     with ExitStack() as stack:
-        image, began = snapshot(stack, arguments.release), time.monotonic()
+        if arguments.host_tools is None:
+            figures = pressure.Figures()
+            play = partial(_play, arguments, snapshot(stack, arguments.release), figures)
+        else:
+            figures = Tally()
+            play = partial(_play_with_tools, arguments, build_package(stack, arguments.release), figures)
+        began = time.monotonic()
         deadline = began + (arguments.seconds or inf)
         for seed in range(arguments.seed, arguments.seed + (10_000 if arguments.seconds else 1)):
             try:
-                passed.append(_play(arguments, seed, image, deadline, figures))
+                passed.append(play(seed, deadline))
             except (Violation, LabError, TimeoutExpired, AssertionError) as error:
                 print(f"FAILED: seed {seed}: {error}", flush=True)
                 failed.append(seed)

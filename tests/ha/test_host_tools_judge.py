@@ -1,0 +1,111 @@
+"""The judge of `totemd_lab.failover --host-tools` can fail, and the seeds leave nothing out."""
+
+from types import SimpleNamespace
+
+import pytest
+
+from totemd_lab.booted import NAMES
+from totemd_lab.failover.host_tools.judge import HostJudge, Tally
+from totemd_lab.failover.host_tools.rounds import draw
+from totemd_lab.failover.host_tools.site import Fencing
+from totemd_lab.failover.host_tools.steps import STEPS
+from totemd_lab.failover.host_tools.workloads import WORKLOADS
+from totemd_lab.judges.holders import Sample
+from totemd_lab.judges.services import Violation
+
+
+class Hosts:
+    """Stands for the site and its probe. The service runs on hake."""
+
+    def __init__(self):
+        self.history = []
+        self.reset = set()
+        self.problems = {}
+        self.moves = []
+        self.move_status = 0
+        self.moves_work = True
+        self.show("hake")
+        self.judge = HostJudge(self, self, "app", {"app"}, Tally(), patience_s=0)
+
+    def show(self, *names):
+        held = {name: {"app#7", "other"} if name in names else {"other"} for name in NAMES}
+        self.history.append(Sample(len(self.history), held))
+
+    def samples(self):
+        return self.history
+
+    def reset_hosts(self):
+        return self.reset
+
+    def node(self, _name):
+        return SimpleNamespace(running=lambda: True)
+
+    def service_status(self, _ask):
+        nodes = [{"name": name, "problem": self.problems.get(name, "")} for name in NAMES]
+        return {"state": "running", "node": "hake", "nodes": nodes}
+
+    def attempt(self, _node, script):
+        self.moves.append(script.split()[4])
+        if self.moves_work:
+            self.show(self.moves[-1])
+        return self.move_status, ""
+
+
+@pytest.fixture
+def hosts():
+    return Hosts()
+
+
+def test_a_second_copy_counts_although_it_has_ended(hosts):
+    hosts.judge.check()
+    hosts.show("hake", "tope")
+    hosts.show("hake")
+    with pytest.raises(Violation, match="two copies: app is on hake and tope"):
+        hosts.judge.check()
+
+
+def test_a_host_may_be_reset_only_during_its_own_fault(hosts):
+    with hosts.judge.faulty("ling"):
+        hosts.reset = {"ling", "tope"}
+        with pytest.raises(Violation, match="healthy host reset: tope,"):
+            hosts.judge.check()
+        hosts.reset = {"ling"}
+    with hosts.judge.absent("ling"), pytest.raises(Violation, match="healthy host reset: ling,"):
+        hosts.judge.check()
+
+
+@pytest.mark.parametrize(("problems", "tried"), [({}, ["ling", "tope"]), ({"ling": "not installed"}, ["tope"])])
+def test_each_ready_node_is_tried(hosts, problems, tried):
+    hosts.problems = problems
+    hosts.judge.try_ready()
+    assert hosts.moves == tried
+
+
+@pytest.mark.parametrize(("status", "works"), [(1, True), (0, False)], ids=["failed", "only claimed"])
+def test_a_ready_node_must_run_the_service(hosts, status, works):
+    hosts.move_status = status
+    hosts.moves_work = works
+    with pytest.raises(Violation, match="false ready"):
+        hosts.judge.try_ready()
+
+
+def test_the_status_must_name_the_host_that_has_the_copy(hosts):
+    hosts.judge.settle()
+    hosts.show("ling")
+    with pytest.raises(Violation, match="does not say that it runs there"):
+        hosts.judge.settle()
+
+
+def test_a_stopped_service_must_have_no_copy(hosts):
+    with pytest.raises(Violation, match="was stopped, but is still on"):
+        hosts.judge.wait_gone()
+
+
+def test_two_seeds_have_all_events():
+    assert {event for seed in (0, 1) for events in draw(seed).events.values() for event in events} == set(STEPS)
+
+
+@pytest.mark.parametrize("fencing", Fencing)
+def test_four_seeds_give_each_kind_of_fencing_all_workloads(fencing):
+    names = {name for drawn in map(draw, range(4)) if drawn.fencing is fencing for name in drawn.events}
+    assert names == set(WORKLOADS)

@@ -1,0 +1,201 @@
+"""Judges one service from outside: counts its copies and the resets of hosts, and tries each node that is `ready`.
+
+A copy is a process, address, route or mount that the kernel shows, whoever has started it. An overlap that is shorter
+than INTERVAL_S can go unseen.
+"""
+
+import time
+from collections import Counter
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from dataclasses import dataclass, field
+from typing import Any
+
+from totemd_lab.booted import NAMES
+from totemd_lab.failover.host_tools.site import Site
+from totemd_lab.judges.holders import Holders, Sample
+from totemd_lab.judges.services import Kind, Violation
+from totemd_lab.waiting import wait_until
+
+INTERVAL_S = 0.1
+PATIENCE_S = 50.0
+POLL_S = 1.5
+"""Each look at the status starts a command."""
+
+
+@dataclass
+class Tally:
+    """What a run has covered and seen."""
+
+    events: Counter[str] = field(default_factory=Counter)
+    workloads: Counter[str] = field(default_factory=Counter)
+    violations: Counter[str] = field(default_factory=Counter)
+    ready_tried: int = 0
+    faulty_hosts_reset: int = 0
+
+    def __str__(self) -> str:
+        return (
+            f"events: {dict(self.events)}\nevents by workload: {dict(self.workloads)}\n"
+            f"second copies: {self.violations['two copies']}; "
+            f"false ready: {self.violations['false ready']} of {self.ready_tried} tried; "
+            f"resets of healthy hosts: {self.violations['healthy host reset']}, "
+            f"of faulty hosts: {self.faulty_hosts_reset}"
+        )
+
+
+def ready_nodes(status: dict[str, Any]) -> list[str]:
+    """Return the nodes that `service status` shows as ready."""
+    return [node["name"] for node in status.get("nodes", ()) if not node["problem"] and node["name"] != status["node"]]
+
+
+def describe(status: dict[str, Any]) -> str:
+    problems = {node["name"]: node["problem"] for node in status.get("nodes", ())}
+    return f"{status.get('state')} on {status.get('node')} ({status.get('reason')}), problems: {problems}"
+
+
+class HostJudge:
+    """Watches the service `name`, of which `holders` reports the `parts`. Any method may raise Violation."""
+
+    def __init__(
+        self, site: Site, holders: Holders, name: str, parts: set[str], tally: Tally, patience_s: float = PATIENCE_S
+    ) -> None:
+        self._site = site
+        self._holders = holders
+        self._name = name
+        self._parts = parts
+        self._tally = tally
+        self._patience_s = patience_s
+        self._judged = 0
+        self._absent = ""
+        """The host that need not answer, nor be ready."""
+        self._faulty = ""
+        """The host that may be reset."""
+
+    def hosts(self) -> list[str]:
+        """Return the hosts that have a copy now."""
+        return self._hosts_in(self._holders.samples()[-1])
+
+    def _hosts_in(self, sample: Sample) -> list[str]:
+        # A process is reported as LABEL#PID.
+        return [node for node, held in sample.held.items() if self._parts & {part.partition("#")[0] for part in held}]
+
+    def check(self) -> None:
+        """Judge the devices, and all samples since the last call."""
+        if healthy := self._site.reset_hosts() - {self._faulty}:
+            raise Violation("healthy host reset", f"{', '.join(sorted(healthy))}, with the service {self._name}")
+        samples = self._holders.samples()
+        for sample in samples[self._judged :]:
+            if len(hosts := self._hosts_in(sample)) > 1:
+                raise Violation("two copies", f"{self._name} is on {' and '.join(hosts)} at {sample.at:.1f}")
+        self._judged = len(samples)
+
+    @contextmanager
+    def absent(self, node: str) -> Iterator[None]:
+        """Expect no answer and no service from a host. It is healthy, so it must not be reset."""
+        self._absent = node
+        yield
+        self._absent = ""
+
+    @contextmanager
+    def faulty(self, node: str) -> Iterator[None]:
+        """Let a host be reset, during a fault and until it has recovered. Boot it if it is off."""
+        self.check()
+        self._faulty = node
+        yield
+
+        def unrecovered() -> str:
+            if not self._site.node(node).running():
+                self.wait_running(without=node)
+                self._tally.faulty_hosts_reset += node in self._site.reset_hosts()
+                self._site.switch_on(node)
+            return self._unsettled()
+
+        self.wait("not running", unrecovered)
+        self._faulty = ""
+
+    @property
+    def _asked(self) -> str:
+        return next(name for name in NAMES if name not in (self._absent, self._faulty))
+
+    def status(self) -> dict[str, Any]:
+        return self._site.service_status(self._asked)
+
+    def attempt(self, script: str, node: str = "") -> str:
+        """Run a script, by default on any working node. Return "" if it succeeds, and else what went wrong."""
+        self.check()
+        node = node or self._asked
+        status, output = self._site.attempt(node, script)
+        self.check()
+        return f"{node}# {script}: status {status}: {output[-2000:].strip()}" if status else ""
+
+    def command(self, script: str, node: str = "") -> None:
+        """Run a script that must succeed."""
+        if failure := self.attempt(script, node):
+            raise Violation("command failed", failure)
+
+    def wait(self, kind: Kind, complaint: Callable[[], str]) -> None:
+        """Keep judging until `complaint` returns nothing."""
+        latest = ""
+
+        def is_over() -> bool:
+            nonlocal latest
+            self.check()
+            latest = complaint()
+            return not latest
+
+        if not wait_until(is_over, self._patience_s, POLL_S):
+            raise Violation(kind, f"{self._name}: {latest}; copies: {self.hosts()}; status: {describe(self.status())}")
+        self.check()
+
+    def watch(self, seconds: float, until: Callable[[], object] = bool) -> None:
+        """Keep judging for a while, or `until` something that need not happen."""
+        end = time.monotonic() + seconds
+        while time.monotonic() < end and not until():
+            time.sleep(POLL_S)
+            self.check()
+
+    def _runs_as_told(self, status: dict[str, Any]) -> bool:
+        return status.get("state") == "running" and self.hosts() == [status["node"]]
+
+    def wait_running(self, without: str) -> None:
+        """Wait until the service runs on another host than `without`, and the status names that host."""
+
+        def complaint() -> str:
+            has_moved = self.hosts() not in ([], [without]) and self._runs_as_told(self.status())
+            return "" if has_moved else f"no takeover from {without}"
+
+        self.wait("not running", complaint)
+
+    def wait_gone(self) -> None:
+        """Require that a service which was reported as stopped has no copy."""
+        if not wait_until(lambda: not self.hosts(), min(self._patience_s, 1)):
+            raise Violation("false status", f"{self._name} was stopped, but is still on {self.hosts()}")
+
+    def _unsettled(self) -> str:
+        if not self.hosts():
+            return "it is on no host"
+        status = self.status()
+        if not self._runs_as_told(status):
+            return "the status does not say that it runs there"
+        unfit = [node for node in status["nodes"] if node["problem"] and node["name"] != self._absent]
+        for node in unfit:
+            self._site.readmit(node["name"], self._asked)
+            if node["failures"] and node["name"] == self._faulty:
+                # The service would avoid that node for ten minutes.
+                self.attempt(f"totemctl service start {self._name} --no-wait")
+        return "a working node is not ready" if unfit else ""
+
+    def settle(self) -> None:
+        """Wait until the service runs where the status says, and all other working nodes are ready."""
+        self.wait("not running", self._unsettled)
+
+    def try_ready(self) -> None:
+        """Move the service to each node that is ready, where it must then run."""
+        for node in ready_nodes(self.status()):
+            failure = self.attempt(f"totemctl service move {self._name} {node} --timeout 150")
+            self._tally.ready_tried += 1
+            if failure:
+                raise Violation("false ready", f"{node} was ready, but: {failure}")
+            if not wait_until(lambda node=node: self.hosts() == [node], min(self._patience_s, 2)):
+                self.check()
+                raise Violation("false ready", f"{self._name} is on {self.hosts()} after a move to {node}")

@@ -1,0 +1,280 @@
+"""What the hosts' tools, faults and mistakes do to a service. Each step leaves all hosts up and connected."""
+
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
+from random import Random
+
+from totemd_lab import faults
+from totemd_lab.booted import NAMES, others
+from totemd_lab.failover.host_tools.judge import HostJudge, ready_nodes
+from totemd_lab.failover.host_tools.site import APT, PACKAGE, Fencing, Site
+from totemd_lab.failover.host_tools.workloads import TIMER_PERIOD_S, Workload, install_needrestart
+from totemd_lab.judges.services import Violation
+
+READY_LAG_S = 90.0
+"""How long a standby may stay ready after it has lost a program. Standbys ask their agents every minute."""
+WATCHDOG_S = 12
+
+_OPTIONS = "--grace 5 --stop-timeout 6"
+_STORE_OUTAGE_S = 25.0
+_AUTOSTART_S = 4.0
+"""How long a supervisor that has started may take to start what it remembers."""
+_RAISE_VERSION = f"""\
+dpkg-deb --raw-extract {PACKAGE} /tmp/newer
+sed -i '/^Version:/s/$/.1/' /tmp/newer/DEBIAN/control
+dpkg-deb --build -Znone /tmp/newer {PACKAGE}
+rm -r /tmp/newer"""
+_REPLACE_LIBRARIES = """\
+for library in /usr/lib/*/libssl.so.3 /usr/lib/*/libc.so.6; do
+    cp -p $library $library.new
+    mv $library.new $library
+done"""
+
+
+class Episode:
+    """The life of one workload's service, from `service add` to `service remove`."""
+
+    def __init__(self, site: Site, judge: HostJudge, workload: Workload) -> None:
+        self._site = site
+        self._judge = judge
+        self._workload = workload
+        self._is_added = False
+        self._random = Random()
+        self._owner = ""
+        self._standby = ""
+
+    def apply(self, event: str, random: Random) -> None:
+        """Apply an event. If the service remains, wait until it has recovered, and try the nodes that are ready."""
+        self._random = random
+        if STEPS[event] in _BEFORE_ADD:
+            self.remove()
+        elif not self._is_added:
+            self._add()
+            self._judge.settle()
+        self._owner = next(iter(self._judge.hosts()), NAMES[0])
+        self._standby = random.choice(others(self._owner))
+        hosts = f"owner {self._owner}, standby {self._standby}"
+        print(f"[{time.monotonic():.1f}] {event}: {self._workload.name} ({hosts})", flush=True)
+        STEPS[event](self)
+        if self._is_added:
+            self._judge.settle()
+            self._judge.try_ready()
+
+    def _service(self, verb: str, options: str = "") -> str:
+        return f"totemctl service {verb} {self._workload.name} --timeout 150 {options}"
+
+    def _add_command(self) -> str:
+        options = [_OPTIONS, *(f"--unit {unit}" for unit in self._workload.units)]
+        if self._site.fencing is Fencing.WATCHDOG:
+            options.append(f"--watchdog {WATCHDOG_S}")
+        return self._service("add", " ".join(options))
+
+    def _define(self, mistake: str = "") -> None:
+        if self._workload.agent:
+            put = f"totemctl files put /agents/{self._workload.name}.ocf"
+            self._site.shell(NAMES[0], f"totemctl files mkdir -p /agents; {put}", self._workload.definition(mistake))
+
+    def _add(self) -> None:
+        self._define()
+        self._judge.command(self._add_command())
+        self._is_added = True
+
+    def _insist_on_adding(self) -> None:
+        """Add a service to which the nodes may object."""
+        if refusal := self._judge.attempt(f"{self._add_command()} --no-wait"):
+            print(f"  refused: {refusal.splitlines()[-1][-200:]}", flush=True)
+            self._judge.command(f"{self._add_command()} --no-wait --force")
+        self._is_added = True
+
+    def remove(self) -> None:
+        """Remove the service, which must leave no copy."""
+        if self._is_added:
+            self._judge.command(self._service("remove"))
+            self._judge.wait_gone()
+            self._is_added = False
+
+    def power_cut(self) -> None:
+        """The former owner boots after the failover, with all that its tools remember."""
+        with self._judge.faulty(self._owner):
+            self._site.power_off(self._site.node(self._owner))
+        self._await_autostart(self._owner)
+
+    def cut(self) -> None:
+        with self._judge.faulty(self._owner), faults.cut_off(self._site, self._site.node(self._owner)):
+            self._judge.wait_running(without=self._owner)
+
+    def stop_store(self) -> None:
+        """The owner loses the shared mount, and with it any configuration that is kept there."""
+        with self._judge.faulty(self._owner):
+            self._judge.attempt("systemctl stop totemd-files", self._owner)
+            self._judge.watch(_STORE_OUTAGE_S, until=lambda: set(self._judge.hosts()) - {self._owner})
+            if self._site.node(self._owner).running():
+                self._judge.attempt("systemctl start totemd-files totemd-files-mount", self._owner)
+
+    def reboot_owner(self) -> None:
+        self._reboot(self._owner)
+
+    def reboot_standby(self) -> None:
+        self._reboot(self._standby)
+
+    def _reboot(self, node: str) -> None:
+        with self._judge.absent(node):
+            self._site.poweroff({node: 0})
+            self._judge.wait_running(without=node)
+            self._site.switch_on(node)
+            self._await_autostart(node)
+
+    def _await_autostart(self, node: str) -> None:
+        self._judge.attempt("timeout 60 systemctl is-system-running --wait", node)
+        self._judge.watch(_AUTOSTART_S)
+
+    def stop_and_start(self) -> None:
+        """A stopped service stays stopped, also when its supervisor restarts."""
+        self._judge.command(self._service("stop"))
+        self._judge.wait_gone()
+        if self._workload.supervisor:
+            self._judge.command(f"systemctl restart {self._workload.supervisor}", self._owner)
+            self._judge.watch(_AUTOSTART_S, until=self._judge.hosts)
+            self._judge.wait_gone()
+        self._judge.command(self._service("start"))
+
+    def _on_standby_and_owner(self, script: str) -> None:
+        for node in (self._standby, self._owner):
+            self._judge.command(script, node)
+            self._judge.watch(_AUTOSTART_S)
+            self._judge.settle()
+
+    def restart_supervisor(self) -> None:
+        self._on_standby_and_owner(f"systemctl restart {self._workload.supervisor}")
+
+    def reinstall_server(self) -> None:
+        """The scripts of the workload's own package run, as in an upgrade."""
+        packages, pattern = self._workload.package
+        for node in (self._standby, self._owner):
+            directory = self._site.node(node).provide(packages, only=pattern)
+        self._on_standby_and_owner(f"{APT} install --reinstall {directory}/{pattern}*.deb")
+
+    def needrestart(self) -> None:
+        """Libraries are updated, and needrestart restarts what uses them."""
+        self._site.equip(install_needrestart)
+        self._on_standby_and_owner(f"{_REPLACE_LIBRARIES}\nsystemd-run --wait --quiet needrestart -l -r a")
+
+    def timer_restarts(self) -> None:
+        """A timer of each host restarts the units, as the hooks of logrotate and certbot do."""
+        restart = f"systemctl restart {' '.join(self._workload.units)}"
+        self._site.everywhere(f"systemd-run --collect --on-active=1 --timer-property=AccuracySec=1ms {restart}")
+        self._judge.watch(1 + _AUTOSTART_S)
+
+    def timer_elapses(self) -> None:
+        """A persistent timer runs its job, and then moves to former owners, which have missed that run."""
+
+        def runs() -> int:
+            return (self._site.shared / "runs").read_text().count("\n")
+
+        self._judge.try_ready()
+        self._judge.watch(_AUTOSTART_S)
+        earlier_runs = runs()
+        # The job of a period that has only just begun may not have run yet.
+        first_period = (time.time() - _AUTOSTART_S) // TIMER_PERIOD_S
+        self._judge.wait("not running", lambda: "" if runs() > earlier_runs else "its timer does not elapse")
+        self._judge.try_ready()
+        self._judge.watch(_AUTOSTART_S)
+        new_runs = runs() - earlier_runs
+        due = int(time.time() // TIMER_PERIOD_S - first_period)
+        if new_runs > due:
+            raise Violation("acted twice", f"the timer's job has run {new_runs} times instead of {due}")
+
+    def _pick_host(self) -> str:
+        node = self._random.choice((self._owner, self._standby))
+        print(f"  on {node}", flush=True)
+        return node
+
+    def apt_upgrade(self) -> None:
+        self._judge.command(f"{_RAISE_VERSION}\n{APT} install {PACKAGE}", self._pick_host())
+
+    def apt_reinstall(self) -> None:
+        self._judge.command(f"{APT} install --reinstall {PACKAGE}", self._pick_host())
+
+    def apt_remove(self) -> None:
+        """As in an upgrade of Debian, a host loses totemd's package, reboots, and gets it again."""
+        node = self._pick_host()
+        self._judge.command(f"{APT} remove totemd", node)
+        self._reboot(node)
+        self._judge.command(f"{APT} install {PACKAGE}; systemctl start totemd", node)
+
+    def _define_wrongly(self) -> None:
+        mistake = self._random.choice(self._workload.mistakes)
+        print(f"  with {mistake}", flush=True)
+        self._define(mistake)
+
+    def wrong_parameter(self) -> None:
+        self._define_wrongly()
+        self._insist_on_adding()
+        self._outlast_mistake()
+
+    def wrong_edit(self) -> None:
+        """The mistake gets into the definition of a running service, where no command can refuse it."""
+        self._define_wrongly()
+        self._judge.command(self._service("stop"))
+        self._judge.wait_gone()
+        self._judge.attempt(self._service("start", "--no-wait"))
+        self._outlast_mistake()
+
+    def _outlast_mistake(self) -> None:
+        def complaint() -> str:
+            has_given_up = self._judge.status().get("state") in ("failed", "stopped")
+            return "" if has_given_up else "it cannot work, but does not count as failed"
+
+        self._judge.wait("false status", complaint)
+        self._judge.try_ready()
+        self.remove()
+
+    @contextmanager
+    def _without_program(self) -> Iterator[None]:
+        program = self._workload.program
+        self._judge.command(f"mv {program} {program}.away", self._standby)
+        with self._judge.absent(self._standby):
+            yield
+            self._judge.settle()
+            self._judge.try_ready()
+            self.remove()
+        self._judge.command(f"mv {program}.away {program}", self._standby)
+
+    def missing_program(self) -> None:
+        """One node lacks the agent's program from the start."""
+        with self._without_program():
+            self._insist_on_adding()
+
+    def lose_program(self) -> None:
+        """A standby loses the agent's program while it is ready."""
+        with self._without_program():
+            self._judge.watch(READY_LAG_S, until=lambda: self._standby not in ready_nodes(self._judge.status()))
+
+
+_BEFORE_ADD = (Episode.wrong_parameter, Episode.missing_program)
+STEPS: dict[str, Callable[[Episode], None]] = {
+    method.__name__.replace("_", "-"): method
+    for method in (
+        *(Episode.power_cut, Episode.cut, Episode.stop_store, Episode.reboot_owner, Episode.reboot_standby),
+        *(Episode.stop_and_start, Episode.restart_supervisor, Episode.reinstall_server, Episode.needrestart),
+        *(Episode.timer_restarts, Episode.timer_elapses, Episode.apt_upgrade, Episode.apt_reinstall),
+        *(Episode.apt_remove, Episode.wrong_edit, Episode.lose_program, *_BEFORE_ADD),
+    )
+}
+
+
+def applies(event: str, workload: Workload) -> bool:
+    """Return whether a workload has what an event needs."""
+    match event:
+        case "restart-supervisor":
+            return bool(workload.supervisor)
+        case "reinstall-server":
+            return bool(workload.package)
+        case "timer-elapses":
+            return any(unit.endswith(".timer") for unit in workload.units)
+        case "wrong-parameter" | "wrong-edit":
+            return bool(workload.mistakes)
+        case "missing-program" | "lose-program":
+            return bool(workload.program)
+    return True
