@@ -72,14 +72,15 @@ def test_risks_to_a_failover_are_warnings(seen, warning):
 @pytest.mark.parametrize("kind", ["unreachable", "no-answer"])
 @pytest.mark.parametrize("third", ["", "same", "cut-off"])
 @pytest.mark.parametrize("has_gateway", [False, True])
-def test_a_service_that_no_standby_reaches_is_critical_if_the_gateway_answers(kind, third, has_gateway):
+def test_a_service_that_no_standby_reaches_is_critical_if_the_owner_or_the_gateway_answers(kind, third, has_gateway):
     def warned(kind):
         return (ServiceWarning(f"{kind}:192.0.2.9", "silence", False),) if kind else ()
 
     web = service(warnings=warned(kind), reaches_gateway=has_gateway)
     other = NodeFitness(3, "tope", "", warnings=warned(kind if third == "same" else third))
     results = evaluate(measured(replace(web, nodes=(*web.nodes, other))))
-    assert verdict(results) is (Verdict.CRITICAL if has_gateway and third else Verdict.WARNING)
+    is_on_network = has_gateway or kind == "unreachable"
+    assert verdict(results) is (Verdict.CRITICAL if is_on_network and third else Verdict.WARNING)
     assert any("firewall" in each.remedy for each in concerns(results)) == (kind == "unreachable")
 
 

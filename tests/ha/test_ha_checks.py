@@ -13,8 +13,10 @@ from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
+from totemd.ha.core.check_times import Standbys, StartHistory
 from totemd.ha.core.model import Definition, Resources, Supervision
 from totemd.ha.runner import checks, monitor
+from totemd.ha.runner.scope import Scope
 from totemd.record import replace
 
 pytestmark = [pytest.mark.trio, pytest.mark.realtime]
@@ -113,7 +115,9 @@ async def test_a_command_passes_only_with_status_zero(monkeypatch, tmp_path, com
 @pytest.mark.parametrize("size", [0, 65_536, 1_000_000])
 async def test_the_end_of_the_output_goes_only_to_the_log(capsys, size):
     command = rf"yes | head -c {size}; printf '\377secret{size}' >&2; exit 1"
-    assert await check(command=command) == "the check command failed: exit status 1"
+    result = await check(command=command)
+    assert result == "the check command failed: exit status 1"
+    assert checks.output_of(result)[-1] == f"check command: \ufffdsecret{size}"
     (line,) = capsys.readouterr().err.splitlines()
     assert f"secret{size}" in line
     assert len(line) < 2 * checks.OUTPUT_MAX
@@ -155,7 +159,9 @@ async def test_a_followed_check_confirms_a_failure_quickly_and_recovers_at_once(
 
     monkeypatch.setattr(monitor, "check", scripted)
     definition = Definition(Resources(addresses=("192.0.2.10/24",)), follow="tcp://localhost:1")
-    follower = monitor.CheckFollower("web", 1, definition, lambda: seen.append((trio.current_time(), follower.result)))
+    follower = monitor.CheckFollower(
+        "web", 1, definition, lambda: seen.append((trio.current_time(), follower.result)), print
+    )
     nursery.start_soon(follower.run)
     assert follower.result is None
     await trio.sleep(60)
@@ -179,8 +185,9 @@ async def test_a_check_that_cannot_be_tried_is_excused_for_a_time(nursery, autoj
     monkeypatch.setattr(monitor, "check", scripted)
     monkeypatch.setattr(monitor, "clock", trio.current_time)
     definition = Definition(Resources(addresses=("192.0.2.10/24",)), supervision=Supervision(check_command="true"))
-    health = monitor.HealthCheck(lambda: definition, {}, lambda: None)
-    follower = monitor.CheckFollower("web", 1, replace(definition, follow="tcp://localhost:1"), lambda: None)
+    context = monitor.CheckContext(lambda: definition, Scope, Standbys, StartHistory(), lambda: None, print)
+    health = monitor.HealthCheck(context, {})
+    follower = monitor.CheckFollower("web", 1, replace(definition, follow="tcp://localhost:1"), lambda: None, print)
     nursery.start_soon(health.run)
     nursery.start_soon(follower.run)
     await trio.sleep(shortage_s - 1)

@@ -67,8 +67,9 @@ SETTINGS: Final = (
             "a health check that runs as root in a shell on the owner, or everywhere with --follow; "
             "exit status 0 passes", since=Release(0, 3), metavar="COMMAND", root_only=True),
     Setting("follow", "follow", Kind.TEXT, "Follow a check",
-            "the URL of a check that all allowed nodes run; one on which it passes holds the addresses",
-            since=Release(0, 3), metavar="URL", title="Follows"),
+            "a check that all allowed nodes run: a URL or, from root's totemctl, a command; "
+            "the service runs on a node on which it passes",
+            since=Release(0, 3), metavar="CHECK", title="Follows"),
     Setting("prefer", "prefer", Kind.RANKING, "Preferred nodes",
             "the preferred nodes, best first", _PLACEMENT, title=None),
     Setting("allow", "allow", Kind.NODES, "Allowed nodes",
@@ -91,7 +92,12 @@ SETTINGS: Final = (
             "how many failed checks in a row fail the service",
             _CHECKS, Release(0, 3), title=None, bounds=(1, 1000)),
     Setting("startup_s", "startup-time", Kind.TIME, "Startup time",
-            "how long the check may keep failing after a start", _CHECKS, Release(0, 3), title=None),
+            "how long the check may keep failing after a start; unless it is given, a restart after a failed check "
+            "gets less, and a recovery more", _CHECKS, Release(0, 3), title=None),
+    # Runners up to release 0.4 never adapt the time, so they obey this.
+    Setting("fixed_startup", "fixed-startup", Kind.FLAG, "Fixed startup time",
+            "give every start exactly the startup time, even if that is the default; --startup-time implies this",
+            _CHECKS, Release(0, 3), title=None),
     Setting("grace_s", "grace", Kind.TIME, "Grace time",
             "how long the service may run without quorum", _STOPS, title=None, stateful=10.0),
     Setting("stop_s", "stop-timeout", Kind.TIME, "Stop timeout",

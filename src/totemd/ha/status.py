@@ -464,7 +464,9 @@ class View:
             warnings = shown_warnings(report.warnings, definition)
             texts = [one.text for one in warnings if not one.acknowledged]
             has_failed = report.failures or (found and (found.owner.nodeid, found.state) == (nodeid, State.FAILED))
-            log = decode_log(self._logs.get(log_path(name, nodeid), b"")) if has_failed else ()
+            is_starting = found and found.owner.nodeid == nodeid and found.state in (State.STARTING, State.WAITING)
+            awaits_command = definition.supervision.check_command and (is_starting or report.check_fails)
+            log = decode_log(self._logs.get(log_path(name, nodeid), b"")) if has_failed or awaits_command else ()
             rows.append(
                 NodeFitness(
                     nodeid,
@@ -515,7 +517,8 @@ class View:
         if placement.candidates:
             return State.WAITING, f"{self.label(placement.candidates[0])} is about to start the service"
         if self.awaits_check(name):
-            return State.WAITING, f"no node holds the addresses until the followed check passes ({problems(nodes)})"
+            role = "runs the service" if placement.definition.resources.units else "holds the addresses"
+            return State.WAITING, f"no node {role} until the followed check passes ({problems(nodes)})"
         reports = [one for one in self.snapshot.reports.values() if one.instance in self.present]
         if reports and all(one.leaving for one in reports):
             return State.WAITING, f"the service starts again after the shutdown ({problems(nodes)})"

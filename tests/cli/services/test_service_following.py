@@ -48,10 +48,33 @@ def test_an_address_may_be_added_before_any_node_passes_but_a_typo_does_not_take
     assert len(site.active()) == 1
 
 
+def test_a_followed_command_is_the_check_command_and_ends_with_the_following(site):
+    promote(site, site.ling)
+    line = "service add web --unit nginx --grace 60 --follow 'curl -f http://localhost:1/'"
+    assert "web is running on ling" in site.ctl(line).out
+    assert stored(site).supervision.check_command == "curl -f http://localhost:1/"
+    assert not site.changes(line)
+    site.changes("service set web --clear follow")
+    assert not stored(site).supervision.check_command
+
+
+def test_a_startup_time_counts_as_written_even_if_it_equals_the_default(site):
+    line = "service add web --unit nginx --grace 60 --check-command true"
+    assert "about 10 s later" in site.ctl(line).out
+    assert b"fixed_startup" not in encode(stored(site))
+    site.changes(f"{line} --startup-time 120")
+    site.changes("service set web --grace 61")
+    assert stored(site).supervision.has_written_startup
+    site.changes("service set web --clear startup-time")
+    assert not stored(site).supervision.has_written_startup
+
+
 def test_mistakes_are_refused(site):
-    assert "--follow needs --address" in site.ctl("service add web --unit a --follow tcp://localhost:1", 64).err
+    assert "only one command" in site.ctl(f"{ADD} --follow true --check-command false", 64).err
     for options, words in (
-        ("--unit nginx", "moves only addresses"),
+        ("--follow localhost:8008/primary", "invalid check"),
+        ("--follow 127.0.0.1/primary", "invalid check"),
+        ("--follow htp:/localhost/", "invalid check"),
         ("--follow http://192.0.2.10/", "asks the floating address"),
         ("--apart-from web", "apart from itself"),
         ("--apart-from db", "there is no service 'db'"),

@@ -43,6 +43,15 @@ def test_the_address_follows_switchovers_back_and_forth_without_a_restart_or_a_b
     assert [(one.failures, one.check_fails) for one in fitness.values()] == [(0, True), (0, False), (0, True)]
 
 
+def test_units_follow_a_check_too():
+    cluster = following(2)
+    cluster.change(resources=Resources(("a.service",)), revision=2)
+    cluster.run()
+    assert holders(cluster) == [2]
+    passes_on(cluster, 3)
+    assert cluster.run() == holders(cluster) == [3]
+
+
 def test_nobody_holds_the_address_while_nobody_passes():
     cluster = following(1)
     assert cluster.run() == [1]
@@ -116,7 +125,7 @@ def test_a_flapping_check_costs_few_writes_and_never_gives_two_holders(seed, sec
         ({"follow": "localhost:80"}, "invalid check"),
         ({"follow": "tcp://192.0.2.10:80"}, "asks the floating address"),
         ({"follow": "https://[2001:DB8:0::10]/"}, "asks the floating address"),
-        ({"follow": URL, "resources": Resources(("a.service",))}, "moves only addresses"),
+        ({"follow": "check-command"}, "no check command to follow"),
         ({"follow": URL, "resources": Resources((), ADDRESSES.addresses, check=URL)}, "both --follow and --check"),
         ({"apart_from": ("../x",)}, "invalid name"),
         ({"apart_from": ("x",) * (SERVICES_MAX + 1)}, "at most"),

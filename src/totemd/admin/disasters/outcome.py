@@ -174,7 +174,7 @@ def _steps(view: View, service: ServiceStatus) -> Iterator[str]:
         joining = "let one of its allowed nodes join, or " if can_join else ""
         yield f"{joining}run `totemctl service set {name} {options}`"
     if definition.started and (fitness := view.placement(name).fitness.get(me)) and fitness.check_fails:
-        yield f"make the followed check {definition.follow} pass on this host"
+        yield f"make the followed check {definition.followed_url or 'command'} pass on this host"
     if service.waits_for:
         yield f"get {', '.join(service.waits_for)} to run"
 

@@ -89,7 +89,9 @@ def _details(view: View, service: ServiceStatus) -> str:
         checking = (
             f"every {times.check_interval_s:g} s, timeout {times.check_timeout_s:g} s, "
             f"fails after {counted(times.check_failures, 'failure')}"
-        ) + ("" if definition.follow else f", startup time {times.startup_s:g} s")
+        )
+        if definition.has_health_check:
+            checking += f", startup time {times.startup_s:g} s" + ("" if times.has_written_startup else " (adaptive)")
         waits = f"restart wait {times.restart_wait_s:g} s, stop limit {times.stop_limit_s:g} s"
         beside = ", ".join(service.shares_node_with)
         watchdog = f"watchdog {terms.watchdog_s} s" if terms.watchdog_s else "no watchdog"

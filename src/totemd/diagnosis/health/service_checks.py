@@ -123,7 +123,9 @@ def _path_faults(service: ServiceStatus, check: str) -> Iterator[Finding]:
         failures = {f"{each}:{ip}" for each in (*_OUTAGES, CUT_OFF)}
         is_reached = any(not node.problem and failures.isdisjoint(one.id for one in node.warnings) for node in standbys)
         target = min(seeing, key=lambda node: (not node.reaches_gateway, bool(node.problem)))
-        code = _OUTAGES[kind] if kind in _OUTAGES and target.reaches_gateway and not is_reached else _PATHS[kind]
+        # With UNREACHABLE, the owner itself has answered the standby's ARP or NDP probe.
+        is_on_network = target.reaches_gateway or kind == UNREACHABLE
+        code = _OUTAGES[kind] if kind in _OUTAGES and is_on_network and not is_reached else _PATHS[kind]
         if code.partition(".")[0] == check:
             # With failback, a mere move would be undone.
             step = "step.drain" if service.definition.failback else "step.move"

@@ -306,7 +306,7 @@ RULES: Final = {
     ),
     "service_failover.unreachable": Rule(_UNREACHED + ": {text}", *_OPEN_PORT, follows=("firewall_rules",)),
     "services.unreachable": Rule(
-        _UNREACHED + ", although the gateway can: {text}", *_OPEN_PORT, follows=("firewall_rules",)
+        _UNREACHED + ", and no standby reaches it: {text}", *_OPEN_PORT, follows=("firewall_rules",)
     ),
     "service_failover.no_answer": Rule(
         _UNREACHED + ": {text}",

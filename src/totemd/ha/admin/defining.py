@@ -17,7 +17,7 @@ from totemd.ha.core.model import (
     Inquiry,
 )
 from totemd.ha.core.ownership import reservation
-from totemd.ha.settings import DEFAULTS, Settings
+from totemd.ha.settings import DEFAULTS, Settings, with_values
 from totemd.ha.status import View
 from totemd.ids import NodeId
 from totemd.record import record, replace
@@ -103,7 +103,8 @@ def _definition(view: View, proposal: Proposal, answers: Mapping[NodeId, Assessm
         stateful = storage.is_stateful(view, name, old, {})
     others = (one for other, one in view.snapshot.definitions.items() if other != name)
     new = applied(settings, old, others, stateful=stateful)
-    is_same = new == old
+    # Release 0.4.0 did not store this for the same command.
+    is_same = old in (new, with_values(new, {"fixed_startup": False}))
     if proposal.accepts_unfenced:
         ids = storage.mount_warnings(view, name, new, answers)
         new = replace(new, acknowledged=tuple(sorted(ids.union(new.acknowledged))))

@@ -7,6 +7,7 @@ from totemd.errors import printable
 from totemd.files.reserved import AGENTS
 from totemd.ha.admin.order import holdup
 from totemd.ha.admin.settings import same_parts
+from totemd.ha.core.check_times import detection_s, short_startup_s
 from totemd.ha.core.model import (
     Assessment,
     Definition,
@@ -50,6 +51,8 @@ class Preview:
     refusals: tuple[str, ...]
     failover: str = ""
     """A sentence on how long a failover would take, or why there would be none."""
+    failed_check: tuple[str, ...] = ()
+    """For each of the service's checks, a sentence on the outage after it fails."""
 
 
 def warning_lines(nodes: Iterable[NodeFitness | NodePreview], *, acknowledged: bool = True) -> list[str]:
@@ -87,7 +90,7 @@ def conclude(view: View, name: str, new: Definition, answers: Mapping[NodeId, As
         failures = [(view.label(nodeid), printable(answers[nodeid].check_failure)) for nodeid in able]
         if failures and all(failure for _, failure in failures):
             causes = "; ".join(by_text(failures))
-            refusals.append(f"no node would hold the addresses, because the check passes on none ({causes})")
+            refusals.append(f"no node would run the service, because the check passes on none ({causes})")
     if found and old and view.placement(name).runs and (cause := holdup(view, new)):
         is_banned = new.allow and found.owner.nodeid not in new.allow
         if is_banned or not same_parts(old, new):
@@ -99,7 +102,33 @@ def conclude(view: View, name: str, new: Definition, answers: Mapping[NodeId, As
         failover = f"Failover: not automatic, because {obstacle.text}"
     if view.has_unfenced_disk(new, owner):
         failover = f"Failover: not automatic, because {UNFENCED_CAUSE}"
-    return Preview(tuple(nodes), new.resources.addresses, adopt, tuple(refusals), failover)
+    failed_check = tuple(_failed_check(new, can_move=len(able) > 1))
+    return Preview(tuple(nodes), new.resources.addresses, adopt, tuple(refusals), failover, failed_check)
+
+
+def _failed_check(new: Definition, *, can_move: bool) -> Iterator[str]:
+    def within(*, is_followed: bool) -> str:
+        prompt_s = detection_s(new, is_followed=is_followed, hangs=False)
+        hanging_s = detection_s(new, is_followed=is_followed, hangs=True)
+        return f"after {prompt_s:g} s ({hanging_s:g} s if the check hangs)"
+
+    units = new.resources.units
+    leaves = "moves" if can_move else "stops"
+    if new.follow:
+        condition = "; the units start only where the check passes without them" if units else ""
+        yield f"Failed followed check: {leaves} {within(is_followed=True)}{condition}"
+    if not new.has_health_check:
+        return
+    delay = within(is_followed=False)
+    if not can_move:
+        yield f"Failed check: restarts {delay}; no other node can take the service"
+    elif not units:
+        yield f"Failed check: moves {delay}"
+    else:
+        has_guest = any(payload_of(unit) is Payload.GUEST for unit in units)
+        wait_s = new.supervision.startup_s if has_guest else short_startup_s(new)
+        proviso = "" if new.supervision.has_written_startup else " (slow starters get longer)"
+        yield f"Failed check: restarts {delay}; if that does not help, moves about {wait_s:g} s later{proviso}"
 
 
 def _failover(new: Definition) -> str:

@@ -10,6 +10,7 @@ from totemd.ha.admin.order import check_acyclic
 from totemd.ha.admin.requests import changeable, require
 from totemd.ha.core.documents import InvalidDocument, decode, encode
 from totemd.ha.core.model import (
+    FOLLOWS_COMMAND,
     Definition,
     validate_name,
 )
@@ -42,12 +43,15 @@ def applied(
     old = old or BLANK
     defaults = DEFAULTS | {one.key: one.stateful for one in SETTINGS if stateful and one.stateful}
     new = with_values(old, {key: defaults[key] if value is None else value for key, value in settings.items()})
+    drops_command = old.follow == FOLLOWS_COMMAND and new.follow != FOLLOWS_COMMAND
+    if drops_command and "check_command" not in settings:
+        new = with_values(new, {"check_command": ""})
     # A stop timeout that is not given, and is no longer than the default, gives way to the watchdog.
     is_default = settings["stop_s"] is None if "stop_s" in settings else old.terms.stop_s <= defaults["stop_s"]
     if is_default and new.terms.watchdog_s:
         room_s = min(filter(None, (one.terms.watchdog_s for one in (new, *others)))) - 1.0
         new = with_values(new, {"stop_s": max(DEFAULTS["stop_s"], min(new.terms.stop_s, room_s))})
-    if old.terms.mode == UNFENCED and not new.follow:
+    if old.terms.mode == UNFENCED:
         # Only the nodes' answers can end this mode.
         return new
     return with_values(new, {"mode": FOLLOWING if new.follow else AUTOMATIC})
@@ -79,6 +83,11 @@ def _new_features(old: Definition | None, new: Definition) -> Iterator[Feature]:
     check = new.resources.check
     if check != before["check"] and check.lower().startswith("https:"):
         yield Feature("https checks", Release(0, 3))
+    if new.follow == FOLLOWS_COMMAND and before["follow"] != FOLLOWS_COMMAND:
+        yield Feature("--follow with a command", Release(0, 5))
+    had_following_units = before["follow"] and before["units"]
+    if new.follow and new.resources.units and not had_following_units:
+        yield Feature("--follow with units", Release(0, 5))
 
 
 def _check_named_services(view: View, name: str, new: Definition, setting: Setting) -> None:

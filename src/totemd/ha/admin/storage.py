@@ -7,7 +7,7 @@ from totemd.client.errors import Refused
 from totemd.errors import printable
 from totemd.ha.admin.settings import needs_inquiry, same_parts
 from totemd.ha.core.model import FENCEABLE, MOUNT, UNFENCED_DISK, Assessment, Definition, ManagedUnit
-from totemd.ha.core.ownership import AUTOMATIC, UNFENCED
+from totemd.ha.core.ownership import AUTOMATIC, FOLLOWING, UNFENCED
 from totemd.ha.core.templates import Payload, payload_of
 from totemd.ha.settings import DEFAULTS, SETTINGS, Settings, settings_of
 from totemd.ha.status import View
@@ -111,5 +111,6 @@ def with_mode(view: View, definition: Definition, devices: Collection[NodeId]) -
             f"nothing was changed: {refusal}. Until then, {printable(', '.join(definition.disks_to_fence))} needs "
             f"--watchdog SECONDS, a fence device on each allowed node, or --acknowledge {UNFENCED_DISK}",
         )
-    mode = UNFENCED if is_unfenced else AUTOMATIC
+    usual_mode = FOLLOWING if definition.follow else AUTOMATIC
+    mode = UNFENCED if is_unfenced else usual_mode
     return replace(definition, terms=replace(definition.terms, mode=mode))

@@ -20,7 +20,7 @@ The padding reserves space, so that they can still be updated when the replicate
 
 INTEGER_MAX: Final = 2**63 - 1
 
-_OMITTED_IF_EMPTY: Final = ("disks_to_fence", "unfenced_disk")
+_OMITTED_IF_EMPTY: Final = ("disks_to_fence", "fixed_startup", "unfenced_disk")
 """Fields that the previous release lacks. Both must encode the same bytes, which `ha.steering` compares."""
 
 

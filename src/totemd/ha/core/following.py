@@ -1,4 +1,4 @@
-"""Decides from the results of a followed check whether this node may hold the service's addresses."""
+"""Decides from the results of a followed check whether this node may own the service."""
 
 from math import inf
 from typing import Final
@@ -20,7 +20,7 @@ class FollowedCheck:
     def __init__(self, timer: Timer) -> None:
         self._timer = timer
         self.problem = ""
-        """Why this node may not hold the addresses; empty if it may, or if the service follows no check."""
+        """Why this node may not own the service; empty if it may, or if the service follows no check."""
         self.is_pending = False
         self._changed_at = -inf
         self._rested_at = -inf

@@ -1,5 +1,6 @@
 """Remembers for a while what went wrong with one service on this node."""
 
+from math import inf
 from typing import Final
 
 from totemd.ha.core.model import MOVE_REFUSED, Caveat
@@ -11,6 +12,8 @@ FAILURES_MAX: Final = 2
 FAILURE_EXPIRY_S: Final = 600.0
 LAST_RESORT_S: Final = 30.0
 """If no other node takes a service, a node that has given it up tries again after this long."""
+QUICK_RESORT_S: Final = 3.0
+"""The same for a service that was given up without a restart, unless it keeps failing."""
 FORGIVEN_S: Final = 120.0
 """A service can fail for want of another one this long before the cluster sees that the other is down."""
 STRAY_WARNING_S: Final = 3600.0
@@ -21,6 +24,10 @@ LATE_STOP: Final = "late-stop"
 class _Failure:
     at: float
     cause: str
+    is_final: bool
+    """Whether it makes the service leave even if it is the only one."""
+    retry_at: float
+    """When this node may be the last resort."""
 
 
 class Incidents:
@@ -31,6 +38,9 @@ class Incidents:
         self.failures: list[_Failure] = []
         self._warnings: dict[str, tuple[float, Caveat]] = {}
         self._abandoned = ""
+        self._failed_at = -inf
+        self._is_restarting = False
+        """Whether the service has neither run nor been given up since its last failure."""
         self._stopped = Stopwatch(timer)
 
     @property
@@ -47,7 +57,13 @@ class Incidents:
         """Why the service should run on another node; empty if it may run here."""
         if len(self.failures) >= FAILURES_MAX:
             return f"the service failed repeatedly: {self.last_cause}"
+        if self._has_given_up:
+            return f"the service failed: {self.last_cause}"
         return self._abandoned
+
+    @property
+    def _has_given_up(self) -> bool:
+        return len(self.failures) >= FAILURES_MAX or any(failure.is_final for failure in self.failures)
 
     @property
     def refuses_move(self) -> bool:
@@ -61,15 +77,28 @@ class Incidents:
     def reset(self) -> None:
         """Begin afresh at an administrator's request. A late stop still calls for a check of the data."""
         self.failures, self._abandoned = [], ""
+        self._is_restarting = False
         self._warnings = {kind: one for kind, one in self._warnings.items() if kind == LATE_STOP}
 
-    def fail(self, cause: str) -> None:
+    def fail(self, cause: str, *, may_restart: bool = True) -> None:
         """Count a failure."""
-        self.failures.append(_Failure(self._timer.now, cause))
+        now = self._timer.now
+        # A slow restart can outlast the failure that caused it.
+        has_had_restart = self._is_restarting and not self.failures
+        keeps_failing = now < self._failed_at + 2 * LAST_RESORT_S
+        pause_s = LAST_RESORT_S if may_restart or keeps_failing else QUICK_RESORT_S
+        self.failures.append(_Failure(now, cause, is_final=has_had_restart or not may_restart, retry_at=now + pause_s))
+        self._failed_at = now
+        self._is_restarting = not self._has_given_up
+
+    def recovered(self) -> None:
+        """Note that the service runs."""
+        self._is_restarting = False
 
     def forgive(self) -> None:
         """Forget the latest failures, because a service that this one needs is down."""
         self.failures = [failure for failure in self.failures if failure.at < self._timer.now - FORGIVEN_S]
+        self._is_restarting = False
 
     def abandon(self, cause: str) -> None:
         """Keep the service off this node until another one has taken it."""
@@ -85,8 +114,10 @@ class Incidents:
         timer = self._timer
         self._warnings = {kind: one for kind, one in self._warnings.items() if not timer.reached(one[0])}
         self._stopped.run_if(stopped)
+        if moved:
+            self._is_restarting = False
         if self._abandoned and (moved or not can_move or self._stopped.reached(LAST_RESORT_S)):
             self._abandoned = ""
         self.failures = [failure for failure in self.failures if not timer.reached(failure.at + FAILURE_EXPIRY_S)]
-        if len(self.failures) >= FAILURES_MAX and not can_move and timer.reached(self.failures[-1].at + LAST_RESORT_S):
+        if self._has_given_up and not can_move and timer.reached(self.failures[-1].retry_at):
             del self.failures[0]

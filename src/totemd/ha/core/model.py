@@ -85,6 +85,10 @@ FROZEN_DISK: Final = "frozen-disk"
 STRAY_COPY: Final = "stray"
 UNOBSERVED: Final = "unobserved"
 
+FOLLOWS_COMMAND: Final = "check-command"
+"""As `Definition.follow`, this follows only the check command. The stores of all releases keep tokens from that."""
+STARTUP_S: Final = 120.0
+
 ASKS_ITSELF: Final = (
     "the followed check asks the floating address {address}, which says nothing about the node that runs the check: "
     "name the node itself, as in 127.0.0.1"
@@ -225,12 +229,19 @@ class Supervision:
     check_timeout_s: float = 3.0
     check_failures: int = 3
     """The number of consecutive failed checks that fail the service."""
-    startup_s: float = 120.0
+    startup_s: float = STARTUP_S
     """How long the check may keep failing after a unit has started or restarted."""
     restart_wait_s: float = 120.0
     """How long to wait for the start of a unit that someone has stopped, before the service moves."""
     stop_limit_s: float = 120.0
     """The limit for a planned stop of a unit that has no stop timeout of its own."""
+    fixed_startup: bool = False
+    """Tells a written `startup_s` from the default, if they are equal. Releases up to 0.4.0 did not."""
+
+    @property
+    def has_written_startup(self) -> bool:
+        """Whether every start gets exactly `startup_s`."""
+        return self.fixed_startup or self.startup_s != STARTUP_S
 
     def validate(self) -> None:
         """Raise InvalidDocument if a value is out of range."""
@@ -282,7 +293,7 @@ class Definition:
     apart_from: tuple[str, ...] = ()
     """The services with which this one should not share a node. It works both ways, and they need not exist."""
     follow: str = ""
-    """The URL of a check that all allowed nodes run. Only a node on which it passes may hold the addresses."""
+    """The URL of a check that all allowed nodes run, or FOLLOWS_COMMAND. Only a node on which it passes may own it."""
     after: tuple[str, ...] = ()
     """The services that must run, on any node, before this one starts. One that does not exist is ignored."""
     address_last: bool = False
@@ -324,12 +335,29 @@ class Definition:
         restart = number if restarts else self.restart
         return replace(self, request=number, target=target, restart=restart, started_since=since)
 
+    @property
+    def followed_url(self) -> str:
+        return "" if self.follow == FOLLOWS_COMMAND else self.follow
+
+    @property
+    def health_command(self) -> str:
+        """The check command, unless it is part of the followed check."""
+        return "" if self.follow else self.supervision.check_command
+
+    @property
+    def has_health_check(self) -> bool:
+        """Whether the owner runs a check of its own."""
+        return bool(self.resources.check or self.health_command)
+
     def _validate_follow(self) -> None:
-        _validate_check(self.follow)
-        if self.resources.units:
-            raise InvalidDocument("--follow moves only addresses: leave out --unit, and run the program on every node")
-        if self.resources.check:
-            raise InvalidDocument("a service cannot have both --follow and --check: the owner runs the followed check")
+        if self.followed_url:
+            _validate_check(self.followed_url)
+        elif not self.supervision.check_command:
+            raise InvalidDocument("there is no check command to follow: give --follow a command or a URL, or clear it")
+        if self.resources.check and not self.resources.units:
+            raise InvalidDocument(
+                "a service without units cannot have both --follow and --check: the owner runs the followed check"
+            )
         with suppress(ValueError):
             if (host := str(ip_address(urlsplit(self.follow).hostname or ""))) in self.resources.exclusive:
                 raise InvalidDocument(ASKS_ITSELF.format(address=host))
@@ -486,6 +514,8 @@ class Exposure:
     """The major and minor version of the QEMU that would save the service's guest, or load it."""
     reaches_gateway: bool = False
     """Whether a standby that cannot reach an address of the service gets an answer from a gateway of that network."""
+    exceeded_startup_s: float = 0.0
+    """A time that was too short for what may have been a recovery from a crash. The next node waits longer."""
 
 
 @record

@@ -450,6 +450,8 @@ class Service:
         if placement.awaited:
             self._is_excused = True
             self._incidents.forgive()
+        if self.state is State.RUNNING:
+            self._incidents.recovered()
         is_to_move = placement.target or placement.ban(self._me.nodeid) or placement.reason_to_move
         runs_in_place = self.state is State.RUNNING and not is_to_move
         if self.stopped or runs_in_place:
@@ -580,6 +582,9 @@ class Service:
             # Nothing can stay without a runner, and a shutdown cannot be refused.
             purpose = Purpose.SHUTDOWN if refuses_move else situation.leaving.purpose
             return Stop(purpose, f"{because} {situation.leaving.reason}")
+        if refuses_move and self._followed.failure:
+            # Nor can a guest stay where it may not start again.
+            return Stop(Purpose.SHUTDOWN, f"{because} {self._followed.failure}")
         if refuses_move:
             return self._resignation
         # A running service stays where it is while, for example, a package upgrade replaces its unit file.
@@ -620,7 +625,7 @@ class Service:
         if abandoned:
             self._incidents.abandon(cause)
         elif not is_excused:
-            self._incidents.fail(cause)
+            self._incidents.fail(cause, may_restart=bool(self.definition.resources.units))
         self._host.note(self.name, "failed", cause)
         self.wake()
         purpose = Purpose.MOVE if self._incidents.problem else Purpose.RESTART

@@ -6,16 +6,21 @@ import re
 import signal
 import subprocess
 import sys
-from collections.abc import Callable, Mapping
+from collections import Counter
+from collections.abc import Callable, Collection, Mapping
 from contextlib import suppress
 from functools import cache, lru_cache, partial
 from ipaddress import ip_address
+from pathlib import Path
 from typing import TYPE_CHECKING, Any, Final, TypeVar
 from urllib.parse import urlsplit
 
 import trio
 
+from totemd.ha.core.check_times import IoCounters
 from totemd.ha.core.model import Supervision
+from totemd.ha.runner import cgroups
+from totemd.host.processes import EXAMINED_MAX, cgroup_processes
 from totemd.host.shortage.failures import SHORTAGES
 from totemd.host.shortage.tasks import has_free_tasks
 from totemd.host.shortage.threads import has_idle_thread, in_thread
@@ -28,6 +33,8 @@ T = TypeVar("T")
 
 OUTPUT_MAX: Final = 2000
 """How many bytes from the end of a failed command's output are logged."""
+OUTPUT_LINES_MAX: Final = 5
+"""How many of its lines the status shows, beside those of the units."""
 LOG_REPEAT_S: Final = 60.0
 
 
@@ -35,6 +42,12 @@ class NoVerdict(str):
     """The result of a check that could not be tried, and so says nothing about the service."""
 
     __slots__ = ()
+
+
+class CommandFailure(str):
+    """The result of a command that has failed. Its output may hold secrets, so it is not part of the text."""
+
+    output = ""
 
 
 NOT_TRIED: Final = NoVerdict("this host is too short of tasks, memory or file descriptors to run the check")
@@ -46,6 +59,7 @@ _READ_PAUSE_S: Final = 0.005
 _THREAD_WAIT_S: Final = 3.0
 _REAP_S: Final = 0.1
 _LAUNCHES: Final = trio.CapacityLimiter(8)
+_IO_READERS: Final = trio.CapacityLimiter(2)
 _INHERITED: Final = ("PATH", "LANG")
 # The command must not inherit the runner's protection from the OOM killer, or its priority.
 _LAUNCHER: Final = '{ echo 0 >/proc/self/oom_score_adj; } 2>/dev/null; exec nice -n "$1" /bin/sh -c -- "$2"'
@@ -58,9 +72,44 @@ async def check(url: str, supervision: Supervision, environment: Mapping[str, st
     """
     if url and (cause := await _check_url(url, supervision.check_timeout_s)):
         return cause if isinstance(cause, NoVerdict) else f"the check of {url} failed: {cause}"
-    if supervision.check_command and (cause := await _check_command(supervision, environment)):
-        return cause if isinstance(cause, NoVerdict) else f"the check command failed: {cause}"
-    return ""
+    if not supervision.check_command:
+        return ""
+    output = bytearray()
+    cause = await _check_command(supervision, environment, output)
+    if not cause or isinstance(cause, NoVerdict):
+        return cause
+    failure = CommandFailure(f"the check command failed: {cause}")
+    failure.output = output.decode(errors="replace").strip()
+    if failure.output:
+        _log_once(environment.get("TOTEMD_SERVICE", "service"), failure.output, trio.current_time() // LOG_REPEAT_S)
+    return failure
+
+
+def output_of(result: str) -> tuple[str, ...]:
+    """Return the lines that a result of `check` adds to the failure log."""
+    if not isinstance(result, CommandFailure):
+        return ()
+    return tuple(f"check command: {line}" for line in result.output.splitlines()[-OUTPUT_LINES_MAX:])
+
+
+async def io_counters(units: Collection[str]) -> IoCounters:
+    """Return what the processes of these units have read and written. Raises OSError."""
+    totals: Counter[str] = Counter()
+
+    def add_up() -> None:
+        # The cgroup's own counters need IOAccounting=, and miss network file systems and cached files.
+        for cgroup in cgroups.find(units):
+            for pid in sorted(cgroup_processes(cgroup))[:EXAMINED_MAX]:
+                with suppress(FileNotFoundError, ProcessLookupError):
+                    for line in Path(f"/proc/{pid}/io").read_text().splitlines():
+                        name, _, value = line.partition(":")
+                        totals[name] += int(value)
+
+    # A process that hangs in exec blocks the read, which must not delay the service's stop.
+    with trio.move_on_after(_THREAD_WAIT_S):
+        await in_thread(add_up, abandon_on_cancel=True, limiter=_IO_READERS)
+        return IoCounters(totals["rchar"], totals["wchar"], totals["read_bytes"], totals["write_bytes"])
+    raise TimeoutError("the IO counters could not be read in time")
 
 
 async def _check_url(url: str, timeout_s: float) -> str:
@@ -124,8 +173,7 @@ def _tls_context() -> "ssl.SSLContext":
     return context
 
 
-async def _check_command(supervision: Supervision, environment: Mapping[str, str]) -> str:
-    output = bytearray()
+async def _check_command(supervision: Supervision, environment: Mapping[str, str], output: bytearray) -> str:
     try:
         status = await run_command(supervision.check_command, environment, supervision.check_timeout_s, output)
         # The shell may have got the last task, and failed to fork.
@@ -135,8 +183,6 @@ async def _check_command(supervision: Supervision, environment: Mapping[str, str
         return NOT_TRIED if SHORTAGES.explain(error) else f"cannot run it: {_describe(error)}"
     if status == 0:
         return ""
-    if text := output.decode(errors="replace").strip():
-        _log_once(environment.get("TOTEMD_SERVICE", "service"), text, trio.current_time() // LOG_REPEAT_S)
     if status is None:
         return f"it did not end within {supervision.check_timeout_s:g} s"
     return f"exit status {status}" if status > 0 else f"killed by signal {-status}"

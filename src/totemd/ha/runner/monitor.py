@@ -1,25 +1,34 @@
 """Decides from a service's units and checks whether it runs, has been stopped on request, or has failed."""
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
+from contextlib import suppress
+from math import inf
 from typing import Final
 from urllib.parse import urlsplit
 
 import trio
 
+from totemd.ha.core.check_times import CONFIRM_SHARE, Progress, Standbys, StartHistory, attempt_timeout_s
+from totemd.ha.core.following import DAMPING_S
 from totemd.ha.core.model import Definition, Supervision
-from totemd.ha.runner.checks import NoVerdict, check
+from totemd.ha.runner.checks import NoVerdict, check, io_counters, output_of
 from totemd.ha.runner.scope import Role, Scope
 from totemd.ha.runner.systemd import UnitState
 from totemd.host.clock import clock
+from totemd.host.shortage.failures import SHORTAGES
 from totemd.ids import NodeId
+from totemd.record import record
 
 WORKED_S: Final = 5.0
 """An optional unit that fails sooner than this has failed to start."""
 UNCHECKED_S: Final = 120.0
 """After this long without a verdict, a check that cannot be tried counts as failed."""
 FIRST_RETRY_S: Final = 0.1
-CONFIRM_SHARE: Final = 0.25
-"""A followed check that has begun to fail is repeated after this share of its interval."""
+QUIET_S: Final = 1.0
+"""A start that passes its check within this time publishes nothing about the earlier attempts."""
+SAMPLE_S: Final = 2.0
+"""The least time between two readings of a starting service's IO counters."""
+OUTPUT_PAUSE_MAX_S: Final = 3600.0
 
 
 class Findings:
@@ -66,62 +75,191 @@ class Findings:
         return self.failed if role is Role.WORKER else None
 
 
+@record
+class CheckContext:
+    """What outlasts the single runs of a service's check."""
+
+    definition: Callable[[], Definition]
+    scope: Callable[[], Scope]
+    standbys: Callable[[], Standbys]
+    history: StartHistory
+    changed: Callable[[], object]
+    show_output: Callable[[Sequence[str]], object]
+    """Publishes a failed command's output for those who may read logs."""
+
+
+class _Attempts:
+    """Runs one check again and again, and counts its failures in a row."""
+
+    def __init__(self, environment: Mapping[str, str]) -> None:
+        self._environment = environment
+        self.failures = 0
+        self._timeouts = 0
+        self._took_s = 0.0
+
+    async def run(self, definition: Definition, url: str, command: str, *, is_healthy: bool) -> str:
+        """Return the result of one attempt."""
+        timeout_s = attempt_timeout_s(definition, self._timeouts if is_healthy else 0)
+        began = trio.current_time()
+        failure = await check(url, Supervision(check_command=command, check_timeout_s=timeout_s), self._environment)
+        await trio.lowlevel.checkpoint_if_cancelled()
+        self._took_s = trio.current_time() - began
+        has_timed_out = failure and self._took_s >= timeout_s
+        self._timeouts = self._timeouts + 1 if has_timed_out else 0
+        return failure
+
+    def count(self, failure: str) -> None:
+        """Count the result of an attempt."""
+        self.failures = self.failures + 1 if failure else 0
+
+    async def wait_to_retry(self, interval_s: float) -> None:
+        """Wait until `interval_s` after the last attempt began."""
+        await trio.sleep(max(0.0, interval_s - self._took_s))
+
+
+class _OutputLog:
+    """Passes on the output of failed commands. Each time costs a write of the shared files, so the pauses grow."""
+
+    def __init__(self, show: Callable[[Sequence[str]], object]) -> None:
+        self._show = show
+        self._shown: Sequence[str] = ()
+        self._next_at = -inf
+        self._pause_s = DAMPING_S
+
+    def add(self, failure: str) -> None:
+        """Take the result of an attempt."""
+        lines = output_of(failure)
+        now = trio.current_time()
+        if not failure:
+            self._shown = ()
+            self._pause_s = DAMPING_S
+            self._next_at = min(self._next_at, now + DAMPING_S)
+        elif lines != self._shown and now >= self._next_at:
+            self._shown = lines
+            self._next_at = now + self._pause_s
+            self._pause_s = min(2 * self._pause_s, OUTPUT_PAUSE_MAX_S)
+            self._show(lines)
+
+
 class HealthCheck:
     """Runs a service's check, from a start or restart of its units until cancelled."""
 
-    def __init__(
-        self, definition: Callable[[], Definition], environment: Mapping[str, str], changed: Callable[[], object]
-    ) -> None:
-        self._definition = definition
-        self._environment = environment
-        self._changed = changed
+    def __init__(self, context: CheckContext, environment: Mapping[str, str]) -> None:
+        self._context = context
+        self._attempts = _Attempts(environment)
+        self._judged_at = clock()
         self.cancel_scope = trio.CancelScope()
-        has_check = definition().resources.check or definition().supervision.check_command
-        self.is_pending = bool(has_check) and not definition().follow
+        self.is_pending = context.definition().has_health_check
         """Whether the service is within its start-up time, and has not passed yet."""
+        self.last_failure = ""
+        """Why it is pending. Empty for the first moments, in which failures are normal."""
         self.failure = ""
 
     @property
     def is_local(self) -> bool:
         """Whether the check is sure not to need a floating address."""
-        definition = self._definition()
+        definition = self._context.definition()
         host = urlsplit(definition.resources.check).hostname or ""
-        return (host in ("localhost", "::1") or host.startswith("127.")) and not definition.supervision.check_command
+        return (host in ("localhost", "::1") or host.startswith("127.")) and not definition.health_command
+
+    @property
+    def _settings(self) -> Supervision:
+        return self._context.definition().supervision
 
     async def run(self) -> None:
-        """Check repeatedly, and call `changed` when `is_pending` or `failure` changes."""
+        """Check repeatedly, and call `changed` when an attribute changes."""
         if not self.is_pending:
             return
-        began, judged_at, failures = clock(), clock(), 0
         with self.cancel_scope:
-            while True:
-                settings = self._definition().supervision
-                failure = await check(self._definition().resources.check, settings, self._environment)
-                if not isinstance(failure, NoVerdict):
-                    judged_at = clock()
-                elif clock() < judged_at + UNCHECKED_S:
-                    await trio.sleep(settings.check_interval_s)
-                    continue
-                if self.is_pending and failure and clock() < began + settings.startup_s:
-                    await trio.sleep(min(settings.check_interval_s, FIRST_RETRY_S + (clock() - began) / 4))
-                    continue
-                failures = failures + 1 if failure else 0
-                if not (self.is_pending or self.failure or failures >= settings.check_failures):
-                    failure = ""
-                if self.is_pending or failure != self.failure:
-                    self.is_pending, self.failure = False, failure
-                    self._changed()
-                await trio.sleep(settings.check_interval_s)
+            self._conclude(await self._await_start())
+            await self._watch()
+
+    def _conclude(self, failure: str) -> None:
+        if not failure:
+            self._context.history.runs()
+        self.is_pending = False
+        self.last_failure = ""
+        self.failure = failure
+        self._context.changed()
+
+    async def _verdict(self) -> str:
+        is_healthy = not (self.is_pending or self.failure)
+        while True:
+            definition = self._context.definition()
+            url = definition.resources.check
+            failure = await self._attempts.run(definition, url, definition.health_command, is_healthy=is_healthy)
+            if not isinstance(failure, NoVerdict):
+                self._judged_at = clock()
+                return failure
+            if clock() >= self._judged_at + UNCHECKED_S:
+                return failure
+            await trio.sleep(self._settings.check_interval_s)
+
+    async def _await_start(self) -> str:
+        """Check until the service passes or its time is over. Return the last result."""
+        context = self._context
+        began = clock()
+        progress = Progress()
+        output = _OutputLog(context.show_output)
+        explain_at = QUIET_S
+        while failure := await self._verdict():
+            waited_s = clock() - began
+            if await self._has_expired(waited_s, progress):
+                return failure
+            if waited_s >= QUIET_S:
+                output.add(failure)
+            if waited_s >= explain_at and failure != self.last_failure:
+                explain_at = waited_s + DAMPING_S
+                self.last_failure = failure
+                context.changed()
+            await self._attempts.wait_to_retry(min(self._settings.check_interval_s, FIRST_RETRY_S + waited_s / 4))
+        context.history.started(clock() - began)
+        return ""
+
+    async def _has_expired(self, waited_s: float, progress: Progress) -> bool:
+        context = self._context
+        scope = context.scope()
+        if scope.members and waited_s >= progress.sampled_at + SAMPLE_S:
+            with SHORTAGES.tolerated(), suppress(OSError):
+                progress.sample(waited_s, await io_counters(tuple(scope.members)))
+        await trio.lowlevel.checkpoint_if_cancelled()
+        keeps_data = bool(scope.storage) or any(unit.is_stateful for unit in scope.managed)
+        standbys = context.standbys()
+        return context.history.expire(context.definition(), waited_s, progress, standbys, keeps_data=keeps_data)
+
+    async def _watch(self) -> None:
+        attempts = self._attempts
+        while True:
+            if attempts.failures and not self.failure:
+                await attempts.wait_to_retry(self._settings.check_interval_s)
+            else:
+                await trio.sleep(self._settings.check_interval_s)
+            failure = await self._verdict()
+            attempts.count(failure)
+            if not self.failure and attempts.failures >= self._settings.check_failures:
+                self._context.history.check_failed()
+                self._conclude(failure)
+            elif self.failure and failure != self.failure:
+                self._conclude(failure)
 
 
 class CheckFollower:
     """Runs the check that a service follows, whether or not this node owns the service."""
 
-    def __init__(self, name: str, nodeid: NodeId, definition: Definition, changed: Callable[[], object]) -> None:
+    def __init__(
+        self,
+        name: str,
+        nodeid: NodeId,
+        definition: Definition,
+        changed: Callable[[], object],
+        show_output: Callable[[Sequence[str]], object],
+    ) -> None:
         self._environment = {"TOTEMD_SERVICE": name}
         self._nodeid = nodeid
         self._changed = changed
-        self._url, self._settings = "", Supervision()
+        self._show_output = show_output
+        self._definition = definition
+        self._followed = ""
         self._round = trio.CancelScope()
         self._closed = False
         self.result: str | None = ""
@@ -131,12 +269,16 @@ class CheckFollower:
     def configure(self, definition: Definition) -> None:
         """Apply changed settings. The result of another check no longer counts."""
         is_allowed = not definition.allow or self._nodeid in definition.allow
-        url, settings = definition.follow if is_allowed else "", definition.supervision
-        if (url, settings.check_command) != (self._url, self._settings.check_command):
-            self.result = None if url else ""
-        if (url, settings) != (self._url, self._settings):
-            self._url, self._settings = url, settings
+        followed = definition.follow if is_allowed else ""
+        before = self._definition
+        if followed != self._followed or definition.supervision.check_command != before.supervision.check_command:
+            self.result = None if followed else ""
+        # A new revision also deletes the published output.
+        is_revised = definition.supervision != before.supervision or definition.revision != before.revision
+        if followed != self._followed or is_revised:
             self._round.cancel()
+        self._followed = followed
+        self._definition = definition
 
     def close(self) -> None:
         """Make `run` return."""
@@ -147,17 +289,22 @@ class CheckFollower:
         """Check repeatedly, and call `changed` when `result` changes."""
         while not self._closed:
             with trio.CancelScope() as self._round:
-                await (self._repeat(self._url, self._settings) if self._url else trio.sleep_forever())
+                await (self._repeat(self._definition) if self._followed else trio.sleep_forever())
 
-    async def _repeat(self, url: str, settings: Supervision) -> None:
-        failures = 0
+    async def _repeat(self, definition: Definition) -> None:
+        settings = definition.supervision
+        attempts = _Attempts(self._environment)
+        output = _OutputLog(self._show_output)
         while True:
-            failure = await check(url, settings, self._environment)
-            await trio.lowlevel.checkpoint_if_cancelled()
+            passes = self.result == ""
+            failure = await attempts.run(definition, definition.followed_url, settings.check_command, is_healthy=passes)
             # An untried check does count as a failure, because the role that it tests may have moved.
-            failures = failures + 1 if failure else 0
-            is_unconfirmed = self.result == "" and 0 < failures < settings.check_failures
-            if not is_unconfirmed and failure != self.result:
-                self.result = failure
+            attempts.count(failure)
+            if passes and 0 < attempts.failures < settings.check_failures:
+                await attempts.wait_to_retry(settings.check_interval_s * CONFIRM_SHARE)
+                continue
+            output.add(failure)
+            if failure != self.result:
+                self.result = str(failure)
                 self._changed()
-            await trio.sleep(settings.check_interval_s * (CONFIRM_SHARE if is_unconfirmed else 1))
+            await trio.sleep(settings.check_interval_s)

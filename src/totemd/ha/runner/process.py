@@ -22,6 +22,7 @@ from totemd.client.files import DEFAULT_SOCKET
 from totemd.errors import printable
 from totemd.files.reserved import RUNNER_ROLE
 from totemd.ha import host_files
+from totemd.ha.core.check_times import Standbys, standbys_of
 from totemd.ha.core.model import DEFINITIONS, ROOT, RUNNERS, SURVEY_S, Assessment, Definition, LogAnswer, LogInquiry
 from totemd.ha.core.ownership import Contender, Done, LeaseState
 from totemd.ha.core.placement import SHUTTING_DOWN
@@ -158,6 +159,7 @@ class RunnerProcess:
             deadman,
             self._workload_changed,
             self._inquiries.publish_log,
+            self._standbys,
             _log,
         )
         self._files = Follower(DEFAULT_SOCKET, ROOT, self._observe, self._log_rate_limited, root_only, role=RUNNER_ROLE)
@@ -335,7 +337,7 @@ class RunnerProcess:
             await guests.examine(afresh=True)
             units = replace(units, warnings=units.warnings + guests.warnings, qemu_version=guests.qemu_version)
         check_failure = ""
-        if definition.follow and (not definition.allow or self._me.nodeid in definition.allow):
+        if definition.followed_url and (not definition.allow or self._me.nodeid in definition.allow):
             objection, check_failure = await review.try_followed_check(definition)
             objections += (objection,) if objection else ()
         return replace(
@@ -345,6 +347,9 @@ class RunnerProcess:
             check_failure=check_failure,
             warnings=units.warnings + addresses.warnings,
         )
+
+    def _standbys(self, name: str) -> Standbys:
+        return standbys_of(self._runner.services[name].placement, self._me.nodeid)
 
     def _stored(self, name: str) -> Definition:
         return self._runner.services[name].definition

@@ -2,11 +2,13 @@
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
 from contextlib import contextmanager, suppress
+from functools import partial
 from math import inf
 from typing import Final
 
 import trio
 
+from totemd.ha.core.check_times import Standbys, StartHistory
 from totemd.ha.core.model import PORT_TAKEN, Caveat, Definition, Exposure, ManagedUnit
 from totemd.ha.core.observation import (
     CLEAR,
@@ -23,6 +25,7 @@ from totemd.ha.core.observation import (
 from totemd.ha.core.ports import Purpose
 from totemd.ha.core.service import REASON_LENGTH_MAX
 from totemd.ha.core.states import State
+from totemd.ha.core.templates import Payload, payload_of
 from totemd.ha.host_files import update
 from totemd.ha.runner import checks, escapes
 from totemd.ha.runner.addresses import Network
@@ -36,7 +39,7 @@ from totemd.ha.runner.lifecycle.payloads import PROBE_VALID_S
 from totemd.ha.runner.lifecycle.presence import Leftover, Presence
 from totemd.ha.runner.lifecycle.reading import Reading
 from totemd.ha.runner.lifecycle.stopping import Stopper
-from totemd.ha.runner.monitor import CheckFollower, Findings, HealthCheck
+from totemd.ha.runner.monitor import CheckContext, CheckFollower, Findings, HealthCheck
 from totemd.ha.runner.review import caveats
 from totemd.ha.runner.scope import Scope
 from totemd.ha.runner.unit_group import RECHECK_S, UnitGroup
@@ -75,6 +78,7 @@ class Facilities:
     deadman: Deadman
     changed: Callable[[str], object]
     publish_log: Callable[[str, Sequence[str]], object]
+    standbys: Callable[[str], Standbys]
     log: Callable[[str], object] = print
 
 
@@ -102,7 +106,17 @@ class SystemdWorkload:
             self._presence, self._systemd, self._watch, host.kill, lambda text: host.log(f"service {name}: {text}")
         )
         self._drbd = ServiceWatch(self._drbd_changed, host.log)
-        self._follower = CheckFollower(name, host.nodeid, definition, lambda: host.changed(name))
+        show_output = partial(host.publish_log, name)
+        self._follower = CheckFollower(name, host.nodeid, definition, lambda: host.changed(name), show_output)
+        self._starts = StartHistory()
+        self._check_context = CheckContext(
+            definition=lambda: self._definition,
+            scope=lambda: self._group.scope,
+            standbys=partial(host.standbys, name),
+            history=self._starts,
+            changed=self._group.wake,
+            show_output=show_output,
+        )
         self.guests = Attendant(
             host.nodeid, lambda: self._definition, lambda: self.condition is State.STOPPED, self._guests_changed
         )
@@ -168,12 +182,23 @@ class SystemdWorkload:
     def start(self, token: int) -> None:
         environment = {"TOTEMD_SERVICE": self._name, "TOTEMD_FENCING_TOKEN": str(token)}
         self._has_new_token, self._environment = environment != self._environment, environment
+        self._classify_start()
         self._culprits = ()
         self.condition, self.abandoned = State.STARTING, False
         self.detail = ""
         self._seen = _STARTED
         self._surveyed = ()
         self._activity.cancel()
+
+    def _classify_start(self) -> None:
+        states = self._group.states
+        # A guest that has resumed in a second may need minutes to boot.
+        has_guest = any(payload_of(name) is Payload.GUEST for name in states)
+        was_killed = any(state.ran and state.active == "failed" for state in states.values())
+        if self._has_new_token or has_guest:
+            self._starts.distrust_durations()
+        elif self._culprits or was_killed:
+            self._starts.crashed()
 
     def stop(self, purpose: Purpose) -> None:
         self._stopper.purpose = purpose
@@ -239,9 +264,10 @@ class SystemdWorkload:
         """Take the result of the latest survey."""
         # The warning ends when the owner stops, but it matters for the start that follows.
         if is_standby:
+            self._starts.runs()
             unaccepted = (one for one in caveats if one.id not in self._definition.acknowledged)
             self._taken_port = _first(one.text for one in unaccepted if one.id.partition(":")[0] == PORT_TAKEN)
-        exposure = replace(exposure, qemu_version=self.guests.qemu_version)
+        exposure = replace(exposure, qemu_version=self.guests.qemu_version, exceeded_startup_s=self._starts.exceeded_s)
         if (exposure, caveats) != (self.exposure, self._surveyed):
             self.exposure, self._surveyed = exposure, caveats
             self._group.wake()
@@ -322,6 +348,7 @@ class SystemdWorkload:
             down = (f"{name} is not active" for name in (*findings.failed, *findings.stopped))
             self._blindness = _first([self._blindness, *down])
         self.units = scope.managed
+        self.exposure = replace(self.exposure, exceeded_startup_s=self._starts.exceeded_s)
         found = [
             *(escapes.caveat(name, escapes.OBSERVED) for name in self._group.escaped if not has_watchdog),
             *caveats(scope, has_watchdog=has_watchdog),
@@ -496,7 +523,7 @@ class SystemdWorkload:
                 if check is None or subject != checked:
                     if check is not None:
                         check.cancel_scope.cancel()
-                    check, checked = HealthCheck(lambda: self._definition, self._environment, group.wake), subject
+                    check, checked = HealthCheck(self._check_context, self._environment), subject
                     if not is_down:
                         tasks.start_soon(check.run)
                 returned = pause.update(findings)
@@ -523,8 +550,10 @@ class SystemdWorkload:
             failure = await group.lost_binding(findings)
         waiting = State.STARTING if self.condition is State.STARTING else State.PAUSED
         if failure:
-            if self.condition is not State.FAILED and (logged := culprits[:1] or list(group.states)):
-                self._host.publish_log(self._name, await self._systemd.log(logged))
+            if self.condition is not State.FAILED:
+                logged = culprits[:1] or list(group.states)
+                lines = await self._systemd.log(logged) if logged else ()
+                self._host.publish_log(self._name, (*lines, *checks.output_of(check.failure)))
             self.abandoned = False
             await self._enter(State.FAILED, failure)
         elif findings.stopped and is_overdue:
@@ -538,7 +567,8 @@ class SystemdWorkload:
         elif findings.starting:
             await self._enter(waiting, f"{findings.starting[0]} is starting")
         elif check.is_pending:
-            await self._enter(waiting, self._addresses.interruption or "the service has yet to pass its check")
+            cause = f": {check.last_failure}" if check.last_failure else ""
+            await self._enter(waiting, self._addresses.interruption or f"the service has yet to pass its check{cause}")
         elif self._taken_port:
             await self._enter(waiting, f"the service may yet fail, because {self._taken_port}")
         else:

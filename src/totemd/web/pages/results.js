@@ -22,6 +22,7 @@ export function servicePreview({ changed, preview, warnings }) {
     ...preview.nodes.filter((node) => node.nodeid === preview.adopt).map((node) => `Keeps running on ${node.name}, without a restart`),
     ...byText(preview.nodes, (node) => node.stops.join(", ")).map((line) => `Stops on ${line}`),
     preview.failover,
+    ...(preview.failed_check ?? []),
   ];
   return [
     notice("critical", "Objections of the nodes", preview.refusals),
