@@ -979,6 +979,7 @@ MOVED_NAMES = {
         "ha.admin.defining": "Proposal",
         "ha.admin.requests": "find_service summary",
     },
+    "ha.agents.ocf": {"ha.agents.resource": "METADATA_S OCF_ROOT TIMES_S parse path_of"},
     "ha.core.model": {"ha.core.snapshot": "Snapshot"},
     "ha.core.runner": {"ha.core.reporter": "INVALID_REPORT_S"},
     "ha.core.service": {

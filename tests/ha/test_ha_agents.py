@@ -15,8 +15,9 @@ from unit_models import make_unit
 from totemd.errors import OperatorError
 from totemd.files.reserved import SECRET_LABEL
 from totemd.ha import definitions, programs
-from totemd.ha.agents import ocf, parameters
+from totemd.ha.agents import ocf, parameters, resource
 from totemd.ha.core.model import Resources
+from totemd.ha.core.templates import Precursors
 from totemd.ha.runner.guests import review
 from totemd.ha.runner.scope import Request, resolve
 from totemd.ha.storage import lvm
@@ -28,6 +29,9 @@ echo '<resource-agent><parameters>
 <parameter name="status" required="1"><content type="integer"/></parameter>
 <parameter name="force"><longdesc>Can be "safe".</longdesc><content type="boolean"/></parameter>
 <parameter name="password"/>
+<parameter name="tls1.0"><content type="boolean"/></parameter>
+<parameter name="quiet"><content type="string" default="false"/></parameter>
+<parameter name="mode"><content type="select"><option value="Fast"/></content></parameter>
 </parameters><actions><action name="start" timeout="2m"/></actions></resource-agent>'
 """
 
@@ -38,7 +42,7 @@ def agent(tmp_path, monkeypatch):
     program.parent.mkdir(parents=True)
     program.write_text(AGENT)
     program.chmod(0o755)
-    monkeypatch.setattr(ocf, "OCF_ROOT", tmp_path)
+    monkeypatch.setattr(resource, "OCF_ROOT", tmp_path)
     monkeypatch.setattr(ocf, "RUN", tmp_path / "run")
 
 
@@ -70,36 +74,35 @@ def test_quoted_values_arrive_unchanged(values, end, start):
         ("lab:A\npassword=hush status=1", "one name=value on each line"),
         ("lab:A\npassword=hush\npassword=hush", "line 3: password is set twice"),
         ("lab:A\nstop-timeout=0", "stop-timeout must be a time"),
+        ("lab:A\nvalidate-all=hush", "validate-all must be yes or no"),
     ],
 )
 def test_a_fault_is_named_without_its_value(agent, text, complaint):
     with pytest.raises(OperatorError, match=complaint) as raised:
-        ocf.parse("a", text)
+        resource.parse("a", text)
     assert "hush" not in str(raised.value)
 
 
 def test_times_come_from_the_definition_or_the_agent(agent):
-    found = ocf.parse("a", "ocf:lab:A\nstatus=0 # c\nforce=safe\npassword=#a=b\nstop-timeout=500ms")
+    found = resource.parse("a", "ocf:lab:A\nstatus=0 # c\nforce=safe\npassword=#a=b\nstop-timeout=500ms")
     assert found.values == {"status": "0", "force": "safe", "password": "#a=b"}
-    assert found.times_s == ocf.TIMES_S | {"start-timeout": 120, "stop-timeout": 0.5}
+    assert found.times_s == resource.TIMES_S | {"start-timeout": 120, "stop-timeout": 0.5}
 
 
-@pytest.mark.parametrize("status", [0, 1, 5, 7, 8, 190])
-def test_a_resource_remains_from_its_discovery_until_its_stop_succeeds(agent, monkeypatch, capsys, status):
-    monkeypatch.setattr(definitions, "read", lambda *_, **__: f"lab:A\nstatus={status}\npassword=hush")
-    is_active = status in (0, 8, 190)
-    with pytest.raises(definitions.Unsafe) if status == 1 else nullcontext():
-        assert (ocf.probe("a", False), ocf.remains("a")) == (is_active, "")
-    assert ocf.probe("a", True) == bool(ocf.remains("a")) == is_active
-    monkeypatch.delattr(definitions, "read")
-    if is_active and status:
-        with pytest.raises(OperatorError, match=f"status {status}"):
-            ocf.stop("a")
-        assert ocf.remains("a")
-    else:
-        ocf.stop("a")
-        assert not ocf.remains("a")
-    assert capsys.readouterr().err == "login with ***\n" * is_active
+@pytest.mark.parametrize(
+    ("name", "written", "passed"),
+    [
+        ("force", "Yes", "yes"),
+        ("quiet", "On", "on"),
+        ("mode", "fast", "Fast"),
+        ("password", "Yes", "Yes"),
+        ("tls1.0", "1", "1"),
+        ("trace_ra", "Yes", "yes"),
+        ("trace_dir", "/Trace", "/Trace"),
+    ],
+)
+def test_a_valid_value_arrives_as_the_agent_spells_it(agent, name, written, passed):
+    assert resource.parse("a", f"lab:A\nstatus=0\n{name}={written}").values[name] == passed
 
 
 @pytest.mark.parametrize(("directory", "file"), [(0o755, 0o644), (0o711, 0o640), (0o775, 0o600)])
@@ -126,9 +129,9 @@ def test_a_secret_needs_the_label_that_the_error_prints(agent, monkeypatch, star
     text = b"lab:A\nstatus=0\npassword=hush"
     store(monkeypatch, start + text)
     with pytest.raises(OperatorError, match="API tokens can read") as raised:
-        ocf.read("a")
+        resource.read("a")
     store(monkeypatch, str(raised.value).split("'")[1].encode() + b"\n" + text)
-    assert ocf.read("a").secrets == ["hush"]
+    assert resource.read("a").secrets == ["hush"]
 
 
 @pytest.mark.parametrize("author", ["token ci on ling", ""])
@@ -136,11 +139,10 @@ def test_no_agent_runs_for_a_doubtful_author(agent, monkeypatch, author):
     store(monkeypatch, b"lab:A\nstatus=0", author)
     with monkeypatch.context() as patch:
         patch.delattr(programs, "run")
+        assert "check the definition" in ocf.observe("a", False, Precursors()).evidence
+        assert "check the definition" in ocf.observe("a", True, Precursors()).obstacle
         with pytest.raises(definitions.Unsafe, match="check the definition"):
-            ocf.probe("a", False)
-        assert not ocf.probe("a", True)
-        with pytest.raises(definitions.Unsafe, match="check the definition"):
-            ocf.read("a")
+            resource.read("a")
 
 
 def test_the_released_review_yields_paths_and_texts_of_guests(monkeypatch):

@@ -11,6 +11,7 @@ from totemd.client.errors import Refused
 from totemd.ha.admin.access import Access
 from totemd.ha.core.documents import InvalidDocument, decode, encode
 from totemd.ha.core.model import QEMU_UNIT, UNSTARTABLE, Assessment, Caveat, Inquiry, LogInquiry
+from totemd.ha.core.templates import time_for_agents_s
 from totemd.ha.status import View
 from totemd.ids import NodeId
 from totemd.services.questions.topics import ASSESS, START_RUNNER, TRY_GUESTS, UNIT_LOG, Answer, Failure
@@ -47,7 +48,7 @@ def assessed(
     if starting := sorted(asked.difference(view.present.values())):
         report(f"waiting for {view.label(*starting)} to examine the service")
     data = encode(inquiry) if topic == ASSESS else inquiry.name.encode()
-    answers = _ask(access, topic, data, asked, ANSWER_S)
+    answers = _ask(access, topic, data, asked, ANSWER_S + time_for_agents_s(inquiry.definition.resources.units))
     if not view.names:
         # The quick ones may have exited while the slow ones started.
         start_runners(access, [nodeid for nodeid, one in answers.items() if not one.failure])

@@ -1,154 +1,59 @@
 """The commands of ha-ocf@NAME.service, which runs the OCF resource agent that /agents/NAME.ocf describes.
 
-/run/ha-ocf/NAME exists from before the agent's start until its stop has succeeded. It holds all that the stop needs,
-because the definition may have changed by then, and the store may be down.
+/run/ha-ocf/NAME exists from before the agent's start until its stop is verified. It holds all that the stop needs,
+because the definition may have changed by then, and the store may be down. Release 0.4.0 reads it too, so further
+facts have files of their own:
+
+.NAME.phase      see `Phase`
+.NAME.debris     exists if the probe still failed after the last successful stop
+.NAME.failure    why the unit has failed
+.NAME.unstopped  why the last stop was not believed
 """
 
 import fcntl
 import json
 import os
-import re
 import signal
-import sys
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from functools import lru_cache
 from pathlib import Path
 from queue import Empty, SimpleQueue
-from typing import Final, NamedTuple
+from typing import Final
 
-from totemd.durations import parse_duration
-from totemd.errors import OperatorError, printable
-from totemd.files.reserved import AGENTS
-from totemd.ha import definitions, programs
-from totemd.ha.agents import parameters
-from totemd.ha.host_files import update
+from totemd.errors import OperatorError
+from totemd.files import MOUNTPOINT
+from totemd.files.mount.mountpoint import is_mounted
+from totemd.ha import definitions
+from totemd.ha.agents.resource import TIME_MAX_S, VALIDATE, Resource, check_name, read
+from totemd.ha.agents.verdicts import Outstanding, Phase, Probed, Sight, StopAttempt
+from totemd.ha.core.observation import (
+    CLEAR,
+    Ability,
+    Observation,
+    maybe_present,
+    maybe_unable,
+    present,
+    unable,
+    unlikely,
+)
+from totemd.ha.core.templates import Precursors, instance_of
+from totemd.ha.host_files import ServiceFiles, update
 from totemd.host.service_manager import notify_service_manager
 
-OCF_ROOT: Final = Path("/usr/lib/ocf")
 RUN: Final = Path("/run/ha-ocf")
-TIMES_S: Final = {"start-timeout": 20.0, "stop-timeout": 20.0, "monitor-timeout": 20.0, "monitor-interval": 10.0}
-"""The times that a definition may set, and their defaults if the agent advises none."""
-TIME_MAX_S: Final = 3600.0
-METADATA_S: Final = 20.0
+GLANCE_S: Final = 5.0
+"""The timeout of the questions that precede a stop, which a hung monitor must not hold up."""
+SETTLE_S: Final = 3.0
+"""For how long a probe may still find a resource whose stop has succeeded."""
+UNMONITORED_S: Final = 120.0
+"""For how long a monitor may fail while it lacks the shared files."""
 
-_CHECK_LEVEL: Final = "OCF_CHECK_LEVEL"
-_STOPPED: Final = 7
-_WORKING: Final = (0, 190)
-_ACTIVE: Final = (*_WORKING, 8, 9, 191)
-_UNUSABLE: Final = {
-    2: "invalid parameter",
-    3: "not implemented",
-    4: "no permission",
-    5: "not installed",
-    6: "misconfigured",
-}
-_STATUSES: Final = {**_UNUSABLE, 7: "not running", 8: "promoted", 9: "failed while promoted", 191: "promoted"}
-_WORK_UNPROMOTED: Final = ("heartbeat:db2", "heartbeat:mysql", "heartbeat:pgsql", "heartbeat:SAPInstance")
-"""The meta-data does not tell these from agents whose start yields only a replica."""
-_SECRET: Final = re.compile(r"passw|passphrase|secret|token|credential|(pass|pwd|key)$", re.IGNORECASE)
+_RETRY_S: Final = 0.2
+_ADDRESS_AGENTS: Final = ("heartbeat:IPaddr", "heartbeat:IPaddr2")
 
 
-class Resource(NamedTuple):
-    name: str
-    agent: str
-    values: dict[str, str]
-    times_s: dict[str, float]
-
-    @property
-    def program(self) -> Path:
-        return OCF_ROOT.joinpath("resource.d", *self.agent.split(":"))
-
-    @property
-    def secrets(self) -> list[str]:
-        return [value for name, value in self.values.items() if value and _SECRET.search(name)]
-
-    def call(self, action: str, interval_s: float = 0) -> programs.Outcome:
-        """Run an action. Agents take a monitor without an interval for a probe."""
-        timeout_s = self.times_s.get(f"{action}-timeout", METADATA_S)
-        meta = {"name": action, "timeout": round(timeout_s * 1000), "interval": round(interval_s * 1000)}
-        environment = {
-            # SERVICE_RESULT marks a stop command, which the kill at a deadline spares.
-            **{key: value for key, value in os.environ.items() if key.startswith(("TOTEMD_", "SERVICE_RESULT"))},
-            **{f"OCF_RESKEY_{key}": value for key, value in self.values.items()},
-            **{f"OCF_RESKEY_CRM_meta_{key}": str(value) for key, value in meta.items()},
-            "OCF_ROOT": str(OCF_ROOT),
-            "OCF_RA_VERSION_MAJOR": "1",
-            "OCF_RA_VERSION_MINOR": "1",
-            "OCF_RESOURCE_INSTANCE": self.name,
-            "OCF_RESOURCE_PROVIDER": self.program.parent.name,
-            "OCF_RESOURCE_TYPE": self.program.name,
-            "HA_debug": "0",
-            "HOME": os.path.expanduser("~root"),
-        }
-        if _CHECK_LEVEL in self.values:
-            level = self.values[_CHECK_LEVEL] if interval_s else "0"
-            environment[_CHECK_LEVEL] = environment[f"OCF_RESKEY_{_CHECK_LEVEL}"] = level
-        try:
-            return programs.run([str(self.program), action], timeout_s, environment)
-        except programs.Late as error:
-            return programs.Outcome(-signal.SIGKILL, error.output, f"{error}\n")
-
-    def conclude(self, action: str, done: programs.Outcome) -> None:
-        """Log an action's output, and raise OperatorError if it has failed."""
-        output = done.output + done.errors
-        # The last lines of a failed unit's log are published.
-        for secret in sorted(self.secrets, key=len, reverse=True):
-            output = output.replace(secret, "***")
-        sys.stderr.write(output)
-        if done.status:
-            meaning = _STATUSES.get(done.status, "killed" if done.status < 0 else "error")
-            raise OperatorError(f"the {action} of {self.name} failed with status {done.status} ({meaning})")
-
-
-def path_of(name: str) -> str:
-    return f"{AGENTS}/{name}.ocf"
-
-
-@lru_cache(64)
-def _metadata(agent: str, _changed_at: int) -> parameters.Metadata:
-    return parameters.Metadata(agent, Resource("meta-data", agent, {}, {}).call("meta-data").output)
-
-
-def parse(name: str, text: str) -> Resource:
-    """Check a definition against its agent's meta-data. Raises OperatorError."""
-    path = path_of(name)
-    agent, values = parameters.parse(path, text)
-    if not (match := re.fullmatch(r"(?:ocf::?)?(\w[\w.-]*:\w[\w.-]*)", agent)):
-        raise OperatorError(f"{path}: the first line must be PROVIDER:TYPE, such as heartbeat:IPaddr2")
-    resource = Resource(name, agent := match[1], values, {})
-    if not os.path.isfile(resource.program):
-        raise OperatorError(
-            f"{path}: {resource.program} is not installed; most agents are in the package resource-agents"
-        )
-    metadata = _metadata(agent, resource.program.stat().st_ctime_ns)
-    if "promote" in metadata.actions and agent not in _WORK_UNPROMOTED:
-        raise OperatorError(f"{path}: {agent} needs a promoted role, which ha-ocf@ does not support")
-    for key, default_s in TIMES_S.items():
-        action, _, attribute = key.partition("-")
-        advised_s = min(parse_duration(metadata.actions.get(action, {}).get(attribute, "")) or 0, TIME_MAX_S)
-        resource.times_s[key] = (parse_duration(values.pop(key)) or 0) if key in values else advised_s or default_s
-        if not 0 < resource.times_s[key] <= TIME_MAX_S:
-            raise OperatorError(f"{path}: {key} must be a time of up to 1h, such as 30s")
-    metadata.check(path, {key: value for key, value in values.items() if key != _CHECK_LEVEL})
-    return resource
-
-
-def read(name: str, wait_s: float = 0) -> Resource:
-    """Return a checked definition from the shared files. Raises OperatorError."""
-    _check_name(name)
-    resource = parse(name, definitions.read(path_of(name), wait_s=wait_s, check=definitions.check_author))
-    if resource.secrets:
-        definitions.read(path_of(name), wait_s=wait_s, is_secret=True)
-    return resource
-
-
-def _check_name(name: str) -> None:
-    if not re.fullmatch(r"[A-Za-z0-9][A-Za-z0-9_.-]{0,99}", name):
-        raise OperatorError(
-            f"'{printable(name)}' cannot name a resource: use up to 100 letters, digits, '.', '-' and '_'"
-        )
+# The record in /run
 
 
 def _recorded(name: str) -> Resource | None:
@@ -157,81 +62,255 @@ def _recorded(name: str) -> Resource | None:
     return None
 
 
+def _record(resource: Resource, phase: Phase) -> None:
+    update(_note(resource.name, "phase"), phase)
+    update(RUN / resource.name, json.dumps(resource))
+
+
+def _note(name: str, kind: str) -> Path:
+    return RUN / f".{name}.{kind}"
+
+
+def _phase(name: str) -> Phase:
+    with suppress(FileNotFoundError):
+        return Phase(_note(name, "phase").read_text())
+    return Phase.RUNNING
+
+
+def _is_debris(name: str, probed: Probed) -> bool:
+    return probed is Probed.FAILED and _note(name, "debris").exists()
+
+
+def _forget(name: str) -> None:
+    for kind in ("phase", "debris", "unstopped"):
+        _note(name, kind).unlink(missing_ok=True)
+
+
 @contextmanager
 def _locked(name: str, flags: int = 0) -> Iterator[None]:
     """Agents expect one action at a time."""
-    _check_name(name)
+    check_name(name)
     RUN.mkdir(0o700, exist_ok=True)
-    with (RUN / f".{name}.lock").open("w") as file:
+    with _note(name, "lock").open("w") as file:
         fcntl.flock(file, fcntl.LOCK_EX | flags)
         yield
 
 
-def remains(name: str) -> str:
-    """Describe a resource whose stop has yet to succeed, or return ""."""
-    advice = f"if its stop fails, see `journalctl -t ha-ocf`, or end it by hand and run: rm {RUN / name}"
-    return f"the resource {name} is still active; {advice}" if (RUN / name).is_file() else ""
-
-
-def probe(name: str, adopts: bool) -> bool:
-    """Return whether the agent reports a resource that we have not started. If `adopts`, it then `remains`.
-
-    Without `adopts`, raise Unsafe if the agent cannot tell, or must not be asked.
-    """
+@contextmanager
+def _noting_failure(name: str, kind: str) -> Iterator[None]:
     try:
-        with _locked(name, fcntl.LOCK_NB):
-            if remains(name):
-                return False
-            resource = read(name)
-            status = resource.call("monitor").status
-            if adopts and status in _ACTIVE:
-                update(RUN / name, json.dumps(resource))
+        yield
+    except OperatorError as error:
+        update(_note(name, kind), str(error))
+        raise
+
+
+def last_failure(name: str) -> str:
+    """Return why the unit has failed, or ""."""
+    with suppress(FileNotFoundError):
+        return _note(name, "failure").read_text()
+    return ""
+
+
+def remains(name: str) -> str:
+    """Describe a resource whose stop has yet to be verified, or return ""."""
+    if not (RUN / name).is_file():
+        return ""
+    with suppress(FileNotFoundError):
+        cause = _note(name, "unstopped").read_text()
+        return f"the resource {name} may still be active (once you have ended it, run: rm {RUN / name}): {cause}"
+    return f"the resource {name} is still active"
+
+
+# What the agent needs
+
+
+def _lacks_mount(resource: Resource) -> bool:
+    if is_mounted():
+        return False
+    targets = [os.path.realpath(value) for value in resource.values.values() if value.startswith("/")]
+    return any(f"{MOUNTPOINT}/" in f"{text}/" for text in (*resource.values.values(), *targets))
+
+
+def _wait_for_mount(resource: Resource) -> None:
+    """Outlast a restart of the mount."""
+    deadline = time.monotonic() + definitions.STORE_WAIT_S
+    while _lacks_mount(resource) and time.monotonic() < deadline:
+        time.sleep(_RETRY_S)
+
+
+def _sight(resource: Resource, limit_s: float = TIME_MAX_S) -> tuple[Sight, str]:
+    """Return whether the agent has what it needs, and what it lacks."""
+    if _lacks_mount(resource):
+        return Sight(lacks_mount=True), f"{resource.name} needs {MOUNTPOINT}, which is not mounted"
+    outcome = resource.validate(limit_s)
+    if outcome.status:
+        return Sight(validation=outcome.status), resource.describe_failure(VALIDATE, outcome)
+    return Sight(), ""
+
+
+def _outstanding(precursors: Precursors) -> Outstanding:
+    files = False
+    anything = precursors.has_services
+    subnets = list(precursors.addresses)
+    for unit in precursors.units:
+        earlier = _resource_of(unit)
+        if unit in precursors.disks or (earlier and earlier.agent == "heartbeat:Filesystem"):
+            files = True
+        elif earlier and earlier.agent in _ADDRESS_AGENTS:
+            subnet = f"{earlier.values.get('ip')}/{earlier.values.get('cidr_netmask', '')}"
+            subnets.append(subnet.removesuffix("/"))
+        else:
+            anything = True
+    return Outstanding(files, tuple(subnets), anything)
+
+
+def _resource_of(unit: str) -> Resource | None:
+    instance = instance_of(unit)
+    if instance and instance.kind == "ocf":
+        # That unit reports its own faults.
+        with suppress(OperatorError):
+            return read(instance.name)
+    return None
+
+
+# Observations
+
+
+def look(name: str) -> Observation:
+    """See `Driver.look`."""
+    return present(remains(name))
+
+
+def observe(name: str, adopts: bool, precursors: Precursors) -> Observation:
+    """See `Driver.probe`."""
+    try:
+        # The unit holds the lock for as long as it runs, but then there is a record.
+        while not remains(name):
+            with suppress(BlockingIOError), _locked(name, fcntl.LOCK_NB):
+                if not remains(name):
+                    return _probe(read(name), adopts, precursors)
+            time.sleep(_RETRY_S)
     except definitions.StoreUnavailable:
         raise
-    except (BlockingIOError, OperatorError) as error:
-        if isinstance(error, definitions.Unsafe) and not adopts:
-            raise
-        return False
-    # Many agents are unusable on a standby, which lacks the service's disk.
-    if not adopts and status not in (*_ACTIVE, _STOPPED, *_UNUSABLE):
-        raise definitions.Unsafe(
-            f"{name} may be active, because its monitor fails with status {status}: stop it by hand"
-        )
-    return status in _ACTIVE
+    except definitions.Unsafe as error:
+        # Before the service exists, nothing else tells where the resource runs.
+        return unable(str(error)) if adopts else maybe_present(str(error))
+    except OperatorError as error:
+        return unable(str(error))
+    return look(name)
 
 
-def run(name: str) -> None:
-    """Start and monitor a resource, and stop it at SIGTERM.
+def _probe(resource: Resource, adopts: bool, precursors: Precursors) -> Observation:
+    name = resource.name
+    outcome = resource.call("monitor")
+    probed = Probed.of(outcome.status)
+    if probed.is_active:
+        if adopts:
+            _record(resource, Phase.RUNNING)
+        return present(f"the resource {name} is active")
+    if probed is Probed.STOPPED:
+        _forget(name)
+    failure = resource.describe_failure("probe", outcome)
+    sight, obstacle = _sight(resource)
+    if sight.lacks_mount:
+        return unable(obstacle)
+    if probed is Probed.STOPPED and not sight.is_blind:
+        return CLEAR
+    is_in_doubt = probed in (Probed.FAILED, Probed.SILENT) and sight.validation <= 0
+    complaint = obstacle or failure
+    is_late = probed is Probed.SILENT or sight.validation < 0
+    if not is_late and _outstanding(precursors).may_explain(complaint, " ".join(resource.values.values())):
+        return CLEAR
+    if not is_in_doubt:
+        return maybe_unable(complaint) if sight.validation < 0 else unable(complaint)
+    if _is_debris(name, probed):
+        return unlikely(failure, Ability.UNKNOWN)
+    if adopts and probed is Probed.FAILED and _phase(name) is not Phase.SUSPECTED:
+        # One stop clears what a crash has left, such as a pid file.
+        _record(resource, Phase.SUSPECTED)
+    return maybe_present(f"{name} may be active, because {failure}")
+
+
+# Commands
+
+
+def run(name: str, daemons: Callable[[], set[int]]) -> None:
+    """Start and monitor a resource, and stop it at SIGTERM. `daemons` lists the unit's other processes.
 
     After a failure, the stop is left to the runner, which first stops the units that use the resource.
     """
     definitions.require_service("ocf", name)
     signals = SimpleQueue[int]()
     signal.signal(signal.SIGTERM, lambda number, _: signals.put(number))
-    with _locked(name):
+    with _locked(name), _noting_failure(name, "failure"):
+        _note(name, "failure").unlink(missing_ok=True)
         resource = read(name, definitions.STORE_WAIT_S)
-        if _recorded(name) != resource:
-            _stop(name)
-        # With such a fault the stop would fail too, and each node in turn would be fenced.
-        if (found := resource.call("monitor")).status in _UNUSABLE:
-            resource.conclude("probe", found)
+        _wait_for_mount(resource)
+        is_working = _prepare(resource)
         if signals.empty():
-            update(RUN / name, json.dumps(resource))
-            (RUN / f".{name}.service").write_text(os.environ["TOTEMD_SERVICE"])
-            if found.status not in (*_WORKING, _STOPPED):
-                resource.conclude("stop", resource.call("stop"))
-            if found.status not in _WORKING:
+            _record(resource, Phase.RUNNING if is_working else Phase.STARTING)
+            _note(name, "service").write_text(os.environ["TOTEMD_SERVICE"])
+            if not is_working:
                 resource.conclude("start", resource.call("start"))
-            _monitor(resource, signals)
+            _monitor(resource, signals, daemons)
+            _wait_for_mount(resource)
         _stop(name)
 
 
-def _monitor(resource: Resource, signals: SimpleQueue[int]) -> None:
+def _prepare(resource: Resource) -> bool:
+    """Return whether the resource works already. Otherwise, raise OperatorError unless it is stopped and valid.
+
+    An invalid resource is never started, so it needs no stop, which would fail too and have the host fenced.
+    """
+    name = resource.name
+    former = _recorded(name)
+    if former and (former.agent, former.values) != (resource.agent, resource.values):
+        _stop(name)
+    outcome = resource.call("monitor")
+    probed = Probed.of(outcome.status)
+    if probed is Probed.WORKING:
+        return True
+    if probed is Probed.PROMOTED:
+        _record(resource, Phase.RUNNING)
+    sight, obstacle = _sight(resource)
+    if sight.is_blind:
+        raise OperatorError(obstacle)
+    if probed not in (Probed.STOPPED, Probed.UNUSABLE):
+        if not remains(name):
+            _record(resource, Phase.SUSPECTED)
+        _stop(name)
+        outcome = resource.call("monitor")
+        probed = Probed.of(outcome.status)
+    if probed is not Probed.STOPPED and not _is_debris(name, probed):
+        resource.log(outcome)
+        raise OperatorError(resource.describe_failure("probe", outcome))
+    return False
+
+
+def _monitor(resource: Resource, signals: SimpleQueue[int], daemons: Callable[[], set[int]]) -> None:
+    """Return at SIGTERM. Raise OperatorError when the resource has failed."""
     interval_s = resource.times_s["monitor-interval"]
+    maintenance = ServiceFiles(os.environ["TOTEMD_SERVICE"]).frozen
+    worked_at: float | None = None
     while signals.empty():
-        if (found := resource.call("monitor", interval_s)).status not in _WORKING:
-            resource.conclude("monitor", found)
-        notify_service_manager("READY=1", f"STATUS={'degraded' if found.status else 'running'}")
+        if worked_at is not None and maintenance.exists():
+            notify_service_manager("STATUS=not monitored during maintenance")
+        else:
+            processes = daemons()
+            lacked_mount = _lacks_mount(resource)
+            outcome = resource.call("monitor", interval_s)
+            if Probed.of(outcome.status) is Probed.WORKING:
+                worked_at = time.monotonic()
+                has_daemon = not processes.isdisjoint(daemons())
+                update(_note(resource.name, "phase"), Phase.CONTAINED if has_daemon else Phase.RUNNING)
+                notify_service_manager("READY=1", f"STATUS={'degraded' if outcome.status else 'running'}")
+            else:
+                may_wait = worked_at is not None and time.monotonic() < worked_at + interval_s + UNMONITORED_S
+                awaits_mount = may_wait and (lacked_mount or _lacks_mount(resource))
+                is_suspended = worked_at is not None and maintenance.exists()
+                if not (awaits_mount or is_suspended):
+                    resource.conclude("monitor", outcome)
         with suppress(Empty):
             signals.put(signals.get(timeout=interval_s))
 
@@ -239,7 +318,7 @@ def _monitor(resource: Resource, signals: SimpleQueue[int]) -> None:
 def wait_for_users(name: str) -> None:
     """Let the service's later resources stop first. A kill ends all units at once, and systemd orders only jobs."""
     with suppress(FileNotFoundError):
-        own = RUN / f".{name}.service"
+        own = _note(name, "service")
         for other in RUN.glob(".*.service"):
             is_later = other.stat().st_mtime_ns > own.stat().st_mtime_ns and other.read_text() == own.read_text()
             if is_later and (user := _recorded(other.stem[1:])):
@@ -255,6 +334,46 @@ def stop(name: str) -> None:
 
 
 def _stop(name: str) -> None:
-    if resource := _recorded(name):
-        resource.conclude("stop", resource.call("stop"))
-        (RUN / name).unlink(missing_ok=True)
+    """Raise OperatorError unless the resource is known to be gone."""
+    resource = _recorded(name)
+    if resource is None:
+        return
+    phase = _phase(name)
+    with _noting_failure(name, "unstopped"):
+        attempt, doubt = _try_stop(resource)
+        if not attempt.is_conclusive(phase, had_debris=_note(name, "debris").exists()):
+            raise OperatorError(doubt)
+    (RUN / name).unlink(missing_ok=True)
+    _forget(name)
+    if attempt.leaves_debris:
+        _note(name, "debris").touch()
+    elif phase is Phase.SUSPECTED and attempt.probed_after is not Probed.STOPPED:
+        # A suspicion that outlasts its stop must not lead to the next.
+        update(_note(name, "phase"), phase)
+
+
+def _try_stop(resource: Resource) -> tuple[StopAttempt, str]:
+    """Run the stop. Return the evidence, and what to say if that is not enough."""
+    # An agent that needs longer gets its time at the next attempt.
+    limit_s = TIME_MAX_S if _note(resource.name, "unstopped").exists() else GLANCE_S
+    sight_before, obstacle_before = _sight(resource, limit_s)
+    probed_before = None
+    if sight_before.is_blind:
+        probed_before = Probed.of(resource.call("monitor", limit_s=limit_s).status)
+    stopped = resource.call("stop")
+    resource.log(stopped)
+    has_succeeded = stopped.status == 0
+    sight_after, obstacle_after = _sight(resource)
+    deadline = time.monotonic() + SETTLE_S
+    probe = resource.call("monitor")
+    while has_succeeded and Probed.of(probe.status).is_active and time.monotonic() < deadline:
+        time.sleep(_RETRY_S)
+        sight_after, obstacle_after = _sight(resource)
+        probe = resource.call("monitor")
+    attempt = StopAttempt(sight_before, probed_before, has_succeeded, sight_after, Probed.of(probe.status))
+    if not has_succeeded:
+        return attempt, resource.describe_failure("stop", stopped)
+    if attempt.probed_after.is_active:
+        return attempt, "its agent still finds it after the stop"
+    cause = obstacle_after or obstacle_before or resource.describe_failure("probe", probe)
+    return attempt, f"its stop cannot be verified, because {cause}"

@@ -12,7 +12,7 @@ from xml.etree import ElementTree
 from totemd.errors import OperatorError
 from totemd.written import normalized
 
-_SETTING: Final = re.compile(r"([A-Za-z_][A-Za-z0-9_-]*)\s*=(.*)")
+_SETTING: Final = re.compile(r"([A-Za-z_][A-Za-z0-9_.-]*)\s*=(.*)")
 _QUOTED: Final = re.compile(r"""(?:"([^"]*)"|'([^']*)')(?:\s+#.*)?""")
 _COMMENT: Final = re.compile(r"\s#.*")
 _BOOLEANS: Final = ("true", "false", "yes", "no", "on", "off", "1", "0")
@@ -83,6 +83,17 @@ class Metadata:
             is_needed = one.get("required") == "1" and not (is_former or self._content(name).get("default"))
             if is_needed and given.isdisjoint((name, one.get("obsoletes"))):
                 raise OperatorError(f"{path}: {self._agent} needs a line {name}=VALUE")
+
+    def spelled(self, name: str, value: str) -> str:
+        """Return a checked value in the case that the agent expects. Most take `Yes` for false."""
+        content = self._content(name)
+        default = content.get("default", "")
+        known = [option.get("value", "") for option in content.iter("option")]
+        if content.get("type") == "boolean" or default in _BOOLEANS:
+            known += [default, *_BOOLEANS]
+        if value in known:
+            return value
+        return next((word for word in known if word.lower() == value.lower()), value)
 
     def _content(self, name: str) -> ElementTree.Element:
         return next(self._parameters[name].iter("content"), ElementTree.Element("content"))

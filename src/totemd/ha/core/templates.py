@@ -1,6 +1,7 @@
 """Our unit templates, ha-KIND@NAME.service. `runner.lifecycle.drivers` has the code that examines their instances."""
 
 import re
+from collections.abc import Iterable
 from enum import Enum, auto
 from typing import Final, NamedTuple
 
@@ -24,6 +25,19 @@ TEMPLATES: Final = {
     "lvm": Payload.DEVICE,
     "ocf": Payload.FOREIGN,
 }
+AGENTS_S: Final = 240.0
+"""How much longer an inquiry may take if it runs agents, each of which has its own timeouts."""
+
+
+class Precursors(NamedTuple):
+    """What is not there now, but would be by the time an instance starts."""
+
+    units: tuple[str, ...] = ()
+    disks: tuple[str, ...] = ()
+    """Those of the units that only bring files."""
+    addresses: tuple[str, ...] = ()
+    has_services: bool = False
+    """Whether the service starts after others."""
 
 
 class Instance(NamedTuple):
@@ -45,6 +59,11 @@ def instance_of(unit: str) -> Instance | None:
 def payload_of(unit: str) -> Payload | None:
     instance = instance_of(unit)
     return TEMPLATES[instance.kind] if instance else None
+
+
+def time_for_agents_s(units: Iterable[str]) -> float:
+    """Return what to add to the time limits of an inquiry about these units."""
+    return AGENTS_S if Payload.FOREIGN in map(payload_of, units) else 0.0
 
 
 def cleanup_of(unit: str) -> str:

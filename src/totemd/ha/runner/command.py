@@ -17,6 +17,7 @@ from totemd.ha.host_files import RESTART_SOCKET, RUN
 from totemd.ha.runner import cgroups
 from totemd.ha.runner.deadman import Deadman, kill_services
 from totemd.ha.runner.watchdog import DEVICE, Watchdog
+from totemd.host.processes import cgroup_processes
 from totemd.host.service_manager import notify_service_manager
 from totemd.presentation.terminal.command_line import EXIT_ERROR, Help, Parser, WrongUsage, prepare_streams
 
@@ -161,17 +162,26 @@ def _drbd(action: str, name: str) -> int:
 
 
 def _run_agent(action: str, instance: str) -> None:
+    unit = f"ha-ocf@{instance}.service"
     if action == "ended":
         if os.environ.get("EXIT_CODE") not in ("killed", "dumped"):
             return
         # A start that has lost its parent must not outlast the stop.
-        for cgroup in cgroups.find([f"ha-ocf@{instance}.service"]):
+        for cgroup in cgroups.find([unit]):
             cgroups.kill_each(cgroup)
     from totemd.ha.agents import ocf
 
+    name = unescape(instance)
+    if action == "start":
+        ocf.run(name, lambda: _other_processes(unit))
+        return
     if action == "ended":
-        ocf.wait_for_users(unescape(instance))
-    (ocf.run if action == "start" else ocf.stop)(unescape(instance))
+        ocf.wait_for_users(name)
+    ocf.stop(name)
+
+
+def _other_processes(unit: str) -> set[int]:
+    return {pid for cgroup in cgroups.find([unit]) for pid in cgroup_processes(cgroup)} - {os.getpid()}
 
 
 def _announce_restart() -> None:

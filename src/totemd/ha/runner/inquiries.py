@@ -27,6 +27,7 @@ from totemd.ha.core.model import (
     LogAnswer,
     LogInquiry,
 )
+from totemd.ha.core.templates import AGENTS_S, time_for_agents_s
 from totemd.ha.logs import encode_log, log_steps
 from totemd.ha.runner.file_inquiries import FileInquiries, ignoring
 from totemd.ids import NodeId
@@ -35,7 +36,7 @@ from totemd.services.questions.topics import ASSESS, START_RUNNER, TRY_GUESTS, U
 ASSESS_S: Final = 25.0
 ASSESSMENTS_MAX: Final = 16
 """The number of inquiries of one topic that are examined at once."""
-QUEUED_S: Final = 60.0
+QUEUED_S: Final = 60.0 + AGENTS_S
 """No command waits longer for an answer."""
 RETRY_S: Final = 0.5
 
@@ -145,13 +146,14 @@ class Inquiries:
             return await (self._look_up_log(question) if topic == UNIT_LOG else self._try_service(topic, question))
 
     async def _try_service(self, topic: str, question: bytes) -> bytes:
-        cause = f"it took more than {ASSESS_S:g} s"
         try:
             if topic == TRY_GUESTS:
                 inquiry = Inquiry(question.decode(), self._stored(question.decode()))
             else:
                 inquiry = decode(Inquiry, question)
-            with anyio.move_on_after(ASSESS_S):
+            limit_s = ASSESS_S + time_for_agents_s(inquiry.definition.resources.units)
+            cause = f"it took more than {limit_s:g} s"
+            with anyio.move_on_after(limit_s):
                 return encode(await self._assess(inquiry.name, inquiry.definition))
         except Exception as error:
             # A question must never end the runner, whose services would be killed.

@@ -10,6 +10,7 @@ import trio
 from totemd.errors import OperatorError
 from totemd.ha.core.model import ASKS_ITSELF, ESCAPES, MOUNT, Assessment, Caveat, Definition, Supervision
 from totemd.ha.core.observation import Observation, combine
+from totemd.ha.core.templates import time_for_agents_s
 from totemd.ha.definitions import StoreUnavailable
 from totemd.ha.mounts import table
 from totemd.ha.runner import cgroups, escapes
@@ -72,11 +73,12 @@ async def assess(inventory: Inventory, name: str, definition: Definition) -> Ass
     # A device that is active on several nodes does not tell where the service runs.
     devices = {unit.name for unit in members if unit.is_device} - active
     probed: dict[str, Observation] = {}
+    limit_s = PROBE_S + time_for_agents_s(definition.resources.units)
     try:
-        with trio.fail_after(PROBE_S), suppress(StoreUnavailable):
-            probed = await drivers.probe(scope, active, adopts=False)
+        with trio.fail_after(limit_s), suppress(StoreUnavailable):
+            probed = await drivers.probe(scope, definition, active, adopts=False)
     except trio.TooSlowError:
-        objections.append(f"a resource may be active, because the agents took over {PROBE_S:g} s to tell")
+        objections.append(f"a resource may be active, because the agents took over {limit_s:g} s to tell")
     for unit_name, seen in (*drivers.look(scope.members).items(), *probed.items()):
         if seen.is_present:
             active.add(unit_name)

@@ -16,6 +16,7 @@ from totemd.ha.core.observation import (
 )
 from totemd.ha.runner import cgroups, escapes
 from totemd.ha.runner.bus import SILENCE_MAX_S, SILENT, Silent
+from totemd.ha.runner.lifecycle import drivers
 from totemd.ha.runner.lifecycle.payloads import Payloads
 from totemd.ha.runner.monitor import Findings
 from totemd.ha.runner.scope import Role, Scope
@@ -120,6 +121,8 @@ class UnitGroup:
         if state.is_up:
             return f"{name} has no process left"
         with suppress(OSError):
+            if reason := drivers.last_failure(name):
+                return f"{name} failed: {reason}"
             result = await self._systemd.get(name, name.rpartition(".")[2].capitalize(), "Result")
         cause = state.job_failure if result == "success" else result
         return f"{name} failed ({cause})" if cause else f"{name} is not active"

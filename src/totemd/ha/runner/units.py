@@ -30,6 +30,7 @@ _VITAL: Final = {
 _ON_DEMAND: Final = re.compile(
     r"systemd-[^@]*$|(modprobe|user|user-runtime-dir|blockdev|systemd-journald[a-z-]*)@|lvm2-|(proc|sys|dev)-.*mount$"
     r"|.*rpc_pipefs\.|(rpcbind|rpc-statd|rpc-gssd|iscsid|multipathd|dlm|polkit|docker|containerd|libvirtd)\."
+    r"|resource-agents-deps\."
 )
 
 

@@ -416,9 +416,9 @@ class SystemdWorkload:
     async def _stand_by(self) -> None:
         """Watch a service that this process has not started, or could not stop."""
         if self.condition is State.UNKNOWN:
-            await self._group.payloads.probe()
+            await self._group.payloads.probe(self._definition)
         async with trio.open_nursery() as tasks:
-            tasks.start_soon(self._group.payloads.keep_probing)
+            tasks.start_soon(self._group.payloads.keep_probing, lambda: self._definition)
             while True:
                 await self._look()
 

@@ -1,13 +1,14 @@
 """Examines the instances of our unit templates, for what systemd cannot know about them."""
 
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from functools import lru_cache, partial
 from typing import Final
 
 from totemd.errors import OperatorError
-from totemd.ha.agents import ocf
-from totemd.ha.core.observation import Observation, maybe_present, present
-from totemd.ha.core.templates import Instance, Payload, instance_of, payload_of
+from totemd.ha.agents import ocf, resource
+from totemd.ha.core.model import Definition
+from totemd.ha.core.observation import Observation
+from totemd.ha.core.templates import Instance, Payload, Precursors, instance_of, payload_of
 from totemd.ha.definitions import StoreUnavailable, Unsafe
 from totemd.ha.runner.guests import definition
 from totemd.ha.runner.guests import review as guests
@@ -32,11 +33,10 @@ class Driver:
 
     A template with this needs ha-KIND-cleanup@.service, which ends such a payload.
     """
-    probe: Callable[[str, bool, Sequence[str]], Observation] | None = None
+    probe: Callable[[str, bool, Precursors], Observation] | None = None
     """Observes a payload that the runner has not started, by slower means. Runs in a thread.
 
-    With True, `look` must from then on show what was present. The last argument lists the service's own mounts,
-    devices and agents that start earlier and are not active: what may lie on them is no obstacle.
+    With True, `look` must from then on show what was present. What the precursors may bring is no obstacle.
     Raises OSError or StoreUnavailable if it lacks the means to ask.
     """
     subject: Callable[[str], str] = str
@@ -45,18 +45,13 @@ class Driver:
     """Identifies a disk that all nodes must share. Runs in a thread."""
     review_s: float = 60.0
     """For how long the periodic audit reuses a review."""
-
-
-def _probe_agent(name: str, adopts: bool, _absent_storage: Sequence[str]) -> Observation:
-    try:
-        return present(f"the resource {name} is active" if ocf.probe(name, adopts) else "")
-    except Unsafe as error:
-        return maybe_present(str(error))
+    last_failure: Callable[[str], str] | None = None
+    """Says why the unit has failed, or returns "". Must not block."""
 
 
 DRIVERS: Final[Mapping[str, Driver]] = {
     "lvm": Driver(lvm.review, lvm.look, identity=lvm.identity),
-    "ocf": Driver(ocf.read, lambda name: present(ocf.remains(name)), _probe_agent, ocf.path_of, review_s=1.0),
+    "ocf": Driver(resource.read, ocf.look, ocf.observe, resource.path_of, review_s=1.0, last_failure=ocf.last_failure),
     **{
         kind: Driver(partial(guests.review, kind), subject=partial(definition.path_of, kind), review_s=1.0)
         for kind in guests.PARSERS
@@ -116,17 +111,32 @@ def look(units: Iterable[str]) -> dict[str, Observation]:
     return {unit: driver.look(instance.name) for unit, instance, driver in _instances(units) if driver.look}
 
 
-async def probe(scope: Scope, active: Collection[str], *, adopts: bool) -> dict[str, Observation]:
+def last_failure(unit: str) -> str:
+    """Return why a unit has failed, if its driver knows. Raises OSError."""
+    for _, instance, driver in _instances([unit]):
+        if driver.last_failure:
+            return driver.last_failure(instance.name)
+    return ""
+
+
+async def probe(
+    scope: Scope, definition: Definition, active: Collection[str], *, adopts: bool
+) -> dict[str, Observation]:
     """Observe the payloads by slower means. `active` has the units that are up. Raises OSError and StoreUnavailable."""
     observations = {}
     for unit, instance, driver in _instances(scope.members):
         if driver.probe is not None:
-            absent = [name for name in _storage_below(scope, unit) if name not in active]
+            absent = _precursors(scope, definition, unit, active)
             observations[unit] = await in_thread(driver.probe, instance.name, adopts, absent, abandon_on_cancel=True)
     return observations
 
 
-def _storage_below(scope: Scope, unit: str) -> list[str]:
-    """Return the members that start before `unit` and may bring its files. An agent can be a file system too."""
-    earlier = scope.started_before([unit]) | scope.reach([unit], lambda member: member.pulls)
-    return sorted(name for name in earlier - {unit} if name in scope.storage or payload_of(name) is Payload.FOREIGN)
+def _precursors(scope: Scope, definition: Definition, unit: str, active: Collection[str]) -> Precursors:
+    earlier = scope.started_before([unit]) | scope.reach([unit], lambda member: (*member.pulls, *member.after))
+    absent = tuple(sorted(earlier - {unit, *active}))
+    return Precursors(
+        units=absent,
+        disks=tuple(name for name in absent if name in scope.storage and payload_of(name) is not Payload.FOREIGN),
+        addresses=() if definition.address_last else definition.resources.addresses,
+        has_services=bool(definition.after),
+    )

@@ -6,6 +6,7 @@ from typing import Final
 
 import trio
 
+from totemd.ha.core.model import Definition
 from totemd.ha.core.observation import CLEAR, UNEXAMINED, Observation, combine, unseen
 from totemd.ha.core.templates import Payload, cleanup_of, payload_of
 from totemd.ha.definitions import StoreUnavailable
@@ -57,22 +58,22 @@ class Payloads:
         """Take a verified stop for the latest result."""
         self.probed.renew(CLEAR, PROBE_VALID_S if self.units else inf)
 
-    async def keep_probing(self) -> None:
+    async def keep_probing(self, definition: Callable[[], Definition]) -> None:
         """Probe until cancelled."""
         while True:
             self._rescoped = trio.Event()
-            await self.probe()
+            await self.probe(definition())
             with trio.move_on_after(max(self._probe_at - clock(), 0) if self.units else inf):
                 await self._rescoped.wait()
 
-    async def probe(self) -> None:
+    async def probe(self, definition: Definition) -> None:
         """Look for payloads that someone else has started, and for what would keep them from starting, if due."""
         units = self.units
         if not units or clock() < self._probe_at:
             return
         self._probe_at = clock() + REPROBE_S
         try:
-            results = await drivers.probe(self._scope, (), adopts=True)
+            results = await drivers.probe(self._scope, definition, (), adopts=True)
         except (OSError, MemoryError, StoreUnavailable) as error:
             self._probe_error = f"its resources cannot be probed: {error}"
             if self.probed.observation == UNEXAMINED:

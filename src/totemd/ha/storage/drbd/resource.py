@@ -4,7 +4,7 @@ import fcntl
 import os
 import re
 import time
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
@@ -12,6 +12,7 @@ from typing import Final
 from totemd.errors import OperatorError, printable
 from totemd.ha import programs
 from totemd.ha.core.observation import Observation, present
+from totemd.ha.core.templates import Precursors
 from totemd.ha.storage.drbd import core
 from totemd.ha.storage.drbd.core import Connection, Disk, Generation, Look, Role, Volume
 from totemd.record import replace
@@ -194,7 +195,7 @@ def probe(name: str, _adopts: bool) -> bool:
     return bool(remains(name))
 
 
-def observe(name: str, adopts: bool, _absent_storage: Sequence[str]) -> Observation:
+def observe(name: str, adopts: bool, _precursors: Precursors) -> Observation:
     probe(name, adopts)
     return look(name)
 

@@ -1,0 +1,156 @@
+"""What the answers of a resource agent prove. No IO.
+
+The exit statuses are those of the OCF Resource Agent API 1.1. An agent that lacks its files or programs is "blind":
+it commonly answers a stop with "done" and a probe with "not running", whatever runs. Only validate-all admits that.
+"""
+
+import re
+from enum import Enum, StrEnum, auto
+from ipaddress import ip_address, ip_network
+from typing import Final
+
+from totemd.record import record
+
+UNIMPLEMENTED: Final = 3
+MEANINGS: Final = {
+    2: "invalid parameter",
+    UNIMPLEMENTED: "not implemented",
+    4: "no permission",
+    5: "not installed",
+    6: "misconfigured",
+    7: "not running",
+    8: "promoted",
+    9: "failed while promoted",
+    191: "promoted",
+}
+
+_MISSING_PROGRAM: Final = re.compile(r"find command: (?:/usr/|/s?bin/|[^/])|: required binary not installed")
+"""How the agents' shell library reports a program that a package installs."""
+
+
+class Probed(Enum):
+    """What a monitor says."""
+
+    WORKING = auto()
+    PROMOTED = auto()
+    FAILED = auto()
+    """Crashed or hung, and so perhaps active."""
+    SILENT = auto()
+    """The monitor was killed."""
+    UNUSABLE = auto()
+    STOPPED = auto()
+
+    @classmethod
+    def of(cls, status: int) -> "Probed":
+        if status in (0, 190):
+            return cls.WORKING
+        if status in (8, 9, 191):
+            return cls.PROMOTED
+        if status == 7:
+            return cls.STOPPED
+        if status in (2, 3, 4, 5, 6):
+            return cls.UNUSABLE
+        return cls.SILENT if status < 0 else cls.FAILED
+
+    @property
+    def is_active(self) -> bool:
+        return self in (Probed.WORKING, Probed.PROMOTED)
+
+
+class Phase(StrEnum):
+    """How far a resource is known to have come on this host. The values are stored."""
+
+    SUSPECTED = "suspected"
+    """We have not started it, but its probe fails."""
+    STARTING = "starting"
+    """Its start has begun, and no monitor has seen it yet."""
+    RUNNING = "running"
+    CONTAINED = "contained"
+    """It runs as a daemon in its unit's cgroup, which the runner empties and checks after the stop."""
+
+
+@record
+class Sight:
+    """Whether an agent has what it needs."""
+
+    lacks_mount: bool = False
+    """Whether a parameter leads into the shared files, which are not mounted."""
+    validation: int = 0
+    """The status of validate-all."""
+
+    @property
+    def is_blind(self) -> bool:
+        return self.lacks_mount or self.validation != 0
+
+
+@record
+class StopAttempt:
+    """The answers around a stop, in their order.
+
+    So an outage of the agent's files that spans both the stop and the last probe shows in `sight_after`.
+    """
+
+    sight_before: Sight
+    probed_before: Probed | None
+    """Asked only of a blind agent."""
+    has_succeeded: bool
+    sight_after: Sight
+    probed_after: Probed
+
+    @property
+    def could_see(self) -> bool:
+        """Whether the agent's answers were about the real resource."""
+        if self.sight_before != self.sight_after:
+            return False
+        has_noticed_resource = self.probed_before in (Probed.WORKING, Probed.PROMOTED, Probed.FAILED)
+        return has_noticed_resource or not self.sight_before.is_blind
+
+    @property
+    def leaves_debris(self) -> bool:
+        """Whether the probe fails although the stop has worked, as it does for a stale pid file."""
+        return self.has_succeeded and self.could_see and self.probed_after is Probed.FAILED
+
+    def is_conclusive(self, phase: Phase, *, had_debris: bool) -> bool:
+        """Return whether this host has nothing left to end. `had_debris` is about the time before the start."""
+        if self.probed_after.is_active:
+            return False
+        if phase is Phase.SUSPECTED:
+            # Later probes report the doubt. Fencing would not cure a monitor that always fails.
+            return True
+        if phase is Phase.CONTAINED:
+            return self.has_succeeded
+        if not self.could_see:
+            return False
+        is_stopped = self.probed_after is Probed.STOPPED
+        if phase is Phase.STARTING:
+            # The mistake that has failed the start often fails one of these too.
+            return self.has_succeeded or is_stopped
+        assert phase is Phase.RUNNING
+        return (self.has_succeeded and is_stopped) or (had_debris and self.leaves_debris)
+
+
+@record
+class Outstanding:
+    """What a standby lacks, but would have by the time of the resource's start."""
+
+    files: bool = False
+    subnets: tuple[str, ...] = ()
+    anything: bool = False
+
+    def may_explain(self, complaint: str, parameters: str) -> bool:
+        """Return whether an agent with these parameter values may be content once it has all that."""
+        if _MISSING_PROGRAM.search(complaint):
+            return False
+        text = f"{complaint} {parameters}"
+        names_path = re.search(r"(?<![\w:])/\w", text) is not None
+        if self.anything or (self.files and names_path):
+            return True
+        words = re.findall(r"\d+(?:\.\d+){3}|[0-9a-fA-F]*:[0-9a-fA-F]*:[0-9a-fA-F:]+", text)
+        return any(_is_within(word, subnet) for word in words for subnet in self.subnets)
+
+
+def _is_within(address: str, subnet: str) -> bool:
+    try:
+        return ip_address(address) in ip_network(subnet, strict=False)
+    except ValueError:
+        return False

@@ -1,0 +1,293 @@
+"""What ha-ocf@ concludes from an agent's answers. The agent is a model, with the habits of Debian's."""
+
+import json
+import signal
+
+import pytest
+
+from totemd.errors import OperatorError
+from totemd.ha import definitions, host_files, programs
+from totemd.ha.agents import ocf, resource
+from totemd.ha.core.observation import CLEAR, Ability, Activity
+from totemd.ha.core.templates import Precursors
+
+METADATA = """<resource-agent><parameters>
+<parameter name="config"/><parameter name="password"/><parameter name="ip"/><parameter name="cidr_netmask"/>
+</parameters><actions><action name="validate-all"/></actions></resource-agent>"""
+SHARED_CONFIG = "config=/etc/totemd/shared/vm.xml"
+DISK = Precursors(units=("srv.mount",), disks=("srv.mount",))
+ADDRESS = Precursors(addresses=("192.0.2.11/24",))
+
+
+class Agent:
+    """Without its files, it calls the resource stopped, as VirtualDomain does."""
+
+    def __init__(self):
+        self.lines = ""
+        self.is_active = False
+        self.has_files = True
+        self.is_mounted = True
+        self.reason = "no login with hush"
+        self.statuses = {}
+        """Actions that do nothing but end with this status."""
+        self.calls = []
+        self.before = lambda action: None
+        self.monitors = 1
+        """The unit gets SIGTERM after so many."""
+
+    def definition(self, path, **_):
+        others = {
+            "/agents/disk.ocf": "heartbeat:Filesystem",
+            "/agents/vip.ocf": "heartbeat:IPaddr2\nip=192.0.2.11\ncidr_netmask=24",
+        }
+        return others.get(path, f"heartbeat:A\npassword=hush\nmonitor-interval=1ms\n{self.lines}")
+
+    def run(self, words, _timeout_s, environment):
+        action = words[1]
+        if action == "meta-data":
+            return programs.Outcome(0, METADATA, "")
+        if action == "monitor" and environment["OCF_RESKEY_CRM_meta_interval"] == "0":
+            action = "probe"
+        assert (environment.get("OCF_CHECK_LEVEL") == "10") == (action == "validate-all")
+        self.before(action)
+        self.calls.append(action)
+        if action == "monitor" and self.calls.count(action) >= self.monitors:
+            signal.raise_signal(signal.SIGTERM)
+        return programs.Outcome(self._status(action), "", f"ocf-exit-reason:{self.reason}\nocf-exit-reason:general\n")
+
+    def _status(self, action):
+        if action in self.statuses:
+            return self.statuses[action]
+        if not self.has_files:
+            return {"stop": 0, "probe": 7, "monitor": 1}.get(action, 5)
+        if action in ("start", "stop"):
+            self.is_active = action == "start"
+        return 7 if action in ("probe", "monitor") and not self.is_active else 0
+
+
+@pytest.fixture
+def agent(tmp_path, monkeypatch):
+    agent = Agent()
+    (tmp_path / "resource.d/heartbeat").mkdir(parents=True)
+    for name in ("A", "Filesystem", "IPaddr2"):
+        (tmp_path / "resource.d/heartbeat" / name).touch()
+    monkeypatch.setenv("TOTEMD_SERVICE", "web")
+    monkeypatch.setattr(resource, "OCF_ROOT", tmp_path)
+    monkeypatch.setattr(host_files, "RUN", tmp_path)
+    monkeypatch.setattr(ocf, "RUN", tmp_path / "run")
+    monkeypatch.setattr(ocf, "SETTLE_S", 0)
+    monkeypatch.setattr(ocf, "is_mounted", lambda: agent.is_mounted)
+    monkeypatch.setattr(definitions, "STORE_WAIT_S", 0)
+    monkeypatch.setattr(definitions, "read", agent.definition)
+    monkeypatch.setattr(programs, "run", agent.run)
+    handler = signal.getsignal(signal.SIGTERM)
+    yield agent
+    signal.signal(signal.SIGTERM, handler)
+
+
+def observe(*, adopts=True):
+    return ocf.observe("a", adopts, Precursors())
+
+
+def adopt(agent):
+    agent.is_active = True
+    assert observe().is_present
+    agent.calls.clear()
+
+
+def is_stop_believed():
+    try:
+        ocf.stop("a")
+    except OperatorError:
+        assert ocf.look("a").is_present
+        return False
+    assert ocf.look("a") == CLEAR
+    return True
+
+
+@pytest.mark.parametrize(
+    ("probe", "validation", "activity", "ability"),
+    [
+        *((status, 5, Activity.PRESENT, Ability.ABLE) for status in (0, 8, 9, 190, 191)),
+        *((status, 0, Activity.ABSENT, Ability.UNABLE) for status in (2, 3, 4, 5, 6)),
+        *((7, status, Activity.ABSENT, Ability.UNABLE) for status in (1, 2, 4, 5, 6)),
+        (7, 0, Activity.ABSENT, Ability.ABLE),
+        (7, 3, Activity.ABSENT, Ability.ABLE),
+        (7, -9, Activity.ABSENT, Ability.UNKNOWN),
+        (1, 0, Activity.UNKNOWN, Ability.ABLE),
+        (-9, -9, Activity.UNKNOWN, Ability.ABLE),
+        (1, 1, Activity.ABSENT, Ability.UNABLE),
+    ],
+)
+def test_a_standby_reports_both_answers(agent, probe, validation, activity, ability):
+    agent.statuses = {"probe": probe, "validate-all": validation}
+    seen = observe(adopts=False)
+    assert (seen.activity, seen.ability) == (activity, ability)
+    assert ocf.look("a") == CLEAR
+
+
+@pytest.mark.parametrize(
+    ("precursors", "reason", "is_ready"),
+    [
+        (Precursors(), "no file /srv/db", False),
+        (DISK, "no file /srv/db", True),
+        (DISK, "Setup problem: couldn't find command: /srv/bin/pg_ctl", True),
+        (DISK, "Setup problem: couldn't find command: /usr/bin/pg_ctl", False),
+        (DISK, "no device eth1 for 198.51.100.0/24", False),
+        (ADDRESS, "no gateway 192.0.2.1.", True),
+        (ADDRESS, "no gateway 198.51.100.1 at 12:00:00", False),
+        (ADDRESS, "no file /srv/db", False),
+        (Precursors(addresses=("2001:db8::1/64",)), "not serving [2001:db8::1]", True),
+        (Precursors(units=("ha-ocf@disk.service",)), "no file /srv/db", True),
+        (Precursors(units=("ha-ocf@vip.service",)), "no gateway 192.0.2.1", True),
+        (Precursors(units=("ha-ocf@disk.service", "ha-ocf@vip.service")), "no device eth1", False),
+        (Precursors(units=("bridge.service",)), "no device br0", True),
+        (Precursors(has_services=True), "no database", True),
+        (Precursors(has_services=True), "virsh: required binary not installed", False),
+    ],
+)
+def test_a_standby_may_lack_only_what_the_service_brings(agent, precursors, reason, is_ready):
+    agent.has_files = False
+    agent.reason = reason
+    assert (ocf.observe("a", True, precursors) == CLEAR) == is_ready
+
+
+def test_neither_a_hang_nor_a_missing_mount_is_excused(agent, tmp_path):
+    (tmp_path / "link").symlink_to("/etc/totemd/shared/vm.xml")
+    agent.lines = f"config={tmp_path}/link"
+    agent.statuses = {"probe": -9}
+    assert ocf.observe("a", True, DISK).activity is Activity.UNKNOWN
+    agent.statuses = {}
+    agent.is_mounted = False
+    assert "not mounted" in ocf.observe("a", True, DISK).veto
+
+
+def test_a_failing_probe_leads_to_one_stop_and_no_fencing(agent):
+    for _ in range(2):
+        agent.statuses = {"probe": 1, "stop": 1}
+        observe()
+        assert ocf.look("a").is_present
+        assert is_stop_believed()
+        assert observe().activity is Activity.UNKNOWN
+        assert ocf.look("a") == CLEAR
+        agent.statuses = {}
+        assert observe() == CLEAR
+
+
+def test_a_pid_file_that_outlasts_the_stop_holds_up_no_node(agent):
+    agent.statuses = {"probe": 1}
+    ocf.run("a", set)
+    assert [action for action in agent.calls if action.startswith("st")] == ["stop", "start", "stop"]
+    seen = observe()
+    assert seen.is_absent
+    assert seen.obstacle
+    assert not seen.veto
+
+
+@pytest.mark.parametrize("statuses", [{"validate-all": 5}, {"probe": 6}, {"probe": 1}])
+def test_a_mistake_is_not_started_and_leaves_nothing_to_stop(agent, capsys, statuses):
+    agent.statuses = statuses | {"stop": 1}
+    with pytest.raises(OperatorError):
+        ocf.run("a", set)
+    assert "start" not in agent.calls
+    assert ocf.look("a") == CLEAR
+    assert ocf.last_failure("a").endswith("): no login with ***")
+    assert "hush" not in capsys.readouterr().err
+    agent.statuses = {}
+    ocf.run("a", set)
+    assert not ocf.last_failure("a")
+
+
+def test_a_faulty_validation_can_be_turned_off(agent):
+    agent.lines = "validate-all=no"
+    ocf.run("a", set)
+    assert agent.calls == ["probe", "start", "monitor", "stop", "probe"]
+
+
+@pytest.mark.parametrize("has_run", [False, True])
+@pytest.mark.parametrize("stop", [0, 1])
+@pytest.mark.parametrize("probe", [0, 1, 7])
+def test_after_a_failed_start_either_the_stop_or_the_probe_suffices(agent, has_run, stop, probe):
+    agent.statuses = {"stop" if has_run else "start": 1}
+    with pytest.raises(OperatorError):
+        ocf.run("a", set)
+    agent.statuses = {"stop": stop, "probe": probe}
+    enough = [(0, 7)] if has_run else [(0, 7), (0, 1), (1, 7)]
+    assert is_stop_believed() == ((stop, probe) in enough)
+
+
+@pytest.mark.parametrize("first", range(5))
+def test_no_outage_of_its_files_hides_a_running_resource(agent, first):
+    for end in range(first + 1, 7):
+        adopt(agent)
+        outage = range(first, end)
+        agent.before = lambda _, outage=outage: setattr(agent, "has_files", len(agent.calls) not in outage)
+        assert not (is_stop_believed() and agent.is_active)
+        agent.before = lambda _: setattr(agent, "has_files", True)
+        assert is_stop_believed()
+        assert not agent.is_active
+
+
+def test_a_stop_without_the_shared_files_is_not_believed_even_without_validation(agent):
+    agent.lines = f"{SHARED_CONFIG}\nvalidate-all=no"
+    adopt(agent)
+    agent.has_files = agent.is_mounted = False
+    assert not is_stop_believed()
+    assert "cannot be verified, because a needs /etc/totemd/shared" in ocf.look("a").evidence
+
+
+def test_an_agent_that_complains_but_sees_its_resource_can_stop_it(agent, monkeypatch):
+    adopt(agent)
+    monkeypatch.delattr(definitions, "read")
+    agent.statuses = {"validate-all": 6}
+    assert is_stop_believed()
+
+
+@pytest.mark.parametrize(("processes", "is_contained"), [([{7}, {7, 8}], True), ([{7}, {8}], False)])
+def test_a_daemon_in_the_unit_is_left_to_the_runner(agent, processes, is_contained):
+    agent.statuses = {"stop": 1, "probe": 7}
+    with pytest.raises(OperatorError):
+        ocf.run("a", iter(processes).__next__)
+    agent.statuses = {}
+    agent.has_files = False
+    assert is_stop_believed() == is_contained
+
+
+def test_the_record_keeps_the_form_of_the_previous_release(agent):
+    adopt(agent)
+    assert list(map(type, json.loads((ocf.RUN / "a").read_text()))) == [str, str, dict, dict]
+    (ocf.RUN / ".a.phase").unlink()
+    agent.statuses = {"stop": 1, "probe": 7}
+    assert not is_stop_believed()
+
+
+def test_maintenance_suspends_the_monitor(agent, monkeypatch):
+    frozen = host_files.ServiceFiles("web").frozen
+    monitors = []
+
+    def notify(*_):
+        monitors.append(agent.calls.count("monitor"))
+        agent.is_active = False
+        frozen.touch()
+        if len(monitors) == 4:
+            frozen.unlink()
+
+    monkeypatch.setattr(ocf, "notify_service_manager", notify)
+    agent.monitors = 9
+    with pytest.raises(OperatorError, match="not running"):
+        ocf.run("a", set)
+    assert monitors == [1, 1, 1, 1]
+
+
+@pytest.mark.parametrize(("patience_s", "monitors"), [(60, 5), (-1, 2)])
+def test_a_monitor_waits_for_the_shared_files(agent, monkeypatch, patience_s, monitors):
+    def unmount(*_):
+        agent.has_files = agent.is_mounted = False
+
+    monkeypatch.setattr(ocf, "notify_service_manager", unmount)
+    monkeypatch.setattr(ocf, "UNMONITORED_S", patience_s)
+    agent.lines = SHARED_CONFIG
+    agent.monitors = 5
+    with pytest.raises(OperatorError):
+        ocf.run("a", set)
+    assert agent.calls.count("monitor") == monitors
