@@ -2,6 +2,7 @@
 
 /etc/systemd/system/UNIT.d/zz-totemd-service.conf   the guard: lets the unit start only while NAME.owner exists
 /etc/systemd/system/UNIT.d/zz-totemd-hold.NAME.conf blocks a unit that has lost its guard (`mounts.holds`)
+/var/lib/totemd-services/supervisors/claims/UNIT    extends the guard to containers and guests (`runner.supervisors`)
 /run/totemd-services/NAME.owner                     exists while this node may start the service NAME
 /run/totemd-services/NAME.env                       the environment of the service's units
 /run/totemd-services/NAME.resources                 what may be active, and is killed if the runner dies
@@ -10,6 +11,7 @@
 /run/totemd-services/IP.address                     totemd-services added this address, and so may remove it
 """
 
+import _thread
 import os
 from collections.abc import Sequence
 from contextlib import suppress
@@ -33,6 +35,11 @@ UNITS: Final = Path("/etc/systemd/system")
 DROP_IN: Final = "zz-totemd-service.conf"
 """The file name of totemd's systemd drop-in. It sorts after override.conf, and so takes precedence over it."""
 HOLD_PREFIX: Final = "zz-totemd-hold."
+CLAIMS: Final = Path("/var/lib/totemd-services/supervisors/claims")
+LIBVIRT_HOOK: Final = Path("/etc/libvirt/hooks/qemu.d/totemd")
+SUPERVISOR_DROP_IN: Final = "zz-totemd-supervisor.conf"
+SUPERVISOR_LOCK: Final = _thread.allocate_lock()
+"""For the claims, the hook and the supervisors' drop-ins, which the threads of all services share."""
 
 _STOPS_WITH: Final = "StopPropagatedFrom="
 _HEADING: Final = "# The cluster decides where this unit runs: totemctl service status "
@@ -60,7 +67,7 @@ def active_services() -> list[str]:
     return [path.stem for path in RUN.iterdir() if path.suffix == ".resources"] if RUN.exists() else []
 
 
-def update(path: Path, text: str, *, durably: bool = False) -> bool:
+def update(path: Path, text: str, *, durably: bool = False, executable: bool = False) -> bool:
     """Replace a file atomically unless it already contains `text`. Return whether it has changed."""
     with suppress(FileNotFoundError):
         if path.read_text(errors="replace") == text:
@@ -68,6 +75,8 @@ def update(path: Path, text: str, *, durably: bool = False) -> bool:
     path.parent.mkdir(exist_ok=True)
     new = path.with_name(f".{path.name}.new")
     new.write_text(text)
+    if executable:
+        new.chmod(0o755)
     if durably:
         _sync(new)
     new.replace(path)
@@ -88,6 +97,11 @@ def _sync(path: Path) -> None:
 def guard_path(unit: str) -> Path:
     """Return the path of a unit's or template's drop-in."""
     return UNITS / f"{unit}.d" / DROP_IN
+
+
+def supervisor_drop_in(unit: str) -> Path:
+    """Return the path of our drop-in for a unit of docker, podman or libvirt."""
+    return guard_path(unit).with_name(SUPERVISOR_DROP_IN)
 
 
 def hold_path(name: str, unit: str = "*") -> Path:
@@ -143,7 +157,16 @@ def bound_mounts(text: str) -> list[str]:
 
 
 def remove_guard(unit: str) -> None:
-    """Delete a unit's drop-in. systemd must reload afterwards."""
-    guard_path(unit).unlink(missing_ok=True)
+    """Delete a unit's drop-in and claims. systemd must reload afterwards."""
+    with SUPERVISOR_LOCK:
+        _remove_drop_in(guard_path(unit))
+        (CLAIMS / unit).unlink(missing_ok=True)
+        if CLAIMS.exists() and not any(guard_path(other).exists() for other in os.listdir(CLAIMS)):
+            for path in (LIBVIRT_HOOK, *UNITS.glob(f"*.d/{SUPERVISOR_DROP_IN}")):
+                _remove_drop_in(path)
+
+
+def _remove_drop_in(path: Path) -> None:
+    path.unlink(missing_ok=True)
     with suppress(OSError):
-        guard_path(unit).parent.rmdir()
+        path.parent.rmdir()

@@ -1,5 +1,6 @@
 """Detects units whose payload runs outside their cgroup, where killing the unit does not reach it."""
 
+import os
 import re
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
@@ -8,6 +9,7 @@ from typing import Final
 
 import trio
 
+from totemd.ha import host_files
 from totemd.ha.core.model import ESCAPES, Caveat
 from totemd.ha.core.templates import Payload, payload_of
 from totemd.ha.runner import cgroups
@@ -20,6 +22,7 @@ from totemd.host.shortage.threads import in_thread
 SCRIPT_BYTES_MAX: Final = 65536
 READ_TIMEOUT_S: Final = 1.0
 OBSERVED: Final = "some of its processes are in another one"
+SUPERVISOR_CLIENT: Final = re.compile(r"\b(docker|podman|virsh)(-compose)? ")
 
 _ONE_THREAD: Final = trio.CapacityLimiter(1)
 _READERS: Final = trio.CapacityLimiter(4)
@@ -56,16 +59,29 @@ def caveat(name: str, cause: str) -> Caveat:
 
 
 async def examine(units: Iterable[Unit]) -> None:
-    """Set `handover` of those units that lack it. Their scripts may be on a file system that hangs."""
+    """Set `handover` and `has_claims` of new units. Their scripts may be on a file system that hangs."""
     if new := [unit for unit in units if unit.handover is None]:
         for unit in new:
-            unit.handover = predict(unit, unit.commands)
+            unit.handover = predict(unit, _start_commands(unit))
         with trio.move_on_after(READ_TIMEOUT_S):
-            causes = await in_thread(
-                lambda: [predict(unit, _lines(unit)) for unit in new], limiter=_READERS, abandon_on_cancel=True
-            )
-            for unit, cause in zip(new, causes, strict=True):
+            results = await in_thread(lambda: list(map(_read, new)), limiter=_READERS, abandon_on_cancel=True)
+            for unit, (cause, has_claims) in zip(new, results, strict=True):
                 unit.handover = cause
+                unit.has_claims = has_claims
+
+
+def _read(unit: Unit) -> tuple[str, bool]:
+    return predict(unit, _lines(unit)), os.path.exists(host_files.CLAIMS / unit.name)
+
+
+def stops_through_supervisor(unit: Unit) -> bool:
+    """Return whether what ExecStartPre= or ExecStartPost= hands over is a unit's payload, and not its prerequisite."""
+    return any(map(SUPERVISOR_CLIENT.search, unit.stop_commands))
+
+
+def _start_commands(unit: Unit) -> list[str]:
+    helpers = unit.helpers if stops_through_supervisor(unit) else ()
+    return [" ".join(words) for words in (*unit.starts, *helpers)]
 
 
 def predict(unit: Unit, lines: Iterable[str]) -> str:
@@ -85,7 +101,7 @@ def predict(unit: Unit, lines: Iterable[str]) -> str:
 
 def _lines(unit: Unit) -> Iterator[str]:
     """Yield the start commands, and the lines of the shell scripts that they run."""
-    for command in unit.commands:
+    for command in _start_commands(unit):
         yield command
         program, *arguments = command.split()
         for path in map(Path, arguments[:1] if re.search(r"(^|/)(ba|da)?sh$", program) else [program]):

@@ -18,6 +18,7 @@ from totemd.ha.runner.checks import check
 from totemd.ha.runner.inventory import Inventory
 from totemd.ha.runner.lifecycle import drivers
 from totemd.ha.runner.scope import Scope
+from totemd.ha.runner.supervisors.watch import Preview
 from totemd.ha.runner.units import Unit
 from totemd.host.shortage.threads import in_thread
 from totemd.record import replace
@@ -84,11 +85,18 @@ async def assess(inventory: Inventory, name: str, definition: Definition) -> Ass
             active.add(unit_name)
         elif not seen.is_absent:
             objections.append(seen.evidence)
+    handed_over = Preview(())
+    try:
+        handed_over = await in_thread(Preview, members, abandon_on_cancel=True)
+    except OperatorError as error:
+        objections.append(f"a container or guest may be active: {error}")
+    active.update(handed_over.active)
     dependents = [unit for unit in dependents if unit.name in active]
     for unit in (*members, *dependents):
         if vital := unit.vital or (unit.sets_up_network and "the network"):
             objections.append(f"{vital} would stop, because the cluster would stop {unit.name}")
     warnings = {caveat.id: caveat for caveat in caveats(scope, has_watchdog=has_watchdog)}
+    warnings |= {caveat.id: caveat for caveat in handed_over.warnings}
     for unit in members:
         if unit.name in active and not has_watchdog and await escapes.observe(systemd, unit):
             caveat = escapes.caveat(unit.name, escapes.OBSERVED)
@@ -109,7 +117,7 @@ async def assess(inventory: Inventory, name: str, definition: Definition) -> Ass
         shared_disks=shared_disks,
         problem=next(iter((*scope.problems, *(fault.text for fault in faults))), combine(*probed.values()).obstacle),
         objections=(*scope.conflicts, *objections),
-        hazards=(*hazards, *(fault.text for fault in faults if fault.is_unsafe)),
+        hazards=(*hazards, *handed_over.hazards, *(fault.text for fault in faults if fault.is_unsafe)),
         warnings=tuple(warnings.values()),
         units=tuple(replace(one, disk=one.disk and not _is_bound(one.name)) for one in scope.managed),
         active=tuple(unit.name for unit in members if unit.name in active),

@@ -7,6 +7,7 @@ from typing import Final
 
 import trio
 
+from totemd.ha.core.model import Caveat
 from totemd.ha.core.observation import (
     CLEAR,
     Observation,
@@ -20,6 +21,7 @@ from totemd.ha.runner.lifecycle import drivers
 from totemd.ha.runner.lifecycle.payloads import Payloads
 from totemd.ha.runner.monitor import Findings
 from totemd.ha.runner.scope import Role, Scope
+from totemd.ha.runner.supervisors.watch import Supervised, unguarded
 from totemd.ha.runner.systemd import Systemd, UnitState
 from totemd.ha.runner.units import Unit
 from totemd.host.clock import clock
@@ -43,6 +45,10 @@ class UnitGroup:
         """By unit, the processes that were last seen outside its cgroup, with their start times."""
         self._woken = trio.Event()
         self.payloads = Payloads(systemd, self.wake)
+        self.supervised = Supervised(self._is_up, self.wake)
+
+    def _is_up(self, name: str) -> bool:
+        return name in self.states and self.states[name].is_up
 
     def follow(self, scope: Scope) -> None:
         """Replace the scope."""
@@ -52,6 +58,7 @@ class UnitGroup:
         self.scope = scope
         self.states = {name: self.states.get(name) or self._systemd.watch(name, self.wake) for name in names}
         self.payloads.follow(scope)
+        self.supervised.follow(scope)
 
     def wake(self) -> None:
         """End the current or next `wait`."""
@@ -91,6 +98,7 @@ class UnitGroup:
         for name in self.scope.start_order:
             if name in kept and self.scope.members[name].unit.is_task:
                 continue
+            await self._guard_payloads(name)
             await before_next()
             # systemd refuses to start the socket of a service that is running already.
             with suppress(Silent if name in self.scope.listed else OSError):
@@ -99,6 +107,24 @@ class UnitGroup:
             if name in self.scope.listed and self.states[name].job_failure:
                 return
         await before_next()
+
+    async def _guard_payloads(self, name: str) -> None:
+        """Claim what a unit's start will hand to other supervisors, which remember it from their first moment."""
+        await self.supervised.guard()
+        brought = self.scope.reach([name], lambda unit: unit.pulls)
+        readers = set(filter(self.supervised.lacks_files, brought))
+        # The files may be on a mount that systemd would start in the same transaction.
+        earlier = self.scope.reach(readers, lambda unit: brought.intersection(unit.after)) - readers
+        storage = [unit for unit in reversed(self.scope.stop_order()) if unit.name in earlier & self.scope.storage]
+        # A task that prepares the disk would run a second time.
+        if not storage or any(unit.is_task for unit in storage):
+            return
+        for unit in storage:
+            await self._systemd.start(unit.name)
+            await self._wait_until(lambda: not any(self.states[other].has_job for other in earlier))
+            if not self._is_up(unit.name):
+                break
+        await self.supervised.guard()
 
     def _watched(self) -> list[str]:
         return [name for name in self.states if self.scope.members[name].role >= Role.NEEDED]
@@ -153,9 +179,15 @@ class UnitGroup:
             else:
                 self.escaped.pop(name, None)
 
+    def supervision_warnings(self) -> list[Caveat]:
+        """Return the warnings about payloads that a node could run without noticing."""
+        cause = "some of its processes have left its cgroup: run the payload inside the unit"
+        unexplained = (name for name, member in self.scope.members.items() if not member.unit.handover)
+        return [*(unguarded(name, cause) for name in unexplained if name in self.escaped), *self.supervised.warnings]
+
     # Stopping
 
-    async def stop(self, unit: Unit, limit_s: float) -> None:
+    async def stop(self, unit: Unit, limit_s: float, guest_limit_s: float) -> None:
         """Stop a unit as its own settings say, and kill what it leaves. Raises OSError."""
         if unit.is_template:
             mode = _AT_ONCE if await self._systemd.is_shutting_down() else "replace"
@@ -169,6 +201,7 @@ class UnitGroup:
             # An agent has its own timeout.
             with trio.move_on_after(limit_s if unit.is_device else inf):
                 await self._wait_until(lambda: not self.payloads.clean_up({unit.name: self.states[unit.name]}))
+        await self.supervised.stop(unit.name, guest_limit_s)
         # Leftover processes could keep a later unit, such as a mount, from stopping.
         if unit.kind == "service":
             with SHORTAGES.tolerated():
@@ -259,6 +292,7 @@ class UnitGroup:
     async def observe(self, kept: Collection[str] = ()) -> Observation:
         """Observe the units and their payloads, except those in `kept`."""
         units = await self._observe_units(kept)
+        units = combine(units, await self.supervised.observe(kept))
         return combine(units, *(seen for name, seen in self.payloads.look().items() if name not in kept))
 
     async def _observe_units(self, kept: Collection[str]) -> Observation:
@@ -273,7 +307,8 @@ class UnitGroup:
             # A pending start does not matter, because the guard makes systemd skip it.
             if not (state.is_down or name in kept):
                 return present(f"{name} is still {state.active}")
-            is_in_doubt = name in unkillable and name not in self.payloads.units
+            is_observed = name in self.payloads.units or self.supervised.sees_all_of(name)
+            is_in_doubt = name in unkillable and not is_observed
             if is_in_doubt and state.active == "failed" and await self._has_stopped_uncleanly(name):
                 return present(
                     f"{name} did not stop cleanly; stop by hand whatever the unit started, "

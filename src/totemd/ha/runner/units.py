@@ -51,6 +51,10 @@ def _programs(properties: Mapping[str, Any]) -> list[str]:
     return [one[0] for n, one in enumerate(commands) if not any(one[2:3]) and (not n or one[0].startswith(INSTALLED))]
 
 
+def _commands(properties: Mapping[str, Any], *keys: str) -> tuple[tuple[str, ...], ...]:
+    return tuple((path, *words[1:]) for key in keys for path, words, *_ in properties.get(key, ()))
+
+
 def _mounts_disk(properties: Mapping[str, Any]) -> bool:
     """Return whether a mount's source is a block device or an image that only one host may mount."""
     kind, options = properties.get("Type", ""), properties.get("Options", "").split(",")
@@ -106,7 +110,15 @@ class Unit:
         self.has_stop_command = bool(properties.get("ExecStop") or properties.get("ExecStopPost"))
         self.has_stop_timeout = properties.get("TimeoutStopUSec", properties.get("TimeoutUSec")) not in _NO_TIMEOUT
         self.kill_mode: str = properties.get("KillMode", "")
-        self.commands = tuple(" ".join([one[0], *one[1][1:]]) for one in properties.get("ExecStart", ()))
+        self.starts = _commands(properties, "ExecStart")
+        self.helpers = _commands(properties, "ExecStartPre", "ExecStartPost")
+        self.stop_commands = tuple(map(" ".join, _commands(properties, "ExecStop", "ExecStopPost")))
+        self.environment: tuple[str, ...] = tuple(properties.get("Environment", ()))
+        self.environment_files: tuple[tuple[str, bool], ...] = tuple(properties.get("EnvironmentFiles", ()))
+        """Each with whether it is optional."""
+        # systemd marks an optional directory with "!".
+        self.directory: str = properties.get("WorkingDirectory", "").lstrip("!") or "/"
+        self.is_root = properties.get("User", "") in ("", "root", "0")
         self.delegates = bool(properties.get("Delegate"))
         self.pam_name: str = properties.get("PAMName", "")
         is_confined = any(map(properties.get, _OWN_VIEW))
@@ -121,6 +133,8 @@ class Unit:
         self.user: str = "" if user.isdecimal() else user
         self.handover: str | None = None
         """How the unit hands its payload to another cgroup; set by `escapes.examine`."""
+        self.has_claims = False
+        """Whether containers or guests were recorded as the unit's when it was examined."""
 
         aliases = (self.name, *names("Names"))
         self.vital = next((role for role, pattern in _VITAL.items() if any(map(pattern.match, aliases))), "")

@@ -353,6 +353,7 @@ class SystemdWorkload:
             *(escapes.caveat(name, escapes.OBSERVED) for name in self._group.escaped if not has_watchdog),
             *caveats(scope, has_watchdog=has_watchdog),
             *(Caveat(f"failed:{name}", f"the optional unit {name} has failed to start") for name in self._broken),
+            *self._group.supervision_warnings(),
             *self._addresses.warnings,
             *self._watch.warnings,
             *self.guests.warnings,
@@ -389,6 +390,7 @@ class SystemdWorkload:
             tasks.start_soon(self.guests.run)
             tasks.start_soon(self._watch.run)
             tasks.start_soon(self._drbd.run)
+            tasks.start_soon(self._group.supervised.run)
             tasks.start_soon(self._audit.run)
             tasks.start_soon(self._group.payloads.probed.run)
             await self._manage()

@@ -108,7 +108,8 @@ class Stopper:
             if unit.is_disk:
                 # Clients of a server outside the service, such as the kernel's nfsd, must not reach the bare directory.
                 self._presence.addresses.remove()
-            await self._group.stop(unit, limit_s)
+            guest_limit_s = definition.terms.stop_s / 2 if self.purpose is Purpose.DEADLINE else limit_s
+            await self._group.stop(unit, limit_s, guest_limit_s)
             if unit.kind == "mount":
                 later.remove(path := table.mount_point(unit.name))
                 disks = set(self._presence.recorded.disks) - table.disks(later)
@@ -154,6 +155,8 @@ class Stopper:
         self._clean_up()
 
     def _clean_up(self) -> bool:
+        if self._group.supervised.kill_soon():
+            return True
         if not self._group.payloads.units:
             return False
         return self._group.payloads.clean_up(self._group.states, is_in_use=bool(self._presence.footprint().remains()))

@@ -1,0 +1,100 @@
+#!/bin/sh
+# Keeps docker, podman and libvirt from starting what belongs to a highly available service that this node does not own.
+# totemd-services installs this file. It must work before totemd runs, and after totemd was removed.
+#
+# claims/UNIT has a line for each claim: the supervisor, and the patterns that a description must all match.
+set -eu
+export LC_ALL=C
+claims=$(dirname "$0")/claims
+units=/etc/systemd/system
+tab=$(printf '\t')
+
+# Only an error is a failure, not the lack of a match.
+search() {
+    grep -a "$@" || [ $? = 1 ]
+}
+
+# Prints the lines of the listing $2 that the supervisor $1 must not start.
+forbidden() {
+    for file in "$claims"/*; do
+        guard=$units/${file##*/}.d/zz-totemd-service.conf
+        [ -e "$guard" ] || continue
+        owner=$(sed -n 's/^ConditionPathExists=//p' "$guard") || exit
+        [ ! -e "$owner" ] || continue
+        while IFS=$tab read -r supervisor patterns; do
+            [ "$supervisor" = "$1" ] || continue
+            lines=$2
+            patterns=$patterns$tab
+            while [ -n "$patterns" ]; do
+                lines=$(printf '%s\n' "$lines" | search -E -e "${patterns%%"$tab"*}") || exit
+                patterns=${patterns#*"$tab"}
+            done
+            [ -z "$lines" ] || printf '%s\n' "$lines"
+        done <"$file" || exit
+    done
+}
+
+docker_roots() {
+    echo /var/lib/docker
+    cat /etc/docker/daemon.json /etc/default/docker /etc/sysconfig/docker \
+        "$units"/docker.service "$units"/docker.service.d/*.conf 2>/dev/null |
+        sed -nE 's#.*(data-root|graph)["=:[:space:]]+(/[^"'\''[:space:]]+).*#\2#p'
+}
+
+# dockerd applies restart policies only to containers that it has started before. The next start sets the mark again,
+# so the policy itself stays as it is.
+guard_docker() {
+    started='"HasBeenStartedBefore":'
+    for root in $(docker_roots); do
+        # The second form is for userns-remap.
+        for directory in "$root"/containers "$root"/*.*/containers; do
+            set -- "$directory"/*/config.v2.json
+            [ -e "$1" ] || continue
+            listing=$(search -H "${started}true" "$@")
+            listing=$(forbidden docker "$listing")
+            for config in $(printf '%s\n' "$listing" | sed 's/:{.*//' | sort -u); do
+                echo "totemd: not restarting ${config%/*}, because this node does not own its service"
+                cp -p "$config" "$config.totemd"
+                sed "s/${started}true/${started}false/" "$config" >"$config.totemd"
+                sync "$config.totemd"
+                mv "$config.totemd" "$config"
+            done
+        done
+    done
+}
+
+# Replaces the commands of podman-restart.service, whose filters differ between releases and sites.
+start_podman() {
+    unit=$(systemctl cat podman-restart.service)
+    status=0
+    for filter in $(printf '%s\n' "$unit" | grep '^ExecStart=' | grep -oE '(restart-policy|should-start-on-boot)=[a-z-]+' | sort -u); do
+        listing=$(podman ps --all --filter "$filter" --format '{{.ID}} "Name":"/{{.Names}}" {{json .Labels}}')
+        skipped=$(forbidden podman "$listing")
+        for container in $(printf '%s\n' "$listing" | cut -d' ' -f1); do
+            case $skipped in
+            *"$container \"Name\""*) echo "totemd: not restarting $container, because this node does not own its service" ;;
+            *) podman start "$container" || status=$? ;;
+            esac
+        done
+    done
+    return "$status"
+}
+
+# libvirt calls this with a guest and an operation. Each start, restore and incoming migration includes "prepare".
+guard_libvirt() {
+    cat >/dev/null
+    [ "$2" = prepare ] || return 0
+    refused=$(forbidden libvirt "\"Name\":\"/$1\"")
+    if [ -n "$refused" ]; then
+        echo "$1 belongs to a highly available service that this node does not own; see: totemctl service status" >&2
+        return 1
+    fi
+}
+
+case $1 in
+docker) guard_docker ;;
+docker-roots) docker_roots ;;
+podman) start_podman ;;
+libvirt) guard_libvirt "$2" "$3" ;;
+*) exit 64 ;;
+esac

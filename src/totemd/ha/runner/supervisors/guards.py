@@ -1,0 +1,112 @@
+"""Installs guard.sh, its claims, and the files through which the supervisors run it. Everything here blocks."""
+
+from collections.abc import Collection, Mapping
+from contextlib import suppress
+from functools import cache
+from pathlib import Path
+from typing import Final
+
+from totemd.errors import OperatorError
+from totemd.ha import host_files, programs
+from totemd.ha.runner.supervisors.claims import Claim, Supervisor
+
+RELOAD_S: Final = 60.0
+
+_HEADING: Final = (
+    "# totemd-services has installed this, so that only a service's owner runs its containers and guests.\n"
+)
+# At a shutdown, the runner must stop a service before its supervisor goes, or saves the guest for the next boot.
+_ORDER: Final = f"{_HEADING}[Unit]\nBefore=totemd-services-shutdown.service\n"
+_RELOAD_SYSTEMD: Final = ("systemctl", "daemon-reload")
+_LIBVIRT_DAEMONS: Final = ("libvirtd.service", "virtqemud.service")
+
+
+@cache
+def script() -> str:
+    return Path(__file__).with_name("guard.sh").read_text()
+
+
+def service_of(unit: str) -> str:
+    """Return the service whose guard a unit has, or ""."""
+    with suppress(FileNotFoundError):
+        return host_files.guarded_service(host_files.guard_path(unit).read_text(errors="replace"))
+    return ""
+
+
+def read_claims() -> dict[str, set[Claim]]:
+    """Return the installed claims of all units."""
+    claims: dict[str, set[Claim]] = {}
+    with host_files.SUPERVISOR_LOCK, suppress(FileNotFoundError):
+        for file in host_files.CLAIMS.iterdir():
+            rows = [line.split("\t") for line in file.read_text(errors="replace").splitlines()]
+            known = [row for row in rows if row[0] in list(Supervisor) and row[1:]]
+            claims[file.name] = {Claim(Supervisor(name), tuple(patterns)) for name, *patterns in known}
+    return claims
+
+
+def install(claims: Mapping[str, Collection[Claim]]) -> None:
+    """Put these units' claims into effect, so that they outlast a power cut. Raises OSError."""
+    with host_files.SUPERVISOR_LOCK:
+        # A unit may have left its service in the meantime.
+        claims = {unit: of_unit for unit, of_unit in claims.items() if service_of(unit)}
+        supervisors = sorted({claim.supervisor for of_unit in claims.values() for claim in of_unit})
+        if supervisors:
+            host_files.update(_script_path(), script(), durably=True)
+        for unit, of_unit in claims.items():
+            lines = sorted("\t".join([claim.supervisor, *claim.patterns]) + "\n" for claim in of_unit)
+            if lines:
+                host_files.update(host_files.CLAIMS / unit, "".join(lines), durably=True)
+            else:
+                (host_files.CLAIMS / unit).unlink(missing_ok=True)
+        for supervisor in supervisors:
+            _hook_into(supervisor)
+    for supervisor in supervisors:
+        if _reload_mark(supervisor).exists():
+            _reload(supervisor)
+            _reload_mark(supervisor).unlink(missing_ok=True)
+
+
+def _script_path() -> Path:
+    return host_files.CLAIMS.with_name("guard.sh")
+
+
+def _reload_mark(supervisor: Supervisor) -> Path:
+    """Return the file that exists until a change has been loaded. A runner may die in between."""
+    return host_files.RUN / f"{supervisor}.reload"
+
+
+def _files(supervisor: Supervisor) -> dict[Path, str]:
+    drop_in = host_files.supervisor_drop_in
+    # The purge of a release without these guards deletes only the script.
+    call = f"test ! -e {_script_path()} || exec /bin/sh {_script_path()} {supervisor}"
+    if supervisor is Supervisor.DOCKER:
+        return {drop_in("docker.service"): f"{_ORDER}[Service]\nExecStartPre=/bin/sh -c '{call}'\n"}
+    if supervisor is Supervisor.PODMAN:
+        call += "; exec podman start --all --filter restart-policy=always"
+        return {drop_in("podman-restart.service"): f"{_ORDER}[Service]\nExecStart=\nExecStart=/bin/sh -c '{call}'\n"}
+    files = {drop_in(unit): _ORDER for unit in (*_LIBVIRT_DAEMONS, "libvirt-guests.service")}
+    files[host_files.LIBVIRT_HOOK] = f'#!/bin/sh\n{_HEADING}{call} "$@"\n'
+    return files
+
+
+def _hook_into(supervisor: Supervisor) -> None:
+    for path, text in _files(supervisor).items():
+        if not path.exists() or path.read_text(errors="replace") != text:
+            _reload_mark(supervisor).touch()
+            path.parent.mkdir(parents=True, exist_ok=True)
+            host_files.update(path, text, durably=True, executable=path == host_files.LIBVIRT_HOOK)
+
+
+def _reload(supervisor: Supervisor) -> None:
+    commands: list[tuple[str, ...]] = [_RELOAD_SYSTEMD]
+    try:
+        # libvirt looks for hooks only at its start, and at a reload.
+        for daemon in _LIBVIRT_DAEMONS if supervisor is Supervisor.LIBVIRT else ():
+            if programs.run(["systemctl", "is-active", daemon], RELOAD_S).output.startswith("activ"):
+                commands.append(("systemctl", "reload", daemon))
+        for words in commands:
+            outcome = programs.run(words, RELOAD_S)
+            if outcome.status:
+                raise OSError(f"`{' '.join(words)}` has failed: {outcome.errors.strip()}")
+    except OperatorError as error:
+        raise OSError(str(error)) from None
