@@ -6,6 +6,7 @@ from typing import Final
 from totemd.diagnosis.finding import Finding, found, not_applicable, passed, unknown
 from totemd.diagnosis.health.file_checks import without_store
 from totemd.diagnosis.health.model import Measured
+from totemd.diagnosis.older import unreachable_ports
 from totemd.ha.admin.requests import summary
 from totemd.ha.core.model import (
     ADDRESS_CONFLICT,
@@ -131,6 +132,8 @@ def _path_faults(service: ServiceStatus, check: str) -> Iterator[Finding]:
             step = "step.drain" if service.definition.failback else "step.move"
             move = None if target.problem else found(step, service=service.name, owner=service.nodeid, to=target.nodeid)
             facts = {"owner": service.nodeid, "text": text, "warning": warning, "involves": (service.nodeid,)}
+            if kind == UNREACHABLE:
+                facts["ports"] = unreachable_ports(text)
             made = found(code, tuple(node.nodeid for node in seeing), (), service.name, **facts)
             yield replace(made, facts={**facts, "move": move}) if kind == NO_ANSWER else made
 

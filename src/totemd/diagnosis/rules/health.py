@@ -66,7 +66,7 @@ RULES: Final = {
     ),
     "witness.unreachable": Rule(
         "the witness at {witness.address} is unreachable ({witness.error})",
-        "on the witness, check `{command}` and that TCP port {witness.port} is open",
+        "on the witness, check `{command}` and that TCP port {witness.port} is open ({witness.port:tcp})",
         "systemctl status totemd-witness",
     ),
     "witness.one_sided": Rule(

@@ -28,7 +28,10 @@ _DISK_FAULTS: Final = ("state_disk", "files_disk")
 _DELAYS: Final = ("files_disk", "links", "members", "daemon_warnings", "ring_stability")
 _UNREACHED: Final = "service {service} runs on {owner:node}, but cannot be reached from {nodes}"
 _OPEN_PORT: Final = (
-    "allow the port in the firewalls of {owner:node} and the network; if it is only for clients, run `{command}`",
+    (
+        "allow the port in the firewalls of {owner:node}, the other nodes and the network ({ports:tcp}); "
+        "if it is only for clients, run `{command}`"
+    ),
     "totemctl service acknowledge {service} {warning:quoted}",
 )
 _CLOSED: Final = "the cluster's firewall closes service {service} on {nodes} to all clients (TCP port {ports})"
