@@ -53,6 +53,7 @@ class Workload:
     warnings = units = ()
     exposure = Exposure()
     abandoned = is_slow = killed = False
+    is_excused = lacks_mount = False
     condition = State.STOPPED
     deadline = inf
     token = overdue_s = 0
@@ -62,7 +63,7 @@ class Workload:
 
     def __setattr__(self, key, value):
         super().__setattr__(key, value)
-        if key in ("condition", "problem", "unconfirmed", "warnings", "units", "check_result", "probed"):
+        if key in ("condition", "problem", "unconfirmed", "warnings", "units", "check_result", "probed", "lacks_mount"):
             self.node.runner.workload_changed(self.name)
 
     @property
@@ -392,6 +393,27 @@ def test_an_abandoned_service_moves_at_once_if_it_can(allow, successor):
     owner.abandoned, owner.condition = True, State.FAILED
     assert cluster.run(0.5) == [successor]
     assert (cluster.placement.obstacle(1), cluster.placement.fitness[1].failures) == ("", 0)
+
+
+def test_a_failure_for_want_of_the_shared_mount_is_not_counted():
+    cluster, owner = running()
+    owner.is_excused = True
+    for _ in range(3):
+        owner.condition = State.FAILED
+        assert cluster.run() == [1]
+    assert cluster.placement.fitness[1].failures == 0
+
+
+def test_the_return_of_the_shared_mount_forgives_only_the_failures_without_it():
+    cluster, owner = running()
+    for lacks_mount, successor in ((False, 1), (True, 2)):
+        owner.lacks_mount = lacks_mount
+        owner.condition = State.FAILED
+        assert cluster.run() == [successor]
+    assert cluster.placement.fitness[1].failures == 2
+    owner.lacks_mount = False
+    cluster.run()
+    assert cluster.placement.fitness[1].failures == 1
 
 
 def test_an_abandoned_service_returns_if_no_candidate_takes_it():

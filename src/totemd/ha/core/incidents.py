@@ -39,6 +39,7 @@ class Incidents:
         self._warnings: dict[str, tuple[float, Caveat]] = {}
         self._abandoned = ""
         self._failed_at = -inf
+        self._unmounted_at: float | None = None
         self._is_restarting = False
         """Whether the service has neither run nor been given up since its last failure."""
         self._stopped = Stopwatch(timer)
@@ -97,8 +98,19 @@ class Incidents:
 
     def forgive(self) -> None:
         """Forget the latest failures, because a service that this one needs is down."""
-        self.failures = [failure for failure in self.failures if failure.at < self._timer.now - FORGIVEN_S]
+        self._forget_since(self._timer.now - FORGIVEN_S)
+
+    def _forget_since(self, moment: float) -> None:
+        self.failures = [failure for failure in self.failures if failure.at < moment]
         self._is_restarting = False
+
+    def follow_mount(self, *, is_away: bool) -> None:
+        """When the mount of the shared files returns, forget the failures during its absence."""
+        if is_away and self._unmounted_at is None:
+            self._unmounted_at = self._timer.now
+        elif not is_away and self._unmounted_at is not None:
+            self._forget_since(self._unmounted_at)
+            self._unmounted_at = None
 
     def abandon(self, cause: str) -> None:
         """Keep the service off this node until another one has taken it."""

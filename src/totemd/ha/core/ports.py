@@ -78,6 +78,14 @@ class Workload(Protocol):
         """Whether the service is FAILED because a unit that someone had stopped was not started again in time."""
 
     @property
+    def is_excused(self) -> bool:
+        """Whether the service is FAILED for want of the mount of the shared files."""
+
+    @property
+    def lacks_mount(self) -> bool:
+        """Whether that mount is away, which may be the cause of a failure that is not excused."""
+
+    @property
     def overdue_s(self) -> float:
         """For how long after its deadline the service may have been active, before it last became STOPPED."""
 

@@ -452,6 +452,7 @@ class Service:
             self._incidents.forgive()
         if self.state is State.RUNNING:
             self._incidents.recovered()
+        self._incidents.follow_mount(is_away=self.workload.lacks_mount)
         is_to_move = placement.target or placement.ban(self._me.nodeid) or placement.reason_to_move
         runs_in_place = self.state is State.RUNNING and not is_to_move
         if self.stopped or runs_in_place:
@@ -612,6 +613,8 @@ class Service:
             return Stop(Purpose.ADMINISTRATOR, "its settings have changed")
         if self._must_restart():
             return Stop(Purpose.RESTART, "an administrator restarted it")
+        if self.state is State.FAILED and self.workload.is_excused and not self.workload.abandoned:
+            return Stop(Purpose.RESTART, self.workload.detail)
         if self.state is State.FAILED:
             return self._fail(self.workload.detail, abandoned=self.workload.abandoned)
         is_to_run = self.state not in (State.STOPPING, State.BLOCKED) and not self._awaits_others()

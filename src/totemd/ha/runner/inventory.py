@@ -10,15 +10,18 @@ from typing import Final, Protocol
 
 import trio
 
+from totemd.files import MOUNT_UNIT
 from totemd.ha import host_files
 from totemd.ha.core.model import Caveat, Resources
 from totemd.ha.mounts import holds
 from totemd.ha.runner import escapes
 from totemd.ha.runner.bus import SILENCE_MAX_S, Silent
 from totemd.ha.runner.latent.audit import audit
+from totemd.ha.runner.lifecycle.shared_mount import SharedMount
 from totemd.ha.runner.scope import Request, Role, Scope, resolve
 from totemd.ha.runner.systemd import Systemd
 from totemd.ha.runner.units import Unit, is_manageable, template_of
+from totemd.host.clock import clock
 from totemd.host.shortage.failures import SHORTAGES
 from totemd.host.shortage.threads import in_thread, retry_in_thread
 
@@ -44,6 +47,9 @@ class Subscriber(Protocol):
     def rescoped(self, scope: Scope) -> None:
         """Take the service's current scope. Its units are guarded, unless it reports a problem."""
 
+    def mount_changed(self) -> None:
+        """Take note that the mount of the shared files has gone, is still away, or has returned."""
+
     def audited(self, caveats: tuple[Caveat, ...]) -> None:
         """Take the result of the latest audit: what is frozen, and what a start would lack."""
 
@@ -54,6 +60,9 @@ class Inventory:
     def __init__(self, changed: Callable[[], object], complain: Callable[[object], object]) -> None:
         """`changed()` is called after each scan, and `complain(error)` after one that has failed."""
         self.systemd = Systemd(self._forget_all, self._job_queued)
+        self.shared_mount = SharedMount(self.systemd, self._mount_changed)
+        self._waits_for_mount = True
+        """Whether the guards order their units after that mount."""
         self._changed = changed
         self._complain = complain
         self._subscribers: dict[str, Subscriber] = {}
@@ -78,6 +87,7 @@ class Inventory:
         async with trio.open_nursery() as tasks:
             for task in (self.systemd.run, self._audit, self._audit_units, self._examine_new_units):
                 tasks.start_soon(task)
+            tasks.start_soon(self.shared_mount.run)
             while True:
                 with trio.move_on_after(RETRY_S if self.error else float("inf")):
                     await self._outdated.wait()
@@ -174,6 +184,15 @@ class Inventory:
     def _forget_all(self) -> None:
         self._units, self._aliases, self._guards = {}, None, None
         self.forget(())
+
+    def _mount_changed(self) -> None:
+        # A mount that hangs in its start must not hold up the units that do not use it.
+        waits = not self.shared_mount.absence.is_overdue(clock())
+        if waits != self._waits_for_mount:
+            self._waits_for_mount = waits
+            self.forget(())
+        for subscriber in self._subscribers.values():
+            subscriber.mount_changed()
 
     def _job_queued(self, name: str) -> None:
         if is_manageable(name):
@@ -276,7 +295,11 @@ class Inventory:
     async def _write_guards(self, scopes: Mapping[str, Scope]) -> bool:
         """Make the drop-ins match the scopes. Return whether any has changed."""
         installed = await self._installed()
-        wanted = {unit: (name, text) for name, scope in scopes.items() for unit, text in _guards_for(name, scope)}
+        wanted = {
+            unit: (name, text)
+            for name, scope in scopes.items()
+            for unit, text in _guards_for(name, scope, waits_for_mount=self._waits_for_mount)
+        }
         kept = {*(self._unreadable or ()), *self._subscribers} - scopes.keys()
         changed = []
         if new := [host_files.guard_path(unit) for unit, (_, text) in wanted.items() if installed.get(unit) != text]:
@@ -336,7 +359,13 @@ def _is_guarded(name: str, unit: Unit) -> bool:
     return f"{host_files.RUN}/{name}.owner" in unit.conditions
 
 
-def _guards_for(name: str, scope: Scope) -> Iterator[tuple[str, str]]:
+def _can_follow_mount(unit: Unit) -> bool:
+    """Return whether the unit can be ordered after the mount of the shared files."""
+    # An earlier unit would make a cycle. The mount's start would also wait for the slow stop of a guest or an agent.
+    return "basic.target" in unit.after and not unit.payload
+
+
+def _guards_for(name: str, scope: Scope, *, waits_for_mount: bool) -> Iterator[tuple[str, str]]:
     """Yield each unit that needs a drop-in, with its text."""
     for unit in scope.also_guarded:
         yield unit, host_files.guard_text(name, unit, watched=False)
@@ -347,6 +376,8 @@ def _guards_for(name: str, scope: Scope) -> Iterator[tuple[str, str]]:
             after = previous.get(unit, "")
             if after and unit in scope.members[after].unit.after:
                 after = ""
+            if waits_for_mount and _can_follow_mount(member.unit):
+                after = f"{after} {MOUNT_UNIT}".lstrip()
             yield (
                 unit,
                 host_files.guard_text(

@@ -42,6 +42,7 @@ from totemd.ha.runner.inquiries import Inquiries
 from totemd.ha.runner.inventory import Inventory
 from totemd.ha.runner.latent.survey import Subject, Survey
 from totemd.ha.runner.lifecycle.presence import Leftover, read_leftovers
+from totemd.ha.runner.lifecycle.timers import SharedStamps
 from totemd.ha.runner.units import template_of
 from totemd.ha.runner.watchdog import Watchdog
 from totemd.ha.runner.workload import Facilities, SystemdWorkload
@@ -150,6 +151,7 @@ class RunnerProcess:
             self._log_rate_limited,
         )
         self._to_kill: list[Footprint] = []
+        self._stamps = SharedStamps(self.write)
         self._facilities = Facilities(
             me.nodeid,
             self._inventory,
@@ -157,6 +159,7 @@ class RunnerProcess:
             watchdog,
             self._kill,
             deadman,
+            self._stamps,
             self._workload_changed,
             self._inquiries.publish_log,
             self._standbys,
@@ -176,7 +179,7 @@ class RunnerProcess:
     async def run(self) -> None:
         """Run the main loop: call `Runner.step` after each event or timer, until the process may exit."""
         self._leftovers = await retry_in_thread(read_leftovers, essential=True)
-        for part in (self._names, self._files, self._inventory, self._network, self._inquiries):
+        for part in (self._names, self._files, self._inventory, self._network, self._inquiries, self._stamps):
             self._tasks.start_soon(part.run)
         for task in (self._poll, self._wait_for_signal, self._serve_restart_notices, self._survey):
             self._tasks.start_soon(task)
@@ -375,6 +378,7 @@ class RunnerProcess:
                 self._log_rate_limited(
                     f"ignoring the shared file {path}: it is empty, or users other than root can change it"
                 )
+        self._stamps.observe(files)
         self._runner.observe(self._snapshot, read_at, now)
         self._inventory.set_unreadable({path.removeprefix(f"{DEFINITIONS}/") for path in self._snapshot.invalid})
         self._wake()

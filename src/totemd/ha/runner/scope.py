@@ -105,7 +105,9 @@ class Scope:
         """Return the members that stay active when the service restarts, because these have failed or for no unit."""
         if self.has_former_members or not self.storage.isdisjoint(failed):
             return set()
-        kept = self.storage | self.started_before(failed)
+        # Only its own start lets a persistent timer make up a job that the guard has skipped meanwhile.
+        earlier = {name for name in self.started_before(failed) if not self.members[name].unit.is_persistent}
+        kept = self.storage | earlier
         # systemd passes a stop on, and a trigger must not go on starting a unit that its guard holds back.
         kept -= self.reach(
             {*failed, *(self.members.keys() - kept)}, lambda unit: (*unit.dependents, *unit.triggered_by)

@@ -100,6 +100,7 @@ class Unit:
         self.successors = names("OnSuccess")
         self.triggered_by = names("TriggeredBy")
         self.triggers = names("Triggers")
+        self.is_persistent = bool(properties.get("Persistent"))
         if properties.get("Accept"):
             self.triggers = (f"{self.name.removesuffix('.socket').partition('@')[0]}@.service",)
 

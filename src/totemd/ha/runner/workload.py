@@ -38,7 +38,9 @@ from totemd.ha.runner.lifecycle.mount_watch import MountWatch
 from totemd.ha.runner.lifecycle.payloads import PROBE_VALID_S
 from totemd.ha.runner.lifecycle.presence import Leftover, Presence
 from totemd.ha.runner.lifecycle.reading import Reading
+from totemd.ha.runner.lifecycle.shared_mount import MountNeed
 from totemd.ha.runner.lifecycle.stopping import Stopper
+from totemd.ha.runner.lifecycle.timers import SharedStamps, Timers
 from totemd.ha.runner.monitor import CheckContext, CheckFollower, Findings, HealthCheck
 from totemd.ha.runner.review import caveats
 from totemd.ha.runner.scope import Scope
@@ -76,6 +78,7 @@ class Facilities:
     kill: Callable[[Footprint], object]
     """Kills a service at the end of the runner's current or next step, together with all others that are due."""
     deadman: Deadman
+    stamps: SharedStamps
     changed: Callable[[str], object]
     publish_log: Callable[[str, Sequence[str]], object]
     standbys: Callable[[str], Standbys]
@@ -105,6 +108,8 @@ class SystemdWorkload:
         self._stopper = Stopper(
             self._presence, self._systemd, self._watch, host.kill, lambda text: host.log(f"service {name}: {text}")
         )
+        self._mount_need = MountNeed(host.inventory.shared_mount, self._group)
+        self._timers = Timers(name, self._systemd, host.stamps, host.log)
         self._drbd = ServiceWatch(self._drbd_changed, host.log)
         show_output = partial(host.publish_log, name)
         self._follower = CheckFollower(name, host.nodeid, definition, lambda: host.changed(name), show_output)
@@ -134,6 +139,7 @@ class SystemdWorkload:
         self.units: tuple[ManagedUnit, ...] = ()
         self.exposure = Exposure()
         self.abandoned = self.closed = False
+        self.is_excused = False
 
         self._scoped = trio.Event()
         self._activity = trio.CancelScope()
@@ -166,6 +172,10 @@ class SystemdWorkload:
         probed = payloads.probed.observation if self.condition is State.STOPPED else CLEAR
         age = Observation(max_age_s=PROBE_VALID_S if payloads.units else AUDIT_VALID_S)
         return combine(self._of_host, parts, probed, self._audit.observation, age)
+
+    @property
+    def lacks_mount(self) -> bool:
+        return self._mount_need.is_lacking
 
     @property
     def check_result(self) -> str | None:
@@ -246,6 +256,7 @@ class SystemdWorkload:
         self.closed = True
         self._host.inventory.unsubscribe(self._name)
         self._group.follow(Scope())
+        self._timers.follow(Scope())
         self._addresses.close()
         self._follower.close()
         self.guests.close()
@@ -290,11 +301,16 @@ class SystemdWorkload:
         self._scoped.set()
         if is_new:
             self._group.follow(scope)
+            self._timers.follow(scope)
             self.guests.follow(scope)
             self._drbd.follow(scope.members)
             self._group.wake()
             if self.condition not in (State.UNKNOWN, State.STOPPED):
                 self._presence.record()
+
+    def mount_changed(self) -> None:
+        self._mount_need.update(is_active=self.condition not in (State.UNKNOWN, State.STOPPED))
+        self._group.wake()
 
     def audited(self, caveats: tuple[Caveat, ...]) -> None:
         if caveats != self._audited:
@@ -326,6 +342,10 @@ class SystemdWorkload:
     async def _watch_mounts(self, *, is_active: bool = True) -> None:
         await self._watch.follow(self._presence.footprint().mounts, is_active=is_active)
 
+    async def _examine_mount_need(self) -> None:
+        is_active = self.condition not in (State.UNKNOWN, State.STOPPED)
+        await self._mount_need.examine(self._definition.supervision.check_command, is_active=is_active)
+
     def _observe_host(self) -> Observation:
         """Observe what a start needs from the host."""
         scope = self._group.scope
@@ -335,6 +355,7 @@ class SystemdWorkload:
             unable(self._host.watchdog.problem() if self._definition.terms.watchdog_s else ""),
             unable(self._host.deadman.problem),
             unable(self._drbd.problem),
+            self._mount_need.observe(),
         )
 
     def _update_attributes(self, error: str = "") -> None:
@@ -376,6 +397,10 @@ class SystemdWorkload:
                 self._host.inventory.forget(())
             if self.condition is not State.UNKNOWN:
                 self._group.payloads.note_stopped()
+        if condition is State.FAILED and self.condition is not condition:
+            self.is_excused = self._mount_need.excuse_failure(was_running=self.condition is State.RUNNING)
+        if condition in (State.STARTING, State.PAUSED, State.FAILED):
+            detail = self._mount_need.explain(detail)
         self.condition, self.detail = condition, _first([detail])
         self._seen = seen or self._seen
         self._update_attributes()
@@ -390,6 +415,7 @@ class SystemdWorkload:
             tasks.start_soon(self.guests.run)
             tasks.start_soon(self._watch.run)
             tasks.start_soon(self._drbd.run)
+            tasks.start_soon(self._timers.run)
             tasks.start_soon(self._group.supervised.run)
             tasks.start_soon(self._audit.run)
             tasks.start_soon(self._group.payloads.probed.run)
@@ -418,6 +444,7 @@ class SystemdWorkload:
     async def _stand_by(self) -> None:
         """Watch a service that this process has not started, or could not stop."""
         if self.condition is State.UNKNOWN:
+            await self._timers.settle()
             await self._group.payloads.probe(self._definition)
         async with trio.open_nursery() as tasks:
             tasks.start_soon(self._group.payloads.keep_probing, lambda: self._definition)
@@ -425,6 +452,7 @@ class SystemdWorkload:
                 await self._look()
 
     async def _look(self) -> None:
+        await self._examine_mount_need()
         seen = await self._stopper.observe()
         was_present = self.condition in (State.STRAY, State.BLOCKED) or self._presence.is_recorded
         # OWN-42: without a sign of a copy there is nothing to stop, and the observation carries the doubt.
@@ -453,12 +481,24 @@ class SystemdWorkload:
     async def _name_slow_unit(self) -> None:
         while self.condition is State.STARTING:
             if starting := Findings(self._group.scope, self._group.states).starting:
-                self.detail = f"{starting[0]} is starting"
+                self.detail = self._mount_need.explain(f"{starting[0]} is starting")
                 self._host.changed(self._name)
             await trio.sleep(RECHECK_S)
 
+    async def _wait_for_mount(self) -> None:
+        """Wait until the start has the mount of the shared files, if it needs it. Raise OSError to give up."""
+        await self._examine_mount_need()
+        while awaited := self._mount_need.try_start():
+            await self._enter(State.STARTING, awaited)
+            await self._group.wait(RECHECK_S)
+            await self._examine_mount_need()
+            if self._mount_need.observe().veto:
+                raise OSError(awaited)
+        self.detail = ""
+
     async def _activate(self) -> None:
         try:
+            await self._wait_for_mount()
             # systemd reads an inactive unit's file anew at its start, so the scope must be as new.
             if self.resources.units:
                 await self._host.inventory.rescan(self._group.scope.members)
@@ -470,6 +510,8 @@ class SystemdWorkload:
                 self._stopper.kept = self._group.scope.kept_in_restart(())
                 if not await self._stopper.halt(self._definition):
                     raise OSError("the units with the previous fencing token did not stop")
+            await self._timers.restore()
+            await trio.lowlevel.checkpoint_if_cancelled()
             self._presence.record()
             update(self._files.environment, "".join(f"{key}={value}\n" for key, value in self._environment.items()))
             await self._host.deadman.confirm()
@@ -516,6 +558,7 @@ class SystemdWorkload:
             if self._taken_port:
                 tasks.start_soon(self._wait_for_bind)
             while True:
+                await self._examine_mount_need()
                 responds = await group.refresh()
                 findings, definition = Findings(group.scope, group.states), self._definition
                 is_down = bool(findings.stopped or findings.starting or self._addresses.interruption)
@@ -546,6 +589,10 @@ class SystemdWorkload:
             failure = _EXPIRED
         elif of_disk := self._watch.failure or self._drbd.failure:
             failure = of_disk
+        elif interruption := self._mount_need.interruption(is_up=not (findings.stopped or findings.starting)):
+            failure = interruption
+            # Units that are up may lack their configuration too.
+            self._culprits = ()
         elif culprits:
             failure = await group.describe_failure(culprits[0])
         elif findings.stopped and responds and not failure:
@@ -596,6 +643,8 @@ class SystemdWorkload:
                 pause_s = ESCAPE_CHECK_S[0]
 
     async def _stop(self) -> None:
+        if not (self._stopper.purpose is Purpose.DEADLINE or self._presence.is_killed):
+            await self._timers.settle()
         condition, detail = await self._stopper.run(self._definition, self.guests, self._environment)
         await self._enter(condition, detail, CLEAR if condition is State.STOPPED else None)
 

@@ -140,6 +140,8 @@ class SimulatedWorkload:
     detail = "a simulated fault"
     check_result: str | None = ""
     abandoned = False
+    is_excused = False
+    lacks_mount = False
     overdue_s = 0.0
     units = ()
     purpose: Purpose | None = None

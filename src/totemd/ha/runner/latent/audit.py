@@ -4,12 +4,12 @@ import os
 import pwd
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
-from pathlib import Path
 from typing import Final
 
 from totemd.ha.core.model import FROZEN_UNIT, MISSING, Caveat
 from totemd.ha.mounts.table import mount_point
 from totemd.ha.runner import cgroups
+from totemd.ha.runner.latent.paths import remote_mounts, resolve_until
 from totemd.ha.runner.lifecycle.drivers import faults
 from totemd.ha.runner.scope import Role, Scope
 from totemd.ha.runner.units import INSTALLED, Unit
@@ -17,8 +17,6 @@ from totemd.host.processes import is_frozen
 
 _VOLATILE: Final = ("/run/", "/tmp/", "/dev/", "/sys/", "/proc/", "/etc/totemd/shared/")
 """What is below these may appear with the service."""
-_MAY_HANG: Final = ("fuse", "nfs", "cifs", "smb", "ceph", "autofs", "gfs", "ocfs", "9p")
-_LINKS_MAX: Final = 40
 
 
 def audit(scopes: Mapping[str, Scope]) -> dict[str, tuple[Caveat, ...]]:
@@ -27,16 +25,9 @@ def audit(scopes: Mapping[str, Scope]) -> dict[str, tuple[Caveat, ...]]:
     exempt: tuple[str, ...] = _VOLATILE
     if names := {name for scope in scopes.values() for name in scope.members}:
         with suppress(OSError):
-            exempt += tuple(_remote_mounts())
+            exempt += tuple(remote_mounts())
             frozen = {name for cgroup, name in cgroups.find(names).items() if is_frozen(cgroup)}
     return {name: tuple(_caveats(scope, frozen, exempt)) for name, scope in scopes.items()}
-
-
-def _remote_mounts() -> Iterator[str]:
-    for line in os.fsdecode(Path("/proc/self/mounts").read_bytes()).split("\n")[:-1]:
-        _, path, kind, *_ = line.split(" ")
-        if kind.startswith(_MAY_HANG) and path != "/":
-            yield path.replace("\\040", " ") + "/"
 
 
 def _caveats(scope: Scope, frozen: set[str], exempt: tuple[str, ...]) -> Iterator[Caveat]:
@@ -58,7 +49,7 @@ def _caveats(scope: Scope, frozen: set[str], exempt: tuple[str, ...]) -> Iterato
 
 def _lacking(unit: Unit, paths: tuple[str, ...], exempt: tuple[str, ...]) -> Iterator[tuple[str, str]]:
     for path in paths:
-        if (real := _resolved(path, exempt)) is None:
+        if (real := resolve_until(path, exempt)) in exempt:
             continue
         if not os.path.exists(real):
             yield path, f"{path} is missing"
@@ -69,19 +60,3 @@ def _lacking(unit: Unit, paths: tuple[str, ...], exempt: tuple[str, ...]) -> Ite
             pwd.getpwnam(unit.user)
     except KeyError:
         yield unit.user, f"the user {unit.user} does not exist"
-
-
-def _resolved(path: str, exempt: tuple[str, ...]) -> str | None:
-    """Resolve symbolic links without touching anything below `exempt`. Return None if the path leads there."""
-    done, rest, links = "/", path.split("/"), 0
-    while rest:
-        step = os.path.normpath(os.path.join(done, rest.pop(0)))
-        if f"{step}/".startswith(exempt) or links > _LINKS_MAX:
-            return None
-        try:
-            target = os.readlink(step)
-        except OSError:
-            done = step
-        else:
-            done, rest, links = "/" if target.startswith("/") else done, [*target.split("/"), *rest], links + 1
-    return done
