@@ -1488,6 +1488,13 @@ MUTATIONS = (
         "slow-runner",
     ),
     _ownership(
+        "a node that cannot tell counts as having no copy (OWN-42)",
+        Service._is_stopped_elsewhere,
+        " and not is_in_doubt",
+        "",
+        "unseen-copy",
+    ),
+    _ownership(
         "a going node waits for nobody (OWN-19)",
         RunnerShutdown.finish,
         "self.awaited or ",

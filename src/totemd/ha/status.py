@@ -454,7 +454,7 @@ class View:
             problem, report = placement.obstacle(nodeid), placement.fitness.get(nodeid) or Fitness("")
             seen = self._observation(placement, nodeid)
             is_owner = found is not None and found.owner.nodeid == nodeid
-            has_copy = nodeid in placement.strays and not is_owner
+            has_copy = nodeid in placement.strays and not (is_owner or report.unobserved)
             if placement.lacks_runner(nodeid):
                 problem = TOO_OLD if nodeid in self.too_old & self.members else seen.obstacle
             elif has_copy:

@@ -574,8 +574,7 @@ class Service:
         if self.removed or not self.definition.started:
             return _STOPPED_BY_ADMINISTRATOR
         refuses_move = self._incidents.refuses_move and not self._incidents.problem
-        # OWN-42: no other node would take it, so a move would only end a service that works.
-        is_pinned = bool(self.placement.unobserved) and self._copy.has_started
+        is_pinned = self._is_pinned()
         if self._is_other_node(self.placement.target) and not (refuses_move or is_pinned):
             return Stop(Purpose.MOVE, reasons.MOVED)
         because = f"{self._host.label(self._me.nodeid)} released the service because"
@@ -595,6 +594,12 @@ class Service:
         if obstacle:
             return Stop(Purpose.MOVE, f"{because} {obstacle}")
         return self._resignation or (None if is_pinned else self._failback.due)
+
+    def _is_pinned(self) -> bool:
+        """Return whether a move would only end the service, because no other node would take it (OWN-42)."""
+        if self.placement.strays:
+            return self.state in SUPERVISED
+        return bool(self.placement.unobserved) and self._copy.has_started
 
     def _is_put_off(self, stop: Stop, situation: Situation) -> bool:
         """Return whether a shutdown waits for other hosts to follow, or for a service that needs this one."""

@@ -226,6 +226,9 @@ SERVICE_VERBS: Final[dict[str, tuple[bool, int]]] = {
     "agent_fail": (True, 1),
     "agent_late": (True, 1),
     "unit_escapes": (True, 0),
+    "unit_foreign": (True, 1),
+    "unit_revives": (True, 0),
+    "unit_blind": (True, 1),
     "unit_jam": (True, 1),
     "unit_slow": (True, 1),
 }

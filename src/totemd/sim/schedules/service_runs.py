@@ -166,6 +166,46 @@ class ServiceRun:
         self._fault(random.choice(("split", "down", "crash", "runner_kill")), target, seconds)
         return replace(self._schedule(self._now + seconds + 1.0), locks=1)
 
+    def foreign_starts(self) -> Schedule:
+        """Return a schedule in which another supervisor starts a copy, which at first cannot be seen or stopped."""
+        random = self._random
+        terms = random.choice([terms for terms in TERMS if not terms.watchdog_s])
+        self._add("service_add", 0, 0, terms.grace_s, terms.stop_s, 0, self._owner, 0)
+        self._now = BEGIN_S
+        failover_s = terms.takeover_s + 2 * DETECTION_S
+        fault = random.choice(("unit_blind", "unit_blind", "unit_jam"))
+        standby = random.choice(self._others)
+        if random.random() < 0.5:
+            self._add("service_start", 0, 0, standby)
+            self._add("unit_revives", standby)
+            self._now += 2 * HANDOVER_S
+            self._add(fault, standby, 2 * failover_s + BEGIN_S)
+            self._now += 0.1
+            self._fault("off", standby, failover_s)
+            self._now += failover_s + BEGIN_S
+        else:
+            self._add(fault, standby, failover_s + HANDOVER_S)
+            self._add("unit_foreign", standby, 0, after_s=0.1)
+            self._now += HANDOVER_S
+        match random.choice(("off", "runner_leave", "unit_fail", "drain", "restart")):
+            case "drain":
+                self._add("service_steady", 0, failover_s - 1.0)
+                self._add("service_policy", 0, 0, self._owner)
+            case "restart":
+                self._add("unit_crash", self._owner, 0)
+                if fault == "unit_blind":
+                    self._add("service_leaves", standby, HANDOVER_S)
+            case verb:
+                self._fault(verb, self._owner, random.uniform(1.0, failover_s))
+        return replace(self._schedule(self._now + failover_s + 1.0), locks=1)
+
+    def _blind_nodes(self, calm_s: float) -> None:
+        random = Random(f"blind nodes {self._base.seed}")
+        self._now = 0.0
+        for _ in range(random.choice((0, 0, 4))):
+            at_s = random.uniform(2.0, calm_s - BEGIN_S)
+            self._add("unit_blind", random.choice(self._nodes), random.uniform(0.2, 6.0), after_s=at_s)
+
     def fencing_races(self) -> Schedule:
         """Return a schedule in which owners recover, and agents and their callers fail, just as the fencing begins."""
         random, calm_s = self._random, 60.0
@@ -267,6 +307,7 @@ class ServiceRun:
                 self._now += random.choice((0.01, 0.3, 1.5)) * random.random()
             self._now += random.uniform(1.0, 8.0 if node_faults else 25.0)
         self._follow_checks(count, calm_s)
+        self._blind_nodes(calm_s)
         return self._schedule(calm_s)
 
     def _command(self, number: int, nodeid: NodeId, seconds: float) -> None:
@@ -326,4 +367,6 @@ def service_run(seed: int, nodes: tuple[int, int]) -> Schedule:
         return run.timed_fencing() if is_timed else run.fencing_races()
     if is_timed and seed % 13 == 11:
         return run.unfenced_disk()
+    if seed % 9 == 8:
+        return run.foreign_starts()
     return run.timed() if is_timed else run.mixed(node_faults=True)

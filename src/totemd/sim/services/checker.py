@@ -28,6 +28,8 @@ class OwnerChecker:
     - A host's clock runs too fast or too slow. Failover relies on the old host's timeout expiring before the new host
       has finished waiting.
     - The service has no watchdog, and the old host is unable to kill the service's processes.
+
+    No runner can prevent a start by another supervisor. Beside such a copy, the owner may only restart in place.
     """
 
     def __init__(self, sim: Simulation) -> None:
@@ -46,6 +48,8 @@ class OwnerChecker:
 
         These services use no watchdog, so the takeover assumes that the old node has killed their processes.
         """
+        self._foreign: dict[tuple[str, NodeId], int] = {}
+        """The copies that no runner has started, each with the service's newest fencing token at its start."""
         self.jammed_until = dict.fromkeys(sim.hosts, 0.0)
         self._newest: dict[str, tuple[int, NodeId]] = {}
         self._readings = dict.fromkeys(sim.hosts, (0.0, 0.0))
@@ -97,7 +101,9 @@ class OwnerChecker:
         sim = self._sim
         if token == UNMANAGED:
             self._active.add((name, nodeid))
+            self._foreign[name, nodeid], _ = self._newest.get(name, (0, 0))
             return
+        self._foreign.pop((name, nodeid), None)
         text = f"service {name} {f'started with fencing token {token}' if token else 'stopped'} on node {nodeid}"
         if sim.trace is not None:
             sim.trace.line(sim.now, NETWORK, text)
@@ -108,6 +114,13 @@ class OwnerChecker:
             known.discard((name, nodeid))
         if sim.now < self.steady_until:
             sim.violated("bystanders stop no service", "OWN-2", f"{text}, which had no fault")
+
+    def expect_no_foreign_copy(self) -> None:
+        """Check that, in the end, no copy that another supervisor has started is left beside an owner's."""
+        owned = {name for name, _ in self._active - self._foreign.keys()}
+        for name, nodeid in self._foreign:
+            if name in owned:
+                self._sim.violated("one owner", "OWN-12", f"a copy of service {name} was left active on node {nodeid}")
 
     def forced(self, nodeid: NodeId, name: str) -> None:
         """Check a stop by a deadline, or by the loss of the host."""
@@ -134,6 +147,8 @@ class OwnerChecker:
         if is_outdated and not self._has_wrong_time(nodeid):
             sim.violated("fencing tokens rise", "OWN-1", f"{text}, after token {newest[0]} on node {newest[1]}")
         for other in others:
+            if self._foreign.get((name, other)) == token:
+                continue
             unkillable = (name, other) in self._presumed_dead and sim.now < self.jammed_until[other]
             if unkillable or self._has_wrong_time(nodeid if is_outdated else other):
                 self.excused += 1

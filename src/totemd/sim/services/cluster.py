@@ -28,6 +28,9 @@ A simulation's schedule can contain the actions below. S is a service's number. 
     unit_crash N S                 S fails once
     unit_pause N SECONDS           someone stops a unit of each running service, and starts it after SECONDS
     unit_runs N S ADOPT            S is active before it is added; if ADOPT is 1, N is to adopt it
+    unit_foreign N S               another supervisor starts S on N, unless it is active there
+    unit_revives N                 at each boot, another supervisor starts what was active when N lost power
+    unit_blind N SECONDS           N can neither see a copy that it has not started, nor verify a stop
     unit_escapes N                 only an orderly stop ends a service, and the runner knows that; precedes service_add
     unit_disk N                    the services have a disk, which needs fencing; precedes service_add
     fence_device N SECONDS         N gets a fence device with this timeout; a fenced host is soon switched on again
@@ -116,6 +119,7 @@ class ServiceCluster:
             if self._is_finished or not systemd.host.is_on:
                 self._power_off(nodeid)
             elif runner is None or (not runner.alive and self._sim.now >= runner.restart_at):
+                systemd.revive()
                 number = next(self._numbers)
                 self._runners[nodeid] = SimulatedRunner(
                     systemd, self._lives, self._files, self.checker, self._agents, number
@@ -183,7 +187,7 @@ class ServiceCluster:
             sim.at(sim.now + first, self._expect_running, problem, action.node)
         elif action.verb == "service_moves":
             sim.at(sim.now + rest[0], self._expect_moved, f"s{first:.0f}", action.node)
-        elif action.verb in ("unit_runs", "unit_crash") and action.node in self._runners:
+        elif action.verb in ("unit_runs", "unit_crash", "unit_foreign") and action.node in self._runners:
             self._change_unit(action.verb, action.node, f"s{first:.0f}", *rest)
         elif action.node in self._runners and not sim.is_calm:
             self._inject(action.verb, action.node, min(first, sim.schedule.calm_s - sim.now))
@@ -192,6 +196,9 @@ class ServiceCluster:
         workload = self._runners[nodeid].workloads.get(name)
         if verb == "unit_crash" and workload is not None:
             workload.fail()
+        elif verb == "unit_foreign" and workload is not None and not self._hosts[nodeid].units[name].token:
+            self._hosts[nodeid].set_token(name, UNMANAGED)
+            workload.look()
         elif verb == "unit_runs" and workload is None:
             self._hosts[nodeid].set_token(name, UNMANAGED)
             if adopt:
@@ -215,6 +222,12 @@ class ServiceCluster:
                 systemd.check_fails_until = until
             case "unit_escapes":
                 systemd.escapes = True
+            case "unit_revives":
+                systemd.revives = True
+            case "unit_blind":
+                systemd.blind_until = until
+                for workload in runner.workloads.values():
+                    workload.look()
             case "unit_disk":
                 systemd.has_disk = True
                 self._admin.has_disks = True
@@ -279,5 +292,6 @@ class ServiceCluster:
             within_s += max((2 * one.timeout_s + SETTLE_S for one in snapshot.fence_devices.values()), default=0)
             sim.run_until(sim.now + within_s, lambda: not (admin.pending or self._not_running()))
             self._expect_running(f"some services were still not running {within_s:.1f} s after the cluster had settled")
+            self.checker.expect_no_foreign_copy()
         self._is_finished, self.checker.steady_until = True, 0.0
         self._update_runners()

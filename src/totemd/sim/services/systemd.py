@@ -8,6 +8,7 @@ from totemd.ha.core.model import ESCAPES, MOUNT, Caveat, Definition, Exposure
 from totemd.ha.core.observation import (
     CLEAR,
     Observation,
+    maybe_present,
     present,
 )
 from totemd.ha.core.ports import Purpose
@@ -59,6 +60,11 @@ class Systemd:
         self.escapes = False
         """Whether the services' processes are outside their units, so that only an orderly stop ends them."""
         self.fails_until = self.jammed_until = self.check_fails_until = 0.0
+        self.blind_until = 0.0
+        """Until then, a look at a service that is not being supervised gives no answer."""
+        self.revives = False
+        """Whether another supervisor starts at boot what was active when the power went."""
+        self._remembered: list[str] = []
         self._watchdog_s = 0
         self._reset_at = inf
         self.boots = 0
@@ -130,8 +136,14 @@ class Systemd:
         """Simulate a power failure, which ends all of the host's services and timers."""
         self.boots += 1
         self.feed_watchdog(0)
+        self._remembered = [name for name, units in self.units.items() if units.token and self.revives]
         for name in self.units:
             self.set_token(name, 0)
+
+    def revive(self) -> None:
+        """Start what another supervisor remembers from before the boot."""
+        while self._remembered:
+            self.set_token(self._remembered.pop(), UNMANAGED)
 
 
 class SimulatedWorkload:
@@ -167,6 +179,7 @@ class SimulatedWorkload:
         self._later = later
         self._expired = expired
         self._units = systemd.units.setdefault(name, Units())
+        self._of_standby = CLEAR
         self._blocked_at = inf
         self._starts = 0
         self._follows = self._is_checking = self._halts = False
@@ -180,7 +193,25 @@ class SimulatedWorkload:
 
     @property
     def observation(self) -> Observation:
-        return CLEAR if self.condition is State.STOPPED else present(self.detail)
+        return self._of_standby if self.condition is State.STOPPED else present(self.detail)
+
+    def look(self) -> None:
+        """Have the runner notice a change on a standby."""
+        self._later(JOB_S, self._examine_standby)
+
+    @property
+    def _is_blind(self) -> bool:
+        return self._systemd.sim.now < self._systemd.blind_until
+
+    def _examine_standby(self) -> None:
+        if self.condition not in (State.UNKNOWN, State.STOPPED):
+            return
+        # What a runner has started is on record, whatever a look shows.
+        is_hidden = self._is_blind and self._units.token == UNMANAGED
+        self.condition = State.STRAY if self._units.token and not is_hidden else State.STOPPED
+        self._of_standby = maybe_present(self.detail) if self._is_blind else CLEAR
+        if self._is_blind:
+            self._later(CHECK_S, self._examine_standby)
 
     def configure(self, definition: Definition) -> None:
         if self._follows != bool(definition.follow):
@@ -198,11 +229,12 @@ class SimulatedWorkload:
     def _examine(self) -> None:
         systemd, condition = self._systemd, self.condition
         if condition is State.UNKNOWN:
-            self.condition = State.STRAY if self._units.token else State.STOPPED
+            self._examine_standby()
         elif condition is State.STARTING:
             self.condition = State.FAILED if systemd.sim.now < systemd.fails_until else State.RUNNING
         elif condition in (State.STOPPING, State.BLOCKED):
-            if not self._units.token:
+            if not (self._units.token or self._is_blind):
+                self._of_standby = CLEAR
                 self.condition = State.STOPPED
                 return
             if self._halts and not self._units.killed:
@@ -236,6 +268,7 @@ class SimulatedWorkload:
         assert self.condition is State.STOPPED or self._units.token in (0, UNMANAGED, token), (
             "the stop was not verified"
         )
+        assert not self.observation.veto, "the node cannot tell whether it has a copy"
         assert self.check_result == "", "the followed check has not passed"
         self.condition, self.abandoned = State.STARTING, False
         self._starts += 1
