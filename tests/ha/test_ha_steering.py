@@ -16,6 +16,8 @@ from totemd.record import replace
 
 PATH = f"{DEFINITIONS}/web"
 WEB = Definition(Resources(("a.service",)), request=5, started_since=2, disks_to_fence=("a.mount",))
+# An empty value would not be encoded.
+WEB = replace(WEB, supervision=replace(WEB.supervision, fixed_startup=True))
 MOVED = replace(WEB, request=6, target=2)
 KEEP = Put(POLICY, encode(Policy()), 3)
 

@@ -102,6 +102,7 @@ def test_a_recovery_may_take_longer_than_any_start_before(cluster, fault):
     with service(cluster, "--unit db --check-command 'ls /run/db/ready'"):
         cluster.shell("hake", fault)
         assert wait_until(lambda: "its check: the check command failed" in status(cluster), 10, 2), status(cluster)
+        assert "check command: ls: cannot access" in cluster.shell("tope", "totemctl why")
         assert wait_until(lambda: "web is running" in status(cluster), 30, 2), status(cluster)
         assert has_address(cluster, "hake")
         assert cluster.shell("hake", "wc -l </run/starts").strip() == "2"

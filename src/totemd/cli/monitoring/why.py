@@ -1,8 +1,11 @@
 """`totemctl why`: explain what is wrong with the cluster and how to fix it or, if it is healthy, what changed last."""
 
 from argparse import Namespace
+from collections.abc import Collection
+from contextlib import suppress
 
 from totemd.admin.monitoring.state import diagnosed
+from totemd.errors import TotemdError
 from totemd.presentation.findings import explanation_lines, explanations
 from totemd.presentation.render import jsonable
 from totemd.presentation.terminal.command import print_json
@@ -17,4 +20,20 @@ def why(arguments: Namespace) -> int:
         print_json({**first, "others": others})
     else:
         print("\n".join(explanation_lines(findings, names)))
+        if services := {finding.service for finding in findings if finding.service}:
+            with suppress(TotemdError):
+                _print_failure_logs(arguments, services)
     return EXIT_OK if names else EXIT_ERROR
+
+
+def _print_failure_logs(arguments: Namespace, names: Collection[str]) -> None:
+    """Print the logs that this user may read. They are not in the findings, which alerts send to others."""
+    # Imported here, because the command must start quickly.
+    from totemd.ha.status import failure_logs
+    from totemd.presentation.terminal.operations import local_session
+
+    with local_session(arguments) as session:
+        services = session.services.view().overview().services
+    for service in services:
+        if service.name in names and (lines := failure_logs(service.nodes)):
+            print("\n  ".join([f"\nService {service.name}:", *lines]))

@@ -11,7 +11,7 @@ import trio
 from totemd.ha.core.check_times import CONFIRM_SHARE, Progress, Standbys, StartHistory, attempt_timeout_s
 from totemd.ha.core.following import DAMPING_S
 from totemd.ha.core.model import Definition, Supervision
-from totemd.ha.runner.checks import NoVerdict, check, io_counters, output_of
+from totemd.ha.runner.checks import CommandFailure, NoVerdict, check, io_counters, output_of
 from totemd.ha.runner.scope import Role, Scope
 from totemd.ha.runner.systemd import UnitState
 from totemd.host.clock import clock
@@ -122,7 +122,7 @@ class _OutputLog:
 
     def __init__(self, show: Callable[[Sequence[str]], object]) -> None:
         self._show = show
-        self._shown: Sequence[str] = ()
+        self._shown: Sequence[str] | None = None
         self._next_at = -inf
         self._pause_s = DAMPING_S
 
@@ -131,10 +131,10 @@ class _OutputLog:
         lines = output_of(failure)
         now = trio.current_time()
         if not failure:
-            self._shown = ()
+            self._shown = None
             self._pause_s = DAMPING_S
             self._next_at = min(self._next_at, now + DAMPING_S)
-        elif lines != self._shown and now >= self._next_at:
+        elif isinstance(failure, CommandFailure) and lines != self._shown and now >= self._next_at:
             self._shown = lines
             self._next_at = now + self._pause_s
             self._pause_s = min(2 * self._pause_s, OUTPUT_PAUSE_MAX_S)

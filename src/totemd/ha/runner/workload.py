@@ -111,8 +111,9 @@ class SystemdWorkload:
         self._mount_need = MountNeed(host.inventory.shared_mount, self._group)
         self._timers = Timers(name, self._systemd, host.stamps, host.log)
         self._drbd = ServiceWatch(self._drbd_changed, host.log)
-        show_output = partial(host.publish_log, name)
-        self._follower = CheckFollower(name, host.nodeid, definition, lambda: host.changed(name), show_output)
+        self._unit_log: Sequence[str] = ()
+        """What the units had logged at their last failure, until the service runs again."""
+        self._follower = CheckFollower(name, host.nodeid, definition, lambda: host.changed(name), self._publish_log)
         self._starts = StartHistory()
         self._check_context = CheckContext(
             definition=lambda: self._definition,
@@ -120,7 +121,7 @@ class SystemdWorkload:
             standbys=partial(host.standbys, name),
             history=self._starts,
             changed=self._group.wake,
-            show_output=show_output,
+            show_output=self._publish_log,
         )
         self.guests = Attendant(
             host.nodeid, lambda: self._definition, lambda: self.condition is State.STOPPED, self._guests_changed
@@ -601,8 +602,8 @@ class SystemdWorkload:
         if failure:
             if self.condition is not State.FAILED:
                 logged = culprits[:1] or list(group.states)
-                lines = await self._systemd.log(logged) if logged else ()
-                self._host.publish_log(self._name, (*lines, *checks.output_of(check.failure)))
+                self._unit_log = await self._systemd.log(logged) if logged else ()
+                self._publish_log(checks.output_of(check.failure))
             self.abandoned = False
             await self._enter(State.FAILED, failure)
         elif findings.stopped and is_overdue:
@@ -621,7 +622,11 @@ class SystemdWorkload:
         elif self._taken_port:
             await self._enter(waiting, f"the service may yet fail, because {self._taken_port}")
         else:
+            self._unit_log = ()
             await self._enter(State.RUNNING)
+
+    def _publish_log(self, check_output: Sequence[str]) -> None:
+        self._host.publish_log(self._name, (*self._unit_log, *check_output))
 
     async def _wait_for_bind(self) -> None:
         await trio.sleep(BIND_WAIT_S)
