@@ -3,6 +3,7 @@
 import pytest
 
 from totemd.ha.runner.latent.audit import audit
+from totemd.ha.runner.lifecycle.drivers import Fault
 from totemd.ha.runner.scope import Member, Role, Scope
 from totemd.ha.runner.units import Unit
 
@@ -13,6 +14,7 @@ def lacking(*others, **properties):
         unit = Unit({"LoadState": "loaded", "FragmentPath": "/x", **given})
         scope.members[unit.name] = Member(unit, "", Role.WORKER)
     scope.listed.append("a.service")
+    scope.start_order = list(reversed(scope.members))
     return [caveat.id.removeprefix("missing:") for caveat in audit({"a": scope})["a"]]
 
 
@@ -43,6 +45,17 @@ def command(path, optional=False):
 )
 def test_what_a_start_needs(properties, expected):
     assert lacking(**properties) == expected
+
+
+def test_what_an_earlier_agent_or_device_may_bring_is_not_missed(monkeypatch):
+    faults = []
+    monkeypatch.setattr("totemd.ha.runner.latent.audit.faults", lambda *_, afresh: faults)
+    agent = {"Id": "ha-ocf@disk.service"}
+    assert lacking(agent, ExecStart=command("/opt/no-such")) == []
+    assert lacking(agent, ExecStart=command("/usr/bin/no-such")) == ["/usr/bin/no-such"]
+    faults.append(("ha-lvm@san.service", Fault("san", "not found", False)))
+    assert lacking({"Id": "ha-lvm@san.service"}) == ["san"]
+    assert lacking({"Id": "ha-lvm@san.service"}, {"Id": "ha-drbd@r0.service"}) == []
 
 
 def test_what_the_service_itself_provides_is_not_missed():

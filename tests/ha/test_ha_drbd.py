@@ -467,12 +467,17 @@ def test_an_unreadable_file_neither_gives_up_the_peers_disk_nor_hides_unsafe_set
 
 def test_a_stop_needs_only_the_minor_numbers_and_demotes_only_a_primary(tools):
     assert not resource.remains(tools.name)
-    assert resource.probe(tools.name, False)
+    assert resource.observe(tools.name, False, None).is_present
     tools.outputs["show"] = None
     for _ in range(2):
         assert commands.main("stop", tools.name) == 0
     assert tools.changes == ["secondary 3", "secondary 12"]
-    assert not resource.probe(tools.name, False)
+    assert resource.observe(tools.name, False, None).is_absent
+
+
+def test_a_primary_device_that_cannot_be_attributed_is_not_absent(tools):
+    tools.outputs["show"] = None
+    assert resource.observe(tools.name, False, None).activity == "unknown"
 
 
 @pytest.mark.parametrize("state", [FROZEN, CUT_OFF])

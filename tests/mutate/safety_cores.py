@@ -61,7 +61,8 @@ CORES = {
         "files/store",
     ),
     "ha": Core(
-        "ha/core ha/deadlines.py ha/runner/lifecycle/presence.py node/going.py client/_contending.py",
+        "ha/core ha/deadlines.py ha/runner/lifecycle/presence.py ha/runner/lifecycle/reading.py"
+        " node/going.py client/_contending.py",
         "ha sim node/test_node_stops.py node/test_node_going.py client/test_client_contending.py"
         " admin/test_admin_service_nodes.py firewall",
         "client/test_client_election.py",

@@ -198,6 +198,7 @@ class SystemdWorkload:
         self.condition, self.abandoned = State.STARTING, False
         self.detail = ""
         self._seen = _STARTED
+        self._group.payloads.note_started()
         self._surveyed = ()
         self._activity.cancel()
 

@@ -7,6 +7,7 @@ from contextlib import suppress
 from typing import Final
 
 from totemd.ha.core.model import FROZEN_UNIT, MISSING, Caveat
+from totemd.ha.core.templates import Payload
 from totemd.ha.mounts.table import mount_point
 from totemd.ha.runner import cgroups
 from totemd.ha.runner.latent.paths import remote_mounts, resolve_until
@@ -17,6 +18,7 @@ from totemd.host.processes import is_frozen
 
 _VOLATILE: Final = ("/run/", "/tmp/", "/dev/", "/sys/", "/proc/", "/etc/totemd/shared/")
 """What is below these may appear with the service."""
+_PACKAGED: Final = ("/usr/bin/", "/usr/sbin/", "/usr/lib/", "/bin/", "/sbin/")
 
 
 def audit(scopes: Mapping[str, Scope]) -> dict[str, tuple[Caveat, ...]]:
@@ -33,6 +35,8 @@ def audit(scopes: Mapping[str, Scope]) -> dict[str, tuple[Caveat, ...]]:
 def _caveats(scope: Scope, frozen: set[str], exempt: tuple[str, ...]) -> Iterator[Caveat]:
     exempt += tuple(f"{mount_point(name)}/" for name in scope.members if name.endswith(".mount"))
     for name, found in faults(scope.members, afresh=False):
+        if not found.is_unsafe and _is_stacked(scope, name):
+            continue
         yield Caveat(f"{MISSING}:{found.subject}", f"{name} cannot start again, because {found.text}")
     # Such a unit may mount a disk or create files for the others.
     preparing = {name for name, member in scope.members.items() if member.unit.type == "oneshot"}
@@ -43,8 +47,22 @@ def _caveats(scope: Scope, frozen: set[str], exempt: tuple[str, ...]) -> Iterato
             # A condition may skip any other member without failing the service.
             paths = (*member.unit.paths, *(member.unit.tested_paths if name in scope.listed else ()))
             paths = tuple(path for path in paths if path.startswith(INSTALLED if preparing - {name} else "/"))
+            # Only the agent knows where it mounts a file system.
+            if any(unit.payload is Payload.FOREIGN for unit in _earlier(scope, name)):
+                paths = tuple(path for path in paths if path.startswith(_PACKAGED))
             for what, fault in _lacking(member.unit, paths, exempt):
                 yield Caveat(f"{MISSING}:{what}", f"{name} cannot start, because {fault}")
+
+
+def _earlier(scope: Scope, name: str) -> list[Unit]:
+    names = scope.started_before([name]) | scope.reach([name], lambda unit: unit.pulls)
+    return [scope.members[other].unit for other in names - {name}]
+
+
+def _is_stacked(scope: Scope, name: str) -> bool:
+    """Return whether this is a device that may lie on another part of the service, which a standby cannot read."""
+    is_device = scope.members[name].unit.is_device
+    return is_device and any(unit.payload in (Payload.DEVICE, Payload.FOREIGN) for unit in _earlier(scope, name))
 
 
 def _lacking(unit: Unit, paths: tuple[str, ...], exempt: tuple[str, ...]) -> Iterator[tuple[str, str]]:

@@ -7,7 +7,7 @@ from typing import Final
 import trio
 
 from totemd.ha.core.model import Definition
-from totemd.ha.core.observation import CLEAR, UNEXAMINED, Observation, combine, unseen
+from totemd.ha.core.observation import CLEAR, UNEXAMINED, Observation, combine, maybe_present, unseen
 from totemd.ha.core.templates import Payload, cleanup_of, payload_of
 from totemd.ha.definitions import StoreUnavailable
 from totemd.ha.runner.lifecycle import drivers
@@ -35,6 +35,8 @@ class Payloads:
         self._probe_at = 0.0
         self._scope = Scope()
         self._probe_error = ""
+        self._of_others = CLEAR
+        """The last result for the payloads that were not present, and that a stop therefore does not touch."""
         self._rescoped = trio.Event()
         self.probed = Reading(CLEAR, self._lapse, changed)
         """What the probes add to `look`. It says nothing about a service that is active here."""
@@ -48,15 +50,20 @@ class Payloads:
         self.cleanups = {name: self._systemd.watch(name, self._changed) for name in map(cleanup_of, self.units)}
         if self.units != before:
             self._probe_at = 0.0
-            self.probed.renew(UNEXAMINED if self.units else CLEAR, inf)
+            self._of_others = UNEXAMINED if self.units else CLEAR
+            self.probed.renew(self._of_others, inf)
             self._rescoped.set()
 
     def _lapse(self, last: Observation) -> Observation:
         return unseen(self._probe_error or "the probe of its resources does not end", last)
 
+    def note_started(self) -> None:
+        """Take note that the next stop concerns all payloads."""
+        self._of_others = CLEAR
+
     def note_stopped(self) -> None:
         """Take a verified stop for the latest result."""
-        self.probed.renew(CLEAR, PROBE_VALID_S if self.units else inf)
+        self.probed.renew(self._of_others, PROBE_VALID_S if self.units else inf)
 
     async def keep_probing(self, definition: Callable[[], Definition]) -> None:
         """Probe until cancelled."""
@@ -82,8 +89,10 @@ class Payloads:
         if units != self.units:
             return
         self._probe_error = ""
-        # From now on `look` shows what is present, and also when it has gone.
-        seen = combine(*(result for result in results.values() if not result.is_present))
+        self._of_others = combine(*(result for result in results.values() if not result.is_present))
+        # `look` takes over what is present. Until it has, other nodes must not read the service as absent.
+        copies = (maybe_present(result.evidence) for result in results.values() if result.is_present)
+        seen = combine(*copies, self._of_others)
         self._probe_at = clock() + (PROBE_S if seen == CLEAR else REPROBE_S)
         self.probed.renew(seen, PROBE_VALID_S)
         self._changed()

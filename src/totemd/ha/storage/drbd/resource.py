@@ -11,7 +11,7 @@ from typing import Final
 
 from totemd.errors import OperatorError, printable
 from totemd.ha import programs
-from totemd.ha.core.observation import Observation, present
+from totemd.ha.core.observation import Observation, maybe_present, present, unable
 from totemd.ha.core.templates import Precursors
 from totemd.ha.storage.drbd import core
 from totemd.ha.storage.drbd.core import Connection, Disk, Generation, Look, Role, Volume
@@ -188,15 +188,17 @@ class Resource:
         return bool(states_before) and states_before[-1] not in _FAILING_CONNECTIONS
 
 
-def probe(name: str, _adopts: bool) -> bool:
-    """Make `remains` aware of the resource's devices. The watch reports any failure."""
-    with suppress(OperatorError):
-        Resource(name).show()
-    return bool(remains(name))
-
-
-def observe(name: str, adopts: bool, _precursors: Precursors) -> Observation:
-    probe(name, adopts)
+def observe(name: str, _adopts: bool, _precursors: Precursors) -> Observation:
+    """Make `look` aware of the resource's devices. The watch says whether a start would work."""
+    try:
+        resource = Resource(name)
+    except OperatorError as error:
+        return unable(str(error))
+    try:
+        resource.show()
+    except OperatorError as error:
+        if not resource.volumes() and any(volume.is_primary for volume in devices().values()):
+            return maybe_present(f"a device that is Primary may belong to DRBD resource {name}: {error}")
     return look(name)
 
 
