@@ -119,6 +119,7 @@ def warnings_of(supervised):
         ("podman run --cgroups=split --name web image", ""),
         ("virsh -c qemu:///system start --force-boot web", "web"),
         ("virsh create guest.xml", "web"),
+        ("sh -c 'up() { virsh start web; }; case $1 in start) up;; esac' sh start", "web"),
         ("sh bin/launch a.b", "a.b web"),
     ],
 )
@@ -143,7 +144,8 @@ def test_a_command_claims_exactly_what_it_names(host, command, names):
         ("docker start web", {"Environment": ["DOCKER_CONTEXT=rootless"]}, "default connection"),
         ("podman start web", {"User": "1000"}, "as root"),
         ("podman pod start web", {}, "by its name"),
-        ("sh -c 'case $1 in a) docker start a;; b) docker start b;; esac'", {}, "other units"),
+        ("sh -c 'case $1 in a) docker start a;; b) docker start b;; esac' sh a", {}, "other units"),
+        ("sh -c 'if [ $1 = a ]; then docker start a; else docker start b; fi' sh a", {}, "other units"),
         ("lxc-start -n web", {}, "inside the unit"),
         ("make up", {"RemainAfterExit": True, "After": ["docker.service"]}, "directly"),
         ("server", {"ExecStartPre": "docker start database"}, "start it in ExecStart="),
@@ -200,6 +202,15 @@ def test_docker_restarts_a_container_only_on_the_owner(host, root):
     assert host.skipped_by_docker() == {"web"}
     assert trio.run(supervised.observe) == CLEAR
     assert host.calls("systemctl") == ["daemon-reload"]
+
+
+def test_the_owner_restarts_no_container_before_its_disk_is_mounted(host):
+    host.container("web")
+    host.manage(unit_of("docker start web"))
+    ServiceFiles("app").owner.touch()
+    for mounts, skipped in ((["proc.mount"], set()), (["proc-1.mount", "proc.mount"], {"web"})):
+        host_files.guard_path(UNIT).write_text(host_files.guard_text("app", UNIT, watched=True, mounts=mounts))
+        assert host.skipped_by_docker() == skipped
 
 
 @pytest.mark.parametrize("program", ["grep", "sync"])

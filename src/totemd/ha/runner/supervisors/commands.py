@@ -20,7 +20,9 @@ _VARIABLE: Final = re.compile(r"\$(\w+)|\$\{(\w+)\}")
 _OWN_DIRECTORY: Final = re.compile(r'\$\(dirname "?\$0"?\)')
 _SUBSTITUTION: Final = re.compile(r"\$\([^()]*\)|`[^`]*`")
 _REDIRECTION: Final = re.compile(r"(?<=\s)[\d&]?>>?&? ?[\w./-]+")
-_DISPATCH: Final = re.compile(r"\besac\b|\w ?\(\)|^\s*function |<<", re.MULTILINE)
+_BRANCHES: Final = re.compile(r"\b(esac|fi|function|test)\b|\w ?\(\)|\[ ")
+_OBSCURE: Final = re.compile(r'\bcase (?!"?\$\{?1)\S+ in\b|<<')
+"""A choice by something other than the first argument, or a document whose lines only look like commands."""
 
 
 class Command(NamedTuple):
@@ -30,7 +32,7 @@ class Command(NamedTuple):
     directory: str
     environment: dict[str, str]
     is_certain: bool = True
-    """False in a script with functions or cases, which may serve other units too."""
+    """False if the unit may never reach this command, because its script serves other units too."""
 
     @property
     def program(self) -> str:
@@ -107,7 +109,8 @@ def _interpret(text: str, arguments: Sequence[str], shell: Command, files: Files
         own_directory = os.path.dirname(shell.path(arguments[0]))
         text = _OWN_DIRECTORY.sub(lambda _: own_directory, text)
     positional = {str(number): word for number, word in enumerate(arguments)}
-    is_certain = shell.is_certain and not _DISPATCH.search(text)
+    selects_by_argument = set(arguments[1:]) - {"start", "up"} and _BRANCHES.search(text)
+    is_certain = shell.is_certain and not (selects_by_argument or _OBSCURE.search(text))
     shell = shell._replace(environment=shell.environment | positional, is_certain=is_certain)
     for words in _split(text):
         command = _simplify(shell._replace(words=words))

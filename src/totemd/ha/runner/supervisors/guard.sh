@@ -14,13 +14,20 @@ search() {
     grep -a "$@" || [ $? = 1 ]
 }
 
+# Tells whether the guard $1 would let its unit start: on the owner, once the service's disks are mounted.
+is_open() {
+    [ -e "$(sed -n 's/^ConditionPathExists=//p' "$1")" ] || return 1
+    sed -n 's/%%/%/g; s/^AssertPathIsMountPoint=//p' "$1" | while IFS= read -r path; do
+        mountpoint -q -- "$path" || exit 1
+    done
+}
+
 # Prints the lines of the listing $2 that the supervisor $1 must not start.
 forbidden() {
     for file in "$claims"/*; do
         guard=$units/${file##*/}.d/zz-totemd-service.conf
         [ -e "$guard" ] || continue
-        owner=$(sed -n 's/^ConditionPathExists=//p' "$guard") || exit
-        [ ! -e "$owner" ] || continue
+        ! is_open "$guard" || continue
         while IFS=$tab read -r supervisor patterns; do
             [ "$supervisor" = "$1" ] || continue
             lines=$2
