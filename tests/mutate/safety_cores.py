@@ -50,6 +50,7 @@ CORES = {
     "stops": Core("ipc/native/management/stops.py", "ipc/native/test_ipc_stops.py node/test_node_stops.py"),
     "fence-agents": Core("ha/fencing/agent.py", "ha/test_ha_fence_verdicts.py"),
     "resource-agents": Core("ha/agents/ocf.py ha/agents/verdicts.py", "ha/test_ha_agent*.py"),
+    "supervisors": Core("ha/runner/supervisors", "ha/test_ha_supervisors.py"),
     "version": Core(
         "releases.py services/*version*.py",
         "node services protocol/test_frozen_announcements.py diagnosis/test_health.py",
