@@ -19,7 +19,9 @@ from totemd.ha.agents import ocf, parameters, resource
 from totemd.ha.core.model import Resources
 from totemd.ha.core.templates import Precursors
 from totemd.ha.runner.guests import review
+from totemd.ha.runner.lifecycle import drivers
 from totemd.ha.runner.scope import Request, resolve
+from totemd.ha.settings import BLANK, with_values
 from totemd.ha.storage import lvm
 
 AGENT = """\
@@ -168,6 +170,24 @@ def test_a_device_surrounds_its_mount_and_stays_in_a_restart(device):
         assert scope.kept_in_restart(()) == {unit.name for unit in scope.managed if unit.disk} == {device, "srv.mount"}
     listed = "srv.mount", "ha-ocf@iscsi.service", device, "ha-qemu@a.service"
     assert trio.run(resolve, [Request("a", Resources(units=listed))], describe)["a"].start_order == [*listed]
+
+
+def test_a_probe_learns_what_would_start_before_its_resource(monkeypatch):
+    async def describe(name):
+        return make_unit(name, **({"What": "/dev/a"} if name == "srv.mount" else {}))
+
+    units = ("srv.mount", "active.service", "bridge.service", "ha-ocf@a.service", "later.service")
+    definition = with_values(BLANK, {"units": units, "addresses": ("192.0.2.1/24",), "after": ("db",)})
+    scope = trio.run(resolve, [Request("a", definition.resources)], describe)["a"]
+    monkeypatch.setitem(drivers.DRIVERS, "ocf", drivers.Driver(str, probe=lambda _name, _adopts, absent: absent))
+    (precursors,) = trio.run(lambda: drivers.probe(scope, definition, ["active.service"], adopts=False)).values()
+    assert precursors == Precursors(("bridge.service", "srv.mount"), ("srv.mount",), ("192.0.2.1/24",), True)
+
+
+@pytest.mark.parametrize("kind", [kind for kind, driver in drivers.DRIVERS.items() if driver.look])
+def test_a_cleanup_unit_needs_nothing_that_conflicts_with_a_shutdown(kind):
+    unit = Path(__file__).parents[2] / f"packaging/systemd/ha-{kind}-cleanup@.service"
+    assert {"DefaultDependencies=no", "Slice=system.slice"} <= set(unit.read_text().splitlines())
 
 
 def add_volume(device, group, volume):
