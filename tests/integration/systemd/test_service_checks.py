@@ -24,11 +24,11 @@ server {
     }
 }
 """
-# With /run/log, it reads that file for 20 s before it is ready.
+# With /run/wal, it reads that file for 20 s before it is ready.
 DATABASE = """\
 [Service]
 RuntimeDirectory=db
-ExecStart=sh -c 'echo >>/run/starts; for n in $$(seq 20); do cksum /run/log && sleep 1; done; \\
+ExecStart=sh -c 'echo >>/run/starts; for n in $$(seq 20); do cksum /run/wal && sleep 1; done; \\
     touch /run/db/ready; exec sleep infinity'
 """
 
@@ -93,12 +93,12 @@ def test_a_service_leaves_a_node_whose_check_fails(cluster, request, options, li
 @pytest.mark.parametrize(
     "fault",
     [
-        pytest.param("truncate -s 8M /run/log; rm /run/db/ready", id="reads-after-failed-check"),
-        pytest.param("touch /run/log; systemctl kill -s KILL db", id="idles-after-crash"),
+        pytest.param("truncate -s 8M /run/wal; rm /run/db/ready", id="reads-after-failed-check"),
+        pytest.param("touch /run/wal; systemctl kill -s KILL db", id="idles-after-crash"),
     ],
 )
 def test_a_recovery_may_take_longer_than_any_start_before(cluster, fault):
-    cluster.shell("hake", "rm -f /run/log /run/starts")
+    cluster.shell("hake", "rm -f /run/wal /run/starts")
     with service(cluster, "--unit db --check-command 'ls /run/db/ready'"):
         cluster.shell("hake", fault)
         assert wait_until(lambda: "its check: the check command failed" in status(cluster), 10, 2), status(cluster)
