@@ -39,13 +39,16 @@ def status_text(definition):
 @pytest.mark.parametrize("setting", SETTINGS, ids=lambda setting: setting.key)
 def test_a_setting_reaches_every_interface(parser, setting):
     key, value = setting.key, SAMPLES.get(setting.kind, ("77",))
+    word = "77"
+    if setting.choices:
+        word = value = setting.choices[-1]
     changed = applied({key: value}, BASE)
     assert type(value) is type(DEFAULTS[key])
     assert settings_of(changed) == settings_of(BASE) | {key: value}
     assert settings_of(applied({key: None}, changed))[key] == DEFAULTS[key]
     assert status_text(changed) != status_text(BASE)
     for command in ("add", "set"):
-        parsed = parser.parse_args(["service", command, "a", f"--{setting.option}", *["77"] * (value is not True)])
+        parsed = parser.parse_args(["service", command, "a", f"--{setting.option}", *[word] * (value is not True)])
         assert getattr(parsed, key) == (["77"] if isinstance(value, tuple) else value)
     assert parser.parse_args(["service", "set", "a", "--clear", setting.option]).cleared == [key]
     for body in (api.ServiceSettings, api.ChangedSettings):

@@ -16,8 +16,8 @@ from totemd.record import replace
 
 PATH = f"{DEFINITIONS}/web"
 WEB = Definition(Resources(("a.service",)), request=5, started_since=2, disks_to_fence=("a.mount",))
-# An empty value would not be encoded.
-WEB = replace(WEB, supervision=replace(WEB.supervision, fixed_startup=True))
+# A default value would not be encoded.
+WEB = replace(WEB, fencing="none", supervision=replace(WEB.supervision, fixed_startup=True))
 MOVED = replace(WEB, request=6, target=2)
 KEEP = Put(POLICY, encode(Policy()), 3)
 
@@ -37,7 +37,11 @@ def variations(document):
         if isinstance(value, dict):
             yield from ((inner, document | {key: other}) for inner, other in variations(value))
             continue
-        others = {bool: [not value], str: ["x", "tcp://a:1"], tuple: [[1], ["b"], ["b.service"], ["192.0.2.1/24"]]}
+        others = {
+            bool: [not value],
+            str: ["x", "power", "tcp://a:1"],
+            tuple: [[1], ["b"], ["b.service"], ["192.0.2.1/24"]],
+        }
         yield from ((key, document | {key: other}) for other in others.get(type(value)) or [value + 1])
     yield "unknown", document | {"unknown": 1}
 

@@ -51,7 +51,10 @@ def assessment(faults, resources):
         objections=("ssh would stop\x1b",) if "harms" in faults else (),
         hazards=("the payload escapes",) if "escapes" in faults else (),
         warnings=(*(caveat for fault, caveat in WARNINGS.items() if fault in faults), *unfenced),
-        units=(*(ManagedUnit(unit, disk=unit in disks) for unit in resources.units), *members),
+        units=(
+            *(ManagedUnit(unit, disk=unit in disks, escapes="escapes" in faults) for unit in resources.units),
+            *members,
+        ),
         active=resources.units if "active" in faults else (),
         shared_disks=("san is B" if "local disk" in faults else "san is A",),
         running="active" in faults,
@@ -63,6 +66,7 @@ class FakeWorkload:
     """Starts and stops at once, unless its host has one of the faults: crashes, hangs, slow, paused, replica, blind."""
 
     detail = "exit status 1 \x1b[2J"
+    lacks_mount = False
     abandoned = False
     exposure = Exposure()
     overdue_s = 0.0

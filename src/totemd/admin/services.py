@@ -194,8 +194,8 @@ def _final_warnings(view: View, name: str, *, waited: bool) -> Iterator[str]:
     # Without the wait, the nodes have yet to say whether they can run it.
     expected = view.obstacle_without(service.nodeid, allow or view.members)
     if service.definition and view.has_unfenced_disk(service.definition):
-        where = " from a node without a fence device," if view.fenceable else ""
-        yield f"no automatic takeover{where} because {about_unfenced(name)}"
+        where = " from a node without a fence device," if service.definition.fenceable_among(view.fenceable) else ""
+        yield f"no automatic takeover{where} because {about_unfenced(name, service.definition)}"
     elif cause := service.no_takeover if waited else expected and expected.text:
         yield f"no automatic takeover because {cause}"
 

@@ -8,7 +8,7 @@ from dataclasses import fields
 from enum import Enum
 from typing import Any, Final, TypeAlias
 
-from totemd.ha.core.model import Definition, Resources
+from totemd.ha.core.model import Definition, Fencing, Resources
 from totemd.record import record, replace
 from totemd.releases import Release
 
@@ -46,6 +46,8 @@ class Setting:
     """The default for a service with a disk or a guest, if it has its own."""
     root_only: bool = False
     """Whether the API and the console leave it out. `ha.file_guard` must enforce that."""
+    choices: tuple[str, ...] = ()
+    """For a TEXT, its only values."""
 
 
 _PLACEMENT: Final = "Placement"
@@ -107,6 +109,11 @@ SETTINGS: Final = (
             "reset the host if the service fails to stop, using a watchdog with this timeout, or 0 for none; "
             "use this for services that write to shared disks",
             _STOPS, metavar="SECONDS", title=None, bounds=(0, 3600)),
+    Setting("fencing", "fencing", Kind.TEXT, "Power fencing",
+            "whether a takeover waits until a fence device has powered the owner off: always (power), never (none), "
+            "or, if the cluster has devices and the service no watchdog, for guests, mounts, agents and units "
+            "that a kill may not end (auto, the default)",
+            _STOPS, Release(0, 5), choices=tuple(level.value for level in Fencing)),
     Setting("stop_limit_s", "stop-limit", Kind.TIME, "Stop limit",
             "the limit for stopping a unit that has no stop timeout", _STOPS, Release(0, 3), title=None),
     Setting("restart_wait_s", "restart-wait", Kind.TIME, "Restart wait",

@@ -15,6 +15,7 @@ from totemd.ha.core.model import (
     UNOBSERVED,
     Caveat,
     Definition,
+    Fencing,
     Fitness,
     ManagedUnit,
 )
@@ -29,9 +30,12 @@ from totemd.ha.core.observation import (
 from totemd.ha.core.ownership import FROZEN, RESERVED, OwnerRecord
 from totemd.ha.core.placement import TOO_OLD, Placement
 from totemd.ha.core.plan import plan
+from totemd.ha.core.risks import risks_on
 from totemd.ha.core.signals import Signals
 from totemd.ha.core.snapshot import Snapshot
 from totemd.ha.core.states import State, parse_published
+from totemd.ha.core.suspension import why_suspended
+from totemd.ha.core.switching import why_no_switch, with_switches
 from totemd.ha.logs import decode_log, log_path
 from totemd.ha.survival import Obstacle, Replica, obstacle_without
 from totemd.ids import NodeId
@@ -44,7 +48,7 @@ STATES: Final = {
     State.STOPPING: "the node that owns the service is stopping it",
     State.STOPPED: "an administrator stopped it",
     State.WAITING: "the service cannot start yet, as during a failover, or someone has stopped one of its units",
-    State.FAILED: "no node can run the service, or it failed while maintenance mode was on",
+    State.FAILED: "no node can run the service, it is suspended, or it failed while maintenance mode was on",
     State.BLOCKED: "the service failed to stop, so no other node may start it",
     State.LOST: "the node that owns the service is gone, and only an administrator can allow a takeover",
     State.INVALID: "the service's definition in the shared files is malformed or has unsafe permissions",
@@ -58,7 +62,6 @@ EXPOSED: Final = f"users other than root can write the file: run `chown -R root`
 
 ESCAPING: Final = "the service's payload runs outside its units, where totemd cannot be sure to stop it"
 UNFENCED_CAUSE: Final = "the service has a disk without fencing"
-_NO_DEVICE: Final = "the service needs fencing, and its node has no device (see `totemctl fence set`)"
 
 
 @record
@@ -201,7 +204,7 @@ class View:
         """The cluster version."""
         self.too_old = self._find_too_old()
         """The nodes whose runner or daemon is, or last was, older than the previous release (OWN-27)."""
-        self.fenceable = snapshot.fence_devices.keys() - self.too_old
+        self.fenceable = with_switches(snapshot.fence_devices) - self.too_old
         self._read_only = read_only
         self._replicas = replicas
         self._absent_stores = {one.nodeid for one in replicas} - {one.nodeid for one in replicas if one.here}
@@ -272,6 +275,8 @@ class View:
             problem = "; ".join(
                 by_text((self.label(tester), printable(one.problem)) for tester, one in reports.items())
             )
+            if not problem and (reason := why_no_switch(device.agent)):
+                problem = f"all nodes: {reason}"
             tested = any(one.tested for one in reports.values())
             rows.append(
                 DeviceStatus(nodeid, self.label(nodeid), printable(device.agent), device.timeout_s, tested, problem)
@@ -281,30 +286,47 @@ class View:
     def relies_on_device(self, name: str, nodeid: NodeId) -> bool:
         """Return whether a node may run a service that only fence devices protect."""
         definition = self.snapshot.definitions[name]
-        if definition.terms.watchdog_s or nodeid not in (definition.allow or [node.nodeid for node in self.nodes]):
+        if nodeid not in (definition.allow or [node.nodeid for node in self.nodes]):
             return False
+        if definition.terms.watchdog_s or definition.fencing != Fencing.AUTO:
+            return definition.fencing == Fencing.POWER
         return any(one[name].power_fenced for one in self.snapshot.fitness.values() if name in one)
 
     def all_have_devices(self, definition: Definition, devices: Collection[NodeId]) -> bool:
         """Return whether every node that may run a service is one of `devices`."""
         allowed = {node.nodeid for node in self.nodes if not definition.allow or node.nodeid in definition.allow}
-        return bool(allowed) and allowed.issubset(devices)
+        return bool(allowed) and allowed.issubset(definition.fenceable_among(devices))
 
     def has_unfenced_disk(self, definition: Definition, owner: NodeId | None = None) -> bool:
         """Return whether a disk prevents a takeover from `owner`, or from any allowed node (OWN-28)."""
-        has_device = owner in self.fenceable if owner else self.all_have_devices(definition, self.fenceable)
-        return definition.needs_fence_device and not has_device
+        fenceable = definition.fenceable_among(self.snapshot.fence_devices.keys() - self.too_old)
+        has_device = owner in fenceable if owner else self.all_have_devices(definition, fenceable)
+        # If a power-off is demanded, accepting the disk's risk would change nothing.
+        return definition.needs_fence_device and not has_device and definition.fencing != Fencing.POWER
 
-    def _why_unfenceable(self, nodeid: NodeId) -> str:
+    def why_no_power_off(self, name: str, definition: Definition, nodeid: NodeId, units: Iterable[ManagedUnit]) -> str:
+        """Return why a node cannot be powered off, if a takeover of these `units` would need that; or ""."""
+        risks = risks_on(nodeid, definition, units, self.snapshot.fence_devices)
+        return self._why_unfenceable(name, nodeid) if risks.needs_power_off else ""
+
+    def _why_unfenceable(self, name: str, nodeid: NodeId) -> str:
+        device = self.snapshot.fence_devices.get(nodeid)
+        if device and (reason := why_no_switch(device.agent)):
+            return f"{reason}; give {self.label(nodeid)} another device with `totemctl fence set`"
         reports = self.snapshot.device_reports(nodeid, self.present).values()
         if reports and (all(one.problem for one in reports) or any(one.lies for one in reports)):
             return f"the fence device of {self.label(nodeid)} is broken"
-        return "" if nodeid in self.fenceable else _NO_DEVICE
+        if nodeid in self.fenceable:
+            return ""
+        return (
+            "the service needs fencing, and its node has no device "
+            f"(see `totemctl fence set`, and --fencing of `totemctl service set {name}`)"
+        )
 
     def _fencing(self, name: str, found: OwnerRecord) -> str:
         """Say how far the fencing of a blocked or lost owner is; empty if none is to be expected."""
         nodeid, owner = found.owner.nodeid, self.label(found.owner.nodeid)
-        if nodeid not in self.fenceable or self.ring.quorum_overlap:
+        if nodeid not in self.fenceable or not self.placement(name).may_fence(nodeid) or self.ring.quorum_overlap:
             return ""
         if not self.placement(name).gains_without(nodeid):
             others = (one for one in self._fitness(name, self.snapshot.definitions[name]) if one.nodeid != nodeid)
@@ -369,11 +391,11 @@ class View:
         risk = "maintenance is on" if self.in_maintenance(name) else self.ring.quorum_overlap
         definition = self.snapshot.definitions.get(name)
         if definition and self.has_unfenced_disk(definition, found.owner.nodeid if found else None):
-            risk = risk or about_unfenced(name)
+            risk = risk or about_unfenced(name, definition)
+        elif found and found.power_fenced and not (found.unfenced_disk and found.owner.nodeid in self.fenceable):
+            risk = risk or self._why_unfenceable(name, found.owner.nodeid)
         elif found and found.unfenced_disk:
             risk = risk or f"{self.label(found.owner.nodeid)} has yet to apply the change to its disk's fencing"
-        elif found and found.power_fenced:
-            risk = risk or self._why_unfenceable(found.owner.nodeid)
         elif found and found.escapes:
             risk = risk or ESCAPING
         if risk:
@@ -503,6 +525,8 @@ class View:
         copies = self.why_held_back(name)
         if not (placement.definition.started or placement.strays):
             return State.STOPPED, STATES[State.STOPPED] + (copies and f", but {copies}")
+        if placement.blame and placement.definition.started:
+            return State.FAILED, why_suspended(name, placement.blame, self.label)
         if copies:
             return State.WAITING, f"the service cannot start while {copies}"
         if self.in_maintenance(name):
@@ -544,6 +568,10 @@ class View:
         if found.state == State.BLOCKED:
             if not found.terms.watchdog_s and (fencing := self._fencing(name, found)):
                 reason = f"{reason}; {fencing}"
+            if placement.blame and placement.blame.is_final:
+                reason = f"{reason}; it has cost a host before, so none is reset or powered off for it"
+            elif placement.blame:
+                reason = f"{reason}; after a reset or power-off it waits for `totemctl service start {name}`"
             return State.BLOCKED, (
                 f"the service did not stop on {owner}: {reason}; "
                 "clean up its remaining units and addresses on that node and run `systemctl reset-failed`, "
@@ -580,7 +608,7 @@ class View:
             elif found.owner.instance == RESERVED:
                 cause = f"the units were running on {owner} when the service was added"
             elif found.power_fenced:
-                cause = _NO_DEVICE
+                cause = self._why_unfenceable(name, found.owner.nodeid) or f"nothing has confirmed that {owner} is off"
             elif found.escapes:
                 cause = ESCAPING
             elif found.unfenced_disk:
@@ -601,11 +629,14 @@ class View:
         )
 
 
-def about_unfenced(name: str) -> str:
+def about_unfenced(name: str, definition: Definition) -> str:
     """Say why a service with an unfenced disk is not taken over, and how to change that."""
+    devices = "`totemctl fence set` for each node"
+    if definition.fencing == Fencing.NONE:
+        devices += f" and `totemctl service set {name} --fencing auto`"
     return (
-        f"{UNFENCED_CAUSE}. Run `totemctl service set {name} --watchdog SECONDS`, or `totemctl fence set` for each "
-        f"node. Or accept that two nodes write to the disk if an unmount hangs: "
+        f"{UNFENCED_CAUSE}. Run `totemctl service set {name} --watchdog SECONDS`, or {devices}. "
+        "Or accept that two nodes write to the disk if an unmount hangs: "
         f"`totemctl service acknowledge {name} {UNFENCED_DISK}`"
     )
 

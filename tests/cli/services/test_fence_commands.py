@@ -125,3 +125,23 @@ def test_a_node_gets_several_devices_in_one_command(site, tmp_path):
     (tmp_path / "second").write_text("fence_crosslink")
     assert "does not switch power" in site.ctl(f"{set_device} {tmp_path}/second --force", 1).err
     assert "replaces" in site.ctl(set_device).out
+
+
+def test_a_service_says_whether_it_is_fenced(site):
+    add = "service add web --unit ha-qemu@a.service --prefer"
+    assert "by powering it off" in site.ctl(f"{add} hake --dry-run").out
+    assert "has no device" in site.ctl(f"{add} tope --dry-run").out
+    assert "Failover: starts" in site.ctl(f"{add} tope --fencing none --dry-run").out
+
+    add = "service add web --unit nginx.service --prefer tope --fencing power"
+    assert "has no device" in site.ctl(add).err
+    assert not site.changes(add)
+    # Release 0.4.0 rejects this mode. It would ignore the setting.
+    assert mode(site) == "unfenced"
+    assert "protects web" in site.ctl("fence remove ling", 1).err
+    site.changes("service set web --clear fencing")
+    assert mode(site) == "automatic"
+
+    site.changes("service set web --unit disk.mount --clear prefer --allow hake,ling")
+    assert "--fencing auto" in site.ctl("service set web --fencing none").err
+    assert mode(site) == "unfenced"

@@ -6,6 +6,7 @@ from totemd.client import open_files
 from totemd.ha.core.documents import decode, encode
 from totemd.ha.core.model import DEFINITIONS, OWNERS, Definition, Resources
 from totemd.ha.core.ownership import OwnerRecord
+from totemd.ha.settings import BLANK
 from totemd.ha.status import UNFENCED_CAUSE, about_unfenced
 from totemd_lab.loopback import retry_until
 
@@ -98,7 +99,7 @@ def wait_for_takeover(site, *, automatic):
 def test_an_unfenced_disk_runs_and_moves_but_is_not_taken_over_and_the_advice_works(site):
     add = "service add db --unit disk.mount --prefer hake"
     assert UNFENCED_CAUSE in site.ctl(f"{add} --dry-run").out
-    advice = about_unfenced("db")
+    advice = about_unfenced("db", BLANK)
     assert advice in site.ctl(f"{add} --no-wait").err
     assert not site.changes(add)
     site.changes("service move db ling")

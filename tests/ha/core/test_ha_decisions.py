@@ -125,6 +125,7 @@ class Node(Workload):
         self.writes.append((done, 0 if self.loses_replies else version))
 
     def feed_watchdog(self, timeout_s):
+        self.fed_at = self.cluster.now
         return self.watchdog_error if timeout_s else ""
 
     def label(self, nodeid):
@@ -495,6 +496,7 @@ def test_a_report_is_bounded(text):
 def test_a_payload_that_escapes_prevents_a_takeover_unless_accepted_or_fenced(settings, mode):
     cluster, owner = running()
     owner.warnings = (Caveat("escapes:a", "it escapes"),)
+    owner.units = (ManagedUnit("a", escapes=True),)
     cluster.run()
     cluster.change(**settings)
     assert (cluster.run(), cluster.record.terms.mode, cluster.record.escapes) == ([], mode, mode == MANUAL)

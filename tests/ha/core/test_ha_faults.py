@@ -134,6 +134,8 @@ def test_the_watchdog_is_not_fed_while_a_service_is_overdue(cause):
         cluster.change(started=False)
         cluster.run(0.1, 1)
         owner.condition = State.BLOCKED
+        # OWN-30: the failed stop is recorded first.
+        cluster.run(0.1, 1)
     elif cause == "predecessor":
         owner.workloads["s1"].condition = State.STOPPED
         disturb(cluster, owner, "new runner", 0)

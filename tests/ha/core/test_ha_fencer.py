@@ -63,8 +63,10 @@ class Host:
     def add_service(self, name, owner):
         self.services[name] = SimpleNamespace(
             ownership=Ownership(ME, write=None),
-            definition=SimpleNamespace(maintenance=False),
-            placement=SimpleNamespace(released=False, signalled_state="", gains_without=lambda _: True),
+            definition=SimpleNamespace(maintenance=False, request=0),
+            placement=SimpleNamespace(
+                released=False, signalled_state="", blame=None, gains_without=lambda _: True, may_fence=lambda _: True
+            ),
         )
         self.put(f"{OWNERS}/{name}", encode(OwnerRecord(owner, TERMS, state="running")))
 

@@ -7,13 +7,28 @@ from totemd.ha.core.documents import encode
 from totemd.ha.core.fence_devices import RETEST_S, SAYS_OFF, TEST_S
 from totemd.ha.core.fencing import BACKOFF_S, START_S
 from totemd.ha.core.marks import Mark
-from totemd.ha.core.model import DEFINITIONS, FENCE_DEVICES, NODES, POLICY, Caveat, FenceDevice, Policy
+from totemd.ha.core.model import (
+    DEFINITIONS,
+    FENCE_DEVICES,
+    NODES,
+    POLICY,
+    Caveat,
+    FenceDevice,
+    ManagedUnit,
+    Policy,
+    Resources,
+)
 from totemd.ha.core.ownership import AUTOMATIC, MANUAL, SETTLE_S, Terms
 from totemd.ha.core.ports import Power
 from totemd.ha.core.states import State
 from totemd.record import replace
 
 TIMEOUT_S = 20.0
+UNITS = {
+    "mount": ManagedUnit("srv.mount"),
+    "escapes": ManagedUnit("a", escapes=True),
+    "stop-command": ManagedUnit("a", needs_stop_command=True),
+}
 
 
 class Server(Node):
@@ -65,6 +80,7 @@ class Site(RunnerWorld):
             for node in self.nodes.values():
                 for workload in node.workloads.values():
                     workload.warnings = (Caveat(warning, "text"),)
+                    workload.units = (UNITS[warning.partition(":")[0]],)
         assert self.run(2, 8) == [1] * count
 
     def confirm(self, power=Power.OFF):
@@ -99,7 +115,7 @@ def test_one_confirmed_poweroff_frees_all_services(warning, grace_s):
     assert site.calls == [(2, 1)]
 
 
-@pytest.mark.parametrize("settings", [{"warning": ""}, {"terms": Terms(1, 1, 2)}, {"devices": ()}])
+@pytest.mark.parametrize("settings", [{"warning": ""}, {"terms": Terms(1, 1, 2)}, {"devices": ()}, {"fencing": "none"}])
 def test_other_services_are_taken_over_by_time(settings):
     site = Site(**settings)
     assert site.record.terms.mode == AUTOMATIC
@@ -288,5 +304,30 @@ def test_a_stored_agent_that_switches_nothing_frees_nothing():
     site.run(5)
     site.owner.leave()
     site.assert_nothing_happens(200)
+    assert site.snapshot.fitness[1]["web"].warning
     assert site.reported().lies
     assert "does not switch power" in site.reported().holdup
+
+
+@pytest.mark.parametrize(
+    "settings",
+    [
+        {"resources": Resources(("ha-qemu@a.service",))},
+        {"fencing": "power"},
+        {"fencing": "power", "terms": Terms(1, 1, 2)},
+    ],
+)
+def test_a_service_without_any_warning_can_need_a_power_off(settings):
+    site = Site(warning="")
+    site.change(**settings)
+    site.run()
+    site.owner.leave()
+    assert site.run(15) == []
+    site.confirm()
+    assert site.run(5) == [2]
+
+
+def test_no_host_is_powered_off_for_a_service_that_forbids_it():
+    site = Site(fencing="none")
+    site.owner.block()
+    site.assert_nothing_happens(100)

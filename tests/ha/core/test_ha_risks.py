@@ -6,7 +6,7 @@ import pytest
 from test_ha_decisions import running
 
 from totemd.ha.core.documents import decode, encode
-from totemd.ha.core.model import FENCE_DEVICES, POLICY, Caveat, Definition, FenceDevice, Policy, Resources
+from totemd.ha.core.model import FENCE_DEVICES, POLICY, Definition, FenceDevice, ManagedUnit, Policy, Resources
 from totemd.ha.core.ownership import AUTOMATIC, MANUAL, UNFENCED, Terms
 from totemd.ha.core.risks import Risks, risks_on
 from totemd.ha.core.states import State
@@ -15,20 +15,35 @@ DISK = {"disks_to_fence": ("a.mount",), "terms": Terms(mode=UNFENCED)}
 UNITS = Resources(("a.service",))
 
 
-@pytest.mark.parametrize("kind", ["escapes", "mount", "stop-command", "kill-mode", "listed disk"])
-def test_only_a_watchdog_a_device_or_an_acknowledgement_lifts_a_risk(kind):
-    is_listed = kind == "listed disk"
-    warning = "mount:a" if is_listed else f"{kind}:a"
-    for watchdog_s, accepted, devices in product((0, 5), (warning, "mount:other"), ((), (1,), (2,), (1, 2))):
-        terms = Terms(watchdog_s=watchdog_s)
-        definition = Definition(UNITS, terms, acknowledged=(accepted,), disks_to_fence=("a",) * is_listed)
-        risks = risks_on(1, definition, [] if is_listed else [Caveat(warning, "")], devices)
-        if watchdog_s or kind == "kill-mode":
-            assert risks == Risks()
+@pytest.mark.parametrize(
+    ("kind", "unit"),
+    [
+        ("escapes", ManagedUnit("a", escapes=True)),
+        ("escapes", ManagedUnit("ha-ocf@a.service")),
+        ("mount", ManagedUnit("a.mount")),
+        ("mount", ManagedUnit("ha-lvm@a.service", needs_stop_command=True)),
+        ("stop-command", ManagedUnit("a", needs_stop_command=True)),
+        *(("guest", ManagedUnit(f"ha-{kind}@a.service")) for kind in ("qemu", "nspawn", "podman")),
+        ("harmless", ManagedUnit("a")),
+        ("mount", None),
+    ],
+)
+def test_the_risks_follow_from_the_settings_the_units_and_the_devices(kind, unit):
+    is_listed = unit is None
+    warning = f"{kind}:{'a' if is_listed else unit.name}"
+    cases = product((0, 5), (warning, "mount:other"), ((), (1,), (2,), (1, 2)), ("auto", "power", "none"))
+    for watchdog_s, accepted, stored, fencing in cases:
+        settings = {"acknowledged": (accepted,), "disks_to_fence": ("a",) * is_listed, "fencing": fencing}
+        definition = Definition(UNITS, Terms(watchdog_s=watchdog_s), **settings)
+        risks = risks_on(1, definition, [] if is_listed else [unit], stored)
+        devices = () if fencing == "none" else stored
+        is_demanded = fencing == "power"
+        if watchdog_s or kind == "harmless":
+            assert risks == Risks(needs_power_off=is_demanded)
         elif accepted == warning:
-            assert risks == Risks(needs_power_off=1 in devices)
+            assert risks == Risks(needs_power_off=is_demanded or 1 in devices)
         else:
-            assert risks == Risks(kind == "escapes", bool(devices), is_listed and 1 not in devices)
+            assert risks == Risks(kind == "escapes", is_demanded or bool(devices), is_listed and 1 not in devices)
         assert risks.forbid_timed_takeover == (risks != Risks())
 
 
@@ -44,7 +59,7 @@ def test_a_disk_is_taken_over_only_if_it_is_fenced_or_accepted(cure):
 
 def test_a_disk_of_an_earlier_release_is_taken_over_as_before():
     cluster, owner = running()
-    owner.warnings = (Caveat("mount:a.mount", "a mount"),)
+    owner.units = (ManagedUnit("a.mount", disk=True),)
     cluster.run()
     del cluster.nodes[1]
     assert cluster.run(10) == [2]
@@ -95,6 +110,7 @@ def test_a_disk_that_leaves_the_service_counts_until_it_is_unmounted():
 
 
 def test_only_a_service_with_a_disk_has_a_key_that_the_previous_release_lacks():
+    assert b"fencing" not in encode(Definition(UNITS))
     assert b"disks_to_fence" not in encode(Definition(UNITS))
     assert decode(Definition, encode(Definition(UNITS, **DISK))) == Definition(UNITS, **DISK)
 

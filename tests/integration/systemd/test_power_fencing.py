@@ -1,6 +1,6 @@
 """The section "Power fencing" of docs/storage.md, on two booted hosts with a witness and a shared disk.
 
-ling is fenced with Debian's fence_ipmilan, through a simulated board on hake's loopback, and hake by an outlet.
+ling is fenced with Debian's fence_ipmilan, through a simulated board on hake's loopback, and hake by two outlets.
 """
 
 import json
@@ -75,7 +75,10 @@ def set_up(cluster):
         ("fence_none", "not installed"),
     ):
         assert words in cluster.shell("ling", "! totemctl fence set hake -", text)
-    cluster.shell("ling", "totemctl fence set hake -", "fence_lab\nstatus_file=/lab/out/power")
+    # hake runs on until the second of its outlets is off.
+    cluster.node("ling").write("/etc/first-outlet", "on")
+    cluster.node("ling").write("/etc/first.fence", "fence_lab\nstatus_file=/etc/first-outlet")
+    cluster.shell("ling", "totemctl fence set hake /etc/first.fence -", "fence_lab\nstatus_file=/lab/out/power")
     hake = cluster.node("hake")
     cluster.wait("the warnings end", lambda: [node["warnings"] for node in status(hake)["nodes"]] == [[], []])
     assert "by powering it off" in cluster.shell("hake", "totemctl service status data")
@@ -129,6 +132,11 @@ def test_the_old_owner_is_off_before_the_new_one_mounts():
             cluster.partition()
             cluster.wait("hake is off", lambda: not hake.running())
             assert not ling.attachment.mounted()
+        cluster.wait("the service is suspended", lambda: status(ling)["state"] == "failed", 60)
+        assert "suspended, because hake was reset or powered off" in health(ling)
+        assert not ling.attachment.mounted()
+        cluster.shell("ling", status(ling)["reason"].split("`")[-2])
         wait_for_takeover(cluster, hake, ling)
+        assert ling.must("cat", "/etc/first-outlet") == "off"
         assert "no fence device now" in ling.must("totemctl", "fence", "remove", "ling", "--force")
         cluster.wait("the loss of protection shows", lambda: "has a disk without fencing" in health(ling))

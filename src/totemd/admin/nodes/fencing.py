@@ -15,8 +15,9 @@ from totemd.files.reserved import FENCE_SECRETS, SECRET_LABEL
 from totemd.ha import definitions
 from totemd.ha.core.documents import encode
 from totemd.ha.core.fence_devices import SAYS_OFF
-from totemd.ha.core.model import FENCE_DEVICES, FENCEABLE, ROOT, FenceDevice
+from totemd.ha.core.model import FENCE_DEVICES, ROOT, FenceDevice, Fencing
 from totemd.ha.core.ports import Power
+from totemd.ha.core.risks import risks_on
 from totemd.ha.fencing.agent import SEPARATOR, Agent, agents_in, stored_agents
 from totemd.ha.status import DeviceStatus, View, about_unfenced
 from totemd.ha.trust import private_directory
@@ -108,14 +109,7 @@ def set_device(
         summary += " This replaces what it had: for several devices, name all their files in one command."
     if others := sorted({one.nodeid for one in view.nodes} - {nodeid, *view.snapshot.fence_devices}):
         summary += f" Still without a device: {view.label(*others)}."
-        reports = (one for other in others for one in view.snapshot.fitness.get(other, {}).values())
-        exposed = {
-            one.name
-            for one in reports
-            for risk in one.warnings
-            if risk.id.startswith(FENCEABLE) and risk.text in one.warning
-        }
-        if names := ", ".join(sorted(exposed.intersection(view.names))):
+        if names := ", ".join(_needing_devices(view, others, nodeid)):
             session.warn(f"from a node without a device, these services no longer fail over automatically: {names}")
     if nodeid in view.too_old:
         session.warn(f"{view.label(nodeid)} was last seen with an old release: upgrade it, or it is not fenced")
@@ -142,16 +136,32 @@ def remove_device(session: Session, node: NodeName, force: bool = False) -> Devi
     relying = ", ".join(name for name in view.snapshot.definitions if view.relies_on_device(name, nodeid))
     if relying and not force:
         raise CommandError(
-            f"nothing was changed: the device protects {relying}. First use `totemctl service set` to add --watchdog, "
-            f"or to leave {view.label(nodeid)} out of --allow; --force overrides this",
+            f"nothing was changed: the device protects {relying}. First use `totemctl service set` to add --watchdog "
+            f"with --fencing auto, or to leave {view.label(nodeid)} out of --allow; --force overrides this",
             "invalid",
         )
     session.services.account_for_fence_devices(without=nodeid)
     session.store.change(device_removal(nodeid))
     for name, definition in view.snapshot.definitions.items():
-        if definition.needs_fence_device and view.relies_on_device(name, nodeid):
-            session.warn(f"{name} has no automatic takeover from {view.label(nodeid)}, because {about_unfenced(name)}")
+        if not view.relies_on_device(name, nodeid):
+            continue
+        loss = f"{name} has no automatic takeover from {view.label(nodeid)}"
+        if definition.fencing == Fencing.POWER:
+            session.warn(f"{loss}, because it has --fencing power")
+        elif definition.needs_fence_device:
+            session.warn(f"{loss}, because {about_unfenced(name, definition)}")
     return DeviceResult(nodeid, f"{view.label(nodeid)} has no fence device now.")
+
+
+def _needing_devices(view: View, others: Sequence[NodeId], fenced: NodeId) -> list[str]:
+    """Return the services that need a device on one of the `others`, now that the node `fenced` has one."""
+    names = set()
+    for name, definition in view.snapshot.definitions.items():
+        for nodeid in set(others).intersection(definition.allow or others):
+            report = view.snapshot.fitness.get(nodeid, {}).get(name)
+            if risks_on(nodeid, definition, report.units if report else (), [fenced]).needs_power_off:
+                names.add(name)
+    return sorted(names)
 
 
 def _current(session: Session) -> View:

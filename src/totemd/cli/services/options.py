@@ -36,6 +36,8 @@ def add_settings(parser: ArgumentParser) -> None:
             details["type"] = Duration(setting.bounds[1], setting.bounds[0], whole=True)
         elif setting.kind is Kind.COUNT:
             details["type"] = number(setting.bounds[0], setting.label.lower(), setting.bounds[1])
+        if setting.choices:
+            details["choices"] = setting.choices
         text = explained(setting) + _HINTS.get(details.get("action", ""), "")
         parser.add_argument(f"--{setting.option}", dest=setting.key, default=None, help=text, **details)
     parser.add_argument(

@@ -74,7 +74,7 @@ def submit(
     if proposal.dry_run or needs_inquiry(view.snapshot.definitions.get(name), checked):
         answers = assessed(access, view, Inquiry(name, checked), report)
         view = access.current_view()
-        answers = storage.with_fence_devices(view, answers)
+        answers = storage.with_fence_devices(view, checked, answers)
         # After an identical add in parallel, the nodes may have objected to the service itself.
         if (informed := _definition(view, proposal, answers)) is None:
             return Submission(changes=False)

@@ -159,13 +159,14 @@ class Admin:
         return self.define(Proposal(name, settings_of(settings), replaces=replaces))
 
     def start(self, name: str) -> Operation:
-        """Start a stopped service, and reset its failure counts on all nodes."""
+        """Start a stopped or suspended service, and reset its failure counts on all nodes."""
 
         def decide(view: View) -> Writes:
             definition = changeable(view, name)
             nodes = view.service(name).nodes
             had_copy = any(warning.id == f"{STRAY_COPY}:{name}" for node in nodes for warning in node.warnings)
-            if definition.started and not had_copy and not any(node.failures for node in nodes):
+            is_started = definition.started and not view.placement(name).blame
+            if is_started and not had_copy and not any(node.failures for node in nodes):
                 return {}
             return request(view, name, replace(definition, started=True))
 

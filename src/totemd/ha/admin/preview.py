@@ -100,6 +100,9 @@ def conclude(view: View, name: str, new: Definition, answers: Mapping[NodeId, As
     owner = next((nodeid for nodeid in first if nodeid in able), None)
     if obstacle := view.obstacle_without(owner, able):
         failover = f"Failover: not automatic, because {obstacle.text}"
+    for nodeid in [owner] if owner else able:
+        if cause := view.why_no_power_off(name, new, nodeid, answers[nodeid].units):
+            failover = f"Failover: not automatic, because {cause}"
     if view.has_unfenced_disk(new, owner):
         failover = f"Failover: not automatic, because {UNFENCED_CAUSE}"
     failed_check = tuple(_failed_check(new, can_move=len(able) > 1))

@@ -70,6 +70,7 @@ def needs_inquiry(old: Definition | None, new: Definition) -> bool:
         or new.resources.check not in ("", old.resources.check)
         or new.follow not in ("", old.follow)
         or (old.allow, old.terms.watchdog_s) != (new.allow, new.terms.watchdog_s)
+        or old.fencing != new.fencing
     )
 
 

@@ -6,8 +6,9 @@ from typing import Final
 from totemd.client.errors import Refused
 from totemd.errors import printable
 from totemd.ha.admin.settings import needs_inquiry, same_parts
-from totemd.ha.core.model import FENCEABLE, MOUNT, UNFENCED_DISK, Assessment, Definition, ManagedUnit
+from totemd.ha.core.model import MOUNT, UNFENCED_DISK, Assessment, Definition, Fencing, ManagedUnit
 from totemd.ha.core.ownership import AUTOMATIC, FOLLOWING, UNFENCED
+from totemd.ha.core.risks import is_lifted_by_fencing, risks_on
 from totemd.ha.core.templates import Payload, payload_of
 from totemd.ha.settings import DEFAULTS, SETTINGS, Settings, settings_of
 from totemd.ha.status import View
@@ -59,21 +60,28 @@ def mount_warnings(view: View, name: str, new: Definition, answers: Mapping[Node
     return new.disk_warnings | {f"{MOUNT}:{unit.name}" for unit in units if _may_be_disk(unit.name)}
 
 
-def with_fence_devices(view: View, answers: Mapping[NodeId, Assessment]) -> dict[NodeId, Assessment]:
+def with_fence_devices(view: View, new: Definition, answers: Mapping[NodeId, Assessment]) -> dict[NodeId, Assessment]:
     """Return the answers without the warnings and hazards that a node's fence device lifts."""
     result = dict(answers)
-    for nodeid in answers.keys() & view.fenceable:
+    for nodeid in answers.keys() & new.fenceable_among(view.fenceable):
         answer = answers[nodeid]
-        lifted = {one.text for one in answer.warnings if one.id.startswith(FENCEABLE)}
+        lifted = {one.text for one in answer.warnings if is_lifted_by_fencing(one)}
         warnings = tuple(one for one in answer.warnings if one.text not in lifted)
         hazards = tuple(text for text in answer.hazards if text not in lifted)
-        result[nodeid] = replace(answer, warnings=warnings, hazards=hazards, power_fenced=bool(lifted))
+        risks = risks_on(nodeid, new, answer.units, view.fenceable)
+        result[nodeid] = replace(answer, warnings=warnings, hazards=hazards, power_fenced=risks.needs_power_off)
     return result
 
 
 def _shows_all_units(answer: Assessment) -> bool:
     """A failed examination lists no units, and a missing unit does not show what it would pull in."""
     return bool(answer.units) and not any(unit.missing for unit in answer.units)
+
+
+def _is_fenced(view: View, definition: Definition) -> bool:
+    if definition.terms.watchdog_s or definition.fencing == Fencing.POWER:
+        return True
+    return view.all_have_devices(definition, view.snapshot.fence_devices)
 
 
 def with_disks_to_fence(view: View, name: str, new: Definition, answers: Mapping[NodeId, Assessment]) -> Definition:
@@ -85,7 +93,7 @@ def with_disks_to_fence(view: View, name: str, new: Definition, answers: Mapping
     if not needs_inquiry(old, new):
         return with_mode(view, new, view.fenceable)
     disks = {unit.name for unit in _units(view, name, new, answers) if unit.disk}
-    if old and not old.terms.watchdog_s and not view.all_have_devices(old, view.fenceable):
+    if old and not _is_fenced(view, old):
         old_answers = answers if same_parts(old, new) else {}
         old_units = {unit.name for unit in _units(view, name, old, old_answers)}
         disks -= old_units.difference(old.disks_to_fence)
@@ -98,11 +106,12 @@ def with_disks_to_fence(view: View, name: str, new: Definition, answers: Mapping
 
 
 def with_mode(view: View, definition: Definition, devices: Collection[NodeId]) -> Definition:
-    """Return `definition` in the mode UNFENCED exactly if it has an unfenced disk, given the nodes with `devices`.
+    """Return `definition` in the mode UNFENCED exactly if it demands a power-off, or a disk lacks `devices`.
 
     Raise Refused if a runner would then go on with the former definition, or leave the units unguarded.
     """
     is_unfenced = definition.needs_fence_device and not view.all_have_devices(definition, devices)
+    is_unfenced |= definition.fencing == Fencing.POWER
     if is_unfenced == (definition.terms.mode == UNFENCED):
         return definition
     if is_unfenced and (refusal := view.version.refusal(UNFENCED_DISKS)):

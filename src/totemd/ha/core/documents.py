@@ -20,8 +20,19 @@ The padding reserves space, so that they can still be updated when the replicate
 
 INTEGER_MAX: Final = 2**63 - 1
 
-_OMITTED_IF_EMPTY: Final = ("disks_to_fence", "fixed_startup", "unfenced_disk")
-"""Fields that the previous release lacks. Both must encode the same bytes, which `ha.steering` compares."""
+_OMITTED_IF_DEFAULT: Final = (
+    "blame",
+    "disks_to_fence",
+    "escapes",
+    "fencing",
+    "fixed_startup",
+    "needs_stop_command",
+    "unfenced_disk",
+)
+"""Fields that the previous release lacks, or that would bloat reports.
+
+Both releases must encode a definition as the same bytes, which `ha.steering` compares.
+"""
 
 
 class InvalidDocument(OperatorError):
@@ -54,11 +65,16 @@ def _field_names(kind: Any) -> tuple[str, ...]:
     return tuple(field.name for field in fields(kind))
 
 
+@cache
+def _omitted_defaults(kind: Any) -> dict[str, Any]:
+    return {field.name: field.default for field in fields(kind) if field.name in _OMITTED_IF_DEFAULT}
+
+
 def _as_object(document: Any) -> dict[str, Any]:
     values = {name: getattr(document, name) for name in _field_names(document.__class__)}
-    for name in _OMITTED_IF_EMPTY:
-        if not values.get(name):
-            values.pop(name, None)
+    for name, default in _omitted_defaults(document.__class__).items():
+        if values[name] == default:
+            del values[name]
     return values
 
 

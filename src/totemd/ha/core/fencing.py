@@ -13,11 +13,12 @@ from totemd.ha.core.documents import encode
 from totemd.ha.core.fence_devices import SAYS_OFF, DeviceTests
 from totemd.ha.core.marks import NO_MARK, Mark
 from totemd.ha.core.model import OWNERS, DeviceReport
-from totemd.ha.core.ownership import AUTOMATIC, RESERVED, RETRY_S, SETTLE_S, Contender, LeaseState, OwnerRecord
+from totemd.ha.core.ownership import AUTOMATIC, RESERVED, RETRY_S, SETTLE_S, Blame, Contender, LeaseState, OwnerRecord
 from totemd.ha.core.ports import Host, Power
 from totemd.ha.core.service import TURN_S, Service, Situation
 from totemd.ha.core.snapshot import Snapshot
 from totemd.ha.core.states import State
+from totemd.ha.core.suspension import after_loss
 from totemd.ids import NodeId
 from totemd.record import record, replace
 
@@ -298,7 +299,7 @@ class Fencer:
         owner = owner_record.owner
         is_free = not owner.instance or service.placement.released
         has_device = owner.nodeid in self._tests.results
-        if is_free or not has_device:
+        if is_free or not has_device or not service.placement.may_fence(owner.nodeid):
             return None
         if owner.instance in (self._lease.present or ()):
             state = service.placement.signalled_state or owner_record.state
@@ -377,6 +378,10 @@ class Fencer:
         assert target != self._me.nodeid
         timeout_s = self._snapshot.fence_devices[target].timeout_s
         self._attempt = _Attempt(target, name, due[name], now + timeout_s)
+        if due[name] is Cause.BLOCKED and owner_record.state != State.BLOCKED:
+            # OWN-30: the owner could only signal its failed stop.
+            blame = Blame(target, request=self._services[name].definition.request)
+            owner_record = replace(owner_record, blame=blame)
         # The owner's first record has no token but its version, which this write changes.
         token = owner_record.token or self._services[name].ownership.version
         self._write(name, replace(owner_record, token=token, fencer=self._me, fencer_s=timeout_s))
@@ -468,7 +473,8 @@ class Fencer:
         owner_record = self._record(name)
         nobody = replace(owner_record.owner, instance="")
         reason = f"{self._host.label(attempt.target)} was powered off, because {attempt.cause.value}"
-        self._write(name, owner_record.followed_by(nobody, owner_record.terms, reason))
+        released = owner_record.followed_by(nobody, owner_record.terms, reason)
+        self._write(name, replace(released, blame=after_loss(self._services[name].placement.blame)))
 
     def _end_attempt(self) -> None:
         """Forget the attempt. If its intent remains, the next decision removes that."""

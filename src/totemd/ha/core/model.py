@@ -21,7 +21,9 @@ A request for a unit's log lines uses such a directory too, with `log-question` 
 """
 
 import re
+from collections.abc import Collection
 from contextlib import suppress
+from enum import StrEnum
 from ipaddress import ip_address, ip_interface
 from typing import Final
 from urllib.parse import urlsplit
@@ -57,8 +59,6 @@ ESCAPES: Final = "escapes"
 """The kind of warning about a unit whose payload runs outside its cgroup, where a kill may not reach it."""
 MOUNT: Final = "mount"
 """The kind of warning about a mount that no watchdog fences."""
-FENCEABLE: Final = (f"{ESCAPES}:", f"{MOUNT}:", "stop-command:")
-"""How the ids of the warnings begin that a watchdog or a fence device lifts."""
 UNFENCED_DISK: Final = "unfenced-disk"
 """In an acknowledgement, this stands for all of a service's warnings of that kind."""
 # The kinds of warning about an active unit that does not run, what a unit needs to start, and an address in use.
@@ -262,6 +262,17 @@ class Supervision:
                 raise InvalidDocument(f"invalid {name} {value:g}{unit}: expected {least} to {most}{unit}")
 
 
+class Fencing(StrEnum):
+    """Whether a takeover waits until a fence device has powered the owner off (OWN-22)."""
+
+    AUTO = "auto"
+    """If the cluster has devices, and the service has a `risks.Hazard` and no watchdog."""
+    POWER = "power"
+    """Always."""
+    NONE = "none"
+    """Never: the service behaves as in a cluster without devices."""
+
+
 @record
 class Definition:
     """An administrator's settings for one highly available service."""
@@ -302,6 +313,12 @@ class Definition:
     """A value of `request` since which no administrator has stopped the service; 0 if unknown."""
     disks_to_fence: tuple[str, ...] = ()
     """The units whose disk prevents a takeover without fencing (OWN-28). Releases up to 0.4.0 listed none."""
+    fencing: str = Fencing.AUTO.value
+    """A value of `Fencing`."""
+
+    def fenceable_among(self, devices: Collection[NodeId]) -> Collection[NodeId]:
+        """Return those of the nodes with `devices` that may be powered off for this service."""
+        return () if self.fencing == Fencing.NONE else devices
 
     @property
     def disk_warnings(self) -> set[str]:
@@ -317,6 +334,8 @@ class Definition:
         """Raise InvalidDocument if a limit is exceeded, or if settings are malformed or contradict each other."""
         if len(self.acknowledged) > SERVICE_ACKNOWLEDGED_MAX:
             raise InvalidDocument(f"a service can have at most {SERVICE_ACKNOWLEDGED_MAX} acknowledged warnings")
+        if self.fencing not in tuple(Fencing):
+            raise InvalidDocument(f"invalid fencing {self.fencing!r}: expected one of {', '.join(Fencing)}")
         if len(self.apart_from) > SERVICES_MAX:
             raise InvalidDocument(f"a service can be kept apart from at most {SERVICES_MAX} others")
         if len(self.after) > SERVICES_MAX:
@@ -413,6 +432,7 @@ class FenceDevice:
     """What all users may know about the device that powers a node off."""
 
     agent: str
+    """With several devices, the names of their agents, joined by " and "."""
     timeout_s: float
 
     def validate(self) -> None:
@@ -455,6 +475,10 @@ class ManagedUnit:
     """Whether it mounts or activates a block device."""
     missing: bool = False
     """Whether systemd cannot load it, so that `disk` says nothing."""
+    escapes: bool = False
+    """Whether its payload is known to run outside its cgroup."""
+    needs_stop_command: bool = False
+    """Whether, apart from that, only its stop command may end what it has set up."""
 
     @property
     def is_stateful(self) -> bool:
@@ -538,7 +562,7 @@ class Fitness:
     check_fails: bool = False
     """Whether `problem` is only that the followed check fails, which is normal on a standby."""
     power_fenced: bool = False
-    """Whether the node's fence device lifts any warnings."""
+    """Whether the service relies on the node's fence device."""
     observation: Observation = UNEXAMINED
     """`problem` and `stray` follow from it. Release 0.4.0 reads and writes only those."""
     unobserved: bool = False

@@ -28,9 +28,10 @@ FOLLOWING: Final = "following"
 Runners of release 0.2.0 would not run that check. This mode makes them reject the definition.
 """
 UNFENCED: Final = "unfenced"
-"""Stands for AUTOMATIC in the definition of a service whose disk lacks fencing, and never in an owner record.
+"""Stands for AUTOMATIC in the definition of a service whose disk lacks fencing, or that demands a power-off.
 
 An owner of release 0.4.0 would allow a takeover. This mode makes that release reject the definition (OWN-28).
+No owner record has it.
 """
 
 RESERVED: Final = "reserved"
@@ -104,6 +105,19 @@ class Contender:
 
 
 @record
+class Blame:
+    """That a service's failed stop is about to cost a host a reset or its power, or has done so (OWN-30)."""
+
+    nodeid: NodeId = 0
+    """That host; 0 if there is nothing to blame the service for."""
+    cause: str = ""
+    request: int = 0
+    """The number of the administrator's last request before it. Any other resumes the service."""
+    is_final: bool = False
+    """Whether the host has been lost since."""
+
+
+@record
 class OwnerRecord:
     """The content of the shared file that says which process may run a service or lead an election.
 
@@ -146,6 +160,7 @@ class OwnerRecord:
     fencer_s: float = 0.0
     unfenced_disk: bool = False
     """Whether the mode is manual because nothing would keep the owner from writing to a disk (OWN-28)."""
+    blame: Blame = Blame()
 
     def followed_by(self, owner: Contender, terms: Terms, reason: str) -> "OwnerRecord":
         """Return the next record, with what outlasts an owner."""
@@ -154,6 +169,7 @@ class OwnerRecord:
             ran_on=self.ran_on,
             failbacks=self.failbacks,
             failback_to=self.failback_to,
+            blame=self.blame,
         )
 
     def has_ended(self, ended: Mapping[str, int]) -> bool:

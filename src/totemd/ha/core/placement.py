@@ -21,6 +21,8 @@ from totemd.ha.core.ownership import AUTOMATIC, FROZEN
 from totemd.ha.core.signals import Signal, Signals
 from totemd.ha.core.snapshot import Snapshot
 from totemd.ha.core.states import State
+from totemd.ha.core.suspension import standing_blame
+from totemd.ha.core.switching import with_switches
 from totemd.ids import NodeId
 from totemd.releases import PREVIOUS
 
@@ -51,6 +53,8 @@ class Placement:
         self.definition = definition
         self.fenceable = snapshot.fence_devices.keys()
         """The nodes that have a fence device."""
+        self.switchable = with_switches(snapshot.fence_devices)
+        """The same, without those whose agent switches nothing. Only an administrator frees a service from these."""
         self._drained = snapshot.policy.drained
         self._reports = {nodeid: one for nodeid, one in snapshot.reports.items() if present.get(one.instance) == nodeid}
         signals = (announced or Signals(present)).about(name)
@@ -107,7 +111,9 @@ class Placement:
         self.host = owner.nodeid if owner and owner.nodeid in present.values() else 0
         """The node that has the service and a runner; 0 if none. A restarted runner keeps its node's services."""
         is_free = owner is None or (found is not None and found.terms.mode == AUTOMATIC)
-        self.needs_node = definition.started and is_free and not (self.host or definition.maintenance)
+        self.blame = standing_blame(found, definition, self.ended)
+        """The failed stop that keeps all nodes from claiming the service (OWN-30)."""
+        self.needs_node = definition.started and is_free and not (self.host or definition.maintenance or self.blame)
         is_homeless = found is not None and owner is None and not requested and found.owner.nodeid != found.ran_on
         self.origin = found.ran_on if found and is_homeless else 0
         """The node from which the service had come to one that could not start it; 0 if none."""
@@ -157,6 +163,11 @@ class Placement:
         if own and own < needed:
             return f"its QEMU {'.'.join(map(str, own))} is older than the guest's {'.'.join(map(str, needed))}"
         return ""
+
+    def may_fence(self, owner: NodeId) -> bool:
+        """Return whether the owner has a device, and may be powered off for the sake of this service."""
+        has_cost_host = self.blame is not None and self.blame.is_final
+        return owner in self.definition.fenceable_among(self.fenceable) and not has_cost_host
 
     def gains_without(self, owner: NodeId) -> bool:
         """Return whether another node could run the service if the owner were fenced."""

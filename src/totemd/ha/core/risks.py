@@ -1,10 +1,22 @@
 """Decides whether a service may outlast its deadline on a node, so that no wait makes a takeover safe."""
 
-from collections.abc import Collection, Iterable
+from collections.abc import Collection, Iterable, Iterator
+from enum import StrEnum
 
-from totemd.ha.core.model import ESCAPES, FENCEABLE, Caveat, Definition
+from totemd.ha.core.model import ESCAPES, MOUNT, Caveat, Definition, Fencing, ManagedUnit
+from totemd.ha.core.templates import Payload, payload_of
 from totemd.ids import NodeId
 from totemd.record import record
+
+
+class Hazard(StrEnum):
+    """Why a unit needs fencing by default. An administrator accepts one by the id VALUE:UNIT, if it has a warning."""
+
+    GUEST = "guest"
+    """Its disks may be shared, and a host that was frozen goes on writing to them."""
+    STORAGE = MOUNT
+    ESCAPING = ESCAPES
+    STOP_COMMAND = "stop-command"
 
 
 @record
@@ -23,21 +35,44 @@ class Risks:
         return self.escapes or self.needs_power_off or self.unfenced_disk
 
 
+def _hazards_of(unit: ManagedUnit) -> Iterator[Hazard]:
+    payload = payload_of(unit.name)
+    if payload is Payload.GUEST:
+        yield Hazard.GUEST
+    if payload is Payload.FOREIGN or unit.escapes:
+        yield Hazard.ESCAPING
+    if payload is Payload.DEVICE or unit.disk or unit.name.endswith(".mount"):
+        yield Hazard.STORAGE
+    elif unit.needs_stop_command:
+        yield Hazard.STOP_COMMAND
+
+
 def risks_on(
-    nodeid: NodeId, definition: Definition, warnings: Iterable[Caveat], fenceable: Collection[NodeId]
+    nodeid: NodeId, definition: Definition, units: Iterable[ManagedUnit], devices: Collection[NodeId]
 ) -> Risks:
-    """Return the risks that follow from a node's `warnings`. `fenceable` are the nodes that have a fence device."""
+    """Return the risks of a service that has `units` on a node. `devices` are the nodes that have a fence device."""
+    demands_power_off = definition.fencing == Fencing.POWER
     if definition.terms.watchdog_s:
-        return Risks()
-    hazards = {warning.id for warning in warnings if warning.id.startswith(FENCEABLE)}
-    hazards |= definition.disk_warnings
-    unaccepted = hazards.difference(definition.acknowledged)
+        return Risks(needs_power_off=demands_power_off)
+
+    # The definition counts even before the node has examined it.
+    listed = map(ManagedUnit, definition.resources.units)
+    disks = (ManagedUnit(name, disk=True) for name in definition.disks_to_fence)
+    hazards = {(hazard, unit.name) for unit in (*units, *listed, *disks) for hazard in _hazards_of(unit)}
+    unaccepted = {hazard for hazard, name in hazards if f"{hazard}:{name}" not in definition.acknowledged}
+
+    fenceable = definition.fenceable_among(devices)
     # A device is used even if the risk is accepted.
     uses_device = nodeid in fenceable and bool(hazards)
     # Once any node has a device, the administrator expects fencing on all.
     expects_device = bool(fenceable) and bool(unaccepted)
     return Risks(
-        escapes=any(hazard.startswith(f"{ESCAPES}:") for hazard in unaccepted),
-        needs_power_off=uses_device or expects_device,
+        escapes=Hazard.ESCAPING in unaccepted,
+        needs_power_off=demands_power_off or uses_device or expects_device,
         unfenced_disk=definition.needs_fence_device and nodeid not in fenceable,
     )
+
+
+def is_lifted_by_fencing(warning: Caveat) -> bool:
+    """Return whether a warning only describes a hazard, so that a fenced service need not show it."""
+    return warning.id.partition(":")[0] in tuple(Hazard)

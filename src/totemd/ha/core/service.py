@@ -12,7 +12,6 @@ from totemd.ha.core.following import FollowedCheck
 from totemd.ha.core.incidents import LATE_STOP, Incidents
 from totemd.ha.core.local_copy import LocalCopy
 from totemd.ha.core.model import (
-    FENCEABLE,
     MOVE_REFUSED,
     OWNERS,
     STRAY_COPY,
@@ -28,6 +27,7 @@ from totemd.ha.core.ownership import (
     FROZEN,
     MANUAL,
     RESERVED,
+    Blame,
     Contender,
     Done,
     LeaseState,
@@ -37,9 +37,10 @@ from totemd.ha.core.ownership import (
 )
 from totemd.ha.core.placement import Placement
 from totemd.ha.core.ports import Host, Purpose, Stop, Workload
-from totemd.ha.core.risks import Risks, risks_on
+from totemd.ha.core.risks import Risks, is_lifted_by_fencing, risks_on
 from totemd.ha.core.signals import SIGNAL_AFTER_S, Signal
 from totemd.ha.core.states import FOREIGN, IDLE, INACTIVE, PUBLISHED, SUPERVISED, TRANSITIONS, State, parse_published
+from totemd.ha.core.suspension import after_loss, kept_by_owner, standing_blame, why_suspended
 from totemd.ha.core.timer import Stopwatch, Timer
 from totemd.ids import NodeId
 from totemd.record import record, replace
@@ -152,6 +153,8 @@ class Service:
         """Whether what is active here was to be adopted, and has not been put under a deadline (OWN-11)."""
         self._is_excused = False
         """Whether a service that this one needs has been down since this one's start."""
+        self._is_stop_forced = False
+        """Whether the present stop is due to lost quorum or a shutdown, so that the host was being lost anyway."""
         self._inherited_state = State.STARTING
         """What to publish about a copy that this runner has not started. In maintenance, its predecessor's word."""
         self._restarted = definition.restart
@@ -330,7 +333,7 @@ class Service:
         return was_blocked and has_remains
 
     def _risks(self) -> Risks:
-        risks = risks_on(self._me.nodeid, self.definition, self.workload.warnings, self.placement.fenceable)
+        risks = risks_on(self._me.nodeid, self.definition, self.workload.units, self.placement.fenceable)
         stored = self.ownership.record
         # OWN-28: a disk that has left the definition is still mounted until the former units have stopped.
         if stored is not None and stored.unfenced_disk and self._is_outdated():
@@ -375,8 +378,38 @@ class Service:
 
     def needs_reset(self, now: float) -> bool:
         """Return whether to let the watchdog reset this host, because the service should have stopped but has not."""
-        overdue = now >= self.ownership.stop_at or self.workload.condition is State.BLOCKED
+        # OWN-30: the reset for a failed stop waits until the cluster will remember it. The deadline never waits.
+        blame = self._standing_blame()
+        is_accounted_for = not blame.is_final if blame else self._is_stop_forced
+        has_failed = self.workload.condition is State.BLOCKED and is_accounted_for
+        overdue = now >= self.ownership.stop_at or has_failed
         return bool(self.ownership.watchdog_s) and overdue and not self.stopped
+
+    # The blame for a lost host (OWN-30)
+
+    def _standing_blame(self) -> Blame | None:
+        return standing_blame(self.ownership.record, self.definition, self.placement.ended)
+
+    def _own_blame(self) -> Blame:
+        """Return the blame for a record that this process writes as the owner."""
+        stored = self.ownership.record
+        has_rebooted = stored is not None and stored.boot_id != self._boot_id
+        kept = kept_by_owner(self._standing_blame(), self.state, has_rebooted=has_rebooted)
+        may_cost_host = self.ownership.watchdog_s or self.placement.may_fence(self._me.nodeid)
+        is_to_blame = self._is_blocked() and may_cost_host and not self._is_stop_forced
+        if is_to_blame and not kept.nodeid:
+            return Blame(self._me.nodeid, self.workload.detail[:REASON_LENGTH_MAX], self.definition.request)
+        return kept
+
+    def _suspension(self, blame: Blame) -> Stop:
+        return Stop(Purpose.ADMINISTRATOR, why_suspended(self.name, blame, self._host.label))
+
+    def _track_forced_stop(self, situation: Situation, *, is_overdue: bool) -> None:
+        is_shutdown = situation.leaving is not None and situation.leaving.purpose is Purpose.SHUTDOWN
+        if self.state is State.STOPPING:
+            self._is_stop_forced |= is_overdue or is_shutdown
+        elif self.state is not State.BLOCKED:
+            self._is_stop_forced = False
 
     # The first half of a step: what has happened
 
@@ -480,8 +513,8 @@ class Service:
         if doubt := self._doubt():
             warnings.insert(0, doubt)
         power_fenced = self._me.nodeid in self.placement.fenceable and self._risks().needs_power_off
-        if power_fenced:
-            warnings = [warning for warning in warnings if not warning.id.startswith(FENCEABLE)]
+        if power_fenced and self._me.nodeid in self.placement.switchable:
+            warnings = [warning for warning in warnings if not is_lifted_by_fencing(warning)]
         accepted = [warning for warning in warnings if warning.id in self.definition.acknowledged]
         unaccepted = [warning for warning in warnings if warning not in accepted]
         return Fitness(
@@ -515,6 +548,7 @@ class Service:
             self._operate(situation, now)
         is_overdue = now >= ownership.stop_at
         assert not (is_overdue and self.state in SUPERVISED), "the service runs beyond its grace period"
+        self._track_forced_stop(situation, is_overdue=is_overdue)
 
         self._end_idle_tenure(situation, now)
         if self._is_owner:
@@ -536,6 +570,7 @@ class Service:
         assert self._own_record.owner == self._me
         assert self._timer.now < self.ownership.stop_at
         assert not self._is_outdated()
+        assert not self._own_blame().is_final, "OWN-30: the service is suspended"
         self._restarted = self.definition.restart
         self._is_reserved = False
         self._is_excused = False
@@ -551,7 +586,9 @@ class Service:
         assert self.ownership.record is not None
         if not self._may_give_up():
             return
-        last = self._failback.counted(self.ownership.record)
+        is_own = self.ownership.record.owner == self._me
+        blame = self._own_blame() if is_own else after_loss(self._standing_blame())
+        last = replace(self._failback.counted(self.ownership.record), blame=blame)
         self.ownership.release(stop.reason[:REASON_LENGTH_MAX], now, last)
 
     # As the owner
@@ -573,6 +610,8 @@ class Service:
         """Return a stop after which this node gives the service up."""
         if self.removed or not self.definition.started:
             return _STOPPED_BY_ADMINISTRATOR
+        if (blame := self._own_blame()).is_final:
+            return self._suspension(blame)
         refuses_move = self._incidents.refuses_move and not self._incidents.problem
         is_pinned = self._is_pinned()
         if self._is_other_node(self.placement.target) and not (refuses_move or is_pinned):
@@ -721,6 +760,7 @@ class Service:
             request=request,
             examined=self.definition.revision if self._examination.complete else last.examined,
             boot_id=self._boot_id,
+            blame=self._own_blame(),
             escapes=risks.escapes,
             unfenced_disk=risks.unfenced_disk,
             power_fenced=risks.needs_power_off and not self.ownership.may_overlap,
@@ -774,11 +814,12 @@ class Service:
         if not self._in_maintenance(situation):
             self._stop_copy(now)
             assert self.state not in SUPERVISED | FOREIGN, "only the owner may leave the service running"
-        if self._held_record and not self.definition.started:
-            # No node will claim a stopped service, so the end of a lost owner is recorded here.
+        blame = self._standing_blame()
+        if self._held_record and (blame or not self.definition.started):
+            # No node will claim a stopped or suspended service, so the end of a lost owner is recorded here.
             self._claimable.reset()
             if self.state in INACTIVE and self.ownership.may_claim(now):
-                self._release(_STOPPED_BY_ADMINISTRATOR, now)
+                self._release(self._suspension(blame) if blame else _STOPPED_BY_ADMINISTRATOR, now)
         elif self._has_turn(situation, now):
             self._claim(situation, now)
 
@@ -802,7 +843,7 @@ class Service:
     def _could_claim(self, situation: Situation, now: float) -> bool:
         """Return whether this node would claim the service if it were first in order."""
         placement = self.placement
-        is_wanted = self.definition.started and not self.removed
+        is_wanted = self.definition.started and not self.removed and not self._standing_blame()
         is_held_back = self._in_maintenance(situation) or situation.starts_nothing or placement.awaited
         has_problem = self._problem() or self._followed.problem
         is_able = self.state in INACTIVE and not has_problem and self._me.nodeid in placement.candidates

@@ -1,9 +1,11 @@
 """Decides which answers of fence agents prove that a host is off (OWN-29)."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Final
 
+from totemd.ha.core.model import FenceDevice
 from totemd.ha.core.ports import Power
+from totemd.ids import NodeId
 
 _SWITCHES_NOTHING: Final = {
     "fence_aws_vpc_net": "confirms that the host's network is blocked",
@@ -21,6 +23,11 @@ def why_no_switch(agent: str) -> str:
     if agent not in _SWITCHES_NOTHING:
         return ""
     return f"{agent} does not switch power: it only {_SWITCHES_NOTHING[agent]}"
+
+
+def with_switches(devices: Mapping[NodeId, FenceDevice]) -> set[NodeId]:
+    """Return the nodes whose stored device counts."""
+    return {nodeid for nodeid, device in devices.items() if not why_no_switch(device.agent)}
 
 
 def joint_answer(action: str, answers: Sequence[Power]) -> Power:

@@ -75,7 +75,14 @@ class Scope:
     def managed(self) -> tuple[ManagedUnit, ...]:
         """The members, for reports."""
         return tuple(
-            ManagedUnit(name, member.origin, member.unit.is_disk, missing=not member.unit.loaded)
+            ManagedUnit(
+                name,
+                member.origin,
+                member.unit.is_disk,
+                missing=not member.unit.loaded,
+                escapes=bool(member.unit.handover),
+                needs_stop_command=member.unit.needs_stop_command and not member.unit.handover,
+            )
             for name, member in self.members.items()
         )
 

@@ -125,12 +125,16 @@ class ServiceRun:
         return replace(self._schedule(self._now + within_s + 1.0), locks=1)
 
     def _add_devices(self, timeout_s: float) -> Terms:
+        need = Random(f"need for fencing {self._base.seed}").choice(("unit_disk", "unit_guest", "service_fencing"))
         for nodeid in self._nodes:
             self._add("fence_device", nodeid, timeout_s)
-            self._add("unit_disk", nodeid)
+            if need != "service_fencing":
+                self._add(need, nodeid)
         terms = self._random.choice([one for one in TERMS if not one.watchdog_s])
         for number in range(self._random.randint(1, 2)):
             self._add("service_add", 0, number, terms.grace_s, terms.stop_s, 0, self._owner, 0, after_s=3.0)
+            if need == "service_fencing":
+                self._add(need, 0, number, after_s=5.0)
         self._now = BEGIN_S + 2.0
         return terms
 
@@ -138,16 +142,44 @@ class ServiceRun:
         """Return a schedule in which a hung owner must be fenced in time, even if one node's agents fail."""
         random, owner = self._random, self._owner
         within_s = self._add_devices(4.0).takeover_s + 2 * DETECTION_S + HANDOVER_S
+        ways: tuple[str, ...] = ("off", "down", "drain")
         if len(self._others) > 1 and random.random() < 0.5:
             within_s += SETTLE_S + PAUSE_S + len(self._others)
             self._add("agent_fail", random.choice(self._others), within_s)
+        elif random.random() < 0.5:
+            self._add("fence_second", owner, within_s)
+            # A node that has failed against a member pauses for long, so that needs a third node.
+            within_s += SETTLE_S + PAUSE_S + len(self._others) + DETECTION_S
+            ways = ways if len(self._others) > 1 else ("off", "down")
         self._add("unit_jam", owner, within_s)
-        if (how := random.choice(("off", "down", "drain"))) == "drain":
+        if (how := random.choice(ways)) == "drain":
             self._add("service_policy", 0, 0, owner)
+            # OWN-30: the failed stops have suspended the services.
+            for number in range(2):
+                self._add("service_start", 0, number, 0, after_s=within_s)
+            within_s += 2 * HANDOVER_S
         else:
             self._fault(how, owner, within_s + 0.1)
         self._add("service_leaves", owner, within_s)
         return replace(self._schedule(self._now + within_s + 4.0), locks=1)
+
+    def costly_service(self) -> Schedule:
+        """Return a schedule in which a service can neither start nor stop anywhere, and may cost only one host."""
+        random = self._random
+        seconds = 40.0
+        watchdog_s = random.choice((0, 2, 3))
+        self._add("service_add", 0, 0, random.choice((2.0, 8.0)), 1.0, watchdog_s, self._owner, 0, after_s=1.0)
+        if not watchdog_s:
+            for nodeid in self._nodes:
+                self._add("fence_device", nodeid, 4.0)
+        self._now = BEGIN_S
+        self._add("service_costs", 0, seconds)
+        if random.random() < 0.5:
+            self._fault("respawn", self._owner, random.uniform(1.0, 12.0))
+        for nodeid in self._nodes:
+            self._add("unit_jam", nodeid, seconds)
+            self._add("unit_fail", nodeid, seconds)
+        return replace(self._schedule(self._now + seconds + 1.0), locks=1)
 
     def unfenced_disk(self) -> Schedule:
         """Return a schedule in which a disk without fencing moves on request, but never away from a hung owner."""
@@ -365,6 +397,8 @@ def service_run(seed: int, nodes: tuple[int, int]) -> Schedule:
         return run.switchovers()
     if seed % 7 == 5:
         return run.timed_fencing() if is_timed else run.fencing_races()
+    if is_timed and seed % 13 == 7:
+        return run.costly_service()
     if is_timed and seed % 13 == 11:
         return run.unfenced_disk()
     if seed % 9 == 8:

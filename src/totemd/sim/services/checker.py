@@ -4,6 +4,7 @@
 - Each new owner of a service has a higher fencing token than the previous owner.
 - A service is not stopped because of a fault on another host.
 - A node is not fenced after it has released its services.
+- A service whose stops fail costs one host, and then stays down.
 - Hosts that shut down leave each other the time to stop their services.
 """
 
@@ -39,6 +40,9 @@ class OwnerChecker:
         self.clean_until = 0.0
         self.disks: set[NodeId] = set()
         """The nodes whose services must be fenced, so that a failed kill excuses nothing."""
+        self._costs_until = 0.0
+        self._lost_hosts = 0
+        """The number of resets and power-offs since `limit_costs`."""
         self.starts = self.excused = 0
         self._active: set[tuple[str, NodeId]] = set()
         self._blocked: set[tuple[str, NodeId]] = set()
@@ -126,6 +130,17 @@ class OwnerChecker:
         """Check a stop by a deadline, or by the loss of the host."""
         if self._sim.now < self.clean_until:
             self._sim.violated("a shutdown is clean", "OWN-19", f"service {name} was forced to stop on node {nodeid}")
+
+    def limit_costs(self, seconds: float) -> None:
+        """Begin a period whose only fault is a service that cannot stop."""
+        self._costs_until = self._sim.now + seconds
+        self._lost_hosts = 0
+
+    def lost_host(self, nodeid: NodeId) -> None:
+        """Check a reset by the watchdog, or a power-off."""
+        self._lost_hosts += 1
+        if self._sim.now < self._costs_until and self._lost_hosts > 1:
+            self._sim.violated("a service costs one host", "OWN-30", f"node {nodeid} is the second to be lost")
 
     def fenced(self, caller: NodeId, target: NodeId, *, owns: bool) -> None:
         """Check that a device may power off `target` now."""

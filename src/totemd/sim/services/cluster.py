@@ -10,6 +10,8 @@ A simulation's schedule can contain the actions below. S is a service's number. 
     service_restart S              restart S on its node
     service_freeze S               turn maintenance on for S, until the next service_start
     service_follow S               make S an address that follows a check, until the next service_add
+    service_fencing S              S demands a power-off before a takeover, until the next service_add
+    service_costs SECONDS          for SECONDS, at most one host may be reset or powered off
     service_remove S               delete S if it is stopped
     service_takeover S             if the node that ran S is powered off, let another node take over
     service_erase S                delete the shared file that records which node runs S
@@ -33,6 +35,8 @@ A simulation's schedule can contain the actions below. S is a service's number. 
     unit_blind N SECONDS           N can neither see a copy that it has not started, nor verify a stop
     unit_escapes N                 only an orderly stop ends a service, and the runner knows that; precedes service_add
     unit_disk N                    the services have a disk, which needs fencing; precedes service_add
+    unit_guest N                   the services are guests, and all nodes have fence devices; precedes service_add
+    fence_second N SECONDS         N has a second power supply, whose outlet does not answer for SECONDS
     fence_device N SECONDS         N gets a fence device with this timeout; a fenced host is soon switched on again
     agent_slow N SECONDS           the fence agents that N calls take up to twice their timeout
     agent_fail N SECONDS           they fail
@@ -76,6 +80,7 @@ _COMMANDS: Final[dict[str, Callable[..., None]]] = {
     "service_restart": Administrator.restart,
     "service_freeze": Administrator.freeze,
     "service_follow": Administrator.follow,
+    "service_fencing": Administrator.demand_fencing,
     "service_remove": Administrator.remove,
     "service_takeover": Administrator.take_over,
     "service_erase": Administrator.erase,
@@ -142,6 +147,7 @@ class ServiceCluster:
 
     def _reset(self, nodeid: NodeId) -> None:
         sim = self._sim
+        self.checker.lost_host(nodeid)
         self._power_off(nodeid)
         if self._lives[nodeid].alive and self._may_reboot(nodeid):
             back_at = max(sim.now, sim.hosts[nodeid].busy_until) + REBOOT_S
@@ -171,6 +177,8 @@ class ServiceCluster:
         if action.verb not in SERVICE_VERBS:
             return
         first, *rest = map(float, action.arguments or (0,))
+        if action.verb == "service_fencing":
+            self.checker.disks.update(self._hosts)
         if action.verb in _COMMANDS:
             _COMMANDS[action.verb](self._admin, f"s{first:.0f}", *rest)
         elif action.verb == "service_policy":
@@ -180,6 +188,8 @@ class ServiceCluster:
         elif action.verb == "service_steady":
             self._expect_running("some services were not running at the start of a period in which all must stay up")
             self.checker.steady_until = sim.now + first
+        elif action.verb == "service_costs":
+            self.checker.limit_costs(first)
         elif action.verb == "service_clean":
             self.checker.clean_until = sim.now + first
         elif action.verb == "service_leaves":
@@ -232,6 +242,11 @@ class ServiceCluster:
                 systemd.has_disk = True
                 self._admin.has_disks = True
                 self.checker.disks.add(nodeid)
+            case "unit_guest":
+                systemd.has_guest = True
+                self.checker.disks.add(nodeid)
+            case "fence_second":
+                self._agents.second_fails_until[nodeid] = until
             case "agent_slow" | "agent_fail" | "agent_late":
                 self._agents.faults[verb, nodeid] = until
             case "unit_pause":

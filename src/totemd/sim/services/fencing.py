@@ -6,6 +6,7 @@ from random import Random
 from totemd.ha.core.ownership import SETTLE_S, LeaseState, OwnerRecord
 from totemd.ha.core.ports import Power
 from totemd.ha.core.signals import Signals
+from totemd.ha.core.switching import joint_answer
 from totemd.ids import NodeId
 from totemd.sim.services.checker import OwnerChecker
 from totemd.sim.services.files import read
@@ -27,6 +28,8 @@ class FenceAgents:
         self._random = Random(f"{sim.schedule.seed} fence agents")
         self.faults: dict[tuple[str, NodeId], float] = {}
         """When each fault ends, by its verb and the node that calls the agent."""
+        self.second_fails_until: dict[NodeId, float] = {}
+        """The nodes that have a second power supply, each with the time until which its outlet does not answer."""
 
     def call(
         self,
@@ -60,7 +63,11 @@ class FenceAgents:
                 if action == "off" and self._has_signalled_release(target, heard()):
                     text = f"node {nodeid} told the device to power off node {target}, which had signalled its release"
                     sim.violated("only owners are fenced", "OWN-24", text)
-                if action == "status":
+                if sim.now < self.second_fails_until.get(target, 0):
+                    # The first outlet obeys, but the host runs on.
+                    first = Power.ON if action == "status" else Power.OFF
+                    power = joint_answer(action, [first, Power.UNKNOWN])
+                elif action == "status":
                     power = Power.ON if sim.hosts[target].is_on else Power.OFF
                 elif late:
                     sim.at(sim.now + random.uniform(0, 0.95 * SETTLE_S), act_late)

@@ -18,6 +18,7 @@ from totemd.ha.core.model import (
     ROOT,
     Definition,
     FenceDevice,
+    Fencing,
     Resources,
 )
 from totemd.ha.core.ownership import OwnerRecord, Terms, reservation
@@ -117,6 +118,10 @@ class Administrator:
     def restart(self, name: str) -> None:
         """Request a restart of service `name` on its node."""
         self._edit(name, lambda old: replace(old, request=old.request + 1, restart=old.request + 1, target=0))
+
+    def demand_fencing(self, name: str) -> None:
+        """Let service `name` fail over only after a power-off."""
+        self._edit(name, lambda old: replace(old, fencing=Fencing.POWER.value))
 
     def freeze(self, name: str) -> None:
         """Turn maintenance on for service `name`, until it is next started."""

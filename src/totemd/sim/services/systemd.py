@@ -4,7 +4,7 @@ from collections.abc import Callable
 from math import inf
 from typing import Final
 
-from totemd.ha.core.model import ESCAPES, MOUNT, Caveat, Definition, Exposure
+from totemd.ha.core.model import Definition, Exposure, ManagedUnit
 from totemd.ha.core.observation import (
     CLEAR,
     Observation,
@@ -57,6 +57,7 @@ class Systemd:
         self.units: dict[str, Units] = {}
         self.stop_s = JOB_S
         self.has_disk = False
+        self.has_guest = False
         self.escapes = False
         """Whether the services' processes are outside their units, so that only an orderly stop ends them."""
         self.fails_until = self.jammed_until = self.check_fails_until = 0.0
@@ -155,7 +156,7 @@ class SimulatedWorkload:
     is_excused = False
     lacks_mount = False
     overdue_s = 0.0
-    units = ()
+    warnings = ()
     purpose: Purpose | None = None
 
     def __init__(
@@ -187,9 +188,10 @@ class SimulatedWorkload:
         self.configure(definition)
 
     @property
-    def warnings(self) -> tuple[Caveat, ...]:
-        kinds = {ESCAPES: self._systemd.escapes, MOUNT: self._systemd.has_disk}
-        return tuple(Caveat(f"{kind}:{self._name}", self.detail) for kind, applies in kinds.items() if applies)
+    def units(self) -> tuple[ManagedUnit, ...]:
+        systemd = self._systemd
+        name = f"ha-qemu@{self._name}.service" if systemd.has_guest else self._name
+        return (ManagedUnit(name, disk=systemd.has_disk, escapes=systemd.escapes),)
 
     @property
     def observation(self) -> Observation:
