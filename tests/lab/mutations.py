@@ -81,10 +81,12 @@ import totemd.totem.ring
 from totemd.ha.core.daemon_restart import DaemonRestart
 from totemd.ha.core.fencing import Fencer
 from totemd.ha.core.ownership import Ownership, Terms
-from totemd.ha.core.risks import Risks
+from totemd.ha.core.risks import Risks, _hazards_of
 from totemd.ha.core.runner import Runner
 from totemd.ha.core.service import Service
 from totemd.ha.core.shutdown import Shutdown as RunnerShutdown
+from totemd.ha.core.suspension import kept_by_owner
+from totemd.ha.core.switching import joint_answer
 from totemd.node.contenders import Contenders
 from totemd.sim.schedules.faults import PRESETS, Faults
 from totemd.totem.ordering import flow, gaps, old_ring
@@ -1581,6 +1583,19 @@ MUTATIONS = (
     ),
     _ownership(
         "a failed agent allows the takeover (OWN-25)", Fencer._call, "power is Power.OFF", "True", "fence-failed"
+    ),
+    _ownership("a guest is taken over by time (OWN-22)", _hazards_of, "yield Hazard.GUEST", "pass", "fence-second"),
+    _ownership("one of two devices confirms (OWN-29)", joint_answer, "len(set(answers)) == 1", "True", "fence-second"),
+    _ownership(
+        "a reboot ends the blame (OWN-30)", kept_by_owner, " or has_rebooted", "", "costly", "a service costs one host"
+    ),
+    _ownership(
+        "the reset precedes the blame (OWN-30)",
+        Service.needs_reset,
+        " and is_accounted_for",
+        "",
+        "costly",
+        "a service costs one host",
     ),
     # knet
     _knet(
