@@ -21,6 +21,7 @@ from totemd.ha.core.model import (
 from totemd.ha.core.ownership import AUTOMATIC, MANUAL, SETTLE_S, Terms
 from totemd.ha.core.ports import Power
 from totemd.ha.core.states import State
+from totemd.ha.core.switching import joint_answer
 from totemd.record import replace
 
 TIMEOUT_S = 20.0
@@ -331,3 +332,11 @@ def test_no_host_is_powered_off_for_a_service_that_forbids_it():
     site = Site(fencing="none")
     site.owner.block()
     site.assert_nothing_happens(100)
+
+
+@pytest.mark.parametrize("other", Power)
+def test_one_device_that_says_off_raises_suspicion_but_confirms_nothing(other):
+    for answers in ([Power.OFF, other], [other, Power.OFF]):
+        assert joint_answer("status", answers) is Power.OFF
+        assert joint_answer("off", answers) is (Power.OFF if other is Power.OFF else Power.UNKNOWN)
+    assert joint_answer("status", [Power.ON, other]) is other
