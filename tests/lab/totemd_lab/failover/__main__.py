@@ -26,10 +26,10 @@ from totemd_lab.builds import snapshot
 from totemd_lab.failover import pressure, rounds
 from totemd_lab.failover.graphs import SHAPES
 from totemd_lab.failover.host_tools import rounds as tool_rounds
+from totemd_lab.failover.host_tools.disk import build_disk
 from totemd_lab.failover.host_tools.judge import Tally
-from totemd_lab.failover.host_tools.site import build_package
 from totemd_lab.failover.host_tools.steps import STEPS as TOOL_STEPS
-from totemd_lab.failover.host_tools.workloads import WORKLOADS
+from totemd_lab.failover.host_tools.workloads import WORKLOADS, installers
 from totemd_lab.failover.management import rounds as management_rounds
 from totemd_lab.failover.management.steps import STEPS as MANAGEMENT_STEPS
 from totemd_lab.failover.steps import STEPS
@@ -96,9 +96,9 @@ def _parse() -> argparse.Namespace:
     return arguments
 
 
-def _play_with_tools(arguments: argparse.Namespace, package: Path, tally: Tally, seed: int, deadline: float) -> int:
+def _play_with_tools(arguments: argparse.Namespace, disk: Path, tally: Tally, seed: int, deadline: float) -> int:
     drawn = tool_rounds.draw(seed, arguments.host_tools, arguments.event * arguments.repeat)
-    return tool_rounds.play(drawn, package, tally, deadline)
+    return tool_rounds.play(drawn, disk, tally, deadline)
 
 
 def _play(arguments: argparse.Namespace, image: Image, figures: pressure.Figures, seed: int, deadline: float) -> int:
@@ -127,7 +127,8 @@ def main() -> int:
             play = partial(_play, arguments, snapshot(stack, arguments.release), figures)
         else:
             figures = Tally()
-            play = partial(_play_with_tools, arguments, build_package(stack, arguments.release), figures)
+            disk = build_disk(stack, installers(arguments.host_tools or [*WORKLOADS]), arguments.release)
+            play = partial(_play_with_tools, arguments, disk, figures)
         began = time.monotonic()
         deadline = began + (arguments.seconds or inf)
         for seed in range(arguments.seed, arguments.seed + (10_000 if arguments.seconds else 1)):

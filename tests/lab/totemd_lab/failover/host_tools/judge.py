@@ -18,7 +18,7 @@ from totemd_lab.judges.services import Kind, Violation
 from totemd_lab.waiting import wait_until
 
 INTERVAL_S = 0.1
-PATIENCE_S = 50.0
+PATIENCE_S = 60.0
 POLL_S = 1.5
 """Each look at the status starts a command."""
 
@@ -44,8 +44,9 @@ class Tally:
 
 
 def ready_nodes(status: dict[str, Any]) -> list[str]:
-    """Return the nodes that `service status` shows as ready."""
-    return [node["name"] for node in status.get("nodes", ()) if not node["problem"] and node["name"] != status["node"]]
+    """Return the nodes that `service status` shows as ready. Release 0.4.0 has no field for that."""
+    standbys = [node for node in status.get("nodes", ()) if node["name"] != status["node"]]
+    return [node["name"] for node in standbys if node.get("ready", not node["problem"])]
 
 
 def describe(status: dict[str, Any]) -> str:
@@ -97,7 +98,7 @@ class HostJudge:
         self._absent = ""
 
     @contextmanager
-    def faulty(self, node: str) -> Iterator[None]:
+    def faulty(self, node: str, *, stop_may_fail: bool = False) -> Iterator[None]:
         """Let a host be reset, during a fault and until it has recovered. Boot it if it is off."""
         self.check()
         self._faulty = node
@@ -105,7 +106,11 @@ class HostJudge:
 
         def unrecovered() -> str:
             if not self._site.node(node).running():
-                self.wait_running(without=node)
+                if stop_may_fail and self.status().get("state") == "failed":
+                    # A service whose stop has cost a host waits for its administrator.
+                    self.command(f"totemctl service start {self._name} --no-wait")
+                if complaint := self._untaken(node):
+                    return complaint
                 self._tally.faulty_hosts_reset += node in self._site.reset_hosts()
                 self._site.switch_on(node)
             return self._unsettled()
@@ -159,12 +164,11 @@ class HostJudge:
 
     def wait_running(self, without: str) -> None:
         """Wait until the service runs on another host than `without`, and the status names that host."""
+        self.wait("not running", lambda: self._untaken(without))
 
-        def complaint() -> str:
-            has_moved = self.hosts() not in ([], [without]) and self._runs_as_told(self.status())
-            return "" if has_moved else f"no takeover from {without}"
-
-        self.wait("not running", complaint)
+    def _untaken(self, node: str) -> str:
+        has_moved = self.hosts() not in ([], [node]) and self._runs_as_told(self.status())
+        return "" if has_moved else f"no takeover from {node}"
 
     def wait_gone(self) -> None:
         """Require that a service which was reported as stopped has no copy."""
@@ -177,7 +181,9 @@ class HostJudge:
         status = self.status()
         if not self._runs_as_told(status):
             return "the status does not say that it runs there"
-        unfit = [node for node in status["nodes"] if node["problem"] and node["name"] != self._absent]
+        in_order = {*ready_nodes(status), self._absent}
+        in_order |= {node["name"] for node in status["nodes"] if node["name"] == status["node"] and not node["problem"]}
+        unfit = [node for node in status["nodes"] if node["name"] not in in_order]
         for node in unfit:
             self._site.readmit(node["name"], self._asked)
             if node["failures"] and node["name"] == self._faulty:

@@ -39,28 +39,21 @@ def draw(seed: int, workloads: Sequence[str] = (), events: Sequence[str] = ()) -
         random.shuffle(suitable)
         if suitable:
             dealt[min(suitable, key=lambda name: len(dealt[name]))].append(event)
+    share = (seed + seed // 2) % 2
+    names = workloads or Random(seed // 4).sample(list(WORKLOADS), len(WORKLOADS))[share::2]
     planned = {}
-    for name in workloads or _share(seed):
+    for name in names:
         if suited := [event for event in events or dealt[name] if applies(event, WORKLOADS[name])]:
             planned[name] = suited
     return Round(seed, Fencing.OUTLET if seed % 2 else Fencing.WATCHDOG, planned)
 
 
-def _share(seed: int) -> list[str]:
-    """Return half of the workloads. Those of one supervisor stay together, because it is slow to install."""
-    half = (seed + seed // 2) % 2
-    supervisor = ("docker.service", "libvirtd.service")[half]
-    plain = [name for name, workload in WORKLOADS.items() if not workload.supervisor]
-    Random(seed // 4).shuffle(plain)
-    return [name for name, workload in WORKLOADS.items() if workload.supervisor == supervisor] + plain[half::2]
-
-
-def play(drawn: Round, package: Path, tally: Tally, deadline: float = inf, evidence: Path | None = None) -> int:
+def play(drawn: Round, disk: Path, tally: Tally, deadline: float = inf, evidence: Path | None = None) -> int:
     """Play a round, and return the number of its events that began before `deadline`. Raises Violation."""
     print(f"[{time.monotonic():.1f}] seed {drawn.seed}: fenced by {drawn.fencing}, {drawn.events}", flush=True)
     earlier_events = tally.events.total()
     with ExitStack() as stack:
-        site = Site(stack, package, drawn.fencing)
+        site = Site(stack, disk, drawn.fencing)
         try:
             for name in drawn.events:
                 if time.monotonic() < deadline:

@@ -1,35 +1,19 @@
 """Three Debian servers that have totemd from its package, and either watchdogs or switched outlets."""
 
 import json
-import os
-import shutil
-import subprocess
 import sys
 import tempfile
-from collections.abc import Callable
-from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
 from enum import StrEnum
 from pathlib import Path
 from typing import Any
 
-from totemd_lab.booted import NAMES, ROOT, BootedNode, Image
-from totemd_lab.booted.outlet import Outlet, install_agent
+from totemd_lab.booted import NAMES, BootedNode, Image
+from totemd_lab.booted.outlet import Outlet
 from totemd_lab.booted.watchdog import Watchdog
 from totemd_lab.failover.debian import DebianServers
-from totemd_lab.places import LabError
-from totemd_lab.released import extract_source
+from totemd_lab.failover.host_tools.disk import PREPARE
 
-PACKAGE = "/lab/out/totemd.deb"
-APT = (
-    "DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1 "
-    "apt-get -qqy -o Dir::Etc::sourcelist=/dev/null -o Dir::Etc::sourceparts=- -o Dpkg::Use-Pty=0"
-)
-
-_BUILD_TIMEOUT_S = 600
-_WITHOUT_LAB_TOTEMD = (
-    "rm -rf /lab/bin/* /usr/local/sbin/totem* /usr/local/lib/systemd/system/* /etc/tmpfiles.d/totemd.conf\n"
-)
 # The package's commands ignore the environment, through which the stand-in watchdog's driver is usually found.
 _LOAD_DRIVER = "cp /opt/pipe/lib/python3.{}/site-packages/usercustomize.py /etc/$(py3versions -d)/sitecustomize.py"
 
@@ -39,56 +23,32 @@ class Fencing(StrEnum):
     OUTLET = "outlet"
 
 
-def build_package(stack: ExitStack, release: str = "") -> Path:
-    """Build the uncompiled package of the commit `release`, or else of the work tree. `stack` deletes it."""
-    output = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="totemd-package-")))
-    source = ROOT
-    if release:
-        source = extract_source(release, output)
-        # The archive has no modes.
-        for script in ("deb/build", "install", "version"):
-            (source / "packaging" / script).chmod(0o755)
-    environment = {**os.environ, "COMPILE": "0", "OUTPUT": str(output), "PYTHONPATH": ""}
-    command = [source / "packaging/deb/build"]
-    build = subprocess.run(
-        command, env=environment, capture_output=True, text=True, timeout=_BUILD_TIMEOUT_S, check=False
-    )
-    if build.returncode:
-        raise LabError(f"the package cannot be built: {build.stdout}{build.stderr}")
-    return next(output.glob("totemd_*.deb"))
-
-
 class Site(DebianServers):
-    """A cluster without services. A host that a device has reset stays off until `switch_on`."""
+    """Clones of `disk`, without services. A host that a device has reset stays off until `switch_on`."""
 
-    def __init__(self, stack: ExitStack, package: Path, fencing: Fencing) -> None:
+    def __init__(self, stack: ExitStack, disk: Path, fencing: Fencing) -> None:
         self.fencing = fencing
         self.shared = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="totemd-shared-")))
         """The directory that all hosts have as /lab/shared."""
-        self._package = package
+        self._disk = disk
         self._watchdogs: dict[str, Watchdog] = {}
         self._outlets: dict[str, Outlet] = {}
-        self._equipment: set[Callable[[BootedNode], object]] = set()
-        super().__init__(stack, Image(prepare=_WITHOUT_LAB_TOTEMD, shared=self.shared), ["networkd"] * len(NAMES))
+        super().__init__(stack, Image(prepare=PREPARE, shared=self.shared), ["networkd"] * len(NAMES))
         if fencing is Fencing.OUTLET:
             self._add_outlets()
+
+    def boot(self, *arguments: Any, **options: Any) -> BootedNode:
+        return super().boot(*arguments, **options, disk=self._disk)
 
     def _form_cluster(self) -> None:
         for host in self.nodes:
             if self.fencing is Fencing.WATCHDOG:
                 self._watchdogs[host.name] = Watchdog(self._opened, host, cuts_power=True)
                 self.shell(host.name, _LOAD_DRIVER.format(sys.version_info.minor))
-            shutil.copy(self._package, host.path(PACKAGE))
-        self.equip(lambda host: self.shell(host.name, f"{APT} install {PACKAGE}"))
         self.create_cluster(NAMES, failure_timeout_s=3)
 
     def _add_outlets(self) -> None:
         for host in self.nodes:
-            # Installing the libraries of all other agents would take much longer.
-            directory = host.provide("fencing", only="fence-agents|python3-(pexpect|ptyprocess|pycurl)_")
-            unpack = "dpkg-deb --fsys-tarfile $deb | tar -x --keep-directory-symlink -C /"
-            self.shell(host.name, f"for deb in {directory}/*.deb; do {unpack}; done")
-            install_agent(host)
             self._plug_in(host.name)
         for name in NAMES:
             self.shell(NAMES[0], f"totemctl fence set {name} -", f"fence_lab\nstatus_file=/lab/shared/{name}.power")
@@ -99,13 +59,6 @@ class Site(DebianServers):
         self._outlets[name] = Outlet(self.node(name), new_file)
         self._opened.callback(self._outlets[name].close)
         new_file.replace(self.shared / f"{name}.power")
-
-    def equip(self, install: Callable[[BootedNode], object]) -> None:
-        """Install a tool on all hosts, unless they have it."""
-        if install not in self._equipment:
-            self._equipment.add(install)
-            with ThreadPoolExecutor() as pool:
-                list(pool.map(install, self.nodes))
 
     def everywhere(self, script: str) -> None:
         for name in NAMES:

@@ -7,9 +7,10 @@ from random import Random
 
 from totemd_lab import faults
 from totemd_lab.booted import NAMES, others
+from totemd_lab.failover.host_tools.disk import APT, PACKAGE
 from totemd_lab.failover.host_tools.judge import HostJudge, ready_nodes
-from totemd_lab.failover.host_tools.site import APT, PACKAGE, Fencing, Site
-from totemd_lab.failover.host_tools.workloads import TIMER_PERIOD_S, Workload, install_needrestart
+from totemd_lab.failover.host_tools.site import Fencing, Site
+from totemd_lab.failover.host_tools.workloads import TIMER_PERIOD_S, Workload
 from totemd_lab.judges.services import Violation
 
 READY_LAG_S = 90.0
@@ -106,7 +107,7 @@ class Episode:
 
     def stop_store(self) -> None:
         """The owner loses the shared mount, and with it any configuration that is kept there."""
-        with self._judge.faulty(self._owner):
+        with self._judge.faulty(self._owner, stop_may_fail=True):
             self._judge.attempt("systemctl stop totemd-files", self._owner)
             self._judge.watch(_STORE_OUTAGE_S, until=lambda: set(self._judge.hosts()) - {self._owner})
             if self._site.node(self._owner).running():
@@ -157,7 +158,6 @@ class Episode:
 
     def needrestart(self) -> None:
         """Libraries are updated, and needrestart restarts what uses them."""
-        self._site.equip(install_needrestart)
         self._on_standby_and_owner(f"{_REPLACE_LIBRARIES}\nsystemd-run --wait --quiet needrestart -l -r a")
 
     def timer_restarts(self) -> None:

@@ -1,6 +1,6 @@
 """Services as people bring them along, and the signs by which the kernel shows a copy of each."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from dataclasses import dataclass, field
 
 from totemd_lab.booted import NAMES, BootedNode
@@ -49,18 +49,12 @@ class Workload:
 
     def set_up(self, site: Site) -> None:
         """Prepare all hosts, and start no copy."""
-        if self.install:
-            site.equip(self.install)
         for path, text in self.shared_files.items():
             site.shell(NAMES[0], f"totemctl files put {path}", text)
         for host in site.nodes:
             for path, text in self.files.items():
                 host.write(path, text)
         site.everywhere(f"systemctl daemon-reload; {self.setup}")
-
-
-def install_needrestart(host: BootedNode) -> None:
-    host.install("needrestart", upgrade=False)
 
 
 def _install_haproxy(host: BootedNode) -> None:
@@ -133,8 +127,8 @@ _ALL = (
                 supervisor="libvirtd.service", start="virsh start auto", stop="virsh destroy auto"
             ),
         },
-        setup="virsh define /srv/app/auto.xml; virsh autostart auto",
-        teardown="virsh undefine auto",
+        setup="systemctl enable --now libvirtd; virsh define /srv/app/auto.xml; virsh autostart auto",
+        teardown="virsh undefine auto; systemctl disable --now libvirtd",
     ),
     Workload(
         "haproxy",
@@ -143,7 +137,7 @@ _ALL = (
         own_units=("haproxy.service",),
         package=("servers", "haproxy_"),
         install=_install_haproxy,
-        setup="systemctl enable haproxy; systemctl stop haproxy",
+        setup="systemctl enable haproxy",
         teardown="systemctl disable haproxy",
     ),
     Workload(
@@ -182,6 +176,8 @@ _ALL = (
         package=("libvirt", "libvirt-daemon-system_"),
         install=install_libvirt,
         shared_files={"/vm.xml": domain_xml("vm")},
+        setup="systemctl enable --now libvirtd; virsh domcapabilities",
+        teardown="systemctl disable --now libvirtd",
     ),
     Workload(
         "ocf-route",
@@ -231,3 +227,9 @@ _ALL = (
     ),
 )
 WORKLOADS = {workload.name: workload for workload in _ALL}
+
+
+def installers(names: Sequence[str]) -> list[Callable[[BootedNode], None]]:
+    """Return what these workloads need on a host's disk."""
+    needed = [WORKLOADS[name].install for name in names]
+    return [install for install in dict.fromkeys(needed) if install]

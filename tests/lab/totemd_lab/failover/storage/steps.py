@@ -187,7 +187,7 @@ class DiskStep(Step):
         self._rejoin(self.standby)
 
     def remove_package(self) -> None:
-        """Run the part of prerm that concerns services."""
+        """Remove the guards along with the runner, as a purge of the package does."""
         self.judge.command(self.standby, "totemd-services cleanup || true; systemctl disable --now totemd")
         runner = "/usr/local/sbin/totemd-services"
         self.judge.command(self.standby, f"mv {runner} {runner}.removed")
