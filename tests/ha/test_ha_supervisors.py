@@ -4,6 +4,7 @@ import json
 import os
 import shlex
 import subprocess
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 import trio
@@ -16,6 +17,7 @@ from totemd.ha.runner import escapes
 from totemd.ha.runner.scope import Member, Role, Scope
 from totemd.ha.runner.supervisors import engines, guards, watch
 from totemd.ha.runner.supervisors.claims import analyse
+from totemd.ha.runner.unit_group import UnitGroup
 
 UNIT = "app.service"
 SCRIPT = guards.script()
@@ -250,6 +252,37 @@ def test_libvirt_refuses_a_guest_for_as_long_as_its_unit_is_guarded(host):
     host_files.remove_guard(UNIT)
     assert not host_files.LIBVIRT_HOOK.exists()
     assert not list(host_files.UNITS.iterdir())
+
+
+def test_libvirt_resumes_only_other_guests(host):
+    host.manage(unit_of("virsh start mail"))
+    for name, uuid in (("mail", "a-1"), ("mail2", "b-2")):
+        host.write(f"etc/libvirt/qemu/{name}.xml", f"<domain>\n  <uuid>{uuid}</uuid>\n</domain>\n")
+    resumed = host.write("var/lib/libvirt/libvirt-guests", "default a-1 b-2\n")
+    assert host.start_unit("libvirt-guests.service") == 0
+    assert resumed.read_text() == "default b-2\n"
+
+
+def test_a_start_claims_what_a_script_on_its_own_mount_names_before_running_it(host):
+    unit = unit_of(f"{host.root}/disk/start", Requires=["srv.mount"], After=["srv.mount", "docker.service"])
+    host.manage(unit)
+    scope = Scope()
+    scope.members = {member.name: Member(member, "", Role.WORKER) for member in (unit, make_unit("srv.mount"))}
+    scope.start_order = [UNIT]
+    scope.storage = {"srv.mount"}
+    claimed = []
+
+    async def start(name):
+        claimed.append((name, list(guards.read_claims())))
+        host.write("disk/start", "#!/bin/sh\ndocker start web")
+
+    async def start_service():
+        group = UnitGroup(Mock(start=start, refresh=AsyncMock(), watch=lambda *_: Mock(has_job=False)))
+        group.follow(scope)
+        await group.start((), AsyncMock())
+
+    trio.run(start_service)
+    assert claimed == [("srv.mount", []), (UNIT, [UNIT])]
 
 
 def test_a_guard_that_is_not_loaded_forbids_the_start_and_is_loaded_later(host):

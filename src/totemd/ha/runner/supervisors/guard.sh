@@ -98,10 +98,23 @@ guard_libvirt() {
     fi
 }
 
+# A refused resume would fail libvirt-guests.service, which would then not shut down the other guests.
+prune_resumed() {
+    list=/var/lib/libvirt/libvirt-guests
+    [ -s "$list" ] || return 0
+    for definition in /etc/libvirt/qemu/*.xml; do
+        refused=$(forbidden libvirt "\"Name\":\"/$(basename "$definition" .xml)\"")
+        [ -n "$refused" ] || continue
+        uuid=$(sed -n 's#^  <uuid>\([0-9a-f-]*\)</uuid>$#\1#p' "$definition")
+        [ -z "$uuid" ] || sed -i "s/ $uuid//" "$list"
+    done
+}
+
 case $1 in
 docker) guard_docker ;;
 docker-roots) docker_roots ;;
 podman) start_podman ;;
 libvirt) guard_libvirt "$2" "$3" ;;
+libvirt-guests) prune_resumed ;;
 *) exit 64 ;;
 esac

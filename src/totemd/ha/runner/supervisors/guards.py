@@ -84,7 +84,8 @@ def _files(supervisor: Supervisor) -> dict[Path, str]:
     if supervisor is Supervisor.PODMAN:
         call += "; exec podman start --all --filter restart-policy=always"
         return {drop_in("podman-restart.service"): f"{_ORDER}[Service]\nExecStart=\nExecStart=/bin/sh -c '{call}'\n"}
-    files = {drop_in(unit): _ORDER for unit in (*_LIBVIRT_DAEMONS, "libvirt-guests.service")}
+    files = {drop_in(unit): _ORDER for unit in _LIBVIRT_DAEMONS}
+    files[drop_in("libvirt-guests.service")] = f"{_ORDER}[Service]\nExecStartPre=/bin/sh -c '{call}-guests'\n"
     files[host_files.LIBVIRT_HOOK] = f'#!/bin/sh\n{_HEADING}{call} "$@"\n'
     return files
 
