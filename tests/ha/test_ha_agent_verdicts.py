@@ -184,7 +184,7 @@ def test_a_pid_file_that_outlasts_the_stop_holds_up_no_node(agent):
     assert not seen.veto
 
 
-@pytest.mark.parametrize("statuses", [{"validate-all": 5}, {"probe": 6}, {"probe": 1}])
+@pytest.mark.parametrize("statuses", [{"probe": 6}, {"probe": 1}])
 def test_a_mistake_is_not_started_and_leaves_nothing_to_stop(agent, capsys, statuses):
     agent.statuses = statuses | {"stop": 1}
     with pytest.raises(OperatorError):
@@ -196,6 +196,33 @@ def test_a_mistake_is_not_started_and_leaves_nothing_to_stop(agent, capsys, stat
     agent.statuses = {}
     ocf.run("a", set)
     assert not ocf.last_failure("a")
+
+
+@pytest.mark.parametrize(("stop", "probe", "is_gone"), [(1, 7, True), (6, 6, True), (0, 1, True), (1, 1, False)])
+def test_a_rejected_resource_that_fails_to_start_needs_no_fencing(agent, stop, probe, is_gone):
+    agent.statuses = {"validate-all": 5, "start": 5}
+    with pytest.raises(OperatorError, match="not installed"):
+        ocf.run("a", set)
+    agent.statuses |= {"stop": stop, "probe": probe}
+    assert is_stop_believed() == is_gone
+
+
+def test_a_blind_start_does_not_forget_a_running_resource(agent):
+    adopt(agent)
+    agent.has_files = False
+    with pytest.raises(OperatorError):
+        ocf.run("a", set)
+    assert not is_stop_believed()
+
+
+def test_a_resource_that_is_wrongly_rejected_still_starts_and_recovers(agent):
+    agent.statuses = {"validate-all": 2}
+    assert not observe().veto
+    # As after a crash, the probe before the stop finds nothing.
+    agent.statuses["probe"] = 7
+    ocf.run("a", set)
+    assert "start" in agent.calls
+    assert ocf.look("a") == CLEAR
 
 
 def test_a_faulty_validation_can_be_turned_off(agent):

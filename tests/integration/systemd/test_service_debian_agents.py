@@ -32,7 +32,8 @@ AGENTS = {
     "IPaddr2": (f"ip={ADDRESS} cidr_netmask=24", f"ip address | grep {ADDRESS}/"),
     "Route": (f"destination={ROUTE} device=eth0 source={ADDRESS}", f"ip route | grep {ROUTE}"),
     "nginx": ("configfile=/etc/web.conf", "ss -ltn | grep :8080"),
-    "rsyncd": ("conffile=/etc/rsyncd.conf", "rsync 127.0.0.1::"),
+    # Its validate-all rejects the default of binpath.
+    "rsyncd": ("binpath=/usr/bin/rsync conffile=/etc/rsyncd.conf", "rsync 127.0.0.1::"),
     "anything": ("binfile=/usr/bin/sleep cmdline_options=7777", "pgrep -fx '/usr/bin/sleep 7777'"),
     "Dummy": ("state=/run/dummy trace_ra=1", "test -e /run/dummy"),
     "VirtualDomain": ("config=/etc/totemd/shared/vm.xml force_stop=Yes", "pgrep -f 'guest=[v]m,'"),
@@ -66,6 +67,9 @@ class Servers(DebianServers):
 
     def _form_cluster(self):
         self.add_shared_disk()
+        for name in NAMES:
+            # `anything` uses login shells, which must not run the real host's profile.
+            self.shell(name, "rm -f /etc/profile.d/* /root/.profile /root/.bash_profile")
         with ThreadPoolExecutor() as pool:
             list(pool.map(self._install, SERVERS))
         self.shell("hake", CREATE_DATABASE)
@@ -198,11 +202,6 @@ def test_a_standby_without_the_program_is_not_ready(cluster):
     cluster.wait_for_status("db", "Takeover: automatic")
 
 
-def test_a_probe_may_take_longer_than_20_s(cluster):
-    cluster.define("slow", "Delay", "mondelay=27 monitor-timeout=60")
-    cluster.ctl(f"service add slow --unit ha-ocf@slow.service {OPTIONS} --dry-run")
-
-
 def test_maintenance_suspends_the_monitor(cluster):
     cluster.move_all("ling")
     ling = cluster.node("ling")
@@ -226,3 +225,8 @@ def test_a_guest_whose_definition_is_away_runs_once(cluster):
         watchdog.expired = False
         cluster.wait_for_all("hake")
     cluster.wait_for_runner("ling")
+
+
+def test_a_probe_may_take_longer_than_20_s(cluster):
+    cluster.define("slow", "Delay", "mondelay=27 monitor-timeout=60")
+    cluster.ctl(f"service add slow --unit ha-ocf@slow.service {OPTIONS} --dry-run")

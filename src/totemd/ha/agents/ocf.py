@@ -32,7 +32,6 @@ from totemd.ha.core.observation import (
     Ability,
     Observation,
     maybe_present,
-    maybe_unable,
     present,
     unable,
     unlikely,
@@ -222,8 +221,11 @@ def _probe(resource: Resource, adopts: bool, precursors: Precursors) -> Observat
     is_late = probed is Probed.SILENT or sight.validation < 0
     if not is_late and _outstanding(precursors).may_explain(complaint, " ".join(resource.values.values())):
         return CLEAR
+    if probed is Probed.UNUSABLE:
+        return unable(complaint)
     if not is_in_doubt:
-        return maybe_unable(complaint) if sight.validation < 0 else unable(complaint)
+        # Some agents reject parameters that work: rsyncd even its defaults.
+        return unlikely(complaint, Ability.UNKNOWN if sight.validation < 0 else Ability.UNABLE)
     if _is_debris(name, probed):
         return unlikely(failure, Ability.UNKNOWN)
     if adopts and probed is Probed.FAILED and _phase(name) is not Phase.SUSPECTED:
@@ -247,22 +249,24 @@ def run(name: str, daemons: Callable[[], set[int]]) -> None:
         _note(name, "failure").unlink(missing_ok=True)
         resource = read(name, definitions.STORE_WAIT_S)
         _wait_for_mount(resource)
-        is_working = _prepare(resource)
+        phase = _prepare(resource)
         if signals.empty():
-            _record(resource, Phase.RUNNING if is_working else Phase.STARTING)
+            _record(resource, phase)
             _note(name, "service").write_text(os.environ["TOTEMD_SERVICE"])
-            if not is_working:
+            if phase is not Phase.RUNNING:
                 resource.conclude("start", resource.call("start"))
+            if phase is Phase.REJECTED:
+                _record(resource, Phase.STARTING)
+                if resource.validate().status > 0:
+                    # It rejects what has started, so it cannot tell when the agent is blind.
+                    _record(resource.without_validation(), Phase.STARTING)
             _monitor(resource, signals, daemons)
             _wait_for_mount(resource)
         _stop(name)
 
 
-def _prepare(resource: Resource) -> bool:
-    """Return whether the resource works already. Otherwise, raise OperatorError unless it is stopped and valid.
-
-    An invalid resource is never started, so it needs no stop, which would fail too and have the host fenced.
-    """
+def _prepare(resource: Resource) -> Phase:
+    """Stop what is left of an earlier run. Return the first phase, or raise OperatorError if no start may follow."""
     name = resource.name
     former = _recorded(name)
     if former and (former.agent, former.values) != (resource.agent, resource.values):
@@ -270,11 +274,11 @@ def _prepare(resource: Resource) -> bool:
     outcome = resource.call("monitor")
     probed = Probed.of(outcome.status)
     if probed is Probed.WORKING:
-        return True
+        return Phase.RUNNING
     if probed is Probed.PROMOTED:
         _record(resource, Phase.RUNNING)
     sight, obstacle = _sight(resource)
-    if sight.is_blind:
+    if sight.lacks_mount:
         raise OperatorError(obstacle)
     if probed not in (Probed.STOPPED, Probed.UNUSABLE):
         if not remains(name):
@@ -285,7 +289,11 @@ def _prepare(resource: Resource) -> bool:
     if probed is not Probed.STOPPED and not _is_debris(name, probed):
         resource.log(outcome)
         raise OperatorError(resource.describe_failure("probe", outcome))
-    return False
+    if not sight.is_blind:
+        return Phase.STARTING
+    # A blind probe does not disprove what is on record.
+    _stop(name)
+    return Phase.REJECTED
 
 
 def _monitor(resource: Resource, signals: SimpleQueue[int], daemons: Callable[[], set[int]]) -> None:

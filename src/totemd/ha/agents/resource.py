@@ -85,6 +85,10 @@ class Resource(NamedTuple):
                 return outcome
         return programs.Outcome(0, "", "")
 
+    def without_validation(self) -> "Resource":
+        times_s = {key: time_s for key, time_s in self.times_s.items() if key != f"{VALIDATE}-timeout"}
+        return self._replace(times_s=times_s)
+
     def _masked(self, done: programs.Outcome) -> str:
         output = done.output + done.errors
         for secret in sorted(self.secrets, key=len, reverse=True):

@@ -62,6 +62,8 @@ class Phase(StrEnum):
 
     SUSPECTED = "suspected"
     """We have not started it, but its probe fails."""
+    REJECTED = "rejected"
+    """Its start is tried although validate-all has failed, and has not succeeded."""
     STARTING = "starting"
     """Its start has begun, and no monitor has seen it yet."""
     RUNNING = "running"
@@ -119,10 +121,13 @@ class StopAttempt:
             return True
         if phase is Phase.CONTAINED:
             return self.has_succeeded
+        if phase is Phase.REJECTED and not self.sight_after.lacks_mount:
+            # The agent was just as blind at the start.
+            return self.has_succeeded or self.probed_after in (Probed.STOPPED, Probed.UNUSABLE)
         if not self.could_see:
             return False
         is_stopped = self.probed_after is Probed.STOPPED
-        if phase is Phase.STARTING:
+        if phase in (Phase.REJECTED, Phase.STARTING):
             # The mistake that has failed the start often fails one of these too.
             return self.has_succeeded or is_stopped
         assert phase is Phase.RUNNING
