@@ -11,6 +11,7 @@ from totemd.diagnosis.health.model import Measured
 from totemd.diagnosis.ring import CRASH_LOOP_MIN
 from totemd.diagnosis.rules import RULES
 from totemd.errors import printable
+from totemd.files import MOUNT_UNIT
 from totemd.ids import NodeId
 from totemd.measures import SLOW_S, Mount
 from totemd.naming import join_texts, mention, say
@@ -23,7 +24,6 @@ SUSPECT_LINK_MS: Final = 50.0
 """A round trip this long explains slow messages and writes. Alone it is no fault: the average lags by minutes."""
 
 FILES_UNIT: Final = "totemd-files.service"
-MOUNT_UNIT: Final = "totemd-files-mount.service"
 _ALWAYS_ON: Final = ("totemd-web.service", "totemd-alerts.service")
 """The units that must run if they are enabled. Other checks judge the rest."""
 

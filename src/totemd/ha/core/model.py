@@ -10,6 +10,7 @@ The totemd-services process on each node writes the state:
 
 - owners/NAME: which node may run the service now (`OwnerRecord`).
 - nodes/ID: which services the node is able to run (`NodeReport`).
+- nodes/timers: when each persistent timer last started its job (`Stamps`).
 - nodes/logs/NAME.ID: the log lines of a service's last failure on a node, for root and on-call tokens.
 
 Programs of earlier releases have the nodes examine a definition in the temporary directory /totemd-inquiries/RANDOM:
