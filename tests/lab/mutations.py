@@ -1490,7 +1490,7 @@ MUTATIONS = (
         "slow-runner",
     ),
     _ownership(
-        "a node that cannot tell counts as having no copy (OWN-42)",
+        "a node that cannot tell counts as having no copy (OWN-33)",
         Service._is_stopped_elsewhere,
         " and not is_in_doubt",
         "",

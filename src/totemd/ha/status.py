@@ -425,7 +425,7 @@ class View:
         )
 
     def _observation(self, placement: Placement, nodeid: NodeId) -> Observation:
-        """Return a node's observation, which is unknown unless the node could report a change (OWN-43)."""
+        """Return a node's observation, which is unknown unless the node could report a change (OWN-34)."""
         if nodeid in placement.strays:
             return placement.observation(nodeid)
         if nodeid not in self.members:

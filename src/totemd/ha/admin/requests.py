@@ -67,7 +67,7 @@ def request(view: View, name: str, definition: Definition, target: NodeId = 0, *
 
 
 def check_movable(view: View, name: str) -> None:
-    """Raise Refused if a possible copy would keep every other node from taking the service (OWN-42)."""
+    """Raise Refused if a possible copy would keep every other node from taking the service (OWN-33)."""
     if view.placement(name).unobserved:
         raise Refused("invalid", f"{name} cannot move while {view.why_held_back(name)}")
 

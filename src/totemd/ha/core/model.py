@@ -567,7 +567,7 @@ class Fitness:
     observation: Observation = UNEXAMINED
     """`problem` and `stray` follow from it. Release 0.4.0 reads and writes only those."""
     unobserved: bool = False
-    """Whether `stray` is set only because the node cannot rule out a copy (OWN-42)."""
+    """Whether `stray` is set only because the node cannot rule out a copy (OWN-33)."""
 
 
 @record

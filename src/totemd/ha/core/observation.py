@@ -1,4 +1,4 @@
-"""What a host shows of a service: whether any of it is there, and whether it could start (OWN-40).
+"""What a host shows of a service: whether any of it is there, and whether it could start (OWN-31).
 
 Every part of a service reports in this form, and `combine` makes the node's one observation from theirs.
 """

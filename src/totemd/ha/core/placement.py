@@ -66,7 +66,7 @@ class Placement:
         The service is not started anywhere until those parts have stopped.
         """
         self.unobserved: list[NodeId] = []
-        """The nodes that cannot rule out such parts. Meanwhile no node takes the service (OWN-42)."""
+        """The nodes that cannot rule out such parts. Meanwhile no node takes the service (OWN-33)."""
         self.fitness: dict[NodeId, Fitness] = {}
         """Each node's report on whether it can run the service.
 
@@ -100,7 +100,7 @@ class Placement:
         self.candidates = able
         """The nodes that can run the service; once planned, the best first."""
         self.last_resorts = {nodeid for nodeid in able if self.forecast(nodeid).obstacle}
-        """The candidates on which a start is not expected to work (OWN-41)."""
+        """The candidates on which a start is not expected to work (OWN-32)."""
         self.reason_to_move = ""
         """Why the plan has a better node for the running service; empty if it has none."""
         self.released = found is not None and found.has_ended(self.ended)

@@ -295,7 +295,7 @@ class Service:
         return bool(self.placement.awaited) and self.state in (State.ASSIGNED, State.HALTED)
 
     def _is_stopped_elsewhere(self) -> bool:
-        # Implements rules OWN-12 and OWN-42. A restart in place adds no copy to those that there may be.
+        # Implements rules OWN-12 and OWN-33. A restart in place adds no copy to those that there may be.
         is_in_doubt = self.placement.unobserved and not self._copy.has_started
         return self._examination.complete and not self.placement.strays and not is_in_doubt
 
@@ -311,7 +311,7 @@ class Service:
         return doubt is not None and doubt.id not in self.definition.acknowledged
 
     def _may_give_up(self) -> bool:
-        """Return whether the service is absent here, or other nodes know that it may not be (OWN-42)."""
+        """Return whether the service is absent here, or other nodes know that it may not be (OWN-33)."""
         return not self._is_unobserved() or self._me.nodeid in (*self.placement.unobserved, *self.placement.strays)
 
     def _problem(self) -> str:
@@ -635,7 +635,7 @@ class Service:
         return self._resignation or (None if is_pinned else self._failback.due)
 
     def _is_pinned(self) -> bool:
-        """Return whether a move would only end the service, because no other node would take it (OWN-42)."""
+        """Return whether a move would only end the service, because no other node would take it (OWN-33)."""
         if self.placement.strays:
             return self.state in SUPERVISED
         return bool(self.placement.unobserved) and self._copy.has_started

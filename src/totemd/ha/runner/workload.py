@@ -458,7 +458,7 @@ class SystemdWorkload:
         await self._examine_mount_need()
         seen = await self._stopper.observe()
         was_present = self.condition in (State.STRAY, State.BLOCKED) or self._presence.is_recorded
-        # OWN-42: without a sign of a copy there is nothing to stop, and the observation carries the doubt.
+        # OWN-33: without a sign of a copy there is nothing to stop, and the observation carries the doubt.
         if seen.is_absent or not (seen.is_present or was_present):
             await self._enter(State.STOPPED, seen=seen)
             must_poll = self._definition.terms.watchdog_s or self._group.payloads.units or not seen.is_absent

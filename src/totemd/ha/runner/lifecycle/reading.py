@@ -1,4 +1,4 @@
-"""Keeps the result of a periodic examination for as long as it can be believed (OWN-43)."""
+"""Keeps the result of a periodic examination for as long as it can be believed (OWN-34)."""
 
 import re
 from collections.abc import Callable
