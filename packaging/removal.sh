@@ -5,6 +5,7 @@
 
 unit_settings=/etc/systemd/system
 guard_name=zz-totemd-service.conf
+libvirt_hook=/etc/libvirt/hooks/qemu.d/totemd
 runner_files=/run/totemd-services
 firewall_state=/var/lib/totemd-firewall
 # These load and repair the last table without totemd.
@@ -203,6 +204,11 @@ END
     fi
 }
 
+delete_drop_in() {
+    rm "$1"
+    rmdir "${1%/*}" 2>/dev/null || true
+}
+
 release_guards() {
     [ -n "$(guarded_units)" ] || return 0
     for mount in $(guarded_units); do
@@ -210,11 +216,21 @@ release_guards() {
     done
     advice=$(disable_command)
     for unit in $(guarded_units); do
-        rm "$unit_settings/$unit.d/$guard_name"
-        rmdir "$unit_settings/$unit.d" 2>/dev/null || true
+        delete_drop_in "$unit_settings/$unit.d/$guard_name"
     done
     echo "totemd: the cluster no longer controls the units of its services on this host."
     [ -z "$advice" ] || printf 'Enabled units start at the next boot, even if the cluster runs them. To prevent that:\n  %s\n' "$advice"
+}
+
+# These guards of docker, podman and libvirt run a script in the runner's state directory.
+release_supervisors() {
+    notice=""
+    for guard in "$unit_settings"/*.d/zz-totemd-supervisor.conf "$libvirt_hook"; do
+        [ -e "$guard" ] || continue
+        delete_drop_in "$guard"
+        notice="totemd: restart policies and autostart apply again to the containers and guests of the cluster's services."
+    done
+    [ -z "$notice" ] || echo "$notice"
 }
 
 release_firewall() {
@@ -233,6 +249,7 @@ release_firewall() {
 # Keeps /etc/corosync, which corosync also uses.
 purge_node() {
     release_guards
+    release_supervisors
     release_firewall
     rm -rf /var/lib/totemd /var/lib/totemd-files /var/lib/totemd-web /var/lib/totemd-alerts /var/log/totemd
     rm -rf /var/cache/totemd-web /var/lib/totemd-witness /var/lib/totemd-services "$stopped_by_removal"

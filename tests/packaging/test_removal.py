@@ -38,7 +38,7 @@ def call(tmp_path, monkeypatch):
     monkeypatch.setattr(host_files, "UNITS", tmp_path)
     for unit, service in SERVICES.items():
         host_files.update(host_files.guard_path(unit), host_files.guard_text(service, unit, watched=True))
-    paths = "unit_settings=$PWD runner_files=$PWD firewall_state=$PWD"
+    paths = "unit_settings=$PWD runner_files=$PWD firewall_state=$PWD libvirt_hook=$PWD/hook"
     return lambda command: shell(tmp_path, f". '{LIBRARY}'\n{paths}\n{SYSTEMCTL}\n{command}")
 
 
@@ -78,6 +78,16 @@ def test_a_purge_keeps_only_the_users_of_a_disk_blocked(call, tmp_path):
     assert "web.service" in call(disable)
     call(allow)
     assert set(tmp_path.glob("*/*")) == {override}
+
+
+def test_a_purge_frees_docker_and_libvirt(call, tmp_path):
+    assert f"libvirt_hook={host_files.LIBVIRT_HOOK}\n" in LIBRARY.read_text()
+    assert call("release_supervisors") == ""
+    guards = (host_files.supervisor_drop_in("docker.service"), tmp_path / "hook")
+    for guard in guards:
+        host_files.update(guard, "")
+    assert "restart policies" in call("release_supervisors")
+    assert not any(guard.exists() for guard in guards)
 
 
 def test_guards_stay_if_a_disk_cannot_be_blocked(call):
