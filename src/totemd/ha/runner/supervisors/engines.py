@@ -94,7 +94,13 @@ def _of_docker() -> Iterator[Guest]:
     daemon = _dockerd()
     roots = sorted(_docker_roots(daemon))
     remapped = [entry for root in roots for entry in _entries(root) if "." in entry.name]
-    for directory in (entry for root in (*roots, *remapped) for entry in _entries(root / "containers")):
+    roots += remapped
+    # A former data root may say "running" for good. dockerd maps a database of the root that it uses.
+    mappings = ""
+    with suppress(PermissionError):
+        mappings = _text(f"/proc/{daemon}/maps")
+    used_roots = [root for root in roots if f" {root}/volumes/metadata.db\n" in mappings] or roots
+    for directory in (entry for root in roots for entry in _entries(root / "containers")):
         description = _text(directory / "config.v2.json")
         try:
             config = json.loads(description)
@@ -103,7 +109,7 @@ def _of_docker() -> Iterator[Guest]:
             continue
         state = config["State"]
         has_process = directory.name in _text(f"/proc/{state['Pid']}/cgroup")
-        is_armed = config["HasBeenStartedBefore"]
+        is_armed = config.get("HasBeenStartedBefore", False) and directory.parents[1] in used_roots
         # This includes the pause before a restart. After a power cut, the file is out of date.
         is_supervised = bool(daemon and is_armed and state["Running"])
         pid = state["Pid"] if has_process else 0

@@ -41,33 +41,43 @@ forbidden() {
     done
 }
 
+# Prints the values of dockerd's option $1, which is a pattern.
+docker_option() {
+    cat /etc/default/docker /etc/sysconfig/docker "$units"/docker.service "$units"/docker.service.d/*.conf 2>/dev/null |
+        sed -nE '/^ *#/d; s#.*('"$1"')["=[:space:]]+(/[^"'\''[:space:]]+).*#\2#p'
+}
+
 docker_roots() {
     echo /var/lib/docker
-    cat /etc/docker/daemon.json /etc/default/docker /etc/sysconfig/docker \
-        "$units"/docker.service "$units"/docker.service.d/*.conf 2>/dev/null |
-        sed -nE 's#.*(data-root|graph)["=:[:space:]]+(/[^"'\''[:space:]]+).*#\2#p'
+    docker_option '--data-root|--graph|[ "]-g'
+    for settings in /etc/docker/daemon.json $(docker_option --config-file); do
+        paste -s "$settings" 2>/dev/null | sed -nE 's#.*"(data-root|graph)"[:[:space:]]+"(/[^"]+)".*#\2#p'
+    done
 }
 
 # dockerd applies restart policies only to containers that it has started before. The next start sets the mark again,
 # so the policy itself stays as it is.
 guard_docker() {
-    started='"HasBeenStartedBefore":'
-    for root in $(docker_roots); do
+    mark='"HasBeenStartedBefore":true'
+    docker_roots | while IFS= read -r root; do
         # The second form is for userns-remap.
         for directory in "$root"/containers "$root"/*.*/containers; do
             set -- "$directory"/*/config.v2.json
             [ -e "$1" ] || continue
-            listing=$(search -H "${started}true" "$@")
+            listing=$(cd "$directory" && search -H "$mark" ./*/config.v2.json)
             listing=$(forbidden docker "$listing")
-            for config in $(printf '%s\n' "$listing" | sed 's/:{.*//' | sort -u); do
-                echo "totemd: not restarting ${config%/*}, because this node does not own its service"
-                cp -p "$config" "$config.totemd"
-                sed "s/${started}true/${started}false/" "$config" >"$config.totemd"
-                sync "$config.totemd"
-                mv "$config.totemd" "$config"
+            for container in $(printf '%s\n' "$listing" | cut -d/ -f2 | sort -u); do
+                clear_mark "$directory/$container/config.v2.json"
             done
         done
     done
+}
+
+# Turns the key into one that dockerd ignores. One byte in place needs no free space, and a power cut cannot tear it.
+clear_mark() {
+    echo "totemd: not restarting ${1%/*}, because this node does not own its service"
+    match=$(grep -abo "$mark" "$1")
+    printf _ | dd of="$1" bs=1 seek=$((${match%%:*} + 1)) conv=notrunc,nocreat status=none
 }
 
 # Replaces the commands of podman-restart.service, whose filters differ between releases and sites.
@@ -106,7 +116,8 @@ prune_resumed() {
         refused=$(forbidden libvirt "\"Name\":\"/$(basename "$definition" .xml)\"")
         [ -n "$refused" ] || continue
         uuid=$(sed -n 's#^  <uuid>\([0-9a-f-]*\)</uuid>$#\1#p' "$definition")
-        [ -z "$uuid" ] || sed -i "s/ $uuid//" "$list"
+        # On a full disk, the other guests must still resume. The hook refuses this one.
+        [ -z "$uuid" ] || sed -i "s/ $uuid//" "$list" || true
     done
 }
 
