@@ -1,6 +1,7 @@
 """Which containers and guests belong to a unit, and what the real guard script and the runner do about them."""
 
 import json
+import mmap
 import os
 import shlex
 import subprocess
@@ -79,7 +80,7 @@ class Host:
     def skipped_by_docker(self):
         assert self.start_unit("docker.service") == 0
         configs = [json.loads(file.read_text()) for file in self.root.rglob("config.v2.json")]
-        return {config["Name"][1:] for config in configs if not config["HasBeenStartedBefore"]}
+        return {config["Name"][1:] for config in configs if not config.get("HasBeenStartedBefore")}
 
 
 @pytest.fixture(autouse=True)
@@ -155,9 +156,12 @@ def test_a_command_claims_exactly_what_it_names(host, command, names):
 )
 def test_what_is_not_certain_is_a_warning_and_no_claim(host, command, properties, advice):
     unit = unit_of(command, **properties)
-    assert advice in warnings_of(host.manage(unit))
+    supervised = host.manage(unit)
+    assert advice in warnings_of(supervised)
+    assert supervised.may_return(UNIT) == ("--restart" in command)
+    assert not watch.Preview([unit]).through_helpers
     assert not guards.read_claims()
-    assert bool(watch.Preview([unit]).hazards) == ("--restart" in command)
+    assert bool(watch.Preview([unit]).returning) == ("--restart" in command)
 
 
 def test_what_a_unit_starts_early_and_stops_is_its_payload(host):
@@ -165,6 +169,7 @@ def test_what_a_unit_starts_early_and_stops_is_its_payload(host):
     unit = unit_of("docker wait web", ExecStartPre="docker start web", ExecStop="docker stop web")
     assert unit.handover
     assert watch.Preview([unit]).active == [UNIT]
+    assert watch.Preview([unit]).through_helpers == {UNIT}
 
 
 @pytest.mark.parametrize(
@@ -206,6 +211,31 @@ def test_docker_restarts_a_container_only_on_the_owner(host, root):
     assert host.calls("systemctl") == ["daemon-reload"]
 
 
+@pytest.mark.parametrize(
+    ("root", "options"),
+    [("my data", "--config-file={}/other.json"), ("data", "-g {}/data"), ("data", "--data-root={}/data")],
+)
+def test_the_guard_finds_a_data_root_and_overwrites_one_byte_in_place(host, root, options):
+    host.write("other.json", f'{{"data-root":\n  "{host.root}/my data"}}')
+    host.write("etc/default/docker", f'DOCKER_OPTS="{options.format(host.root)}"')
+    config = host.container("web", root=root)
+    expected = config.read_text().replace("HasBeen", "_asBeen")
+    host.manage(unit_of("docker start web"))
+    with config.open() as same_file:
+        assert host.skipped_by_docker() == {"web"}
+        assert same_file.read() == expected
+
+
+@pytest.mark.parametrize("is_running", [False, True])
+def test_a_former_data_root_does_not_block_a_stop(host, is_running):
+    host.write("etc/docker/daemon.json", json.dumps({"data-root": f"{host.root}/data"}))
+    host.container("web")
+    host.container("web", root="data", running=is_running)
+    supervised = host.manage(unit_of("docker start web"))
+    with host.write("data/volumes/metadata.db", "bolt").open("r+") as database, mmap.mmap(database.fileno(), 0):
+        assert trio.run(supervised.observe).is_present == is_running
+
+
 def test_the_owner_restarts_no_container_before_its_disk_is_mounted(host):
     host.container("web")
     host.manage(unit_of("docker start web"))
@@ -215,7 +245,7 @@ def test_the_owner_restarts_no_container_before_its_disk_is_mounted(host):
         assert host.skipped_by_docker() == skipped
 
 
-@pytest.mark.parametrize("program", ["grep", "sync"])
+@pytest.mark.parametrize("program", ["grep", "dd"])
 def test_docker_does_not_start_if_its_guard_fails(host, program):
     host.container("web")
     host.manage(unit_of("docker start web"))

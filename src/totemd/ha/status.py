@@ -61,6 +61,7 @@ EXPOSED: Final = f"users other than root can write the file: run `chown -R root`
 
 
 ESCAPING: Final = "the service's payload runs outside its units, where totemd cannot be sure to stop it"
+RETURNING: Final = "a container without a name would start again when its former node boots"
 UNFENCED_CAUSE: Final = "the service has a disk without fencing"
 
 
@@ -304,7 +305,7 @@ class View:
         # If a power-off is demanded, accepting the disk's risk would change nothing.
         return definition.needs_fence_device and not has_device and definition.fencing != Fencing.POWER
 
-    def why_no_power_off(self, name: str, definition: Definition, nodeid: NodeId, units: Iterable[ManagedUnit]) -> str:
+    def why_no_power_off(self, name: str, definition: Definition, nodeid: NodeId, units: Sequence[ManagedUnit]) -> str:
         """Return why a node cannot be powered off, if a takeover of these `units` would need that; or ""."""
         risks = risks_on(nodeid, definition, units, self.snapshot.fence_devices)
         return self._why_unfenceable(name, nodeid) if risks.needs_power_off else ""
@@ -392,6 +393,8 @@ class View:
         definition = self.snapshot.definitions.get(name)
         if definition and self.has_unfenced_disk(definition, found.owner.nodeid if found else None):
             risk = risk or about_unfenced(name, definition)
+        elif found and found.may_return:
+            risk = risk or RETURNING
         elif found and found.power_fenced and not (found.unfenced_disk and found.owner.nodeid in self.fenceable):
             risk = risk or self._why_unfenceable(name, found.owner.nodeid)
         elif found and found.unfenced_disk:
@@ -607,6 +610,8 @@ class View:
                 cause = f"{owner} was lost during maintenance, and might still run the service"
             elif found.owner.instance == RESERVED:
                 cause = f"the units were running on {owner} when the service was added"
+            elif found.may_return:
+                cause = RETURNING
             elif found.power_fenced:
                 cause = self._why_unfenceable(name, found.owner.nodeid) or f"nothing has confirmed that {owner} is off"
             elif found.escapes:

@@ -28,6 +28,7 @@ TIMEOUT_S = 20.0
 UNITS = {
     "mount": ManagedUnit("srv.mount"),
     "escapes": ManagedUnit("a", escapes=True),
+    "unguarded": ManagedUnit("a", escapes=True, may_return=True),
     "stop-command": ManagedUnit("a", needs_stop_command=True),
 }
 
@@ -123,6 +124,27 @@ def test_other_services_are_taken_over_by_time(settings):
     site.owner.leave()
     assert site.run(10) == [2]
     assert site.calls == []
+
+
+@pytest.mark.parametrize("accepted", ["unguarded:a", "escapes:a", "unguarded:other"])
+def test_a_payload_that_returns_at_boot_is_taken_over_only_if_that_is_accepted(accepted):
+    site = Site(warning="unguarded:a", terms=Terms(1, 1, 2), acknowledged=(accepted,))
+    site.owner.leave()
+    assert site.run(30) == ([] if accepted == "unguarded:other" else [2])
+    assert site.calls == []
+
+
+def test_a_poweroff_for_another_service_does_not_free_a_payload_that_returns_at_boot():
+    site = Site(2, terms=Terms(1, 2))
+    site.owner.workloads["web"].units = (UNITS["unguarded"],)
+    site.owner.workloads["web"].warnings = (Caveat("unguarded:a", "text"),)
+    site.run(2)
+    site.owner.leave()
+    site.run(15)
+    site.confirm()
+    assert len(site.run(30)) == 1
+    assert site.record.owner.nodeid == 1
+    assert site.calls == [(2, 1)]
 
 
 def test_a_node_without_a_device_keeps_its_warning_and_its_disk():

@@ -82,10 +82,20 @@ class Site(DebianServers):
     def wait_until_on(self, host, programs):
         self.wait(f"{host} runs {list(programs)}", lambda: all(self.hosts_of(name) == [host] for name in programs), 60)
 
+    def for_each(self, command, services):
+        """Run the commands together, because they mostly wait."""
+        with ThreadPoolExecutor() as threads:
+            list(threads.map(self.ctl, map(command.format, services)))
+
+    def is_ready(self, host, services):
+        statuses = (self.ctl(f"service status {service}", check=False) for service in services)
+        return all(re.search(f"On {host}: (ready|owner)", status) for status in statuses)
+
     def gather(self, host, services):
-        for service in services:
-            if self.hosts_of(service) != [host]:
-                self.ctl(f"service move {service} {host}")
+        elsewhere = [service for service in services if self.hosts_of(service) != [host]]
+        # A runner that has just started has yet to examine its services.
+        self.wait(f"{host} is ready", lambda: self.is_ready(host, elsewhere), 120)
+        self.for_each(f"service move {{}} {host}", elsewhere)
         self.wait_until_on(host, services)
 
     def wait_for_supervisors(self, host):
@@ -160,13 +170,11 @@ def test_a_copy_that_is_started_by_hand_is_stopped_or_refused(typed):
 
 
 def test_a_stop_ends_what_the_unit_leaves_also_for_the_next_dockerd(site):
-    for service in SERVICES:
-        site.ctl(f"service stop {service}")
-        assert not site.hosts_of(service)
+    site.for_each("service stop {}", SERVICES)
+    assert not any(map(site.hosts_of, SERVICES))
     site.shell("ling", "systemctl restart docker podman-restart")
     assert not any(map(site.hosts_of, SERVICES))
-    for service in SERVICES:
-        site.ctl(f"service start {service}")
+    site.for_each("service start {}", SERVICES)
 
 
 def test_a_clean_shutdown_saves_only_other_guests(site):
@@ -187,19 +195,18 @@ def test_an_owner_that_is_cut_off_ends_its_copies_without_a_reset(site):
     site.wait_for_runner("ling")
 
 
-def test_a_container_without_a_name_is_refused_and_stays_a_warning(site):
+def test_a_container_without_a_name_has_no_automatic_takeover(site):
     unit = "[Service]\nExecStart=docker run --init --restart on-failure localhost/app /bin/sleep 7003\n"
     site.install_units({"nameless.service": unit})
-    add = f"service add nameless --unit nameless.service {PLACEMENT}"
-    assert "nothing was changed" in site.ctl(add, check=False)
-    site.ctl(f"{add} --force")
+    cause = "not automatic, because a container without a name"
+    assert cause in site.ctl(f"service add nameless --unit nameless.service {PLACEMENT}")
+    site.wait("the owner has recorded it", lambda: cause in site.ctl("service status nameless", check=False))
     site.wait("health gives advice", lambda: "add --name" in site.ctl("health", check=False))
 
 
 def test_the_guards_end_with_the_last_service(site):
-    for service in SERVICES:
-        site.ctl(f"service remove {service}")
+    site.for_each("service remove {}", SERVICES)
     search = "find /etc/systemd /etc/libvirt/hooks -name zz-totemd-supervisor.conf -o -name totemd"
     site.wait("the files are gone", lambda: not site.shell("ling", search))
-    site.shell("ling", "virsh start mail && systemctl restart docker")
+    site.shell("ling", "virsh start mail && docker start blog && systemctl restart docker")
     site.wait_until_on("ling", ["mail", "blog"])

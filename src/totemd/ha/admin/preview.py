@@ -14,8 +14,19 @@ from totemd.ha.core.model import (
     ManagedUnit,
 )
 from totemd.ha.core.placement import TOO_OLD
+from totemd.ha.core.risks import risks_on
 from totemd.ha.core.templates import Payload, payload_of
-from totemd.ha.status import UNFENCED_CAUSE, NodeFitness, ServiceWarning, View, by_text, shown_units, shown_warnings
+from totemd.ha.status import (
+    ESCAPING,
+    RETURNING,
+    UNFENCED_CAUSE,
+    NodeFitness,
+    ServiceWarning,
+    View,
+    by_text,
+    shown_units,
+    shown_warnings,
+)
 from totemd.ha.storage.drbd.core import resources_of
 from totemd.ids import NodeId
 from totemd.record import record, replace
@@ -101,12 +112,21 @@ def conclude(view: View, name: str, new: Definition, answers: Mapping[NodeId, As
     if obstacle := view.obstacle_without(owner, able):
         failover = f"Failover: not automatic, because {obstacle.text}"
     for nodeid in [owner] if owner else able:
-        if cause := view.why_no_power_off(name, new, nodeid, answers[nodeid].units):
+        if cause := _why_no_takeover(view, name, new, nodeid, answers[nodeid].units):
             failover = f"Failover: not automatic, because {cause}"
     if view.has_unfenced_disk(new, owner):
         failover = f"Failover: not automatic, because {UNFENCED_CAUSE}"
     failed_check = tuple(_failed_check(new, can_move=len(able) > 1))
     return Preview(tuple(nodes), new.resources.addresses, adopt, tuple(refusals), failover, failed_check)
+
+
+def _why_no_takeover(view: View, name: str, new: Definition, nodeid: NodeId, units: Sequence[ManagedUnit]) -> str:
+    risks = risks_on(nodeid, new, units, view.snapshot.fence_devices)
+    if risks.may_return:
+        return RETURNING
+    if risks.escapes and not risks.needs_power_off:
+        return ESCAPING
+    return view.why_no_power_off(name, new, nodeid, units)
 
 
 def _failed_check(new: Definition, *, can_move: bool) -> Iterator[str]:

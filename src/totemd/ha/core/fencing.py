@@ -446,7 +446,8 @@ class Fencer:
 
         assert self._lease.term, "only a node with quorum fences"
         attempt.enter(Stage.CALLING)
-        attempt.versions = self._owned_by(attempt.target)
+        owned = self._owned_by(attempt.target)
+        attempt.versions = {name: version for name, version in owned.items() if not self._record(name).may_return}
         attempt.kill_agent = self._host.call_agent(attempt.target, "off", attempt.deadline, done)
 
     def _fail(self, attempt: _Attempt, error: str, now: float) -> None:

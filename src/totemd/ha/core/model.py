@@ -58,6 +58,8 @@ QEMU_UNIT: Final = re.compile(r"ha-qemu@(.+)\.service")
 
 ESCAPES: Final = "escapes"
 """The kind of warning about a unit whose payload runs outside its cgroup, where a kill may not reach it."""
+UNGUARDED: Final = "unguarded"
+"""The kind of warning about such a payload that cannot be identified, so that a second copy would go unnoticed."""
 MOUNT: Final = "mount"
 """The kind of warning about a mount that no watchdog fences."""
 UNFENCED_DISK: Final = "unfenced-disk"
@@ -480,6 +482,8 @@ class ManagedUnit:
     """Whether its payload is known to run outside its cgroup."""
     needs_stop_command: bool = False
     """Whether, apart from that, only its stop command may end what it has set up."""
+    may_return: bool = False
+    """Whether another supervisor is known to start its payload at a boot, and no guard can prevent that."""
 
     @property
     def is_stateful(self) -> bool:

@@ -161,6 +161,8 @@ class OwnerRecord:
     unfenced_disk: bool = False
     """Whether the mode is manual because nothing would keep the owner from writing to a disk (OWN-28)."""
     blame: Blame = Blame()
+    may_return: bool = False
+    """Whether the owner's next boot would start the payload, so that even fencing frees nothing (OWN-14)."""
 
     def followed_by(self, owner: Contender, terms: Terms, reason: str) -> "OwnerRecord":
         """Return the next record, with what outlasts an owner."""

@@ -88,6 +88,7 @@ class Placement:
         self._doubts: dict[NodeId, str] = {}
         able = [nodeid for nodeid in self.fitness if not self.obstacle(nodeid)]
         found = snapshot.owners.get(name)
+        self._may_return = found is not None and found.may_return
         requested = (found.request if found else 0) != definition.request
         is_held = found is not None and found.owner.instance in present
         source = found.owner.nodeid if found and (is_held or not requested) else 0
@@ -167,7 +168,7 @@ class Placement:
     def may_fence(self, owner: NodeId) -> bool:
         """Return whether the owner has a device, and may be powered off for the sake of this service."""
         has_cost_host = self.blame is not None and self.blame.is_final
-        return owner in self.definition.fenceable_among(self.fenceable) and not has_cost_host
+        return owner in self.definition.fenceable_among(self.fenceable) and not (has_cost_host or self._may_return)
 
     def gains_without(self, owner: NodeId) -> bool:
         """Return whether another node could run the service if the owner were fenced."""

@@ -1,9 +1,9 @@
 """Decides whether a service may outlast its deadline on a node, so that no wait makes a takeover safe."""
 
-from collections.abc import Collection, Iterable, Iterator
+from collections.abc import Collection, Iterator
 from enum import StrEnum
 
-from totemd.ha.core.model import ESCAPES, MOUNT, Caveat, Definition, Fencing, ManagedUnit
+from totemd.ha.core.model import ESCAPES, MOUNT, UNGUARDED, Caveat, Definition, Fencing, ManagedUnit
 from totemd.ha.core.templates import Payload, payload_of
 from totemd.ids import NodeId
 from totemd.record import record
@@ -29,10 +29,12 @@ class Risks:
     """A takeover must wait until the host is off (OWN-22)."""
     unfenced_disk: bool = False
     """A hung unmount would leave two nodes writing to a disk, and nobody has accepted that (OWN-28)."""
+    may_return: bool = False
+    """The node's next boot would start the payload, and nobody has accepted that. Fencing does not help (OWN-14)."""
 
     @property
     def forbid_timed_takeover(self) -> bool:
-        return self.escapes or self.needs_power_off or self.unfenced_disk
+        return self.escapes or self.needs_power_off or self.unfenced_disk or self.may_return
 
 
 def _hazards_of(unit: ManagedUnit) -> Iterator[Hazard]:
@@ -47,13 +49,18 @@ def _hazards_of(unit: ManagedUnit) -> Iterator[Hazard]:
         yield Hazard.STOP_COMMAND
 
 
+def _accepts_second_copy(definition: Definition, unit: ManagedUnit) -> bool:
+    return any(f"{kind}:{unit.name}" in definition.acknowledged for kind in (UNGUARDED, ESCAPES))
+
+
 def risks_on(
-    nodeid: NodeId, definition: Definition, units: Iterable[ManagedUnit], devices: Collection[NodeId]
+    nodeid: NodeId, definition: Definition, units: Collection[ManagedUnit], devices: Collection[NodeId]
 ) -> Risks:
     """Return the risks of a service that has `units` on a node. `devices` are the nodes that have a fence device."""
     demands_power_off = definition.fencing == Fencing.POWER
+    may_return = any(unit.may_return and not _accepts_second_copy(definition, unit) for unit in units)
     if definition.terms.watchdog_s:
-        return Risks(needs_power_off=demands_power_off)
+        return Risks(needs_power_off=demands_power_off, may_return=may_return)
 
     # The definition counts even before the node has examined it.
     listed = map(ManagedUnit, definition.resources.units)
@@ -70,6 +77,7 @@ def risks_on(
         escapes=Hazard.ESCAPING in unaccepted,
         needs_power_off=demands_power_off or uses_device or expects_device,
         unfenced_disk=definition.needs_fence_device and nodeid not in fenceable,
+        may_return=may_return,
     )
 
 

@@ -762,6 +762,7 @@ class Service:
             boot_id=self._boot_id,
             blame=self._own_blame(),
             escapes=risks.escapes,
+            may_return=risks.may_return,
             unfenced_disk=risks.unfenced_disk,
             power_fenced=risks.needs_power_off and not self.ownership.may_overlap,
             ran_on=self._me.nodeid if self.state is State.RUNNING else last.ran_on,

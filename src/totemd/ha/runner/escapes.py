@@ -71,12 +71,17 @@ async def examine(units: Iterable[Unit]) -> None:
 
 
 def _read(unit: Unit) -> tuple[str, bool]:
-    return predict(unit, _lines(unit)), os.path.exists(host_files.CLAIMS / unit.name)
+    return predict(unit, _lines(_start_commands(unit))), os.path.exists(host_files.CLAIMS / unit.name)
 
 
 def stops_through_supervisor(unit: Unit) -> bool:
     """Return whether what ExecStartPre= or ExecStartPost= hands over is a unit's payload, and not its prerequisite."""
     return any(map(SUPERVISOR_CLIENT.search, unit.stop_commands))
+
+
+def is_only_through_helpers(unit: Unit) -> bool:
+    """Return whether a unit hands its payload over, but not in ExecStart=. May block."""
+    return bool(unit.handover) and not predict(unit, _lines(map(" ".join, unit.starts)))
 
 
 def _start_commands(unit: Unit) -> list[str]:
@@ -99,9 +104,9 @@ def predict(unit: Unit, lines: Iterable[str]) -> str:
     return ""
 
 
-def _lines(unit: Unit) -> Iterator[str]:
-    """Yield the start commands, and the lines of the shell scripts that they run."""
-    for command in _start_commands(unit):
+def _lines(commands: Iterable[str]) -> Iterator[str]:
+    """Yield the commands, and the lines of the shell scripts that they run."""
+    for command in commands:
         yield command
         program, *arguments = command.split()
         for path in map(Path, arguments[:1] if re.search(r"(^|/)(ba|da)?sh$", program) else [program]):

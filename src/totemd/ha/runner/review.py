@@ -108,7 +108,11 @@ async def assess(inventory: Inventory, name: str, definition: Definition) -> Ass
     unsafe += ("unmanaged-service", "unmanaged-target") if is_hollow else ()
     wrappers = [unit.name for unit in members if unit.kind == "service"]
     faults = await in_thread(lambda: [fault for _, fault in drivers.faults(scope.members)], abandon_on_cancel=True)
-    hazards = [caveat.text for caveat in warnings.values() if caveat.id.partition(":")[0] in unsafe]
+    # Release 0.4.0 accepted these units. OWN-14 makes them safe without a refusal.
+    tolerated = {f"{ESCAPES}:{unit_name}" for unit_name in handed_over.through_helpers}
+    refusable = (caveat for caveat in warnings.values() if caveat.id not in tolerated)
+    hazards = [caveat.text for caveat in refusable if caveat.id.partition(":")[0] in unsafe]
+    managed = (replace(unit, may_return=unit.name in handed_over.returning) for unit in scope.managed)
     shared_disks: tuple[str, ...] = ()
     # `faults` has the reason.
     with suppress(OperatorError):
@@ -117,9 +121,9 @@ async def assess(inventory: Inventory, name: str, definition: Definition) -> Ass
         shared_disks=shared_disks,
         problem=next(iter((*scope.problems, *(fault.text for fault in faults))), combine(*probed.values()).obstacle),
         objections=(*scope.conflicts, *objections),
-        hazards=(*hazards, *handed_over.hazards, *(fault.text for fault in faults if fault.is_unsafe)),
+        hazards=(*hazards, *(fault.text for fault in faults if fault.is_unsafe)),
         warnings=tuple(warnings.values()),
-        units=tuple(replace(one, disk=one.disk and not _is_bound(one.name)) for one in scope.managed),
+        units=tuple(replace(one, disk=one.disk and not _is_bound(one.name)) for one in managed),
         active=tuple(unit.name for unit in members if unit.name in active),
         dependents=tuple(unit.name for unit in dependents),
         running=not (active - devices).isdisjoint(workers or scope.listed) or any(cgroups.populated(wrappers)),

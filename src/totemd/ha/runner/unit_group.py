@@ -1,13 +1,13 @@
 """The units of one service as systemd and the kernel show them, and the steps that start and stop them."""
 
-from collections.abc import Awaitable, Callable, Collection, Iterable
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator
 from contextlib import suppress
 from math import inf
 from typing import Final
 
 import trio
 
-from totemd.ha.core.model import Caveat
+from totemd.ha.core.model import Caveat, ManagedUnit
 from totemd.ha.core.observation import (
     CLEAR,
     Observation,
@@ -26,6 +26,7 @@ from totemd.ha.runner.systemd import Systemd, UnitState
 from totemd.ha.runner.units import Unit
 from totemd.host.clock import clock
 from totemd.host.shortage.failures import SHORTAGES
+from totemd.record import replace
 
 KILL_WAIT_S: Final = 3.0
 """How long killed processes may take to end. After that, the stop has failed."""
@@ -178,6 +179,12 @@ class UnitGroup:
                 self.escaped[name] = found
             else:
                 self.escaped.pop(name, None)
+
+    def managed(self) -> Iterator[ManagedUnit]:
+        """Yield the members, with what has been learned about their payloads."""
+        for unit in self.scope.managed:
+            has_escaped = unit.escapes or unit.name in self.escaped
+            yield replace(unit, escapes=has_escaped, may_return=self.supervised.may_return(unit.name))
 
     def supervision_warnings(self) -> list[Caveat]:
         """Return the warnings about payloads that a node could run without noticing."""

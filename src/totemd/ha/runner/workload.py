@@ -370,8 +370,7 @@ class SystemdWorkload:
             findings = Findings(scope, self._group.states)
             down = (f"{name} is not active" for name in (*findings.failed, *findings.stopped))
             self._blindness = _first([self._blindness, *down])
-        escaped = self._group.escaped
-        self.units = tuple(replace(unit, escapes=True) if unit.name in escaped else unit for unit in scope.managed)
+        self.units = tuple(self._group.managed())
         self.exposure = replace(self.exposure, exceeded_startup_s=self._starts.exceeded_s)
         found = [
             *(escapes.caveat(name, escapes.OBSERVED) for name in self._group.escaped if not has_watchdog),

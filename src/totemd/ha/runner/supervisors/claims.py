@@ -17,7 +17,10 @@ from totemd.ha.runner import escapes
 from totemd.ha.runner.supervisors.commands import Command, Files, assignments, unfold
 from totemd.ha.runner.units import Unit
 
-UNNAMED_RESTART: Final = "its container has a restart policy, but no name: add --name"
+UNNAMED_RESTART: Final = (
+    "its container has a restart policy, but no name: add --name, and remove the old containers on all nodes. "
+    "Acknowledging this allows automatic takeover"
+)
 
 _CALL_DIRECTLY: Final = "call docker, podman or virsh directly in ExecStart=, with fixed names"
 _OTHER_INSTANCE: Final = "it does not use this host's system-wide {}: run it as root, with the default connection"
@@ -75,6 +78,15 @@ class Analysis:
         self.files = Files()
         self.does_more = False
         """Whether the unit also runs programs other than the supervisors' clients."""
+
+    @property
+    def may_return(self) -> bool:
+        """Whether a supervisor is known to restart a container that no claim covers."""
+        return UNNAMED_RESTART in self.doubts
+
+    @property
+    def gravest_doubt(self) -> str:
+        return UNNAMED_RESTART if self.may_return else next(iter(self.doubts), "")
 
 
 class _Doubt(Exception):

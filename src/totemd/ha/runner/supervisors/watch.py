@@ -10,12 +10,13 @@ from typing import Final
 import trio
 
 from totemd.errors import OperatorError, printable
-from totemd.ha.core.model import Caveat
+from totemd.ha.core.model import UNGUARDED, Caveat
 from totemd.ha.core.observation import CLEAR, Observation, combine, maybe_present, present, unable
 from totemd.ha.host_files import ServiceFiles
+from totemd.ha.runner import escapes
 from totemd.ha.runner.scope import Role, Scope
 from totemd.ha.runner.supervisors import engines, guards
-from totemd.ha.runner.supervisors.claims import UNNAMED_RESTART, Analysis, Claim, Supervisor, analyse, may_hand_over
+from totemd.ha.runner.supervisors.claims import Analysis, Claim, Supervisor, analyse, may_hand_over
 from totemd.ha.runner.supervisors.engines import Guest
 from totemd.ha.runner.units import Unit, template_of
 from totemd.host.shortage.threads import in_thread
@@ -30,7 +31,7 @@ _COMMANDS_MAX: Final = 16
 
 _NOT_FOUND: Final = (
     "the container or guest that it names is not on this host: start it, or remove the one that was created "
-    "from another directory or file, and restart the service"
+    "from another directory or file, and restart the service; docker's data-root belongs in /etc/docker/daemon.json"
 )
 _SHARED: Final = "another service starts the same container or guest: give each service its own"
 
@@ -38,7 +39,7 @@ _SHARED: Final = "another service starts the same container or guest: give each 
 def unguarded(unit: str, cause: str) -> Caveat:
     """Return the warning about a payload that cannot be observed. Fencing does not lift it."""
     text = f"a second copy of what {unit} starts, as after a reboot, would go unnoticed even with fencing, because "
-    return Caveat(f"unguarded:{unit}", text + printable(cause))
+    return Caveat(f"{UNGUARDED}:{unit}", text + printable(cause))
 
 
 def _covered(claims: Iterable[Claim], guest: Guest) -> bool:
@@ -60,13 +61,19 @@ class Preview:
 
     def __init__(self, units: Iterable[Unit]) -> None:
         self.warnings: list[Caveat] = []
-        self.hazards: list[str] = []
+        self.returning: set[str] = set()
+        """See `ManagedUnit.may_return`."""
+        self.through_helpers: set[str] = set()
+        """The units that hand over only in ExecStartPre= or ExecStartPost=."""
         self.active: list[str] = []
         for unit in filter(may_hand_over, units):
             analysis = analyse(unit)
-            self.warnings += (unguarded(unit.name, doubt) for doubt in analysis.doubts[:1])
-            if UNNAMED_RESTART in analysis.doubts:
-                self.hazards.append(unguarded(unit.name, UNNAMED_RESTART).text)
+            if analysis.doubts:
+                self.warnings.append(unguarded(unit.name, analysis.gravest_doubt))
+            if analysis.may_return:
+                self.returning.add(unit.name)
+            if escapes.is_only_through_helpers(unit):
+                self.through_helpers.add(unit.name)
             if any(guest.is_active for guest in _list(analysis.claims)):
                 self.active.append(unit.name)
 
@@ -186,13 +193,17 @@ class Supervised:
         """Return whether `guard` has missed a file that tells what a unit starts."""
         return unit in self._analyses and bool(self._analyses[unit].files.missing)
 
+    def may_return(self, unit: str) -> bool:
+        """See `ManagedUnit.may_return`."""
+        return unit in self._analyses and self._analyses[unit].may_return
+
     def _review(self) -> Iterator[Caveat]:
         unmatched_before = self._unmatched
         self._unmatched = set()
         matched = self._matched()
         for name, unit in self._units.items():
             analysis = self._analyses.get(name, Analysis())
-            causes = [self._failure, *analysis.doubts]
+            causes = [self._failure, analysis.gravest_doubt]
             if name in self._listing.shared:
                 causes.append(_SHARED)
             is_unread = analysis.files.missing and not analysis.claims and unit.handover
