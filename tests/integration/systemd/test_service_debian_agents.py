@@ -45,7 +45,8 @@ SERVICES = {
     "vm": ("VirtualDomain",),
 }
 FILES = {
-    "/etc/web.conf": "pid /run/web.pid;\nevents {}\nhttp {\nserver {\nlisten 8080;\n}\n}\n",
+    # Without a log file, nginx keeps stderr open, and its agent waits for that forever.
+    "/etc/web.conf": "error_log /run/web.log;\npid /run/web.pid;\nevents {}\nhttp {\nserver {\nlisten 8080;\n}\n}\n",
     "/etc/rsyncd.conf": "pid file = /run/rsyncd.pid\n",
 }
 CREATE_DATABASE = """\
@@ -68,6 +69,8 @@ class Servers(DebianServers):
     def _form_cluster(self):
         self.add_shared_disk()
         for name in NAMES:
+            for path, text in FILES.items():
+                self.node(name).write(path, text)
             # `anything` uses login shells, which must not run the real host's profile.
             self.shell(name, "rm -f /etc/profile.d/* /root/.profile /root/.bash_profile")
         with ThreadPoolExecutor() as pool:
@@ -85,8 +88,6 @@ class Servers(DebianServers):
         self.shell(name, "rm -rf /etc/postgresql/* && ln -sf /usr/lib/postgresql/*/bin/pg_ctl /usr/local/bin")
         # Filesystem insists on modprobe, but the hosts have no kernel of their own.
         self.shell(name, "mkdir /srv/disk && ln -sf /bin/true /usr/local/sbin/modprobe")
-        for path, text in FILES.items():
-            host.write(path, text)
 
     def ctl(self, command, text_in="", *, check=True):
         return self.shell("tope", f"totemctl {command}", text_in, check=check, timeout_s=120)
@@ -112,6 +113,8 @@ class Servers(DebianServers):
                 assert self.active(name) == (set(AGENTS) if name == owner else set())
 
     def move_all(self, owner):
+        if self.active(owner) == set(AGENTS):
+            return
         for service in SERVICES:
             self.wait_for_status(service, "Takeover: automatic")
             self.ctl(f"service move {service} {owner} --no-wait")
@@ -160,6 +163,8 @@ def test_a_crash(cluster):
 
 def test_a_clean_reboot(cluster):
     cluster.move_all("hake")
+    for service in SERVICES:
+        cluster.wait_for_status(service, "Takeover: automatic")
     # Only the cleanup unit can stop this one: the stop of its own unit fails.
     failing = """'2i [ $1 != stop ] || ! mkdir /run/tried || exit 1'"""
     cluster.shell("hake", f"sed -i.orig {failing} /usr/lib/ocf/resource.d/heartbeat/Dummy")
