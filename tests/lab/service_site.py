@@ -66,7 +66,7 @@ class FakeWorkload:
     """Starts and stops at once, unless its host has one of the faults: crashes, hangs, slow, paused, replica, blind."""
 
     detail = "exit status 1 \x1b[2J"
-    lacks_mount = False
+    is_excused = lacks_mount = False
     abandoned = False
     exposure = Exposure()
     overdue_s = 0.0

@@ -142,6 +142,7 @@ def test_a_possible_copy_prevents_a_takeover(way_out):
         cluster.nodes[2].probed = CLEAR
     elif way_out == "acknowledgement":
         cluster.change(acknowledged=("unobserved:2",))
+        assert not cluster.placement.unobserved
     else:
         cluster.nodes[2].has_runner = False
     assert cluster.run() == [3]

@@ -6,7 +6,7 @@ There is no central manager: every node computes the same result from the same s
 from collections.abc import Iterable, Mapping
 from typing import Final
 
-from totemd.ha.core.model import CUT_OFF, MISSING, PORT_TAKEN, UNSTARTABLE, Definition, Fitness
+from totemd.ha.core.model import CUT_OFF, MISSING, PORT_TAKEN, UNOBSERVED, UNSTARTABLE, Definition, Fitness
 from totemd.ha.core.observation import (
     UNEXAMINED,
     Ability,
@@ -82,7 +82,9 @@ class Placement:
             if f"{instance}/{name}/stray/1" in present:
                 signalled = True
             if signalled is None and fitness is not None and fitness.unobserved:
-                self.unobserved.append(nodeid)
+                # An acknowledgement counts at once, before the node has rewritten its report.
+                if f"{UNOBSERVED}:{nodeid}" not in definition.acknowledged:
+                    self.unobserved.append(nodeid)
             elif signalled or (signalled is None and fitness is not None and fitness.stray):
                 self.strays.append(nodeid)
         self._doubts: dict[NodeId, str] = {}

@@ -1,0 +1,74 @@
+"""How the results of a standby's probes age, and what replaces them."""
+
+from types import SimpleNamespace
+from unittest.mock import MagicMock
+
+import pytest
+import trio
+from unit_models import make_unit
+
+from totemd.ha.core.observation import CLEAR, maybe_present, present, unable
+from totemd.ha.runner.lifecycle import payloads
+from totemd.ha.runner.lifecycle.payloads import PROBE_S, PROBE_VALID_S, REPROBE_S, Payloads
+from totemd.ha.runner.scope import Member, Scope
+
+pytestmark = pytest.mark.trio
+
+NO_ANSWER = maybe_present("no answer")
+
+
+@pytest.fixture
+async def standby(monkeypatch):
+    """`await standby.after(seconds, *results)` probes for that long. A result may be an error, or None to hang."""
+    scope = Scope()
+    scope.members["ha-ocf@a.service"] = Member(make_unit("ha-ocf@a.service"), "")
+    monkeypatch.setattr(payloads, "clock", trio.current_time)
+    parts = Payloads(MagicMock(), lambda: None)
+    parts.follow(scope)
+
+    async def after(seconds, *results):
+        async def probe(*_, adopts):
+            if results[0] is None:
+                await trio.sleep_forever()
+            if isinstance(results[0], Exception):
+                raise results[0]
+            return dict(enumerate(results))
+
+        monkeypatch.setattr(payloads.drivers, "probe", probe)
+        with trio.move_on_after(seconds):
+            await parts.keep_probing(lambda: None)
+        return parts.probed.observation
+
+    async with trio.open_nursery() as tasks:
+        tasks.start_soon(parts.probed.run)
+        yield SimpleNamespace(after=after, parts=parts)
+        tasks.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize("fault", [None, OSError("no memory")])
+@pytest.mark.parametrize("last", [CLEAR, NO_ANSWER])
+async def test_a_result_that_is_not_renewed_becomes_unknown(autojump_clock, standby, fault, last):
+    assert (await standby.after(1, fault)).suggests_copy
+    assert await standby.after(REPROBE_S, last) == last
+    assert await standby.after(PROBE_VALID_S - 2, fault) == last
+    seen = await standby.after(2, fault)
+    assert seen != last
+    assert seen.veto
+    assert seen.suggests_copy == last.suggests_copy
+    assert await standby.after(2 * PROBE_VALID_S, CLEAR) == CLEAR
+
+
+async def test_a_new_time_in_the_output_is_no_change(autojump_clock, standby):
+    first = await standby.after(1, unable("12:00:01 status 5"))
+    assert await standby.after(REPROBE_S, unable("12:00:06 status 5")) == first
+    assert await standby.after(REPROBE_S, unable("12:00:11 status 6")) != first
+
+
+@pytest.mark.parametrize("other", [CLEAR, NO_ANSWER])
+async def test_a_found_payload_counts_at_once_and_its_stop_says_nothing_about_another(autojump_clock, standby, other):
+    assert (await standby.after(PROBE_S, present("a"), other)).suggests_copy
+    standby.parts.note_stopped()
+    assert standby.parts.probed.observation == other
+    standby.parts.note_started()
+    standby.parts.note_stopped()
+    assert standby.parts.probed.observation == CLEAR
