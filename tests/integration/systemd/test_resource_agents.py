@@ -144,7 +144,7 @@ def test_a_hung_monitor_restarts_the_resource(cluster):
 def test_a_stop_that_fails_blocks(cluster, fault):
     add_faulty(cluster, "--force --no-wait")
     cluster.wait_for_status("it", "running on hake")
-    assert "Takeover: automatic" not in cluster.ctl("service status it")
+    assert "Takeover: automatic" not in " ".join(cluster.ctl("service status it").split())
     cluster.node("hake").write("/run/before-stop", fault)
     cluster.ctl("service move it ling --no-wait")
     cluster.wait_for_status("it", "blocked")

@@ -23,6 +23,7 @@ ADDRESS = IPV4.format(77)
 ROUTE = "198.51.100.0/24"
 OPTIONS = "--allow hake,ling --prefer hake --grace 10 --stop-timeout 10 --watchdog 30"
 TARGET = "/usr/lib/systemd/system/resource-agents-deps.target"
+AUTOMATIC = r"Takeover: +automatic"
 PSQL = "runuser -u postgres -- psql -h /tmp -XAtc"
 # By agent: its parameters, and a command that succeeds only where the resource is active.
 AGENTS = {
@@ -116,7 +117,7 @@ class Servers(DebianServers):
         if self.active(owner) == set(AGENTS):
             return
         for service in SERVICES:
-            self.wait_for_status(service, "Takeover: automatic")
+            self.wait_for_status(service, AUTOMATIC)
             self.ctl(f"service move {service} {owner} --no-wait")
         self.wait_for_all(owner)
 
@@ -164,7 +165,7 @@ def test_a_crash(cluster):
 def test_a_clean_reboot(cluster):
     cluster.move_all("hake")
     for service in SERVICES:
-        cluster.wait_for_status(service, "Takeover: automatic")
+        cluster.wait_for_status(service, AUTOMATIC)
     # Only the cleanup unit can stop this one: the stop of its own unit fails.
     failing = """'2i [ $1 != stop ] || ! mkdir /run/tried || exit 1'"""
     cluster.shell("hake", f"sed -i.orig {failing} /usr/lib/ocf/resource.d/heartbeat/Dummy")
@@ -202,9 +203,9 @@ def test_a_standby_without_the_program_is_not_ready(cluster):
     cluster.move_all("ling")
     cluster.shell("hake", "mv /usr/local/bin/pg_ctl /root && systemctl restart totemd-services")
     cluster.wait_for_status("db", "couldn't find command: /usr/local/bin/pg_ctl")
-    assert "Takeover: automatic" not in cluster.ctl("service status db", check=False)
+    assert not re.search(AUTOMATIC, cluster.ctl("service status db", check=False))
     cluster.shell("hake", "mv /root/pg_ctl /usr/local/bin")
-    cluster.wait_for_status("db", "Takeover: automatic")
+    cluster.wait_for_status("db", AUTOMATIC)
 
 
 def test_maintenance_suspends_the_monitor(cluster):
