@@ -145,3 +145,17 @@ def test_a_service_says_whether_it_is_fenced(site):
     site.changes("service set web --unit disk.mount --clear prefer --allow hake,ling")
     assert "--fencing auto" in site.ctl("service set web --fencing none").err
     assert mode(site) == "unfenced"
+
+
+def test_a_suspended_service_says_why_and_its_advice_works(site):
+    site.changes(f"{ADD} --watchdog 2")
+    site.hake.faults.add("hangs")
+    site.ctl("service move web ling --no-wait")
+    site.wait_for("after a reset or power-off it waits")
+    site.hake.halt()
+    site.wait_for("suspended, because hake was reset")
+    service = site.services()["web"]
+    assert (service["state"], site.active()) == ("failed", [])
+    assert "suspended, because hake" in " ".join(site.ctl("health", None).out.split())
+    assert site.changes(service["reason"].split("`")[-2].removeprefix("totemctl "))
+    assert len(site.active()) == 1

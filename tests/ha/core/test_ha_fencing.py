@@ -261,6 +261,16 @@ def test_the_next_node_tries_after_a_failure():
     assert site.reported().holdup == "no route"
 
 
+def test_a_failure_against_an_absent_node_gets_its_device_tested():
+    site = Site()
+    site.owner.leave()
+    site.run(10)
+    site.answers[1] = Power.UNKNOWN, "no route"
+    site.confirm(Power.UNKNOWN)
+    site.run(10)
+    assert site.reported().problem == "no route"
+
+
 def test_a_returned_owner_waits_for_a_hung_fencer_whose_late_confirmation_frees_nothing():
     site = Site()
     site.owner.leave()

@@ -32,6 +32,8 @@ class DeviceTests:
         """Whether a test awaits its result."""
         self._suspects: set[NodeId] = set()
         """The members that were said to be off once. They may just have lost power."""
+        self._failed: set[NodeId] = set()
+        """The nodes whose device has failed to switch since its last test began."""
 
     def observe(self, snapshot: Snapshot) -> None:
         """Follow the stored devices. A verdict outlasts a restart of the runner, but not a change of the device."""
@@ -49,11 +51,12 @@ class DeviceTests:
             elif result is None:
                 result = DeviceReport(nodeid, version)
                 self._suspects.discard(nodeid)
-                self.repeat(nodeid)
+                self._due_at.pop(nodeid, None)
             self.results[nodeid] = result
 
     def repeat(self, nodeid: NodeId) -> None:
-        """Test a node's device at the next opportunity."""
+        """Test a device that has failed to switch at the next opportunity."""
+        self._failed.add(nodeid)
         self._due_at.pop(nodeid, None)
 
     def step(self, snapshot: Snapshot, lease: LeaseState, now: float, *, may_begin: bool) -> None:
@@ -65,8 +68,8 @@ class DeviceTests:
         for nodeid, result in self.results.items():
             if why_no_switch(snapshot.fence_devices[nodeid].agent):
                 continue
-            # An absent node's device is tested only to see its problem end.
-            is_wanted = nodeid in lease.members or result.problem
+            # An absent node's device is tested only after a failure, and to see its problem end.
+            is_wanted = nodeid in lease.members or nodeid in self._failed or result.problem
             due_at = self._due_at.get(nodeid, -inf)
             if is_wanted and now >= due_at:
                 due_since[nodeid] = due_at
@@ -94,6 +97,7 @@ class DeviceTests:
         assert nodeid != self._nodeid
         assert not self._is_busy
         self._is_busy = True
+        self._failed.discard(nodeid)
         deadline = now + snapshot.fence_devices[nodeid].timeout_s
         self._host.call_agent(nodeid, "status", deadline, done)
 
