@@ -65,7 +65,7 @@ class Agent:
         for name, value in self._values.items():
             if (name, value.lower()) == ("method", "onoff"):
                 continue
-            if reason := _REFUSED.get(name.lower().replace("-", "_")):
+            if reason := _REFUSED.get(name.lower().replace("-", "_"), ""):
                 raise OperatorError(f"{path}: remove the line {name}=, because {reason}")
         self._program = shutil.which(self.name, path=_DIRECTORIES) or ""
         if not self._program:
