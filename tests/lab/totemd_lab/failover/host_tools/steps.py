@@ -243,6 +243,7 @@ class Episode:
 
     def missing_program(self) -> None:
         """One node lacks the agent's program from the start."""
+        self._define()
         with self._without_program():
             self._insist_on_adding()
 
