@@ -26,6 +26,8 @@ echo $NAME >/etc/hostname
 """Removes the lab's own totemd, which would shadow the package, and names the clone."""
 
 _BUILD_TIMEOUT_S = 600
+# libvirt brings a systemd-container that may be newer than the hosts' systemd, and apt would then refuse to work.
+_RELAX_DEPENDENCY = "sed -i '/^Package: systemd-container$/,/^$/s/ (= [^)]*)//g' /var/lib/dpkg/status"
 # Each workload enables what it needs, and each clone has an address of its own.
 _GENERALIZE = """\
 for unit in docker containerd libvirtd haproxy systemd-networkd; do
@@ -52,6 +54,7 @@ def build_disk(stack: ExitStack, installers: Iterable[Callable[[BootedNode], Non
             install(host)
         host.install("needrestart", upgrade=False)
         _unpack_fence_agent(host)
+        host.must("sh", "-ec", f"{_RELAX_DEPENDENCY}; {APT} check")
         host.must("sh", "-ec", _GENERALIZE)
         host.copy_disk(directory / "disk.tar")
     return directory / "disk.tar"
