@@ -403,7 +403,7 @@ def test_a_token_cannot_change_a_check_command(cluster, api, monkeypatch):
         assert api("PUT", "/services/db", {"units": ["db.service"], "grace_s": 60}).body["changed"]
         kept = api("GET", "/services/db").body["definition"]["supervision"]
         assert (kept["check_command"], kept["check_failures"]) == ("true", 9)
-        api("PATCH", "/services/db", {"follow": "false"}, status=400)
+        api("PATCH", "/services/db", {"follow": "false"}, status=422)
         admin.define(Proposal("db", {"follow": "check-command"}, replaces=True))
         api("PATCH", "/services/db", {"follow": ""}, status=403)
         api("POST", "/services/db/stop")
