@@ -177,7 +177,7 @@ def test_faults_between_clients_and_a_service(make_site):
         'table inet t {\n chain c {\n type filter hook input priority 0;\n iifname "eth0" tcp dport 8080 drop\n}\n}\n'
     )
     site.shell("n1", "nft -f -", rule)
-    lines = wait_named(site, "n1", "service_failover", "web runs on .*1, but cannot be reached .*port 8080")
+    lines = wait_named(site, "n1", "services", "web runs on .*1, but cannot be reached .*port 8080")
     site.follow(site.steps_in("n3", lines)[:1])
     wait_healthy(site)
 
