@@ -99,10 +99,32 @@ def test_only_an_absent_and_able_standby_is_ready(seen, ability, starts):
     assert standby.problem == (seen.evidence or seen.obstacle)
     assert (standby.observation.activity, standby.observation.ability) == (seen.activity, ability)
     assert status(cluster).no_takeover
-    with pytest.raises(Refused, match=standby.problem):
-        successor(view(cluster), "web")
+    if not starts:
+        with pytest.raises(Refused, match=standby.problem):
+            successor(view(cluster), "web")
     owner.term = ""
     assert cluster.run(10) == starts
+
+
+def test_a_move_or_drain_goes_to_a_ready_node_or_else_to_the_last_resort():
+    cluster, _ = running()
+    cluster.nodes[2].warnings = (MISSING,)
+    cluster.run()
+    assert successor(view(cluster), "web") == 3
+    cluster.nodes[3].probed = unable("not installed")
+    cluster.run()
+    assert successor(view(cluster), "web") == 2
+
+
+def test_a_standby_that_lacks_a_file_still_shows_that_the_owner_is_reachable():
+    cluster, _ = running()
+    cluster.nodes[2].warnings = (MISSING,)
+    cluster.nodes[3].warnings = (Caveat("unreachable:192.0.2.1", "TCP port 80 does not answer"),)
+    cluster.run()
+    assert findings(cluster) == ["service_failover.missing", "service_failover.unreachable"]
+    cluster.nodes[2].has_runner = False
+    cluster.run()
+    assert findings(cluster)[0] == "services.unreachable"
 
 
 def test_a_preferred_node_that_lacks_a_file_comes_last_until_that_is_acknowledged():

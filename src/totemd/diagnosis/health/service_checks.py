@@ -115,6 +115,8 @@ def _path_faults(service: ServiceStatus, check: str) -> Iterator[Finding]:
     if service.definition is None or service.nodeid is None or service.state != State.RUNNING:
         return
     standbys = [node for node in service.nodes if node.nodeid != service.nodeid]
+    # A standby that only lacks a file, for example, still tests its path to the owner.
+    testing = [node for node in standbys if not node.problem or _is_explained(node)]
     texts = {one.id: one.text for node in standbys for one in node.warnings if not one.acknowledged}
     for warning, text in texts.items():
         kind, _, ip = warning.partition(":")
@@ -122,7 +124,7 @@ def _path_faults(service: ServiceStatus, check: str) -> Iterator[Finding]:
             continue
         seeing = [node for node in standbys if any(one.id == warning for one in node.warnings)]
         failures = {f"{each}:{ip}" for each in (*_OUTAGES, CUT_OFF)}
-        is_reached = any(not node.problem and failures.isdisjoint(one.id for one in node.warnings) for node in standbys)
+        is_reached = any(failures.isdisjoint(one.id for one in node.warnings) for node in testing)
         target = min(seeing, key=lambda node: (not node.reaches_gateway, bool(node.problem)))
         # With UNREACHABLE, the owner itself has answered the standby's ARP or NDP probe.
         is_on_network = target.reaches_gateway or kind == UNREACHABLE

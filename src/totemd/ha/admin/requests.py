@@ -75,10 +75,10 @@ def check_movable(view: View, name: str) -> None:
 def successor(view: View, name: str) -> NodeId:
     """Return the best node to move service `name` to. Raise Refused if no other node can run it."""
     service = view.service(name)
-    placement = view.placement(name)
     check_movable(view, name)
-    for nodeid in placement.candidates:
-        if nodeid != service.nodeid and nodeid not in placement.last_resorts:
+    # The last resorts count too, because a forecast may be wrong (OWN-32).
+    for nodeid in view.placement(name).candidates:
+        if nodeid != service.nodeid:
             return nodeid
     causes = problems(service.nodes) or "the cluster has only one node"
     if any(node.check_fails for node in service.nodes):
