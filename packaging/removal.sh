@@ -24,18 +24,22 @@ runs() {
     esac
 }
 
-# invoke VERB UNIT: a package must obey policy-rc.d.
-invoke() {
-    booted || return 0
-    if [ -n "${DPKG_MAINTSCRIPT_NAME:-}" ]; then
-        deb-systemd-invoke "$@"
-    else
-        systemctl "$@"
-    fi
+# needs_stop UNIT: a unit that is stopping may still be moving services, or may be about to restart after a crash.
+needs_stop() {
+    booted && case $(systemctl show --value --property=ActiveState "$1") in
+    active | activating | reloading | deactivating) ;;
+    *) false ;;
+    esac
 }
 
+# stop UNIT: a package must obey policy-rc.d.
 stop() {
-    ! runs "$1" || invoke stop "$1"
+    needs_stop "$1" || return 0
+    if [ -n "${DPKG_MAINTSCRIPT_NAME:-}" ]; then
+        deb-systemd-invoke stop "$1"
+    else
+        systemctl stop "$1"
+    fi
 }
 
 replaces_corosync() {
@@ -52,7 +56,7 @@ stop_runner() {
         echo "totemd was being removed from it" >"$runner_files/leave-reason" || true
     fi
     for unit in totemd-services.path totemd-services.service totemd-services-shutdown.service; do
-        ! runs "$unit" || systemctl stop "$unit"
+        ! needs_stop "$unit" || systemctl stop "$unit"
     done
 }
 

@@ -1,6 +1,7 @@
 """The shell code that keeps or releases guards and the firewall without Python. test_deb.py runs it on booted hosts."""
 
 import re
+import shutil
 import subprocess
 from pathlib import Path
 
@@ -18,6 +19,16 @@ systemctl() {
     "is-enabled -- db"*) echo disabled ;;
     is-enabled*) echo enabled ;;
     disable*) printf '%s\\n' "$@" ;;
+    esac
+}
+"""
+UNIT_STATES = """
+booted() { true; }
+systemctl() {
+    case $* in
+    show*) cat "${4%.service}.state" 2>/dev/null || echo inactive ;;
+    stop*) rm "${2%.service}.state" && echo "${2%.service}" ;;
+    "--quiet is-enabled"*) [ "$3" != totemd-web ] ;;
     esac
 }
 """
@@ -40,6 +51,32 @@ def call(tmp_path, monkeypatch):
         host_files.update(host_files.guard_path(unit), host_files.guard_text(service, unit, watched=True))
     paths = "unit_settings=$PWD runner_files=$PWD firewall_state=$PWD libvirt_hook=$PWD/hook"
     return lambda command: shell(tmp_path, f". '{LIBRARY}'\n{paths}\n{SYSTEMCTL}\n{command}")
+
+
+@pytest.fixture
+def call_booted(call, tmp_path):
+    """Like `call`, with each unit's state in UNIT.state. Neither Python nor umount and chattr are in the PATH."""
+    (tmp_path / "bin").mkdir()
+    for program in ("basename", "cat", "grep", "rm", "sort"):
+        (tmp_path / "bin" / program).symlink_to(shutil.which(program))
+    return lambda command: call(f"PATH=$PWD/bin stopped_by_removal=$PWD/stopped\n{UNIT_STATES}\n{command}")
+
+
+@pytest.mark.parametrize("state", ["active", "activating", "deactivating"])
+def test_a_removal_waits_for_the_runner_first_and_keeps_the_guards(call_booted, tmp_path, state):
+    units = ["totemd-services", "totemd-files-mount", "totemd-files", "totemd"]
+    for unit in (*units, "totemd-firewall.timer"):
+        (tmp_path / f"{unit}.state").write_text(state)
+    assert call_booted("stop_node").split() == units
+    assert host_files.read_guards().keys() == SERVICES.keys()
+
+
+def test_only_enabled_units_that_ran_are_resumed_and_only_once(call_booted, tmp_path):
+    for unit in ("totemd", "totemd-web"):
+        (tmp_path / f"{unit}.state").write_text("active")
+    call_booted("stop_node")
+    assert call_booted("take_stopped_units").split() == ["totemd"]
+    assert call_booted("take_stopped_units") == ""
 
 
 def test_the_library_has_the_paths_that_python_writes():
