@@ -25,7 +25,7 @@ EXAMPLES: Final = """\
 examples:
   # Show which of the cluster's services run on this node
   systemctl status totemd-services
-  # Before uninstalling totemd, allow its managed units to be started by hand
+  # On a host that was removed from its cluster, allow the services' units to start again
   totemd-services cleanup
 
 systemd starts totemd-services as soon as a service is defined. Manage services with `totemctl service`.
@@ -45,7 +45,7 @@ _COMMANDS: Final = {
     "drbd": "promote or demote a DRBD resource, or record its current disks (for use by systemd and DRBD only)",
     "lvm": "activate or deactivate a volume group (for use by systemd only)",
     "ocf": "run a resource agent (for use by systemd only)",
-    "cleanup": "stop totemd-services, and allow the units that it managed to be started by hand",
+    "cleanup": "stop totemd-services and delete the guards, so that units can start here even if they run elsewhere",
 }
 
 
