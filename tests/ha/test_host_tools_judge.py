@@ -101,6 +101,25 @@ def test_a_stopped_service_must_have_no_copy(hosts):
         hosts.judge.wait_gone()
 
 
+def test_a_brief_copy_of_a_stopped_service_counts(hosts):
+    def run_briefly(*names):
+        with hosts.judge.stopped():
+            hosts.show(*names)
+            hosts.show()
+
+    hosts.show()
+    run_briefly()
+    with pytest.raises(Violation, match="was stopped, but ran on"):
+        run_briefly("ling")
+
+
+@pytest.mark.parametrize("status", [{}, {"state": "unknown", "node": None}])
+def test_ready_nodes_are_not_skipped_for_lack_of_a_status(hosts, status):
+    hosts.service_status = lambda _ask: status
+    with pytest.raises(Violation, match="its state is unknown"):
+        hosts.judge.try_ready()
+
+
 def test_two_seeds_have_all_events():
     assert {event for seed in (0, 1) for events in draw(seed).events.values() for event in events} == set(STEPS)
 

@@ -175,6 +175,16 @@ class HostJudge:
         if not wait_until(lambda: not self.hosts(), min(self._patience_s, 1)):
             raise Violation("false status", f"{self._name} was stopped, but is still on {self.hosts()}")
 
+    @contextmanager
+    def stopped(self) -> Iterator[None]:
+        """Allow no copy at all, not even one that the runner ends at once."""
+        self.wait_gone()
+        first = len(self._holders.samples()) - 1
+        yield
+        for sample in self._holders.samples()[first:]:
+            if hosts := self._hosts_in(sample):
+                raise Violation("false status", f"{self._name} was stopped, but ran on {hosts} at {sample.at:.1f}")
+
     def _unsettled(self) -> str:
         if not self.hosts():
             return "it is on no host"
@@ -195,9 +205,21 @@ class HostJudge:
         """Wait until the service runs where the status says, and all other working nodes are ready."""
         self.wait("not running", self._unsettled)
 
+    def ready(self) -> list[str]:
+        """Return the nodes that are ready. A missing answer must not pass for "none"."""
+        status: dict[str, Any] = {}
+
+        def unanswered() -> str:
+            nonlocal status
+            status = self.status()
+            return "its state is unknown" if status.get("state", "unknown") == "unknown" else ""
+
+        self.wait("false status", unanswered)
+        return ready_nodes(status)
+
     def try_ready(self) -> None:
         """Move the service to each node that is ready, where it must then run."""
-        for node in ready_nodes(self.status()):
+        for node in self.ready():
             failure = self.attempt(f"totemctl service move {self._name} {node} --timeout 150")
             self._tally.ready_tried += 1
             if failure:

@@ -8,7 +8,7 @@ from random import Random
 from totemd_lab import faults
 from totemd_lab.booted import NAMES, others
 from totemd_lab.failover.host_tools.disk import APT, PACKAGE
-from totemd_lab.failover.host_tools.judge import HostJudge, ready_nodes
+from totemd_lab.failover.host_tools.judge import HostJudge
 from totemd_lab.failover.host_tools.site import Fencing, Site
 from totemd_lab.failover.host_tools.workloads import TIMER_PERIOD_S, Workload
 from totemd_lab.judges.services import Violation
@@ -108,7 +108,9 @@ class Episode:
     def stop_store(self) -> None:
         """The owner loses the shared mount, and with it any configuration that is kept there."""
         with self._judge.faulty(self._owner, stop_may_fail=True):
-            self._judge.attempt("systemctl stop totemd-files", self._owner)
+            failure = self._judge.attempt("systemctl stop totemd-files", self._owner)
+            if failure and self._owner not in self._site.reset_hosts():
+                raise Violation("command failed", failure)
             self._judge.watch(_STORE_OUTAGE_S, until=lambda: set(self._judge.hosts()) - {self._owner})
             if self._site.node(self._owner).running():
                 self._judge.attempt("systemctl start totemd-files totemd-files-mount", self._owner)
@@ -133,11 +135,10 @@ class Episode:
     def stop_and_start(self) -> None:
         """A stopped service stays stopped, also when its supervisor restarts."""
         self._judge.command(self._service("stop"))
-        self._judge.wait_gone()
-        if self._workload.supervisor:
-            self._judge.command(f"systemctl restart {self._workload.supervisor}", self._owner)
-            self._judge.watch(_AUTOSTART_S, until=self._judge.hosts)
-            self._judge.wait_gone()
+        with self._judge.stopped():
+            if self._workload.supervisor:
+                self._judge.command(f"systemctl restart {self._workload.supervisor}", self._owner)
+            self._judge.watch(_AUTOSTART_S)
         self._judge.command(self._service("start"))
 
     def _on_standby_and_owner(self, script: str) -> None:
@@ -250,7 +251,7 @@ class Episode:
     def lose_program(self) -> None:
         """A standby loses the agent's program while it is ready."""
         with self._without_program():
-            self._judge.watch(READY_LAG_S, until=lambda: self._standby not in ready_nodes(self._judge.status()))
+            self._judge.watch(READY_LAG_S, until=lambda: self._standby not in self._judge.ready())
 
 
 _BEFORE_ADD = (Episode.wrong_parameter, Episode.missing_program)
