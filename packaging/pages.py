@@ -383,6 +383,10 @@ def limits_page() -> str:
     lines += ["All ports except the last are used between the nodes, on their ring addresses.", ""]
     lines += [*table(("port", "used for", "changed by"), ports), ""]
     lines += [
+        "As root, `totemctl doctor` prints the command that opens the cluster's ports in this host's firewalld, ufw or",
+        "nftables. firewalld's service `high-availability` is not enough for a join. Advice about another host has",
+        "commands for ufw and for firewalld's default zone; add `--zone` for another one.",
+        "",
         "Local clients connect to `/run/totemd/totemd.sock`, and to `/run/totemd-files/files.sock` for the shared",
         "files. corosync's libraries use their own sockets.",
         "",

@@ -59,7 +59,10 @@ def test_one_absent_node_is_one_problem(absent):
 
 def test_a_fault_on_another_node_is_not_blamed_on_the_absent_one():
     state = state_of(without(3), (2, 3))
-    assert {check for _, check, _ in cards_of(state)} == {"members", "files_replicas", "service_failover"}
+    consequences = {check: following for _, check, following in cards_of(state)}
+    assert consequences.keys() == {"members", "files_replicas"}
+    assert "service_failover" in consequences["files_replicas"]
+    assert "service_failover" not in consequences["members"]
 
 
 @pytest.mark.parametrize("kind", ["processor", "overload"])

@@ -4,9 +4,6 @@ from collections.abc import Sequence
 from shlex import quote
 from typing import NamedTuple
 
-from totemd.config.model import TransportKind, TransportSettings
-from totemd.firewall.traffic import Traffic, open_ports
-
 
 class Ports(NamedTuple):
     protocol: str
@@ -23,16 +20,6 @@ class Ports(NamedTuple):
     @property
     def for_ufw(self) -> str:
         return f"{self.span(':')}/{self.protocol}"
-
-
-def ring_ports(transport: TransportSettings, join_ports: tuple[int, ...] = ()) -> list[Ports]:
-    """Return the ports that the cluster's own firewall would open."""
-    return [Ports(*span) for span in open_ports(Traffic((transport.port,), join_ports))]
-
-
-def needs_igmp(transport: TransportSettings) -> bool:
-    """A switch that snoops stops forwarding multicast to a host that ignores its queries."""
-    return transport.kind is TransportKind.UDP and not transport.ipv6
 
 
 def firewalld_command(ranges: Sequence[Ports], zone: str = "", *, igmp: bool = False) -> str:

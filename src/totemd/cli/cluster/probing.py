@@ -8,8 +8,9 @@ from totemd.config.model import TransportKind, TransportSettings
 from totemd.config.transport import BROADCAST_ADDRESS
 from totemd.daemon.net.segments import CONTROL_SIZE, split
 from totemd.daemon.net.sockets import RingSockets
+from totemd.diagnosis.doctor.firewalls import needs_igmp, ring_ports
 from totemd.errors import MachineError
-from totemd.firewall.advice import how_to_open_ranges, needs_igmp, ring_ports
+from totemd.firewall.advice import how_to_open_ranges
 from totemd.limits import DATAGRAM_SIZE_MAX
 from totemd.managed.join.messages import TEXT_MAX, TEXTS_MAX
 from totemd.managed.join.probe import PERIOD_S, PROBE_TIMEOUT_S, ProbeOrder, Prober, Proofs

@@ -14,7 +14,7 @@ from totemd.config.model import Configuration, TransportKind
 from totemd.daemon.start_files import protection
 from totemd.diagnosis.absences import is_managed
 from totemd.diagnosis.detector_messages import lease_text
-from totemd.diagnosis.doctor.firewalls import MANAGED_CHAINS, managers
+from totemd.diagnosis.doctor.firewalls import MANAGED_CHAINS, managers, needs_igmp, ring_ports
 from totemd.diagnosis.doctor.host import (
     IFF_LOOPBACK,
     IFF_MULTICAST,
@@ -31,7 +31,7 @@ from totemd.diagnosis.finding import Finding, because, found
 from totemd.diagnosis.host_files import write_fault
 from totemd.diagnosis.names import counted
 from totemd.errors import TotemdError
-from totemd.firewall.advice import firewalld_command, needs_igmp, nft_command, ring_ports
+from totemd.firewall.advice import firewalld_command, nft_command
 from totemd.host.addresses import IFF_UP, Interface, interface_of
 from totemd.host.configuration import resolve
 from totemd.limits import IP_UDP_HEADERS, MCAST_HEADER_SIZE, NET_MTU_DEFAULT

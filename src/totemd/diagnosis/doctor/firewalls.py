@@ -8,7 +8,9 @@ from contextlib import suppress
 from ipaddress import ip_address, ip_network
 from typing import Final
 
+from totemd.config.model import TransportKind, TransportSettings
 from totemd.firewall.advice import Ports, firewalld_command, ufw_command
+from totemd.firewall.traffic import Traffic, open_ports
 from totemd.record import record
 
 MANAGED_CHAINS: Final = ("inet firewalld ", "ip filter INPUT", "ip6 filter INPUT")
@@ -23,6 +25,16 @@ class Manager:
     name: str
     command: str
     """Opens the ports; empty if its rules are there already."""
+
+
+def ring_ports(transport: TransportSettings, join_ports: tuple[int, ...] = ()) -> list[Ports]:
+    """Return the ports that the cluster's own firewall would open."""
+    return [Ports(*span) for span in open_ports(Traffic((transport.port,), join_ports))]
+
+
+def needs_igmp(transport: TransportSettings) -> bool:
+    """A switch that snoops stops forwarding multicast to a host that ignores its queries."""
+    return transport.kind is TransportKind.UDP and not transport.ipv6
 
 
 def managers(ranges: Sequence[Ports], interface: str, peers: Collection[str], *, igmp: bool) -> Iterator[Manager]:
