@@ -2,6 +2,8 @@
 
 import json
 import signal
+from itertools import count
+from types import SimpleNamespace
 
 import pytest
 
@@ -10,6 +12,7 @@ from totemd.ha import definitions, host_files, programs
 from totemd.ha.agents import ocf, resource
 from totemd.ha.core.observation import CLEAR, Ability, Activity
 from totemd.ha.core.templates import Precursors
+from totemd.ha.runner import review
 
 METADATA = """<resource-agent><parameters>
 <parameter name="config"/><parameter name="password"/><parameter name="ip"/><parameter name="cidr_netmask"/>
@@ -116,7 +119,7 @@ def is_stop_believed():
         (7, -9, Activity.ABSENT, Ability.UNKNOWN),
         (1, 0, Activity.UNKNOWN, Ability.ABLE),
         (-9, -9, Activity.UNKNOWN, Ability.ABLE),
-        (1, 1, Activity.ABSENT, Ability.UNABLE),
+        (1, 1, Activity.UNKNOWN, Ability.ABLE),
     ],
 )
 def test_a_standby_reports_both_answers(agent, probe, validation, activity, ability):
@@ -306,15 +309,67 @@ def test_maintenance_suspends_the_monitor(agent, monkeypatch):
     assert monitors == [1, 1, 1, 1]
 
 
-@pytest.mark.parametrize(("patience_s", "monitors"), [(60, 5), (-1, 2)])
-def test_a_monitor_waits_for_the_shared_files(agent, monkeypatch, patience_s, monitors):
+@pytest.mark.parametrize(("before", "after", "monitors"), [((), (), 5), ({7}, {7}, 5), ({7}, (), 2)])
+def test_a_monitor_waits_for_the_shared_files_unless_its_daemon_ends(agent, monkeypatch, before, after, monitors):
     def unmount(*_):
         agent.has_files = agent.is_mounted = False
 
     monkeypatch.setattr(ocf, "notify_service_manager", unmount)
-    monkeypatch.setattr(ocf, "UNMONITORED_S", patience_s)
+    monkeypatch.setattr(ocf, "time", SimpleNamespace(monotonic=count(step=3600).__next__))
+    agent.statuses = {"stop": 1}
     agent.lines = SHARED_CONFIG
     agent.monitors = 5
     with pytest.raises(OperatorError):
-        ocf.run("a", set)
+        ocf.run("a", lambda: set(before if agent.is_mounted else after))
     assert agent.calls.count("monitor") == monitors
+
+
+@pytest.mark.parametrize(("probe", "activity"), [(1, Activity.ABSENT), (-9, Activity.UNKNOWN)])
+def test_a_rejection_explains_a_failing_probe_but_not_a_hung_one(agent, probe, activity):
+    agent.statuses = {"probe": probe, "validate-all": 5}
+    assert observe().activity is activity
+
+
+@pytest.mark.parametrize(("probe", "is_refused"), [(7, False), (5, True)])
+def test_validation_alone_only_warns_about_a_new_service(agent, probe, is_refused):
+    agent.statuses = {"probe": probe, "validate-all": 5}
+    obstacle, warnings = review.weigh_obstacles({"ha-ocf@a.service": observe(adopts=False)})
+    assert ("no login" in obstacle) == is_refused
+    assert any("no login" in warning.text for warning in warnings) != is_refused
+
+
+def test_rsyncd_is_validated_with_the_program_that_it_would_start(tmp_path, monkeypatch):
+    (tmp_path / "rsync").touch(0o755)
+    monkeypatch.setenv("PATH", str(tmp_path))
+    monkeypatch.setattr(programs, "run", lambda _words, _timeout_s, environment: environment)
+    environment = resource.Resource("a", "heartbeat:rsyncd", {}, {}).call("validate-all")
+    assert environment["OCF_RESKEY_binpath"] == str(tmp_path / "rsync")
+
+
+def test_an_adopted_resource_that_is_wrongly_rejected_may_crash(agent, monkeypatch):
+    agent.statuses = {"validate-all": 2}
+    agent.monitors = 9
+    adopt(agent)
+    monkeypatch.setattr(ocf, "notify_service_manager", lambda *_: setattr(agent, "is_active", False))
+    with pytest.raises(OperatorError, match="not running"):
+        ocf.run("a", set)
+    assert is_stop_believed()
+
+
+def test_files_that_vanish_during_an_adoption_do_not_turn_validation_off(agent):
+    adopt(agent)
+    agent.before = lambda _: setattr(agent, "has_files", not agent.calls)
+    with pytest.raises(OperatorError):
+        ocf.run("a", set)
+    assert not is_stop_believed()
+
+
+def test_a_slow_validation_does_not_fail_the_stop(agent):
+    adopt(agent)
+    agent.before = lambda _: agent.statuses.update({"validate-all": 0 if agent.calls else -9})
+    assert is_stop_believed()
+
+
+def test_a_daemon_in_the_unit_is_stopped_without_delay(agent):
+    ocf.run("a", lambda: {7})
+    assert agent.calls[-3:] == ["monitor", "stop", "probe"]

@@ -11,6 +11,7 @@ from totemd.ha.core.observation import CLEAR, maybe_present, present, unable
 from totemd.ha.runner.lifecycle import payloads
 from totemd.ha.runner.lifecycle.payloads import PROBE_S, PROBE_VALID_S, REPROBE_S, Payloads
 from totemd.ha.runner.scope import Member, Scope
+from totemd.record import replace
 
 pytestmark = pytest.mark.trio
 
@@ -72,3 +73,13 @@ async def test_a_found_payload_counts_at_once_and_its_stop_says_nothing_about_an
     standby.parts.note_started()
     standby.parts.note_stopped()
     assert standby.parts.probed.observation == CLEAR
+
+
+@pytest.mark.parametrize(("result", "pause_s"), [(unable("not installed"), PROBE_S), (NO_ANSWER, REPROBE_S)])
+async def test_only_a_lasting_obstacle_is_probed_less_often(autojump_clock, standby, result, pause_s):
+    await standby.after(1000, result)
+    changes = 0
+    for second in range(120):
+        before = standby.parts.probed.observation
+        changes += await standby.after(1, replace(result, evidence="x" * (second + 1))) != before
+    assert changes == pytest.approx(120 / pause_s, abs=1)

@@ -33,8 +33,7 @@ AGENTS = {
     "IPaddr2": (f"ip={ADDRESS} cidr_netmask=24", f"ip address | grep {ADDRESS}/"),
     "Route": (f"destination={ROUTE} device=eth0 source={ADDRESS}", f"ip route | grep {ROUTE}"),
     "nginx": ("configfile=/etc/web.conf", "ss -ltn | grep :8080"),
-    # Its validate-all rejects the default of binpath.
-    "rsyncd": ("binpath=/usr/bin/rsync conffile=/etc/rsyncd.conf", "rsync 127.0.0.1::"),
+    "rsyncd": ("conffile=/etc/rsyncd.conf", "rsync 127.0.0.1::"),
     "anything": ("binfile=/usr/bin/sleep cmdline_options=7777", "pgrep -fx '/usr/bin/sleep 7777'"),
     "Dummy": ("state=/run/dummy trace_ra=1", "test -e /run/dummy"),
     "VirtualDomain": ("config=/etc/totemd/shared/vm.xml force_stop=Yes", "pgrep -f 'guest=[v]m,'"),
@@ -193,8 +192,9 @@ def test_a_typo_costs_no_host(cluster, parameters, reason, is_foreseen):
     cluster.define("typo", "Route", parameters)
     add = f"service add typo --unit ha-ocf@typo.service {OPTIONS}"
     status, output = cluster.node("tope").run("totemctl", *add.split(), "--dry-run")
-    assert bool(status) == (reason in output) == is_foreseen
-    cluster.ctl(f"{add} --force --no-wait")
+    assert status == 0
+    assert (reason in output) == is_foreseen
+    cluster.ctl(f"{add} --no-wait")
     cluster.wait_for_status("typo", reason)
     cluster.ctl("service remove typo")
 

@@ -45,8 +45,6 @@ GLANCE_S: Final = 5.0
 """The timeout of the questions that precede a stop, which a hung monitor must not hold up."""
 SETTLE_S: Final = 3.0
 """For how long a probe may still find a resource whose stop has succeeded."""
-UNMONITORED_S: Final = 120.0
-"""For how long a monitor may fail while it lacks the shared files."""
 
 _RETRY_S: Final = 0.2
 _ADDRESS_AGENTS: Final = ("heartbeat:IPaddr", "heartbeat:IPaddr2")
@@ -216,7 +214,9 @@ def _probe(resource: Resource, adopts: bool, precursors: Precursors) -> Observat
         return unable(obstacle)
     if probed is Probed.STOPPED and not sight.is_blind:
         return CLEAR
-    is_in_doubt = probed in (Probed.FAILED, Probed.SILENT) and sight.validation <= 0
+    # Before the service exists, the failing resource may be the one that is in use.
+    is_explained = adopts and sight.validation > 0
+    is_in_doubt = probed is Probed.SILENT or (probed is Probed.FAILED and not is_explained)
     complaint = obstacle or failure
     is_late = probed is Probed.SILENT or sight.validation < 0
     if not is_late and _outstanding(precursors).may_explain(complaint, " ".join(resource.values.values())):
@@ -224,7 +224,7 @@ def _probe(resource: Resource, adopts: bool, precursors: Precursors) -> Observat
     if probed is Probed.UNUSABLE:
         return unable(complaint)
     if not is_in_doubt:
-        # Some agents reject parameters that work: rsyncd even its defaults.
+        # Some agents reject parameters that work.
         return unlikely(complaint, Ability.UNKNOWN if sight.validation < 0 else Ability.UNABLE)
     if _is_debris(name, probed):
         return unlikely(failure, Ability.UNKNOWN)
@@ -257,12 +257,19 @@ def run(name: str, daemons: Callable[[], set[int]]) -> None:
                 resource.conclude("start", resource.call("start"))
             if phase is Phase.REJECTED:
                 _record(resource, Phase.STARTING)
-                if resource.validate().status > 0:
-                    # It rejects what has started, so it cannot tell when the agent is blind.
-                    _record(resource.without_validation(), Phase.STARTING)
+            if phase is not Phase.STARTING and _rejects_what_works(resource):
+                _record(resource.without_validation(), _phase(name))
             _monitor(resource, signals, daemons)
             _wait_for_mount(resource)
         _stop(name)
+
+
+def _rejects_what_works(resource: Resource) -> bool:
+    """Return whether validate-all fails around a monitor that passes. It then cannot tell when the agent is blind."""
+    if _lacks_mount(resource) or resource.validate().status <= 0:
+        return False
+    outcome = resource.call("monitor", resource.times_s["monitor-interval"])
+    return Probed.of(outcome.status) is Probed.WORKING and resource.validate().status > 0
 
 
 def _prepare(resource: Resource) -> Phase:
@@ -300,24 +307,26 @@ def _monitor(resource: Resource, signals: SimpleQueue[int], daemons: Callable[[]
     """Return at SIGTERM. Raise OperatorError when the resource has failed."""
     interval_s = resource.times_s["monitor-interval"]
     maintenance = ServiceFiles(os.environ["TOTEMD_SERVICE"]).frozen
-    worked_at: float | None = None
+    has_worked = False
+    has_daemon = False
     while signals.empty():
-        if worked_at is not None and maintenance.exists():
+        if has_worked and maintenance.exists():
             notify_service_manager("STATUS=not monitored during maintenance")
         else:
             processes = daemons()
             lacked_mount = _lacks_mount(resource)
             outcome = resource.call("monitor", interval_s)
             if Probed.of(outcome.status) is Probed.WORKING:
-                worked_at = time.monotonic()
+                has_worked = True
                 has_daemon = not processes.isdisjoint(daemons())
                 update(_note(resource.name, "phase"), Phase.CONTAINED if has_daemon else Phase.RUNNING)
                 notify_service_manager("READY=1", f"STATUS={'degraded' if outcome.status else 'running'}")
             else:
-                may_wait = worked_at is not None and time.monotonic() < worked_at + interval_s + UNMONITORED_S
-                awaits_mount = may_wait and (lacked_mount or _lacks_mount(resource))
-                is_suspended = worked_at is not None and maintenance.exists()
-                if not (awaits_mount or is_suspended):
+                # Without the mount the failure proves nothing, and the stop that follows would get the host fenced.
+                has_lost_daemon = has_daemon and not processes
+                awaits_mount = (lacked_mount or _lacks_mount(resource)) and not has_lost_daemon
+                is_excused = has_worked and (awaits_mount or maintenance.exists())
+                if not is_excused:
                     resource.conclude("monitor", outcome)
         with suppress(Empty):
             signals.put(signals.get(timeout=interval_s))
@@ -347,6 +356,9 @@ def _stop(name: str) -> None:
     if resource is None:
         return
     phase = _phase(name)
+    if phase is Phase.CONTAINED:
+        # The runner checks the cgroup, so validate-all would only delay the stop.
+        resource = resource.without_validation()
     with _noting_failure(name, "unstopped"):
         attempt, doubt = _try_stop(resource)
         if not attempt.is_conclusive(phase, had_debris=_note(name, "debris").exists()):

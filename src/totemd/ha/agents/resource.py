@@ -2,6 +2,7 @@
 
 import os
 import re
+import shutil
 import signal
 import sys
 from functools import lru_cache
@@ -32,6 +33,8 @@ _EXIT_REASON: Final = re.compile(r"ocf-exit-reason:(.+)")
 _LOGGED_ERROR: Final = re.compile(r"ERROR: (.+)")
 _WORK_UNPROMOTED: Final = ("heartbeat:db2", "heartbeat:mysql", "heartbeat:pgsql", "heartbeat:SAPInstance")
 """The meta-data does not tell these from agents whose start yields only a replica."""
+_SEARCHED_PROGRAMS: Final = {"heartbeat:rsyncd": {"binpath": "rsync"}}
+"""Parameters that a start looks up in PATH but validate-all does not, with their defaults."""
 _SECRET: Final = re.compile(r"passw|passphrase|secret|token|credential|(pass|pwd|key)$", re.IGNORECASE)
 
 
@@ -69,6 +72,9 @@ class Resource(NamedTuple):
         }
         if action == VALIDATE:
             environment[_CHECK_LEVEL] = environment[f"OCF_RESKEY_{_CHECK_LEVEL}"] = _HOST_LEVEL
+            for key, default in _SEARCHED_PROGRAMS.get(self.agent, {}).items():
+                if program := shutil.which(self.values.get(key, default)):
+                    environment[f"OCF_RESKEY_{key}"] = program
         elif _CHECK_LEVEL in self.values:
             level = self.values[_CHECK_LEVEL] if interval_s else "0"
             environment[_CHECK_LEVEL] = environment[f"OCF_RESKEY_{_CHECK_LEVEL}"] = level

@@ -102,7 +102,8 @@ class StopAttempt:
     @property
     def could_see(self) -> bool:
         """Whether the agent's answers were about the real resource."""
-        if self.sight_before != self.sight_after:
+        was_only_slow = self.sight_before.validation < 0 and not self.sight_after.is_blind
+        if self.sight_before != self.sight_after and not was_only_slow:
             return False
         has_noticed_resource = self.probed_before in (Probed.WORKING, Probed.PROMOTED, Probed.FAILED)
         return has_noticed_resource or not self.sight_before.is_blind

@@ -1,6 +1,6 @@
 """Judges whether a service's units suit failover, and what a proposed definition would do to this host."""
 
-from collections.abc import Collection, Iterator
+from collections.abc import Collection, Iterator, Mapping
 from contextlib import suppress
 from typing import Final
 from urllib.parse import urlsplit
@@ -8,7 +8,7 @@ from urllib.parse import urlsplit
 import trio
 
 from totemd.errors import OperatorError
-from totemd.ha.core.model import ASKS_ITSELF, ESCAPES, MOUNT, Assessment, Caveat, Definition, Supervision
+from totemd.ha.core.model import ASKS_ITSELF, ESCAPES, MOUNT, UNSTARTABLE, Assessment, Caveat, Definition, Supervision
 from totemd.ha.core.observation import Observation, combine
 from totemd.ha.core.templates import time_for_agents_s
 from totemd.ha.definitions import StoreUnavailable
@@ -63,6 +63,18 @@ def caveats(scope: Scope, *, has_watchdog: bool) -> Iterator[Caveat]:
             )
 
 
+def weigh_obstacles(probed: Mapping[str, Observation]) -> tuple[str, list[Caveat]]:
+    """Return what rules out a start here, and warnings for the obstacles that may be wrong."""
+    certain = []
+    forecasts = []
+    for unit_name, seen in probed.items():
+        if seen.is_forecast:
+            forecasts.append(Caveat(f"{UNSTARTABLE}:{unit_name}", f"the start may fail, because {seen.obstacle}"))
+        else:
+            certain.append(seen)
+    return combine(*certain).obstacle, forecasts
+
+
 async def assess(inventory: Inventory, name: str, definition: Definition) -> Assessment:
     """Work out what managing a definition's units would do here, without changing anything. Raises OSError."""
     systemd, has_watchdog = inventory.systemd, bool(definition.terms.watchdog_s)
@@ -97,6 +109,8 @@ async def assess(inventory: Inventory, name: str, definition: Definition) -> Ass
             objections.append(f"{vital} would stop, because the cluster would stop {unit.name}")
     warnings = {caveat.id: caveat for caveat in caveats(scope, has_watchdog=has_watchdog)}
     warnings |= {caveat.id: caveat for caveat in handed_over.warnings}
+    obstacle, forecasts = weigh_obstacles(probed)
+    warnings |= {caveat.id: caveat for caveat in forecasts}
     for unit in members:
         if unit.name in active and not has_watchdog and await escapes.observe(systemd, unit):
             caveat = escapes.caveat(unit.name, escapes.OBSERVED)
@@ -119,7 +133,7 @@ async def assess(inventory: Inventory, name: str, definition: Definition) -> Ass
         shared_disks = await in_thread(drivers.identities, scope.members, abandon_on_cancel=True)
     return Assessment(
         shared_disks=shared_disks,
-        problem=next(iter((*scope.problems, *(fault.text for fault in faults))), combine(*probed.values()).obstacle),
+        problem=next(iter((*scope.problems, *(fault.text for fault in faults))), obstacle),
         objections=(*scope.conflicts, *objections),
         hazards=(*hazards, *(fault.text for fault in faults if fault.is_unsafe)),
         warnings=tuple(warnings.values()),

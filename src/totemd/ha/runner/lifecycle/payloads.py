@@ -18,7 +18,9 @@ from totemd.host.clock import clock
 
 PROBE_S: Final = 60.0
 REPROBE_S: Final = 5.0
-"""The pause after a probe that has failed, or has found something amiss."""
+"""The shortest pause after a probe that has failed, or has found something amiss."""
+BACKOFF: Final = 0.1
+"""The pause grows to this share of the time for which the node has been unable to start."""
 PROBE_VALID_S: Final = 180
 RETRY_S: Final = 10.0
 """The pause after a cleanup that has failed."""
@@ -33,6 +35,7 @@ class Payloads:
         self.cleanups: dict[str, UnitState] = {}
         self._retry_at: dict[str, float] = {}
         self._probe_at = 0.0
+        self._unable_since = inf
         self._scope = Scope()
         self._probe_error = ""
         self._of_others = CLEAR
@@ -59,6 +62,8 @@ class Payloads:
 
     def note_started(self) -> None:
         """Take note that the next stop concerns all payloads."""
+        if self._of_others != CLEAR:
+            self._probe_at = 0.0
         self._of_others = CLEAR
 
     def note_stopped(self) -> None:
@@ -93,9 +98,18 @@ class Payloads:
         # `look` takes over what is present. Until it has, other nodes must not read the service as absent.
         copies = (maybe_present(result.evidence) for result in results.values() if result.is_present)
         seen = combine(*copies, self._of_others)
-        self._probe_at = clock() + (PROBE_S if seen == CLEAR else REPROBE_S)
+        self._probe_at = clock() + self._next_pause_s(seen)
         self.probed.renew(seen, PROBE_VALID_S)
         self._changed()
+
+    def _next_pause_s(self, seen: Observation) -> float:
+        if seen.is_absent and seen != CLEAR:
+            self._unable_since = min(self._unable_since, clock())
+            pause_s = BACKOFF * (clock() - self._unable_since)
+            return min(max(pause_s, REPROBE_S), PROBE_S)
+        self._unable_since = inf
+        # A possible copy holds up the other nodes.
+        return PROBE_S if seen.is_absent else REPROBE_S
 
     def look(self) -> dict[str, Observation]:
         """Observe the payloads, by unit. Raises OSError."""
