@@ -9,8 +9,10 @@ import trio
 from totemd.ha.admin.settings import _new_features
 from totemd.ha.core.check_times import IoCounters, Progress, Standbys, StartHistory, detection_s
 from totemd.ha.core.documents import decode
-from totemd.ha.core.model import FOLLOWS_COMMAND, Definition
-from totemd.ha.runner import checks, monitor
+from totemd.ha.core.model import FOLLOWS_COMMAND, Definition, ManagedUnit
+from totemd.ha.runner import checks, monitor, review
+from totemd.ha.runner.systemd import UnitState
+from totemd.ha.runner.workload import SystemdWorkload
 from totemd.ha.settings import BLANK, with_values
 from totemd.releases import Release
 
@@ -151,8 +153,8 @@ class Program:
     def changed(self):
         self.changed_at.append(trio.current_time())
 
-    def health_check(self, definition):
-        scope = SimpleNamespace(members=definition.resources.units, storage=(), managed=())
+    def health_check(self, definition, managed=()):
+        scope = SimpleNamespace(members=definition.resources.units, storage=(), managed=managed)
         context = monitor.CheckContext(
             lambda: definition, lambda: scope, lambda: READY, self.history, self.changed, self.shown.append
         )
@@ -174,6 +176,7 @@ def program(monkeypatch):
     [
         ({}, False, 3),
         ({}, True, 8.5),
+        ({"check_timeout_s": 4}, True, 13),
         ({"check_failures": 2}, True, 7),
         ({"check_interval_s": 5}, True, 16.5),
         ({"units": ("a.service",)}, True, 10),
@@ -211,3 +214,32 @@ async def test_a_long_recovery_shows_its_obstacle_with_few_writes(nursery, autoj
     assert (health.is_pending, health.last_failure, len(program.changed_at)) == (True, "down", 1)
     assert len(program.shown) == 5
     assert program.shown[0][0].startswith("check command: secret")
+
+
+@pytest.mark.trio
+async def test_a_recovery_in_a_container_gets_more_time_at_the_next_attempt(nursery, autojump_clock, program):
+    program.is_healthy = False
+    nursery.start_soon(program.health_check(SERVER, [ManagedUnit("a.service", "", escapes=True)]).run)
+    await trio.sleep(122)
+    assert patience_s(program.history) >= 240
+
+
+@pytest.mark.parametrize(("ending", "expected_s"), [("inactive", 10), ("failed", 120)])
+def test_a_unit_that_was_killed_in_its_stop_gets_time_to_recover(ending, expected_s):
+    state = UnitState()
+    state.update("active", "running", False)
+    state.update(ending, "dead", False)
+    history = after_failed_check(0)
+    group = SimpleNamespace(states={"a.service": state})
+    SystemdWorkload._classify_start(SimpleNamespace(_group=group, _starts=history, _has_new_token=False, _culprits=()))
+    assert patience_s(history) == expected_s
+
+
+@pytest.mark.trio
+async def test_a_trial_runs_no_command_because_tokens_can_ask_for_one(tmp_path):
+    with trio.socket.socket() as listener:
+        await listener.bind(("127.0.0.1", 0))
+        listener.listen()
+        settings = {"follow": f"tcp://127.0.0.1:{listener.getsockname()[1]}", "check_command": f"touch {tmp_path}/ran"}
+        assert await review.try_followed_check(with_values(ADDRESS, settings)) == ("", "")
+    assert not (tmp_path / "ran").exists()

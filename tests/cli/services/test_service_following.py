@@ -74,6 +74,8 @@ def test_mistakes_are_refused(site):
     for options, words in (
         ("--follow localhost:8008/primary", "invalid check"),
         ("--follow 127.0.0.1/primary", "invalid check"),
+        ("--follow db.example/primary", "invalid check"),
+        ("--follow ' '", "invalid check"),
         ("--follow htp:/localhost/", "invalid check"),
         ("--follow http://192.0.2.10/", "asks the floating address"),
         ("--apart-from web", "apart from itself"),

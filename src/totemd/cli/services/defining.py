@@ -15,7 +15,7 @@ from totemd.ha.settings import DEFAULTS, Settings
 from totemd.ha.status import by_text
 from totemd.presentation.terminal.command_line import WrongUsage
 
-_MEANT_AS_URL: Final = re.compile(r"[\w.-]*:|\[[\da-fA-F]*:|(localhost|https?|tcp|\d[\d.]*)(/|$)")
+_MEANT_AS_URL: Final = re.compile(r"\s*([\w.-]*:|\[[\da-fA-F]*:|\w[\w.-]*/|//|(localhost|https?|tcp|\d[\d.]*)?$)")
 """How a URL begins, even a mistyped one, and no command does."""
 
 

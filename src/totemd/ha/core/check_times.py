@@ -8,7 +8,7 @@ from enum import Enum, auto
 from math import inf
 from typing import Final
 
-from totemd.ha.core.model import Definition
+from totemd.ha.core.model import Definition, Supervision
 from totemd.ha.core.placement import Placement
 from totemd.ids import NodeId
 from totemd.record import record
@@ -36,8 +36,9 @@ def attempt_timeout_s(definition: Definition, timeouts: int) -> float:
     """Return how long a check may take that follows this many timeouts in a row."""
     settings = definition.supervision
     only_confirms = timeouts >= 2 and timeouts == settings.check_failures - 1
+    is_default = settings.check_timeout_s == Supervision().check_timeout_s
     # A wrong verdict costs little where no program is stopped.
-    if only_confirms and not definition.resources.units:
+    if only_confirms and is_default and not definition.resources.units:
         return settings.check_timeout_s / 2
     return settings.check_timeout_s
 

@@ -223,7 +223,8 @@ class HealthCheck:
             with SHORTAGES.tolerated(), suppress(OSError):
                 progress.sample(waited_s, await io_counters(tuple(scope.members)))
         await trio.lowlevel.checkpoint_if_cancelled()
-        keeps_data = bool(scope.storage) or any(unit.is_stateful for unit in scope.managed)
+        # Neither the volumes of a container show here, nor its kill, nor its recovery.
+        keeps_data = bool(scope.storage) or any(unit.is_stateful or unit.escapes for unit in scope.managed)
         standbys = context.standbys()
         return context.history.expire(context.definition(), waited_s, progress, standbys, keeps_data=keeps_data)
 
