@@ -5,6 +5,7 @@ import os
 import pytest
 from unit_models import make_unit
 
+from totemd.ha.runner.inventory import _can_follow_mount
 from totemd.ha.runner.latent import references
 
 SHARED = "/etc/totemd/shared/web.conf"
@@ -42,3 +43,16 @@ def test_only_what_the_service_reads_counts(files, expected, tmp_path, monkeypat
 
 def test_a_check_command_counts():
     assert references.find_reference([], f"test -s {SHARED}", []) == "the check command"
+
+
+@pytest.mark.parametrize(
+    ("after", "before", "waits"),
+    [
+        ("basic.target", "totemd-services-shutdown.service", True),
+        ("local-fs.target", "sysinit.target", False),
+        ("basic.target", "totemd-files.service", False),
+        ("basic.target", "network.target", False),
+    ],
+)
+def test_a_unit_that_the_mount_may_need_does_not_wait_for_it(after, before, waits):
+    assert _can_follow_mount(make_unit("a.service", After=[after], Before=[before])) == waits

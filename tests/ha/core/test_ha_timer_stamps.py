@@ -28,7 +28,7 @@ def test_a_job_that_the_guard_has_skipped_is_missed(job, is_guard_open, is_first
 )
 def test_the_later_stamp_wins_unless_its_clock_is_wrong(stored_us, new_us, replaces):
     stamps = Stamps((Stamp("a", "a.timer", stored_us), Stamp("a", "b.timer", 9), Stamp("b", "a.timer", 9)))
-    assert stamps.lacks(Stamp("a", "a.timer", new_us), now_us=10) == replaces
+    assert stamps.lacks(Stamp("a", "a.timer", new_us), now_us=10, is_owner=True) == replaces
 
 
 def test_a_write_keeps_other_services_and_drops_removed_ones():

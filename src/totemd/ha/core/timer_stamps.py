@@ -31,9 +31,13 @@ class Stamps:
         own = (stamp.at_us for stamp in self.stamps if stamp.service == service and stamp.timer == timer)
         return max(own, default=0)
 
-    def lacks(self, stamp: Stamp, now_us: int) -> bool:
+    def lacks(self, stamp: Stamp, now_us: int, *, is_owner: bool) -> bool:
         """Return whether `stamp` should replace the one in the record."""
-        return credible(stamp.at_us, now_us) > credible(self.latest(stamp.service, stamp.timer), now_us)
+        recorded_us = self.latest(stamp.service, stamp.timer)
+        # A standby may have booted with an old stamp and a clock that is behind.
+        if is_owner:
+            recorded_us = credible(recorded_us, now_us)
+        return credible(stamp.at_us, now_us) > recorded_us
 
     def including(self, new: Iterable[Stamp], services: Collection[str]) -> "Stamps":
         """Return the record with these stamps, and without those of removed services."""

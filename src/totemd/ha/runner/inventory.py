@@ -29,6 +29,19 @@ AUDIT_S: Final = 5.0
 """How often to look for unit files that have changed without a `systemctl daemon-reload`, and to run `audit`."""
 RETRY_S: Final = 1.0
 NEW_UNITS_MAX: Final = 1000
+_FOUNDATIONS: Final = frozenset(
+    (
+        "network-pre.target",
+        "network.target",
+        "network-online.target",
+        "remote-fs-pre.target",
+        "totemd.service",
+        "totemd-files.service",
+        "totemd-files-guard.service",
+        MOUNT_UNIT,
+    )
+)
+"""The units that the mount of the shared files may need. Nothing that comes before them can wait for it."""
 
 
 class Subscriber(Protocol):
@@ -362,7 +375,7 @@ def _is_guarded(name: str, unit: Unit) -> bool:
 def _can_follow_mount(unit: Unit) -> bool:
     """Return whether the unit can be ordered after the mount of the shared files."""
     # An earlier unit would make a cycle. The mount's start would also wait for the slow stop of a guest or an agent.
-    return "basic.target" in unit.after and not unit.payload
+    return "basic.target" in unit.after and _FOUNDATIONS.isdisjoint(unit.before) and not unit.payload
 
 
 def _guards_for(name: str, scope: Scope, *, waits_for_mount: bool) -> Iterator[tuple[str, str]]:

@@ -95,6 +95,7 @@ class Unit:
         self.dependents = names("RequiredBy", "RequisiteOf", "BoundBy", "ConsistsOf", "PropagatesStopTo")
         self.conflicts = names("Conflicts", "ConflictedBy")
         self.after = names("After")
+        self.before = names("Before")
         self.is_early = not {"local-fs-pre.target", "remote-fs-pre.target"}.isdisjoint(names("Before"))
         """Whether the unit comes before mounts in general."""
         self.successors = names("OnSuccess")

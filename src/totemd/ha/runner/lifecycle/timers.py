@@ -22,6 +22,7 @@ from totemd.ha.host_files import ServiceFiles
 from totemd.ha.runner.scope import Scope
 from totemd.ha.runner.systemd import Systemd, UnitState
 from totemd.host.shortage.threads import in_thread
+from totemd.record import record, replace
 
 DIRECTORY: Final = Path("/var/lib/systemd/timers")
 RETRY_S: Final = 1.0
@@ -29,6 +30,9 @@ SETTLE_S: Final = 2.0
 """How long a stop waits for a stamp to reach the shared files."""
 SKEW_MAX_S: Final = 10.0
 """How long a start waits for this host's clock to reach the former owner's stamp."""
+PACE_S: Final = 10.0
+"""Each write reaches all nodes' disks, so a timer gets only one in this time, once it has used up BURST more."""
+BURST: Final = 6
 _POLL_S: Final = 0.02
 
 
@@ -52,6 +56,13 @@ def _write_stamp(timer: str, at_us: int) -> int:
     return _read_stamp(timer)
 
 
+@record
+class _Offer:
+    stamp: Stamp
+    is_owner: bool
+    due_at: float
+
+
 class SharedStamps:
     """The record in the shared files, and this host's stamps that have yet to reach it."""
 
@@ -60,7 +71,9 @@ class SharedStamps:
         self.stored = Stamps()
         self._version = 0
         self._services: Collection[str] = ()
-        self._offers: dict[str, Stamp] = {}
+        self._offers: dict[str, _Offer] = {}
+        self._next_at: dict[str, float] = {}
+        """By timer, the earliest time for the write of its next offer."""
         self._due = trio.Event()
 
     def observe(self, files: Mapping[str, tuple[int, bytes]]) -> None:
@@ -75,18 +88,30 @@ class SharedStamps:
             self._due.set()
         self._drop_needless_offers()
 
-    def offer(self, stamp: Stamp) -> None:
-        self._offers[stamp.timer] = stamp
+    def offer(self, stamp: Stamp, *, is_owner: bool) -> None:
+        if waiting := self._offers.get(stamp.timer):
+            due_at = waiting.due_at
+        else:
+            due_at = max(self._next_at.get(stamp.timer, -inf), trio.current_time() - BURST * PACE_S)
+            self._next_at[stamp.timer] = min(due_at + PACE_S, trio.current_time() + 2 * PACE_S)
+        self._offers[stamp.timer] = _Offer(stamp, is_owner, due_at)
         self._drop_needless_offers()
         self._due.set()
 
     def _drop_needless_offers(self) -> None:
-        for timer, stamp in list(self._offers.items()):
-            if stamp.service not in self._services or not self.stored.lacks(stamp, _now_us()):
+        for timer, offer in list(self._offers.items()):
+            is_news = self.stored.lacks(offer.stamp, _now_us(), is_owner=offer.is_owner)
+            if offer.stamp.service not in self._services or not is_news:
                 del self._offers[timer]
 
-    def owes(self, service: str) -> bool:
-        return any(stamp.service == service for stamp in self._offers.values())
+    async def flush(self, service: str) -> None:
+        """Write a service's offers now, and wait until they are in the record."""
+        while owed := [offer for offer in self._offers.values() if offer.stamp.service == service]:
+            for offer in owed:
+                if offer.due_at > trio.current_time():
+                    self._offers[offer.stamp.timer] = replace(offer, due_at=-inf)
+                    self._due.set()
+            await trio.sleep(_POLL_S)
 
     async def run(self) -> None:
         """Write the offers until cancelled."""
@@ -94,8 +119,8 @@ class SharedStamps:
             with trio.move_on_after(RETRY_S if self._offers else inf):
                 await self._due.wait()
             self._due = trio.Event()
-            if self._offers:
-                await self._store(self.stored.including(self._offers.values(), self._services))
+            if stamps := [offer.stamp for offer in self._offers.values() if offer.due_at <= trio.current_time()]:
+                await self._store(self.stored.including(stamps, self._services))
 
     async def _store(self, stamps: Stamps) -> None:
         ended = trio.Event()
@@ -148,8 +173,7 @@ class Timers:
             return
         with trio.move_on_after(SETTLE_S), suppress(OSError, MemoryError):
             await self._look()
-            while self._shared.owes(self._service):
-                await trio.sleep(_POLL_S)
+            await self._shared.flush(self._service)
 
     async def restore(self) -> None:
         """Give the timers that are about to start the cluster's stamps. Raises OSError."""
@@ -190,14 +214,10 @@ class Timers:
     async def _account_for(self, stamp: Stamp, unit: str) -> None:
         properties = await self._systemd.properties(unit)
         job = Job(bool(properties["Job"][0]), properties["InactiveExitTimestamp"], properties["ConditionTimestamp"])
-        trigger = judge(
-            stamp.at_us,
-            job,
-            is_guard_open=ServiceFiles(self._service).owner.exists(),
-            is_first_look=stamp.timer not in self._served,
-        )
+        is_owner = ServiceFiles(self._service).owner.exists()
+        trigger = judge(stamp.at_us, job, is_guard_open=is_owner, is_first_look=stamp.timer not in self._served)
         if trigger is Trigger.SERVED:
             self._served[stamp.timer] = stamp.at_us
-            self._shared.offer(stamp)
+            self._shared.offer(stamp, is_owner=is_owner)
         elif trigger is Trigger.MISSED:
             await self._reset(stamp.timer)
