@@ -1587,7 +1587,7 @@ MUTATIONS = (
     _ownership("a guest is taken over by time (OWN-22)", _hazards_of, "yield Hazard.GUEST", "pass", "fence-second"),
     _ownership("one of two devices confirms (OWN-29)", joint_answer, "len(set(answers)) == 1", "True", "fence-second"),
     _ownership(
-        "a reboot ends the blame (OWN-30)", kept_by_owner, " or has_rebooted", "", "costly", "a service costs one host"
+        "a reboot ends the blame (OWN-30)", kept_by_owner, " or is_host_lost", "", "costly", "a service costs one host"
     ),
     _ownership(
         "the reset precedes the blame (OWN-30)",

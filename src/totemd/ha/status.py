@@ -34,7 +34,7 @@ from totemd.ha.core.risks import risks_on
 from totemd.ha.core.signals import Signals
 from totemd.ha.core.snapshot import Snapshot
 from totemd.ha.core.states import State, parse_published
-from totemd.ha.core.suspension import why_suspended
+from totemd.ha.core.suspension import why_no_reset, why_suspended
 from totemd.ha.core.switching import why_no_switch, with_switches
 from totemd.ha.logs import decode_log, log_path
 from totemd.ha.survival import Obstacle, Replica, obstacle_without
@@ -528,7 +528,7 @@ class View:
         copies = self.why_held_back(name)
         if not (placement.definition.started or placement.strays):
             return State.STOPPED, STATES[State.STOPPED] + (copies and f", but {copies}")
-        if placement.blame and placement.definition.started:
+        if placement.blame and placement.is_suspended and placement.definition.started:
             return State.FAILED, why_suspended(name, placement.blame, self.label)
         if copies:
             return State.WAITING, f"the service cannot start while {copies}"
@@ -568,12 +568,12 @@ class View:
             found, reason = replace(found, state=state), f"{owner} cannot write the details to the shared files"
         elif state and state != found.state:
             found, reason = replace(found, state=state), f"{owner} has not reported the details yet"
+        if placement.blame and placement.has_cost_host:
+            reason = f"{reason}; {why_no_reset(name, placement.blame, self.label)}"
         if found.state == State.BLOCKED:
-            if not found.terms.watchdog_s and (fencing := self._fencing(name, found)):
+            if not (found.terms.watchdog_s or placement.has_cost_host) and (fencing := self._fencing(name, found)):
                 reason = f"{reason}; {fencing}"
-            if placement.blame and placement.blame.is_final:
-                reason = f"{reason}; it has cost a host before, so none is reset or powered off for it"
-            elif placement.blame:
+            if placement.is_suspended and not placement.has_cost_host:
                 reason = f"{reason}; after a reset or power-off it waits for `totemctl service start {name}`"
             return State.BLOCKED, (
                 f"the service did not stop on {owner}: {reason}; "

@@ -147,10 +147,21 @@ def test_a_service_says_whether_it_is_fenced(site):
     assert mode(site) == "unfenced"
 
 
-def test_a_suspended_service_says_why_and_its_advice_works(site):
+def test_a_service_that_has_cost_a_host_says_so_and_its_advice_works(site):
     site.changes(f"{ADD} --watchdog 2")
     site.hake.faults.add("hangs")
     site.ctl("service move web ling --no-wait")
+    site.wait_for("did not stop on hake")
+    site.hake.halt()
+    site.wait_for("no other host will be")
+    assert site.changes(site.services()["web"]["reason"].split("`")[-2].removeprefix("totemctl "))
+    assert "no other host" not in site.services()["web"]["reason"]
+    assert site.active() == ["ling"]
+
+
+def test_a_suspended_service_says_why_and_its_advice_works(site):
+    site.hake.faults.update(("crashes", "hangs"))
+    site.ctl(f"{ADD} --watchdog 2 --no-wait")
     site.wait_for("after a reset or power-off it waits")
     site.hake.halt()
     site.wait_for("suspended, because hake was reset")

@@ -65,7 +65,12 @@ class Host:
             ownership=Ownership(ME, write=None),
             definition=SimpleNamespace(maintenance=False, request=0),
             placement=SimpleNamespace(
-                released=False, signalled_state="", blame=None, gains_without=lambda _: True, may_fence=lambda _: True
+                released=False,
+                signalled_state="",
+                blame=None,
+                has_cost_host=False,
+                gains_without=lambda _: True,
+                may_fence=lambda _: True,
             ),
         )
         self.put(f"{OWNERS}/{name}", encode(OwnerRecord(owner, TERMS, state="running")))

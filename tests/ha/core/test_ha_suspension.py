@@ -3,12 +3,40 @@
 import pytest
 from test_ha_fencing import Site
 
+from totemd.ha.core.documents import encode
+from totemd.ha.core.model import OWNERS
 from totemd.ha.core.ownership import Blame, Terms
 from totemd.ha.core.ports import Power, Purpose
 from totemd.ha.core.states import State
+from totemd.record import replace
 
 WATCHDOG = {"terms": Terms(1, 1, 2), "devices": ()}
 EITHER = pytest.mark.parametrize("settings", [WATCHDOG, {}], ids=["watchdog", "device"])
+
+
+def never_run(count=1, **settings):
+    """Return a site whose record of the service "web" shows no completed start."""
+    site = Site(count, **settings)
+    site.owner.condition = State.FAILED
+    site.owner.is_slow = True
+    site.run(0.2, 2)
+    path = f"{OWNERS}/web"
+    site.put(path, encode(replace(site.record, ran_on=0, previous=site.snapshot.versions[path])))
+    site.run(0.1, 1)
+    return site
+
+
+def failed_over(**settings):
+    """Return a site whose service has cost node 1, which is back, and now runs on node 2."""
+    site = Site(**settings)
+    site.owner.block()
+    lose_owner(site)
+    assert site.run(20) == [2]
+    boot_owner(site)
+    site.owner = site.nodes[2]
+    site.calls = []
+    site.run()
+    return site
 
 
 def is_fed(site):
@@ -45,9 +73,9 @@ def assert_suspended_until_started(site):
 
 @EITHER
 @pytest.mark.parametrize("boots_at_once", [False, True])
-def test_the_service_stays_down_until_it_is_started(settings, boots_at_once):
-    site = Site(**settings)
-    site.owner.block()
+def test_a_service_that_has_never_run_stays_down_until_it_is_started(settings, boots_at_once):
+    site = never_run(**settings)
+    site.owner.condition = State.BLOCKED
     lose_owner(site)
     if boots_at_once:
         boot_owner(site)
@@ -57,18 +85,53 @@ def test_the_service_stays_down_until_it_is_started(settings, boots_at_once):
 
 @EITHER
 def test_the_hosts_other_services_fail_over(settings):
-    site = Site(2, **settings)
-    site.owner.block()
+    site = never_run(2, **settings)
+    site.owner.condition = State.BLOCKED
     lose_owner(site)
     assert site.run(20) == [2]
     assert site.snapshot.owners["s1"].state == State.RUNNING
+
+
+@EITHER
+@pytest.mark.parametrize(
+    "command", [{}, {"started": False}, {"request": 1, "target": 3}, {"request": 1, "restart": 1}], ids=str
+)
+def test_a_service_that_has_run_fails_over_and_costs_no_other_host_until_it_is_started(settings, command):
+    site = failed_over(**settings)
+    site.change(**command)
+    site.owner.block()
+    site.assert_nothing_happens(1000)
+    assert is_fed(site)
+    site.change(request=2, target=0, started=True)
+    lose_owner(site)
+    assert site.run(20) == [1]
+
+
+@EITHER
+def test_it_still_fails_over_from_an_owner_that_is_cut_off(settings):
+    site = failed_over(**settings)
+    site.owner.is_slow = True
+    site.owner.term = ""
+    site.owner.is_member = False
+    lose_owner(site)
+    site.run(20)
+    assert (site.record.owner.nodeid, site.record.state) == (1, State.RUNNING)
+    assert site.record.blame.is_final
+
+
+def test_a_signalled_release_does_not_forgive_a_lost_host():
+    site = failed_over(**WATCHDOG)
+    site.owner.has_store = False
+    site.owner.runner.leave()
+    assert site.run(10) == [1]
+    assert site.record.blame.is_final
 
 
 def test_the_reset_waits_for_the_record_but_not_beyond_the_deadline():
     site = Site(**WATCHDOG)
     site.owner.has_store = False
     site.owner.block()
-    site.run(10)
+    assert site.run(600) == []
     assert is_fed(site)
     site.owner.term = ""
     site.run(1.1)
@@ -76,9 +139,9 @@ def test_the_reset_waits_for_the_record_but_not_beyond_the_deadline():
 
 
 def test_the_fencer_records_the_blame_for_an_owner_without_a_store():
-    site = Site()
+    site = never_run()
     site.owner.has_store = False
-    site.owner.block()
+    site.owner.condition = State.BLOCKED
     site.run(12)
     # The device acts although the agent has failed.
     site.confirm(Power.UNKNOWN)
@@ -88,8 +151,8 @@ def test_the_fencer_records_the_blame_for_an_owner_without_a_store():
 
 @EITHER
 def test_remains_after_the_boot_cost_no_second_reset(settings):
-    site = Site(**settings)
-    site.owner.block()
+    site = never_run(**settings)
+    site.owner.condition = State.BLOCKED
     site.run(1)
     site.owner.boot()
     site.run(0.1, 1)
@@ -132,6 +195,7 @@ def test_a_host_that_was_being_lost_anyway_is_not_blamed_on_the_service(settings
     owner.term = "next"
     lose_owner(site)
     assert site.run(20) == [2]
+    assert site.record.blame == Blame()
 
 
 def test_an_earlier_partition_excuses_nothing():

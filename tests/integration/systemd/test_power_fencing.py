@@ -132,11 +132,8 @@ def test_the_old_owner_is_off_before_the_new_one_mounts():
             cluster.partition()
             cluster.wait("hake is off", lambda: not hake.running())
             assert not ling.attachment.mounted()
-        cluster.wait("the service is suspended", lambda: status(ling)["state"] == "failed", 60)
-        assert "suspended, because hake was reset or powered off" in health(ling)
-        assert not ling.attachment.mounted()
-        cluster.shell("ling", status(ling)["reason"].split("`")[-2])
         wait_for_takeover(cluster, hake, ling)
+        assert "hake was reset or powered off" in status(ling)["reason"]
         assert ling.must("cat", "/etc/first-outlet") == "off"
         assert "no fence device now" in ling.must("totemctl", "fence", "remove", "ling", "--force")
         cluster.wait("the loss of protection shows", lambda: "has a disk without fencing" in health(ling))

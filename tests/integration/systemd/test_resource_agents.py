@@ -196,9 +196,5 @@ def test_the_watchdog_ends_an_owner_whose_stop_fails(cluster):
     assert cluster.having() == ["hake"]
     with faults.powered_off(cluster, cluster.node("hake")):
         cluster.watchdogs["hake"].expired = False
-        status = ("totemctl", "service", "status", "it")
-        cluster.wait("it is suspended", lambda: "suspended, because hake" in cluster.node("ling").run(*status)[1], 90)
-        assert not cluster.node("ling").path("/run/state").exists()
-        cluster.shell("ling", "totemctl service start it")
         cluster.wait("ling takes over", cluster.node("ling").path("/run/state").exists, 90)
     cluster.rejoin("hake")

@@ -224,9 +224,13 @@ def test_a_guest_whose_definition_is_away_runs_once(cluster):
     ling = cluster.node("ling")
     watchdog = cluster.watchdogs["ling"]
     ling.must("systemctl", "stop", "totemd-files")
-    cluster.wait(
-        "the guest or its host ends", lambda: watchdog.expired or "VirtualDomain" not in cluster.active("ling"), 60
-    )
+
+    def has_ended_or_is_blocked():
+        return "VirtualDomain" not in cluster.active("ling") or "blocked" in cluster.ctl("service list", check=False)
+
+    cluster.wait("the guest ends or is blocked", has_ended_or_is_blocked, 60)
+    # Without a store, a failed stop cannot be recorded, and so causes no reset.
+    assert not watchdog.expired
     with faults.powered_off(cluster, ling):
         watchdog.expired = False
         cluster.wait_for_all("hake")

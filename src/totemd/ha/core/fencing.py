@@ -13,12 +13,12 @@ from totemd.ha.core.documents import encode
 from totemd.ha.core.fence_devices import SAYS_OFF, DeviceTests
 from totemd.ha.core.marks import NO_MARK, Mark
 from totemd.ha.core.model import OWNERS, DeviceReport
-from totemd.ha.core.ownership import AUTOMATIC, RESERVED, RETRY_S, SETTLE_S, Blame, Contender, LeaseState, OwnerRecord
+from totemd.ha.core.ownership import AUTOMATIC, RESERVED, RETRY_S, SETTLE_S, Contender, LeaseState, OwnerRecord
 from totemd.ha.core.ports import Host, Power
 from totemd.ha.core.service import TURN_S, Service, Situation
 from totemd.ha.core.snapshot import Snapshot
 from totemd.ha.core.states import State
-from totemd.ha.core.suspension import after_loss
+from totemd.ha.core.suspension import after_loss, new_blame
 from totemd.ids import NodeId
 from totemd.record import record, replace
 
@@ -304,7 +304,7 @@ class Fencer:
         if owner.instance in (self._lease.present or ()):
             state = service.placement.signalled_state or owner_record.state
             will_reset_itself = bool(owner_record.terms.watchdog_s)
-            if state == State.BLOCKED and not will_reset_itself:
+            if state == State.BLOCKED and not (will_reset_itself or service.placement.has_cost_host):
                 return Cause.BLOCKED
             return None
         if owner_record.terms.allows_takeover or owner.nodeid in self._lease.paused:
@@ -380,7 +380,7 @@ class Fencer:
         self._attempt = _Attempt(target, name, due[name], now + timeout_s)
         if due[name] is Cause.BLOCKED and owner_record.state != State.BLOCKED:
             # OWN-30: the owner could only signal its failed stop.
-            blame = Blame(target, request=self._services[name].definition.request)
+            blame = new_blame(owner_record, self._services[name].definition)
             owner_record = replace(owner_record, blame=blame)
         # The owner's first record has no token but its version, which this write changes.
         token = owner_record.token or self._services[name].ownership.version

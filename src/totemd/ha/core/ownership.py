@@ -112,9 +112,11 @@ class Blame:
     """That host; 0 if there is nothing to blame the service for."""
     cause: str = ""
     request: int = 0
-    """The number of the administrator's last request before it. Any other resumes the service."""
+    """The number of the administrator's last request before it."""
     is_final: bool = False
     """Whether the host has been lost since."""
+    suspends: bool = True
+    """False if the service has run before, so that the fault may be the host's. It then fails over."""
 
 
 @record

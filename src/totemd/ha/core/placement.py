@@ -115,8 +115,11 @@ class Placement:
         """The node that has the service and a runner; 0 if none. A restarted runner keeps its node's services."""
         is_free = owner is None or (found is not None and found.terms.mode == AUTOMATIC)
         self.blame = standing_blame(found, definition, self.ended)
-        """The failed stop that keeps all nodes from claiming the service (OWN-30)."""
-        self.needs_node = definition.started and is_free and not (self.host or definition.maintenance or self.blame)
+        """The failed stop that has cost a host, or is about to (OWN-30)."""
+        self.has_cost_host = self.blame is not None and self.blame.is_final
+        self.is_suspended = self.blame is not None and self.blame.suspends
+        is_held_back = definition.maintenance or self.is_suspended
+        self.needs_node = definition.started and is_free and not (self.host or is_held_back)
         is_homeless = found is not None and owner is None and not requested and found.owner.nodeid != found.ran_on
         self.origin = found.ran_on if found and is_homeless else 0
         """The node from which the service had come to one that could not start it; 0 if none."""
@@ -169,8 +172,8 @@ class Placement:
 
     def may_fence(self, owner: NodeId) -> bool:
         """Return whether the owner has a device, and may be powered off for the sake of this service."""
-        has_cost_host = self.blame is not None and self.blame.is_final
-        return owner in self.definition.fenceable_among(self.fenceable) and not (has_cost_host or self._may_return)
+        is_in_vain = self.has_cost_host and self.is_suspended
+        return owner in self.definition.fenceable_among(self.fenceable) and not (is_in_vain or self._may_return)
 
     def gains_without(self, owner: NodeId) -> bool:
         """Return whether another node could run the service if the owner were fenced."""

@@ -40,7 +40,7 @@ from totemd.ha.core.ports import Host, Purpose, Stop, Workload
 from totemd.ha.core.risks import Risks, is_lifted_by_fencing, risks_on
 from totemd.ha.core.signals import SIGNAL_AFTER_S, Signal
 from totemd.ha.core.states import FOREIGN, IDLE, INACTIVE, PUBLISHED, SUPERVISED, TRANSITIONS, State, parse_published
-from totemd.ha.core.suspension import after_loss, kept_by_owner, standing_blame, why_suspended
+from totemd.ha.core.suspension import after_loss, kept_by_owner, new_blame, standing_blame, why_suspended
 from totemd.ha.core.timer import Stopwatch, Timer
 from totemd.ids import NodeId
 from totemd.record import record, replace
@@ -380,7 +380,7 @@ class Service:
         """Return whether to let the watchdog reset this host, because the service should have stopped but has not."""
         # OWN-30: the reset for a failed stop waits until the cluster will remember it. The deadline never waits.
         blame = self._standing_blame()
-        is_accounted_for = not blame.is_final if blame else self._is_stop_forced
+        is_accounted_for = self._is_stop_forced or (blame is not None and not blame.is_final)
         has_failed = self.workload.condition is State.BLOCKED and is_accounted_for
         overdue = now >= self.ownership.stop_at or has_failed
         return bool(self.ownership.watchdog_s) and overdue and not self.stopped
@@ -393,15 +393,21 @@ class Service:
     def _own_blame(self) -> Blame:
         """Return the blame for a record that this process writes as the owner."""
         stored = self.ownership.record
-        has_rebooted = stored is not None and stored.boot_id != self._boot_id
-        kept = kept_by_owner(self._standing_blame(), self.state, has_rebooted=has_rebooted)
+        if stored is None:
+            return Blame()
+        is_host_lost = stored.boot_id != self._boot_id or stored.owner.nodeid != self._me.nodeid
+        kept = kept_by_owner(self._standing_blame(), self.state, is_host_lost=is_host_lost)
         may_cost_host = self.ownership.watchdog_s or self.placement.may_fence(self._me.nodeid)
         is_to_blame = self._is_blocked() and may_cost_host and not self._is_stop_forced
         if is_to_blame and not kept.nodeid:
-            return Blame(self._me.nodeid, self.workload.detail[:REASON_LENGTH_MAX], self.definition.request)
+            return new_blame(stored, self.definition, self.workload.detail[:REASON_LENGTH_MAX])
         return kept
 
-    def _suspension(self, blame: Blame) -> Stop:
+    def _suspension(self) -> Stop | None:
+        """Return why this node must not start the service, if it is suspended or will be once its owner is lost."""
+        blame = self._own_blame()
+        if not (blame.is_final and blame.suspends):
+            return None
         return Stop(Purpose.ADMINISTRATOR, why_suspended(self.name, blame, self._host.label))
 
     def _track_forced_stop(self, situation: Situation, *, is_overdue: bool) -> None:
@@ -570,7 +576,7 @@ class Service:
         assert self._own_record.owner == self._me
         assert self._timer.now < self.ownership.stop_at
         assert not self._is_outdated()
-        assert not self._own_blame().is_final, "OWN-30: the service is suspended"
+        assert not self._suspension(), "OWN-30: the service is suspended"
         self._restarted = self.definition.restart
         self._is_reserved = False
         self._is_excused = False
@@ -610,8 +616,8 @@ class Service:
         """Return a stop after which this node gives the service up."""
         if self.removed or not self.definition.started:
             return _STOPPED_BY_ADMINISTRATOR
-        if (blame := self._own_blame()).is_final:
-            return self._suspension(blame)
+        if suspension := self._suspension():
+            return suspension
         refuses_move = self._incidents.refuses_move and not self._incidents.problem
         is_pinned = self._is_pinned()
         if self._is_other_node(self.placement.target) and not (refuses_move or is_pinned):
@@ -815,12 +821,12 @@ class Service:
         if not self._in_maintenance(situation):
             self._stop_copy(now)
             assert self.state not in SUPERVISED | FOREIGN, "only the owner may leave the service running"
-        blame = self._standing_blame()
-        if self._held_record and (blame or not self.definition.started):
+        suspension = self._suspension()
+        if self._held_record and (suspension or not self.definition.started):
             # No node will claim a stopped or suspended service, so the end of a lost owner is recorded here.
             self._claimable.reset()
             if self.state in INACTIVE and self.ownership.may_claim(now):
-                self._release(self._suspension(blame) if blame else _STOPPED_BY_ADMINISTRATOR, now)
+                self._release(suspension or _STOPPED_BY_ADMINISTRATOR, now)
         elif self._has_turn(situation, now):
             self._claim(situation, now)
 
@@ -844,7 +850,7 @@ class Service:
     def _could_claim(self, situation: Situation, now: float) -> bool:
         """Return whether this node would claim the service if it were first in order."""
         placement = self.placement
-        is_wanted = self.definition.started and not self.removed and not self._standing_blame()
+        is_wanted = self.definition.started and not self.removed and not self._suspension()
         is_held_back = self._in_maintenance(situation) or situation.starts_nothing or placement.awaited
         has_problem = self._problem() or self._followed.problem
         is_able = self.state in INACTIVE and not has_problem and self._me.nodeid in placement.candidates

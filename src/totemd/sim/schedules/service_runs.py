@@ -154,10 +154,6 @@ class ServiceRun:
         self._add("unit_jam", owner, within_s)
         if (how := random.choice(ways)) == "drain":
             self._add("service_policy", 0, 0, owner)
-            # OWN-30: the failed stops have suspended the services.
-            for number in range(2):
-                self._add("service_start", 0, number, 0, after_s=within_s)
-            within_s += 2 * HANDOVER_S
         else:
             self._fault(how, owner, within_s + 0.1)
         self._add("service_leaves", owner, within_s)

@@ -4,7 +4,7 @@
 - Each new owner of a service has a higher fencing token than the previous owner.
 - A service is not stopped because of a fault on another host.
 - A node is not fenced after it has released its services.
-- A service whose stops fail costs one host, and then stays down.
+- A service whose stops fail costs at most one host.
 - Hosts that shut down leave each other the time to stop their services.
 """
 
