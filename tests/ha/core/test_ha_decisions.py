@@ -445,6 +445,19 @@ def test_a_stop_after_the_earliest_takeover_is_reported_once_the_daemon_is_back(
     assert [one.text for one in cluster.placement.fitness[1].warnings] == told
 
 
+def test_a_late_stop_is_not_reported_to_a_daemon_that_hangs(monkeypatch):
+    cluster = RunnerWorld()
+    assert cluster.run() == [1]
+    owner = cluster.nodes[1]
+    owner.overdue_s = 20
+    with monkeypatch.context() as hanging:
+        hanging.setattr(owner.runner, "polled", lambda *reply: None)
+        cluster.run(4 * Terms().takeover_s, 40)
+    assert [event for event, _ in owner.notes] == ["started", "stopped"]
+    cluster.run()
+    assert sum("on two nodes" in text for _, text in owner.notes) == 1
+
+
 @pytest.mark.parametrize("after_reboot", [False, True])
 def test_a_copy_on_a_standby_is_stopped_and_reported_for_a_while_except_after_add(after_reboot):
     cluster = RunnerWorld(revision=1)

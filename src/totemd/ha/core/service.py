@@ -149,6 +149,8 @@ class Service:
         """Why this owner has given up waiting for a start. It holds until the tenure ends."""
         self._overdue_s = 0.0
         """By how much a stop has missed its deadline, until that is reported."""
+        self._has_reply_since_stop = False
+        """Whether the daemon has replied since the last stop. The last reply of one that hangs still says "quorate"."""
         self._is_reserved = False
         """Whether what is active here was to be adopted, and has not been put under a deadline (OWN-11)."""
         self._is_excused = False
@@ -218,7 +220,9 @@ class Service:
         ownership = self.ownership
         was_overdue = now >= ownership.stop_at
         has_news = ownership.polled(lease, sent_at, now)
-        if has_news or was_overdue:
+        self._has_reply_since_stop = True
+        can_report_late_stop = self._overdue_s and lease.quorate
+        if has_news or was_overdue or can_report_late_stop:
             self.wake()
         elif ownership.has_deadline:
             self._pass_deadline()
@@ -454,12 +458,13 @@ class Service:
         is_kept_here = stored and stored.owner.nodeid == self._me.nodeid and not stored.terms.allows_takeover
         if not is_kept_here:
             self._overdue_s = max(self._overdue_s, self.workload.overdue_s)
+        self._has_reply_since_stop = False
         self._is_reserved = False
         self._inherited_state = State.STARTING
 
     def _report_late_stop(self, now: float) -> None:
         """Say for how long another node may have run the service too. The history needs a daemon, hence the delay."""
-        if not self._overdue_s:
+        if not (self._overdue_s and self._has_reply_since_stop):
             return
         terms = self.definition.terms
         overlap_s = terms.grace_s + terms.stop_s + self._overdue_s - terms.takeover_s
