@@ -74,6 +74,7 @@ def check_slow_start(cluster):
 def check_probe_without_answer(cluster):
     for name in NAMES:
         cluster.shell(name, "install -D /dev/stdin /usr/lib/ocf/resource.d/lab/Faulty", FAULTY)
+    cluster.ctl("files mkdir /agents", check=True)
     cluster.shell("hake", "totemctl files put /agents/it.ocf", "lab:Faulty\nstate=/run/state")
     cluster.ctl("service add it --unit ha-ocf@it.service --prefer hake --grace 20 --force", check=True)
     cluster.wait_for_ready("it", "ling", "tope")
