@@ -152,7 +152,7 @@ def test_a_persistent_timer_runs_each_job_once(cluster):
     cluster.node("tope").write("/run/systemd/system/totemd-services.service.d/slow.conf", "[Service]\nRestartSec=8\n")
     cluster.shell("tope", "systemctl daemon-reload; systemctl kill --kill-who=main -s KILL totemd-services")
     cluster.wait("the job is made up", lambda: sum(reports(cluster)) == 3, 20)
-    cluster.wait_for_runner("tope")
+    cluster.node("tope").wait_active("totemd-services")
     counts = reports(cluster)
     cluster.shell("hake", "totemctl service set report --prefer hake,ling && totemctl service move report hake")
     expect("hake", counts)
