@@ -130,7 +130,8 @@ def test_a_persistent_timer_runs_each_job_once(cluster):
         time.sleep(1)
         assert reports(cluster) == counts
 
-    moments = [time.time() - 3600]
+    # A reload does not rearm a timer whose last moment has passed.
+    moments = [time.time() - 3600, time.time() + 3600]
     schedule(cluster, *moments)
     for name in ("hake", "ling"):
         cluster.shell(name, f"mkdir -p /var/lib/systemd/timers; touch -d yesterday {STAMP}")
