@@ -25,7 +25,7 @@ EXAMPLES: Final = """\
 examples:
   # Show which of the cluster's services run on this node
   systemctl status totemd-services
-  # On a host that was removed from its cluster, allow the services' units to start again
+  # On a host that is no longer in its cluster, let the units start again
   totemd-services cleanup
 
 systemd starts totemd-services as soon as a service is defined. Manage services with `totemctl service`.
