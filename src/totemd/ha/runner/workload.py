@@ -483,8 +483,10 @@ class SystemdWorkload:
     async def _name_slow_unit(self) -> None:
         while self.condition is State.STARTING:
             if starting := Findings(self._group.scope, self._group.states).starting:
-                self.detail = self._mount_need.explain(f"{starting[0]} is starting")
-                self._host.changed(self._name)
+                detail = self._mount_need.explain(f"{starting[0]} is starting")
+                if detail != self.detail:
+                    self.detail = detail
+                    self._host.changed(self._name)
             await trio.sleep(RECHECK_S)
 
     async def _wait_for_mount(self) -> None:

@@ -6,6 +6,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from typing import Final
 
+from totemd.files import MOUNTPOINT
 from totemd.ha.core.model import FROZEN_UNIT, MISSING, Caveat
 from totemd.ha.core.templates import Payload
 from totemd.ha.mounts.table import mount_point
@@ -16,7 +17,7 @@ from totemd.ha.runner.scope import Role, Scope
 from totemd.ha.runner.units import INSTALLED, Unit
 from totemd.host.processes import is_frozen
 
-_VOLATILE: Final = ("/run/", "/tmp/", "/dev/", "/sys/", "/proc/", "/etc/totemd/shared/")
+_VOLATILE: Final = ("/run/", "/tmp/", "/dev/", "/sys/", "/proc/", f"{MOUNTPOINT}/")
 """What is below these may appear with the service."""
 _PACKAGED: Final = ("/usr/bin/", "/usr/sbin/", "/usr/lib/", "/bin/", "/sbin/")
 
