@@ -16,6 +16,7 @@ from totemd.ha.runner import review
 
 METADATA = """<resource-agent><parameters>
 <parameter name="config"/><parameter name="password"/><parameter name="ip"/><parameter name="cidr_netmask"/>
+<parameter name="directory"/>
 </parameters><actions><action name="validate-all"/></actions></resource-agent>"""
 SHARED_CONFIG = "config=/etc/totemd/shared/vm.xml"
 DISK = Precursors(units=("srv.mount",), disks=("srv.mount",))
@@ -26,6 +27,7 @@ class Agent:
     """Without its files, it calls the resource stopped, as VirtualDomain does."""
 
     def __init__(self):
+        self.kind = "nginx"
         self.lines = ""
         self.is_active = False
         self.has_files = True
@@ -40,10 +42,10 @@ class Agent:
 
     def definition(self, path, **_):
         others = {
-            "/agents/disk.ocf": "heartbeat:Filesystem",
+            "/agents/disk.ocf": "heartbeat:Filesystem\ndirectory=/srv/",
             "/agents/vip.ocf": "heartbeat:IPaddr2\nip=192.0.2.11\ncidr_netmask=24",
         }
-        return others.get(path, f"heartbeat:A\npassword=hush\nmonitor-interval=1ms\n{self.lines}")
+        return others.get(path, f"heartbeat:{self.kind}\npassword=hush\nmonitor-interval=1ms\n{self.lines}")
 
     def run(self, words, _timeout_s, environment):
         action = words[1]
@@ -72,7 +74,7 @@ class Agent:
 def agent(tmp_path, monkeypatch):
     agent = Agent()
     (tmp_path / "resource.d/heartbeat").mkdir(parents=True)
-    for name in ("A", "Filesystem", "IPaddr2"):
+    for name in ("nginx", "VirtualDomain", "Filesystem", "IPaddr2"):
         (tmp_path / "resource.d/heartbeat" / name).touch()
     monkeypatch.setenv("TOTEMD_SERVICE", "web")
     monkeypatch.setattr(resource, "OCF_ROOT", tmp_path)
@@ -134,6 +136,10 @@ def test_a_standby_reports_both_answers(agent, probe, validation, activity, abil
     [
         (Precursors(), "no file /srv/db", False),
         (DISK, "no file /srv/db", True),
+        (DISK, "no file /srv2/db", False),
+        (Precursors(units=("-.mount",)), "no file /etc/typo", False),
+        (Precursors(units=("srv-a\\x2db.mount",)), "no directory /srv/a-b.", True),
+        (Precursors(("ha-lvm@a.service",), ("ha-lvm@a.service",)), "no device [/dev/a/b]", True),
         (DISK, "Setup problem: couldn't find command: /srv/bin/pg_ctl", True),
         (DISK, "Setup problem: couldn't find command: /usr/bin/pg_ctl", False),
         (DISK, "no device eth1 for 198.51.100.0/24", False),
@@ -144,8 +150,8 @@ def test_a_standby_reports_both_answers(agent, probe, validation, activity, abil
         (Precursors(units=("ha-ocf@disk.service",)), "no file /srv/db", True),
         (Precursors(units=("ha-ocf@vip.service",)), "no gateway 192.0.2.1", True),
         (Precursors(units=("ha-ocf@disk.service", "ha-ocf@vip.service")), "no device eth1", False),
-        (Precursors(units=("bridge.service",)), "no device br0", True),
-        (Precursors(has_services=True), "no database", True),
+        (Precursors(units=("bridge.service",)), "no device br0", False),
+        (Precursors(has_services=True), "no database", False),
         (Precursors(has_services=True), "virsh: required binary not installed", False),
     ],
 )
@@ -169,7 +175,7 @@ def test_a_failing_probe_leads_to_one_stop_and_no_fencing(agent):
     for _ in range(2):
         agent.statuses = {"probe": 1, "stop": 1}
         observe()
-        assert ocf.look("a").is_present
+        assert ocf.look("a").activity is Activity.UNKNOWN
         assert is_stop_believed()
         assert observe().activity is Activity.UNKNOWN
         assert ocf.look("a") == CLEAR
@@ -324,10 +330,55 @@ def test_a_monitor_waits_for_the_shared_files_unless_its_daemon_ends(agent, monk
     assert agent.calls.count("monitor") == monitors
 
 
-@pytest.mark.parametrize(("probe", "activity"), [(1, Activity.ABSENT), (-9, Activity.UNKNOWN)])
-def test_a_rejection_explains_a_failing_probe_but_not_a_hung_one(agent, probe, activity):
-    agent.statuses = {"probe": probe, "validate-all": 5}
-    assert observe().activity is activity
+@pytest.mark.parametrize("has_services", [False, True])
+@pytest.mark.parametrize("validation", [0, 5, -9])
+@pytest.mark.parametrize("stop", [0, 1])
+@pytest.mark.parametrize("probe", [1, -9])
+def test_only_a_stop_rules_out_a_copy_whose_probe_fails(agent, has_services, validation, stop, probe):
+    precursors = Precursors(has_services=has_services)
+    agent.statuses = {"probe": probe, "validate-all": validation, "stop": stop}
+    assert ocf.observe("a", True, precursors).suggests_copy
+    assert is_stop_believed()
+    seen = ocf.observe("a", True, precursors)
+    is_credible = validation == 0 or (validation == 5 and has_services)
+    assert seen.is_absent == (probe == 1 and stop == 0 and is_credible)
+    assert seen != CLEAR
+    assert ocf.look("a") == CLEAR
+
+
+def test_a_blind_stop_is_repeated_once_the_agent_can_see(agent):
+    for validation in (5, 0):
+        agent.statuses = {"probe": 1, "validate-all": validation}
+        assert observe().suggests_copy
+        ocf.stop("a")
+    assert observe().is_absent
+
+
+@pytest.mark.parametrize("precursors", [DISK, Precursors(has_services=True)])
+def test_a_complaint_that_may_pass_leaves_a_last_resort(agent, precursors):
+    agent.statuses = {"probe": 5}
+    agent.reason = "no file /etc/link"
+    seen = ocf.observe("a", True, precursors)
+    assert seen.ability is Ability.UNKNOWN
+    assert not seen.veto
+
+
+@pytest.mark.parametrize("start", [0, 1, 6])
+@pytest.mark.parametrize("probe", [1, 6])
+@pytest.mark.parametrize("validation", [0, 5])
+def test_a_mistake_that_start_stop_and_probe_all_name_needs_no_fencing(agent, start, probe, validation):
+    agent.statuses = {"start": start, "monitor": 6, "stop": 6}
+    with pytest.raises(OperatorError):
+        ocf.run("a", set)
+    agent.statuses |= {"probe": probe, "validate-all": validation}
+    assert is_stop_believed() == ((start, probe, validation) == (6, 6, 0))
+
+
+def test_a_helper_process_does_not_verify_a_blind_stop(agent, monkeypatch):
+    agent.kind = "VirtualDomain"
+    monkeypatch.setattr(ocf, "notify_service_manager", lambda *_: setattr(agent, "has_files", False))
+    with pytest.raises(OperatorError, match="cannot be verified"):
+        ocf.run("a", lambda: {7})
 
 
 @pytest.mark.parametrize(("probe", "is_refused"), [(7, False), (5, True)])

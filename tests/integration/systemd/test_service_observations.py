@@ -46,8 +46,10 @@ def test_the_cluster_goes_by_what_its_hosts_show():
         cluster.create_cluster(NAMES, failure_timeout_s=5)
         check_missing_program(cluster)
         check_slow_start(cluster)
-        check_probe_without_answer(cluster)
+        check_failing_probe(cluster)
+        check_failing_probe_and_stop(cluster)
         check_copy(cluster)
+        check_mistake(cluster)
 
 
 def check_missing_program(cluster):
@@ -71,15 +73,37 @@ def check_slow_start(cluster):
     cluster.ctl("service remove app", check=True)
 
 
-def check_probe_without_answer(cluster):
+def break_probe(cluster):
+    cluster.node("ling").write("/run/before-monitor", 'echo "ocf-exit-reason:no reply at $(date +%T)" >&2; exit 1')
+    cluster.shell("ling", "rm /run/actions; systemctl restart totemd-services")
+    cluster.wait("ling tries a stop", lambda: "stop" in cluster.shell("ling", "cat /run/actions", check=False))
+
+
+def check_failing_probe(cluster):
+    def activity_on_ling():
+        return cluster.service("it")["nodes"][1]["observation"]["activity"]
+
     for name in NAMES:
         cluster.shell(name, "install -D /dev/stdin /usr/lib/ocf/resource.d/lab/Faulty", FAULTY)
     cluster.ctl("files mkdir /agents", check=True)
     cluster.shell("hake", "totemctl files put /agents/it.ocf", "lab:Faulty\nstate=/run/state")
     cluster.ctl("service add it --unit ha-ocf@it.service --prefer hake --grace 20 --force", check=True)
     cluster.wait_for_ready("it", "ling", "tope")
-    cluster.node("ling").write("/run/before-monitor", 'echo "ocf-exit-reason:no reply at $(date +%T)" >&2; exit 1')
-    cluster.shell("ling", "systemctl restart totemd-services")
+    break_probe(cluster)
+    cluster.wait("ling rules a copy out", lambda: activity_on_ling() == "absent")
+    cluster.wait_for_ready("it", "tope")
+    assert "no reply" in cluster.ctl("service status it")
+    assert "was active on" not in cluster.ctl("health")
+    for name in ("tope", "hake"):
+        cluster.ctl(f"service move it {name}", check=True)
+        assert cluster.having_resource() == [name]
+    cluster.shell("ling", "rm /run/before-monitor")
+    cluster.wait_for_ready("it", "ling", "tope")
+
+
+def check_failing_probe_and_stop(cluster):
+    cluster.node("ling").write("/run/before-stop", "exit 1")
+    break_probe(cluster)
     cluster.wait("ling cannot tell", lambda: "no reply" in cluster.service("it")["nodes"][1]["problem"])
     assert "cannot move while it may be active on ling" in cluster.ctl("service move it tope")
     assert "name the warnings" in cluster.ctl("service acknowledge it")
@@ -99,9 +123,20 @@ def check_probe_without_answer(cluster):
 
 
 def check_copy(cluster):
-    cluster.shell("ling", "touch /run/state; rm /run/before-monitor")
+    assert "was active on" not in cluster.ctl("health")
+    cluster.shell("ling", "touch /run/state; rm /run/before-stop /run/before-monitor")
     cluster.wait_for_ready("it", "ling", "tope")
     assert cluster.having_resource() == ["hake"]
     assert re.search("CRITICAL +services .*was active on .*ling", cluster.ctl("health"))
     cluster.ctl("service start it", check=True)
     cluster.wait("it is cleared", lambda: "was active on" not in cluster.ctl("health"))
+
+
+def check_mistake(cluster):
+    """A service whose agent fails every action on every node can be removed."""
+    cluster.ctl("service stop it", check=True)
+    for name in NAMES:
+        cluster.shell(name, "for a in start stop monitor validate-all; do echo exit 1 >/run/before-$a; done")
+    cluster.ctl("service start it --no-wait")
+    cluster.wait_for_reason("it", "may be active")
+    cluster.ctl("service remove it", check=True)

@@ -5,7 +5,7 @@ because the definition may have changed by then, and the store may be down. Rele
 facts have files of their own:
 
 .NAME.phase      see `Phase`
-.NAME.debris     exists if the probe still failed after the last successful stop
+.NAME.debris     exists if the probe still failed after the last successful stop; empty unless the agent was blind
 .NAME.failure    why the unit has failed
 .NAME.unstopped  why the last stop was not believed
 """
@@ -26,7 +26,7 @@ from totemd.files import MOUNTPOINT
 from totemd.files.mount.mountpoint import is_mounted
 from totemd.ha import definitions
 from totemd.ha.agents.resource import TIME_MAX_S, VALIDATE, Resource, check_name, read
-from totemd.ha.agents.verdicts import Outstanding, Phase, Probed, Sight, StopAttempt
+from totemd.ha.agents.verdicts import REFUSALS, Outstanding, Phase, Probed, Sight, StopAttempt, forecast
 from totemd.ha.core.observation import (
     CLEAR,
     Ability,
@@ -36,7 +36,7 @@ from totemd.ha.core.observation import (
     unable,
     unlikely,
 )
-from totemd.ha.core.templates import Precursors, instance_of
+from totemd.ha.core.templates import Precursors, instance_of, unescape
 from totemd.ha.host_files import ServiceFiles, update
 from totemd.host.service_manager import notify_service_manager
 
@@ -48,6 +48,10 @@ SETTLE_S: Final = 3.0
 
 _RETRY_S: Final = 0.2
 _ADDRESS_AGENTS: Final = ("heartbeat:IPaddr", "heartbeat:IPaddr2")
+_DAEMON_AGENTS: Final = tuple(
+    f"heartbeat:{name}" for name in ("anything", "apache", "mysql", "nginx", "pgsql", "rsyncd")
+)
+"""Their resource ends with their daemon. A process of another agent may be a mere helper, and no meta-data tells."""
 
 
 # The record in /run
@@ -147,19 +151,26 @@ def _sight(resource: Resource, limit_s: float = TIME_MAX_S) -> tuple[Sight, str]
 
 
 def _outstanding(precursors: Precursors) -> Outstanding:
-    files = False
+    directories = []
     anything = precursors.has_services
     subnets = list(precursors.addresses)
     for unit in precursors.units:
         earlier = _resource_of(unit)
-        if unit in precursors.disks or (earlier and earlier.agent == "heartbeat:Filesystem"):
-            files = True
+        if unit.endswith(".mount"):
+            directory = unescape(unit.removesuffix(".mount").replace("-", "/"))
+            # Units also depend on the host's own mounts.
+            if not os.path.ismount(f"/{directory}"):
+                directories.append(f"/{directory}")
+        elif unit in precursors.disks:
+            directories.append("/dev")
+        elif earlier and earlier.agent == "heartbeat:Filesystem":
+            directories.append(earlier.values.get("directory", ""))
         elif earlier and earlier.agent in _ADDRESS_AGENTS:
             subnet = f"{earlier.values.get('ip')}/{earlier.values.get('cidr_netmask', '')}"
             subnets.append(subnet.removesuffix("/"))
         else:
             anything = True
-    return Outstanding(files, tuple(subnets), anything)
+    return Outstanding(tuple(directories), tuple(subnets), anything)
 
 
 def _resource_of(unit: str) -> Resource | None:
@@ -176,7 +187,10 @@ def _resource_of(unit: str) -> Resource | None:
 
 def look(name: str) -> Observation:
     """See `Driver.look`."""
-    return present(remains(name))
+    evidence = remains(name)
+    if evidence and _phase(name) is Phase.SUSPECTED:
+        return maybe_present(f"{name} may be active, because its probe fails")
+    return present(evidence)
 
 
 def observe(name: str, adopts: bool, precursors: Precursors) -> Observation:
@@ -209,29 +223,31 @@ def _probe(resource: Resource, adopts: bool, precursors: Precursors) -> Observat
     if probed is Probed.STOPPED:
         _forget(name)
     failure = resource.describe_failure("probe", outcome)
+    doubt = maybe_present(f"{name} may be active, because {failure}")
+    is_suspected = _phase(name) is Phase.SUSPECTED
+    if probed is Probed.SILENT or (probed is Probed.FAILED and is_suspected):
+        return doubt
     sight, obstacle = _sight(resource)
     if sight.lacks_mount:
         return unable(obstacle)
     if probed is Probed.STOPPED and not sight.is_blind:
         return CLEAR
-    # Before the service exists, the failing resource may be the one that is in use.
-    is_explained = adopts and sight.validation > 0
-    is_in_doubt = probed is Probed.SILENT or (probed is Probed.FAILED and not is_explained)
-    complaint = obstacle or failure
-    is_late = probed is Probed.SILENT or sight.validation < 0
-    if not is_late and _outstanding(precursors).may_explain(complaint, " ".join(resource.values.values())):
-        return CLEAR
-    if probed is Probed.UNUSABLE:
-        return unable(complaint)
-    if not is_in_doubt:
-        # Some agents reject parameters that work.
-        return unlikely(complaint, Ability.UNKNOWN if sight.validation < 0 else Ability.UNABLE)
+    outstanding = _outstanding(precursors)
+    parameters = " ".join(resource.values.values())
+    if probed is not Probed.FAILED:
+        return forecast(probed, sight, obstacle or failure, outstanding, parameters)
     if _is_debris(name, probed):
-        return unlikely(failure, Ability.UNKNOWN)
-    if adopts and probed is Probed.FAILED and _phase(name) is not Phase.SUSPECTED:
-        # One stop clears what a crash has left, such as a pid file.
+        was_blind = bool(_note(name, "debris").read_text())
+        # A copy would also need what only the service's earlier parts bring.
+        awaits_precursor = sight.validation > 0 and outstanding.may_explain(obstacle, parameters)
+        if not was_blind or awaits_precursor:
+            return unlikely(failure, Ability.UNKNOWN)
+        if sight.is_blind:
+            return doubt
+    if adopts:
+        # One stop ends a hung copy, or clears what a crash has left, such as a pid file.
         _record(resource, Phase.SUSPECTED)
-    return maybe_present(f"{name} may be active, because {failure}")
+    return doubt
 
 
 # Commands
@@ -254,7 +270,7 @@ def run(name: str, daemons: Callable[[], set[int]]) -> None:
             _record(resource, phase)
             _note(name, "service").write_text(os.environ["TOTEMD_SERVICE"])
             if phase is not Phase.RUNNING:
-                resource.conclude("start", resource.call("start"))
+                _start(resource, phase)
             if phase is Phase.REJECTED:
                 _record(resource, Phase.STARTING)
             if phase is not Phase.STARTING and _rejects_what_works(resource):
@@ -262,6 +278,13 @@ def run(name: str, daemons: Callable[[], set[int]]) -> None:
             _monitor(resource, signals, daemons)
             _wait_for_mount(resource)
         _stop(name)
+
+
+def _start(resource: Resource, phase: Phase) -> None:
+    outcome = resource.call("start")
+    if phase is Phase.STARTING and outcome.status in REFUSALS:
+        _record(resource, Phase.REFUSED)
+    resource.conclude("start", outcome)
 
 
 def _rejects_what_works(resource: Resource) -> bool:
@@ -318,7 +341,7 @@ def _monitor(resource: Resource, signals: SimpleQueue[int], daemons: Callable[[]
             outcome = resource.call("monitor", interval_s)
             if Probed.of(outcome.status) is Probed.WORKING:
                 has_worked = True
-                has_daemon = not processes.isdisjoint(daemons())
+                has_daemon = resource.agent in _DAEMON_AGENTS and not processes.isdisjoint(daemons())
                 update(_note(resource.name, "phase"), Phase.CONTAINED if has_daemon else Phase.RUNNING)
                 notify_service_manager("READY=1", f"STATUS={'degraded' if outcome.status else 'running'}")
             else:
@@ -366,7 +389,7 @@ def _stop(name: str) -> None:
     (RUN / name).unlink(missing_ok=True)
     _forget(name)
     if attempt.leaves_debris:
-        _note(name, "debris").touch()
+        _note(name, "debris").write_text("blind" if attempt.sight_after.is_blind else "")
     elif phase is Phase.SUSPECTED and attempt.probed_after is not Probed.STOPPED:
         # A suspicion that outlasts its stop must not lead to the next.
         update(_note(name, "phase"), phase)

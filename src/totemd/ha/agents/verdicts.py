@@ -7,11 +7,15 @@ it commonly answers a stop with "done" and a probe with "not running", whatever 
 import re
 from enum import Enum, StrEnum, auto
 from ipaddress import ip_address, ip_network
+from pathlib import PurePosixPath
 from typing import Final
 
+from totemd.ha.core.observation import CLEAR, Ability, Observation, unable, unlikely
 from totemd.record import record
 
 UNIMPLEMENTED: Final = 3
+REFUSALS: Final = (2, UNIMPLEMENTED, 4, 5, 6)
+"""The statuses with which an agent objects to its parameters or its host."""
 MEANINGS: Final = {
     2: "invalid parameter",
     UNIMPLEMENTED: "not implemented",
@@ -26,6 +30,7 @@ MEANINGS: Final = {
 
 _MISSING_PROGRAM: Final = re.compile(r"find command: (?:/usr/|/s?bin/|[^/])|: required binary not installed")
 """How the agents' shell library reports a program that a package installs."""
+_PATH: Final = re.compile(r"(?<![\w:])/\w(?:[\w./@+-]*\w)?")
 
 
 class Probed(Enum):
@@ -48,7 +53,7 @@ class Probed(Enum):
             return cls.PROMOTED
         if status == 7:
             return cls.STOPPED
-        if status in (2, 3, 4, 5, 6):
+        if status in REFUSALS:
             return cls.UNUSABLE
         return cls.SILENT if status < 0 else cls.FAILED
 
@@ -66,9 +71,11 @@ class Phase(StrEnum):
     """Its start is tried although validate-all has failed, and has not succeeded."""
     STARTING = "starting"
     """Its start has begun, and no monitor has seen it yet."""
+    REFUSED = "refused"
+    """Its start has ended with one of the REFUSALS."""
     RUNNING = "running"
     CONTAINED = "contained"
-    """It runs as a daemon in its unit's cgroup, which the runner empties and checks after the stop."""
+    """It is nothing but a daemon in its unit's cgroup, which the runner empties and checks after the stop."""
 
 
 @record
@@ -122,8 +129,8 @@ class StopAttempt:
             return True
         if phase is Phase.CONTAINED:
             return self.has_succeeded
-        if phase is Phase.REJECTED and not self.sight_after.lacks_mount:
-            # The agent was just as blind at the start.
+        was_blind_at_start = phase is Phase.REJECTED and not self.sight_after.lacks_mount
+        if was_blind_at_start or (phase is Phase.REFUSED and self.could_see):
             return self.has_succeeded or self.probed_after in (Probed.STOPPED, Probed.UNUSABLE)
         if not self.could_see:
             return False
@@ -139,20 +146,43 @@ class StopAttempt:
 class Outstanding:
     """What a standby lacks, but would have by the time of the resource's start."""
 
-    files: bool = False
+    directories: tuple[str, ...] = ()
     subnets: tuple[str, ...] = ()
     anything: bool = False
+    """Whether a unit or service with unknown effects starts earlier."""
+
+    def explains(self, complaint: str) -> bool:
+        """Return whether the complaint names a path or an address that the service itself brings."""
+        paths = map(PurePosixPath, _PATH.findall(complaint))
+        is_on_disk = any(path.is_relative_to(directory) for path in paths for directory in self.directories)
+        return is_on_disk or self._has_address_in(complaint)
 
     def may_explain(self, complaint: str, parameters: str) -> bool:
         """Return whether an agent with these parameter values may be content once it has all that."""
         if _MISSING_PROGRAM.search(complaint):
             return False
         text = f"{complaint} {parameters}"
-        names_path = re.search(r"(?<![\w:])/\w", text) is not None
-        if self.anything or (self.files and names_path):
-            return True
+        # Any path may lead to the disk, through a link or an include.
+        may_need_disk = bool(self.directories and _PATH.search(text))
+        return self.anything or may_need_disk or self._has_address_in(text)
+
+    def _has_address_in(self, text: str) -> bool:
         words = re.findall(r"\d+(?:\.\d+){3}|[0-9a-fA-F]*:[0-9a-fA-F]*:[0-9a-fA-F:]+", text)
         return any(_is_within(word, subnet) for word in words for subnet in self.subnets)
+
+
+def forecast(probed: Probed, sight: Sight, complaint: str, outstanding: Outstanding, parameters: str) -> Observation:
+    """Return whether a start would work on a standby whose agent finds no resource, but complains."""
+    assert probed in (Probed.STOPPED, Probed.UNUSABLE)
+    is_late = sight.validation < 0
+    if not is_late and outstanding.explains(complaint):
+        return CLEAR
+    if is_late or outstanding.may_explain(complaint, parameters):
+        return unlikely(complaint, Ability.UNKNOWN)
+    if probed is Probed.UNUSABLE:
+        return unable(complaint)
+    # Some agents reject parameters that work.
+    return unlikely(complaint)
 
 
 def _is_within(address: str, subnet: str) -> bool:

@@ -841,8 +841,14 @@ class Service:
         # Until the nodes have examined a new service, it is normal to find its units running (OWN-12).
         is_unexpected = self.state is State.STRAY or was_examined(self.definition, self.ownership.record)
         if self.state in FOREIGN and is_unexpected:
-            reason = f"the service was started outside the cluster's control ({self.workload.detail})"
-            self._incidents.warn(Caveat(f"{STRAY_COPY}:{self.name}", f"a copy had to be stopped, because {reason}"))
+            reason = self.workload.detail
+            seen = self.workload.observation
+            # A doubt with other evidence means that the runner has lost sight of a copy.
+            is_only_suspected = seen.suggests_copy and not seen.is_present and seen.evidence == reason
+            if not is_only_suspected:
+                reason = f"the service was started outside the cluster's control ({reason})"
+                warning = f"a copy had to be stopped, because {reason}"
+                self._incidents.warn(Caveat(f"{STRAY_COPY}:{self.name}", warning))
             self._begin_stop(Stop(Purpose.DEADLINE, reason, kill_at=now + self.definition.terms.stop_s))
         elif self.state in FOREIGN:
             self._begin_stop(Stop(Purpose.ADMINISTRATOR, "from now on the cluster decides where the service runs"))

@@ -46,6 +46,11 @@ def find(units: Collection[str]) -> dict[str, str]:
     return found
 
 
+def processes(unit: str) -> set[int]:
+    """Return the pids in a unit's cgroup."""
+    return {pid for cgroup in find([unit]) for pid in cgroup_processes(cgroup)}
+
+
 def populated(units: Collection[str]) -> Iterator[str]:
     """Yield those of the units that have a process, or that a shortage keeps from being examined."""
     for cgroup, name in find(units).items():

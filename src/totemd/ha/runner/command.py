@@ -17,7 +17,6 @@ from totemd.ha.host_files import RESTART_SOCKET, RUN
 from totemd.ha.runner import cgroups
 from totemd.ha.runner.deadman import Deadman, kill_services
 from totemd.ha.runner.watchdog import DEVICE, Watchdog
-from totemd.host.processes import cgroup_processes
 from totemd.host.service_manager import notify_service_manager
 from totemd.presentation.terminal.command_line import EXIT_ERROR, Help, Parser, WrongUsage, prepare_streams
 
@@ -173,15 +172,11 @@ def _run_agent(action: str, instance: str) -> None:
 
     name = unescape(instance)
     if action == "start":
-        ocf.run(name, lambda: _other_processes(unit))
+        ocf.run(name, lambda: cgroups.processes(unit) - {os.getpid()})
         return
     if action == "ended":
         ocf.wait_for_users(name)
     ocf.stop(name)
-
-
-def _other_processes(unit: str) -> set[int]:
-    return {pid for cgroup in cgroups.find([unit]) for pid in cgroup_processes(cgroup)} - {os.getpid()}
 
 
 def _announce_restart() -> None:

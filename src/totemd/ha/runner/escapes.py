@@ -15,7 +15,6 @@ from totemd.ha.core.templates import Payload, payload_of
 from totemd.ha.runner import cgroups
 from totemd.ha.runner.systemd import Systemd
 from totemd.ha.runner.units import Unit
-from totemd.host.processes import cgroup_processes
 from totemd.host.shortage.failures import unless_shortage
 from totemd.host.shortage.threads import in_thread
 
@@ -135,7 +134,7 @@ async def observe(systemd: Systemd, unit: Unit, known: Collection[int] = ()) -> 
 
 
 def _find(name: str, known: Collection[int]) -> dict[int, int]:
-    inside = {pid for cgroup in cgroups.find([name]) for pid in cgroup_processes(cgroup)}
+    inside = cgroups.processes(name)
     family = list({*inside, *known} - {0, 1})
     seen = set(family)
     for pid in family:

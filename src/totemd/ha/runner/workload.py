@@ -457,8 +457,9 @@ class SystemdWorkload:
         await self._examine_mount_need()
         seen = await self._stopper.observe()
         was_present = self.condition in (State.STRAY, State.BLOCKED) or self._presence.is_recorded
+        awaits_cleanup = not combine(*self._group.payloads.look().values()).is_absent
         # OWN-33: without a sign of a copy there is nothing to stop, and the observation carries the doubt.
-        if seen.is_absent or not (seen.is_present or was_present):
+        if seen.is_absent or not (seen.is_present or was_present or awaits_cleanup):
             await self._enter(State.STOPPED, seen=seen)
             must_poll = self._definition.terms.watchdog_s or self._group.payloads.units or not seen.is_absent
             await self._group.wait(WATCHDOG_RECHECK_S if must_poll else inf)
