@@ -26,6 +26,7 @@ from totemd.ha.core.model import (
 from totemd.ha.core.observation import (
     CLEAR,
     combine,
+    maybe_present,
     present,
     unable,
     unseen,
@@ -716,3 +717,18 @@ def test_only_services_with_news_are_stepped(monkeypatch):
     assert (cluster.run(10), stepped, owner.deadline) == ([], set(), pytest.approx(cluster.now + 5))
     owner.condition = State.FAILED
     assert (cluster.run(), stepped) == ([1], {"web"})
+
+
+@pytest.mark.parametrize(("doubt", "is_reported"), [("details", False), ("systemd is silent", True)])
+def test_a_merely_suspected_copy_is_stopped_but_not_reported(monkeypatch, doubt, is_reported):
+    def observation(node):
+        return maybe_present(doubt) if node.condition is State.STRAY else CLEAR
+
+    cluster = RunnerWorld()
+    cluster.run()
+    standby = cluster.nodes[2]
+    monkeypatch.setattr(type(standby), "observation", property(observation))
+    standby.condition = State.STRAY
+    cluster.run()
+    assert standby.condition is State.STOPPED
+    assert bool(cluster.placement.fitness[2].warnings) == is_reported
