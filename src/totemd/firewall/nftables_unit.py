@@ -13,11 +13,20 @@ DROP_IN: Final = Path(f"/run/systemd/system/{UNIT}.d/zz-totemd.conf")
 """It sorts last, because another drop-in may reset the list of mounts."""
 
 
+def _mounts(nft: Path, real_nft: Path, stand_in: Path) -> str:
+    return f"BindReadOnlyPaths=-{nft}:{real_nft} -{stand_in}:{nft}"
+
+
+def is_installed(nft: Path, real_nft: Path, stand_in: Path) -> bool:
+    """Return whether the script from `installer` has nothing to do."""
+    return DROP_IN.exists() and _mounts(nft, real_nft, stand_in) in DROP_IN.read_text(errors="replace").splitlines()
+
+
 def installer(nft: Path, real_nft: Path, stand_in: Path) -> str:
     """Return a script that makes the unit see `stand_in` at `nft`, and that program at `real_nft`, until a reboot."""
     return f"""\
 set -e
-mounts='BindReadOnlyPaths=-{nft}:{real_nft} -{stand_in}:{nft}'
+mounts='{_mounts(nft, real_nft, stand_in)}'
 # The mount would inherit noexec from the wrapper's file system.
 executable='ExecPaths=-{nft}'
 ! grep -qsxF "$mounts" '{DROP_IN}' || exit 0

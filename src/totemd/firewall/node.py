@@ -218,7 +218,8 @@ def _wrap(nft: Path) -> None:
     if not _has(WRAPPER, script):
         replace_file(WRAPPER, script, mode=0o755)
     _save(WRAP, nftables_unit.installer(nft, REAL_NFT, WRAPPER).encode())
-    _output("sh", str(WRAP))
+    if not nftables_unit.is_installed(nft, REAL_NFT, WRAPPER):
+        _output("sh", str(WRAP))
 
 
 def is_unwrapped() -> bool:
