@@ -16,7 +16,7 @@ from totemd.ha.core.observation import CLEAR, Activity
 from totemd.ha.host_files import ServiceFiles
 from totemd.ha.runner import escapes
 from totemd.ha.runner.scope import Member, Role, Scope
-from totemd.ha.runner.supervisors import engines, guards, watch
+from totemd.ha.runner.supervisors import commands, engines, guards, watch
 from totemd.ha.runner.supervisors.claims import analyse
 from totemd.ha.runner.unit_group import UnitGroup
 
@@ -141,7 +141,9 @@ def test_a_command_claims_exactly_what_it_names(host, command, names):
     ("command", "properties", "advice"),
     [
         ("docker run image --name web", {}, "put --name"),
-        ("docker run --restart always image", {}, "add --name"),
+        ("docker run --restart always $IMAGE", {}, "add --name"),
+        ("docker run --restart always --env-file /site image", {}, "add --name"),
+        ("podman run --restart always image", {"User": "1000"}, "add --name"),
         ("docker start $UNSET", {}, "fixed names"),
         ("docker --context other start web", {}, "default connection"),
         ("docker start web", {"Environment": ["DOCKER_CONTEXT=rootless"]}, "default connection"),
@@ -245,7 +247,7 @@ def test_the_owner_restarts_no_container_before_its_disk_is_mounted(host):
         assert host.skipped_by_docker() == skipped
 
 
-@pytest.mark.parametrize("program", ["grep", "dd"])
+@pytest.mark.parametrize("program", ["grep", "paste", "dd"])
 def test_docker_does_not_start_if_its_guard_fails(host, program):
     host.container("web")
     host.manage(unit_of("docker start web"))
@@ -256,9 +258,9 @@ def test_docker_does_not_start_if_its_guard_fails(host, program):
 def test_podman_restarts_only_other_containers(host):
     supervised = host.manage(unit_of("podman start web"))
     host.program("systemctl", "echo ExecStart=podman start --all --filter restart-policy=always")
-    host.program("podman", """echo 'a1 "Name":"/web" null\nb2 "Name":"/web2" null'""")
+    host.program("podman", """[ $1 != ps ] || echo 'a1 "Name":"/web" null\nb2 "Name":"/web2" null'""")
     assert host.start_unit("podman-restart.service") == 0
-    assert host.calls("podman")[1:] == ["start b2"]
+    assert [call for call in host.calls("podman") if call.startswith("start")] == ["start b2"]
     assert trio.run(supervised.observe).activity is Activity.UNKNOWN
 
 
@@ -337,6 +339,78 @@ def test_a_claim_outlasts_its_file_and_an_edit_until_nothing_runs(host):
     host.container("web", running=False)
     host.manage(unit_of("server"))
     assert not guards.read_claims()
+
+
+def unnamed_container(host, name, old="", new=""):
+    config = host.container(name)
+    text = config.read_text().replace('"Labels":{}', '"Env":["A=1"],"Cmd":["serve"],"Image":"app:1"')
+    config.write_text(text.replace(old, new) + "\n")
+    text = '{"Binds":null,"PortBindings":{"80/tcp":[{"HostIp":"","HostPort":"81"}]},"RestartPolicy":{"Name":"always"}}'
+    config.with_name("hostconfig.json").write_text(text.replace(old, new) + "\n")
+    return config
+
+
+def test_an_unnamed_docker_container_is_known_by_its_settings(host):
+    supervised = host.manage(unit_of("docker run -d --restart always -p 81:80 -e A=1 app:1 serve"))
+    unnamed_container(host, "named")
+    unnamed_container(host, "other_image", "app:1", "app:12")
+    unnamed_container(host, "other_command", '"serve"', '"serve","more"')
+    unnamed_container(host, "other_variable", "A=1", "A=12")
+    unnamed_container(host, "other_port", "81", "82")
+    unnamed_container(host, "other_volume", "null", '["/a:/b"]')
+    unnamed_container(host, "other_policy", "always", "no")
+    assert not warnings_of(supervised)
+    assert "add --name" in warnings_of(supervised)
+    assert supervised.may_return(UNIT)
+    unnamed_container(host, "calm_bohr")
+    assert trio.run(supervised.observe).evidence == "the docker container calm_bohr is still running"
+    assert not supervised.may_return(UNIT)
+    assert host.skipped_by_docker() == {"calm_bohr"}
+    assert not host_files.CLAIMS.stat().st_mode & 0o077
+    assert not watch.Preview([unit_of("docker run --restart always app:12")]).active
+
+
+def test_an_unnamed_container_stays_claimed_after_an_edit_until_it_is_removed(host):
+    config = unnamed_container(host, "calm_bohr", '"Running":true', '"Running":false')
+    host.manage(unit_of("docker run --restart always -p 81:80 app:1"))
+    supervised = host.manage(unit_of("docker start web"))
+    assert host.skipped_by_docker() == {"calm_bohr"}
+    config.unlink()
+    trio.run(supervised.guard)
+    assert len(guards.read_claims()[UNIT]) == 1
+
+
+@pytest.mark.parametrize(("operands", "is_claimed"), [('"app"', True), ('"app","more"', False)])
+def test_an_unnamed_podman_container_is_known_by_its_command_line(host, operands, is_claimed):
+    engines._create_command.cache_clear()
+    supervised = host.manage(unit_of("podman run --restart=always app"))
+    container = {"Id": "a1b2c3", "Names": ["calm_bohr"], "Labels": None, "Pid": os.getpid(), "State": "running"}
+    answers = f"""case $* in
+        *=json) echo '{json.dumps([container])}' ;;
+        ps*) echo 'a1b2c3 "Name":"/calm_bohr" null' ;;
+        *inspect*) echo '["/usr/bin/podman","run","--restart=always",{operands}]' ;;
+    esac"""
+    host.program("podman", answers)
+    host.program("systemctl", "echo ExecStart=podman start --all --filter restart-policy=always")
+    assert trio.run(supervised.observe).is_present == is_claimed
+    assert host.start_unit("podman-restart.service") == 0
+    assert ("start a1b2c3" in host.calls("podman")) != is_claimed
+
+
+def test_an_idle_runner_reads_only_what_has_changed(host, monkeypatch):
+    script = host.write("disk/start", "#!/bin/sh\ndocker start web")
+    unit = unit_of(str(script))
+    host.manage(unit)
+    monkeypatch.setattr(commands, "SETTLE_S", 3600)
+    assert not analyse(unit).holds_for(unit)
+    monkeypatch.setattr(commands, "SETTLE_S", 0)
+    assert guards.read_claims() is guards.read_claims()
+    before = {UNIT: analyse(unit)}
+    assert watch._claim({UNIT: unit}, {UNIT: UNIT}, before) == (before, True)
+    assert not before[UNIT].holds_for(unit_of("docker start other"))
+    script.write_text("#!/bin/sh\ndocker start other")
+    watch._claim({UNIT: unit}, {UNIT: UNIT}, before)
+    assert "other" in (host_files.CLAIMS / UNIT).read_text()
 
 
 def test_a_stop_is_not_verified_while_docker_starts(host):

@@ -24,6 +24,8 @@ SERVICES = {
     "blog": r"^\S+ \S+ /bin/httpd -f -p 8082 ",
     "mail": "-name guest=mail,",
     "news": "-name guest=news,",
+    "feed": r"^\S+ \S+ /bin/httpd -f -p 8083 ",
+    "chat": r"^\S+ \S+ /bin/httpd -f -p 8084 ",
 }
 BYSTANDERS = {
     "docker": r"^\S+ \S+ /bin/sleep 7001",
@@ -32,8 +34,8 @@ BYSTANDERS = {
 }
 START_BYSTANDERS = """\
 set -e
-docker run -d --init --restart always --name blog2 localhost/app /bin/sleep 7001
-podman run -d --init --restart always --network host --name wiki2 localhost/app /bin/sleep 7002
+docker run -d --init --restart always localhost/app /bin/sleep 7001
+podman run -d --init --restart always --network host localhost/app /bin/sleep 7002
 virsh 'define /srv/mail2.xml; autostart mail2; start mail2'
 """
 BLOG = """\
@@ -43,6 +45,10 @@ RemainAfterExit=yes
 ExecStartPre=-docker rm blog
 ExecStart=docker run -d --init --restart always --name blog localhost/app /bin/httpd -f -p 8082
 """
+UNNAMED = {
+    "feed": "docker run -d --init --restart always -p 83:8083 -e A=1 -v /srv:/srv localhost/app /bin/httpd -f -p 8083",
+    "chat": "podman run -d --init --restart always --network host localhost/app /bin/httpd -f -p 8084",
+}
 NO_RUNNER = "/etc/systemd/system/totemd-services.service.d/broken.conf"
 PLACEMENT = "--allow hake,ling --prefer hake --watchdog 10"
 
@@ -66,6 +72,9 @@ class Site(DebianServers):
         for name in ("mail", "mail2", "news"):
             host.write(f"/srv/{name}.xml", supervisors.domain_xml(name))
         host.write("/etc/systemd/system/blog.service", BLOG)
+        for name, command in UNNAMED.items():
+            unit = f"[Service]\nType=oneshot\nRemainAfterExit=yes\nExecStart={command}\n"
+            host.write(f"/etc/systemd/system/{name}.service", unit)
         host.write("/etc/default/libvirt-guests", "ON_BOOT=start\nON_SHUTDOWN=suspend\n")
         # On a real host, the scope of each guest gives this order. Here guests have no cgroup of their own.
         host.write("/etc/systemd/system/virt-guest-shutdown.target.d/scope.conf", "[Unit]\nAfter=libvirtd.service\n")
@@ -116,7 +125,8 @@ def typed(request):
         site.ctl("files mkdir -p /agents")
         site.ctl("files put /agents/news.ocf", "heartbeat:VirtualDomain\nconfig=/srv/news.xml\nforce_stop=true\n")
         site.ctl(f"service add news --unit ha-ocf@news.service {PLACEMENT}")
-        site.ctl(f"service add blog --unit blog.service {PLACEMENT}")
+        for name in ("blog", *UNNAMED):
+            site.ctl(f"service add {name} --unit {name}.service {PLACEMENT}")
         yield site
 
 
@@ -133,6 +143,7 @@ def test_the_owner_keeps_its_restart_policies_and_has_no_warning(site):
     site.gather("hake", SERVICES)
     site.shell("hake", "systemctl restart docker")
     site.wait_until_on("hake", SERVICES | BYSTANDERS)
+    site.wait("all are recognized", lambda: "not automatic" not in site.ctl("service status", check=False))
     assert "unguarded" not in site.ctl("service status", check=False)
 
 
@@ -195,9 +206,9 @@ def test_an_owner_that_is_cut_off_ends_its_copies_without_a_reset(site):
     site.wait_for_runner("ling")
 
 
-def test_a_container_without_a_name_has_no_automatic_takeover(site):
-    unit = "[Service]\nExecStart=docker run --init --restart on-failure localhost/app /bin/sleep 7003\n"
-    site.install_units({"nameless.service": unit})
+def test_a_container_that_cannot_be_recognized_has_no_automatic_takeover(site):
+    command = "docker run --init --restart on-failure --env-file /dev/null localhost/app /bin/sleep 7003"
+    site.install_units({"nameless.service": f"[Service]\nExecStart={command}\n"})
     cause = "not automatic, because a container without a name"
     assert cause in site.ctl(f"service add nameless --unit nameless.service {PLACEMENT}")
     site.wait("the owner has recorded it", lambda: cause in site.ctl("service status nameless", check=False))
@@ -206,6 +217,8 @@ def test_a_container_without_a_name_has_no_automatic_takeover(site):
 
 def test_the_guards_end_with_the_last_service(site):
     site.for_each("service remove {}", SERVICES)
+    # Each start has left an unnamed container, and docker would now restart them all.
+    site.shell("ling", "docker ps -aq --filter volume=/srv | xargs -r docker rm")
     search = "find /etc/systemd /etc/libvirt/hooks -name zz-totemd-supervisor.conf -o -name totemd"
     site.wait("the files are gone", lambda: not site.shell("ling", search))
     site.shell("ling", "virsh start mail && docker start blog && systemctl restart docker")

@@ -6,7 +6,7 @@ A claim that is too wide stops other people's containers, so whatever is not cer
 import json
 import os
 import re
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from enum import StrEnum
 from typing import Final, NamedTuple
 
@@ -33,6 +33,12 @@ _SWITCHES: Final = re.compile(
     r"|autodestroy|bypass-cache|validate|reset-nvram)|-r"
 )
 """The options that take no value."""
+_VERBATIM: Final = re.compile(r"-[ehuvw]|--(env|hostname|user|volume|volumes-from|workdir|net|network|ip|entrypoint)")
+"""The options of `docker run` whose value stands in the container's description."""
+_INCIDENTAL: Final = re.compile(r"-m|--(restart|pull|ulimit|shm-size|(cap-|cpu|dns|health-|log-|memory|stop-).*)")
+"""Those that do not make it a different application."""
+
+GENERATED_NAME: Final = '"Name":"/[a-z]+_[a-z]+[0-9]?"'
 
 
 class Supervisor(StrEnum):
@@ -58,11 +64,16 @@ _ADDRESS_VARIABLES: Final = {
 
 
 class Claim(NamedTuple):
-    """Selects containers or guests by their description, which has the form of docker's config.v2.json."""
+    """Selects containers or guests by their description, which has the form of docker's state files."""
 
     supervisor: Supervisor
     patterns: tuple[str, ...]
     """They must all match, and mean the same to Python and to `grep -E`."""
+
+    @property
+    def is_unnamed(self) -> bool:
+        """Whether it goes by a container's settings. Each start of its unit leaves another such container."""
+        return GENERATED_NAME in self.patterns
 
     def covers(self, supervisor: Supervisor, description: str) -> bool:
         return supervisor is self.supervisor and all(re.search(pattern, description) for pattern in self.patterns)
@@ -71,13 +82,19 @@ class Claim(NamedTuple):
 class Analysis:
     """What one unit asks other supervisors to run."""
 
-    def __init__(self) -> None:
+    def __init__(self, unit: Unit) -> None:
+        self._unit = unit
         self.claims: set[Claim] = set()
         self.doubts: list[str] = []
         """Why a part of the payload is not claimed, and what to change."""
         self.files = Files()
         self.does_more = False
         """Whether the unit also runs programs other than the supervisors' clients."""
+
+    def holds_for(self, unit: Unit) -> bool:
+        """Return whether `analyse` would give the same result again. May block."""
+        # An agent's parameters are in the store, and have no stamp.
+        return unit is self._unit and unit.payload is not Payload.FOREIGN and not self.files.have_changed()
 
     @property
     def may_return(self) -> bool:
@@ -112,6 +129,9 @@ class _Options:
     def all(self, *names: str) -> list[str]:
         return [value for name, value in self._given if name in names]
 
+    def names(self) -> list[str]:
+        return sorted({name for name, _ in self._given})
+
     def last(self, *names: str) -> str:
         return next(reversed(self.all(*names)), "")
 
@@ -130,7 +150,7 @@ def _needs_supervisor(unit: Unit) -> bool:
 
 def analyse(unit: Unit) -> Analysis:
     """Read a unit's commands and the files that they name. May block, and raises OSError."""
-    analysis = Analysis()
+    analysis = Analysis(unit)
     if unit.payload is Payload.FOREIGN:
         _add_commands(analysis, unit, _agent_commands(unit, analysis.files))
         return analysis
@@ -143,10 +163,11 @@ def analyse(unit: Unit) -> Analysis:
             yield from unfold(Command(words, unit.directory, environment, not unit.is_template), analysis.files)
 
     _add_commands(analysis, unit, unfolded(unit.starts))
-    helpers = Analysis()
+    helpers = Analysis(unit)
     # A container that is removed at its end has done its job before the unit's start is over.
     lasting = (command for command in unfolded(unit.helpers) if not _is_brief(command))
     _add_commands(helpers, unit, lasting)
+    analysis.files.stamps = helpers.files.stamps | analysis.files.stamps
     analysis.does_more |= helpers.does_more
     analysis.doubts += helpers.doubts
     if not analysis.claims and escapes.stops_through_supervisor(unit):
@@ -216,12 +237,16 @@ def _claims_of(command: Command, analysis: Analysis, *, is_root: bool) -> list[C
     elif supervisor is Supervisor.LIBVIRT:
         selections = _named(_guests(options.operands, command, analysis.files))
     else:
-        selections = _named(_containers(options.operands))
-    if selections and not command.is_certain:
-        raise _Doubt(f"its script or template may also serve other units: {_CALL_DIRECTLY}")
-    if selections and not _is_system_wide(supervisor, options, command.environment, is_root=is_root):
-        raise _Doubt(_OTHER_INSTANCE.format(supervisor))
-    return [Claim(supervisor, patterns) for patterns in selections]
+        selections = _containers(supervisor, options.operands)
+    claims = [Claim(supervisor, patterns) for patterns in selections]
+    doubt = ""
+    if not command.is_certain:
+        doubt = f"its script or template may also serve other units: {_CALL_DIRECTLY}"
+    elif not _is_system_wide(supervisor, options, command.environment, is_root=is_root):
+        doubt = _OTHER_INSTANCE.format(supervisor)
+    if claims and doubt:
+        raise _Doubt(UNNAMED_RESTART if claims[0].is_unnamed else doubt)
+    return claims
 
 
 def _is_system_wide(supervisor: Supervisor, options: _Options, variables: Mapping[str, str], *, is_root: bool) -> bool:
@@ -231,23 +256,57 @@ def _is_system_wide(supervisor: Supervisor, options: _Options, variables: Mappin
     return not has_own_instance and all(address in _LOCAL for address in addresses)
 
 
-def _containers(words: Sequence[str]) -> list[str]:
+def _containers(supervisor: Supervisor, words: Sequence[str]) -> list[tuple[str, ...]]:
     if words[:1] == ["container"]:
         words = words[1:]
     verb = next(iter(words), "")
     if verb in ("pod", "play", "kube", "stack", "service") and {"start", "play", "deploy", "create"} & set(words):
         raise _Doubt("it starts a pod or a swarm service: start each container by its name, or use a compose file")
     if verb == "start":
-        return _Options(words[1:]).operands
+        return _named(_Options(words[1:]).operands)
     if verb != "run":
         return []
     options = _Options(words[1:], with_value=("-a", "--attach"))
     restarts = options.last("--restart") not in ("", "no")
     if options.last("--cgroups") in ("split", "disabled") and not restarts:
         return []
-    if not options.last("--name"):
-        raise _Doubt(UNNAMED_RESTART if restarts else "its container has no name: put --name right after `run`")
-    return [options.last("--name")]
+    if name := options.last("--name"):
+        return _named([name])
+    if not restarts:
+        raise _Doubt("its container has no name: put --name right after `run`")
+    if not (options.operands and all(map(_is_known, words))):
+        raise _Doubt(UNNAMED_RESTART)
+    if supervisor is Supervisor.PODMAN:
+        return [(GENERATED_NAME, f'"CreateCommand":.*,{_strings(words)}]$')]
+    return [(GENERATED_NAME, *_docker_settings(options))]
+
+
+def _docker_settings(options: _Options) -> Iterator[str]:
+    """Yield the patterns for what `docker run` creates. Unlike podman, docker does not record the command line."""
+    image, *arguments = options.operands
+    yield f'"Image":{_strings([image])}'
+    if arguments:
+        yield rf'"Cmd":\[{_strings(arguments)}]'
+    policy = options.last("--restart").partition(":")[0]
+    yield rf'"RestartPolicy":\{{"Name":{_strings([policy])}'
+    if not options.all("-v", "--volume"):
+        yield '"Binds":null'
+    if not options.all("-p", "--publish"):
+        yield r'"PortBindings":\{}'
+    for name in options.names():
+        if name in ("-p", "--publish"):
+            yield from map(_port_binding, options.all(name))
+        elif _VERBATIM.fullmatch(name):
+            yield from (_strings([value]) for value in options.all(name))
+        elif not (_SWITCHES.fullmatch(name) or _INCIDENTAL.fullmatch(name)):
+            # It may be all that distinguishes somebody else's container.
+            raise _Doubt(UNNAMED_RESTART)
+
+
+def _port_binding(published: str) -> str:
+    on_host = published.rpartition(":")[0]
+    address, _, port = on_host.rpartition(":")
+    return f'"HostIp":{_strings([address.strip("[]")])},"HostPort":{_strings([port])}'
 
 
 def _guests(words: Sequence[str], command: Command, files: Files) -> list[str]:
@@ -279,6 +338,7 @@ def _project(options: _Options, command: Command, analysis: Analysis) -> list[tu
     if not listed and variables.get("COMPOSE_FILE"):
         listed = variables["COMPOSE_FILE"].split(":")
         directory = command.path(given_directory or os.path.dirname(listed[0]))
+    files.depend_on(directory)
     defaults = [f"{directory}/{name}" for name in _COMPOSE_FILES]
     paths = list(map(command.path, listed)) or list(filter(os.path.isfile, defaults)) or defaults[:1]
     text = "\n".join(map(files.read, paths))
@@ -322,8 +382,17 @@ def _named(names: Iterable[str]) -> list[tuple[str, ...]]:
     return [(f'"Name":"/{_any_of([name])}"',) for name in names]
 
 
+def _strings(texts: Iterable[str]) -> str:
+    """Return a pattern for consecutive JSON strings."""
+    return ",".join(f'"{_any_of([text])}"' for text in texts)
+
+
+def _is_known(text: str) -> bool:
+    return "$" not in text and text.isprintable()
+
+
 def _known(text: str) -> str:
-    if "$" in text or not text.isprintable():
+    if not _is_known(text):
         raise _Doubt(f"a name or path in its command is known only at run time: {_CALL_DIRECTLY}")
     return text
 

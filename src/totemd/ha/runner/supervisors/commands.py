@@ -3,6 +3,7 @@
 import os
 import re
 import shlex
+import time
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -12,6 +13,8 @@ FILE_BYTES_MAX: Final = 1 << 18
 SHELLS_MAX: Final = 2
 """How many nested shells are followed."""
 WORD_LENGTH_MAX: Final = 4096
+SETTLE_S: Final = 2.0
+"""Two writes this close together may leave a file with the same timestamps."""
 
 _SHELL: Final = re.compile(r"(ba|da)?sh")
 _PREFIXES: Final = ("exec", "env", "export", "sudo", "nohup", "command", "if", "then", "elif", "else", "do", "!", "{")
@@ -42,18 +45,40 @@ class Command(NamedTuple):
         return os.path.normpath(os.path.join(self.directory, name))
 
 
+def stamp(path: str | Path) -> object:
+    """Return a value that equals a later one only if the file or directory has not changed."""
+    try:
+        status = os.stat(path)
+    except (FileNotFoundError, ValueError):
+        return None
+    except OSError:
+        return object()
+    if time.time() - status.st_ctime < SETTLE_S:
+        return object()
+    return status.st_dev, status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns
+
+
 class Files:
-    """Reads small text files, and remembers which of them were missing."""
+    """Reads small text files, and remembers their stamps and which of them were missing."""
 
     def __init__(self) -> None:
         self.missing: list[str] = []
+        self.stamps: dict[str, object] = {}
+
+    def depend_on(self, path: str) -> None:
+        self.stamps.setdefault(path, stamp(path))
+
+    def have_changed(self) -> bool:
+        return any(stamp(path) != before for path, before in self.stamps.items())
 
     def read(self, path: str, *, optional: bool = False) -> str:
+        self.depend_on(path)
         with suppress(FileNotFoundError):
             if os.path.isfile(path):
                 with Path(path).open(errors="replace") as file:
                     return file.read(FILE_BYTES_MAX)
         # The directory of an optional file may be on a disk that is not mounted.
+        self.depend_on(os.path.dirname(path))
         if not (optional and os.path.isdir(os.path.dirname(path))):
             self.missing.append(path)
         return ""

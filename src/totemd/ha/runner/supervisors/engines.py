@@ -5,6 +5,7 @@ They outlive dockerd and libvirtd, and a question would start these daemons. So 
 
 import json
 import os
+import re
 import shutil
 import signal
 from collections.abc import Iterator, Sequence
@@ -18,7 +19,7 @@ from totemd.errors import OperatorError
 from totemd.ha import programs
 from totemd.ha.runner import cgroups
 from totemd.ha.runner.supervisors import guards
-from totemd.ha.runner.supervisors.claims import Supervisor
+from totemd.ha.runner.supervisors.claims import GENERATED_NAME, Supervisor
 
 ANSWER_S: Final = 20.0
 KILL_S: Final = 3.0
@@ -107,6 +108,7 @@ def _of_docker() -> Iterator[Guest]:
         except ValueError:
             # dockerd cannot load such a container either.
             continue
+        description += _text(directory / "hostconfig.json")
         state = config["State"]
         has_process = directory.name in _text(f"/proc/{state['Pid']}/cgroup")
         is_armed = config.get("HasBeenStartedBefore", False) and directory.parents[1] in used_roots
@@ -128,7 +130,20 @@ def _of_podman() -> Iterator[Guest]:
         is_active = container["State"] in ("running", "paused", "stopping") and bool(cgroups.start_time(pid))
         has_process = container["Id"] in _text(f"/proc/{pid}/cgroup")
         description = f'"Name":"/{name}" {labels}'
+        if re.match(GENERATED_NAME, description):
+            description += f' "CreateCommand":{_create_command(container["Id"])}'
         yield Guest(Supervisor.PODMAN, name, description, is_active or has_process, pid if has_process else 0)
+
+
+@lru_cache(1024)
+def _create_command(container: str) -> str:
+    try:
+        return _output("podman", "container", "inspect", "--format={{json .Config.CreateCommand}}", container).strip()
+    except OperatorError:
+        is_removed = programs.run(["podman", "container", "exists", container], ANSWER_S).status == 1
+        if not is_removed:
+            raise
+    return "null"
 
 
 def _of_libvirt() -> Iterator[Guest]:

@@ -64,12 +64,23 @@ guard_docker() {
         for directory in "$root"/containers "$root"/*.*/containers; do
             set -- "$directory"/*/config.v2.json
             [ -e "$1" ] || continue
-            listing=$(cd "$directory" && search -H "$mark" ./*/config.v2.json)
+            listing=$(cd "$directory" && describe_marked)
             listing=$(forbidden docker "$listing")
             for container in $(printf '%s\n' "$listing" | cut -d/ -f2 | sort -u); do
                 clear_mark "$directory/$container/config.v2.json"
             done
         done
+    done
+}
+
+# Prints a line for each container in this directory that has the mark.
+describe_marked() {
+    marked=$(search -l "$mark" ./*/config.v2.json) || exit
+    for config in $marked; do
+        settings=${config%/*}/hostconfig.json
+        [ -e "$settings" ] || settings=/dev/null
+        printf '%s:' "$config"
+        paste "$config" "$settings" || exit
     done
 }
 
@@ -86,12 +97,18 @@ start_podman() {
     status=0
     for filter in $(printf '%s\n' "$unit" | grep '^ExecStart=' | grep -oE '(restart-policy|should-start-on-boot)=[a-z-]+' | sort -u); do
         listing=$(podman ps --all --filter "$filter" --format '{{.ID}} "Name":"/{{.Names}}" {{json .Labels}}')
-        skipped=$(forbidden podman "$listing")
         for container in $(printf '%s\n' "$listing" | cut -d' ' -f1); do
-            case $skipped in
-            *"$container \"Name\""*) echo "totemd: not restarting $container, because this node does not own its service" ;;
-            *) podman start "$container" || status=$? ;;
-            esac
+            description=$(printf '%s\n' "$listing" | search "^$container ")
+            if ! created=$(podman container inspect --format '{{json .Config.CreateCommand}}' "$container"); then
+                status=1
+                continue
+            fi
+            refused=$(forbidden podman "$description \"CreateCommand\":$created")
+            if [ -n "$refused" ]; then
+                echo "totemd: not restarting $container, because this node does not own its service"
+            else
+                podman start "$container" || status=$?
+            fi
         done
     done
     return "$status"

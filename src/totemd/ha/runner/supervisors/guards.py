@@ -2,13 +2,14 @@
 
 from collections.abc import Collection, Mapping
 from contextlib import suppress
-from functools import cache
+from functools import cache, lru_cache
 from pathlib import Path
 from typing import Final
 
 from totemd.errors import OperatorError
 from totemd.ha import host_files, programs
 from totemd.ha.runner.supervisors.claims import Claim, Supervisor
+from totemd.ha.runner.supervisors.commands import stamp
 
 RELOAD_S: Final = 60.0
 
@@ -33,14 +34,21 @@ def service_of(unit: str) -> str:
     return ""
 
 
-def read_claims() -> dict[str, set[Claim]]:
+def read_claims() -> Mapping[str, frozenset[Claim]]:
     """Return the installed claims of all units."""
-    claims: dict[str, set[Claim]] = {}
-    with host_files.SUPERVISOR_LOCK, suppress(FileNotFoundError):
+    with host_files.SUPERVISOR_LOCK:
+        # The files are replaced by renaming, which changes their directory.
+        return _claims_at(stamp(host_files.CLAIMS))
+
+
+@lru_cache(1)
+def _claims_at(_stamp: object) -> Mapping[str, frozenset[Claim]]:
+    claims = {}
+    with suppress(FileNotFoundError):
         for file in host_files.CLAIMS.iterdir():
             rows = [line.split("\t") for line in file.read_text(errors="replace").splitlines()]
             known = [row for row in rows if row[0] in list(Supervisor) and row[1:]]
-            claims[file.name] = {Claim(Supervisor(name), tuple(patterns)) for name, *patterns in known}
+            claims[file.name] = frozenset(Claim(Supervisor(name), tuple(patterns)) for name, *patterns in known)
     return claims
 
 
@@ -52,6 +60,8 @@ def install(claims: Mapping[str, Collection[Claim]]) -> None:
         supervisors = sorted({claim.supervisor for of_unit in claims.values() for claim in of_unit})
         if supervisors:
             host_files.update(_script_path(), script(), durably=True)
+            # A claim may quote a password from a container's command line.
+            host_files.CLAIMS.mkdir(mode=0o700, exist_ok=True)
         for unit, of_unit in claims.items():
             lines = sorted("\t".join([claim.supervisor, *claim.patterns]) + "\n" for claim in of_unit)
             if lines:

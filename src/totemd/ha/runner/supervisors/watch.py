@@ -16,7 +16,7 @@ from totemd.ha.host_files import ServiceFiles
 from totemd.ha.runner import escapes
 from totemd.ha.runner.scope import Role, Scope
 from totemd.ha.runner.supervisors import engines, guards
-from totemd.ha.runner.supervisors.claims import Analysis, Claim, Supervisor, analyse, may_hand_over
+from totemd.ha.runner.supervisors.claims import UNNAMED_RESTART, Analysis, Claim, Supervisor, analyse, may_hand_over
 from totemd.ha.runner.supervisors.engines import Guest
 from totemd.ha.runner.units import Unit, template_of
 from totemd.host.shortage.threads import in_thread
@@ -161,25 +161,30 @@ class Supervised:
                     await self._rescoped.wait()
                 self._rescoped = trio.Event()
                 with suppress(OSError, MemoryError):
-                    await self.guard()
+                    await self._guard(reusable=self._analyses)
                 seen = None
                 with suppress(OSError, MemoryError):
                     seen = await self.observe()
                 self.warnings = tuple(self._review())
-                if (seen, self.warnings) != reported:
-                    reported = seen, self.warnings
+                report = seen, self.warnings, set(filter(self.may_return, self._units))
+                if report != reported:
+                    reported = report
                     self._changed()
 
     # Guarding
 
     async def guard(self) -> None:
         """Claim what the units would start now. This must precede each start. Raises OSError."""
+        # A network file system may show old stamps until the file is opened.
+        await self._guard(reusable={})
+
+    async def _guard(self, reusable: Mapping[str, Analysis]) -> None:
         units = self._units
         try:
             with trio.fail_after(READ_S):
                 if units:
                     self._analyses, self._may_have_guests = await in_thread(
-                        _claim, units, self._holders, limiter=self._installer, abandon_on_cancel=True
+                        _claim, units, self._holders, reusable, limiter=self._installer, abandon_on_cancel=True
                     )
             self._failure = ""
         except (OSError, trio.TooSlowError) as error:
@@ -195,14 +200,17 @@ class Supervised:
 
     def may_return(self, unit: str) -> bool:
         """See `ManagedUnit.may_return`."""
-        return unit in self._analyses and self._analyses[unit].may_return
+        if (analysis := self._analyses.get(unit)) is None:
+            return False
+        # Only a match shows that the supervisor records the settings as expected.
+        return analysis.may_return or any(claim.is_unnamed for claim in analysis.claims - self._confirmed)
 
     def _review(self) -> Iterator[Caveat]:
         unmatched_before = self._unmatched
         self._unmatched = set()
         matched = self._matched()
         for name, unit in self._units.items():
-            analysis = self._analyses.get(name, Analysis())
+            analysis = self._analyses.get(name, Analysis(unit))
             causes = [self._failure, analysis.gravest_doubt]
             if name in self._listing.shared:
                 causes.append(_SHARED)
@@ -211,7 +219,8 @@ class Supervised:
                 self._unmatched.add(name)
                 # A client that stays in the foreground needs a moment to create its container.
                 if name in unmatched_before:
-                    causes.append(f"{analysis.files.missing[0]} cannot be read" if is_unread else _NOT_FOUND)
+                    mismatch = UNNAMED_RESTART if self.may_return(name) else _NOT_FOUND
+                    causes.append(f"{analysis.files.missing[0]} cannot be read" if is_unread else mismatch)
             if cause := next(filter(None, causes), ""):
                 yield unguarded(name, cause)
 
@@ -322,9 +331,14 @@ class Supervised:
                 tasks.start_soon(act, guest)
 
 
-def _claim(units: Mapping[str, Unit], holders: Mapping[str, str]) -> tuple[dict[str, Analysis], bool]:
+def _claim(
+    units: Mapping[str, Unit], holders: Mapping[str, str], reusable: Mapping[str, Analysis]
+) -> tuple[dict[str, Analysis], bool]:
     """Analyse the units and install their claims. Also return whether there are any."""
-    analyses = {name: analyse(unit) for name, unit in units.items()}
+    analyses = {}
+    for name, unit in units.items():
+        is_current = name in reusable and reusable[name].holds_for(unit)
+        analyses[name] = reusable[name] if is_current else analyse(unit)
     wanted: dict[str, set[Claim]] = {holder: set() for holder in holders.values()}
     installed = guards.read_claims()
     for name, holder in holders.items():
@@ -332,14 +346,22 @@ def _claim(units: Mapping[str, Unit], holders: Mapping[str, str]) -> tuple[dict[
         if analyses[name].files.missing or not units[name].loaded:
             wanted[holder] |= installed.get(holder, set())
     for holder, claims in wanted.items():
-        former = installed.get(holder, set()) - claims
-        if former and _may_be_in_use(holder, former):
-            claims.update(former)
+        former = installed.get(holder, frozenset()) - claims
+        if former:
+            claims.update(_still_needed(holder, former))
     guards.install(wanted)
     return analyses, any(wanted.values())
 
 
-def _may_be_in_use(unit: str, claims: Collection[Claim]) -> bool:
-    with suppress(OperatorError):
-        return _has_started(guards.service_of(unit)) or any(guest.is_active for guest in _list(claims))
-    return True
+def _still_needed(unit: str, former: Collection[Claim]) -> Collection[Claim]:
+    """Return which claims must stay although the unit no longer makes them."""
+    if _has_started(guards.service_of(unit)):
+        return former
+    try:
+        guests = _list(former)
+    except OperatorError:
+        return former
+    if any(guest.is_active for guest in guests):
+        return former
+    # Any edit of its command, such as a new image, leaves an unnamed container behind with its restart policy.
+    return [claim for claim in former if claim.is_unnamed and any(_covered([claim], guest) for guest in guests)]
