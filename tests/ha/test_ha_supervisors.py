@@ -141,8 +141,9 @@ def test_a_command_claims_exactly_what_it_names(host, command, names):
     ("command", "properties", "advice"),
     [
         ("docker run image --name web", {}, "put --name"),
-        ("docker run --restart always $IMAGE", {}, "add --name"),
-        ("docker run --restart always --env-file /site image", {}, "add --name"),
+        ("docker run --restart always image", {}, "add --name"),
+        ("docker run --restart always $IMAGE serve", {}, "add --name"),
+        ("docker run --restart always --env-file /site image serve", {}, "add --name"),
         ("podman run --restart always image", {"User": "1000"}, "add --name"),
         ("docker start $UNSET", {}, "fixed names"),
         ("docker --context other start web", {}, "default connection"),
@@ -367,7 +368,7 @@ def test_an_unnamed_docker_container_is_known_by_its_settings(host):
     assert not supervised.may_return(UNIT)
     assert host.skipped_by_docker() == {"calm_bohr"}
     assert not host_files.CLAIMS.stat().st_mode & 0o077
-    assert not watch.Preview([unit_of("docker run --restart always app:12")]).active
+    assert not watch.Preview([unit_of("docker run --restart always app:12 serve")]).active
 
 
 def test_an_unnamed_container_stays_claimed_after_an_edit_until_it_is_removed(host):

@@ -284,6 +284,9 @@ def _containers(supervisor: Supervisor, words: Sequence[str]) -> list[tuple[str,
 def _docker_settings(options: _Options) -> Iterator[str]:
     """Yield the patterns for what `docker run` creates. Unlike podman, docker does not record the command line."""
     image, *arguments = options.operands
+    # The image's default command is not known, so the claim would cover all other commands too.
+    if not (arguments or options.all("-p", "--publish")):
+        raise _Doubt(UNNAMED_RESTART)
     yield f'"Image":{_strings([image])}'
     if arguments:
         yield rf'"Cmd":\[{_strings(arguments)}]'
