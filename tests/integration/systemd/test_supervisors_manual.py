@@ -76,7 +76,7 @@ class Site(DebianServers):
             unit = f"[Service]\nType=oneshot\nRemainAfterExit=yes\nExecStart={command}\n"
             host.write(f"/etc/systemd/system/{name}.service", unit)
         host.write("/etc/default/libvirt-guests", "ON_BOOT=start\nON_SHUTDOWN=suspend\n")
-        # On a real host, the scope of each guest gives this order. Here guests have no cgroup of their own.
+        # On a real host, libvirt gives this order to the scope of each guest. These guests have no scopes.
         host.write("/etc/systemd/system/virt-guest-shutdown.target.d/scope.conf", "[Unit]\nAfter=libvirtd.service\n")
         host.must("virsh", "define /srv/mail.xml; autostart mail")
         # The package enables it for default.target, which the hosts do not boot.
