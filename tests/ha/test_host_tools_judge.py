@@ -1,14 +1,17 @@
 """The judge of `totemd_lab.failover --host-tools` can fail, and the seeds leave nothing out."""
 
+from contextlib import nullcontext
+from random import Random
 from types import SimpleNamespace
 
 import pytest
 
+from totemd_lab import faults
 from totemd_lab.booted import NAMES
 from totemd_lab.failover.host_tools.judge import HostJudge, Tally
 from totemd_lab.failover.host_tools.rounds import draw
 from totemd_lab.failover.host_tools.site import Fencing
-from totemd_lab.failover.host_tools.steps import STEPS
+from totemd_lab.failover.host_tools.steps import STEPS, Episode
 from totemd_lab.failover.host_tools.workloads import WORKLOADS
 from totemd_lab.judges.holders import Sample
 from totemd_lab.judges.services import Violation
@@ -64,8 +67,43 @@ def test_a_second_copy_counts_although_it_has_ended(hosts):
         hosts.judge.check()
 
 
+def test_a_second_copy_on_the_same_host_counts(hosts):
+    hosts.history[-1].held["hake"].add("app#8")
+    with pytest.raises(Violation, match="two copies: hake has app#7 and app#8"):
+        hosts.judge.check()
+
+
+@pytest.mark.parametrize(
+    ("event", "fencing", "workload", "verdict"),
+    [
+        ("cut", Fencing.OUTLET, "compose", "no takeover from hake"),
+        ("cut", Fencing.OUTLET, "ocf-route", "no takeover from hake"),
+        ("cut", Fencing.OUTLET, "nginx", "healthy host reset: hake"),
+        ("cut", Fencing.WATCHDOG, "compose", "healthy host reset: hake"),
+        ("stop-store", Fencing.OUTLET, "compose", "healthy host reset: hake"),
+        ("stop-store", Fencing.WATCHDOG, "ocf-route", "healthy host reset: hake"),
+    ],
+)
+def test_a_living_owner_may_be_reset_only_for_a_takeover(hosts, monkeypatch, event, fencing, workload, verdict):
+    def cut_off(_site, _host):
+        hosts.reset.add("hake")
+        return nullcontext()
+
+    def attempt(node, script):
+        if script == "systemctl stop totemd-files":
+            hosts.reset.add(node)
+        return 0, ""
+
+    monkeypatch.setattr(faults, "cut_off", cut_off)
+    hosts.attempt = attempt
+    hosts.shell = lambda *_arguments: ""
+    hosts.fencing = fencing
+    with pytest.raises(Violation, match=verdict):
+        Episode(hosts, hosts.judge, WORKLOADS[workload]).apply(event, Random(0))
+
+
 def test_a_host_may_be_reset_only_during_its_own_fault(hosts):
-    with hosts.judge.faulty("ling"):
+    with hosts.judge.faulty("ling", may_be_reset=True):
         hosts.reset = {"ling", "tope"}
         with pytest.raises(Violation, match="healthy host reset: tope,"):
             hosts.judge.check()

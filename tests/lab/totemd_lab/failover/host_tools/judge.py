@@ -1,7 +1,7 @@
 """Judges one service from outside: counts its copies and the resets of hosts, and tries each node that is `ready`.
 
 A copy is a process, address, route or mount that the kernel shows, whoever has started it. An overlap that is shorter
-than INTERVAL_S can go unseen.
+than INTERVAL_S can go unseen. On a single host only processes are counted: a second mount shows after the next move.
 """
 
 import time
@@ -70,7 +70,8 @@ class HostJudge:
         self._absent = ""
         """The host that need not answer, nor be ready."""
         self._faulty = ""
-        """The host that may be reset."""
+        """The host that has a fault, or is recovering from one."""
+        self._resettable: set[str] = set()
 
     def hosts(self) -> list[str]:
         """Return the hosts that have a copy now."""
@@ -82,12 +83,16 @@ class HostJudge:
 
     def check(self) -> None:
         """Judge the devices, and all samples since the last call."""
-        if healthy := self._site.reset_hosts() - {self._faulty}:
+        if healthy := self._site.reset_hosts() - self._resettable:
             raise Violation("healthy host reset", f"{', '.join(sorted(healthy))}, with the service {self._name}")
         samples = self._holders.samples()
         for sample in samples[self._judged :]:
             if len(hosts := self._hosts_in(sample)) > 1:
                 raise Violation("two copies", f"{self._name} is on {' and '.join(hosts)} at {sample.at:.1f}")
+            for host in hosts:
+                processes = sorted(part for part in sample.held[host] if part.startswith(f"{self._name}#"))
+                if len(processes) > 1:
+                    raise Violation("two copies", f"{host} has {' and '.join(processes)} at {sample.at:.1f}")
         self._judged = len(samples)
 
     @contextmanager
@@ -98,25 +103,26 @@ class HostJudge:
         self._absent = ""
 
     @contextmanager
-    def faulty(self, node: str, *, stop_may_fail: bool = False) -> Iterator[None]:
-        """Let a host be reset, during a fault and until it has recovered. Boot it if it is off."""
+    def faulty(self, node: str, *, may_be_reset: bool) -> Iterator[None]:
+        """Surround a host's fault, and wait until the host has recovered. Boot it if it is off."""
         self.check()
         self._faulty = node
+        if may_be_reset:
+            self._resettable.add(node)
         yield
 
         def unrecovered() -> str:
             if not self._site.node(node).running():
-                if stop_may_fail and self.status().get("state") == "failed":
-                    # A service whose stop has cost a host waits for its administrator.
-                    self.command(f"totemctl service start {self._name} --no-wait")
                 if complaint := self._untaken(node):
                     return complaint
                 self._tally.faulty_hosts_reset += node in self._site.reset_hosts()
                 self._site.switch_on(node)
+                self._resettable.clear()
             return self._unsettled()
 
         self.wait("not running", unrecovered)
         self._faulty = ""
+        self._resettable.clear()
 
     @property
     def _asked(self) -> str:

@@ -97,23 +97,23 @@ class Episode:
 
     def power_cut(self) -> None:
         """The former owner boots after the failover, with all that its tools remember."""
-        with self._judge.faulty(self._owner):
+        with self._judge.faulty(self._owner, may_be_reset=True):
             self._site.power_off(self._site.node(self._owner))
         self._await_autostart(self._owner)
 
     def cut(self) -> None:
-        with self._judge.faulty(self._owner), faults.cut_off(self._site, self._site.node(self._owner)):
+        """The owner stops the service itself. Only a takeover that must wait for a power-off may cost the host."""
+        needs_power_off = self._site.fencing is Fencing.OUTLET and self._workload.needs_fencing
+        host = self._site.node(self._owner)
+        with self._judge.faulty(self._owner, may_be_reset=needs_power_off), faults.cut_off(self._site, host):
             self._judge.wait_running(without=self._owner)
 
     def stop_store(self) -> None:
         """The owner loses the shared mount, and with it any configuration that is kept there."""
-        with self._judge.faulty(self._owner, stop_may_fail=True):
-            failure = self._judge.attempt("systemctl stop totemd-files", self._owner)
-            if failure and self._owner not in self._site.reset_hosts():
-                raise Violation("command failed", failure)
+        with self._judge.faulty(self._owner, may_be_reset=False):
+            self._judge.command("systemctl stop totemd-files", self._owner)
             self._judge.watch(_STORE_OUTAGE_S, until=lambda: set(self._judge.hosts()) - {self._owner})
-            if self._site.node(self._owner).running():
-                self._judge.attempt("systemctl start totemd-files totemd-files-mount", self._owner)
+            self._judge.command("systemctl start totemd-files totemd-files-mount", self._owner)
 
     def reboot_owner(self) -> None:
         self._reboot(self._owner)

@@ -42,6 +42,11 @@ class Workload:
     def units(self) -> tuple[str, ...]:
         return (f"ha-ocf@{self.name}.service",) if self.agent else self.own_units
 
+    @property
+    def needs_fencing(self) -> bool:
+        """Whether the payload may outlive a kill of its units."""
+        return bool(self.agent or self.supervisor)
+
     def definition(self, mistake: str = "") -> str:
         """Return the agent's file, in which `mistake` replaces the parameter of the same name."""
         lines = {line.partition("=")[0]: line for line in (self.agent, *self.parameters, mistake) if line}
