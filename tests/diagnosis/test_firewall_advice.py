@@ -5,7 +5,7 @@ import pytest
 from totemd.diagnosis.doctor import firewalls
 from totemd.diagnosis.finding import found
 from totemd.diagnosis.older import unreachable_ports
-from totemd.firewall.advice import Ports
+from totemd.firewall.advice import Ports, firewalld_command
 
 RANGES = [Ports("udp", 5404, 5429), Ports("tcp", 5406, 5406)]
 ZONES = "internal\n  interfaces: eth1 eth2\npublic (default)\n  interfaces: eth0\nwork\n  sources: 10.1.0.0/24\n"
@@ -55,3 +55,12 @@ def test_advice_for_a_service_opens_all_its_ports():
     remedy = found("services.unreachable", (2,), service="web", owner=1, text="", warning="w", ports=ports).remedy
     assert "`firewall-cmd --add-port=80/tcp --add-port=443/tcp && " in remedy
     assert "443/tcp`)" in remedy.partition("`ufw ")[2]
+
+
+def test_firewalld_gets_ports_and_protocols_in_separate_calls():
+    assert firewalld_command(RANGES[1:], "work", igmp=True).split(" && ") == [
+        "firewall-cmd --zone=work --add-port=5406/tcp",
+        "firewall-cmd --permanent --zone=work --add-port=5406/tcp",
+        "firewall-cmd --zone=work --add-protocol=igmp",
+        "firewall-cmd --permanent --zone=work --add-protocol=igmp",
+    ]

@@ -23,12 +23,16 @@ class Ports(NamedTuple):
 
 
 def firewalld_command(ranges: Sequence[Ports], zone: str = "", *, igmp: bool = False) -> str:
-    options = [f"--zone={quote(zone)}"] if zone else []
-    options += (f"--add-port={ports.for_firewalld}" for ports in ranges)
+    in_zone = f"--zone={quote(zone)} " if zone else ""
+    # firewall-cmd refuses ports and protocols in one call.
+    changes = []
+    if ranges:
+        changes.append(" ".join(f"--add-port={ports.for_firewalld}" for ports in ranges))
     if igmp:
-        options.append("--add-protocol=igmp")
+        changes.append("--add-protocol=igmp")
     # A reload would discard the administrator's other runtime rules.
-    return f"firewall-cmd {' '.join(options)} && firewall-cmd --permanent {' '.join(options)}"
+    calls = (f"firewall-cmd {in_zone}{change} && firewall-cmd --permanent {in_zone}{change}" for change in changes)
+    return " && ".join(calls)
 
 
 def ufw_command(ranges: Sequence[Ports], *, igmp: bool = False) -> str:
