@@ -94,7 +94,10 @@ PIDFile=/run/nginx.pid
 ExecStartPre=nginx -t -q -c /etc/totemd/shared/nginx.conf
 ExecStart=nginx -c /etc/totemd/shared/nginx.conf
 {INSTALL}"""
-_NGINX_FILES = {"/nginx.conf": "pid /run/nginx.pid;\nevents {\n}\nhttp {\nserver {\nlisten 80;\n}\n}\n"}
+# Without a log file, nginx keeps stderr open, and its agent waits for that forever.
+_NGINX_FILES = {
+    "/nginx.conf": "error_log /run/nginx.log;\npid /run/nginx.pid;\nevents {\n}\nhttp {\nserver {\nlisten 80;\n}\n}\n"
+}
 _NGINX_PROCESS = r"^\S+ nginx nginx: "
 
 
