@@ -218,7 +218,8 @@ _ALL = (
         "missing-program",
         process=_NGINX_PROCESS,
         agent="heartbeat:nginx",
-        parameters=("configfile=/etc/totemd/shared/nginx.conf",),
+        # The agent's validate-all rejects its own default URL, so no standby would be ready.
+        parameters=("configfile=/etc/totemd/shared/nginx.conf", "status10url=http://localhost/"),
         mistakes=("configfile=/etc/totemd/shared/ngnix.conf", "options=-Z"),
         program="/usr/sbin/nginx",
         shared_files=_NGINX_FILES,
