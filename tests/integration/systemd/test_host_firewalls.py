@@ -10,7 +10,7 @@ pytestmark = [pytest.mark.root, pytest.mark.systemd, pytest.mark.timeout(600)]
 
 TOOLS = {"hake": "firewall-cmd", "ling": "ufw"}
 FLOATING = NETWORK.format(50)
-UNITS = {"page.service": "[Service]\nExecStart=socat tcp-listen:8080,fork,reuseaddr 'exec:echo hello'\n"}
+UNITS = {"page.service": "[Service]\nExecStart=/usr/bin/python3 -m http.server --directory /srv 8080\n"}
 # These hosts do not read /lib/systemd/system.
 START_FIREWALLD = """\
 cp /lib/systemd/system/firewalld.service /lib/systemd/system/dbus.s* /etc/systemd/system
@@ -36,7 +36,7 @@ def health(cluster):
 
 
 def is_served(cluster, client):
-    return "hello" in cluster.shell(client, f"socat -u tcp:{FLOATING}:8080,connect-timeout=2 -", check=False)
+    return "200 OK" in cluster.shell(client, f"curl -sI --connect-timeout 2 http://{FLOATING}:8080/", check=False)
 
 
 def test_the_printed_advice_opens_firewalld_and_ufw():
@@ -68,7 +68,10 @@ def test_the_printed_advice_opens_firewalld_and_ufw():
         cluster.shell("hake", "firewall-cmd --reload")
         cluster.shell("ling", "ufw reload")
         assert is_served(cluster, "ling")
-        cluster.wait_for_runner("ling", list(TOOLS))
+        status = "totemctl service status page"
+        cluster.wait(
+            "ling is ready", lambda: "On ling: ready" in " ".join(cluster.shell("hake", status, check=False).split())
+        )
         cluster.shell("hake", "totemctl service move page ling")
         cluster.wait("ufw admits the client", lambda: is_served(cluster, "hake"))
 
