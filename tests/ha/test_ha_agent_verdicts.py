@@ -424,3 +424,13 @@ def test_a_slow_validation_does_not_fail_the_stop(agent):
 def test_a_daemon_in_the_unit_is_stopped_without_delay(agent):
     ocf.run("a", lambda: {7})
     assert agent.calls[-3:] == ["monitor", "stop", "probe"]
+
+
+@pytest.mark.parametrize(
+    ("action", "values", "url"),
+    [("validate-all", {}, "http://localhost/"), ("validate-all", {"status10url": "typo"}, "typo"), ("start", {}, None)],
+)
+def test_nginx_is_not_rejected_for_its_own_default(monkeypatch, action, values, url):
+    monkeypatch.setattr(programs, "run", lambda _words, _timeout_s, environment: environment)
+    environment = resource.Resource("a", "heartbeat:nginx", values, {}).call(action)
+    assert environment.get("OCF_RESKEY_status10url") == url

@@ -224,11 +224,14 @@ def test_a_guest_whose_definition_is_away_runs_once(cluster):
     ling = cluster.node("ling")
     watchdog = cluster.watchdogs["ling"]
     ling.must("systemctl", "stop", "totemd-files")
+    # An owner outlasts its store, and the monitor waits for the mount, so the stop needs another cause.
+    ling.must("systemctl", "kill", "--kill-whom=main", "ha-ocf@VirtualDomain")
 
     def has_ended_or_is_blocked():
         return "VirtualDomain" not in cluster.active("ling") or "blocked" in cluster.ctl("service list", check=False)
 
     cluster.wait("the guest ends or is blocked", has_ended_or_is_blocked, 60)
+    assert not cluster.active("hake") & cluster.active("ling")
     # Without a store, a failed stop cannot be recorded, and so causes no reset.
     assert not watchdog.expired
     with faults.powered_off(cluster, ling):

@@ -35,6 +35,8 @@ _WORK_UNPROMOTED: Final = ("heartbeat:db2", "heartbeat:mysql", "heartbeat:pgsql"
 """The meta-data does not tell these from agents whose start yields only a replica."""
 _SEARCHED_PROGRAMS: Final = {"heartbeat:rsyncd": {"binpath": "rsync"}}
 """Parameters that a start looks up in PATH but validate-all does not, with their defaults."""
+_VALID_DEFAULTS: Final = {"heartbeat:nginx": {"status10url": "http://localhost/"}}
+"""Stand-ins for an agent's own defaults that work, but that its validate-all rejects."""
 _SECRET: Final = re.compile(r"passw|passphrase|secret|token|credential|(pass|pwd|key)$", re.IGNORECASE)
 
 
@@ -72,6 +74,8 @@ class Resource(NamedTuple):
         }
         if action == VALIDATE:
             environment[_CHECK_LEVEL] = environment[f"OCF_RESKEY_{_CHECK_LEVEL}"] = _HOST_LEVEL
+            for key, default in _VALID_DEFAULTS.get(self.agent, {}).items():
+                environment.setdefault(f"OCF_RESKEY_{key}", default)
             for key, default in _SEARCHED_PROGRAMS.get(self.agent, {}).items():
                 if program := shutil.which(self.values.get(key, default)):
                     environment[f"OCF_RESKEY_{key}"] = program
