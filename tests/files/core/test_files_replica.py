@@ -7,9 +7,11 @@ from replica_group import Group
 
 from totemd.files.core.errors import FileError
 from totemd.files.core.messages import Begin, CaughtUp, NewerEntries, Progress, Submitted
-from totemd.files.core.operations import Acquire, Release, RemoveReplica
+from totemd.files.core.operations import Acquire, Change, Release, RemoveReplica
 from totemd.files.core.replica import ROUND_TIMEOUT_S, TRANSFER_TIMEOUT_S
 from totemd.files.core.state_transfer import Receiver
+from totemd.files.core.steps import Remove
+from totemd.files.core.tree import bucket_of
 from totemd.wire.epochs import epoch_of
 
 
@@ -439,3 +441,45 @@ def test_a_write_whose_outcome_is_forgotten_is_not_applied_again(group, monkeypa
     group.settle(2)
     assert group[3].answers[number].code == "open"
     assert [content(group, nodeid, "a") for nodeid in (1, 2, 3)] == [b"new"] * 3
+
+
+@pytest.mark.parametrize("is_outdated_too", [False, True])
+def test_content_that_differs_at_the_same_version_gets_a_conflict_copy(group, is_outdated_too):
+    for path in "ab":
+        group[1].put(path, b"same")
+    group.settle(1)
+    group.part({1, 2}, {3})
+    group.settle(1)
+    state = group[3].replica.state
+    entry = state.tree.find("a")
+    bucket = bucket_of(entry.ident)
+    entries = state.tree.buckets[bucket] | {entry.ident: replace(entry, data=b"other")}
+    state.load(state.version, state.items(), {bucket: entries.values()})
+    if is_outdated_too:
+        group[1].put("b", b"newer")
+        group.settle(1)
+    group.part({1, 2, 3})
+    group.settle(1)
+    assert content(group, 3, "a") == b"same"
+    assert group[3].aside == ["/a"]
+
+
+@pytest.mark.parametrize(("is_removed", "copies"), [(False, ["/a"]), (True, [])])
+def test_a_file_that_the_others_lack_gets_a_conflict_copy_unless_they_may_have_removed_it(group, is_removed, copies):
+    group[1].put("a")
+    group.settle(1)
+    group.part({1, 2}, {3})
+    group.settle(1)
+    if is_removed:
+        group[1].replica.submit(Change((Remove("a"),)), group.now, 10.0)
+        group.settle(1)
+    else:
+        for nodeid in (1, 2):
+            state = group[nodeid].replica.state
+            ident = state.tree.find("a").ident
+            rest = [entry for entry in state.tree.buckets[bucket_of(ident)].values() if entry.ident != ident]
+            state.load(state.version, state.items(), {bucket_of(ident): rest})
+    group.part({1, 2, 3})
+    group.settle(1)
+    assert content(group, 3, "a") is None
+    assert group[3].aside == copies

@@ -17,8 +17,8 @@ from totemd.files.core.operation_bytes import checked_operation
 from totemd.files.core.operations import Acquire, Change
 from totemd.files.core.state import State
 from totemd.files.core.steps import MakeDirectory, Put, Remove, Rename
+from totemd.files.store import conflict_copies, disk_worker, journal
 from totemd.files.store import disk as disk_module
-from totemd.files.store import disk_worker, journal, store
 from totemd.files.store.database import Database
 from totemd.files.store.disk import Disk
 from totemd.files.store.kernel_writes import KernelWrites
@@ -43,8 +43,8 @@ FLUSHES = {
     "any directory": ("aio", sync_directory, "os.fsync", "id"),
     "commit point": ("aio", CommitPointFile.sync, "os.fdatasync", "id"),
     "last commit point": ("aio", CommitPointFile.close, "os.fdatasync", "id"),
-    "conflict copy": ("aio", store._write_conflict_copy, "os.fsync", "id"),
-    "conflict copy's name": ("aio", store._write_conflict_copy, "sync_directory", "id"),
+    "conflict copy": ("aio", conflict_copies._write, "os.fsync", "id"),
+    "conflict copy's name": ("aio", conflict_copies._write, "sync_directory", "id"),
 }
 """Each flush: the kind of writes that needs it, and the edit of a function's source that removes it."""
 
@@ -152,7 +152,7 @@ class Workload:
 
     async def side_files(self):
         top, name = self.disk.path.parent, self.random.randbytes(4).hex()
-        store._write_conflict_copy(top / "aside" / name / "file", name.encode(), top)
+        conflict_copies._write(top / "aside" / name / "file", name.encode(), top)
         say("aside", name)
         MarksFile(self.disk.path).save(((bytes(16), self.stored),))
         await self.write()

@@ -404,3 +404,21 @@ def test_startup_runs_at_a_lower_cpu_priority(tmp_path, monkeypatch):
     threads = {os.getpriority(os.PRIO_PROCESS, thread.native_id) for thread in threading.enumerate()}
     disk.close()
     assert threads == {before}
+
+
+@pytest.mark.trio
+@pytest.mark.parametrize(
+    ("limit", "counts"), [("OLD_S", "1 for their age, 0 for"), ("OLD_BYTES_MAX", "0 for their age, 1 for")]
+)
+async def test_deleted_older_versions_are_logged_once(tmp_path, monkeypatch, limit, counts):
+    monkeypatch.setattr(disk_module, "PRUNE_INTERVAL_S", 0.01)
+    async with writing(tmp_path) as writer:
+        await writer.begin()
+        for _ in range(2):
+            await writer.put("a", os.urandom(20_000))
+        monkeypatch.setattr(database, limit, {"OLD_S": 0, "OLD_BYTES_MAX": 16_000}[limit])
+        with trio.fail_after(5):
+            while not writer.said:
+                await trio.sleep(0.01)
+        await trio.sleep(0.05)
+    assert writer.said == [("info", f"deleted older versions of files: {counts} lack of space")]

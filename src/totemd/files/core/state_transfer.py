@@ -30,6 +30,7 @@ from totemd.files.core.state import State, Stored, digest_of_items, whole_digest
 from totemd.files.core.tree import BUCKETS, digest_of
 from totemd.files.core.writes.replacement import Replacement
 from totemd.record import record
+from totemd.wire.epochs import epoch_of
 
 # Buckets are never split, so the last bucket can take a message over this size.
 PIECE_BYTES: Final = 128 * 1024
@@ -302,15 +303,30 @@ class Receiver:
             return None
         changes = state.switch(whole.version, whole.items, files)
         common = state.common_with(before)
+        has_missed_changes = _last_change(state) > common
         alone = tuple(
-            (path, entry) for path, entry in changes.replaced if entry.version > common and _is_lost(state, entry)
+            (path, entry) for path, entry in changes.replaced if _is_lost(state, entry, common, has_missed_changes)
         )
         return TransferResult(changes, alone, tuple(self._buffered))
 
 
-def _is_lost(state: State, entry: Entry) -> bool:
+def _last_change(state: State) -> int:
+    """Return the version of the latest operation. The start of an epoch is none."""
+    if state.version > epoch_of(state.version):
+        return state.version
+    return state.common_with(state.version - 1)
+
+
+def _is_lost(state: State, entry: Entry, common: int, has_missed_changes: bool) -> bool:
+    """Return whether a file's content is gone from `state`, although no change after `common` has replaced it."""
     now = state.tree.get(entry.ident)
-    return entry.kind == FILE and (now is None or now.data != entry.data)
+    if entry.kind != FILE or (now is not None and now.data == entry.data):
+        return False
+    if entry.version > common:
+        return True
+    # Otherwise one of the two replicas may be corrupt, and nothing tells which.
+    is_superseded = has_missed_changes if now is None else now.version > common
+    return not is_superseded
 
 
 class Transfers:

@@ -24,6 +24,7 @@ from totemd.files.core.retention import RETENTION_S
 from totemd.files.core.state import State
 from totemd.files.core.tree import LARGE_BYTES, bucket_of
 from totemd.files.store.change_times import ChangeTimes
+from totemd.files.store.conflict_copies import ConflictCopies
 from totemd.files.store.history import History, Page
 from totemd.files.store.reads.restart import create_overlay_tables, read_overlay, write_overlay
 from totemd.files.store.tables.shares import MOVED_TABLE, shrink, used_bytes
@@ -138,6 +139,11 @@ class Database:
     def __init__(self, path: Path) -> None:
         """Open or create the database. Raise MachineError if it cannot be opened or is corrupt."""
         self.path = path
+        self.conflict_copies = ConflictCopies(path.parent)
+        self._expired = 0
+        """How many older versions were deleted for their age since the last `tidy`."""
+        self._displaced = 0
+        """The same for lack of space."""
         self._unkept_bytes = 0
         try:
             path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
@@ -245,6 +251,7 @@ class Database:
     def _transaction(self) -> Iterator[None]:
         """Run the block in one transaction. Raise OSError if the disk fails."""
         run = self._connection.execute
+        pruned_before = self._expired, self._displaced
         try:
             run("BEGIN IMMEDIATE")
             try:
@@ -257,6 +264,7 @@ class Database:
                 run("COMMIT")
                 self._history.is_prepared = True
             except BaseException:
+                self._expired, self._displaced = pruned_before
                 if self._connection.in_transaction:
                     run("ROLLBACK")
                 self._old_bytes = used_bytes(self._connection)
@@ -267,6 +275,8 @@ class Database:
     def write(self, new: Unwritten, now_ns: int) -> None:
         """Write the batch of changes `new` to the database atomically. Raise OSError, and change nothing, if the disk
         fails."""
+        # A state transfer bypasses the journal, so this is where it would destroy the only copy.
+        self.conflict_copies.flush()
         with self._transaction():
             if new.promise is not None:
                 # Older releases read and write only the block's number.
@@ -355,16 +365,26 @@ class Database:
         with suppress(sqlite3.Error):
             self._connection.execute("PRAGMA shrink_memory")
 
-    def tidy(self, now_ns: int) -> None:
-        """Delete the older file versions whose retention period has ended. Raise OSError if the disk fails."""
+    def tidy(self, now_ns: int) -> str:
+        """Delete the older file versions whose retention period has ended. Raise OSError if the disk fails.
+
+        Return a line for the log about all that were deleted since the last call, or "".
+        """
         with self._transaction():
             self._prune(now_ns)
             self._history.expire(now_ns - OLD_S * 10**9)
+        if not (self._expired or self._displaced):
+            return ""
+        text = f"deleted older versions of files: {self._expired} for their age, {self._displaced} for lack of space"
+        self._expired = self._displaced = 0
+        return text
 
     def _prune(self, now_ns: int) -> None:
         run = self._connection.execute
-        run("DELETE FROM old WHERE until_ns < ?", (now_ns - OLD_S * 10**9,))
+        self._expired += run("DELETE FROM old WHERE until_ns < ?", (now_ns - OLD_S * 10**9,)).rowcount
+        unexpired = self._query_int("SELECT count(*) FROM old")
         self._old_bytes = shrink(self._connection, self._old_bytes_max * 3 // 4)
+        self._displaced += unexpired - self._query_int("SELECT count(*) FROM old")
         run(
             "DELETE FROM contents WHERE digest NOT IN (SELECT content FROM entries)"
             " AND digest NOT IN (SELECT content FROM old)"

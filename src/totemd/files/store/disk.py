@@ -89,6 +89,7 @@ class Disk:
         """The error message of the failing disk writes; empty while the disk works."""
         self._is_io_error = False
         self._database = Database(path)
+        self.conflict_copies = self._database.conflict_copies
         self.loaded = _run_at_low_priority(self._database.load, new_copy)
         self.view: Final = CommittedView(self.loaded.state, self.loaded.overlay)
         """The committed part of the loaded state. The replica advances it."""
@@ -367,7 +368,7 @@ class Disk:
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._checkpoint_in_background)
-                nursery.start_soon(self._prune_periodically)
+                nursery.start_soon(self._prune_periodically, log)
                 nursery.start_soon(self._keep_commit_point)
                 nursery.start_soon(self._release_memory)
                 while True:
@@ -514,10 +515,12 @@ class Disk:
     def _exists(self, ident: int) -> bool:
         return self.loaded.state.tree.get(ident) is not None or self.view.tree.get(ident) is not None
 
-    async def _prune_periodically(self) -> None:
+    async def _prune_periodically(self, log: Callable[[str, str], None]) -> None:
         while True:
             with suppress(OSError):
-                await self.ask(Database.tidy, time.time_ns())
+                deleted = await self.ask(Database.tidy, time.time_ns())
+                if deleted:
+                    log("info", deleted)
             await trio.sleep(PRUNE_INTERVAL_S)
 
 

@@ -8,7 +8,6 @@ from collections.abc import Callable, Iterable
 from contextlib import suppress
 from hashlib import blake2b
 from math import inf
-from pathlib import Path
 from typing import Final, TypeVar
 
 import trio
@@ -56,7 +55,6 @@ from totemd.files.store.readiness import Readiness
 from totemd.files.store.reads.subtrees import Subtrees
 from totemd.files.store.unwritten import Unwritten
 from totemd.host.shortage.memory import memory_bytes
-from totemd.host.state import sync_directory
 from totemd.ipc.native.access import FILES, LOCKS, SURVEY
 from totemd.measures import ConnectionUsage, SlowOperations
 from totemd.record import replace
@@ -320,7 +318,9 @@ class FileStore:
             if answer is not None:
                 answer(effect.sent_as, effect.outcome)
         elif isinstance(effect, SaveConflictCopies):
-            self._save_conflict_copies(effect)
+            text = self.disk.conflict_copies.add(effect.files)
+            self.log("warning", text)
+            self.notes.say("warning", text)
         elif isinstance(effect, ShareCountdowns) and self._daemon is not None:
             self._daemon.share(effect.data)
         elif isinstance(effect, StoreReport) and self._asked_daemon is not None:
@@ -341,41 +341,6 @@ class FileStore:
                     f"internal error in totemd, some watchers were not notified of a change: {traceback.format_exc()}"
                 )
                 self.log("error", text)
-
-    def _save_conflict_copies(self, effect: SaveConflictCopies) -> None:
-        """Save backup copies of files whose changes never reached a majority of the replicas.
-
-        The copies are written synchronously, because the majority's state overwrites the files right afterwards.
-        """
-        state_directory = self.disk.path.parent
-        directory = state_directory / "aside" / time.strftime("%Y-%m-%dT%H%M%S")
-        saved, lost = [], []
-        for path, entry in effect.files:
-            target = directory / path.lstrip("/")
-            try:
-                _write_conflict_copy(target, entry.data, state_directory)
-            except OSError as error:
-                lost.append(path)
-                self.log(
-                    "error",
-                    f"cannot save a copy of {path} in {target}: {error.strerror}. "
-                    "The cluster's version replaces the file, so the changes made only on this node are lost",
-                )
-            else:
-                saved.append(path)
-        saved_text = (
-            "the cluster's versions replace files that were changed only on this node during a partition; "
-            "copies with the local changes are saved in {directory}: {names}"
-        )
-        lost_text = (
-            "file changes made only on this node during a partition are lost, "
-            "because copies of these files could not be saved in {directory}: {names}"
-        )
-        for paths, severity, template in ((saved, "warning", saved_text), (lost, "error", lost_text)):
-            if paths:
-                text = template.format(names=", ".join(paths[:10]), directory=directory)
-                self.log(severity, text)
-                self.notes.say(severity, text)
 
     def _schedule(self) -> None:
         """Start the disk writes and timers that the file replication state machine has just asked for.
@@ -634,14 +599,3 @@ class FileStore:
         if batch.version is not None:
             self.replica.stored(batch.version, now)
         self._schedule()
-
-
-def _write_conflict_copy(target: Path, data: bytes, top: Path) -> None:
-    """Write a file, and fsync it and the directories above it up to `top`. May raise OSError."""
-    target.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
-    with open(os.open(target, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "wb") as file:
-        file.write(data)
-        file.flush()
-        os.fsync(file.fileno())
-    for above in target.relative_to(top).parents:
-        sync_directory(top / above)
