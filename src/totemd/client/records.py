@@ -604,6 +604,8 @@ class WitnessStatus:
 
     Its `kind` is "read_only", "full" or "unwritable".
     """
+    sees_peer: bool = False
+    """Whether the other node is known to be in contact with the witness, and therefore running."""
 
 
 @record

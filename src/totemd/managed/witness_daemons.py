@@ -6,6 +6,7 @@ They come before the rules of the vote (`managed.witness`). See protocol/, chapt
 from collections.abc import Callable
 from typing import Final
 
+from totemd.managed.witness_preference import Preference
 from totemd.record import record, replace
 from totemd.wire.witness import HOST_SIZE, REMOVED_KEYS_MAX, Action, Reply, Request, Result, WitnessRecord
 
@@ -34,6 +35,7 @@ class Daemons:
 
     def __init__(self, stored: WitnessRecord | None, now: float) -> None:
         self._contacts: dict[bytes, _Contact] = {}
+        self._preference = Preference()
         self._holder_heard_at = now
         self._waiting: dict[bytes, bool] = {}
         """The daemons on other hosts that want to act for the holder, and whether the holder has been heard since."""
@@ -44,6 +46,7 @@ class Daemons:
     def disconnected(self, connection: object) -> None:
         """Forget the daemon whose latest request came over `connection`, so that its successor need not wait."""
         self._contacts = {key: each for key, each in self._contacts.items() if each.connection is not connection}
+        self._preference.disconnected(connection)
 
     def answer(
         self,
@@ -65,7 +68,13 @@ class Daemons:
             return Reply(request.serial, refusal if known else Result.UNKNOWN, before if known else None)
         if request.daemon:
             self._contacts[sender] = _Contact(request.daemon, request.peer_daemon, now + IN_CONTACT_S, connection)
-        reply = decide(_with_removal(before, sender, request))
+            self._preference.heard(sender, request, connection, now)
+        current = _with_removal(before, sender, request)
+        peer = next((key for key in current.nodes if key != sender and key not in current.removed), b"")
+        reply = decide(current)
+        takes_free_vote = request.action is Action.CLAIM and reply.result is Result.OK and not current.holder
+        if takes_free_vote and self._preference.defers(request, peer, now):
+            reply = Reply(request.serial, Result.DEFERRED, current)
         assert reply.record is not None
         after = _with_origins(before, reply.record, request, reply.result)
         if after.daemon and after.daemon == request.daemon:
@@ -74,7 +83,8 @@ class Daemons:
             self._waiting = {}
         holder = self._contacts.get(after.holder)
         is_in_contact = holder is not None and holder.daemon == after.daemon
-        return Reply(reply.serial, reply.result, after, after.daemon if is_in_contact else self._host(after, now))
+        reserved = after.daemon if is_in_contact else self._host(after, now)
+        return Reply(reply.serial, reply.result, after, reserved, sees_peer=peer in self._contacts)
 
     def _host(self, stored: WitnessRecord, now: float) -> bytes:
         """Return the host to which the holder is bound; empty if there is none."""

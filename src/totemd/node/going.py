@@ -4,11 +4,12 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from totemd.errors import ServiceError
-from totemd.ha.core.marks import OF_RUNNER, STATE_ENTRY, Mark, marks_in
+from totemd.ha.core.marks import OF_RUNNER, STAKE_SHIFT, STATE_ENTRY, Mark, marks_in
 from totemd.ids import NodeId
 from totemd.node.context import NodeContext
 from totemd.services.client_entries import ClientEntries
 from totemd.totem.core import Core
+from totemd.wire.witness import Stake
 
 if TYPE_CHECKING:
     from totemd.node.witness.service import WitnessService
@@ -35,6 +36,7 @@ class GoingNodes:
         """Publish the runner's marks, together with the state of the witness."""
         context, witness, marks = self._context, self._witness, of_runner & OF_RUNNER.value
         if witness is not None and witness.exchange.witness:
+            witness.runner_polled(Stake(of_runner >> STAKE_SHIFT))
             marks |= _OF_WITNESS.get(witness.state, 0)
             # OWN-20: the witness may be losing power too, so the peer waits until this node has the vote.
             voters = context.configuration.voter_keys

@@ -76,11 +76,24 @@ class Result(IntEnum):
 
     MOVED = 9
     """The sender's node got the vote on another host, whose daemon may still be running."""
+    DEFERRED = 10
+    """The vote is free, but the claim yields, and the other node has more at stake."""
 
     @property
     def refuses_sender(self) -> bool:
         """Whether the sender may not act for its node."""
-        return self >= Result.REMOVED
+        return Result.REMOVED <= self <= Result.MOVED
+
+
+class Stake(IntEnum):
+    """What would stop if a node lost quorum. In a partition, the witness prefers the node with the higher value."""
+
+    NONE = 0
+    LOCKS = 1
+    OWNER = 2
+    """The node has a service."""
+    INDISPENSABLE = 3
+    """The node is the only one that can run a service."""
 
 
 @record
@@ -170,12 +183,19 @@ class Request:
     """The public key of a former voting node that the sender's configuration no longer lists."""
     removed_in: int = 0
     """The latest config_version that removed or replaced a node."""
+    stake: int = 0
+    """The sender's `Stake`. Later releases may send other values."""
+    reserve_ms: int = 0
+    """For how long the witness is to keep a free vote from a node with a lower stake."""
+    yields: bool = False
+    """Whether this claim may be deferred. Earlier releases do not know that result."""
 
     def encode(self) -> bytes:
         """Serialize the request."""
         versions = self.config_version, self.store, self.floor
         head = self.witness, self.serial, self.action, self.number
-        added = _added(self.daemon, self.peer_daemon, self.removed, self.removed_in)
+        preference = self.stake, self.reserve_ms, self.yields
+        added = _added(self.daemon, self.peer_daemon, self.removed, self.removed_in, *preference)
         return _pack(*head, self.nodes, *versions, self.files_alone, *added)
 
     @staticmethod
@@ -187,7 +207,9 @@ class Request:
         if not fields.enter_added():
             return Request(*first)
         daemons = fields.blob(0, DAEMON_SIZE), fields.blob(0, DAEMON_SIZE)
-        return Request(*first, *daemons, fields.blob(0, KEY_SIZE), fields.number())
+        removal = fields.blob(0, KEY_SIZE), fields.number()
+        preference = fields.optional_number(), fields.optional_number(), fields.optional_flag()
+        return Request(*first, *daemons, *removal, *preference)
 
 
 @record
@@ -205,11 +227,13 @@ class Reply:
     """The bytes with which the id of a daemon must begin if it is to act for the holder."""
     version: bytes = b""
     """The witness's version of totemd; empty before release 0.5."""
+    sees_peer: bool = False
+    """Whether the other node's daemon is in contact with the witness; False before release 0.5."""
 
     def encode(self) -> bytes:
         """Serialize the reply."""
         inner = b"" if self.record is None else self.record.encode()
-        return _pack(self.serial, self.result, inner, *_added(self.reserved, self.version))
+        return _pack(self.serial, self.result, inner, *_added(self.reserved, self.version, self.sees_peer))
 
     @staticmethod
     def decode(data: bytes) -> "Reply":
@@ -220,7 +244,7 @@ class Reply:
         if not fields.enter_added():
             return Reply(serial, result, state)
         reserved = fields.blob(0, HOST_SIZE, DAEMON_SIZE)
-        return Reply(serial, result, state, reserved, fields.optional_blob())
+        return Reply(serial, result, state, reserved, fields.optional_blob(), fields.optional_flag())
 
 
 @record
@@ -404,6 +428,13 @@ class _Fields:
     def optional_blob(self) -> bytes:
         value = next(self._rest, None)
         return value if isinstance(value, bytes) else b""
+
+    def optional_number(self) -> int:
+        value = next(self._rest, None)
+        return value if type(value) is int and value > 0 else 0
+
+    def optional_flag(self) -> bool:
+        return next(self._rest, None) is True
 
     def nodes(self, most: int = 2) -> tuple[bytes, ...]:
         keys = next(self._rest, None)

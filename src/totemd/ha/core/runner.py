@@ -5,6 +5,7 @@ from itertools import count
 
 from totemd.ha.core.daemon_restart import RESTART_GRACE_S, DaemonRestart
 from totemd.ha.core.fencing import Fencer
+from totemd.ha.core.marks import STAKE_SHIFT
 from totemd.ha.core.model import DEFINITIONS, OWNERS, POLICY
 from totemd.ha.core.ownership import FROZEN, POLL_MAX_S, Contender, LeaseState
 from totemd.ha.core.placement import SHUTTING_DOWN, Placement
@@ -15,8 +16,10 @@ from totemd.ha.core.service import Process, Service, Situation
 from totemd.ha.core.shutdown import Phase, Shutdown
 from totemd.ha.core.signals import Signal, Signals, as_entry, lookalikes
 from totemd.ha.core.snapshot import Snapshot
+from totemd.ha.core.stake import stake_in
 from totemd.ids import NodeId
 from totemd.record import replace
+from totemd.wire.witness import Stake
 
 
 class Runner:
@@ -50,6 +53,7 @@ class Runner:
         self._restart: DaemonRestart | None = None
         self._owns_watchdog = False
         self._watchdog_s = 0
+        self._stake = Stake.NONE
 
     def observe(self, snapshot: Snapshot, read_at: float, now: float) -> None:
         """Update the definitions, owners and placement of the highly available services from `snapshot`.
@@ -90,6 +94,8 @@ class Runner:
         self._planned_claims = self._claims()
         for name in plan({name: one.placement for name, one in self.services.items()}, self._planned_claims):
             self.services[name].wake()
+        stakes = (stake_in(service.placement, self._process.me.nodeid) for service in self.services.values())
+        self._stake = max(stakes, default=Stake.NONE)
 
     def _affected(self, old: Snapshot, new: Snapshot) -> Collection[str]:
         """Return the names of the services whose definition or placement may differ between two snapshots."""
@@ -155,6 +161,10 @@ class Runner:
         for name, stray in self._reporter.signals.items():
             found[name] = replace(found.get(name, Signal()), stray=stray)
         return found
+
+    def marks(self) -> int:
+        """Return what this runner passes to its daemon with each poll."""
+        return self.shutdown.marks.value | self._stake << STAKE_SHIFT
 
     def entry(self) -> bytes:
         """Return what this runner's entry in the member record should be now."""

@@ -394,7 +394,7 @@ class RunnerProcess:
             self._polled,
             self._log_rate_limited,
             entry=runner.entry,
-            marks=lambda: runner.shutdown.marks.value,
+            marks=runner.marks,
         )
 
     def _polled(self, lease: LeaseState, sent_at: float, now: float) -> None:

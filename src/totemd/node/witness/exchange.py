@@ -2,10 +2,14 @@
 
 from collections.abc import Iterator
 from math import inf
+from typing import Final
 
 from totemd.managed.witness import ANSWER_TIMEOUT_S, POLL_INTERVAL_S
 from totemd.record import replace
-from totemd.wire.witness import Action, Reply, Request, Result, StorageFault, WitnessRecord
+from totemd.wire.witness import DAEMON_SIZE, Action, Reply, Request, Result, StorageFault, WitnessRecord
+
+RETRY_S: Final = 0.1
+"""The pause before a deferred claim is repeated."""
 
 
 class Exchange:
@@ -27,6 +31,9 @@ class Exchange:
         self.error = ""
         """The reason why the witness is unreachable; empty otherwise."""
         self.storage_fault: StorageFault | None = None
+        self.sees_peer = False
+        """Whether the latest reply shows that the other node is in contact with the witness."""
+        self.poll_interval_s = POLL_INTERVAL_S
         self.round_trip_s = 0.0
         self.pending: Request | None = None
         self.deadline = -inf
@@ -62,7 +69,7 @@ class Exchange:
     def claim_was_refused(self) -> bool:
         """Whether this node's latest request asked for the witness's vote and was refused."""
         claimed = self._purpose is not None and self._purpose[0] is Action.CLAIM
-        return claimed and self.pending is None and self.result not in (Result.OK, Result.CONFLICT)
+        return claimed and self.pending is None and self.result not in (Result.OK, Result.CONFLICT, Result.DEFERRED)
 
     @property
     def peer_revoked_at(self) -> int:
@@ -116,13 +123,16 @@ class Exchange:
         action, self.pending = self.pending.action, None
         self.result, self.error, self.round_trip_s = reply.result, "", now - self._sent_at
         self.storage_fault = None
-        self.deadline = now if reply.result is Result.CONFLICT else now + POLL_INTERVAL_S
+        pauses_s = {Result.CONFLICT: 0.0, Result.DEFERRED: RETRY_S}
+        self.deadline = now + pauses_s.get(reply.result, self.poll_interval_s)
         # A witness that has lost the record grants nothing to the other node, so the holder keeps its vote.
         self.record = reply.record or self.record
         won = reply.result is Result.OK and action in (Action.CLAIM, Action.TAKEOVER)
         is_superseded = self.record is not None and self.record.daemon not in (b"", self._daemon)
         self.holds = (self.holds or won) and self.is_recorded_holder and not is_superseded
         self.reserved = reply.reserved
+        # A witness of release 0.4 only shows whether the holder is in contact.
+        self.sees_peer = reply.sees_peer or (self.peer_holds and len(reply.reserved) == DAEMON_SIZE)
         return action
 
     def failed(self, reason: str, now: float, storage_fault: StorageFault | None = None) -> None:
@@ -131,4 +141,5 @@ class Exchange:
         self.deadline = now + POLL_INTERVAL_S if self.error else now
         self.pending, self.result, self.error = None, None, reason
         self.storage_fault = storage_fault
+        self.sees_peer = False
         self.reserved = b""

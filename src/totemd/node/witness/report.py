@@ -25,9 +25,9 @@ _REFUSED: Final = {
     Result.ELSEWHERE: "the witness refuses this daemon, because another daemon of this node is in the peer's ring",
 }
 _RETIRING: Final = (
-    "the nodes have not yet agreed whether to remove the witness; until they do, quorum needs both nodes. "
-    "If the other node is lost for good, `totemctl cluster recover` shows how to continue without it"
+    "the nodes have not yet agreed whether to remove the witness; until they do, quorum needs both nodes"
 )
+_IF_LOST: Final = "If the other node is lost for good, `totemctl cluster recover` shows how to continue without it"
 
 
 def describe(
@@ -44,7 +44,7 @@ def describe(
     if exchange.result in _REFUSED:
         return "refused", _REFUSED[exchange.result]
     if suspended:
-        return "retiring", _RETIRING
+        return "retiring", _RETIRING if exchange.sees_peer else f"{_RETIRING}. {_IF_LOST}"
     if exchange.holds:
         return "holding", _holding_message(context, exchange, peer, other)
     if exchange.error:
@@ -66,6 +66,8 @@ def describe(
             else f"the local configuration has version {config_version}, "
             f"but the witness has recorded version {record.config_version}"
         )
+        if exchange.sees_peer:
+            return "stale", f"this node is stale: {cause}. The witness sees {other} running: repair the link to it"
         return "stale", (
             f"this node is stale: {cause}. Start or reconnect {other}. If {other} is lost for good, "
             "`totemctl cluster recover` lets this node continue without the latest writes; "
@@ -112,4 +114,5 @@ def status(configuration: Configuration, exchange: Exchange, state: str, message
         "covers_files": record is not None and bool(record.store),
         "round_trip_s": None if exchange.result is None else round(exchange.round_trip_s, 4),
         "storage_fault": None if exchange.storage_fault is None else asdict(exchange.storage_fault),
+        "sees_peer": exchange.sees_peer,
     }

@@ -12,12 +12,13 @@ from typing import Final, Protocol
 from totemd.config.model import WitnessSettings
 from totemd.errors import BadPacket, printable
 from totemd.ids import NodeId
-from totemd.managed.witness import ANSWER_TIMEOUT_S
+from totemd.managed.witness import ANSWER_TIMEOUT_S, POLL_INTERVAL_S
 from totemd.node.context import NodeContext
 from totemd.node.effects import AskWitness
 from totemd.node.witness import report
 from totemd.node.witness.exchange import Exchange
-from totemd.node.witness.replica import LocalReplica
+from totemd.node.witness.need import Need
+from totemd.node.witness.replica import REPORT_VALID_S, LocalReplica
 from totemd.node.witness.retirement import Retirement
 from totemd.record import replace
 from totemd.services.base import Host, ServiceId
@@ -27,7 +28,7 @@ from totemd.services.changes.witness import suspends_witness
 from totemd.totem.api import RingMembership
 from totemd.totem.core import Core
 from totemd.wire.service import SERVICE_HEADER_SIZE, encode_service_header
-from totemd.wire.witness import Action, PeerState, Reply, Request, Result, StorageFault, StoreReport, StoreView
+from totemd.wire.witness import Action, PeerState, Reply, Request, Result, Stake, StorageFault, StoreReport, StoreView
 
 STATE_FUNCTION: Final = 0
 
@@ -38,10 +39,12 @@ When the other node goes silent, its vote soon expires. To keep quorum, this nod
 by this margin plus one network round trip.
 """
 HEAD_START_S: Final = 0.3
-"""A node whose clients hold locks asks for the witness's vote this many seconds earlier than usual.
+"""A node with services or locks asks for the witness's vote this many seconds earlier than usual.
 
-In a network split, that node therefore normally keeps quorum.
+That normally decides a partition even if the witness or the other node is too old to compare stakes.
 """
+POLLS_PER_TIMEOUT: Final = 4
+"""How often a node with services renews its reservation of the vote within a failure timeout."""
 
 TAKEOVER_VERSIONS: Final = 1000
 """The amount added to config_version when an operator forces the witness to vote for this node.
@@ -95,6 +98,9 @@ class WitnessService:
         self._takeover_done: Callable[[str | None], None] | None = None
         self._logged = ""
         self._expects_departure = False
+        self._need = Need()
+        self._runner_stake = Stake.NONE
+        self._runner_heard_at = -inf
         self._settings: WitnessSettings | None = None
         self._retirement = Retirement(context)
         self._use_witness(b"")
@@ -162,6 +168,11 @@ class WitnessService:
         if is_expected != self._expects_departure:
             self._expects_departure = is_expected
             self.review_soon()
+
+    def runner_polled(self, stake: Stake) -> None:
+        """Take note of what this node's services have at stake. The next request tells the witness."""
+        self._runner_stake = stake
+        self._runner_heard_at = self._context.now
 
     def take_over(self, done: Callable[[str | None], None]) -> None:
         """Take the witness's vote by force, even if this node lacks the other node's latest writes.
@@ -291,15 +302,48 @@ class WitnessService:
     def _lease_ends_at(self) -> float:
         return self._core.detector.lease.held_until().get(self._peer, -inf)
 
+    @property
+    def _timeout_s(self) -> float:
+        return self._core.detector.timing.timeout_s
+
+    @property
+    def _lead_s(self) -> float:
+        # In a healthy ring, more than the failure timeout is always left of the lease.
+        return min(self.exchange.round_trip_s + CLAIM_MARGIN_S, 0.7 * self._timeout_s)
+
+    def _stake(self) -> Stake:
+        """Return what this node has at stake; nothing if it could not use the vote."""
+        now = self._context.now
+        if self._context.barred or self._is_suspended or self._witness_has_newer_config():
+            return Stake.NONE
+        runner_is_alive = now < self._runner_heard_at + max(REPORT_VALID_S, self._timeout_s)
+        if runner_is_alive and self._runner_stake is not Stake.NONE:
+            return self._runner_stake
+        return Stake.LOCKS if self._replica.has_locks(now) else Stake.NONE
+
+    def _poll_interval_s(self) -> float:
+        if self._stake() >= Stake.OWNER:
+            return min(POLL_INTERVAL_S, self._timeout_s / POLLS_PER_TIMEOUT)
+        return POLL_INTERVAL_S
+
+    def _with_preference(self, request: Request) -> Request:
+        """Add what the witness needs to choose between two running nodes (WIT-14)."""
+        stake = self._stake()
+        # If this node dies now, the reservation has ended by the time that the other one must claim.
+        reserve_s = self._timeout_s - self._lead_s
+        if stake >= Stake.OWNER:
+            # With a distant witness, that would not last until the next poll.
+            reserve_s = max(reserve_s, self._poll_interval_s() + self._lead_s)
+        yields = self._need.may_yield(self._context.now, self._timeout_s) and not self._expects_departure
+        return replace(request, stake=stake.value, reserve_ms=int(1000 * reserve_s), yields=yields)
+
     def _claim_at(self) -> float:
         """Return when this node must request the witness's vote in order to keep quorum without the other node."""
         if self._peer in self._core.membership.failed:
             return -inf
-        # In a healthy ring, more than the failure timeout is always left of the lease.
-        timeout_s = self._core.detector.timing.timeout_s
-        lead_s = min(self.exchange.round_trip_s + CLAIM_MARGIN_S, 0.7 * timeout_s)
-        if self._replica.has_locks(self._context.now):
-            lead_s += min(HEAD_START_S, 0.3 * timeout_s)
+        lead_s = self._lead_s
+        if self._stake() is not Stake.NONE:
+            lead_s += min(HEAD_START_S, 0.3 * self._timeout_s)
         return self._lease_ends_at - lead_s
 
     def _shared_version(self) -> int:
@@ -354,10 +398,14 @@ class WitnessService:
             exchange.revoked(self._states[self._peer].revoked_at)
         if exchange.pending is not None and context.now >= exchange.deadline:
             self._mark_unreachable(f"no reply within {ANSWER_TIMEOUT_S:g} s")
-        wanted = replace(self._request(self._next_action()), peer_daemon=self._peer_daemon)
-        request = exchange.begin(self._with_removal(wanted), context.now)
         claim_at = self._claim_at()
-        context.timers.set(_TIMER, min(exchange.deadline, claim_at if claim_at > context.now else inf), self.review)
+        is_cut_off = context.now >= claim_at
+        store_wants_vote = self._replica.wants_vote(context.now)
+        self._need.update(context.now, self._lease_ends_at, store_wants_vote=store_wants_vote, is_cut_off=is_cut_off)
+        exchange.poll_interval_s = self._poll_interval_s()
+        wanted = replace(self._request(self._next_action()), peer_daemon=self._peer_daemon)
+        request = exchange.begin(self._with_preference(self._with_removal(wanted)), context.now)
+        context.timers.set(_TIMER, min(exchange.deadline, inf if is_cut_off else claim_at), self.review)
         # The vote must stop counting before a release is sent.
         self._update_vote()
         if request is not None:

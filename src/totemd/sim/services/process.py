@@ -173,7 +173,7 @@ class SimulatedRunner:
                 node.set_time(node.now)
                 if node.cpg.state(self._endpoint) is EndpointState.UNJOINED:
                     node.cpg.join(self._endpoint, RUNNERS + self._me.instance.encode(), PID)
-                marks = self._core.shutdown.marks.value
+                marks = self._core.marks()
                 reply.update(node.api.contenders.poll(self._endpoint, RUNNERS, POLL_TIMEOUT_S, self._disconnect, marks))
                 self._send_signals(life)
 
