@@ -63,6 +63,8 @@ active [2] proctype node() {
     /* The witness serves the pending claim, and the reply arrives later. */
     :: atomic { pending == CLAIM && !won -> serve(CLAIM, known); won = ok; ok = false }
     :: atomic { won -> holds[_pid] = true; recorded = true; known++; pending = IDLE; won = false }
+    /* The witness defers the claim ([WIT-14]), whatever the stakes. A copy of it can still be served later. */
+    :: atomic { pending == CLAIM && !won && holder == NOBODY -> known = number; recorded = false; pending = IDLE }
     /* The witness serves any request that was ever sent, and the reply is lost. */
     :: atomic {
         select(old : 0 .. NUMBERS);

@@ -133,3 +133,17 @@ def test_the_recorded_holder_takes_over_only_if_it_says_that_it_holds_the_vote(s
     replicas = [Replica(1, True), Replica(2, True)]
     obstacle = obstacle_without(3 - survivor, [survivor], measured(local).status, replicas, views, str)
     assert (obstacle is None) == (state == "holding")
+
+
+@pytest.mark.parametrize("members", [1, 2])
+def test_nothing_suggests_losing_data_while_the_witness_sees_the_other_node(members):
+    witness = replace(READY, state="stale", holder=2)
+
+    def suggests_loss(sees_peer):
+        store = replace(STORE, writable=False, reason="no_witness_vote", copies=(REPLICAS[0], ReplicaStatus(2, False)))
+        state = replace(measured(replace(witness, sees_peer=sees_peer), members), store=store)
+        results = evaluate(state)
+        return any("cluster recover" in finding.remedy for finding in (*results, *diagnose(state, results)))
+
+    assert suggests_loss(sees_peer=False)
+    assert not suggests_loss(sees_peer=True)

@@ -8,7 +8,7 @@ import pytest
 
 from totemd.managed.witness import POLL_INTERVAL_S, decide
 from totemd.managed.witness_daemons import IN_CONTACT_S, MOVED_S, Daemons
-from totemd.node.witness.exchange import Exchange
+from totemd.node.witness.exchange import RETRY_S, Exchange
 from totemd.node.witness.replica import LocalReplica
 from totemd.node.witness.report import describe
 from totemd.node.witness.retirement import Retirement
@@ -117,7 +117,7 @@ def test_only_the_reply_to_a_claim_gives_the_vote_and_only_a_later_revision_revo
         exchange = answered(action, result, holder=holder, daemon=daemon, number=5)
         has_won = action in (Action.CLAIM, Action.TAKEOVER) and (result, holder, daemon) == (Result.OK, A, b"")
         assert exchange.peer_revoked_at == (0 if holder == B else 5)
-        assert exchange.deadline == (0.0 if result is Result.CONFLICT else POLL_INTERVAL_S)
+        assert exchange.deadline == {Result.CONFLICT: 0.0, Result.DEFERRED: RETRY_S}.get(result, POLL_INTERVAL_S)
         for revision in (4, 5, 6):
             exchange.revoked(revision)
             assert exchange.holds == (has_won and revision != 6)

@@ -18,7 +18,7 @@ from totemd.diagnosis.names import event_text
 from totemd.diagnosis.neighbours import with_neighbours
 from totemd.diagnosis.older import failed_write, recorded_conditions, warning_facts
 from totemd.diagnosis.rules.ring import BUSY, MEASURED
-from totemd.diagnosis.witness import missing_vote
+from totemd.diagnosis.witness import missing_vote, sees_peer
 from totemd.errors import refusal_sentence
 from totemd.ids import NodeId
 from totemd.naming import listed
@@ -143,6 +143,8 @@ def _way_out(status: Status, nodes: Sequence[Node], events: Sequence[HistoryEven
     `cluster recover` makes its own checks, and asks first. A ring that is configured by hand can only lower its
     expected votes, which is safe only if every absent daemon reported its own end, and its host still answers.
     """
+    if sees_peer(status):
+        return None
     causes = {absence_of(nodeid, status, events).cause for nodeid in _outside(status, nodes)}
     if is_managed(status):
         return found("step.recover") if causes and causes <= {"left", "crash", "silence", "unseen"} else None

@@ -19,6 +19,11 @@ def spare_votes(status: Status) -> int:
     return int(status.witness.state == "ready")
 
 
+def sees_peer(status: Status) -> bool:
+    """Return whether a witness sees the other node running. No advice may then give up that node's data."""
+    return status.witness is not None and status.witness.sees_peer
+
+
 def standby_note(status: Status) -> str:
     """Return the text to append to a vote count if the witness is ready to break a tie; otherwise ""."""
     return (
@@ -76,4 +81,5 @@ def missing_vote(status: Status) -> Finding | None:
     if witness is None or witness.state != "stale":
         return witness_fault(status)
     is_other = witness.holder not in (None, status.nodeid)
-    return found("witness.stale", reason=found("step.went_on" if is_other else "step.missed", holder=witness.holder))
+    reason = found("step.went_on" if is_other else "step.missed", holder=witness.holder)
+    return found("witness.peer_runs" if witness.sees_peer else "witness.stale", reason=reason)

@@ -9,6 +9,7 @@ from totemd.client.versions import version_in
 from totemd.errors import printable
 from totemd.ha.core.model import (
     DEFINITIONS,
+    OUTDATED_DISK,
     OWNERS,
     ROOT,
     UNFENCED_DISK,
@@ -206,6 +207,8 @@ class View:
         self.too_old = self._find_too_old()
         """The nodes whose runner or daemon is, or last was, older than the previous release (OWN-27)."""
         self.fenceable = with_switches(snapshot.fence_devices) - self.too_old
+        self.witness_sees_peer = ring.witness is not None and ring.witness.sees_peer
+        """Whether the other of two servers is known to run. No advice may then give up its data."""
         self._read_only = read_only
         self._replicas = replicas
         self._absent_stores = {one.nodeid for one in replicas} - {one.nodeid for one in replicas if one.here}
@@ -486,7 +489,7 @@ class View:
                 problem = problem or f"it has a copy of the service: {seen.evidence}"
             elif not is_owner:
                 problem = problem or seen.obstacle
-            warnings = shown_warnings(report.warnings, definition)
+            warnings = shown_warnings(map(self._with_safe_advice, report.warnings), definition)
             texts = [one.text for one in warnings if not one.acknowledged]
             has_failed = report.failures or (found and (found.owner.nodeid, found.state) == (nodeid, State.FAILED))
             is_starting = found and found.owner.nodeid == nodeid and found.state in (State.STARTING, State.WAITING)
@@ -512,13 +515,24 @@ class View:
             )
         return tuple(rows)
 
+    def _with_safe_advice(self, warning: Caveat) -> Caveat:
+        """Replace a runner's advice to accept a loss of data, if both servers run. The runner cannot know that."""
+        kind, _, resource = warning.id.partition(":")
+        if kind != OUTDATED_DISK or not self.witness_sees_peer:
+            return warning
+        advice = "the witness sees both servers running, so check the replication link and the other server's disk"
+        return Caveat(warning.id, f"DRBD resource {resource} cannot be promoted; {advice}")
+
     def _why_unknown(self, found: OwnerRecord | None) -> str:
         if found:
             last = f"the service's last known state is '{found.state}' on {self.label(found.owner.nodeid)}"
         else:
             last = "this node's possibly outdated records show the service as not assigned to any node"
         if self.ring.quorate:
-            return f"services cannot start or move while the shared files are read-only ({self._read_only}); {last}"
+            cause = self._read_only
+            if self.witness_sees_peer and self._absent_stores:
+                cause = f"the replica on {self.label(*sorted(self._absent_stores))} is offline; see `totemctl why`"
+            return f"services cannot start or move while the shared files are read-only ({cause}); {last}"
         if found is not None and found.terms.mode == FROZEN:
             return f"this node has no quorum, but maintenance mode leaves services where they are; {last}"
         return f"this node has no quorum, and services run only where there is quorum; {last}"

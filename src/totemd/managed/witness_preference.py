@@ -26,7 +26,9 @@ class Preference:
 
     def disconnected(self, connection: object) -> None:
         """End the reservation that came over `connection`, so that nobody waits for a daemon that has ended."""
-        self._reservations = {key: kept for key, kept in self._reservations.items() if kept.connection is not connection}
+        self._reservations = {
+            key: kept for key, kept in self._reservations.items() if kept.connection is not connection
+        }
 
     def defers(self, claim: Request, rival: bytes, now: float) -> bool:
         """Return whether the vote is kept for `rival`, which has more at stake and seems to be running."""

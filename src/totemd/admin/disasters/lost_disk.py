@@ -58,6 +58,7 @@ def accept_data_loss(session: Session, name: Name, yes: bool = False) -> DataLos
     """Make this node's DRBD disks the current ones. Without `yes`, only say what would be lost."""
     view = session.services.view()
     try:
+        _refuse_in_partition(view)
         losses = tuple(filter(None, map(_loss, _resources(view, name))))
         for nodeid, report in view.placement(name).fitness.items():
             if nodeid != view.ring.nodeid and any(_is_current(report, loss.resource) for loss in losses):
@@ -74,6 +75,15 @@ def accept_data_loss(session: Session, name: Name, yes: bool = False) -> DataLos
     except (OperatorError, OSError) as error:
         raise CommandError(f"cannot continue {name} with this node's disk: {error}") from None
     return DataLoss(name, losses, yes and bool(losses))
+
+
+def _refuse_in_partition(view: View) -> None:
+    absent = [node.nodeid for node in view.nodes if node.votes and node.nodeid not in view.members]
+    if absent and view.witness_sees_peer:
+        raise OperatorError(
+            f"{view.label(*absent)} is still in contact with the witness, so its disk may be intact: "
+            "repair the link to it. If its disk is destroyed, power it off first"
+        )
 
 
 def _is_current(report: Fitness, resource: str) -> bool:

@@ -8,6 +8,7 @@ from totemd.diagnosis.finding import Finding, Outcome, found, not_applicable, pa
 from totemd.diagnosis.health.model import Measured, StoreReport, StoreStatus
 from totemd.diagnosis.older import unwritable_database
 from totemd.diagnosis.rules import RULES
+from totemd.diagnosis.witness import sees_peer
 from totemd.errors import printable
 from totemd.ids import NodeId
 from totemd.naming import listed, say
@@ -71,6 +72,8 @@ def _lacking_data(store: StoreStatus, state: Measured | None) -> Finding:
     by_hand = state is not None and not is_managed(state.status) and len(state.status.members) < len(state.nodes)
     way_out = "files forget --lost" if by_hand else "cluster recover"
     stopped = tuple(nodeid for nodeid in absent if nodeid not in gone)
+    if stopped and state is not None and sees_peer(state.status):
+        return found("files_writable.peer_runs", absent, reason=reason, stopped=stopped)
     code = "files_writable.offline" if stopped else "files_writable.lost"
     return found(code, absent, reason=reason, stopped=stopped, way_out=way_out)
 

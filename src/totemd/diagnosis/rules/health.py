@@ -103,6 +103,11 @@ RULES: Final = {
         "totemctl cluster recover",
         manual="witness.md#a-stale-node",
     ),
+    "witness.peer_runs": Rule(
+        "the witness refuses to vote for this node, whose shared files may be stale: {reason}",
+        "restore the link to the other node, which the witness sees running",
+        manual="witness.md#a-stale-node",
+    ),
     "step.went_on": Rule("{holder:node} continued alone with the witness's vote, and may have newer data"),
     "step.missed": Rule("the witness has recorded changes to the shared files that this node lacks"),
     "witness.files": Rule(
@@ -145,6 +150,12 @@ RULES: Final = {
         _READ_ONLY + " (offline: {nodes})",
         "run `systemctl start totemd-files` on {stopped}; only if that data is lost for good, " + _WAY_OUT,
         "totemctl {way_out}",
+        follows=("quorum", "ring_progress", "members"),
+    ),
+    "files_writable.peer_runs": Rule(
+        _READ_ONLY + " (offline: {nodes})",
+        "run `{command}` on {stopped}, which the witness sees running",
+        "systemctl start totemd-files",
         follows=("quorum", "ring_progress", "members"),
     ),
     "files_writable.lost": Rule(

@@ -24,9 +24,7 @@ _REFUSED: Final = {
     Result.MOVED: "the witness refuses this daemon for now, because this node got its vote on another host",
     Result.ELSEWHERE: "the witness refuses this daemon, because another daemon of this node is in the peer's ring",
 }
-_RETIRING: Final = (
-    "the nodes have not yet agreed whether to remove the witness; until they do, quorum needs both nodes"
-)
+_RETIRING: Final = "the nodes have not yet agreed whether to remove the witness; until they do, quorum needs both nodes"
 _IF_LOST: Final = "If the other node is lost for good, `totemctl cluster recover` shows how to continue without it"
 
 

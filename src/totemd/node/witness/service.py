@@ -422,7 +422,10 @@ class WitnessService:
         if self._context.membership is None or self._is_suspended or self._context.barred:
             return Action.POLL
         for_files = self._replica.wants_vote(now)
-        needed = for_files or self._expects_departure or now >= self._claim_at()
+        # A partition stops the store early too. A witness of release 0.4 would grant that claim whatever the stakes.
+        may_claim_early = exchange.sees_peer or self._need.is_store_fault or self._stake() >= Stake.OWNER
+        files_need_vote = for_files and (may_claim_early or exchange.is_recorded_holder)
+        needed = files_need_vote or self._expects_departure or now >= self._claim_at()
         if (exchange.is_recorded_holder or self._witness_has_newer_config()) and not needed and self._may_release():
             return Action.RELEASE
         if exchange.holds:
