@@ -207,8 +207,6 @@ class View:
         self.too_old = self._find_too_old()
         """The nodes whose runner or daemon is, or last was, older than the previous release (OWN-27)."""
         self.fenceable = with_switches(snapshot.fence_devices) - self.too_old
-        self.witness_sees_peer = ring.witness is not None and ring.witness.sees_peer
-        """Whether the other of two servers is known to run. No advice may then give up its data."""
         self._read_only = read_only
         self._replicas = replicas
         self._absent_stores = {one.nodeid for one in replicas} - {one.nodeid for one in replicas if one.here}
@@ -229,6 +227,11 @@ class View:
             if report.is_too_old and is_latest:
                 too_old.add(nodeid)
         return too_old
+
+    @property
+    def witness_sees_peer(self) -> bool:
+        """Whether the other of two servers is known to run. No advice may then give up its data."""
+        return self.ring.witness is not None and self.ring.witness.sees_peer
 
     def label(self, *nodeids: NodeId) -> str:
         """Return the names of the given nodes as a comma-separated list."""
