@@ -527,6 +527,17 @@ class Listener:
     port: int
 
 
+@record
+class Mirror:
+    """A DRBD resource that is up on a node. What its configuration does not reveal is empty."""
+
+    resource: str
+    peer: str = ""
+    """The other host's name."""
+    ends: tuple[Listener, ...] = ()
+    """Where the two hosts listen for each other."""
+
+
 SURVEY_S: Final = 5.0
 """How often a runner examines the exposure of each service."""
 
@@ -545,6 +556,7 @@ class Exposure:
     """Whether a standby that cannot reach an address of the service gets an answer from a gateway of that network."""
     exceeded_startup_s: float = 0.0
     """A time that was too short for what may have been a recovery from a crash. The next node waits longer."""
+    mirrors: tuple[Mirror, ...] = ()
 
 
 @record

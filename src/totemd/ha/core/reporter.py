@@ -22,6 +22,7 @@ def _shortened(fitness: Fitness, bytes_max: int) -> Fitness:
     """Cut the lists and texts of one entry until it fits."""
     short, count = fitness, 64
     seen = fitness.observation
+    exposure = fitness.exposure
     while count and len(encode(short).rstrip()) + len(", ") > bytes_max:
         count //= 2
         length, units = 32 * (count + 1), fitness.units[:count]
@@ -35,7 +36,7 @@ def _shortened(fitness: Fitness, bytes_max: int) -> Fitness:
             warnings=tuple(Caveat(one.id, one.text[:length]) for one in fitness.warnings[:count]),
             units=units,
             observation=replace(seen, evidence=seen.evidence[: length // 4], obstacle=seen.obstacle[: length // 4]),
-            exposure=replace(fitness.exposure, listeners=fitness.exposure.listeners[:count]),
+            exposure=replace(exposure, listeners=exposure.listeners[:count], mirrors=exposure.mirrors[:count]),
         )
     return short
 

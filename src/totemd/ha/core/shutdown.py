@@ -19,7 +19,7 @@ RELEASE_S: Final = 5.0
 TOGETHER_S: Final = 2.0
 """Nodes that begin or abandon a shutdown within this time count as doing so together."""
 LINGER_S: Final = 25.0
-"""How long a host that powers off waits for others to follow, as on a UPS, before it moves a disk or guest to them."""
+"""How long a host that powers off waits for others to follow, as on a UPS, before it leaves a disk or guest to them."""
 HURRY_S: Final = 1.0
 """After this long without quorum, services stop without waiting for anything: their deadline is running."""
 
@@ -71,6 +71,8 @@ class Shutdown:
         """Whether this runner takes part in a `totemctl cluster shutdown`."""
         self.awaited: frozenset[NodeId] = frozenset()
         """The other nodes for whose services this one keeps its vote."""
+        self.keeps_mirroring = False
+        """Whether this node stays in case the owner of a disk that it mirrors powers off too."""
         self._exit: Stop | None = None
         self._lease = LeaseState()
         self._latest = self._agreed = _Outlook(self._lease, label)
@@ -168,10 +170,11 @@ class Shutdown:
         ):
             self._enter(Phase.STOPPING)
 
-    def finish(self, *, is_busy: bool, owns: bool, mute: Mapping[NodeId, float]) -> None:
+    def finish(self, *, is_busy: bool, owns: bool, mute: Mapping[NodeId, float], mirrors: bool = False) -> None:
         """Decide whether the runner may exit.
 
-        `mute` has the owners that cannot answer, with the time to give them.
+        `mute` has the owners that cannot answer, with the time to give them. `mirrors` says that another node's
+        service writes to a disk of this one.
         """
         stopping = self._agreed.stopping.union(self._still_expected(mute)) if self.is_going else frozenset()
         is_idle, agreed = self.phase is Phase.STOPPING and not is_busy, self._agreed
@@ -181,7 +184,8 @@ class Shutdown:
         self.awaited = stopping - {self._nodeid} if votes else frozenset()
         is_unanswered = votes and (bool(agreed.claimants) or not self._is_heard())
         self._unanswered.run_if(is_unanswered)
-        stays = self.awaited or (is_unanswered and not self._unanswered.reached(ANSWER_S))
+        self.keeps_mirroring = mirrors and self.lingers()
+        stays = self.awaited or self.keeps_mirroring or (is_unanswered and not self._unanswered.reached(ANSWER_S))
         self.may_exit = self._exit is not None and self._is_done and not stays
 
     def _still_expected(self, mute: Mapping[NodeId, float]) -> set[NodeId]:

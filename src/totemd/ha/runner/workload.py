@@ -259,6 +259,7 @@ class SystemdWorkload:
         self._host.inventory.unsubscribe(self._name)
         self._group.follow(Scope())
         self._timers.follow(Scope())
+        self._drbd.follow(())
         self._addresses.close()
         self._follower.close()
         self.guests.close()
@@ -280,7 +281,12 @@ class SystemdWorkload:
             self._starts.runs()
             unaccepted = (one for one in caveats if one.id not in self._definition.acknowledged)
             self._taken_port = _first(one.text for one in unaccepted if one.id.partition(":")[0] == PORT_TAKEN)
-        exposure = replace(exposure, qemu_version=self.guests.qemu_version, exceeded_startup_s=self._starts.exceeded_s)
+        exposure = replace(
+            exposure,
+            qemu_version=self.guests.qemu_version,
+            exceeded_startup_s=self._starts.exceeded_s,
+            mirrors=self._drbd.mirrors,
+        )
         if (exposure, caveats) != (self.exposure, self._surveyed):
             self.exposure, self._surveyed = exposure, caveats
             self._group.wake()
@@ -371,7 +377,7 @@ class SystemdWorkload:
             down = (f"{name} is not active" for name in (*findings.failed, *findings.stopped))
             self._blindness = _first([self._blindness, *down])
         self.units = tuple(self._group.managed())
-        self.exposure = replace(self.exposure, exceeded_startup_s=self._starts.exceeded_s)
+        self.exposure = replace(self.exposure, exceeded_startup_s=self._starts.exceeded_s, mirrors=self._drbd.mirrors)
         found = [
             *(escapes.caveat(name, escapes.OBSERVED) for name in self._group.escaped if not has_watchdog),
             *caveats(scope, has_watchdog=has_watchdog),

@@ -48,6 +48,8 @@ class Server(Machine):
         self.must_stop = self.is_leaving = self.unbroken = self.mirrored = False
         self.stays_apart = False
         """Whether DRBD was disconnected on purpose."""
+        self.starts_nothing = False
+        """Whether the runner takes part in a shutdown."""
         self.processes: list[Process] = []
         self.kills = 0
         """How often the handlers were killed."""
@@ -170,7 +172,7 @@ class Server(Machine):
         world, kernel = self.world, self.kernel
         while not self.faults["shutdown"]:
             yield 3 * POLL_S * world.random.random()
-            if not world.owner and self.is_ready():
+            if not world.owner and not self.starts_nothing and self.is_ready():
                 world.owner = kernel.number
             elif not (self.faults["stray"] and kernel.needs_consent):
                 continue

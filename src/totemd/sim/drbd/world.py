@@ -4,6 +4,7 @@ from collections.abc import Callable
 
 from totemd.errors import ConfigError
 from totemd.sim.drbd.kernel import Disk, Kernel, Link, pair
+from totemd.sim.drbd.poweroff import Poweroff
 from totemd.sim.drbd.server import Process, Server
 from totemd.sim.drbd.site import Site
 from totemd.sim.schedules.drbd_runs import RECOVERY_S
@@ -28,7 +29,7 @@ class DrbdWorld(Site):
         self._lost_only_disk = self._is_split = False
 
     def play(self) -> None:
-        """Inject the faults, repair them, and prove the redundancy by cutting the owner's power."""
+        """Inject the faults, repair them, and prove the redundancy by cutting the owner's power, or by a poweroff."""
         actions = self.schedule.actions
         for server in self.servers:
             self._spawn(server, server.watch(), server.run())
@@ -45,6 +46,9 @@ class DrbdWorld(Site):
         self.run_until(end)
         if self._recovers("redundant after repairs", self._is_redundant):
             self.settled_s = self.now - end
+            if self.schedule.seed % 4 == 3:
+                Poweroff(self, self.servers).play()
+                return
             self.inject("power", self.owner, 2 * RECOVERY_S)
             self._recovers("ready is promotable")
 

@@ -256,6 +256,20 @@ def _is_current(stored: Record | None, look: Look, index: int) -> bool:
     return is_recorded and look.unbroken
 
 
+def lagging_host(stored: Record | None, look: Look, peer: str) -> str:
+    """Return the host whose disk was left behind, or "" if there is no sign of that. Only for messages."""
+    if all(volume.are_both_up_to_date for volume in look.volumes):
+        return ""
+    if stored and stored.alone:
+        return peer if stored.host == look.host else look.host
+    if any(volume.disk not in _PROMOTABLE for volume in look.volumes):
+        return look.host
+    # A Primary that stops just after its peer has left may not have recorded that.
+    if any(volume.generation.is_ahead for volume in look.volumes):
+        return peer
+    return ""
+
+
 # What to record (DRBD-3 to DRBD-8)
 
 

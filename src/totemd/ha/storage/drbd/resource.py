@@ -142,8 +142,7 @@ class Resource:
         for _ in range(_LOOKS_MAX):
             states = self.volumes()
             if not states:
-                _set_flag(self._unbroken, False)
-                _set_flag(self._mirrored, False)
+                self.forget_looks()
                 raise OperatorError(
                     f"DRBD resource {self.name} is not up; run `systemctl enable --now drbd@{self.name}.target` "
                     f"and `drbdadm adjust {self.name}`, or leave the node out with --allow"
@@ -157,6 +156,11 @@ class Resource:
             if self.volumes() == states:
                 return Look(os.uname().nodename, volumes, unbroken, is_safe, time.time())
         raise OperatorError(f"the state of DRBD resource {self.name} keeps changing")
+
+    def forget_looks(self) -> None:
+        """Discard what earlier looks have shown, which holds only while the resource is up and watched."""
+        _set_flag(self._unbroken, False)
+        _set_flag(self._mirrored, False)
 
     def must_stay_apart(self) -> bool:
         """Apply the core's rule to the present state. Does not block."""

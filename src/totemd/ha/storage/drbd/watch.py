@@ -8,10 +8,11 @@ import trio
 
 from totemd.client.errors import TotemdClientError
 from totemd.errors import OperatorError
-from totemd.ha.core.model import FROZEN_DISK, OUTDATED_DISK, REPLICATION, Caveat
+from totemd.ha.core.model import FROZEN_DISK, OUTDATED_DISK, REPLICATION, Caveat, Mirror
 from totemd.ha.definitions import Unsafe
 from totemd.ha.storage.drbd import core, settings
 from totemd.ha.storage.drbd.core import Connection, Disk
+from totemd.ha.storage.drbd.layout import read_mirror
 from totemd.ha.storage.drbd.ledger import Ledger
 from totemd.ha.storage.drbd.resource import Resource, devices, run
 from totemd.host.clock import clock
@@ -50,6 +51,9 @@ class ResourceWatch:
         self._resource = Resource(name)
         self.ledger = Ledger(name)
         self._log = log
+        self._mirror = Mirror(name)
+        """The connection as last read. It stays while DRBD's files are unreadable."""
+        self._read_mirror_at = 0.0
         self._record: core.Record | None = None
         """The record as last read or written. It stays while the store does not answer."""
         self._look: core.Look | None = None
@@ -82,7 +86,18 @@ class ResourceWatch:
         problem = self._fault
         if obstacle and not problem:
             problem = f"DRBD resource {name}: {obstacle}"
-        return Findings(problem, list(_warnings(name, look, obstacle)))
+        lagging = core.lagging_host(self._record, look, self._mirror.peer or "the peer")
+        return Findings(problem, list(_warnings(name, look, obstacle, lagging)))
+
+    def mirror(self, now: float) -> Mirror | None:
+        """Return the resource's connection, or None while the resource is down. Blocks."""
+        if not self._resource.volumes():
+            return None
+        if now >= self._read_mirror_at:
+            self._read_mirror_at = now + EXAMINE_S
+            with suppress(OperatorError):
+                self._mirror = read_mirror(self._resource.name)
+        return self._mirror
 
     @property
     def failure(self) -> str:
@@ -192,7 +207,7 @@ def _needs_resync(look: core.Look) -> bool:
     return any(volume.has_skipped_resync for volume in with_primary)
 
 
-def _warnings(name: str, look: core.Look, obstacle: str) -> Iterator[Caveat]:
+def _warnings(name: str, look: core.Look, obstacle: str, lagging: str) -> Iterator[Caveat]:
     if look.is_frozen:
         text = "until its peer returns, or the loss of the peer is recorded in the shared files"
         if obstacle:
@@ -203,7 +218,10 @@ def _warnings(name: str, look: core.Look, obstacle: str) -> Iterator[Caveat]:
         yield Caveat(f"{OUTDATED_DISK}:{name}", f"DRBD resource {name} cannot be promoted; {text}")
     for volume in look.volumes:
         if not volume.is_in_sync:
-            yield Caveat(f"{REPLICATION}:{name}", f"DRBD resource {name} {_why_not_in_sync(name, volume)}")
+            text = f"DRBD resource {name} {_why_not_in_sync(name, volume)}"
+            if lagging:
+                text += f"; the disk of {lagging} may lack writes"
+            yield Caveat(f"{REPLICATION}:{name}", text)
 
 
 def _why_not_in_sync(name: str, volume: core.Volume) -> str:
@@ -223,7 +241,7 @@ class ServiceWatch:
 
     def __init__(self, changed: Callable[[], object], log: Callable[[str], object]) -> None:
         self._changed = changed
-        """Called when `problem`, `failure` or `warnings` has changed."""
+        """Called when `problem`, `failure`, `warnings` or `mirrors` has changed."""
         self._log = log
         self._names: list[str] = []
         """The resources to follow."""
@@ -238,6 +256,9 @@ class ServiceWatch:
         self.failure = ""
         """Why it must not go on running here."""
         self.warnings: list[Caveat] = []
+        self.mirrors: tuple[Mirror, ...] = ()
+        self._polled_mirrors: tuple[Mirror, ...] = ()
+        """The polling thread's result for `mirrors`."""
 
     def follow(self, units: Iterable[str]) -> None:
         self._names = core.resources_of(units)
@@ -272,7 +293,9 @@ class ServiceWatch:
 
     def _publish(self, findings: Findings) -> None:
         failure = "; ".join(watch.failure for watch in self._watches.values() if watch.failure)
-        if findings != Findings(self.problem, self.warnings) or failure != self.failure:
+        has_new_mirrors = self.mirrors != self._polled_mirrors
+        if findings != Findings(self.problem, self.warnings) or failure != self.failure or has_new_mirrors:
+            self.mirrors = self._polled_mirrors
             self.problem = findings.problem
             self.warnings = findings.warnings
             self.failure = failure
@@ -286,11 +309,16 @@ class ServiceWatch:
         try:
             for name in self._watches.keys() - names:
                 self._watches[name].ledger.close()
+                # Unlike after a restart of the runner, nobody will see what happens to the disk next.
+                if name not in self._names:
+                    Resource(name).forget_looks()
             self._watches = {name: self._watches.get(name) or ResourceWatch(name, self._log) for name in names}
             for watch in self._watches.values():
                 findings = watch.poll(clock())
                 problem = problem or findings.problem
                 warnings += findings.warnings
+            mirrors = (watch.mirror(clock()) for watch in self._watches.values())
+            self._polled_mirrors = tuple(filter(None, mirrors))
         except (OSError, MemoryError, OperatorError) as error:
             return Findings(f"cannot examine DRBD: {error}", self.warnings)
         return Findings(problem, warnings)

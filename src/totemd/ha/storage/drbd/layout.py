@@ -1,0 +1,34 @@
+"""Finds the connections and the disks that DRBD uses on this host."""
+
+import os
+import re
+from xml.etree import ElementTree
+
+from totemd.errors import OperatorError
+from totemd.ha.core.model import Listener, Mirror
+from totemd.ha.storage.drbd.resource import devices, run
+
+
+def read_mirror(name: str) -> Mirror:
+    """Describe a resource's connection, or raise OperatorError. The kernel has no addresses while it is StandAlone."""
+    try:
+        root = ElementTree.fromstring(run("drbdadm", "dump-xml", "all"))
+        hosts = root.findall(f"resource[@name='{name}']/host")
+        addresses = (address for host in hosts for address in host.findall("address"))
+        ends = tuple(Listener(address.text or "", int(address.get("port", ""))) for address in addresses)
+    except (ElementTree.ParseError, ValueError) as error:
+        raise OperatorError(f"cannot find the addresses of DRBD resource {name}: {error}") from None
+    names = (host.get("name", "") for host in hosts)
+    peers = [peer for peer in names if os.uname().nodename not in peer.split()]
+    if len(peers) != 1:
+        # With further sections, the peer is chosen on the command line.
+        return Mirror(name)
+    return Mirror(name, peers[0], ends)
+
+
+def backing_disks() -> set[str]:
+    """Return the real paths of the disks that DRBD has attached. Raises OperatorError."""
+    if not devices():
+        return set()
+    paths = re.findall(r'(?m)^\s*disk\s+"(/[^"]+)";', run("drbdsetup", "show", "all"))
+    return {os.path.realpath(path) for path in paths}
