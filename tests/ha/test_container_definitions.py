@@ -88,3 +88,28 @@ def test_an_absent_store_is_no_fault_of_the_definition(tmp_path, monkeypatch):
     monkeypatch.setenv("TOTEMD_FILES_SOCKET", str(tmp_path / "absent"))
     with pytest.raises(definition.StoreUnavailable, match=r"cannot read /guests/web\.podman"):
         definition.read("podman", "web", wait_s=0)
+
+
+@pytest.fixture
+def podman(tmp_path, monkeypatch):
+    """Install a podman that answers an inspection with a shell command. Return the file that its `rm` creates."""
+
+    def install(answer):
+        program = tmp_path / "podman"
+        program.write_text(f'#!/bin/sh\nif [ "$1" = rm ]; then : >{tmp_path}/removed; else {answer}; fi\n')
+        program.chmod(0o755)
+        return tmp_path / "removed"
+
+    monkeypatch.setenv("PATH", str(tmp_path))
+    return install
+
+
+@pytest.mark.parametrize(("answer", "is_removed"), [("echo true", True), ("exit 125", True), ("echo false", False)])
+def test_a_container_that_was_made_to_last_is_not_removed(podman, answer, is_removed):
+    removed = podman(answer)
+    containers.clean_up("podman", "web")
+    assert removed.exists() == is_removed
+
+
+def test_the_unit_removes_no_container_without_that_check():
+    assert "podman rm" not in (Path(__file__).parents[2] / "packaging/systemd/ha-podman@.service").read_text()

@@ -519,3 +519,14 @@ def test_a_cluster_shutdown_prefers_the_button_to_a_state_that_expires(world, mo
     world.is_deaf = is_deaf
     world.save()
     assert world.start() == (is_deaf or not expires)
+
+
+def test_the_state_of_another_guest_of_the_same_name_is_kept(world, capsys):
+    """Two clusters share the StateDirectory."""
+    world.save()
+    foreign = world.state
+    world.files.remove(RUN)
+    world.disk_name = world.top = "nbd://storage/another"
+    assert not world.start()
+    assert world.state == foreign
+    assert f"keeping {foreign}" in capsys.readouterr().out

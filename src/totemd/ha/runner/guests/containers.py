@@ -130,7 +130,7 @@ def clean_up(kind: str, name: str) -> None:
     """Remove what a killed container has left on this host."""
     definition.check_name(name)
     if kind == "podman":
-        _run("podman", "rm", "--force", "--ignore", "--time=0", f"ha-{name}")
+        _remove_from_podman(f"ha-{name}")
         return
     # Unfinished TCP connections keep a dead container's network namespace, and so its address, for minutes.
     for link in (f"ve-{_machine(name)}", f"vb-{_machine(name)}"):
@@ -138,9 +138,24 @@ def clean_up(kind: str, name: str) -> None:
             _run("ip", "link", "delete", link)
 
 
-def _run(*command: str) -> None:
+def _remove_from_podman(container: str) -> None:
+    # Ours have --rm. The inspection fails if there is no container, or only the storage that a crash has left.
+    auto_remove = _run("podman", "container", "inspect", "--format={{.HostConfig.AutoRemove}}", container, quiet=True)
+    if auto_remove == b"false":
+        print(
+            f"keeping the container {container}, which the cluster has not created; "
+            f"the service cannot start here until you run: podman rename {container} old-{container}",
+            flush=True,
+        )
+        return
+    _run("podman", "rm", "--force", "--ignore", "--time=0", container)
+
+
+def _run(*command: str, quiet: bool = False) -> bytes:
     # A failure is in the unit's log. If it matters, the start fails too.
+    errors = subprocess.DEVNULL if quiet else None
     try:
-        subprocess.run(command, stdout=subprocess.DEVNULL, check=False, timeout=CLEANUP_TIMEOUT_S)
+        done = subprocess.run(command, stdout=subprocess.PIPE, stderr=errors, check=False, timeout=CLEANUP_TIMEOUT_S)
     except subprocess.TimeoutExpired:
         raise OperatorError(f"{' '.join(command)} did not end within {CLEANUP_TIMEOUT_S:g} s") from None
+    return done.stdout.strip()

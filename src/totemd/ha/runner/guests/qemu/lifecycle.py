@@ -120,9 +120,16 @@ class Guest:
             undo.pop_all()
         with suppress(OSError):
             for path in saved.all_runs() if wanted.state_directory else ():
-                self._log(f"deleting {path}, which is {'incomplete' if path.suffix == '.partial' else 'outdated'}")
-                path.unlink()
+                self._delete_if_outdated(path, opened)
         return qemu
+
+    def _delete_if_outdated(self, path: Path, opened: Sequence[drives.Drive]) -> None:
+        with suppress(OSError):
+            if state.is_of_other_disks(path, opened):
+                self._log(f"keeping {path}, which was saved with other disks; delete it unless another guest needs it")
+                return
+            self._log(f"deleting {path}, which is {'incomplete' if path.suffix == '.partial' else 'outdated'}")
+            path.unlink()
 
     def _find_state(self, wanted: Settings, saved: StateFile, note: Note) -> Header:
         if not note.run.ident:

@@ -186,6 +186,19 @@ class StateFile:
             raise Unusable("its saved state has the wrong checksum")
 
 
+def is_of_other_disks(path: Path, opened: Sequence[Drive]) -> bool:
+    """Return whether a state was saved with disks of which none is in `opened`. Raises OSError."""
+    with open(os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK), "rb") as file:
+        try:
+            header = decode(Header, file.read(HEADER_BYTES))
+        except InvalidDocument:
+            return False
+    # Different guests may share a backing image, so only the top one counts.
+    written = {drive.images[0] for drive in header.drives if drive.is_disk}
+    written.update(disk.path for disk in header.disks)
+    return bool(written) and all(written.isdisjoint(drive.images) for drive in opened)
+
+
 def check(header: Header, wanted: Settings, service: Definition) -> None:
     """Raise Unusable or Obsolete if the definition or a disk may have changed since the save."""
     if header.digest not in ("", wanted.digest):
