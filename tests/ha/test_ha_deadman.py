@@ -3,7 +3,9 @@
 import json
 import os
 import random
+import re
 import resource
+import select
 import signal
 import subprocess
 import sys
@@ -131,7 +133,7 @@ def start(request):
     for directory, _, _ in os.walk(top, topdown=False):
         with suppress(OSError):
             os.rmdir(directory)
-    assert errors == ""
+    assert [line for line in errors.splitlines() if not line.startswith("killing ")] == []
 
 
 @pytest.mark.parametrize("seed", [pytest.param(0, marks=pytest.mark.gate), 1, 2, 3])
@@ -219,3 +221,15 @@ def test_a_switch_that_cannot_lock_its_memory_says_so_and_still_kills(start):
     assert "LimitMEMLOCK=infinity" in host.problem
     host.deadline(1).at = clock()
     assert host.ends(1)
+
+
+def test_the_switch_logs_whom_it_kills(start):
+    host = start(1)
+    host.starve()
+    host.deadline(1).at = clock()
+    assert host.ends(1)
+    lines = os.read(host.runner.stderr.fileno(), 65536) if select.select([host.runner.stderr], [], [], 5)[0] else b""
+    assert sorted(re.sub(r"pid \d+", "pid N", lines.decode()).splitlines()) == [
+        "killing sleep (pid N), which uses a mount of service s1",
+        "killing what is left of service s1, because its deadline has passed",
+    ]

@@ -446,7 +446,7 @@ def test_a_container_that_another_service_runs_here_is_no_copy(host):
     assert "another service" in warnings_of(supervised)
 
 
-def test_a_guest_is_killed_if_libvirt_does_not_end_it(host):
+def test_a_guest_is_killed_if_libvirt_does_not_end_it(host, capfd):
     supervised = host.manage(unit_of("virsh start mail"))
     words = ["sh", "-c", "echo; read line", "guest=mail,debug-threads=on"]
     with subprocess.Popen(words, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as qemu:
@@ -457,6 +457,7 @@ def test_a_guest_is_killed_if_libvirt_does_not_end_it(host):
         trio.run(supervised.stop, UNIT, 0)
         assert qemu.wait(20) == -9
     assert host.calls("virsh") == ["--connect=qemu:///system destroy -- mail"]
+    assert "mail, which has not stopped cleanly" in capfd.readouterr().err
     assert trio.run(supervised.observe).is_absent
 
 

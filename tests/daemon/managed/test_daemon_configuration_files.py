@@ -370,3 +370,11 @@ def test_checking_the_file_waits_for_a_concurrent_write(disk: Disk, monkeypatch:
         go_on.set()
         written.result(10)
         assert not looked.result(10).problem.startswith("was missing")
+
+
+def test_a_start_reports_the_damaged_file_that_it_replaces(disk: Disk) -> None:
+    disk.open()
+    disk.config.write_bytes(b"totem {\x01")
+    files, _ = disk.open()
+    assert files.warnings == [f"{disk.config} was damaged, and is rewritten; it is kept as {disk.config}.edited"]
+    assert disk.open()[0].warnings == []

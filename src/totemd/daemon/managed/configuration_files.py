@@ -138,6 +138,8 @@ class ConfigurationFiles:
         self.keys = KeyFile(keyfile, state_dir)
         self.committed = committed
         self.places = PathAllowlist(state_dir)
+        self.warnings: list[str] = []
+        """What `open` has repaired, for the log."""
         self._state_dir = state_dir
         self._directory = state_dir / CHANGES_DIRECTORY
         self._written_digest = b""
@@ -323,6 +325,7 @@ class ConfigurationFiles:
             Change.decode(read_file(self._directory / COMMITTED, RECORD_SIZE_MAX) or b"")
         except BadPacket:
             self.store(COMMITTED, committed.encode())
+            self.warnings.append(f"{self._directory / COMMITTED} was lost or damaged, and is restored from its copy")
         self.keys.open(committed.text)
         key_ring = self._keys_of(committed, configuration)
         if key_ring is not None:
@@ -331,7 +334,9 @@ class ConfigurationFiles:
         if not found or sha256(found).digest() == self._written_digest or not _is_edited(found, committed.text):
             self.keys.follow(committed.text)
             try:
-                self._replace(committed.text.encode())
+                backup = self._replace(committed.text.encode())
+                if backup is not None:
+                    self.warnings.append(f"{self.file} was damaged, and is rewritten; it is kept as {backup}")
             except MachineError as error:
                 # Start anyway: the committed record is authoritative.
                 self._write_error = str(error)

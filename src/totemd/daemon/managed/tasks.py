@@ -82,7 +82,9 @@ class Managed:
             file=self._file, state_dir=self._state_dir, keyfile=keyfile, committed=self._committed
         )
         self._configuration = configuration
-        return self._validate_state_files(self._files.open(configuration))
+        records = self._files.open(configuration)
+        self._warnings += self._files.warnings
+        return self._validate_state_files(records)
 
     def _validate_state_files(self, records: dict[str, bytes]) -> Mapping[str, bytes]:
         """Validate the replicated configuration's state files at startup, and return the usable ones.

@@ -29,6 +29,7 @@ from totemd.ha.host_files import ServiceFiles, active_services
 from totemd.ha.runner import cgroups
 from totemd.ha.runner.address_removal import marker_path
 from totemd.ha.runner.footprint import Footprint, Killer, load, rehearse
+from totemd.ha.runner.kill_log import log_kill
 from totemd.ha.runner.watchdog import left_armed
 from totemd.host.clock import SLOWEST_RATE, clock
 from totemd.host.portability import system_call
@@ -249,6 +250,9 @@ class Enforcer:
             self._killer.kill([one.footprint for one in due])
             for one, ending in due.items():
                 self._look(one, ending)
+                if ending.next_round_at == ending.began_at:
+                    cause = "its deadline has passed" if now >= one.due_at else "its runner has ended"
+                    log_kill(f"what is left of service {one.footprint.name}, because {cause}")
                 ending.next_round_at = clock() + (KILL_ROUND_S if ending.is_recent(now) else SLEEP_MAX_S)
         if is_alone:
             self._stopper.stop({ending: one.footprint for one, ending in endings.items()})

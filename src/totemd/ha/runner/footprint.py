@@ -7,6 +7,7 @@ import _thread
 import json
 import os
 import time
+from collections import deque
 from collections.abc import Callable, Collection
 from contextlib import suppress
 from functools import partial
@@ -19,13 +20,16 @@ from totemd.ha.mounts import table, users
 from totemd.ha.mounts.stack import Stack
 from totemd.ha.runner import cgroups
 from totemd.ha.runner.address_removal import remove_floating
+from totemd.ha.runner.kill_log import log_kill
 from totemd.host import netlink
+from totemd.host.processes import process_name
 
 UNMOUNT_RETRIES_S: Final = (0.01, 0.02, 0.04, 0.08, 0.15, 0.3, 0.6, 1.0)
 _HURRIED_S: Final = (0.0, 0.0, 0.01, 0.0)
 _FAILURES: Final = (OSError, MemoryError, RuntimeError)
 """Without memory for the lock of its buffer, `open` raises RuntimeError."""
 _HUNG_SEARCH_S: Final = 1.0
+_LOGGED_MAX: Final = 1000
 
 
 class Footprint(NamedTuple):
@@ -84,6 +88,8 @@ class Killer:
         self._threads = 0
         self._search, self._searched_at = _thread.allocate_lock(), 0.0
         self._unmounting: set[str] = set()
+        self._logged: deque[int] = deque(maxlen=_LOGGED_MAX)
+        """The latest users of mounts that were killed. One that waits for a disk is killed again and again."""
 
     def reserve(self, threads: int) -> str:
         """Have at least this many threads. Return "", or why that has failed."""
@@ -161,11 +167,22 @@ class Killer:
         self._searched_at = time.monotonic()
         try:
             # One by one: the rest of the search could wait for a stopped user, such as a FUSE server.
-            cgroups.kill_processes(users.find(Stack(footprint.mounts, footprint.disks), thorough=thorough))
+            for pid in users.find(Stack(footprint.mounts, footprint.disks), thorough=thorough):
+                self._kill_user(pid, footprint.name)
         finally:
             self._searched_at = time.monotonic() if has_turn else 0.0
             if has_turn:
                 self._search.release()
+
+    def _kill_user(self, pid: int, service: str) -> None:
+        name = ""
+        with suppress(*_FAILURES):
+            name = process_name(pid)
+        cgroups.kill_processes([pid])
+        with suppress(*_FAILURES):
+            if pid not in self._logged:
+                self._logged.append(pid)
+                log_kill(f"{name} (pid {pid}), which uses a mount of service {service}")
 
     def _work(self) -> None:
         while True:

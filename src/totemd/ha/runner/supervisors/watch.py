@@ -14,6 +14,7 @@ from totemd.ha.core.model import UNGUARDED, Caveat
 from totemd.ha.core.observation import CLEAR, Observation, combine, maybe_present, present, unable
 from totemd.ha.host_files import ServiceFiles
 from totemd.ha.runner import escapes
+from totemd.ha.runner.kill_log import log_kill
 from totemd.ha.runner.scope import Role, Scope
 from totemd.ha.runner.supervisors import engines, guards
 from totemd.ha.runner.supervisors.claims import UNNAMED_RESTART, Analysis, Claim, Supervisor, analyse, may_hand_over
@@ -131,6 +132,8 @@ class Supervised:
         self._is_outdated = False
         self._rescoped = trio.Event()
         self._must_kill = trio.Event()
+        self._killed: set[Guest] = set()
+        """The targets of the last kill, which is repeated for as long as they run."""
         self._installer = trio.CapacityLimiter(1)
         self._lister = trio.CapacityLimiter(1)
         self._commands = trio.CapacityLimiter(_COMMANDS_MAX)
@@ -297,7 +300,7 @@ class Supervised:
                     return
             finally:
                 cancel.set()
-            await self._for_each(await self._active_of(unit), engines.kill)
+            await self._kill(await self._active_of(unit))
 
     def kill_soon(self) -> bool:
         """Begin to kill the guests that the last look has found. Return whether their end is worth waiting for."""
@@ -312,10 +315,17 @@ class Supervised:
             await self._must_kill.wait()
             with suppress(OSError, MemoryError, OperatorError):
                 listing = await self._look()
-                await self._for_each(listing.active(), engines.kill)
+                await self._kill(listing.active())
             self._must_kill = trio.Event()
             await trio.sleep(_EXIT_POLL_S)
             self._changed()
+
+    async def _kill(self, guests: Collection[Guest]) -> None:
+        for guest in guests:
+            if guest not in self._killed:
+                log_kill(f"{guest}, which has not stopped cleanly")
+        self._killed = set(guests)
+        await self._for_each(guests, engines.kill)
 
     async def _active_of(self, unit: str) -> list[Guest]:
         listing = await self._look()

@@ -1,0 +1,21 @@
+"""Logs kills without ever holding one up [OWN-3]."""
+
+import os
+import select
+from contextlib import suppress
+from typing import Final
+
+from totemd.errors import printable
+
+_STDERR: Final = 2
+_LENGTH_MAX: Final = 500
+"""A pipe or socket that is writable takes this many characters without blocking."""
+
+
+def log_kill(victim: str) -> None:
+    """Write "killing `victim`" to standard error. Drop the line if the journal is stalled, or memory is short."""
+    with suppress(OSError, MemoryError):
+        line = f"killing {printable(victim)[:_LENGTH_MAX]}\n".encode(errors="replace")
+        _, writable, _ = select.select([], [_STDERR], [], 0)
+        if writable:
+            os.write(_STDERR, line)
