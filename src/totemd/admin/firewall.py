@@ -11,7 +11,7 @@ from totemd.admin.session import Session
 from totemd.client.errors import Refused
 from totemd.client.protocol import TOTEMD, socket_path
 from totemd.firewall import node
-from totemd.firewall.endpoints import Endpoint, endpoints
+from totemd.firewall.endpoints import Endpoint, endpoints, mirrors
 from totemd.firewall.review import Review
 from totemd.firewall.ruleset import FirewallError, compile_ruleset
 from totemd.firewall.shared import ENABLED, ROOT, RULESET
@@ -159,7 +159,8 @@ def _check(session: Session, data: bytes) -> None:
     except FirewallError as error:
         raise CommandError(f"nothing was changed: {error}", "invalid") from None
     services, found = _services_and_ports(session)
-    for warning in Review(compiled, traffic, found).warnings(services):
+    view = session.services.view()
+    for warning in Review(compiled, traffic, found).warnings(services, mirrors(view.nodes, view.snapshot)):
         session.warn(warning)
 
 

@@ -12,7 +12,7 @@ from totemd.client.errors import Refused
 from totemd.client.records import Node
 from totemd.firewall.status import Opening, Shared
 from totemd.ha.core.documents import InvalidDocument, decode
-from totemd.ha.core.model import GUESTS, Fitness, Listener, Resources
+from totemd.ha.core.model import GUESTS, Fitness, Listener, Mirror, Resources
 from totemd.ha.core.snapshot import Snapshot
 from totemd.ha.core.states import State
 from totemd.ha.core.templates import instance_of
@@ -108,6 +108,14 @@ def endpoints(files: Files, nodes: Sequence[Node], snapshot: Snapshot | None) ->
             with suppress(Refused):
                 ports = dict.fromkeys(fitness.exposure.listeners, 0) | dict(_published(files, definition.resources))
                 yield from _of_service(name, held.owner.nodeid, definition.resources, ports)
+
+
+def mirrors(nodes: Sequence[Node], snapshot: Snapshot) -> Iterator[Mirror]:
+    """Yield the DRBD resources as each node has last reported them. They mirror while their service is stopped, too."""
+    for node in nodes:
+        for name, fitness in snapshot.fitness.get(node.nodeid, {}).items():
+            if name in snapshot.definitions:
+                yield from fitness.exposure.mirrors
 
 
 def _of_service(name: str, nodeid: NodeId, resources: Resources, ports: dict[Listener, int]) -> Iterator[Endpoint]:

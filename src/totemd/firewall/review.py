@@ -6,12 +6,14 @@ from ipaddress import IPv4Address, IPv6Address, ip_address, summarize_address_ra
 from itertools import islice, product
 from typing import Final
 
+from totemd.errors import printable
 from totemd.firewall.endpoints import Endpoint
 from totemd.firewall.regions import Algebra, Region, Span, TooComplex, box, boxes
 from totemd.firewall.ruleset import Compiled, Objects
 from totemd.firewall.status import Opening
 from totemd.firewall.traffic import Traffic, open_ports
-from totemd.firewall.verdicts import ADDRESS, CLIENT, INNER_PORT, PORT, judge
+from totemd.firewall.verdicts import ADDRESS, CLIENT, INNER_PORT, PORT, Verdict, judge
+from totemd.ha.core.model import Listener, Mirror
 
 OPENINGS_MAX: Final = 200
 NETWORKS_SHOWN: Final = 4
@@ -41,11 +43,12 @@ class Review:
         self._written, self._loaded = cache(partial(judge, compiled.written)), cache(partial(judge, compiled.table))
         self._sets = Algebra()
 
-    def warnings(self, services: Iterable[str] = ()) -> Iterator[str]:
+    def warnings(self, services: Iterable[str] = (), mirrors: Iterable[Mirror] = ()) -> Iterator[str]:
         """Yield what the administrator has to know before relying on the ruleset. `services` should run."""
         for port in self._compiled.filtered_ssh_ports:
             yield f"the ruleset filters ssh on port {port}: try a new login before you close this one"
         try:
+            yield from dict.fromkeys(filter(None, map(self._mirror_warning, mirrors)))
             yield from self._closed()
             unknown = ", ".join(sorted(set(services) - {one.service for one in self._endpoints}))
             if unknown and any(self._loaded(*each).refused for each in product(_FAMILIES, ("tcp", "udp"))):
@@ -54,6 +57,35 @@ class Review:
             yield from self._forwarded()
         except TooComplex:
             yield "the ruleset is too complex to tell which ports are open: try them from a client"
+
+    def _connection(self, client: Listener, server: Listener) -> Verdict:
+        """Judge a connection between two nodes, which both have the table. Raise ValueError for a bad address."""
+        source = ip_address(client.address)
+        target = Endpoint("", 0, source.version, server.address, server.port)
+        place = self._sets.both(_at(target), box({CLIENT: (int(source), int(source))}))
+        leaving = self._loaded(source.version, is_outgoing=True)
+        arriving = self._loaded(source.version)
+        admitted = self._sets.both(place, leaving.admitted, arriving.admitted)
+        refused = self._sets.both(place, self._sets.either(leaving.refused, arriving.refused))
+        return Verdict(admitted, refused)
+
+    def _mirror_warning(self, mirror: Mirror) -> str:
+        """Return "" if DRBD can connect again. Its present connection may last, and hide that it cannot."""
+        label = f"the mirroring of DRBD resource {printable(mirror.resource)}"
+        try:
+            first, second = mirror.ends
+            verdicts = self._connection(first, second), self._connection(second, first)
+        except ValueError:
+            return f"the ruleset may cut off {label}, whose addresses are not known"
+        # Both hosts try to connect, and one direction is enough.
+        if any(verdict.admitted and not verdict.refused for verdict in verdicts):
+            return ""
+        ports = ", ".join(map(str, sorted({first.port, second.port})))
+        addresses = printable(f"{first.address}, {second.address}")
+        sources = f"{'ip6' if ':' in addresses else 'ip'} saddr {{ {addresses} }}"
+        rules = "; ".join(f"{sources} tcp {field} {{ {ports} }} accept" for field in ("dport", "sport"))
+        effect = "may cut off" if any(verdict.admitted for verdict in verdicts) else "cuts off"
+        return f"the ruleset {effect} {label} (TCP {ports}): begin each input and output chain with `{rules}`"
 
     def _closed(self) -> Iterator[str]:
         groups = {

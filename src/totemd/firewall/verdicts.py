@@ -50,8 +50,13 @@ class _Unknown(Exception):
     """Raised for a condition that may go either way."""
 
 
-def judge(table: Objects, version: int, protocol: str = "tcp", *, is_forwarded: bool = False) -> Verdict:
-    """Follow a TCP handshake, or one UDP datagram, through the table. Raise TooComplex."""
+def judge(
+    table: Objects, version: int, protocol: str = "tcp", *, is_forwarded: bool = False, is_outgoing: bool = False
+) -> Verdict:
+    """Follow a TCP handshake, or one UDP datagram, through the table. Raise TooComplex.
+
+    With `is_outgoing`, the host of the table is the client.
+    """
     sets, addresses = Algebra(), (0, 2**32 - 1 if version == 4 else LAST)
     ports = {PORT: (1, 65535), INNER_PORT: (0, 65535), CLIENT_PORT: _CLIENT_PORTS}
     admitted = box({**ports, ADDRESS: addresses, CLIENT: addresses})
@@ -62,12 +67,14 @@ def judge(table: Objects, version: int, protocol: str = "tcp", *, is_forwarded: 
         rules.setdefault(rule["chain"], []).append(rule["expr"])
     named = _fixed_elements(table)
     is_tracked = not any("notrack" in each for rule in table["rule"] for each in rule["expr"])
-    handshake = [("input", {"syn"}), ("output", {"syn", "ack"}), ("input", {"ack"})]
+    to_server = "output" if is_outgoing else "input"
+    to_client = "input" if is_outgoing else "output"
+    handshake = [(to_server, {"syn"}), (to_client, {"syn", "ack"}), (to_server, {"ack"})]
     for hook, flags in handshake if protocol == "tcp" else handshake[:1]:
         for chain in table["chain"]:
             if chain.get("hook") != ("forward" if is_forwarded else hook):
                 continue
-            fields = _fields(version, protocol, flags, is_forwarded=is_forwarded)
+            fields = _fields(version, protocol, hook, flags, is_forwarded=is_forwarded)
             if not is_tracked or (chain["hook"] == "output" and chain["prio"] <= _CONNTRACK_PRIORITY):
                 fields = {name: value for name, value in fields.items() if not name.startswith("ct ")}
             effect = _Packet(rules, named, sets, fields).through(chain["name"], then=chain["policy"])
@@ -86,7 +93,7 @@ def _fixed_elements(table: Objects) -> Objects:
     }
 
 
-def _fields(version: int, protocol: str, flags: set[str], *, is_forwarded: bool) -> dict[str, object]:
+def _fields(version: int, protocol: str, hook: str, flags: set[str], *, is_forwarded: bool) -> dict[str, object]:
     """Describe a packet: each field is a coordinate, a set of flags, a list of spellings, or values that it is not."""
     ip, is_reply = "ip" if version == 4 else "ip6", flags == {"syn", "ack"}
     client, server = "ds" if is_reply else "sd"
@@ -112,7 +119,7 @@ def _fields(version: int, protocol: str, flags: set[str], *, is_forwarded: bool)
         }
     for name in ("meta l4proto", "ct protocol", "ip protocol" if version == 4 else "ip6 nexthdr"):
         fields[name] = [protocol, 6 if protocol == "tcp" else 17]
-    interface = "meta oif" if is_reply else "meta iif"
+    interface = "meta oif" if hook == "output" else "meta iif"
     return fields | dict.fromkeys((interface, f"{interface}name"), _INNER_INTERFACES)
 
 

@@ -7,7 +7,7 @@ from test_ha_decisions import Node, RunnerWorld, Workload
 
 from totemd.ha.core.documents import encode
 from totemd.ha.core.marks import STEPS, Mark
-from totemd.ha.core.model import DEFINITIONS, ManagedUnit
+from totemd.ha.core.model import DEFINITIONS, Exposure, ManagedUnit, Mirror
 from totemd.ha.core.ownership import Terms
 from totemd.ha.core.ports import Purpose
 from totemd.ha.core.shutdown import ANSWER_S, LINGER_S, STAY_S
@@ -275,3 +275,17 @@ def test_only_hosts_that_have_seen_the_whole_order_power_off():
     assert [told("others"), told("stop"), told("others")] == [[], [], [1, 3]]
     site.nodes[3].restart("later")
     assert [told("others"), told("self")] == [[1], [2]]
+
+
+@pytest.mark.parametrize(("mirrors", "is_poweroff"), [(True, True), (True, False), (False, True)])
+def test_a_standby_that_powers_off_mirrors_until_the_owner_could_have_followed(mirrors, is_poweroff):
+    site = Site()
+    shutdown = site.nodes[2].runner.shutdown
+    shutdown.is_poweroff = is_poweroff
+    if mirrors:
+        site.nodes[2].workloads["web"].exposure = Exposure(mirrors=(Mirror("r0"),))
+    site.power_off(2)
+    site.wait(LINGER_S - 1, lambda: shutdown.may_exit)
+    assert shutdown.may_exit != (mirrors and is_poweroff)
+    site.wait(3)
+    assert shutdown.may_exit

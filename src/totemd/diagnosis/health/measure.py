@@ -79,7 +79,22 @@ def measure(
     hosts = _read_hosts(daemon_socket, timeout_s, 0.0 if delivery.failed else timeout_s)
     firewall = _read_firewall(store_socket, nodes, view, timeout_s) if store and store.entries else (UNUSED, ())
     services = view.overview() if view else None
-    return Measured(now, status, nodes, events, delivery, reply, store, commit, services, failure, hosts, *firewall)
+    state = Measured(now, status, nodes, events, delivery, reply, store, commit, services, failure, hosts, *firewall)
+    # A server that has missed writes to its disk has also missed their record, and cannot report while it is alone.
+    if store and commit is None:
+        return replace(state, outdated_disks=_read_outdated_disks())
+    return state
+
+
+def _read_outdated_disks() -> tuple[str, ...]:
+    # Imported here, because the commands must start quickly.
+    from totemd.ha.storage.drbd.core import Disk
+    from totemd.ha.storage.drbd.resource import devices
+
+    behind = (Disk.OUTDATED, Disk.INCONSISTENT)
+    with suppress(OSError):
+        return tuple(f"/dev/drbd{minor}" for minor, volume in devices().items() if volume.disk in behind)
+    return ()
 
 
 def _read_firewall(

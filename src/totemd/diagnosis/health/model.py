@@ -161,6 +161,8 @@ class Measured:
     """The firewall's entries in the shared files. None if they could not be read."""
     cut_off: "tuple[CutOff, ...]" = ()
     """The services and web UIs that the firewall closes to all clients."""
+    outdated_disks: tuple[str, ...] = ()
+    """This host's DRBD devices that are behind their peers. Read only while the shared files are read-only."""
 
     @property
     def host_facts(self) -> dict[NodeId, HostFacts]:

@@ -58,7 +58,7 @@ def _ring_check(name: str, text: str) -> Check:
 
 DAEMON: Final = Check("daemon", Severity.CRITICAL, lambda _: passed("the daemon answers"))
 SERVICES: Final = Check("services", Severity.CRITICAL, _services)
-FAILOVER: Final = Check("service_failover", Severity.WARNING, of_services(service_checks.failover))
+FAILOVER: Final = Check("service_failover", Severity.WARNING, service_checks.failover_and_disks)
 
 CHECKS: Final = (
     DAEMON,

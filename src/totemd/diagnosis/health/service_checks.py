@@ -191,12 +191,22 @@ def failover(overview: Overview) -> list[Finding]:
     return risks or [passed("nothing prevents the failover of a running service")]
 
 
+def failover_and_disks(state: Measured) -> list[Finding]:
+    """Check `failover`, and add this host's outdated disks, which its runner cannot report."""
+    results = of_services(failover)(state)
+    outdated = [found("service_failover.outdated", (state.status.nodeid,), what=disk) for disk in state.outdated_disks]
+    return outdated + [result for result in results if result.failed or not outdated]
+
+
 def _risks(service: ServiceStatus, overview: Overview) -> Iterator[Finding]:
     if service.definition is not None and service.definition.maintenance:
         yield found("service_failover.unmanaged")
     for node in service.nodes:
         yield from _warnings(service, node, {UNOBSERVED: "service_failover.unobserved"})
     if service.definition is None or service.definition.maintenance or service.state != State.RUNNING:
+        # The data are on one disk, whether or not they are in use.
+        for node in service.nodes:
+            yield from _warnings(service, node, {REPLICATION: _LACKS[REPLICATION]})
         return
     stopped = [
         one.name for one in overview.services if one.name in service.definition.after and one.state == State.STOPPED

@@ -271,6 +271,11 @@ RULES: Final = {
         "fix the replication link, or what keeps the shared files read-only; see `{command}`",
         "totemctl files status",
     ),
+    "service_failover.outdated": Rule(
+        "the disk of {what} on {nodes} may lack writes that its DRBD peer has",
+        "start the other server, and wait for the resync; `{command}` shows its progress",
+        "cat /proc/drbd",
+    ),
     "service_failover.replication": Rule(
         "the data of service {service} are not mirrored; on {nodes}, {text}",
         "fix the link or the disk, and wait for the resync; `{command}` there shows its progress",

@@ -188,8 +188,16 @@ class Runner:
             is_busy=any(one.has_yet_to_stop(self._situation) for one in services),
             owns=bool(services and self.owned(now)),
             mute=self._mute_owners(services),
+            mirrors=any(map(self._mirrors, services)),
         )
         return min(next_at, shutdown.timer.next_at)
+
+    def _mirrors(self, service: Service) -> bool:
+        """Return whether the service has another owner, whose writes DRBD copies to this node."""
+        held = service.ownership.record
+        if held is None or held.owner.instance not in self._present:
+            return False
+        return held.owner.nodeid != self._process.me.nodeid and bool(service.workload.exposure.mirrors)
 
     def _mute_owners(self, services: Collection[Service]) -> dict[NodeId, float]:
         """Return how long to wait for owners that are absent: a stalled runner's services are still alive."""

@@ -226,6 +226,9 @@ class RunnerProcess:
         if awaited := ", ".join(self.label(nodeid) for nodeid in sorted(self._runner.shutdown.awaited)):
             status = f"keeping this node's vote until the services have stopped on {awaited}"
             self._log_rate_limited(status)
+        elif self._runner.shutdown.keeps_mirroring:
+            status = "mirroring the disks until it is clear whether the other hosts power off too"
+            self._log_rate_limited(status)
         elif self._snapshot is None:
             status = "waiting for the shared files to become writable"
         else:

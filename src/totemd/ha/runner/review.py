@@ -121,7 +121,7 @@ async def assess(inventory: Inventory, name: str, definition: Definition) -> Ass
     unsafe = [ESCAPES, "unmanaged-mount", "common-disk"]
     unsafe += ("unmanaged-service", "unmanaged-target") if is_hollow else ()
     wrappers = [unit.name for unit in members if unit.kind == "service"]
-    faults = await in_thread(lambda: [fault for _, fault in drivers.faults(scope.members)], abandon_on_cancel=True)
+    faults = await in_thread(drivers.reviewable_faults, scope, active, abandon_on_cancel=True)
     # Release 0.4.0 accepted these units. OWN-14 makes them safe without a refusal.
     tolerated = {f"{ESCAPES}:{unit_name}" for unit_name in handed_over.through_helpers}
     refusable = (caveat for caveat in warnings.values() if caveat.id not in tolerated)

@@ -1,4 +1,4 @@
-"""The commands of ha-lvm@.service, which activates a volume group on a shared disk."""
+"""The commands of ha-lvm@.service, which activates a volume group on a shared disk or on DRBD."""
 
 import errno
 import re
@@ -11,6 +11,7 @@ from totemd.errors import OperatorError, printable
 from totemd.ha import programs
 from totemd.ha.core.observation import Observation, present
 from totemd.ha.definitions import Unsafe, require_service
+from totemd.ha.storage.drbd.layout import backing_disks
 
 BLOCK: Final = Path("/sys/block")
 QUERY_S: Final = 20.0
@@ -60,21 +61,44 @@ def _refuse_system_group(group: str) -> None:
             raise Unsafe(f"the volume group {group} holds this host's {use}: use a group of its own on the shared disk")
 
 
-def _lvm(command: str, group: str, *options: str, timeout_s: float = CHANGE_S) -> str:
+def _lvm(command: str, group: str, *options: str, timeout_s: float = CHANGE_S) -> programs.Outcome:
     if not _NAME.fullmatch(group):
         raise OperatorError(f"'{printable(group)}' cannot name a volume group")
     # The hints would hide a disk that another host has added.
     done = programs.run(["lvm", command, "--nohints", *options, group], timeout_s)
     if done.status:
         raise OperatorError(f"{command} {group} failed: {'; '.join(map(str.strip, done.errors.splitlines()[-2:]))}")
-    return done.output
+    return done
+
+
+def _review_mirroring(group: str) -> bool:
+    """Return whether the group lies wholly on DRBD. Raise Unsafe if LVM could write to it past DRBD."""
+    backing = backing_disks()
+    if not backing:
+        return False
+    options = "--readonly", "--foreign", "--shared", "--noheadings", "--options=pv_name"
+    listing = _lvm("vgs", group, *options, timeout_s=QUERY_S)
+    disks = {str(Path(name).resolve()) for name in listing.output.split() if name.startswith("/")}
+    mirrored = {disk for disk in disks if disk.startswith("/dev/drbd")}
+    if mirrored:
+        # On the Primary, LVM finds the same data twice.
+        duplicates = re.findall(r"Not using device (/\S+) for PV", listing.errors)
+        disks |= backing.intersection(str(Path(name).resolve()) for name in duplicates)
+    if exposed := sorted(disks & backing):
+        patterns = ", ".join(f'"r|^{disk}$|"' for disk in exposed)
+        raise Unsafe(
+            f"LVM also finds the volume group {group} on {', '.join(exposed)}, below DRBD: set "
+            f"`devices {{ global_filter = [ {patterns} ] }}` in /etc/lvm/lvmlocal.conf, followed by any patterns in use"
+        )
+    return bool(mirrored) and mirrored == disks
 
 
 def review(group: str) -> None:
     """Raise OperatorError unless this host may activate the group."""
     _refuse_system_group(group)
+    is_mirrored = _review_mirroring(group)
     options = "--readonly", "--foreign", "--shared", "--noheadings", "--binary", "--separator=,", f"--options={_FIELDS}"
-    row = _lvm("vgs", group, *options, timeout_s=QUERY_S).strip().rpartition("\n")[2].strip().split(",")
+    row = _lvm("vgs", group, *options, timeout_s=QUERY_S).output.strip().rpartition("\n")[2].strip().split(",")
     if len(row) != len(_FIELDS.split(",")):
         raise OperatorError(f"vgs does not describe the volume group {group}")
     at_boot, system, is_locked, missing, volumes = row
@@ -85,14 +109,15 @@ def review(group: str) -> None:
     if missing != "0":
         # Two hosts could each go on with a different half of a mirror.
         raise OperatorError(f"this host lacks {missing} of the disks of the volume group {group}; see: pvs")
-    if at_boot != "0":
+    # A host boots as a Secondary, which cannot read the group.
+    if at_boot != "0" and not is_mirrored:
         raise Unsafe(f"every host activates {group} at boot; run on one: vgchange --setautoactivation n {group}")
     if volumes == "0":
         raise OperatorError(f"the volume group {group} has no volume; create one with lvcreate")
 
 
 def identity(group: str) -> str:
-    return _lvm("vgs", group, "--readonly", "--noheadings", "--options=vg_uuid", timeout_s=QUERY_S).strip()
+    return _lvm("vgs", group, "--readonly", "--noheadings", "--options=vg_uuid", timeout_s=QUERY_S).output.strip()
 
 
 def start(group: str) -> None:

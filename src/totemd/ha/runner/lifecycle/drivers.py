@@ -16,6 +16,7 @@ from totemd.ha.runner.scope import Scope
 from totemd.ha.storage import lvm
 from totemd.ha.storage.drbd import resource as drbd
 from totemd.ha.storage.drbd import settings as drbd_settings
+from totemd.ha.storage.drbd.core import resources_of
 from totemd.host.clock import clock
 from totemd.host.shortage.threads import in_thread
 from totemd.limits import SERVICES_MAX
@@ -81,6 +82,17 @@ def faults(units: Iterable[str], *, afresh: bool = True) -> Iterator[tuple[str, 
                 yield unit, fault
         except StoreUnavailable:
             continue
+
+
+def reviewable_faults(scope: Scope, active: Collection[str]) -> list[Fault]:
+    """Like `faults`, but leave out a volume group that is unreadable until the service has promoted DRBD here."""
+    certain = []
+    for unit, fault in faults(scope.members):
+        unpromoted = resources_of(scope.started_before([unit]).difference(active))
+        is_unreadable = unit.startswith("ha-lvm@") and bool(unpromoted)
+        if fault.is_unsafe or not is_unreadable:
+            certain.append(fault)
+    return certain
 
 
 @lru_cache(4 * SERVICES_MAX)

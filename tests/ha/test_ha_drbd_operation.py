@@ -1,0 +1,172 @@
+"""DRBD in a host's shutdown, below LVM, after a restore, and while its service is removed."""
+
+import re
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+from test_ha_drbd import CUT_OFF, DRBDADM, GENERATIONS, ME, STANDBY, Store, install_tools, peer_records
+
+from totemd.admin.files.tree_upload import without_runtime_state
+from totemd.diagnosis.health import measure, service_checks
+from totemd.errors import OperatorError
+from totemd.ha import programs
+from totemd.ha.core.model import Listener, Mirror
+from totemd.ha.core.states import State
+from totemd.ha.definitions import Unsafe
+from totemd.ha.runner.lifecycle import drivers
+from totemd.ha.runner.scope import Member, Scope
+from totemd.ha.runner.units import Unit
+from totemd.ha.storage import lvm
+from totemd.ha.storage.drbd import commands, core, layout, watch
+from totemd.ha.storage.drbd.ledger import DIRECTORY, Ledger
+
+UNITS = Path(__file__).parents[2] / "packaging/systemd"
+OUTDATED = CUT_OFF.replace("UpToDate", "Outdated")
+DRBD = "ha-drbd@r0.service"
+LVM = "ha-lvm@mirror.service"
+
+
+@pytest.fixture
+def tools(tmp_path, monkeypatch):
+    store = Store()
+    monkeypatch.setattr("totemd.ha.storage.drbd.ledger.Files", lambda *_: store)
+    return install_tools(tmp_path, monkeypatch)
+
+
+def added(tools):
+    """Return a new service's watch, and its first findings."""
+    service = watch.ServiceWatch(lambda: None, print)
+    service.follow([f"ha-drbd@{tools.name}.service"])
+    return service, service._poll([tools.name])
+
+
+def test_the_shutdown_unit_keeps_up_what_the_runner_and_the_templates_need():
+    def after(path):
+        return set(" ".join(re.findall(r"(?m)^After=(.*)", path.read_text())).split())
+
+    kept = after(UNITS / "totemd-services-shutdown.service")
+    assert "\nBefore=totemd-services-shutdown.service\n" in (UNITS / "drbd@.service.d/10-totemd.conf").read_text()
+    for path in (UNITS / "totemd-services.service", *UNITS.glob("ha-*")):
+        assert after(path) - {"drbd@%i.service"} <= kept, path.name
+
+
+@pytest.mark.parametrize(
+    ("alone", "disks", "bitmap", "lagging"),
+    [
+        ("a", "UpToDate/UpToDate", "", ""),
+        ("a", "UpToDate/Outdated", "", "b"),
+        ("b", "UpToDate/DUnknown", "", "a"),
+        ("", "Outdated/DUnknown", "", "a"),
+        ("", "UpToDate/Outdated", "B0", "b"),
+        ("", "Consistent/DUnknown", "", ""),
+    ],
+)
+def test_the_lagging_disk_is_known_with_or_without_a_record(alone, disks, bitmap, lagging):
+    volume = core.Volume("", "Secondary", "Unknown", *disks.split("/"), generation=core.Generation("A0", bitmap))
+    stored = core.Record(alone or "a", bool(alone), GENERATIONS)
+    assert core.lagging_host(stored, core.Look("a", (volume,)), "b") == lagging
+
+
+def test_health_names_the_disk_of_a_service_that_does_not_run(tools):
+    tools.become(OUTDATED)
+    warnings = [SimpleNamespace(id=seen.id, text=seen.text, acknowledged=False) for seen in added(tools)[1].warnings]
+    node = SimpleNamespace(nodeid=1, warnings=warnings)
+    definition = SimpleNamespace(maintenance=False)
+    service = SimpleNamespace(name="data", definition=definition, state=State.WAITING, nodes=[node])
+    finding = next(service_checks._risks(service, None))
+    assert finding.facts["text"].endswith(f"the disk of {ME} may lack writes")
+
+
+def test_health_names_the_local_disk_without_a_report(tools):
+    tools.become(OUTDATED)
+    state = SimpleNamespace(store=True, services=None, services_error="", status=SimpleNamespace(nodeid=2))
+    state.outdated_disks = measure._read_outdated_disks()
+    findings = service_checks.failover_and_disks(state)
+    assert [finding.facts["what"] for finding in findings] == ["/dev/drbd3", "/dev/drbd12"]
+
+
+@pytest.mark.skipif(not DRBDADM, reason="needs drbd-utils")
+@pytest.mark.parametrize(("written", "address"), [("127.0.0.1", "127.0.0.1"), ("ipv6 [::1]", "::1")])
+def test_the_connection_is_read_with_drbdadm(tools, tmp_path, written, address):
+    hosts = f"on {ME} {{ address {written}:7788; }} on ling {{ address {written}:7789; }}"
+    body = f"device /dev/drbd3; disk /dev/null; meta-disk internal; {hosts}"
+    tools.file = tmp_path / "drbd.conf"
+    tools.file.write_text(f"global {{ usage-count no; }} resource r0 {{ {body} }}")
+    assert layout.read_mirror("r0") == Mirror("r0", "ling", (Listener(address, 7788), Listener(address, 7789)))
+
+
+@pytest.mark.parametrize("is_removed", [False, True])
+def test_a_disk_stays_current_over_a_restart_of_the_runner_but_not_while_no_service_has_it(tools, is_removed):
+    peer_records(Ledger(tools.name), alone=False)
+    tools.become(STANDBY)
+    service, findings = added(tools)
+    assert not findings.problem
+    if is_removed:
+        service.follow(())
+    service._poll([])
+    # A disk that was outdated meanwhile, and has met a diskless peer, looks the same.
+    tools.become(CUT_OFF)
+    assert ("may be outdated" in added(tools)[1].problem) == is_removed
+
+
+@pytest.mark.parametrize("is_restored", [False, True])
+def test_neither_a_new_service_nor_a_restored_cluster_promotes_a_disk_that_was_cut_off(tools, is_restored):
+    tools.become(STANDBY)
+    added(tools)
+    tools.become(CUT_OFF)
+    if is_restored:
+        assert without_runtime_state([SimpleNamespace(names=(tools.name,))], DIRECTORY) == []
+    else:
+        peer_records(Ledger(tools.name), alone=True)
+    reason = "waits to be compared" if is_restored else "only the disk of peer"
+    assert reason in added(tools)[1].problem
+    with pytest.raises(OperatorError, match=reason):
+        commands.main("start", tools.name)
+    assert not tools.changes
+
+
+@pytest.mark.parametrize(
+    ("used", "duplicate", "complaint"),
+    [
+        ("/dev/drbd3", "", ""),
+        ("/dev/drbd3", "/dev/vdb", '[ "r|^/dev/vdb$|" ]'),
+        ("/dev/vdb", "", '[ "r|^/dev/vdb$|" ]'),
+        ("/dev/vdc", "/dev/vdb", "at boot"),
+        ("/dev/drbd3\n  /dev/vdc", "", "at boot"),
+    ],
+)
+def test_lvm_must_find_its_group_only_through_drbd(tools, tmp_path, monkeypatch, used, duplicate, complaint):
+    def run(words, _):
+        if words[0] == "drbdsetup":
+            return programs.Outcome(0, '    disk\t\t\t"/dev/vdb";\n    meta-disk\t\t\t"/dev/vdc";\n', "")
+        warning = duplicate and f"  WARNING: Not using device {duplicate} for PV abc.\n"
+        return programs.Outcome(0, f"  {used}\n" if "--options=pv_name" in words else "  1,,0,0,1\n", warning)
+
+    (tmp_path / "block").mkdir()
+    monkeypatch.setattr(lvm, "BLOCK", tmp_path / "block")
+    monkeypatch.setattr(programs, "run", run)
+    if complaint:
+        with pytest.raises(Unsafe, match=re.escape(complaint)):
+            lvm.review("mirror")
+    else:
+        lvm.review("mirror")
+
+
+@pytest.mark.parametrize(
+    ("order", "active", "is_unsafe", "counts"),
+    [
+        ([DRBD, LVM], [], False, False),
+        ([DRBD, LVM], [], True, True),
+        ([DRBD, LVM], [DRBD], False, True),
+        (["ha-lvm@san.service", LVM], [], False, True),
+        ([DRBD, "ha-drbd@r1.service"], [], False, True),
+    ],
+)
+def test_a_secondary_need_not_see_the_group(monkeypatch, order, active, is_unsafe, counts):
+    scope = Scope()
+    scope.start_order = order
+    for name in order:
+        scope.members[name] = Member(Unit({"Id": name, "LoadState": "loaded", "FragmentPath": "/x"}), "")
+    monkeypatch.setattr(drivers, "faults", lambda _: [(order[-1], drivers.Fault("", "not found", is_unsafe))])
+    assert bool(drivers.reviewable_faults(scope, active)) == counts
