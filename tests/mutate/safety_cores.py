@@ -57,7 +57,7 @@ CORES = {
     ),
     "files": Core(
         "files/core files/store/receipts.py files/store/journal.py files/store/marks_file.py"
-        " files/store/reads/restart.py files/store/locks/presence.py",
+        " files/store/reads/restart.py files/store/locks/presence.py files/store/conflict_copies.py",
         "files sim protocol/test_frozen_announcements.py test_moved.py",
         "files/store",
     ),
