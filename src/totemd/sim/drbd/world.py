@@ -4,6 +4,7 @@ from collections.abc import Callable
 
 from totemd.errors import ConfigError
 from totemd.sim.drbd.kernel import Disk, Kernel, Link, pair
+from totemd.sim.drbd.partition import loser
 from totemd.sim.drbd.poweroff import Poweroff
 from totemd.sim.drbd.server import Process, Server
 from totemd.sim.drbd.site import Site
@@ -118,6 +119,10 @@ class DrbdWorld(Site):
             self.inject(action.verb.removeprefix("drbd_"), action.node, float(action.arguments[0]))
 
     def inject(self, fault: str, node: int, seconds: float) -> None:
+        if fault == "partition":
+            # The server without the witness's vote fares like one without a cable.
+            self.inject("cable", loser(self, self.servers, first=node), seconds)
+            return
         server, other = self.servers[node - 1], self.servers[2 - node]
         in_use = server.kernel.state.primary or self.owner == node
         self._lost_only_disk |= fault == "disk" and in_use and not (self._is_in_sync() and other.is_ready())

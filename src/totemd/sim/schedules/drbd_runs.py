@@ -7,6 +7,7 @@ service first runs with a ready standby. In some runs, a state change of DRBD ca
     power         a power cut
     shutdown      the service stops, DRBD is taken down, and the host powers off
     cable         the host loses both the cluster and the replication link
+    partition     the same, but both hosts reach the witness, and N asks for its vote first
     link          the replication link breaks; each side notices by itself, or not at all if it is brief
     disconnect    `drbdadm disconnect`, and later `drbdadm connect`
     witness       the witness is down
@@ -30,8 +31,11 @@ def drbd_run(seed: int) -> Schedule:
     """Generate one lasting fault, or several that overlap each other and the recoveries."""
     random = Random(f"drbd {seed}")
     # With few kinds of fault in a run, their rare combinations come up more often.
-    verbs = random.sample(list(DRBD_VERBS), random.randint(1, 5))
+    verbs = random.sample([verb for verb in DRBD_VERBS if verb != "drbd_partition"], random.randint(1, 5))
     verbs += ["drbd_power", "drbd_link"]
+    if seed % 6 == 2:
+        # The vote matters when one of those two has left a disk behind.
+        verbs.append("drbd_partition")
     actions = []
     at_s = 0.0
     for _ in range(random.randint(2, 24)):
