@@ -32,6 +32,7 @@ IN_SYNC = "Connected Primary/Secondary UpToDate/UpToDate r"
 FROZEN = "WFConnection Primary/Unknown UpToDate/DUnknown s"
 STANDBY = "Connected Secondary/Primary UpToDate/UpToDate r"
 CUT_OFF = "WFConnection Secondary/Unknown UpToDate/DUnknown r"
+APART = "StandAlone Primary/Unknown UpToDate/Outdated r"
 CLOSING = "Disconnecting Primary/Unknown Failed/DUnknown s"
 GENERATIONS = (core.Generation("A0", "", "B0", "C0"),) * 2
 
@@ -44,6 +45,7 @@ class Tools:
         self.changes = []
         self.dmesg = ""
         self.file = None
+        self.errors = "a scripted failure"
         self.net = "on-no-data-accessible\tsuspend-io;"
         self.disk = DISK
         self.now = 1000.0
@@ -61,11 +63,11 @@ class Tools:
         assert self.now < 2000, "a command never gives up"
         self.now += seconds
 
-    def become(self, state, received=40):
+    def become(self, state, received=40, marked=0):
         self.state = state
-        line = "{:2}: cs:{} ro:{} ds:{} C {}-----\n    ns:0 nr:{} wo:f oos:0\n"
+        line = "{:2}: cs:{} ro:{} ds:{} C {}-----\n    ns:0 nr:{} wo:f oos:{}\n"
         states = {0: FROZEN, 3: state, 12: state}
-        lines = (line.format(minor, *states[minor].split(), received) for minor in states)
+        lines = (line.format(minor, *states[minor].split(), received, marked) for minor in states)
         resource.PROC.write_text("version: 8.4.11 (api:1/proto:86-101)\nsrcversion: 0\n" + "\n".join(lines))
 
     def run(self, words, timeout_s):
@@ -73,7 +75,7 @@ class Tools:
         self.calls.append(subcommand)
         output = self.outputs[subcommand] if subcommand in self.outputs else self._output(words)
         if output is None:
-            return programs.Outcome(1, "", "a scripted failure")
+            return programs.Outcome(1, "", self.errors)
         return programs.Outcome(0, output, "")
 
     def _output(self, words):
@@ -89,9 +91,11 @@ class Tools:
             case "setsid", "--fork", "drbdadm", "disconnect", "--force", self.name:
                 self.become(CLOSING)
                 return ""
-            case "drbdadm", "dump-xml", "all" if self.file:
-                return subprocess.run([DRBDADM, "-c", self.file, *words[1:]], stdout=-1, text=True, check=True).stdout
-            case "drbdadm", "dump-xml", "all":
+            case "drbdadm", "dump-xml", "all", *_ if self.file:
+                done = subprocess.run([DRBDADM, "-c", self.file, *words[1:]], capture_output=True, text=True)
+                self.errors = done.stderr
+                return None if done.returncode else done.stdout
+            case "drbdadm", "dump-xml", "all", *_:
                 pairs = re.findall(r'([\w-]+) "?(\w[\w -]+)"?;', FENCING + HANDLERS)
                 options = "".join(f'<option name="{key}" value="{value}"/>' for key, value in pairs)
                 host = f'<host name="{ME}"><volume/></host>'
@@ -294,12 +298,89 @@ def test_the_record_is_renewed_in_each_epoch_and_void_after_a_recovery(tools, le
     assert "may be outdated" in poll(3).problem
 
 
-def test_a_skipped_resync_is_made_up_for(tools, ledger, poll):
-    resource.PROC.write_text(resource.PROC.read_text().replace("oos:0", "oos:8"))
-    assert "blocks that differ" in poll(0).warnings[0].text
+def kinds(findings):
+    return {warning.id.partition(":")[0] for warning in findings.warnings}
+
+
+def verify(tools, state=IN_SYNC):
+    tools.dmesg += "block drbd3: Online verify found 1 4k block out of sync!\n"
+    tools.become(state, marked=4)
+
+
+def resync(tools):
+    tools.dmesg += "block drbd3: Began resync as SyncSource\n"
+    tools.outputs["get-gi"] = "".join(f"{uuid:016X}:" for uuid in (0xD1, 0, 0xE0, 0xA0))
+    tools.become(IN_SYNC)
+
+
+def test_marks_that_may_be_missed_writes_leave_only_the_owners_disk_to_keep(tools, ledger, poll):
+    verify(tools)
+    resync(tools)
+    tools.become(IN_SYNC, marked=8)
+    assert kinds(poll(0)) == kinds(poll(14)) == {"replication"}
     assert ledger.read()[0].alone
-    poll(watch.REPAIR_S)
+    assert f"only the disk of {ME}" in poll(15).warnings[0].text
+    poll(100)
+    assert not tools.changes
+
+
+def test_differences_stay_through_a_move_until_the_owner_is_told_to_keep_its_disk(tools, ledger, poll):
+    """[DRBD-10]"""
+    peer_records(ledger, alone=False)
+    verify(tools, STANDBY)
+    for now in (0, 30, 60):
+        assert kinds(poll(now)) == {"differences"}
+        assert not poll(now).problem
+    for state, refusal in [
+        (STANDBY, "does not run here"),
+        (IN_SYNC.replace("Connected", "VerifyS"), "has not ended"),
+        (IN_SYNC.replace("UpToDate/", "Diskless/"), "is Diskless"),
+    ]:
+        verify(tools, state)
+        with pytest.raises(OperatorError, match=refusal):
+            commands.main("keep", tools.name)
+    verify(tools)
+    assert kinds(poll(90)) == kinds(poll(120)) == {"differences"}
+    assert not ledger.read()[0].alone
+    assert not tools.changes
+    commands.main("keep", tools.name)
+    tools.become(APART, marked=4)
+    assert kinds(poll(121)) == {"replication"}
+    resync(tools)
+    assert poll(122) == ("", [])
+    commands.main("keep", tools.name)
     assert tools.changes == ["disconnect", "connect"]
+
+
+@pytest.mark.parametrize("has_store", [True, False])
+def test_nothing_reconnects_over_differences_even_after_a_reboot(tools, store, poll, has_store):
+    verify(tools, APART)
+    poll(0)
+    shutil.rmtree(resource.RUN)
+    tools.dmesg = f"drbd {tools.name}: conn( BrokenPipe -> Disconnecting )"
+    if not has_store:
+        store.faults = refuse
+    rebooted = watch.ResourceWatch(tools.name, print)
+    for now in (0, 30, 60):
+        assert ("differences" in kinds(rebooted.poll(now))) == has_store
+    assert not tools.changes
+
+
+def test_a_resync_that_nobody_chose_is_reported_until_it_is_accepted(tools, store, poll):
+    first = watch.ResourceWatch(tools.name, print)
+    store.faults = refuse
+    for step in (verify, resync):
+        step(tools)
+        first.poll(0)
+    store.faults = lambda step: None
+    first.poll(1)
+    assert ["overwritten" in text for text in first.differences.news] == [False, True]
+    assert kinds(poll(2)) == {"overwritten"}
+    commands.main("keep", tools.name)
+    assert poll(3) == ("", [])
+    assert not tools.changes
+    verify(tools)
+    assert kinds(poll(4)) == {"differences"}
 
 
 def test_a_primary_whose_fencing_is_turned_off_records_that_it_is_alone(tools, ledger, poll):
@@ -323,7 +404,7 @@ def test_a_primary_whose_fencing_is_turned_off_records_that_it_is_alone(tools, l
         (FROZEN.replace("WFConnection", "StandAlone"), "Connected", False, ["connect"]),
         (FROZEN.replace("DUnknown", "Outdated"), "", False, []),
         (CUT_OFF, "", False, []),
-        (CUT_OFF.replace("WFConnection", "StandAlone"), "", True, ["connect"]),
+        (CUT_OFF.replace("WFConnection", "StandAlone"), "", True, []),
     ],
 )
 def test_repairs(tools, ledger, poll, state, before, is_replaced, changes):
@@ -534,10 +615,55 @@ def test_other_users_can_neither_forge_the_flags_nor_hold_the_lock(tools):
     assert resource.RUN.stat().st_mode & 0o777 == 0o700
 
 
-def test_only_the_last_disconnect_in_the_kernels_log_counts(tools):
-    for before in ("Connected", "ProtocolError", "WFConnection", "BrokenPipe"):
-        tools.dmesg += f"drbd {tools.name}: conn( {before} -> Disconnecting )\n"
-        assert resource.Resource(tools.name).was_disconnected_by_hand() == ("Connect" in before)
+def test_only_the_last_disconnect_counts_even_after_the_kernels_log_has_lost_it(tools):
+    tools.become(APART)
+    settings.review(tools.name)
+    log = ""
+    for error, before, has_given_up in [
+        ("", "Connected", False),
+        ("bind before listen", "WFConnection", True),
+        ("connect", "WFConnection", False),
+        ("", "ProtocolError", True),
+        ("bind before connect", "WFConnection", True),
+    ]:
+        log += f"drbd {tools.name}: {error} failed, err = -99\ndrbd {tools.name}: conn( {before} -> Disconnecting )\n"
+        for tools.dmesg in (log, ""):
+            assert resource.Resource(tools.name).has_given_up() == has_given_up
+    for state in (IN_SYNC, APART):
+        tools.become(state)
+        assert not resource.Resource(tools.name).has_given_up()
+
+
+def test_a_repair_is_finished_when_the_address_returns(tools, ledger, poll):
+    peer_records(ledger, alone=False)
+    tools.become(FROZEN)
+    tools.outputs["connect"] = None
+    poll(0)
+    poll(20)
+    tools.become(APART)
+    tools.outputs.clear()
+    for now in range(30, 100, 10):
+        poll(now)
+    assert tools.changes == ["disconnect --force", "connect"]
+
+
+def test_ko_count_0_is_reported_but_stops_nothing(tools, poll):
+    tools.net += "\nko-count \t0;"
+    problem, [warning] = poll(0)
+    assert not problem
+    assert "ko-count 0" in warning.text
+    assert commands.main("start", tools.name) == 0
+
+
+@pytest.mark.skipif(not DRBDADM, reason="needs drbd-utils")
+def test_a_typo_in_another_resource_is_reported_but_a_lost_address_is_no_obstacle(tools, poll, tmp_path):
+    hosts = f"on {ME} {{ address 203.0.113.1:7788; }} on peer {{ address 203.0.113.2:7788; }}"
+    body = f"device /dev/drbd3; disk /dev/null; meta-disk internal; {FENCING} handlers {{ {HANDLERS} }} {hosts}"
+    tools.file = tmp_path / "drbd.conf"
+    tools.file.write_text(f'global {{ usage-count no; }} resource {tools.name} {{ {body} }} include "*.res";')
+    assert poll(0) == ("", [])
+    (tmp_path / "other.res").write_text("resource other {\n devce x; }")
+    assert "other.res:2: Parse error" in poll(watch.EXAMINE_S).warnings[0].text
 
 
 def test_a_name_cannot_be_an_option_a_path_or_all_resources():

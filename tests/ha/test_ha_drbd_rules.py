@@ -43,8 +43,20 @@ def looks():
         yield Look("me", (volume, random.choice(usable)), unbroken=True, time=2)
 
 
+def are_up_to_date(volume):
+    return {volume.disk, volume.peer_disk} == {"UpToDate"}
+
+
+def is_as_recorded(stored, look):
+    """[DRBD-10]"""
+    if not stored or stored.alone or not all(map(are_up_to_date, look.volumes)):
+        return False
+    now = [(volume.generation.current, volume.generation.bitmap, volume.generation.history) for volume in look.volumes]
+    return now == [(then.bitmap or then.current, "", then.history) for then in stored.generations]
+
+
 def is_in_sync(volume):
-    return {volume.disk, volume.peer_disk} == {"UpToDate"} and not volume.out_of_sync
+    return are_up_to_date(volume) and not volume.out_of_sync
 
 
 def is_current(stored, look):
@@ -111,7 +123,7 @@ def test_each_rule_writes_what_the_specification_says(stored):
 
         is_primary = "Primary" in roles(look)
         peer_is_primary = "Primary" in peer_roles(look)
-        in_sync = all(map(is_in_sync, look.volumes))
+        in_sync = all(map(is_in_sync, look.volumes)) or is_as_recorded(stored, look)
         claim = None
         if current and not peer_is_primary:
             claim = expected(stored, look, alone=not in_sync or (is_primary and not look.is_safe))
@@ -136,7 +148,7 @@ HEALTHY = Volume("Connected", "Primary", "Secondary", "UpToDate", "UpToDate")
 def test_a_disk_is_unbroken_from_a_proven_connection_or_a_promotion_while_it_stays_up_to_date():
     for volume, was_unbroken, has_data, in_sync_s in product(volumes(), [False, True], [False, True], [29.5, 30, 31]):
         connection_counts = has_data or in_sync_s >= 30
-        begins = volume.role == "Primary" or (is_in_sync(volume) and connection_counts)
+        begins = volume.role == "Primary" or (are_up_to_date(volume) and connection_counts)
         unbroken = volume.disk == "UpToDate" and (was_unbroken or begins)
         assert core.is_unbroken(was_unbroken, (replace(HEALTHY, has_received=has_data), volume), in_sync_s) == unbroken
 
@@ -147,21 +159,14 @@ def test_a_primary_without_a_disk_may_use_only_a_peer_that_was_in_sync_and_has_s
     for before, (peer_role, peer_disk) in product(with_disk, PEERS):
         failed = replace(before, disk="Failed", peer_role=peer_role, peer_disk=peer_disk)
         reconnected = replace(before, disk="Diskless", peer_role="Secondary", peer_disk="UpToDate")
+        assert core.is_mirrored(False, [before]) == is_in_sync(before)
         mirrored = core.is_mirrored(True, [HEALTHY, before])
         assert not core.must_stay_apart([HEALTHY, before], mirrored=mirrored)
         for volume in (failed, reconnected):
             mirrored = core.is_mirrored(mirrored, [HEALTHY, volume])
-            assert mirrored == (is_in_sync(before) and peer_disk == "UpToDate")
+            assert mirrored == (are_up_to_date(before) and peer_disk == "UpToDate")
             stays_apart = volume.role == "Primary" and not mirrored
             assert core.must_stay_apart([HEALTHY, volume], mirrored=mirrored) == stays_apart
-
-
-def test_a_resync_is_skipped_only_if_drbd_is_idle_and_sees_nothing_wrong():
-    for volume, connection in product(volumes(), ["Ahead", "Connected", "VerifyS"]):
-        differing = replace(volume, connection=connection, out_of_sync=True)
-        looks_well = connection == "Connected" and {volume.disk, volume.peer_disk} == {"UpToDate"}
-        assert differing.has_skipped_resync == looks_well
-    assert not HEALTHY.has_skipped_resync
 
 
 def test_only_the_recorded_hosts_refilled_disk_is_called_replaced():

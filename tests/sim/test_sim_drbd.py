@@ -7,10 +7,11 @@ import pytest
 import drbd_traces
 from mutations import Mutation, planted
 from totemd.errors import OperatorError
-from totemd.ha.storage.drbd import core
+from totemd.ha.storage.drbd import core, repairs
 from totemd.sim.drbd.kernel import Kernel, State
 from totemd.sim.drbd.server import Server
 from totemd.sim.drbd.site import Site
+from totemd.sim.drbd.world import DrbdWorld
 from totemd.sim.run import run_seed
 from totemd.sim.schedules.faults import preset
 from totemd.sim.schedules.schedule import decode_schedule
@@ -18,6 +19,7 @@ from totemd.sim.schedules.schedule import decode_schedule
 pytestmark = pytest.mark.plain
 
 LOST, DIVERGED, READY = "no write is lost", "disks never diverge", "ready is promotable"
+DESTROYED = "no repair destroys a copy"
 UNSAFE = (LOST, DIVERGED, READY)
 STUCK = ("redundant after repairs", "survives one fault")
 
@@ -71,11 +73,14 @@ PLANTED = [
     Mutation("a write compares no version", Site.commit, "version == self.version", "True", UNSAFE + STUCK),
     Mutation("a skipped resync is in sync", core.Volume.is_in_sync, "not self.out_of_sync", "True", UNSAFE),
     Mutation("a killed handler is not rerun", Server.watch, "kernel.frozen and", "False and", STUCK),
+    Mutation("a failed bind looks deliberate", repairs.has_given_up, "follows_error or ", "", STUCK),
+    Mutation("differences are ignored", repairs.is_undecided, "known is not None", "False", (DESTROYED,)),
 ]
 
 _NO_STORE = "0 drbd_store 1 90"
 _BEFORE_A_RESYNC = "1 drbd_link 1 19", "20.2 drbd_disk 1 60"
 AIMED = {
+    "differences are ignored": ("1 drbd_rot 1 200", "9 drbd_address 1 30"),
     "a diskless peer is a comparison": (_NO_STORE, "1 drbd_shutdown 2 50", "20 drbd_power 1 5", "21 drbd_disk 1 99"),
     "a primary is a comparison": ("0 drbd_store 1 9", "1 drbd_shutdown 2 5"),
     "a failed disk calls no handler": _BEFORE_A_RESYNC,
@@ -103,6 +108,16 @@ def test_a_planted_fault_is_found(mutation: Mutation) -> None:
 def test_the_only_current_disk_fails_around_the_return_of_its_peer() -> None:
     for seed in range(300):
         assert not violated(seed, "1 drbd_link 1 19", f"{19.5 + seed / 200} drbd_disk {1 + seed % 2} 60"), seed
+
+
+@pytest.mark.parametrize("node", [1, 2])
+def test_the_advice_after_a_verify_repairs_either_disk(node: int) -> None:
+    """[DRBD-10]"""
+    world = DrbdWorld(decode_schedule(f"seed 1\nnodes 2\ncalm 0\nat 1 drbd_rot {node} 90"), None)
+    world.play()
+    assert not world.violations
+    assert world.has_chosen
+    assert not any(server.kernel.is_rotten for server in world.servers)
 
 
 def test_drbd_does_not_mix_with_a_ring() -> None:

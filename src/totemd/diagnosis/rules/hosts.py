@@ -281,6 +281,21 @@ RULES: Final = {
         "fix the link or the disk, and wait for the resync; `{command}` there shows its progress",
         "drbdadm status {what:quoted}",
     ),
+    "services.differences": Rule(
+        "one copy of the data of service {service} may be damaged; on {nodes}, {text}",
+        "`dmesg` lists the sectors; to keep the disk of a standby that is ready, first run `{command}`",
+        "totemctl service move {service}",
+    ),
+    "services.overwritten": Rule(
+        "both copies of the data of service {service} may be damaged; on {nodes}, {text}",
+        "restore damaged files from a backup; `{command}` shows the sectors, and the direction of the resync",
+        "journalctl _TRANSPORT=kernel --grep drbd",
+    ),
+    "service_failover.drbd_settings": Rule(
+        "service {service} may not survive the next fault; on {nodes}, {text}",
+        "correct DRBD's files there; `{command}` checks their syntax",
+        "drbdadm dump all",
+    ),
     "services.paused": Rule(
         "service {service} does not work on {nodes}: {text}",
         "remove the cause; if the guest cannot continue, run `{command}`, which loses its memory",

@@ -41,7 +41,7 @@ _COMMANDS: Final = {
     "kill": "kill the services that a dead totemd-services has left (for use by systemd only)",
     "container": "start a container, or clean up after it (for use by systemd only)",
     "qemu": "start or stop a virtual machine (for use by systemd only)",
-    "drbd": "promote or demote a DRBD resource, or record its current disks (for use by systemd and DRBD only)",
+    "drbd": "keep this host's disk after a DRBD verify (the other actions are for use by systemd and DRBD only)",
     "lvm": "activate or deactivate a volume group (for use by systemd only)",
     "ocf": "run a resource agent (for use by systemd only)",
     "cleanup": "stop totemd-services and delete the guards, so that units can start here even if they run elsewhere",
@@ -76,7 +76,9 @@ def build_parser() -> argparse.ArgumentParser:
     qemu.add_argument("name", metavar="NAME", help="the guest that /guests/NAME.qemu defines")
     drbd = commands.choices["drbd"]
     drbd.add_argument(
-        "action", choices=("start", "stop", "fence-peer", "unfence-peer", "local-io-error"), help="what to do"
+        "action",
+        choices=("start", "stop", "fence-peer", "unfence-peer", "local-io-error", "keep"),
+        help="what to do; `keep`, on the owner, overwrites the blocks that differ on the other server",
     )
     drbd.add_argument("name", metavar="RESOURCE", nargs="?", help="the resource (default: $DRBD_RESOURCE)")
     return parser

@@ -71,11 +71,12 @@ _EVENTS: Final = {
     "stopped": "stopped service {}",
     "failed": "saw service {} fail",
     "blocked": "could not stop service {}",
+    "damaged": "found a fault in the data of service {}",
     "fenced": "fenced the owner of service {}",
     "unfenced": "could not free service {}",
 }
-_KINDS: Final = {"fenced": "stopped", "unfenced": "blocked"}
-"""Fencing uses the kinds of history event that all releases know."""
+_KINDS: Final = {"fenced": "stopped", "unfenced": "blocked", "damaged": "failed"}
+"""These use the kinds of history event that all releases know."""
 
 
 def _log(text: str) -> None:
@@ -164,6 +165,7 @@ class RunnerProcess:
             self._inquiries.publish_log,
             self._standbys,
             _log,
+            self.note,
         )
         self._files = Follower(DEFAULT_SOCKET, ROOT, self._observe, self._log_rate_limited, root_only, role=RUNNER_ROLE)
         self._workloads: dict[str, SystemdWorkload] = {}

@@ -83,6 +83,8 @@ class Facilities:
     publish_log: Callable[[str, Sequence[str]], object]
     standbys: Callable[[str], Standbys]
     log: Callable[[str], object] = print
+    note: Callable[[str, str, str], object] = print
+    """Records an event and its text in the history."""
 
 
 def _first(messages: Iterable[str]) -> str:
@@ -110,7 +112,7 @@ class SystemdWorkload:
         )
         self._mount_need = MountNeed(host.inventory.shared_mount, self._group)
         self._timers = Timers(name, self._systemd, host.stamps, host.log)
-        self._drbd = ServiceWatch(self._drbd_changed, host.log)
+        self._drbd = ServiceWatch(self._drbd_changed, host.log, lambda text: host.note(name, "damaged", text))
         self._unit_log: Sequence[str] = ()
         """What the units had logged at their last failure, until the service runs again."""
         self._follower = CheckFollower(name, host.nodeid, definition, lambda: host.changed(name), self._publish_log)

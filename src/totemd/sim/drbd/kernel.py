@@ -75,7 +75,11 @@ class Kernel:
         self.acknowledged = 0
         self.data = 0
         self.out_of_sync = False
-        """Whether the bitmap marks blocks that the peer lacks."""
+        """Whether the bitmap marks blocks that the peer lacks, or that a verify found to differ."""
+        self.is_rotten = False
+        """Whether a block has changed by itself. A resync copies that block only after a verify."""
+        self.differs = False
+        """Whether a verify has marked that block."""
         self.generations = Generations(1 << 16)
         self._last_generation = number << 48
         self._stored = State(disk=Disk.UpToDate)
@@ -86,6 +90,8 @@ class Kernel:
     def power_off(self) -> None:
         """Forget all that is not on the disk."""
         self.state = State()
+        self.messages: list[str] = []
+        """The lines of `dmesg` about disconnects, verifies and resyncs."""
         self.has_received = False
         self.stalled = False
         """Whether the worker, which sends requests and state changes, waits for the local-io-error handler."""
@@ -141,6 +147,8 @@ class Kernel:
     def lose_connection(self, link: Link = Link.WFConnection, **changes: Any) -> None:
         """Close the connection (conn_disconnect)."""
         self.inbox.clear()
+        if link == Link.StandAlone != self.state.link:
+            self.messages.append(f"drbd r0: conn( {self.state.link.name} -> Disconnecting )")
         self._set(link=link, **changes)
         if self.state.unfenced and self.state.disk >= Disk.Consistent:
             self.log.append("fence-peer")
@@ -148,6 +156,19 @@ class Kernel:
             self._freeze(self._freezes - {"fence"})
         if not self.frozen:
             self._complete_locally()
+
+    def fail_to_bind(self) -> None:
+        """Give up waiting for the peer, because the host lacks its address (prepare_listen_socket)."""
+        self.messages.append("drbd r0: bind before listen failed, err = -99")
+        self.lose_connection(Link.StandAlone)
+
+    def verify(self) -> None:
+        """Compare the disks. Both sides mark a difference, and change no state or UUID (drbd_ov_out_of_sync_found)."""
+        assert self.in_step
+        if self.is_rotten != self.peer.is_rotten:
+            for side in (self, self.peer):
+                side.out_of_sync = side.differs = True
+                side.messages.append("block drbd0: Online verify found 1 4k block out of sync!")
 
     @property
     def in_step(self) -> bool:
@@ -240,6 +261,9 @@ class Kernel:
         if self.state.link == Link.SyncTarget and self.in_step:
             self.has_received |= self.data != self.peer.data
             self.data = self.peer.data
+            if self.differs:
+                self.is_rotten = self.peer.is_rotten
+            self.differs = self.peer.differs = False
             self.out_of_sync = self.peer.out_of_sync = False
             self.generations = self._peer_generations.with_bitmap(self.generations.current).with_bitmap(0)
             self._set(link=Link.Connected, disk=Disk.UpToDate)
@@ -326,6 +350,8 @@ class Kernel:
             return
         self.state = new
         self.log.append(new)
+        if new.link >= Link.SyncSource > old.link:
+            self.messages.append(f"block drbd0: Began resync as {new.link.name}")
         if new.disk != Disk.Diskless:
             self._stored = new
             if new.unfenced and not old.unfenced:

@@ -7,7 +7,7 @@ from collections.abc import Callable, Generator
 from functools import lru_cache
 from typing import Any, Final, TypeAlias
 
-from totemd.ha.storage.drbd import core
+from totemd.ha.storage.drbd import core, repairs
 from totemd.sim.drbd.kernel import Disk, Kernel, Link, State
 from totemd.sim.drbd.site import Machine, Site
 
@@ -46,8 +46,6 @@ class Server(Machine):
         super().__init__(kernel)
         self.world = world
         self.must_stop = self.is_leaving = self.unbroken = self.mirrored = False
-        self.stays_apart = False
-        """Whether DRBD was disconnected on purpose."""
         self.starts_nothing = False
         """Whether the runner takes part in a shutdown."""
         self.processes: list[Process] = []
@@ -111,38 +109,55 @@ class Server(Machine):
         """Do the runner's periodic work."""
         world, kernel = self.world, self.kernel
         well_at = world.now
+        equal_at = world.now
         in_sync_at: float | None = None
+        owes_connect = False
         while True:
             look = self.look(world.now - (in_sync_at or world.now))
-            in_sync_at = (in_sync_at or world.now) if look.is_in_sync else None
+            in_sync_at = (in_sync_at or world.now) if look.volumes[0].are_both_up_to_date else None
+            if not look.differs:
+                equal_at = world.now
+            self.track_differences(look, world.now - equal_at)
+            owes_connect &= kernel.state.link == Link.StandAlone
             needs_consent = kernel.frozen and kernel.state.peer_disk == Disk.DUnknown
             if core.must_stay_apart(look.volumes, mirrored=self.mirrored):
                 self.disconnect()
-            elif look.volumes[0].has_skipped_resync and (look.is_primary or look.peer_is_primary):
-                if world.now > well_at + REPAIR_S and world.can_agree:
-                    kernel.disconnect()
-                    self.connect()
-            elif not needs_consent and (kernel.state.link != Link.StandAlone or self.stays_apart):
+            elif not needs_consent and kernel.state.link != Link.StandAlone:
                 well_at = world.now
             elif world.now > well_at + REPAIR_S:
                 well_at = world.now
                 if not needs_consent or (yield from self.update(core.fence)):
                     self.disconnect()
+                    owes_connect |= needs_consent
                     yield world.delay()
-                    self.connect()
+                    if owes_connect or repairs.has_given_up("\n".join(kernel.messages), "r0", before=False):
+                        self.reconnect()
             if core.refresh(world.record, look):
                 yield from self.update(core.refresh)
             if self.is_ready():
                 world.judge_ready(kernel)
             yield POLL_S
 
+    def track_differences(self, look: core.Look, differing_s: float) -> repairs.Differences | None:
+        world = self.world
+        failed_verify = self.kernel.out_of_sync and repairs.has_failed_verify("\n".join(self.kernel.messages), ["0"])
+        known = repairs.track(world.differences, look, failed_verify=failed_verify, differing_s=differing_s)
+        if known != world.differences and world.has_store(self):
+            world.differences = known
+            world.say(self, known)
+        return known
+
+    def reconnect(self) -> None:
+        known = self.track_differences(self.look(), 0.0)
+        if self.kernel.state.link == Link.StandAlone and not repairs.is_undecided(known):
+            self.world.judge_reconnect(self)
+            self.connect()
+
     def disconnect(self) -> None:
         if self.kernel.state.link != Link.StandAlone:
-            self.stays_apart = self.kernel.state.link != Link.WFReportParams
             self.kernel.lose_connection(Link.StandAlone)
 
     def connect(self) -> None:
-        self.stays_apart = False
         if self.kernel.state.link == Link.StandAlone:
             self.kernel.up(attach=False)
 

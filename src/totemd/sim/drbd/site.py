@@ -10,7 +10,8 @@ from collections.abc import Sequence
 from random import Random
 
 from totemd.ha.storage.drbd.core import Record
-from totemd.sim.drbd.kernel import Kernel
+from totemd.ha.storage.drbd.repairs import Differences
+from totemd.sim.drbd.kernel import Disk, Kernel
 from totemd.sim.schedules.schedule import Schedule
 from totemd.sim.simulation import Simulation
 from totemd.sim.trace import Trace
@@ -41,6 +42,9 @@ class Site(Simulation):
         self.version = self._writes = 0
         self.unrecorded_resyncs = 0
         """How many resyncs have begun since the record was written."""
+        self.differences: Differences | None = None
+        self.has_chosen = False
+        """Whether the administrator has chosen a disk since the last verify."""
         self.owner = 0
         """The node that owns the service, or 0."""
 
@@ -51,6 +55,14 @@ class Site(Simulation):
     @abstractmethod
     def judge_ready(self, kernel: Kernel) -> None:
         """Check a host that has just been called ready."""
+
+    def judge_reconnect(self, server: Machine) -> None:
+        """Check a runner that is about to reconnect. It can know of differences at least until its host reboots."""
+        kernel = server.kernel
+        news = [line for line in kernel.messages if line.startswith("block")]
+        is_intact = min(kernel.state.disk, kernel.peer.state.disk) > Disk.Inconsistent
+        if kernel.differs and is_intact and news and "verify" in news[-1] and not self.has_chosen:
+            self.violated("no repair destroys a copy", "DRBD-10", f"node {kernel.number} resyncs over differences")
 
     def say(self, server: Machine, what: object) -> None:
         if self.trace is not None:
@@ -73,7 +85,7 @@ class Site(Simulation):
 
     @property
     def _link_works(self) -> bool:
-        return self._both_present and not self._anywhere("link")
+        return self._both_present and not self._anywhere("link") and not self._anywhere("address")
 
     @property
     def can_agree(self) -> bool:

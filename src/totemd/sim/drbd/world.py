@@ -3,6 +3,7 @@
 from collections.abc import Callable
 
 from totemd.errors import ConfigError
+from totemd.sim.drbd.administrator import follow_advice
 from totemd.sim.drbd.kernel import Disk, Kernel, Link, pair
 from totemd.sim.drbd.partition import loser
 from totemd.sim.drbd.poweroff import Poweroff
@@ -38,6 +39,7 @@ class DrbdWorld(Site):
             return
         begin = self.now
         self._planned = list(actions)
+        self._administer()
         for action in actions:
             self.at(begin + action.at_s, self._strike, action)
         *ends, end = sorted(begin + action.at_s + float(action.arguments[0]) for action in actions)
@@ -76,6 +78,7 @@ class DrbdWorld(Site):
         owner = self.servers[self.owner - 1]
         runs = self.owner != 0 and owner.kernel.state.primary and not owner.must_stop
         runs = runs and not any(one.unsettled or one.is_leaving for one in self.servers)
+        runs = runs and not owner.kernel.differs
         return runs and self._is_in_sync() and all(not +one.faults and one.is_ready() for one in self.servers)
 
     def _is_in_sync(self) -> bool:
@@ -130,7 +133,7 @@ class DrbdWorld(Site):
         server.faults[fault] += 1
         self.at(self.now + seconds, self._repair, fault, server)
         if fault == "power":
-            server.is_on = server.is_leaving = server.unbroken = server.mirrored = server.stays_apart = False
+            server.is_on = server.is_leaving = server.unbroken = server.mirrored = False
             server.processes.clear()
             server.kernel.power_off()
             if self.owner == node:
@@ -139,10 +142,14 @@ class DrbdWorld(Site):
             server.must_stop = True
         elif fault == "disk":
             server.kernel.fail_disk()
+        elif fault == "rot" and self._is_in_sync():
+            self.has_chosen = False
+            server.kernel.is_rotten = True
+            other.kernel.is_rotten = False
+            server.kernel.verify()
         elif fault == "kill":
             server.kills += 1
         elif fault == "disconnect" and self.can_agree:
-            server.stays_apart = True
             server.kernel.disconnect()
         self._react()
 
@@ -158,6 +165,12 @@ class DrbdWorld(Site):
             server.kernel.up(attach=not server.faults["disk"])
             self._spawn(server, server.watch(), server.run())
         self._react()
+
+    def _administer(self) -> None:
+        follow_advice(*self.servers)
+        follow_advice(*reversed(self.servers))
+        self._react()
+        self.at(self.now + 5.0, self._administer)
 
     # Scheduling
 
@@ -207,6 +220,8 @@ class DrbdWorld(Site):
     def _kernel_step(self, server: Server) -> Callable[[], None] | None:
         kernel = server.kernel
         link, peer_link = kernel.state.link, kernel.peer.state.link
+        if link == Link.WFConnection and server.faults["address"]:
+            return kernel.fail_to_bind
         if link < Link.WFReportParams:
             return kernel.connect if link == peer_link == Link.WFConnection and self._link_works else None
         if kernel.inbox and self._link_works:

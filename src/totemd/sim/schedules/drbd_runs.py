@@ -10,6 +10,8 @@ service first runs with a ready standby. In some runs, a state change of DRBD ca
     partition     the same, but both hosts reach the witness, and N asks for its vote first
     link          the replication link breaks; each side notices by itself, or not at all if it is brief
     disconnect    `drbdadm disconnect`, and later `drbdadm connect`
+    address       the replication link breaks, and the host loses its address there
+    rot           a block changes by itself, and a verify finds it; after SECONDS, the administrator follows the advice
     witness       the witness is down
     disk          the disk is detached after an IO error, and returns with its old data at a reset
     kill          the running handlers are killed

@@ -1,4 +1,4 @@
-"""The commands of ha-drbd@.service, and DRBD's handlers."""
+"""The commands of ha-drbd@.service, DRBD's handlers, and the administrator's choice of a disk."""
 
 import os
 import syslog
@@ -10,7 +10,7 @@ from typing import Final
 from totemd.client.errors import TotemdClientError
 from totemd.errors import OperatorError
 from totemd.ha.definitions import require_service
-from totemd.ha.storage.drbd import core, settings
+from totemd.ha.storage.drbd import core, repairs, settings
 from totemd.ha.storage.drbd.core import Connection, Disk
 from totemd.ha.storage.drbd.ledger import Ledger
 from totemd.ha.storage.drbd.resource import Resource, run
@@ -115,6 +115,48 @@ def _isolate(resource: Resource, _ledger: Ledger) -> None:
         time.sleep(RETRY_S)
 
 
+def _keep(resource: Resource, ledger: Ledger) -> None:
+    """Have DRBD overwrite the peer's version of the blocks that differ, and end the finding (DRBD-10)."""
+    name = resource.name
+    settings.check(resource)
+    try:
+        with resource.changing_role():
+            message = _choose(resource, ledger)
+    except (OperatorError, TotemdClientError) as error:
+        raise OperatorError(f"cannot keep this disk of DRBD resource {name}: {error}") from None
+    _log(message)
+    print(message)
+
+
+def _choose(resource: Resource, ledger: Ledger) -> str:
+    def write() -> None:
+        assert chosen is not None
+        _, version = ledger.read_differences(consistent=True)
+        ledger.write_differences(chosen, version)
+
+    name = resource.name
+    known, _ = ledger.read_differences(consistent=True)
+    stored, _ = ledger.read(consistent=True)
+    look = resource.look()
+    if any(volume.connection.startswith("Verify") for volume in look.volumes):
+        raise OperatorError("the verify has not ended; /proc/drbd shows its progress")
+    chosen = repairs.choose(known, stored, look)
+    if chosen is None:
+        return f"DRBD resource {name} has no differences to decide on."
+    if not look.differs and not repairs.is_undecided(known):
+        _persist(write, BRIEFLY_S)
+        return f"Accepted the present data of DRBD resource {name}."
+    # This gives the Primary a new UUID, so that it becomes the source. Afterwards, no runner renews the finding.
+    if look.is_connected:
+        run("drbdadm", "disconnect", name)
+    try:
+        _persist(write, BRIEFLY_S)
+    finally:
+        if look.is_connected or look.volumes[0].connection == Connection.STANDALONE:
+            run("drbdadm", "connect", name)
+    return f"Keeping this disk of DRBD resource {name}. Once the peer is connected and resynchronized, verify again."
+
+
 def accept_loss(resource: Resource, ledger: Ledger) -> None:
     """Make this host's disk the only current one (DRBD-7)."""
     with resource.changing_role():
@@ -134,6 +176,7 @@ def main(action: str, name: str) -> int:
         "fence-peer": _fence,
         "unfence-peer": _unfence,
         "local-io-error": _isolate,
+        "keep": _keep,
     }
     resource = Resource(name)
     try:

@@ -105,7 +105,7 @@ class Volume:
     has_received: bool = False
     """Whether the peer has sent data since the disk was attached."""
     out_of_sync: bool = False
-    """Whether the bitmap has blocks to resync. Two breaks at the end of a resync can make DRBD skip them."""
+    """Whether the bitmap has blocks to resync."""
 
     @property
     def is_primary(self) -> bool:
@@ -132,8 +132,9 @@ class Volume:
         return self.are_both_up_to_date and not self.out_of_sync
 
     @property
-    def has_skipped_resync(self) -> bool:
-        return self.out_of_sync and self.are_both_up_to_date and self.connection == Connection.CONNECTED
+    def differs(self) -> bool:
+        """Whether DRBD leaves marked blocks alone: after a verify, or if two breaks have made it skip a resync."""
+        return self.out_of_sync and self.are_both_up_to_date
 
 
 @record
@@ -168,6 +169,10 @@ class Look:
         return all(volume.is_in_sync for volume in self.volumes)
 
     @property
+    def differs(self) -> bool:
+        return any(volume.differs for volume in self.volumes)
+
+    @property
     def is_frozen(self) -> bool:
         return any(volume.frozen for volume in self.volumes)
 
@@ -199,7 +204,7 @@ def is_unbroken(was_unbroken: bool, volumes: tuple[Volume, ...], in_sync_s: floa
     """Return whether the disks have been UpToDate ever since they were seen to get all writes. A boot resets this.
 
     UpToDate alone says less: an outdated disk becomes UpToDate by connecting to a peer that has no disk.
-    `in_sync_s` is for how long every look has found them in sync.
+    `in_sync_s` is for how long every look has found both UpToDate.
     """
     assert volumes
     if any(volume.disk != Disk.UP_TO_DATE for volume in volumes):
@@ -208,7 +213,7 @@ def is_unbroken(was_unbroken: bool, volumes: tuple[Volume, ...], in_sync_s: floa
         return True
     # A frozen Primary aborts the handshake with a rebooted peer, which believes in it until its next ping.
     is_mutual = in_sync_s >= HANDSHAKE_S or any(volume.has_received for volume in volumes)
-    return all(volume.is_primary or (volume.is_in_sync and is_mutual) for volume in volumes)
+    return all(volume.is_primary or (volume.are_both_up_to_date and is_mutual) for volume in volumes)
 
 
 def obstacle(stored: Record | None, look: Look) -> str:
@@ -273,9 +278,22 @@ def lagging_host(stored: Record | None, look: Look, peer: str) -> str:
 # What to record (DRBD-3 to DRBD-8)
 
 
+def have_same_writes(stored: Record | None, look: Look) -> bool:
+    """Return whether both disks have received every write, although blocks may have decayed since (DRBD-10)."""
+    if look.is_in_sync:
+        return True
+    if stored is None or stored.alone or len(stored.generations) != len(look.volumes):
+        return False
+    # DRBD changes its UUIDs when it goes on alone, and at each resync. Marks without that are from a verify.
+    return all(
+        volume.are_both_up_to_date and not volume.generation.is_ahead and volume.generation.base == recorded.base
+        for volume, recorded in zip(look.volumes, stored.generations, strict=True)
+    )
+
+
 def _new_record(stored: Record | None, look: Look, *, alone: bool) -> Record:
     assert not look.peer_is_primary
-    assert alone or look.is_in_sync, "only a disk that is in sync vouches for its peer"
+    assert alone or have_same_writes(stored, look), "only a disk that is in sync vouches for its peer"
     since = look.time
     if stored and stored.host == look.host and stored.alone == alone:
         since = stored.since
@@ -291,7 +309,7 @@ def claim(stored: Record | None, look: Look) -> Record:
         raise NotCurrent(reason)
     # With unsafe settings, the peer could miss a write before any handler records that (DRBD-1).
     writes_unsafely = look.is_primary and not look.is_safe
-    return _new_record(stored, look, alone=writes_unsafely or not look.is_in_sync)
+    return _new_record(stored, look, alone=writes_unsafely or not have_same_writes(stored, look))
 
 
 def fence(stored: Record | None, look: Look) -> Record:
@@ -332,7 +350,7 @@ def _maintains_record(stored: Record | None, look: Look) -> bool:
     if stored and stored.host != look.host:
         return False
     # A Secondary writes no data, so losing its peer does not make it the only current one.
-    return look.is_in_sync or _is_recorded_alone(stored, look)
+    return have_same_writes(stored, look) or _is_recorded_alone(stored, look)
 
 
 def accept_loss(stored: Record | None, look: Look) -> Record:
@@ -356,7 +374,7 @@ def is_mirrored(was_mirrored: bool, volumes: Iterable[Volume]) -> bool:
 
 def _is_mirrored(was_mirrored: bool, volume: Volume) -> bool:
     if volume.has_disk:
-        return volume.is_in_sync
+        return volume.is_in_sync or (was_mirrored and volume.differs)
     # After a local disk failure, DRBD calls an outdated peer UpToDate too.
     return was_mirrored and volume.peer_disk == Disk.UP_TO_DATE
 

@@ -12,7 +12,7 @@ from totemd.ha.storage.drbd.resource import devices, run
 def read_mirror(name: str) -> Mirror:
     """Describe a resource's connection, or raise OperatorError. The kernel has no addresses while it is StandAlone."""
     try:
-        root = ElementTree.fromstring(run("drbdadm", "dump-xml", "all"))
+        root = ElementTree.fromstring(run("drbdadm", "dump-xml", "all", "--dry-run"))
         hosts = root.findall(f"resource[@name='{name}']/host")
         addresses = (address for host in hosts for address in host.findall("address"))
         ends = tuple(Listener(address.text or "", int(address.get("port", ""))) for address in addresses)

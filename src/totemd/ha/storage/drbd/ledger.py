@@ -1,4 +1,4 @@
-"""Keeps the record of a DRBD resource in the shared files."""
+"""Keeps the record of a DRBD resource, and the finding that its disks differ, in the shared files."""
 
 from collections.abc import Callable
 from pathlib import PurePosixPath
@@ -9,6 +9,7 @@ from totemd.client.errors import Refused
 from totemd.files.reserved import NODES, RUNNER_ROLE
 from totemd.ha.core.documents import InvalidDocument, decode, encode
 from totemd.ha.storage.drbd.core import Look, Record
+from totemd.ha.storage.drbd.repairs import Differences
 from totemd.wire.epochs import epoch_of, may_span_recovery
 
 DIRECTORY: Final = f"{NODES}/drbd"
@@ -21,6 +22,8 @@ class Ledger:
 
     def __init__(self, name: str) -> None:
         self._path = f"{DIRECTORY}/{name}"
+        # Not a field of the record, which release 0.4 would drop at its next write.
+        self._differences_path = f"{self._path}@differences"
         self._files = Files(connector(None, "contender", ANSWER_S, RUNNER_ROLE), ANSWER_S)
         self.is_aging = False
         """Whether the record that was read last is from an earlier epoch of the store."""
@@ -54,10 +57,28 @@ class Ledger:
         new = rule(stored, look())
         if new is None:
             return stored
+        self._write(self._path, new, version)
+        return new
+
+    def read_differences(self, *, consistent: bool = False) -> tuple[Differences | None, int]:
+        """Return the finding and its version. It counts as missing if it is invalid."""
+        try:
+            entry = self._files.get(self._differences_path, consistent=consistent)
+            return decode(Differences, entry.data or b""), entry.version
+        except InvalidDocument:
+            return None, entry.version
+        except Refused as error:
+            if error.code != "not_found":
+                raise
+            return None, 0
+
+    def write_differences(self, new: Differences, version: int) -> None:
+        self._write(self._differences_path, new, version)
+
+    def _write(self, path: str, new: Record | Differences, version: int) -> None:
         if not version:
             self._make_directories()
-        self._files.put(self._path, encode(new), if_version=version, mode=0o644)
-        return new
+        self._files.put(path, encode(new), if_version=version, mode=0o644)
 
     def _make_directories(self) -> None:
         _root, *directories = reversed(PurePosixPath(self._path).parents)

@@ -13,7 +13,7 @@ from totemd.errors import OperatorError, printable
 from totemd.ha import programs
 from totemd.ha.core.observation import Observation, maybe_present, present, unable
 from totemd.ha.core.templates import Precursors
-from totemd.ha.storage.drbd import core
+from totemd.ha.storage.drbd import core, repairs
 from totemd.ha.storage.drbd.core import Connection, Disk, Generation, Look, Role, Volume
 from totemd.record import replace
 
@@ -35,8 +35,6 @@ _DOWN: Final = Volume(Connection.STANDALONE, Role.SECONDARY, Role.UNKNOWN, Disk.
 """Stands for a device that /proc/drbd does not describe."""
 _ROLE_BIT: Final = 1
 """The bit of a UUID that says whether the disk was Primary."""
-_FAILING_CONNECTIONS: Final = ("WFReportParams", "NetworkFailure", "ProtocolError", "BrokenPipe")
-"""The states from which DRBD disconnects by itself."""
 
 
 def run(*words: str, timeout_s: float = QUERY_S) -> str:
@@ -45,6 +43,13 @@ def run(*words: str, timeout_s: float = QUERY_S) -> str:
     if status:
         raise OperatorError(f"`{' '.join(words)}` failed: {printable(' '.join((errors or output).split()))}")
     return output
+
+
+def _kernel_log() -> str:
+    """Return what is left of the kernel's log, which is nothing if it cannot be read."""
+    with suppress(OperatorError):
+        return run("dmesg", "--facility=kern")
+    return ""
 
 
 def _proc() -> str:
@@ -106,6 +111,8 @@ class Resource:
         """Exists if `core.is_unbroken` held at the last look."""
         self._mirrored = RUN / f"{name}.mirrored"
         """Exists if `core.is_mirrored` held at the last look."""
+        self._given_up = RUN / f"{name}.given-up"
+        """Exists while the resource is StandAlone by DRBD's own decision. It outlasts the kernel's log."""
 
     def show(self) -> str:
         """Return the running configuration, which is empty if the resource is down. Note its devices for `volumes`."""
@@ -185,11 +192,17 @@ class Resource:
             if volume.is_primary:
                 run("drbdsetup", "secondary", minor, timeout_s=CHANGE_S)
 
-    def was_disconnected_by_hand(self) -> bool:
-        """Return whether StandAlone followed a working or a waiting link, rather than a handshake or an error."""
-        pattern = rf"drbd {re.escape(self.name)}: .*conn\( (\w+) -> Disconnecting \)"
-        states_before = re.findall(pattern, run("dmesg", "--level=info", "--facility=kern"))
-        return bool(states_before) and states_before[-1] not in _FAILING_CONNECTIONS
+    def has_given_up(self) -> bool:
+        """Return whether the resource is StandAlone, and known not to have been disconnected by hand."""
+        is_standalone = any(volume.connection == Connection.STANDALONE for volume in self.volumes().values())
+        answer = is_standalone and repairs.has_given_up(_kernel_log(), self.name, before=self._given_up.exists())
+        _set_flag(self._given_up, answer)
+        return answer
+
+    def has_failed_verify(self) -> bool:
+        """Return whether the kernel's log shows that a verify has marked blocks."""
+        marked = [minor for minor, volume in self.volumes().items() if volume.out_of_sync]
+        return bool(marked) and repairs.has_failed_verify(_kernel_log(), marked)
 
 
 def observe(name: str, _adopts: bool, _precursors: Precursors) -> Observation:

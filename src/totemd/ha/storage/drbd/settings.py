@@ -84,7 +84,11 @@ def _shown_options(text: str) -> dict[str, str]:
 def _configured(name: str) -> list[dict[str, str]]:
     """Return the options and handlers that DRBD's files give to each of this host's volumes."""
     try:
-        root = ElementTree.fromstring(run("drbdadm", "dump-xml", "all"))
+        # Without --dry-run, this fails while a port has lost its address. The handlers still work then.
+        root = ElementTree.fromstring(run("drbdadm", "dump-xml", "all", "--dry-run"))
+    except OperatorError as error:
+        # The kernel calls each handler through drbdadm, which reads the files of all resources.
+        raise OperatorError(f"DRBD cannot read its configuration, so a lost link freezes writes: {error}") from None
     except ElementTree.ParseError as error:
         raise OperatorError(f"cannot parse the output of `drbdadm dump-xml all`: {error}") from None
     resource = f"resource[@name='{name}']"
@@ -130,13 +134,17 @@ def _handler_program() -> str:
     return shutil.which(_PROGRAM, path=elsewhere) or _PROGRAM
 
 
-def check(resource: Resource) -> None:
-    """Raise Unsafe with the lines to add, or OperatorError if the settings are unknown. Passes while it is down."""
+def check(resource: Resource) -> str:
+    """Raise Unsafe with the lines to add, or OperatorError if the settings are unknown. Passes while it is down.
+
+    Return a warning about settings that lose no write, but can stop all writing; or "".
+    """
     name = resource.name
     shown = resource.show()
     if not shown:
-        return
-    kernel_lacks = _corrections(_running(shown))
+        return ""
+    running = _running(shown)
+    kernel_lacks = _corrections(running)
     try:
         volumes = _configured(name)
         # All volumes have the same handlers.
@@ -151,6 +159,10 @@ def check(resource: Resource) -> None:
         raise Unsafe(f"DRBD resource {name} could lose writes: set `{' '.join(file_lacks)}` and {adjust}")
     if kernel_lacks:
         raise Unsafe(f"DRBD resource {name} runs without `{' '.join(kernel_lacks)}`: {adjust}")
+    if any(options.get("ko-count") == "0" for options in running + volumes):
+        danger = "so it waits forever for a standby whose disk hangs"
+        return f"DRBD resource {name} has `ko-count 0`, {danger}: remove that line and {adjust}"
+    return ""
 
 
 def review(name: str) -> None:

@@ -8,12 +8,14 @@ import trio
 
 from totemd.client.errors import TotemdClientError
 from totemd.errors import OperatorError
-from totemd.ha.core.model import FROZEN_DISK, OUTDATED_DISK, REPLICATION, Caveat, Mirror
+from totemd.ha.core.model import DRBD_SETTINGS, FROZEN_DISK, OUTDATED_DISK, REPLICATION, Caveat, Mirror
 from totemd.ha.definitions import Unsafe
 from totemd.ha.storage.drbd import core, settings
 from totemd.ha.storage.drbd.core import Connection, Disk
+from totemd.ha.storage.drbd.differences import DifferenceWatch
 from totemd.ha.storage.drbd.layout import read_mirror
 from totemd.ha.storage.drbd.ledger import Ledger
+from totemd.ha.storage.drbd.repairs import Differences
 from totemd.ha.storage.drbd.resource import Resource, devices, run
 from totemd.host.clock import clock
 from totemd.host.shortage.threads import in_thread
@@ -39,6 +41,7 @@ class _Inputs:
     """What can be read without DRBD's tools. A change of it is the reason to run them."""
 
     stored: core.Record | None
+    differences: Differences | None
     devices: dict[str, core.Volume]
     has_sync_lasted: bool
     """Whether the disks have been in sync for longer than a one-sided handshake can last."""
@@ -50,6 +53,7 @@ class ResourceWatch:
     def __init__(self, name: str, log: Callable[[str], object]) -> None:
         self._resource = Resource(name)
         self.ledger = Ledger(name)
+        self.differences = DifferenceWatch(name, self.ledger)
         self._log = log
         self._mirror = Mirror(name)
         """The connection as last read. It stays while DRBD's files are unreadable."""
@@ -60,6 +64,11 @@ class ResourceWatch:
         """The last examination's look; None if that has failed."""
         self._fault = ""
         """Why the last examination has failed, or what it found wrong with the settings."""
+        self._settings_warning = ""
+        self._failed_verify = False
+        """What the kernel's log said about `_look`."""
+        self._owes_connect = False
+        """Whether the resource is StandAlone because of a repair that this watch has yet to finish."""
         self._inputs: _Inputs | None = None
         """The inputs at the last examination."""
         self._examine_at = 0.0
@@ -73,10 +82,12 @@ class ResourceWatch:
         """Examine and repair the resource, and update its record. Raises OSError in a shortage."""
         with suppress(TotemdClientError):
             self._record, _ = self.ledger.read()
+            self.differences.read()
         self._examine_if_due(now)
         look = self._look
         if look is None:
-            return Findings(self._fault, [])
+            return Findings(self._fault, list(self.differences.warnings(self._record)))
+        self.differences.update(look, now, failed_verify=self._failed_verify)
         with suppress(TotemdClientError, OperatorError):
             self._repair(look, now)
         with suppress(TotemdClientError, OperatorError):
@@ -87,7 +98,10 @@ class ResourceWatch:
         if obstacle and not problem:
             problem = f"DRBD resource {name}: {obstacle}"
         lagging = core.lagging_host(self._record, look, self._mirror.peer or "the peer")
-        return Findings(problem, list(_warnings(name, look, obstacle, lagging)))
+        warnings = [*self.differences.warnings(self._record), *_warnings(name, self._record, look, obstacle, lagging)]
+        if self._settings_warning:
+            warnings.append(Caveat(f"{DRBD_SETTINGS}:{name}", self._settings_warning))
+        return Findings(problem, warnings)
 
     def mirror(self, now: float) -> Mirror | None:
         """Return the resource's connection, or None while the resource is down. Blocks."""
@@ -112,7 +126,7 @@ class ResourceWatch:
     def _time_in_sync(self, now: float) -> float:
         """Note whether the disks are in sync, and return for how long they have been."""
         volumes = self._resource.volumes().values()
-        is_in_sync = bool(volumes) and all(volume.is_in_sync for volume in volumes)
+        is_in_sync = bool(volumes) and all(volume.are_both_up_to_date for volume in volumes)
         if not is_in_sync:
             self._in_sync_since = None
             return 0.0
@@ -122,7 +136,7 @@ class ResourceWatch:
 
     def _examine_if_due(self, now: float) -> None:
         in_sync_s = self._time_in_sync(now)
-        inputs = _Inputs(self._record, devices(), has_sync_lasted=in_sync_s >= core.HANDSHAKE_S)
+        inputs = _Inputs(self._record, self.differences.known, devices(), has_sync_lasted=in_sync_s >= core.HANDSHAKE_S)
         if inputs != self._inputs:
             self._examine(in_sync_s)
             self._inputs = inputs
@@ -137,12 +151,16 @@ class ResourceWatch:
         fault = ""
         is_safe = True
         try:
-            settings.check(self._resource)
+            self._settings_warning = settings.check(self._resource)
         except OperatorError as error:
             fault = str(error)
+            self._settings_warning = fault
             is_safe = not isinstance(error, Unsafe)
         try:
             self._look = self._resource.look(is_safe=is_safe, in_sync_s=in_sync_s)
+            self._failed_verify = self._resource.has_failed_verify()
+            # Note the cause of a disconnect while the log has it.
+            self._resource.has_given_up()
         except OperatorError as error:
             self._look = None
             fault = fault or str(error)
@@ -164,7 +182,9 @@ class ResourceWatch:
                 self._log(f"disconnecting DRBD resource {name}, which has lost its disk, and has no current peer")
                 run("drbdadm", "disconnect", "--force", name)
             return
-        is_stuck = _is_standalone(look) or _needs_consent(look) or _needs_resync(look)
+        if not _is_standalone(look):
+            self._owes_connect = False
+        is_stuck = _is_standalone(look) or _needs_consent(look)
         if self._fault or not is_stuck:
             self._repair_at = None
         elif self._repair_at is None:
@@ -179,16 +199,16 @@ class ResourceWatch:
         if _needs_consent(look):
             # This raises unless the handler, which DRBD then calls again, would consent.
             self.ledger.change(core.fence, self._resource.look)
-            self._log(f"reconnecting DRBD resource {name}, which is frozen")
-            options = ["--force"]
-        elif _is_standalone(look) and self._resource.was_disconnected_by_hand():
-            return
-        else:
+            if not _is_standalone(look):
+                self._log(f"disconnecting DRBD resource {name}, which is frozen")
+                run("drbdadm", "disconnect", "--force", name)
+            self._owes_connect = True
+        is_wanted = self._owes_connect or self._resource.has_given_up()
+        if is_wanted and self.differences.allows_reconnect:
+            # This fails while the host lacks its address.
+            run("drbdadm", "connect", name)
+            self._owes_connect = False
             self._log(f"reconnecting DRBD resource {name}, which is not in sync")
-            options = []
-        if not _is_standalone(look):
-            run("drbdadm", "disconnect", *options, name)
-        run("drbdadm", "connect", name)
 
 
 def _is_standalone(look: core.Look) -> bool:
@@ -201,13 +221,7 @@ def _needs_consent(look: core.Look) -> bool:
     return look.is_frozen and any(volume.peer_disk == Disk.UNKNOWN for volume in look.volumes)
 
 
-def _needs_resync(look: core.Look) -> bool:
-    # A graceful disconnect gives the Primary a new UUID, so that a resync follows.
-    with_primary = (volume for volume in look.volumes if volume.is_primary or volume.peer_is_primary)
-    return any(volume.has_skipped_resync for volume in with_primary)
-
-
-def _warnings(name: str, look: core.Look, obstacle: str, lagging: str) -> Iterator[Caveat]:
+def _warnings(name: str, stored: core.Record | None, look: core.Look, obstacle: str, lagging: str) -> Iterator[Caveat]:
     if look.is_frozen:
         text = "until its peer returns, or the loss of the peer is recorded in the shared files"
         if obstacle:
@@ -217,7 +231,7 @@ def _warnings(name: str, look: core.Look, obstacle: str, lagging: str) -> Iterat
         text = "if the current disk is lost for good, see `totemctl service accept-data-loss`"
         yield Caveat(f"{OUTDATED_DISK}:{name}", f"DRBD resource {name} cannot be promoted; {text}")
     for volume in look.volumes:
-        if not volume.is_in_sync:
+        if not volume.is_in_sync and not core.have_same_writes(stored, look):
             text = f"DRBD resource {name} {_why_not_in_sync(name, volume)}"
             if lagging:
                 text += f"; the disk of {lagging} may lack writes"
@@ -226,11 +240,11 @@ def _warnings(name: str, look: core.Look, obstacle: str, lagging: str) -> Iterat
 
 def _why_not_in_sync(name: str, volume: core.Volume) -> str:
     if volume.connection == Connection.STANDALONE:
-        return f"is StandAlone: run `drbdadm adjust {name}`, and look for a split brain in the kernel's log"
+        return f"is StandAlone: look for a failed bind or a split brain in `dmesg`, then run `drbdadm adjust {name}`"
     if not volume.is_connected:
         return "has no connection to its peer"
-    if volume.has_skipped_resync:
-        return "has blocks that differ, and is resynchronized once the service has run for a moment"
+    if volume.differs:
+        return "has marked blocks, which may be writes that the standby lacks"
     if volume.connection == Connection.CONNECTED:
         return f"is not redundant: this disk is {volume.disk}, and the peer's is {volume.peer_disk}"
     return "is resynchronizing"
@@ -239,7 +253,11 @@ def _why_not_in_sync(name: str, volume: core.Volume) -> str:
 class ServiceWatch:
     """Follows the resources of one service, on its owner and on the standbys."""
 
-    def __init__(self, changed: Callable[[], object], log: Callable[[str], object]) -> None:
+    def __init__(
+        self, changed: Callable[[], object], log: Callable[[str], object], note: Callable[[str], object] = print
+    ) -> None:
+        self._note = note
+        """Adds a text to the cluster's history."""
         self._changed = changed
         """Called when `problem`, `failure`, `warnings` or `mirrors` has changed."""
         self._log = log
@@ -292,6 +310,9 @@ class ServiceWatch:
                 await self._due.wait()
 
     def _publish(self, findings: Findings) -> None:
+        for watch in self._watches.values():
+            while watch.differences.news:
+                self._note(watch.differences.news.pop(0))
         failure = "; ".join(watch.failure for watch in self._watches.values() if watch.failure)
         has_new_mirrors = self.mirrors != self._polled_mirrors
         if findings != Findings(self.problem, self.warnings) or failure != self.failure or has_new_mirrors:
