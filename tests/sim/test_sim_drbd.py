@@ -80,6 +80,12 @@ PLANTED = [
 _NO_STORE = "0 drbd_store 1 90"
 _BEFORE_A_RESYNC = "1 drbd_link 1 19", "20.2 drbd_disk 1 60"
 AIMED = {
+    "a skipped resync is in sync": (
+        "6.55 drbd_link 1 0.10",
+        "7.13 drbd_power 2 2.62",
+        "14.5 drbd_link 1 12.51",
+        "31.4 drbd_link 2 0.36",
+    ),
     "differences are ignored": ("1 drbd_rot 1 200", "9 drbd_address 1 30"),
     "a diskless peer is a comparison": (_NO_STORE, "1 drbd_shutdown 2 50", "20 drbd_power 1 5", "21 drbd_disk 1 99"),
     "a primary is a comparison": ("0 drbd_store 1 9", "1 drbd_shutdown 2 5"),
