@@ -434,3 +434,18 @@ def test_nginx_is_not_rejected_for_its_own_default(monkeypatch, action, values, 
     monkeypatch.setattr(programs, "run", lambda _words, _timeout_s, environment: environment)
     environment = resource.Resource("a", "heartbeat:nginx", values, {}).call(action)
     assert environment.get("OCF_RESKEY_status10url") == url
+
+
+@pytest.mark.parametrize("ago_s", [0, 6])
+def test_a_monitor_does_not_count_while_drbd_holds_up_the_service(agent, monkeypatch, ago_s):
+    def stall(*_):
+        agent.is_active = False
+        host_files.ServiceFiles("web").held_up.write_text(str(100 - ago_s))
+
+    times = iter([100, 100, 105, 106])
+    monkeypatch.setattr(ocf, "clock", times.__next__)
+    monkeypatch.setattr(ocf, "notify_service_manager", stall)
+    agent.monitors = 9
+    with pytest.raises(OperatorError, match="not running"):
+        ocf.run("a", set)
+    assert list(times) == ([105, 106] if ago_s else [])

@@ -17,7 +17,7 @@ from totemd.client.errors import Refused
 from totemd.errors import OperatorError
 from totemd.ha import programs
 from totemd.ha.definitions import Unsafe
-from totemd.ha.storage.drbd import commands, core, resource, settings, watch
+from totemd.ha.storage.drbd import commands, core, dropping, resource, settings, watch
 from totemd.ha.storage.drbd.ledger import DIRECTORY, Ledger
 from totemd.wire import epochs
 
@@ -266,6 +266,29 @@ def test_a_connection_without_data_counts_only_once_it_has_lasted(tools, ledger,
         tools.become(state, received=0)
         assert poll(now).problem
     assert not poll(10 + lasted_s).problem
+
+
+def test_a_dropped_standby_may_return_after_its_pause(tools, poll):
+    poll(0)
+    dropping.drop_peer(tools.name, until=60)
+    tools.become("StandAlone Primary/Unknown UpToDate/Outdated r")
+    for now in (1, 30, 31):
+        assert "its peer's disk had stalled" in poll(now).warnings[-1].text
+    assert tools.changes == ["disconnect --force"]
+    poll(60)
+    assert tools.changes == ["disconnect --force", "connect"]
+
+
+def test_a_frozen_primary_with_a_stalled_disk_does_not_bar_the_standby(tools, ledger, poll):
+    poll(0)
+    tools.become(FROZEN)
+    for now in (1, 30):
+        poll(now, is_stalled=True)
+    assert not ledger.read()[0].alone
+    assert not tools.changes
+    tools.become("WFConnection Primary/Unknown UpToDate/Outdated r")
+    poll(31, is_stalled=True)
+    assert ledger.read()[0].alone
 
 
 def test_a_start_is_undone_if_the_disk_has_become_the_target_of_a_resync(tools, ledger, monkeypatch):

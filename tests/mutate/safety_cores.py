@@ -63,6 +63,7 @@ CORES = {
     ),
     "ha": Core(
         "ha/core ha/deadlines.py ha/runner/lifecycle/presence.py ha/runner/lifecycle/reading.py"
+        " ha/storage/counters.py ha/runner/lifecycle/stall_watch.py"
         " node/going.py client/_contending.py",
         "ha sim node/test_node_stops.py node/test_node_going.py client/test_client_contending.py"
         " admin/test_admin_service_nodes.py firewall",

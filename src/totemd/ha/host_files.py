@@ -54,11 +54,13 @@ class ServiceFiles:
         self.resources = RUN / f"{name}.resources"
         self.deadline = RUN / f"{name}.deadline"
         self.frozen = RUN / f"{name}.kill.frozen"
+        self.held_up = RUN / f"{name}.held-up"
+        """Tells the service's agents when DRBD last held up its IO."""
 
     def remove(self) -> None:
         """Delete them all, and the kill script that release 0.2.0 may have left."""
         script = self.frozen.with_suffix("")
-        for file in (self.owner, self.environment, self.resources, self.deadline, self.frozen, script):
+        for file in (self.owner, self.environment, self.resources, self.deadline, self.frozen, self.held_up, script):
             file.unlink(missing_ok=True)
 
 

@@ -119,6 +119,9 @@ SETTINGS: Final = (
     Setting("restart_wait_s", "restart-wait", Kind.TIME, "Restart wait",
             "how long to wait for the start of a unit that someone has stopped, before the service moves",
             _STOPS, Release(0, 3), title=None),
+    Setting("stall_timeout_s", "stall-timeout", Kind.TIME, "Stall timeout",
+            "how long the owner's DRBD disk may complete no request before the service fails over to a current "
+            "standby, or 0 to only report it", _STOPS, Release(0, 5)),
     Setting("interface", "interface", Kind.TEXT, "Network interface",
             "network interface for the floating addresses (default: the interface on the same subnet)",
             _HOST, metavar="NAME", title="Interface"),

@@ -4,7 +4,7 @@ import pytest
 from test_ha_fencing import Site
 
 from totemd.ha.core.documents import encode
-from totemd.ha.core.model import OWNERS
+from totemd.ha.core.model import OWNERS, Caveat
 from totemd.ha.core.ownership import Blame, Terms
 from totemd.ha.core.ports import Power, Purpose
 from totemd.ha.core.states import State
@@ -215,3 +215,22 @@ def test_without_fencing_a_reboot_by_hand_ends_a_failed_stop():
     site.run(1)
     boot_owner(site)
     assert site.run(10) == [1]
+
+
+@EITHER
+def test_a_stalled_disk_is_left_only_if_fencing_would_end_the_stop(settings):
+    def can_take_over(site):
+        return site.owner.runner.services["web"].partner().can_take_over
+
+    assert can_take_over(Site(**settings))
+    assert not can_take_over(Site(allow=(1,), **settings))
+    assert not can_take_over(Site(devices=()))
+    assert not can_take_over(failed_over(**settings))
+
+
+def test_the_owner_learns_which_disks_of_its_standbys_have_stalled():
+    site = Site()
+    site.owner.warnings = (Caveat("stalled-standby:r2", "stalled"),)
+    site.nodes[2].warnings = (Caveat("stalled-standby:r0", "stalled"), Caveat("replication:r1", "behind"))
+    site.run()
+    assert site.owner.runner.services["web"].partner().stalled == {"r0"}

@@ -276,6 +276,16 @@ RULES: Final = {
         "start the other server, and wait for the resync; `{command}` shows its progress",
         "cat /proc/drbd",
     ),
+    "services.stalled_disk": Rule(
+        "the IO of service {service} stands still on {nodes}: {text}",
+        "check that disk and the path to it; see `{command}` on its host",
+        "journalctl --dmesg",
+    ),
+    "service_failover.stalled_disk": Rule(
+        "service {service} cannot fail over to {nodes}: {text}",
+        "fix or replace that disk; see `{command}` on its host",
+        "journalctl --dmesg",
+    ),
     "service_failover.replication": Rule(
         "the data of service {service} are not mirrored; on {nodes}, {text}",
         "fix the link or the disk, and wait for the resync; `{command}` there shows its progress",

@@ -6,6 +6,7 @@ facts have files of their own:
 
 .NAME.phase      see `Phase`
 .NAME.debris     exists if the probe still failed after the last successful stop; empty unless the agent was blind
+.NAME.mount      the real path of its `directory`, which the runner could not resolve on a hung disk
 .NAME.failure    why the unit has failed
 .NAME.unstopped  why the last stop was not believed
 """
@@ -27,6 +28,7 @@ from totemd.files.mount.mountpoint import is_mounted
 from totemd.ha import definitions
 from totemd.ha.agents.resource import TIME_MAX_S, VALIDATE, Resource, check_name, read
 from totemd.ha.agents.verdicts import REFUSALS, Outstanding, Phase, Probed, Sight, StopAttempt, forecast
+from totemd.ha.core import stalls
 from totemd.ha.core.observation import (
     CLEAR,
     Ability,
@@ -38,6 +40,7 @@ from totemd.ha.core.observation import (
 )
 from totemd.ha.core.templates import Precursors, instance_of, unescape
 from totemd.ha.host_files import ServiceFiles, update
+from totemd.host.clock import clock
 from totemd.host.service_manager import notify_service_manager
 
 RUN: Final = Path("/run/ha-ocf")
@@ -83,7 +86,7 @@ def _is_debris(name: str, probed: Probed) -> bool:
 
 
 def _forget(name: str) -> None:
-    for kind in ("phase", "debris", "unstopped"):
+    for kind in ("phase", "debris", "unstopped", "mount"):
         _note(name, kind).unlink(missing_ok=True)
 
 
@@ -121,6 +124,16 @@ def remains(name: str) -> str:
         cause = _note(name, "unstopped").read_text()
         return f"the resource {name} may still be active (once you have ended it, run: rm {RUN / name}): {cause}"
     return f"the resource {name} is still active"
+
+
+def mount_point(name: str) -> str:
+    """Return where an active Filesystem resource has mounted its device, or ""."""
+    resource = _recorded(name)
+    if resource is None or resource.agent != "heartbeat:Filesystem":
+        return ""
+    with suppress(FileNotFoundError):
+        return _note(name, "mount").read_text()
+    return os.path.normpath(resource.values.get("directory", ""))
 
 
 # What the agent needs
@@ -269,6 +282,8 @@ def run(name: str, daemons: Callable[[], set[int]]) -> None:
         if signals.empty():
             _record(resource, phase)
             _note(name, "service").write_text(os.environ["TOTEMD_SERVICE"])
+            if directory := resource.values.get("directory"):
+                update(_note(name, "mount"), os.path.realpath(directory))
             if phase is not Phase.RUNNING:
                 _start(resource, phase)
             if phase is Phase.REJECTED:
@@ -329,13 +344,15 @@ def _prepare(resource: Resource) -> Phase:
 def _monitor(resource: Resource, signals: SimpleQueue[int], daemons: Callable[[], set[int]]) -> None:
     """Return at SIGTERM. Raise OperatorError when the resource has failed."""
     interval_s = resource.times_s["monitor-interval"]
-    maintenance = ServiceFiles(os.environ["TOTEMD_SERVICE"]).frozen
+    files = ServiceFiles(os.environ["TOTEMD_SERVICE"])
+    maintenance = files.frozen
     has_worked = False
     has_daemon = False
     while signals.empty():
         if has_worked and maintenance.exists():
             notify_service_manager("STATUS=not monitored during maintenance")
         else:
+            began = clock()
             processes = daemons()
             lacked_mount = _lacks_mount(resource)
             outcome = resource.call("monitor", interval_s)
@@ -349,10 +366,17 @@ def _monitor(resource: Resource, signals: SimpleQueue[int], daemons: Callable[[]
                 has_lost_daemon = has_daemon and not processes
                 awaits_mount = (lacked_mount or _lacks_mount(resource)) and not has_lost_daemon
                 is_excused = has_worked and (awaits_mount or maintenance.exists())
-                if not is_excused:
+                is_held_up = _was_held_up(files, began) and not has_lost_daemon
+                if not (is_excused or is_held_up):
                     resource.conclude("monitor", outcome)
         with suppress(Empty):
             signals.put(signals.get(timeout=interval_s))
+
+
+def _was_held_up(files: ServiceFiles, began: float) -> bool:
+    with suppress(FileNotFoundError):
+        return stalls.is_excused(began, float(files.held_up.read_text()))
+    return False
 
 
 def wait_for_users(name: str) -> None:

@@ -87,6 +87,9 @@ FROZEN_DISK: Final = "frozen-disk"
 DIFFERING_DISKS: Final = "differences"
 OVERWRITTEN_DISK: Final = "overwritten"
 DRBD_SETTINGS: Final = "drbd-settings"
+# The kinds of warning about IO that stands still: the service's own, or that of a DRBD standby.
+STALLED_DISK: Final = "stalled-disk"
+STALLED_STANDBY: Final = "stalled-standby"
 # The kinds of warning about a copy that was stopped, and about a node that cannot tell whether it has one.
 STRAY_COPY: Final = "stray"
 UNOBSERVED: Final = "unobserved"
@@ -243,6 +246,8 @@ class Supervision:
     """The limit for a planned stop of a unit that has no stop timeout of its own."""
     fixed_startup: bool = False
     """Tells a written `startup_s` from the default, if they are equal. Releases up to 0.4.0 did not."""
+    stall_timeout_s: float = 60.0
+    """How long the owner's DRBD disk may complete no request before the service fails over; 0 for no limit."""
 
     @property
     def has_written_startup(self) -> bool:
@@ -266,6 +271,9 @@ class Supervision:
         ):
             if not least <= value <= most:
                 raise InvalidDocument(f"invalid {name} {value:g}{unit}: expected {least} to {most}{unit}")
+        # By then a standby has reported that its disk has stalled too.
+        if self.stall_timeout_s and not 20 <= self.stall_timeout_s <= 86400:
+            raise InvalidDocument(f"invalid stall timeout {self.stall_timeout_s:g} s: expected 0, or 20 to 86400 s")
 
 
 class Fencing(StrEnum):

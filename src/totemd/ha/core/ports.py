@@ -75,7 +75,7 @@ class Workload(Protocol):
 
     @property
     def abandoned(self) -> bool:
-        """Whether the service is FAILED because a unit that someone had stopped was not started again in time."""
+        """Whether the service is FAILED and must move: a unit that someone had stopped stays down, or a disk hangs."""
 
     @property
     def is_excused(self) -> bool:

@@ -14,6 +14,7 @@ from totemd.ha.core.local_copy import LocalCopy
 from totemd.ha.core.model import (
     MOVE_REFUSED,
     OWNERS,
+    STALLED_STANDBY,
     STRAY_COPY,
     UNOBSERVED,
     Caveat,
@@ -39,6 +40,7 @@ from totemd.ha.core.placement import Placement
 from totemd.ha.core.ports import Host, Purpose, Stop, Workload
 from totemd.ha.core.risks import Risks, is_lifted_by_fencing, risks_on
 from totemd.ha.core.signals import SIGNAL_AFTER_S, Signal
+from totemd.ha.core.stalls import Partner
 from totemd.ha.core.states import FOREIGN, IDLE, INACTIVE, PUBLISHED, SUPERVISED, TRANSITIONS, State, parse_published
 from totemd.ha.core.suspension import after_loss, kept_by_owner, new_blame, standing_blame, why_suspended
 from totemd.ha.core.timer import Stopwatch, Timer
@@ -394,6 +396,20 @@ class Service:
     def _standing_blame(self) -> Blame | None:
         return standing_blame(self.ownership.record, self.definition, self.placement.ended)
 
+    def _may_cost_host(self) -> bool:
+        return bool(self.ownership.watchdog_s or self.placement.may_fence(self._me.nodeid))
+
+    def partner(self) -> Partner:
+        """Return what decides whether a stalled disk leads to a failover, or to the drop of a standby."""
+        blame = self._standing_blame()
+        # Nothing can be unmounted from a stalled disk, so without fencing a stop would only block the service.
+        would_be_fenced = self._may_cost_host() and not (blame and blame.is_final)
+        has_successor = self.placement.gains_without(self._me.nodeid) and not self._is_pinned()
+        reports = (fitness for nodeid, fitness in self.placement.fitness.items() if nodeid != self._me.nodeid)
+        ids = (warning.id.partition(":") for fitness in reports for warning in fitness.warnings)
+        stalled = frozenset(resource for kind, _, resource in ids if kind == STALLED_STANDBY)
+        return Partner(would_be_fenced and has_successor, stalled)
+
     def _own_blame(self) -> Blame:
         """Return the blame for a record that this process writes as the owner."""
         stored = self.ownership.record
@@ -401,8 +417,7 @@ class Service:
             return Blame()
         is_host_lost = stored.boot_id != self._boot_id or stored.owner.nodeid != self._me.nodeid
         kept = kept_by_owner(self._standing_blame(), self.state, is_host_lost=is_host_lost)
-        may_cost_host = self.ownership.watchdog_s or self.placement.may_fence(self._me.nodeid)
-        is_to_blame = self._is_blocked() and may_cost_host and not self._is_stop_forced
+        is_to_blame = self._is_blocked() and self._may_cost_host() and not self._is_stop_forced
         if is_to_blame and not kept.nodeid:
             return new_blame(stored, self.definition, self.workload.detail[:REASON_LENGTH_MAX])
         return kept

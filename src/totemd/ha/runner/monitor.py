@@ -3,11 +3,12 @@
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from math import inf
-from typing import Final
+from typing import Final, TypeAlias
 from urllib.parse import urlsplit
 
 import trio
 
+from totemd.ha.core import stalls
 from totemd.ha.core.check_times import CONFIRM_SHARE, Progress, Standbys, StartHistory, attempt_timeout_s
 from totemd.ha.core.following import DAMPING_S
 from totemd.ha.core.model import Definition, Supervision
@@ -29,6 +30,11 @@ QUIET_S: Final = 1.0
 SAMPLE_S: Final = 2.0
 """The least time between two readings of a starting service's IO counters."""
 OUTPUT_PAUSE_MAX_S: Final = 3600.0
+HOLDUP_SHOWS_S: Final = 3 * stalls.SAMPLE_S
+"""How long it can take to notice that DRBD holds up the service."""
+
+HeldUpAt: TypeAlias = Callable[[], float | None]
+"""Returns when DRBD last held up the service's IO, or None if the service uses no DRBD here."""
 
 
 class Findings:
@@ -86,13 +92,17 @@ class CheckContext:
     changed: Callable[[], object]
     show_output: Callable[[Sequence[str]], object]
     """Publishes a failed command's output for those who may read logs."""
+    held_up_at: HeldUpAt = lambda: None
 
 
 class _Attempts:
     """Runs one check again and again, and counts its failures in a row."""
 
-    def __init__(self, environment: Mapping[str, str]) -> None:
+    def __init__(self, environment: Mapping[str, str], held_up_at: HeldUpAt) -> None:
         self._environment = environment
+        self._held_up_at = held_up_at
+        self._first_began = 0.0
+        """When the first of the failed attempts began, or else the last attempt."""
         self.failures = 0
         self._timeouts = 0
         self._took_s = 0.0
@@ -100,6 +110,8 @@ class _Attempts:
     async def run(self, definition: Definition, url: str, command: str, *, is_healthy: bool) -> str:
         """Return the result of one attempt."""
         timeout_s = attempt_timeout_s(definition, self._timeouts if is_healthy else 0)
+        if not self.failures:
+            self._first_began = clock()
         began = trio.current_time()
         failure = await check(url, Supervision(check_command=command, check_timeout_s=timeout_s), self._environment)
         await trio.lowlevel.checkpoint_if_cancelled()
@@ -111,6 +123,19 @@ class _Attempts:
     def count(self, failure: str) -> None:
         """Count the result of an attempt."""
         self.failures = self.failures + 1 if failure else 0
+
+    @property
+    def is_excused(self) -> bool:
+        held_up_at = self._held_up_at()
+        return held_up_at is not None and stalls.is_excused(self._first_began, held_up_at)
+
+    async def have_failed(self, limit: int) -> bool:
+        """Return whether `limit` failures count. If DRBD may have caused one, the count begins again (STALL-3)."""
+        if self.failures >= limit and self._held_up_at() is not None:
+            await trio.sleep(max(0.0, self._first_began + HOLDUP_SHOWS_S - clock()))
+        if self.is_excused:
+            self.failures = 0
+        return self.failures >= limit
 
     async def wait_to_retry(self, interval_s: float) -> None:
         """Wait until `interval_s` after the last attempt began."""
@@ -146,7 +171,7 @@ class HealthCheck:
 
     def __init__(self, context: CheckContext, environment: Mapping[str, str]) -> None:
         self._context = context
-        self._attempts = _Attempts(environment)
+        self._attempts = _Attempts(environment, context.held_up_at)
         self._judged_at = clock()
         self.cancel_scope = trio.CancelScope()
         self.is_pending = context.definition().has_health_check
@@ -202,7 +227,11 @@ class HealthCheck:
         progress = Progress()
         output = _OutputLog(context.show_output)
         explain_at = QUIET_S
+        waited_s = 0.0
         while failure := await self._verdict():
+            if self._attempts.is_excused:
+                # The start-up time stands still.
+                began = clock() - waited_s
             waited_s = clock() - began
             if await self._has_expired(waited_s, progress):
                 return failure
@@ -237,7 +266,7 @@ class HealthCheck:
                 await trio.sleep(self._settings.check_interval_s)
             failure = await self._verdict()
             attempts.count(failure)
-            if not self.failure and attempts.failures >= self._settings.check_failures:
+            if not self.failure and await attempts.have_failed(self._settings.check_failures):
                 self._context.history.check_failed()
                 self._conclude(failure)
             elif self.failure and failure != self.failure:
@@ -254,7 +283,9 @@ class CheckFollower:
         definition: Definition,
         changed: Callable[[], object],
         show_output: Callable[[Sequence[str]], object],
+        held_up_at: HeldUpAt = lambda: None,
     ) -> None:
+        self._held_up_at = held_up_at
         self._environment = {"TOTEMD_SERVICE": name}
         self._nodeid = nodeid
         self._changed = changed
@@ -294,14 +325,14 @@ class CheckFollower:
 
     async def _repeat(self, definition: Definition) -> None:
         settings = definition.supervision
-        attempts = _Attempts(self._environment)
+        attempts = _Attempts(self._environment, self._held_up_at)
         output = _OutputLog(self._show_output)
         while True:
             passes = self.result == ""
             failure = await attempts.run(definition, definition.followed_url, settings.check_command, is_healthy=passes)
             # An untried check does count as a failure, because the role that it tests may have moved.
             attempts.count(failure)
-            if passes and 0 < attempts.failures < settings.check_failures:
+            if passes and failure and not await attempts.have_failed(settings.check_failures):
                 await attempts.wait_to_retry(settings.check_interval_s * CONFIRM_SHARE)
                 continue
             output.add(failure)

@@ -29,6 +29,7 @@ from totemd.ha.core.placement import SHUTTING_DOWN
 from totemd.ha.core.ports import Answered, Purpose
 from totemd.ha.core.runner import Runner
 from totemd.ha.core.snapshot import Snapshot
+from totemd.ha.core.stalls import Partner
 from totemd.ha.core.states import State
 from totemd.ha.fencing.agent import call_stored
 from totemd.ha.flag import FLAG
@@ -166,6 +167,7 @@ class RunnerProcess:
             self._standbys,
             _log,
             self.note,
+            self._partner,
         )
         self._files = Follower(DEFAULT_SOCKET, ROOT, self._observe, self._log_rate_limited, root_only, role=RUNNER_ROLE)
         self._workloads: dict[str, SystemdWorkload] = {}
@@ -358,6 +360,10 @@ class RunnerProcess:
 
     def _standbys(self, name: str) -> Standbys:
         return standbys_of(self._runner.services[name].placement, self._me.nodeid)
+
+    def _partner(self, name: str) -> Partner:
+        service = self._runner.services.get(name)
+        return service.partner() if service else Partner()
 
     def _stored(self, name: str) -> Definition:
         return self._runner.services[name].definition

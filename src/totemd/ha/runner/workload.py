@@ -24,6 +24,7 @@ from totemd.ha.core.observation import (
 )
 from totemd.ha.core.ports import Purpose
 from totemd.ha.core.service import REASON_LENGTH_MAX
+from totemd.ha.core.stalls import Partner
 from totemd.ha.core.states import State
 from totemd.ha.core.templates import Payload, payload_of
 from totemd.ha.host_files import update
@@ -39,6 +40,7 @@ from totemd.ha.runner.lifecycle.payloads import PROBE_VALID_S
 from totemd.ha.runner.lifecycle.presence import Leftover, Presence
 from totemd.ha.runner.lifecycle.reading import Reading
 from totemd.ha.runner.lifecycle.shared_mount import MountNeed
+from totemd.ha.runner.lifecycle.stall_watch import StallContext, StallWatch
 from totemd.ha.runner.lifecycle.stopping import Stopper
 from totemd.ha.runner.lifecycle.timers import SharedStamps, Timers
 from totemd.ha.runner.monitor import CheckContext, CheckFollower, Findings, HealthCheck
@@ -85,6 +87,7 @@ class Facilities:
     log: Callable[[str], object] = print
     note: Callable[[str, str, str], object] = print
     """Records an event and its text in the history."""
+    partner: Callable[[str], Partner] = lambda _name: Partner()
 
 
 def _first(messages: Iterable[str]) -> str:
@@ -113,9 +116,26 @@ class SystemdWorkload:
         self._mount_need = MountNeed(host.inventory.shared_mount, self._group)
         self._timers = Timers(name, self._systemd, host.stamps, host.log)
         self._drbd = ServiceWatch(self._drbd_changed, host.log, lambda text: host.note(name, "damaged", text))
+        self._stalls = StallWatch(
+            StallContext(
+                files=self._files,
+                is_active=lambda: self.condition not in (State.UNKNOWN, State.STOPPED),
+                timeout_s=lambda: self._definition.supervision.stall_timeout_s,
+                partner=partial(host.partner, name),
+                changed=self._stalls_changed,
+                log=lambda text: host.log(f"service {name}: {text}"),
+            )
+        )
         self._unit_log: Sequence[str] = ()
         """What the units had logged at their last failure, until the service runs again."""
-        self._follower = CheckFollower(name, host.nodeid, definition, lambda: host.changed(name), self._publish_log)
+        self._follower = CheckFollower(
+            name,
+            host.nodeid,
+            definition,
+            lambda: host.changed(name),
+            self._publish_log,
+            lambda: self._stalls.held_up_at,
+        )
         self._starts = StartHistory()
         self._check_context = CheckContext(
             definition=lambda: self._definition,
@@ -124,6 +144,7 @@ class SystemdWorkload:
             history=self._starts,
             changed=self._group.wake,
             show_output=self._publish_log,
+            held_up_at=lambda: self._stalls.held_up_at,
         )
         self.guests = Attendant(
             host.nodeid, lambda: self._definition, lambda: self.condition is State.STOPPED, self._guests_changed
@@ -229,6 +250,14 @@ class SystemdWorkload:
                 update(self._files.environment, f"{self._files.environment.read_text()}TOTEMD_MOVING=1\n")
         self._presence.close_guards()
         self._activity.cancel()
+        self._stopper.stall = ""
+        self._kill_if_stalled()
+
+    def _kill_if_stalled(self) -> None:
+        """An orderly stop would wait out the timeouts of all units before the host is fenced."""
+        if self.condition is State.STOPPING and self._stalls.report.failure:
+            self._stopper.stall = self._stalls.report.failure
+            self.kill()
 
     def _inherit_start(self) -> bool:
         """Return whether an earlier runner has left the service running in maintenance, and take its environment."""
@@ -313,6 +342,7 @@ class SystemdWorkload:
             self._group.follow(scope)
             self._timers.follow(scope)
             self.guests.follow(scope)
+            self._stalls.follow(scope.members)
             self._drbd.follow(scope.members)
             self._group.wake()
             if self.condition not in (State.UNKNOWN, State.STOPPED):
@@ -342,6 +372,11 @@ class SystemdWorkload:
         self._update_attributes()
         self._host.changed(self._name)
 
+    def _stalls_changed(self) -> None:
+        self._drbd.stalled = self._stalls.report.resources
+        self._kill_if_stalled()
+        self._drbd_changed()
+
     def _mounts_changed(self) -> None:
         # A unit may take long to start, and the dead man's switch must know its disk by then.
         if self.condition not in (State.UNKNOWN, State.STOPPING, State.BLOCKED, State.STOPPED):
@@ -364,6 +399,7 @@ class SystemdWorkload:
             unable(self._addresses.problem),
             unable(self._host.watchdog.problem() if self._definition.terms.watchdog_s else ""),
             unable(self._host.deadman.problem),
+            unable(self._stalls.report.problem),
             unable(self._drbd.problem),
             self._mount_need.observe(),
         )
@@ -381,6 +417,7 @@ class SystemdWorkload:
         self.units = tuple(self._group.managed())
         self.exposure = replace(self.exposure, exceeded_startup_s=self._starts.exceeded_s, mirrors=self._drbd.mirrors)
         found = [
+            *self._stalls.report.warnings,
             *(escapes.caveat(name, escapes.OBSERVED) for name in self._group.escaped if not has_watchdog),
             *caveats(scope, has_watchdog=has_watchdog),
             *(Caveat(f"failed:{name}", f"the optional unit {name} has failed to start") for name in self._broken),
@@ -425,6 +462,7 @@ class SystemdWorkload:
             tasks.start_soon(self.guests.run)
             tasks.start_soon(self._watch.run)
             tasks.start_soon(self._drbd.run)
+            tasks.start_soon(self._stalls.run)
             tasks.start_soon(self._timers.run)
             tasks.start_soon(self._group.supervised.run)
             tasks.start_soon(self._audit.run)
@@ -600,7 +638,7 @@ class SystemdWorkload:
         failure, self._culprits = failure or self._add_last_addresses(findings, check), culprits
         if self._presence.is_killed:
             failure = _EXPIRED
-        elif of_disk := self._watch.failure or self._drbd.failure:
+        elif of_disk := self._stalls.report.failure or self._watch.failure or self._drbd.failure:
             failure = of_disk
         elif interruption := self._mount_need.interruption(is_up=not (findings.stopped or findings.starting)):
             failure = interruption
@@ -616,7 +654,7 @@ class SystemdWorkload:
                 logged = culprits[:1] or list(group.states)
                 self._unit_log = await self._systemd.log(logged) if logged else ()
                 self._publish_log(checks.output_of(check.failure))
-            self.abandoned = False
+            self.abandoned = failure == self._stalls.report.failure
             await self._enter(State.FAILED, failure)
         elif findings.stopped and is_overdue:
             self.abandoned = True

@@ -24,7 +24,7 @@ _SYSTEM: Final = ("/", "/usr", "/var", "/var/log", "/boot")
 _FIELDS: Final = "vg_autoactivation,vg_systemid,vg_shared,vg_missing_pv_count,lv_count"
 
 
-def _active(group: str) -> dict[str, str]:
+def active_volumes(group: str) -> dict[str, str]:
     """Map the group's active devices, such as dm-0, to their names. Unlike LVM's tools, this reads no disk."""
     # The names are GROUP-VOLUME, with each "-" in either part doubled.
     own, found = re.compile(re.escape(group.replace("-", "--")) + "-[^-]"), {}
@@ -42,7 +42,7 @@ def _active(group: str) -> dict[str, str]:
 
 def remains(group: str) -> str:
     """Describe the group's active volumes, or return ""."""
-    names = ", ".join(sorted(_active(group).values()))
+    names = ", ".join(sorted(active_volumes(group).values()))
     return f"the volume group {group} is still active ({names}); lsblk shows what uses it" if names else ""
 
 
@@ -51,7 +51,7 @@ def look(group: str) -> Observation:
 
 
 def _refuse_system_group(group: str) -> None:
-    devices = list(_active(group))
+    devices = list(active_volumes(group))
     for device in devices:
         devices.extend(holder.name for holder in (BLOCK / device).glob("holders/*"))
     mounts, swaps = (Path("/proc", name).read_text(errors="replace").split("\n")[:-1] for name in ("mounts", "swaps"))
@@ -124,14 +124,14 @@ def start(group: str) -> None:
     require_service("lvm", group)
     review(group)
     _lvm("vgchange", group, "--activate=y", "--activationmode=complete")
-    if not _active(group):
+    if not active_volumes(group):
         raise OperatorError(f"LVM has activated no volume of {group}: check volume_list in lvm.conf")
 
 
 def stop(group: str) -> None:
     _refuse_system_group(group)
     for pause_s in STOP_PAUSES_S:
-        if not _active(group):
+        if not active_volumes(group):
             return
         time.sleep(pause_s)
         try:
@@ -139,7 +139,7 @@ def stop(group: str) -> None:
         except OperatorError as error:
             print(error, file=sys.stderr)
         # LVM cannot deactivate a group whose disk is gone. The kernel refuses to remove a device that is in use.
-        for name in _active(group).values():
+        for name in active_volumes(group).values():
             programs.run(["dmsetup", "remove", name], CHANGE_S)
     if left := remains(group):
         raise OperatorError(left)

@@ -7,6 +7,7 @@ from collections.abc import Callable, Generator
 from functools import lru_cache
 from typing import Any, Final, TypeAlias
 
+from totemd.ha.core.stalls import Verdict
 from totemd.ha.storage.drbd import core, repairs
 from totemd.sim.drbd.kernel import Disk, Kernel, Link, State
 from totemd.sim.drbd.site import Machine, Site
@@ -48,6 +49,9 @@ class Server(Machine):
         self.must_stop = self.is_leaving = self.unbroken = self.mirrored = False
         self.starts_nothing = False
         """Whether the runner takes part in a shutdown."""
+        self.verdict = Verdict()
+        self.dropped_until: float | None = None
+        """When to reconnect, if the runner has dropped the standby."""
         self.processes: list[Process] = []
         self.kills = 0
         """How often the handlers were killed."""
@@ -93,6 +97,9 @@ class Server(Machine):
         return done and kills == self.kills
 
     def fence_peer(self, connections: int) -> Process:
+        # DRBD writes its metadata first.
+        while self.is_hung:
+            yield RETRY_S
         consents = yield from self.persist(core.fence, FROZEN_S if self.kernel.frozen else BRIEFLY_S)
         self.kernel.fence_peer_exited(4 if consents else 1, connections)
 
@@ -119,6 +126,12 @@ class Server(Machine):
                 equal_at = world.now
             self.track_differences(look, world.now - equal_at)
             owes_connect &= kernel.state.link == Link.StandAlone
+            if kernel.state.link != Link.StandAlone:
+                self.dropped_until = None
+            owes_connect |= self.dropped_until is not None and world.now >= self.dropped_until
+            if kernel.frozen and self.verdict.stalled_disk:
+                yield POLL_S
+                continue
             needs_consent = kernel.frozen and kernel.state.peer_disk == Disk.DUnknown
             if core.must_stay_apart(look.volumes, mirrored=self.mirrored):
                 self.disconnect()
@@ -175,7 +188,7 @@ class Server(Machine):
     def stop(self) -> Process:
         """Stop the unit. Frozen writes block that, until the watchdog resets the host."""
         deadline = self.world.now + WATCHDOG_S
-        while self.kernel.pending or self.kernel.stalled:
+        while self.kernel.pending or self.kernel.stalled or (self.is_hung and self.kernel.state.primary):
             if self.world.now > deadline:
                 self.world.inject("power", self.kernel.number, POLL_S)
             yield 0.5
@@ -187,7 +200,7 @@ class Server(Machine):
         world, kernel = self.world, self.kernel
         while not self.faults["shutdown"]:
             yield 3 * POLL_S * world.random.random()
-            if not world.owner and not self.starts_nothing and self.is_ready():
+            if not world.owner and not (self.starts_nothing or self.verdict.stalled_disk) and self.is_ready():
                 world.owner = kernel.number
             elif not (self.faults["stray"] and kernel.needs_consent):
                 continue
@@ -195,7 +208,8 @@ class Server(Machine):
             if world.owner != kernel.number or (yield from self.update(core.claim)):
                 yield from self.promote()
             while kernel.state.primary and kernel.state.disk == Disk.UpToDate and not self.must_stop:
-                kernel.write(world.next_write())
+                if not self.is_hung:
+                    kernel.write(world.next_write())
                 self.must_stop = not (world.is_quorate(self) if world.owner == kernel.number else self.faults["stray"])
                 yield world.write_gap_s * world.random.random()
             self.must_stop = True

@@ -27,6 +27,10 @@ class Machine:
         self.unsettled = 0
         """The number of its writes that are on their way to the store."""
 
+    @property
+    def is_hung(self) -> bool:
+        return bool(self.faults.get("hang"))
+
 
 class Site(Simulation):
     """What the hosts' processes can use."""

@@ -4,6 +4,7 @@ from collections.abc import Callable
 
 from totemd.errors import ConfigError
 from totemd.sim.drbd.administrator import follow_advice
+from totemd.sim.drbd.hangs import HangWatch
 from totemd.sim.drbd.kernel import Disk, Kernel, Link, pair
 from totemd.sim.drbd.partition import loser
 from totemd.sim.drbd.poweroff import Poweroff
@@ -34,7 +35,7 @@ class DrbdWorld(Site):
         """Inject the faults, repair them, and prove the redundancy by cutting the owner's power, or by a poweroff."""
         actions = self.schedule.actions
         for server in self.servers:
-            self._spawn(server, server.watch(), server.run())
+            self._boot(server)
         if not self._recovers("starts", self._is_redundant):
             return
         begin = self.now
@@ -160,10 +161,10 @@ class DrbdWorld(Site):
             self.inject("power", server.kernel.number, 1.0)
         elif fault == "disconnect" and server.is_on:
             server.connect()
-        elif not (server.is_on or server.faults["power"] or server.faults["shutdown"]):
+        elif not (server.is_on or server.is_hung or server.faults["power"] or server.faults["shutdown"]):
             server.is_on = True
             server.kernel.up(attach=not server.faults["disk"])
-            self._spawn(server, server.watch(), server.run())
+            self._boot(server)
         self._react()
 
     def _administer(self) -> None:
@@ -173,6 +174,12 @@ class DrbdWorld(Site):
         self.at(self.now + 5.0, self._administer)
 
     # Scheduling
+
+    def _boot(self, server: Server) -> None:
+        self._spawn(server, server.watch(), server.run())
+        if any(action.verb == "drbd_hang" for action in self.schedule.actions):
+            peer = self.servers[2 - server.kernel.number]
+            self._spawn(server, HangWatch(server, peer).run())
 
     def _spawn(self, server: Server, *processes: Process) -> None:
         for process in processes:
@@ -222,13 +229,16 @@ class DrbdWorld(Site):
         link, peer_link = kernel.state.link, kernel.peer.state.link
         if link == Link.WFConnection and server.faults["address"]:
             return kernel.fail_to_bind
+        # A hung disk holds the thread that connects, and that receives data.
+        disks_work = not self._anywhere("hang")
         if link < Link.WFReportParams:
-            return kernel.connect if link == peer_link == Link.WFConnection and self._link_works else None
-        if kernel.inbox and self._link_works:
+            is_reachable = self._link_works and disks_work
+            return kernel.connect if link == peer_link == Link.WFConnection and is_reachable else None
+        if kernel.inbox and self._link_works and (kernel.state.primary or not server.is_hung):
             return kernel.receive
         if peer_link < Link.WFReportParams or not self._link_works:
             return kernel.lose_connection
-        return kernel.finish_resync if link == Link.SyncTarget and kernel.in_step else None
+        return kernel.finish_resync if link == Link.SyncTarget and kernel.in_step and disks_work else None
 
     def _run_kernel(self, server: Server, step: Callable[[], None]) -> None:
         self._due.remove(server)

@@ -14,6 +14,7 @@ service first runs with a ready standby. In some runs, a state change of DRBD ca
     rot           a block changes by itself, and a verify finds it; after SECONDS, the administrator follows the advice
     witness       the witness is down
     disk          the disk is detached after an IO error, and returns with its old data at a reset
+    hang          the disk completes no request, and the host cannot boot
     kill          the running handlers are killed
     store         the host cannot use the shared files
     lossy         its writes to the shared files commit late, and half of the replies are lost

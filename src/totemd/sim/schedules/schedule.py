@@ -257,7 +257,9 @@ ADMIN_VERBS: Final[dict[str, tuple[bool, int]]] = {
 }
 """The syntax of the administrator's actions, which `totemd.sim.administrator.world` describes."""
 
-_DRBD_FAULTS: Final = "move power shutdown cable link disconnect witness disk kill store lossy stray partition rot address"
+_DRBD_FAULTS: Final = (
+    "move power shutdown cable link disconnect witness disk kill store lossy stray partition rot address hang"
+)
 DRBD_VERBS: Final = {f"drbd_{fault}": (True, 1) for fault in _DRBD_FAULTS.split()}
 """The syntax of the actions that `drbd_runs.py` describes."""
 

@@ -50,6 +50,8 @@ class Stopper:
         """The units that a stop for a restart leaves active."""
         self.may_refuse = False
         """Whether the service could go on here instead of moving."""
+        self.stall = ""
+        """Describes the stalled disk for which this stop has become a kill."""
 
     async def run(self, definition: Definition, guests: Attendant, environment: Mapping[str, str]) -> tuple[State, str]:
         """Stop the service. Return HALTED, STOPPED or BLOCKED, and what is in the way."""
@@ -76,7 +78,9 @@ class Stopper:
                 await self._stop_units(definition)
         self.kept = ()
         addresses.remove()
-        seen = await self._end(definition.supervision.stop_limit_s)
+        seen = await self._end(definition.terms.stop_s if self.stall else definition.supervision.stop_limit_s)
+        if self.stall and not seen.is_absent:
+            return State.BLOCKED, f"{self.stall}, and {seen.evidence}"
         if not seen.is_absent:
             return State.BLOCKED, seen.evidence + await self.name_mount_users()
         return State.STOPPED, ""

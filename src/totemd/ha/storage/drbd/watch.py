@@ -10,7 +10,7 @@ from totemd.client.errors import TotemdClientError
 from totemd.errors import OperatorError
 from totemd.ha.core.model import DRBD_SETTINGS, FROZEN_DISK, OUTDATED_DISK, REPLICATION, Caveat, Mirror
 from totemd.ha.definitions import Unsafe
-from totemd.ha.storage.drbd import core, settings
+from totemd.ha.storage.drbd import core, dropping, settings
 from totemd.ha.storage.drbd.core import Connection, Disk
 from totemd.ha.storage.drbd.differences import DifferenceWatch
 from totemd.ha.storage.drbd.layout import read_mirror
@@ -78,7 +78,7 @@ class ResourceWatch:
         self._repair_at: float | None = None
         """When to reconnect, if the need lasts until then."""
 
-    def poll(self, now: float) -> Findings:
+    def poll(self, now: float, *, is_stalled: bool = False) -> Findings:
         """Examine and repair the resource, and update its record. Raises OSError in a shortage."""
         with suppress(TotemdClientError):
             self._record, _ = self.ledger.read()
@@ -88,10 +88,12 @@ class ResourceWatch:
         if look is None:
             return Findings(self._fault, list(self.differences.warnings(self._record)))
         self.differences.update(look, now, failed_verify=self._failed_verify)
-        with suppress(TotemdClientError, OperatorError):
-            self._repair(look, now)
-        with suppress(TotemdClientError, OperatorError):
-            self._update_record(look)
+        # STALL-5: a stalled disk cannot go on alone, and recording that would bar the standby.
+        if not (is_stalled and look.is_frozen):
+            with suppress(TotemdClientError, OperatorError):
+                self._repair(look, now)
+            with suppress(TotemdClientError, OperatorError):
+                self._update_record(look)
         name = self._resource.name
         obstacle = core.obstacle(self._record, look)
         problem = self._fault
@@ -191,9 +193,9 @@ class ResourceWatch:
             self._repair_at = now + REPAIR_S
         elif now >= self._repair_at:
             self._repair_at = None
-            self._reconnect(look)
+            self._reconnect(look, now)
 
-    def _reconnect(self, look: core.Look) -> None:
+    def _reconnect(self, look: core.Look, now: float) -> None:
         assert not self._fault, "unsafe settings could discard data at the handshake"
         name = self._resource.name
         if _needs_consent(look):
@@ -203,7 +205,9 @@ class ResourceWatch:
                 self._log(f"disconnecting DRBD resource {name}, which is frozen")
                 run("drbdadm", "disconnect", "--force", name)
             self._owes_connect = True
-        is_wanted = self._owes_connect or self._resource.has_given_up()
+        dropped_until = dropping.dropped_until(name)
+        is_drop_over = dropped_until is not None and now >= dropped_until
+        is_wanted = self._owes_connect or is_drop_over or self._resource.has_given_up()
         if is_wanted and self.differences.allows_reconnect:
             # This fails while the host lacks its address.
             run("drbdadm", "connect", name)
@@ -239,6 +243,8 @@ def _warnings(name: str, stored: core.Record | None, look: core.Look, obstacle: 
 
 
 def _why_not_in_sync(name: str, volume: core.Volume) -> str:
+    if dropping.dropped_until(name) is not None:
+        return "is disconnected for a while, because its peer's disk had stalled"
     if volume.connection == Connection.STANDALONE:
         return f"is StandAlone: look for a failed bind or a split brain in `dmesg`, then run `drbdadm adjust {name}`"
     if not volume.is_connected:
@@ -274,6 +280,8 @@ class ServiceWatch:
         self.failure = ""
         """Why it must not go on running here."""
         self.warnings: list[Caveat] = []
+        self.stalled: frozenset[str] = frozenset()
+        """The resources whose local disk has stalled. The workload sets it."""
         self.mirrors: tuple[Mirror, ...] = ()
         self._polled_mirrors: tuple[Mirror, ...] = ()
         """The polling thread's result for `mirrors`."""
@@ -334,8 +342,8 @@ class ServiceWatch:
                 if name not in self._names:
                     Resource(name).forget_looks()
             self._watches = {name: self._watches.get(name) or ResourceWatch(name, self._log) for name in names}
-            for watch in self._watches.values():
-                findings = watch.poll(clock())
+            for name, watch in self._watches.items():
+                findings = watch.poll(clock(), is_stalled=name in self.stalled)
                 problem = problem or findings.problem
                 warnings += findings.warnings
             mirrors = (watch.mirror(clock()) for watch in self._watches.values())

@@ -1,0 +1,96 @@
+"""Reads the counters of block devices. All of them are in the kernel's memory, so no hung disk blocks this."""
+
+import errno
+import re
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from totemd.ha.core.stalls import Device, DrbdCounters
+from totemd.ha.storage.drbd import resource
+from totemd.ha.storage.drbd.core import Connection
+
+BLOCK: Final = Path("/sys/class/block")
+QUEUES: Final = Path("/sys/kernel/debug/block")
+
+_IN_FLIGHT: Final = 8
+_WRITE_MS: Final = 7
+_DURATIONS: Final = (3, _WRITE_MS, 14, 16)
+"""The columns of `stat` that grow at a completion. Linux 6.1 counts a stacked device's requests at their start."""
+_REQUEST: Final = re.compile(rb"\.op=(READ|WRITE|FLUSH|DISCARD)")
+_REMOVED: Final = (errno.ENOENT, errno.ENODEV, errno.EINVAL, errno.ENXIO)
+
+
+def read(names: Iterable[str], is_suspect: Callable[[str], bool]) -> dict[str, Device]:
+    """Sample these devices and all below them. A suspect's queues are searched too. Raises OSError."""
+    devices: dict[str, Device] = {}
+    unread = list(names)
+    while unread:
+        name = unread.pop()
+        if name in devices:
+            continue
+        try:
+            devices[name] = _device(name, is_suspect(name))
+        except OSError as error:
+            if error.errno not in _REMOVED:
+                raise
+        else:
+            unread += devices[name].below
+    return devices
+
+
+def _device(name: str, is_suspect: bool) -> Device:
+    path = BLOCK / name
+    stat = [int(word) for word in (path / "stat").read_bytes().split()]
+    progress = sum(stat[column] for column in _DURATIONS if column < len(stat))
+    if _is_set(path / "dm/suspended"):
+        # It holds requests back without counting them.
+        return Device(has_requests=True, progress=progress)
+    if (path / "partition").exists():
+        return Device(stat[_IN_FLIGHT] > 0, progress, below=(path.resolve().parent.name,))
+    below = tuple(sorted(lower.name for lower in (path / "slaves").iterdir()))
+    if name.startswith("drbd") and (device := _mirrored(name.removeprefix("drbd"), stat, below)):
+        return device
+    has_requests = stat[_IN_FLIGHT] > 0 or (is_suspect and _has_uncounted_requests(name))
+    return Device(has_requests, progress, below)
+
+
+def _is_set(flag: Path) -> bool:
+    with suppress(FileNotFoundError):
+        return flag.read_bytes().strip() == b"1"
+    return False
+
+
+def _has_uncounted_requests(name: str) -> bool:
+    """`stat` omits flushes, and requests that the driver does not accept, as while iSCSI reconnects."""
+    if not _is_set(BLOCK / name / "queue/iostats"):
+        # No completion would show.
+        return False
+    # debugfs may be absent, or locked down.
+    with suppress(OSError):
+        for pattern in ("requeue_list", "hctx*/dispatch", "hctx*/busy"):
+            if any(_REQUEST.search(queue.read_bytes()) for queue in (QUEUES / name).glob(pattern)):
+                return True
+    return False
+
+
+def _mirrored(minor: str, stat: list[int], below: tuple[str, ...]) -> Device | None:
+    volume = resource.devices().get(minor)
+    line = re.search(rf"(?m)^ *{minor}: cs:.*\n +(ns:.*)", resource.PROC.read_text())
+    if not (volume and line):
+        return None
+    counts = {key: int(value) for key, value in re.findall(r"(\w+):(-?\d+)", line[1])}
+    mirror = DrbdCounters(
+        is_primary=volume.is_primary,
+        is_frozen=volume.frozen,
+        is_in_sync=volume.are_both_up_to_date,
+        is_exchanging=volume.is_connected and volume.connection != Connection.CONNECTED,
+        local=counts["lo"],
+        pending=counts["pe"],
+        application=counts["ap"],
+        sent=counts["ns"],
+        write_ms=stat[_WRITE_MS],
+    )
+    progress = counts["dw"] + counts["dr"] + counts["al"] + mirror.write_ms
+    return Device(mirror.waits_for_disk, progress, below, mirror)
