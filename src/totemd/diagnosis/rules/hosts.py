@@ -293,7 +293,7 @@ RULES: Final = {
     ),
     "services.differences": Rule(
         "one copy of the data of service {service} may be damaged; on {nodes}, {text}",
-        "`dmesg` lists the sectors; to keep the disk of a standby that is ready, first run `{command}`",
+        "see `dmesg` for the sectors; to keep the disk of a standby that is ready, first run `{command}`",
         "totemctl service move {service}",
     ),
     "services.overwritten": Rule(
