@@ -1,6 +1,6 @@
 """The recipes of docs/storage.md keep every acknowledged write, on two servers with real kernels and a witness.
 
-The tests share one cluster, and all but the last leave it repaired. build/kernels.log has all that the servers report.
+The tests share one cluster, and all but the last leave it repaired.
 """
 
 import re
@@ -9,33 +9,16 @@ import time
 import pytest
 
 import drbd_traces
-from totemd_lab.booted import NETWORK, ROOT
+from totemd_lab.booted import NETWORK
 from totemd_lab.booted.outlet import INSTALL_AGENT
-from totemd_lab.kernels.cluster import DISK_BYTES, KernelCluster
+from totemd_lab.kernels.cluster import DISK_BYTES
 from totemd_lab.kernels.node import OWN_DISK, SHARED_DISK
-from totemd_lab.kernels.storage import FAILURE_TIMEOUT_S, PAGE, PATIENCE_S, MirroredService, Service, Writer, recipe
-from totemd_lab.requirements import require_compiled
+from totemd_lab.kernels.storage import PAGE, PATIENCE_S, MirroredService, Service, Writer, recipe
 
 pytestmark = [pytest.mark.kernels, pytest.mark.root, pytest.mark.systemd, pytest.mark.alone, pytest.mark.timeout(1800)]
 
 TAKEOVER_S = 60
 """Longer than a takeover waits after a failure."""
-
-
-@pytest.fixture(scope="module")
-def cluster():
-    require_compiled()
-    (ROOT / "build").mkdir(exist_ok=True)
-    with KernelCluster(ROOT / "build/kernels.log") as cluster:
-        # With the defaults, an idle ring would take a fifth of each server's CPU.
-        cluster.create_cluster(["hake", "ling"], FAILURE_TIMEOUT_S, token=8000, merge=1000, seqno_unchanged_const=3)
-        cluster.add_witness("tope", "hake")
-        yield cluster
-
-
-@pytest.fixture(autouse=True)
-def _heading(cluster, request):
-    cluster.timeline.add("all", "lab", request.node.name)
 
 
 @pytest.fixture(scope="class")
@@ -114,7 +97,7 @@ class TestDrbd:
         client = cluster.add_host(4, "pike")
         client.start()
         cluster.type(recipe("An NFS server"), timeout_s=PATIENCE_S)
-        remote = Writer(cluster, [client], "/srv/data/export/lines")
+        remote = Writer(cluster, [client], "nfs", "/srv/data/export/lines")
         (mount,) = re.findall("`(mount -t nfs4 .*?) /mnt`", PAGE.read_text().replace("192.0.2.", NETWORK.format("")))
         cluster.shell("pike", f"mkdir /srv/nfs && {mount} /srv/nfs && systemctl start writer@nfs")
         remote.wait_for_writes()

@@ -11,7 +11,7 @@ from totemd_lab.booted import BootedCluster
 from totemd_lab.booted.hosts import Host, HostCluster
 from totemd_lab.kernels import relays
 from totemd_lab.kernels.image import build_image
-from totemd_lab.kernels.node import OWN_DISK, SHARED_DISK, KernelNode
+from totemd_lab.kernels.node import OWN_DISK, SHARED_DISK, SPARE_DISK, KernelNode
 from totemd_lab.kernels.timeline import Timeline
 from totemd_lab.places import run
 
@@ -21,7 +21,7 @@ DISK_BYTES = 64 << 20
 class KernelCluster(HostCluster[Host]):
     """The emulated servers hake and ling, and the booted host tope, all unconfigured.
 
-    Each server has an empty disk, they share another, and a second network joins them. `log` receives the timeline.
+    Each server has two empty disks, they share a third, and a second network joins them. `log` gets the timeline.
     """
 
     def __init__(self, log: Path) -> None:
@@ -40,6 +40,7 @@ class KernelCluster(HostCluster[Host]):
             units: dict[str, str] = {}
             for node in self.servers:
                 node.disks |= {OWN_DISK: self._add_disk(node.name), SHARED_DISK: shared_disk}
+                node.disks[SPARE_DISK] = self._add_disk(f"{node.name}-spare")
                 node.start()
                 units |= relays.client_units(node.address)
             self.witness = booted.boot(3, units=units, name="tope")
@@ -66,6 +67,12 @@ class KernelCluster(HostCluster[Host]):
         """Repair or break the second network. The servers keep their carrier."""
         self.timeline.add("both", "lab", f"replication {'up' if up else 'down'}")
         run(self.bridge.place, ["ip", "link", "set", "replication", "up" if up else "down"])
+
+    def set_ring(self, *, up: bool) -> None:
+        """Repair or break the first network between the servers. Both still reach the witness."""
+        self.timeline.add("both", "lab", f"ring {'up' if up else 'down'}")
+        for node in self.servers:
+            run(self.bridge.place, ["bridge", "link", "set", "dev", node.port, "isolated", "off" if up else "on"])
 
     def power_off(self, node: Host) -> None:
         # An emulated host sends nothing as it dies.

@@ -57,8 +57,8 @@ After={after}
 [Service]
 ExecStart=sh -c 'exec {command} <>/dev/vport0p{number} >&0'
 """
-PORTS = ("shell", "log", "writes")
-"""The virtio serial ports, from /dev/vport0p1 on."""
+PORTS = ("shell", "log", "writes", "writes2")
+"""The virtio serial ports, from /dev/vport0p1 on. Each can be open only once, so writer@logs has its own."""
 _WRITER_UNIT = """\
 [Unit]
 RequiresMountsFor=/srv/%i
@@ -141,6 +141,7 @@ def _install_lab(root: Path) -> None:
     units = root / "etc/systemd/system"
     for name, text in {"writer@.service": _WRITER_UNIT, **relays.server_units()}.items():
         _write(units / name, text)
+    _write(units / "writer@logs.service.d/port.conf", "[Service]\nStandardOutput=file:/dev/vport0p4\n")
     for port, (after, command) in _PORT_PROGRAMS.items():
         text = _PORT_UNIT.format(after=after, command=command, number=PORTS.index(port) + 1)
         _write(units / f"lab-{port}.service", text)

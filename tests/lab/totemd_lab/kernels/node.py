@@ -1,6 +1,7 @@
 """An emulated host."""
 
 import json
+import os
 import shlex
 import signal
 import socket
@@ -20,6 +21,7 @@ from totemd_lab.places import SLOWNESS, Bridge, LabError, Machine, run
 
 REPLICATION = "203.0.113.{}"
 OWN_DISK, SHARED_DISK = "/dev/vdb", "/dev/vdc"
+SPARE_DISK = "/dev/vdd"
 
 # In the background, so that a command that hangs does not block the next.
 _CALL = (
@@ -43,10 +45,22 @@ class KernelNode(Host):
         self._qemu: subprocess.Popen[bytes] | None = None
         self._sockets: dict[str, socket.socket] = {}
         self._connected = ExitStack()
-        run(Machine(), ["cp", "--sparse=always", str(image.disk), str(self.disks["/dev/vda"])], timeout_s=60)
+        self._install()
         for port, master in ((self.port, "br0"), (self.replication_port, "replication")):
             steps = f"tuntap add {port} mode tap\nlink set {port} master {master} up\n"
             run(bridge.place, ["ip", "-batch", "-"], text_in=steps)
+
+    def _install(self) -> None:
+        run(Machine(), ["cp", "--sparse=always", str(self._image.disk), str(self.disks["/dev/vda"])], timeout_s=60)
+
+    def replace_hardware(self) -> None:
+        """Give a server that is off a fresh system and empty disks. It keeps its name and its addresses."""
+        assert not self.running()
+        self._install()
+        for device in (OWN_DISK, SPARE_DISK):
+            size = self.disks[device].stat().st_size
+            os.truncate(self.disks[device], 0)
+            os.truncate(self.disks[device], size)
 
     def start(self) -> None:
         """Switch the host on. The next command waits until it has booted."""
@@ -108,9 +122,20 @@ class KernelNode(Host):
 
     def hang_disk(self, device: str) -> None:
         """Let a disk complete one more request at most, until the host is switched off."""
-        self._timeline.add(self.name, "lab", f"{device} hangs")
+        self.limit_disk(device, 1)
+
+    def limit_disk(self, device: str, bytes_per_s: int) -> None:
+        """Slow a disk down. 0 ends that, and also a hang."""
+        self._timeline.add(self.name, "lab", f"the limit of {device} is {bytes_per_s} B/s")
         unlimited = dict.fromkeys(("bps_rd", "bps_wr", "iops", "iops_rd", "iops_wr"), 0)
-        self._control("block_set_io_throttle", device=Path(device).name, bps=1, **unlimited)
+        self._control("block_set_io_throttle", device=Path(device).name, bps=bytes_per_s, **unlimited)
+
+    def resize_disk(self, device: str, size: int) -> None:
+        self._control("block_resize", device=Path(device).name, size=size)
+
+    def set_replication_carrier(self, *, up: bool) -> None:
+        self._timeline.add(self.name, "lab", f"carrier {'up' if up else 'down'}")
+        self._control("set_link", name=self.replication_port, up=up)
 
     def fail_disk(self, device: str) -> None:
         """Answer all requests to a disk with an error, until the host is switched off."""
@@ -128,10 +153,13 @@ class KernelNode(Host):
         assert self._qemu is not None
         self._qemu.send_signal(signal.SIGCONT)
 
-    def stop(self) -> None:
-        assert self._qemu is not None
+    def begin_poweroff(self) -> None:
         self._timeline.add(self.name, "lab", "shutdown")
         self._sockets["shell"].sendall(b"systemctl poweroff\n")
+
+    def stop(self) -> None:
+        assert self._qemu is not None
+        self.begin_poweroff()
         self._qemu.wait(120 * SLOWNESS)
 
     def kill(self) -> None:

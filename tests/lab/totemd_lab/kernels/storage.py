@@ -10,6 +10,8 @@ from totemd_lab.console import Step, steps
 from totemd_lab.judges.writes import lost_writes
 from totemd_lab.kernels.cluster import KernelCluster
 from totemd_lab.kernels.node import OWN_DISK, KernelNode
+from totemd_lab.kernels.timeline import Line
+from totemd_lab.places import Machine, run
 
 PAGE = ROOT / "docs/storage.md"
 FAILURE_TIMEOUT_S = 8
@@ -19,7 +21,7 @@ _BLOCK = 4096
 
 
 def recipe(heading: str, *edits: tuple[str, str]) -> list[Step]:
-    """Return a section's commands, with regular expressions replaced, and adapted to the lab.
+    """Return the commands up to the next heading, with regular expressions replaced, and adapted to the lab.
 
     The hosts have a watchdog and all packages. Each service gets a shorter watchdog timeout, and the writer.
     """
@@ -33,37 +35,60 @@ def recipe(heading: str, *edits: tuple[str, str]) -> list[Step]:
         (r"--watchdog \d+", f"--watchdog {WATCHDOG_S}"),
         (r"--unit srv-(\w+)\.mount", r"\g<0> --unit writer@\1.service"),
     )
-    found = steps(PAGE, heading)
+    found = [step for step in steps(PAGE) if _heading_above(step) == heading]
+    assert found, heading
     for pattern, text in edits:
         found = [replace(step, command=re.sub(pattern, text, step.command)) for step in found]
     return [step for step in found if step.command]
 
 
-class Writer:
-    """Judges what writer.py reports from now on, on these hosts."""
+def _heading_above(step: Step) -> str:
+    lines = PAGE.read_text().splitlines()[: step.line]
+    return next(line.lstrip("# ") for line in reversed(lines) if line.startswith("##"))
 
-    def __init__(self, cluster: KernelCluster, hosts: Iterable[KernelNode], path: str) -> None:
+
+def with_hake_as(node: KernelNode, commands: list[Step]) -> list[Step]:
+    """Exchange the names of the servers, if necessary, so that `node` does what the manual lets hake do."""
+
+    def exchange(text: str) -> str:
+        return re.sub(r"\b(hake|ling)\b", lambda name: "ling" if name[0] == "hake" else "hake", text)
+
+    if node.name == "hake":
+        return commands
+    return [replace(step, host=exchange(step.host), command=exchange(step.command)) for step in commands]
+
+
+class Writer:
+    """Judges what writer@NAME.service reports from now on, on these hosts. The servers have its file at `path`."""
+
+    def __init__(self, cluster: KernelCluster, hosts: Iterable[KernelNode], name: str, path: str) -> None:
+        self.name = name
         self.cluster, self._hosts, self._path = cluster, {node.name: node for node in hosts}, path
         self._began = time.monotonic()
         self.given_up: set[str] = set()
         """The writes whose loss an administrator has accepted."""
 
     def acknowledged(self, since: float = 0.0) -> list[str]:
-        lines = self.cluster.timeline.find("|".join(self._hosts), "writes", since=max(since, self._began))
-        return [line.text for line in lines]
+        return [line.text for line in self._reports("|".join(self._hosts), since)]
+
+    def _reports(self, hosts: str, since: float) -> list[Line]:
+        return self.cluster.timeline.find(hosts, "writes", f"^{self.name}-", max(since, self._began))
 
     def wait_for_writes(self, node: KernelNode | None = None) -> KernelNode:
         """Wait until `node`, or any host, acknowledges several new writes. Return that host."""
         now, names = time.monotonic(), node.name if node else "|".join(self._hosts)
-        find = self.cluster.timeline.find
-        self.cluster.wait(f"{names} writes", lambda: len(find(names, "writes", since=now)) >= 3, PATIENCE_S)
-        return self._hosts[find(names, "writes", since=now)[-1].host]
+        self.cluster.wait(f"{names} writes", lambda: len(self._reports(names, now)) >= 3, PATIENCE_S)
+        return self._hosts[self._reports(names, now)[-1].host]
 
     def check(self, owner: KernelNode) -> None:
         """Require that the owner's file has all acknowledged writes."""
-        acknowledged = set(self.acknowledged()) - self.given_up
-        assert acknowledged
-        for violation in lost_writes(owner.name, acknowledged, owner.must("grep", "-ao", "[!-~]*", self._path).split()):
+        acknowledged = self.acknowledged()
+        self._require_writes(owner, owner.must("grep", "-ao", "[!-~]*", self._path), acknowledged)
+
+    def _require_writes(self, node: KernelNode, stored: str, acknowledged: list[str]) -> None:
+        required = set(acknowledged) - self.given_up
+        assert required
+        for violation in lost_writes(node.name, required, stored.split()):
             raise AssertionError(violation)
 
 
@@ -71,8 +96,7 @@ class Service(Writer):
     """A service whose writer uses /srv/NAME."""
 
     def __init__(self, cluster: KernelCluster, name: str) -> None:
-        super().__init__(cluster, cluster.servers, f"/srv/{name}/lines")
-        self.name = name
+        super().__init__(cluster, cluster.servers, name, f"/srv/{name}/lines")
 
     def roles(self) -> tuple[KernelNode, KernelNode]:
         """Return the owner and the standby."""
@@ -81,6 +105,12 @@ class Service(Writer):
 
     def wait_for_status(self, node: KernelNode, pattern: str) -> None:
         self._wait_for_output(node, f"service status {self.name}", pattern)
+
+    def wait_for_health(self, node: KernelNode, pattern: str) -> None:
+        self._wait_for_output(node, "health", pattern)
+
+    def wait_for_witness(self, node: KernelNode, state: str) -> None:
+        self._wait_for_output(node, "status --json", f'"witness": {{[^}}]*"state": "({state})"')
 
     def _wait_for_output(self, node: KernelNode, command: str, pattern: str) -> None:
         def matches() -> bool:
@@ -125,6 +155,11 @@ class MirroredService(Service):
             return not offsets
 
         self.cluster.wait("the disks are equal", are_equal, 5)
+
+    def check_disk(self, node: KernelNode) -> None:
+        """Require that a server's own disk has all acknowledged writes. The service must have unmounted it."""
+        stored = run(Machine(), ["debugfs", "-R", "cat /lines", str(node.disks[OWN_DISK])]).stdout
+        self._require_writes(node, stored.replace("\0", " "), self.acknowledged())
 
     def outdate_standby(self) -> tuple[KernelNode, KernelNode]:
         """Break the replication link, and wait for writes that only the owner has. Return the roles."""

@@ -12,7 +12,8 @@ def write(path: str) -> None:
     # An NFS client whose lock is lost gets errors.
     fcntl.flock(file, fcntl.LOCK_EX)
     os.fsync(os.open(os.path.dirname(path), os.O_RDONLY))
-    run = f"{os.uname().nodename}-{os.urandom(4).hex()}"
+    name = os.path.basename(os.path.dirname(path))
+    run = f"{name}-{os.uname().nodename}-{os.urandom(4).hex()}"
     for number in itertools.count():
         line = f"{run}-{number}\n".encode()
         os.write(file, line)
