@@ -3,6 +3,7 @@
 The tests share one cluster and its service `data`, and each leaves them repaired.
 """
 
+import json
 import re
 import time
 import uuid
@@ -68,7 +69,12 @@ def ring_broken(cluster):
 
 
 def wait_for_no_finding(service, node):
-    service.wait_for_health(node, rf"(?s)\A(?!.*\bservice {service.name}\b).*service_failover")
+    def have_passed():
+        time.sleep(2)
+        checks = json.loads(service.cluster.ask(node, "health", "--json"))["checks"]
+        return {check["result"] for check in checks if check["id"] in ("services", "service_failover")} == {"passed"}
+
+    service.cluster.wait("health finds nothing wrong with the services", have_passed)
 
 
 # Verifying and growing
@@ -185,15 +191,20 @@ def test_a_typo_in_another_resources_file_is_reported_before_a_handler_needs_it(
 # Networks
 
 
+@contextmanager
+def networkd(cluster, node):
+    """Let systemd-networkd manage the replication port."""
+    network = f"[Match]\nName=eth1\n[Network]\nAddress={REPLICATION.format(node.nodeid)}/24\nLinkLocalAddressing=no\n"
+    cluster.shell(node.name, "cat >/etc/systemd/network/replication.network", network)
+    node.must("udevadm", "trigger", "--action=add", "--subsystem-match=net")
+    node.must("systemctl", "start", "systemd-networkd")
+    node.must("/lib/systemd/systemd-networkd-wait-online", "--interface=eth1")
+    yield
+    node.must("systemctl", "stop", "systemd-networkd.socket", "systemd-networkd")
+
+
 def test_mirroring_resumes_after_networkd_has_removed_the_address_of_a_port_without_carrier(cluster, data):
-    with undisturbed(data) as (owner, _):
-        network = (
-            f"[Match]\nName=eth1\n[Network]\nAddress={REPLICATION.format(owner.nodeid)}/24\nLinkLocalAddressing=no\n"
-        )
-        cluster.shell(owner.name, "cat >/etc/systemd/network/replication.network", network)
-        owner.must("udevadm", "trigger", "--action=add", "--subsystem-match=net")
-        owner.must("systemctl", "start", "systemd-networkd")
-        owner.must("/lib/systemd/systemd-networkd-wait-online", "--interface=eth1")
+    with undisturbed(data) as (owner, _), networkd(cluster, owner):
         began = time.monotonic()
         owner.set_replication_carrier(up=False)
         cluster.wait_logged(owner, "bind before .* failed", began)
@@ -202,7 +213,6 @@ def test_mirroring_resumes_after_networkd_has_removed_the_address_of_a_port_with
         time.sleep(REPAIR_S)
         owner.set_replication_carrier(up=True)
         data.settle()
-        owner.must("systemctl", "stop", "systemd-networkd.socket", "systemd-networkd")
 
 
 def expect_the_owner_to_win(cluster, data):
@@ -413,7 +423,7 @@ def test_health_names_the_disk_of_a_server_that_powered_off_long_before_the_othe
     standby.start()
     with cluster.booting_unseen(owner), never_logged(cluster, PROMOTION):
         data.wait_for_runner(standby)
-        assert "on this host is Outdated" in standby.ctl("health", check=None).stdout
+        assert f"on {standby.name} may lack writes" in standby.ctl("health", check=None).stdout
     data.settle()
 
 
@@ -435,11 +445,16 @@ def test_a_service_that_is_removed_and_added_on_the_outdated_side(cluster, data)
 
 
 def test_the_owner_is_lost_and_rebuilt(cluster, data):
+    """A direct cable joins the servers, so the survivor loses its carrier and its address too."""
     lost, survivor = data.roles()
-    cluster.power_off(lost)
-    lost.replace_hardware()
-    lost.start()
-    data.check(data.wait_for_writes(survivor))
+    with networkd(cluster, survivor):
+        cluster.power_off(lost)
+        survivor.set_replication_carrier(up=False)
+        lost.replace_hardware()
+        lost.start()
+        data.check(data.wait_for_writes(survivor))
+        survivor.set_replication_carrier(up=True)
+        survivor.must("/lib/systemd/systemd-networkd-wait-online", "--interface=eth1")
     with undisturbed(data):
         cluster.type(replace(step, host=lost.name) for step in recipe("DRBD") if step.host == "both")
         cluster.type(with_hake_as(survivor, recipe("Rebuild a server")), timeout_s=PATIENCE_S)
