@@ -207,9 +207,15 @@ class Request:
         if not fields.enter_added():
             return Request(*first)
         daemons = fields.blob(0, DAEMON_SIZE), fields.blob(0, DAEMON_SIZE)
-        removal = fields.blob(0, KEY_SIZE), fields.number()
-        preference = fields.optional_number(), fields.optional_number(), fields.optional_flag()
-        return Request(*first, *daemons, *removal, *preference)
+        return Request(
+            *first,
+            *daemons,
+            removed=fields.blob(0, KEY_SIZE),
+            removed_in=fields.number(),
+            stake=fields.optional_number(),
+            reserve_ms=fields.optional_number(),
+            yields=fields.optional_flag(),
+        )
 
 
 @record
