@@ -2,6 +2,7 @@
 
 import os
 from math import inf
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 import pytest_trio
@@ -13,11 +14,16 @@ from totemd.ha.agents import ocf
 from totemd.ha.core.check_times import Standbys, StartHistory
 from totemd.ha.core.documents import InvalidDocument
 from totemd.ha.core.model import Definition, Resources, Supervision
+from totemd.ha.core.mount_wait import Absence
+from totemd.ha.core.observation import present
+from totemd.ha.core.ports import Purpose
 from totemd.ha.core.stalls import Device, Drops, Partner, Stalls
+from totemd.ha.core.states import State
 from totemd.ha.mounts import table
 from totemd.ha.runner import cgroups, monitor
-from totemd.ha.runner.lifecycle import block_devices, stall_watch
+from totemd.ha.runner.lifecycle import block_devices, stall_watch, stopping
 from totemd.ha.runner.scope import Scope
+from totemd.ha.runner.workload import SystemdWorkload
 from totemd.ha.storage import counters, lvm
 from totemd.ha.storage.drbd import dropping, resource
 
@@ -37,6 +43,7 @@ class Host:
     def __init__(self, root):
         self.root = root
         self.partner = READY
+        self.is_active = True
         self.timeout_s = 30.0
         self.commands = []
         self.files = host_files.ServiceFiles("data")
@@ -50,7 +57,7 @@ class Host:
         (root / "254:32").symlink_to("block/vdc")
         self.drbd(IN_SYNC)
         context = stall_watch.StallContext(
-            self.files, lambda: True, lambda: self.timeout_s, lambda: self.partner, lambda: None, print
+            self.files, lambda: self.is_active, lambda: self.timeout_s, lambda: self.partner, lambda: None, print
         )
         self.watch = stall_watch.StallWatch(context)
         self.watch.follow(["ha-drbd@r0.service", "srv.mount", "san.mount", "app.service"])
@@ -59,8 +66,9 @@ class Host:
         (self.root / path).parent.mkdir(parents=True, exist_ok=True)
         (self.root / path).write_text(text)
 
-    def disk(self, name, in_flight=0, write_ms=0):
-        self.write(f"block/{name}/stat", f"1 0 8 2 {in_flight} 0 8 {write_ms} {in_flight} 5 5 0 0 0 0 0 0\n")
+    def disk(self, name, in_flight=0, write_ms=0, read_ms=2):
+        self.write(f"block/{name}/inflight", f"{0:8} {in_flight:8}\n")
+        self.write(f"block/{name}/stat", f"1 0 8 {read_ms} {in_flight} 0 8 {write_ms} {in_flight} 5 5 0 0 0 0 0 0\n")
 
     def drbd(self, state, lo=0, pe=0, ns=0):
         counts = f"ns:{ns} nr:0 dw:4 dr:8 al:1 bm:0 lo:{lo} pe:{pe} ua:0 ap:{max(lo, pe)} ep:1 wo:f oos:0"
@@ -150,7 +158,7 @@ async def test_the_owners_stalled_disk_is_reported_and_left_at_the_timeout(host,
 @pytest.mark.trio
 async def test_whose_request_it_is_if_the_disk_counts_none(host, autojump_clock, state, pending, warnings):
     host.drbd(state, lo=1, pe=pending)
-    host.disk("dm-0", int(state != STANDBY))
+    host.is_active = state != STANDBY
     await trio.sleep(17)
     assert host.warnings == warnings
     assert ocf._was_held_up(host.files, 17) == (state != STANDBY)
@@ -216,22 +224,85 @@ async def test_a_stalled_shared_disk_is_only_reported(host, autojump_clock, sign
         await trio.sleep(1)
     assert host.warnings == {"stalled-disk:vdc": "the disk vdc has stalled"}
     assert host.watch.report._replace(warnings=()) == stall_watch.StallReport()
-    assert host.watch.held_up_at == -inf
+    assert host.watch.held_up_at == 25
+    assert ocf._was_held_up(host.files, 25)
+
+
+@pytest.mark.parametrize(("first_path", "held_up_at"), [("/san", 17), ("/", None)])
+@pytest.mark.trio
+async def test_a_disk_of_the_host_excuses_no_check(host, autojump_clock, monkeypatch, first_path, held_up_at):
+    monkeypatch.setattr(table, "read", lambda: [mount("254:32", first_path), mount("254:32", "/san")])
+    host.watch.follow(["san.mount"])
+    host.disk("vdc", 1)
+    await trio.sleep(17)
+    assert list(host.warnings) == ["stalled-disk:vdc"]
+    assert host.watch.held_up_at == held_up_at
+
+
+@pytest.mark.parametrize(("in_flight", "warnings"), [("0 1", {"stalled-disk:r0": OWN}), ("1 0", {})])
+@pytest.mark.trio
+async def test_completed_reads_do_not_hide_a_hung_write(host, autojump_clock, in_flight, warnings):
+    host.drbd(IN_SYNC, lo=1)
+    for second in range(17):
+        host.disk("vdb", 1, read_ms=second)
+        host.write("block/vdb/inflight", in_flight)
+        await trio.sleep(1)
+    assert host.warnings == warnings
+
+
+@pytest.mark.parametrize("stops_first", [False, True])
+@pytest.mark.trio
+async def test_the_stop_on_a_stalled_disk_is_a_kill(host, nursery, autojump_clock, monkeypatch, stops_first):
+    monkeypatch.setattr(stopping, "clock", trio.current_time)
+    monkeypatch.setattr(stopping, "KILL_AGAIN_S", 0.5)
+    host.watch.follow([])
+    facilities = Mock(partner=lambda _: READY, deadman=Mock(problem="", failure=""))
+    facilities.network.group.return_value = Mock(problem="", failure="", warnings=(), ips=())
+    facilities.inventory.systemd.silent_s = 0
+    facilities.inventory.systemd.is_shutting_down = AsyncMock(return_value=False)
+    facilities.inventory.shared_mount.absence = Absence()
+    definition = Definition(Resources(), supervision=Supervision(stall_timeout_s=20))
+    workload = SystemdWorkload("data", definition, facilities, None)
+    workload._presence.observe = AsyncMock(return_value=present("/srv is still mounted"))
+    workload._group.supervised.kill_soon = lambda: True
+    workload.condition = State.RUNNING
+    workload._stalls.follow(["ha-drbd@r0.service"])
+    nursery.start_soon(workload._stalls.run)
+    host.drbd(IN_SYNC, lo=1)
+    host.disk("vdb", 1)
+    if stops_first:
+        workload.stop(Purpose.MOVE)
+    await trio.sleep(17)
+    assert workload.observation.veto == workload.warnings[0].text == OWN
+    assert workload._drbd.stalled == {"r0"}
+    assert not facilities.kill.called
+
+    await trio.sleep(5)
+    if not stops_first:
+        # The core decides on the stop, which it does not during maintenance.
+        assert not facilities.kill.called
+        await workload._judge(monitor.Findings(Scope(), {}), Mock(failure=""), responds=True, is_overdue=False)
+        assert (workload.condition, workload.detail, workload.abandoned) == (State.FAILED, OWN, True)
+        workload.stop(Purpose.MOVE)
+    assert facilities.kill.called
+    with trio.fail_after(definition.terms.stop_s + 5):
+        await workload._stop()
+    assert (workload.condition, workload.detail) == (State.BLOCKED, f"{OWN}, and /srv is still mounted")
 
 
 @pytest.mark.trio
 async def test_the_devices_of_groups_agents_and_guests_are_found(host, autojump_clock, monkeypatch):
     host.write("block/dm-0/dm/name", "vg-data\n")
     host.write("block/dm-0/dm/uuid", "LVM-abc\n")
-    assert block_devices.used_by(["ha-lvm@vg.service"]) == {"dm-0"}
+    assert block_devices.used_by(["ha-lvm@vg.service"]).own == {"dm-0"}
     agent = ocf.Resource("fs", "heartbeat:Filesystem", {"directory": "/san/"}, *[{}] * (len(ocf.Resource._fields) - 3))
     monkeypatch.setattr(ocf, "RUN", host.root)
     ocf._record(agent, ocf.Phase.RUNNING)
-    assert block_devices.used_by(["ha-ocf@fs.service"]) == {"vdc"}
+    assert block_devices.used_by(["ha-ocf@fs.service"]).own == {"vdc"}
     monkeypatch.setattr(cgroups, "processes", lambda _: {os.getpid()})
     monkeypatch.setattr(table, "read", lambda pid=0: [mount("254:32", "/")] if pid else [])
     with open("/dev/zero", "rb"):
-        assert block_devices.used_by(["ha-qemu@vm.service"]) >= {"zero", "vdc"}
+        assert block_devices.used_by(["ha-qemu@vm.service"]).own >= {"zero", "vdc"}
     assert counters.read(["zero"], bool) == {}
 
 
@@ -261,17 +332,23 @@ def test_the_range_of_the_timeout():
         Supervision(stall_timeout_s=19).validate()
 
 
-@pytest.mark.parametrize("fails_at", [0, 4])
+@pytest.mark.parametrize(("fails_at", "takes_s", "shows_s"), [(0, 0, 2), (4, 0, 2), (4, 1, 6)])
 @pytest.mark.trio
-async def test_checks_do_not_count_while_drbd_holds_up_the_service(nursery, autojump_clock, monkeypatch, fails_at):
+async def test_checks_do_not_count_while_a_disk_holds_up_the_service(
+    nursery, autojump_clock, monkeypatch, fails_at, takes_s, shows_s
+):
     async def scripted(*_):
-        return "no reply" if trio.current_time() >= fails_at else ""
+        if trio.current_time() < fails_at:
+            return ""
+        await trio.sleep(takes_s)
+        return "no reply"
 
     def held_up_at():
-        return min(trio.current_time(), 40) if trio.current_time() >= fails_at + 2 else -inf
+        return min(trio.current_time(), 40) if trio.current_time() >= fails_at + shows_s else -inf
 
     monkeypatch.setattr(monitor, "check", scripted)
     monkeypatch.setattr(monitor, "clock", trio.current_time)
+    monkeypatch.setattr(monitor, "attempt_timeout_s", lambda *_: 1)
     settings = Supervision(check_command="true", check_failures=1, startup_s=5)
     definition = Definition(Resources(), supervision=settings)
     context = monitor.CheckContext(lambda: definition, Scope, Standbys, StartHistory(), lambda: None, print, held_up_at)
@@ -283,5 +360,5 @@ async def test_checks_do_not_count_while_drbd_holds_up_the_service(nursery, auto
     await trio.sleep(45)
     assert not health.failure
     assert bool(follower.result) == (fails_at == 0)
-    await trio.sleep(10)
+    await trio.sleep(20)
     assert health.failure == follower.result == "no reply"

@@ -55,7 +55,7 @@ class ServiceFiles:
         self.deadline = RUN / f"{name}.deadline"
         self.frozen = RUN / f"{name}.kill.frozen"
         self.held_up = RUN / f"{name}.held-up"
-        """Tells the service's agents when DRBD last held up its IO."""
+        """Tells the service's agents when a disk last held up its IO."""
 
     def remove(self) -> None:
         """Delete them all, and the kill script that release 0.2.0 may have left."""

@@ -7,6 +7,8 @@ from typing import Final, NamedTuple
 from totemd.record import record
 
 SAMPLE_S: Final = 1.0
+SEARCH_S: Final = 4.0
+"""How often to look for the service's devices, and into their queues."""
 STALL_S: Final = 15.0
 """A device that has requests, and completes none for this long, has stalled."""
 GAP_MAX_S: Final = 5.0
@@ -192,7 +194,7 @@ class Stalls:
 
 
 def is_excused(began: float, held_up_at: float) -> bool:
-    """Return whether a check's failure may be due to DRBD, which last held the service up at that time (STALL-3)."""
+    """Return whether a check's failure may be due to a disk, which last held the service up at that time (STALL-3)."""
     return began <= held_up_at + CATCH_UP_S
 
 

@@ -31,10 +31,12 @@ SAMPLE_S: Final = 2.0
 """The least time between two readings of a starting service's IO counters."""
 OUTPUT_PAUSE_MAX_S: Final = 3600.0
 HOLDUP_SHOWS_S: Final = 3 * stalls.SAMPLE_S
-"""How long it can take to notice that DRBD holds up the service."""
+"""How long it can take to notice that a disk holds up the service."""
+FLUSH_SHOWS_S: Final = HOLDUP_SHOWS_S + stalls.SEARCH_S
+"""The same for a flush, which no counter includes."""
 
 HeldUpAt: TypeAlias = Callable[[], float | None]
-"""Returns when DRBD last held up the service's IO, or None if the service uses no DRBD here."""
+"""Returns when a disk of the service last held up its IO, or None if it uses none here."""
 
 
 class Findings:
@@ -130,9 +132,10 @@ class _Attempts:
         return held_up_at is not None and stalls.is_excused(self._first_began, held_up_at)
 
     async def have_failed(self, limit: int) -> bool:
-        """Return whether `limit` failures count. If DRBD may have caused one, the count begins again (STALL-3)."""
+        """Return whether `limit` failures count. If a disk may have caused one, the count begins again (STALL-3)."""
         if self.failures >= limit and self._held_up_at() is not None:
-            await trio.sleep(max(0.0, self._first_began + HOLDUP_SHOWS_S - clock()))
+            shows_s = FLUSH_SHOWS_S if self._timeouts else HOLDUP_SHOWS_S
+            await trio.sleep(max(0.0, self._first_began + shows_s - clock()))
         if self.is_excused:
             self.failures = 0
         return self.failures >= limit

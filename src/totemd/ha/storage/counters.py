@@ -15,8 +15,9 @@ BLOCK: Final = Path("/sys/class/block")
 QUEUES: Final = Path("/sys/kernel/debug/block")
 
 _IN_FLIGHT: Final = 8
+_READ_MS: Final = 3
 _WRITE_MS: Final = 7
-_DURATIONS: Final = (3, _WRITE_MS, 14, 16)
+_DURATIONS: Final = (_READ_MS, _WRITE_MS, 14, 16)
 """The columns of `stat` that grow at a completion. Linux 6.1 counts a stacked device's requests at their start."""
 _REQUEST: Final = re.compile(rb"\.op=(READ|WRITE|FLUSH|DISCARD)")
 _REMOVED: Final = (errno.ENOENT, errno.ENODEV, errno.EINVAL, errno.ENXIO)
@@ -52,8 +53,16 @@ def _device(name: str, is_suspect: bool) -> Device:
     below = tuple(sorted(lower.name for lower in (path / "slaves").iterdir()))
     if name.startswith("drbd") and (device := _mirrored(name.removeprefix("drbd"), stat, below)):
         return device
+    # Only at the lowest level: further up, a write may be waiting for its turn in a busy scheduler.
+    if stat[_IN_FLIGHT] and not below and _has_writes_in_flight(path):
+        progress -= stat[_READ_MS]
     has_requests = stat[_IN_FLIGHT] > 0 or (is_suspect and _has_uncounted_requests(name))
     return Device(has_requests, progress, below)
+
+
+def _has_writes_in_flight(device: Path) -> bool:
+    _reads, writes = (device / "inflight").read_bytes().split()
+    return int(writes) > 0
 
 
 def _is_set(flag: Path) -> bool:

@@ -5,7 +5,7 @@ from collections.abc import Collection, Iterator
 from contextlib import suppress
 from itertools import islice
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from totemd.ha.agents import ocf
 from totemd.ha.core.templates import Payload, instance_of, payload_of
@@ -20,12 +20,20 @@ PROCESSES_MAX: Final = 16
 DESCRIPTORS_MAX: Final = 1024
 
 
+class Usage(NamedTuple):
+    """Block devices, by the kernel's names."""
+
+    own: set[str]
+    of_host: set[str]
+    """The sources of bind mounts. Another node has its own."""
+
+
 def may_use_disk(unit: str) -> bool:
     return unit.endswith(".mount") or payload_of(unit) is not None
 
 
-def used_by(units: Collection[str]) -> set[str]:
-    """Return the kernel's names for the devices of these units, except ha-drbd@'s. Raises OSError."""
+def used_by(units: Collection[str]) -> Usage:
+    """Return the devices of these units, except ha-drbd@'s. Raises OSError."""
     mounts = table.read()
     names: set[str] = set()
     paths = set()
@@ -39,8 +47,10 @@ def used_by(units: Collection[str]) -> set[str]:
             names.update(lvm.active_volumes(instance.name))
         elif instance and instance.kind == "ocf":
             paths.add(ocf.mount_point(instance.name))
-    names.update(_name(mount) for mount in mounts if mount.path in paths)
-    return names - {""}
+    first_mounts = {mount.device: mount for mount in reversed(mounts)}
+    names.update(_name(mount) for mount in first_mounts.values() if mount.path in paths)
+    mounted = {_name(mount) for mount in mounts if mount.path in paths}
+    return Usage(own=names - {""}, of_host=mounted - names - {""})
 
 
 def _name(mount: table.Mount) -> str:

@@ -10,7 +10,7 @@ import trio
 
 from totemd.errors import OperatorError
 from totemd.ha.core.model import STALLED_DISK, STALLED_STANDBY, Caveat
-from totemd.ha.core.stalls import SAMPLE_S, STALL_S, Device, Drops, Partner, Stalls, Verdict
+from totemd.ha.core.stalls import SAMPLE_S, SEARCH_S, STALL_S, Device, Drops, Partner, Stalls, Verdict
 from totemd.ha.host_files import ServiceFiles, update
 from totemd.ha.runner.lifecycle import block_devices
 from totemd.ha.storage import counters
@@ -21,8 +21,6 @@ from totemd.host.clock import clock
 from totemd.host.shortage.threads import in_thread
 from totemd.record import record
 
-SEARCH_S: Final = 4.0
-"""How often to look for the service's devices, and into their queues."""
 DROP_RETRY_S: Final = 20.0
 
 
@@ -58,6 +56,8 @@ class StallWatch:
         self._stalls = Stalls()
         self._used: set[str] = set()
         """The devices of the last search."""
+        self._of_host: set[str] = set()
+        """Those of them that do not move with the service."""
         self._search_at = -inf
         self._volumes: dict[str, list[str]] = {}
         """The devices of each DRBD resource."""
@@ -65,7 +65,7 @@ class StallWatch:
         self._dropping: set[str] = set()
         self.report = StallReport()
         self.held_up_at: float | None = None
-        """When DRBD last held up the service's IO; None unless a resource is Primary."""
+        """When a disk of the service last held up its IO; None while it uses none here."""
 
     def follow(self, units: Iterable[str]) -> None:
         self._units = list(filter(block_devices.may_use_disk, units))
@@ -108,8 +108,10 @@ class StallWatch:
         if not active_units:
             self._used = set()
         elif is_search_due:
+            usage = block_devices.used_by(active_units)
+            self._of_host = usage.of_host
             # A file system leaves the mount table before its last writes.
-            self._used = block_devices.used_by(active_units) | (self._used & waiting)
+            self._used = usage.own | usage.of_host | (self._used & waiting)
         if is_search_due:
             self._search_at = clock() + SEARCH_S
         self._volumes = {name: [] for name in resources}
@@ -122,9 +124,11 @@ class StallWatch:
         return counters.read(self._used.union(*self._volumes.values()), lambda name: is_search_due or name in waiting)
 
     def _note_holdup(self, verdicts: Mapping[str, Verdict]) -> None:
-        if not any(verdict.is_primary for verdict in verdicts.values()):
+        disks = (self._used - self._of_host) & self._stalls.devices.keys()
+        stands_still = any(self._stalls.stall_of(disk).lasted_s for disk in disks)
+        if not (disks or any(verdict.is_primary for verdict in verdicts.values())):
             self.held_up_at = None
-        elif any(verdict.holds_up_service for verdict in verdicts.values()):
+        elif stands_still or any(verdict.holds_up_service for verdict in verdicts.values()):
             self.held_up_at = clock()
             with suppress(OSError):
                 update(self._context.files.held_up, str(self.held_up_at))
