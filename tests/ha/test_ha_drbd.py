@@ -14,9 +14,11 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from totemd.client.errors import Refused
+from totemd.diagnosis.health import service_checks
 from totemd.errors import OperatorError
 from totemd.ha import programs
 from totemd.ha.definitions import Unsafe
+from totemd.ha.status import ServiceWarning
 from totemd.ha.storage.drbd import commands, core, dropping, resource, settings, watch
 from totemd.ha.storage.drbd.ledger import DIRECTORY, Ledger
 from totemd.wire import epochs
@@ -44,6 +46,7 @@ class Tools:
         self.name = name
         self.changes = []
         self.dmesg = ""
+        self.unit = "ExecMainStatus=0\nActiveState=active\n"
         self.file = None
         self.errors = "a scripted failure"
         self.net = "on-no-data-accessible\tsuspend-io;"
@@ -100,6 +103,8 @@ class Tools:
                 options = "".join(f'<option name="{key}" value="{value}"/>' for key, value in pairs)
                 host = f'<host name="{ME}"><volume/></host>'
                 return f'<config><resource name="{self.name}">{host}<section>{options}</section></resource></config>'
+            case "systemctl", "show", *_:
+                return self.unit
             case "dmesg", *_:
                 return self.dmesg
             case "drbdsetup", role, *_:
@@ -350,6 +355,8 @@ def test_marks_that_may_be_missed_writes_leave_only_the_owners_disk_to_keep(tool
 def test_differences_stay_through_a_move_until_the_owner_is_told_to_keep_its_disk(tools, ledger, poll):
     """[DRBD-10]"""
     peer_records(ledger, alone=False)
+    tools.become(STANDBY)
+    poll(0)
     verify(tools, STANDBY)
     for now in (0, 30, 60):
         assert kinds(poll(now)) == {"differences"}
@@ -668,6 +675,61 @@ def test_a_repair_is_finished_when_the_address_returns(tools, ledger, poll):
     for now in range(30, 100, 10):
         poll(now)
     assert tools.changes == ["disconnect --force", "connect"]
+
+
+@pytest.mark.parametrize(("state", "status"), [("failed", 10), ("failed", 0), ("inactive", 10), ("active", 0)])
+def test_a_resource_is_brought_up_only_after_a_boot_without_its_address(tools, poll, state, status):
+    """[DRBD-11]"""
+    tools.unit = f"ExecMainStatus={status}\nActiveState={state}\n"
+    resource.PROC.unlink()
+    assert "is not up" in poll(0).problem
+    assert not tools.changes
+    poll(20)
+    tools.become(APART.replace("Primary", "Secondary"))
+    poll(21)
+    poll(41)
+    steps = ["new-resource", rf"reset-failed drbd@r\x2d{tools.name[2:]}.service", "new-minor", "attach", "connect"]
+    was_rejected = state == "failed" and status == 10
+    assert tools.changes == (steps if was_rejected else [])
+
+
+@pytest.mark.parametrize("reboots", [False, True])
+def test_a_write_that_the_standby_rejects_just_before_a_demotion_is_not_taken_for_a_verify(
+    tools, ledger, poll, reboots
+):
+    poll(0)
+    tools.become(IN_SYNC, marked=4)
+    poll(1)
+    commands.main("stop", tools.name)
+    if reboots:
+        shutil.rmtree(resource.RUN)
+        tools.become("Connected Secondary/Secondary UpToDate/UpToDate r", marked=4)
+    else:
+        tools.become("Connected Secondary/Secondary UpToDate/Failed r", marked=4)
+    assert not poll(2).problem
+    assert ledger.read()[0].alone
+
+
+def test_a_standby_that_returns_with_marks_is_not_promoted(tools, ledger, poll):
+    peer_records(ledger, alone=False)
+    for state in ("Connected Secondary/Secondary UpToDate/UpToDate r", CUT_OFF):
+        tools.become(state, marked=4)
+        assert "may be outdated" in poll(0).problem
+
+
+def test_differences_reach_health_and_are_noted_once(tools):
+    notes = []
+    service = watch.ServiceWatch(lambda: None, print, notes.append)
+    for step in (verify, resync):
+        step(tools)
+        for _ in range(2):
+            service._publish(service._poll([tools.name]))
+        warnings = [ServiceWarning(warning.id, warning.text, False) for warning in service.warnings]
+        node = SimpleNamespace(nodeid=1, warnings=warnings)
+        [finding] = service_checks._warnings(SimpleNamespace(name="data"), node, service_checks._HARMS)
+        assert finding.code == ("services.differences" if step is verify else "services.overwritten")
+        assert notes.pop() in finding.facts["text"]
+        assert not notes
 
 
 def test_ko_count_0_is_reported_but_stops_nothing(tools, poll):

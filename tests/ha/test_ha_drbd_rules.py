@@ -25,7 +25,7 @@ def volumes():
         yield volume
         if role == "Primary" and peer_role == "Unknown":
             yield replace(volume, frozen=True)
-        if disk == "UpToDate" and peer_disk == "UpToDate":
+        if disk == "UpToDate" and peer_disk != "Inconsistent":
             yield replace(volume, out_of_sync=True)
 
 
@@ -39,8 +39,8 @@ def looks():
     random = Random(1)
     for volume in usable:
         yield Look("me", (volume,), time=2)
-        yield Look("me", (volume,), unbroken=True, is_safe=False, time=2)
-        yield Look("me", (volume, random.choice(usable)), unbroken=True, time=2)
+        yield Look("me", (volume,), unbroken=True, is_safe=False, time=2, mirrored=True)
+        yield Look("me", (volume, random.choice(usable)), unbroken=True, time=2, mirrored=True)
 
 
 def are_up_to_date(volume):
@@ -49,10 +49,16 @@ def are_up_to_date(volume):
 
 def is_as_recorded(stored, look):
     """[DRBD-10]"""
-    if not stored or stored.alone or not all(map(are_up_to_date, look.volumes)):
+    if not stored or stored.alone or not look.mirrored or not all(map(are_up_to_date, look.volumes)):
         return False
     now = [(volume.generation.current, volume.generation.bitmap, volume.generation.history) for volume in look.volumes]
     return now == [(then.bitmap or then.current, "", then.history) for then in stored.generations]
+
+
+def is_marked(volume, then):
+    now = volume.generation
+    is_unchanged = (now.current, now.bitmap, now.history) == (then.bitmap or then.current, "", then.history)
+    return volume.out_of_sync and is_unchanged
 
 
 def is_in_sync(volume):
@@ -77,6 +83,8 @@ def proofs(stored, look, volume, then):
     compared = volume.peer_disk in WITH_DISK and "Primary" not in peer_roles(look)
     if then and then.bitmap:
         compared &= then.current in (now.current, now.bitmap, now.history, now.older)
+    if then and is_marked(volume, then):
+        compared &= stored.host == "me"
     yield compared
     if then:
         ahead = now.bitmap
@@ -132,7 +140,8 @@ def test_each_rule_writes_what_the_specification_says(stored):
         may_fence = "Unknown" in peer_roles(look) and (is_primary or says_alone)
         assert written(core.fence, stored, look) == (claim if may_fence else None), look
 
-        may_renew = is_primary or (is_recorded_host and (in_sync or says_alone))
+        marked = stored and any(map(is_marked, look.volumes, stored.generations))
+        may_renew = is_primary or (is_recorded_host and (in_sync or says_alone or marked))
         assert core.renew(stored, look) == (claim if may_renew else None), look
         assert core.refresh(stored, look) == (claim if may_renew and claim != stored else None), look
 
@@ -148,7 +157,7 @@ HEALTHY = Volume("Connected", "Primary", "Secondary", "UpToDate", "UpToDate")
 def test_a_disk_is_unbroken_from_a_proven_connection_or_a_promotion_while_it_stays_up_to_date():
     for volume, was_unbroken, has_data, in_sync_s in product(volumes(), [False, True], [False, True], [29.5, 30, 31]):
         connection_counts = has_data or in_sync_s >= 30
-        begins = volume.role == "Primary" or (are_up_to_date(volume) and connection_counts)
+        begins = volume.role == "Primary" or (is_in_sync(volume) and connection_counts)
         unbroken = volume.disk == "UpToDate" and (was_unbroken or begins)
         assert core.is_unbroken(was_unbroken, (replace(HEALTHY, has_received=has_data), volume), in_sync_s) == unbroken
 

@@ -69,10 +69,10 @@ PLANTED = [
     ),
     Mutation("nothing is refreshed", core.refresh, "new == stored", "True", STUCK),
     Mutation("a failed disk calls no handler", Server.local_io_error, "self.disconnect()", "pass", UNSAFE),
-    Mutation("a diskless primary believes DRBD", core._is_mirrored, "was_mirrored and ", "", UNSAFE),
+    Mutation("a diskless primary believes DRBD", core._is_mirrored, "return was_mirrored and", "return", UNSAFE),
     Mutation("a write compares no version", Site.commit, "version == self.version", "True", UNSAFE + STUCK),
     Mutation("a skipped resync is in sync", core.Volume.is_in_sync, "not self.out_of_sync", "True", UNSAFE),
-    Mutation("a killed handler is not rerun", Server.watch, "kernel.frozen and", "False and", STUCK),
+    Mutation("a killed handler is not rerun", Server.watch, "= kernel.frozen and", "= False and", STUCK),
     Mutation("a failed bind looks deliberate", repairs.has_given_up, "follows_error or ", "", STUCK),
     Mutation("differences are ignored", repairs.is_undecided, "known is not None", "False", (DESTROYED,)),
 ]

@@ -61,7 +61,7 @@ class Server(Machine):
         volume = _volume(kernel.state, kernel.generations, kernel.frozen, kernel.has_received, kernel.out_of_sync)
         self.unbroken = core.is_unbroken(self.unbroken, (volume,), in_sync_s)
         self.mirrored = core.is_mirrored(self.mirrored, (volume,))
-        return core.Look(f"n{self.kernel.number}", (volume,), self.unbroken)
+        return core.Look(f"n{self.kernel.number}", (volume,), self.unbroken, mirrored=self.mirrored)
 
     def is_ready(self) -> bool:
         return self.world.has_store(self) and not core.obstacle(self.world.record, self.look())

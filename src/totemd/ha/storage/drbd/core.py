@@ -151,6 +151,8 @@ class Look:
     """Whether DRBD's settings are those that the rules rely on."""
     time: float = 0.0
     """The Unix time. Only for messages."""
+    mirrored: bool = False
+    """The result of `is_mirrored` for this look."""
 
     @property
     def is_primary(self) -> bool:
@@ -213,7 +215,7 @@ def is_unbroken(was_unbroken: bool, volumes: tuple[Volume, ...], in_sync_s: floa
         return True
     # A frozen Primary aborts the handshake with a rebooted peer, which believes in it until its next ping.
     is_mutual = in_sync_s >= HANDSHAKE_S or any(volume.has_received for volume in volumes)
-    return all(volume.is_primary or (volume.are_both_up_to_date and is_mutual) for volume in volumes)
+    return all(volume.is_primary or (volume.is_in_sync and is_mutual) for volume in volumes)
 
 
 def obstacle(stored: Record | None, look: Look) -> str:
@@ -242,6 +244,14 @@ def _is_recorded_alone(stored: Record | None, look: Look) -> bool:
     return stored is not None and stored.alone and stored.host == look.host
 
 
+def _has_only_marks(volume: Volume, recorded: Generation) -> bool:
+    """Return whether blocks are marked, although DRBD has neither gone on alone nor resynchronized since the record.
+
+    A verify does that. So does a write that the standby's disk rejects, if the Primary stops before it learns why.
+    """
+    return volume.out_of_sync and not volume.generation.is_ahead and volume.generation.base == recorded.base
+
+
 def _is_current(stored: Record | None, look: Look, index: int) -> bool:
     """Return whether a volume is known to be current, other than by being Primary."""
     volume = look.volumes[index]
@@ -252,6 +262,9 @@ def _is_current(stored: Record | None, look: Look, index: int) -> bool:
     recorded = stored.generations[index]
     # DRBD also fills a blank disk from an outdated one.
     is_refilled = recorded.is_ahead and not volume.generation.descends_from(recorded)
+    if _has_only_marks(volume, recorded) and not is_own_record:
+        # A comparison of equal UUIDs copies nothing, not even a write that this disk has rejected.
+        return look.unbroken
     if is_compared and not is_refilled:
         return True
     is_recorded = volume.generation.base == recorded.base
@@ -284,8 +297,8 @@ def have_same_writes(stored: Record | None, look: Look) -> bool:
         return True
     if stored is None or stored.alone or len(stored.generations) != len(look.volumes):
         return False
-    # DRBD changes its UUIDs when it goes on alone, and at each resync. Marks without that are from a verify.
-    return all(
+    # DRBD changes its UUIDs when it goes on alone, and at each resync. A disk that rejects a write ends `mirrored`.
+    return look.mirrored and all(
         volume.are_both_up_to_date and not volume.generation.is_ahead and volume.generation.base == recorded.base
         for volume, recorded in zip(look.volumes, stored.generations, strict=True)
     )
@@ -349,6 +362,8 @@ def _maintains_record(stored: Record | None, look: Look) -> bool:
         return True
     if stored and stored.host != look.host:
         return False
+    if stored and any(map(_has_only_marks, look.volumes, stored.generations)):
+        return True
     # A Secondary writes no data, so losing its peer does not make it the only current one.
     return have_same_writes(stored, look) or _is_recorded_alone(stored, look)
 

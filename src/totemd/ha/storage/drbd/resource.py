@@ -35,6 +35,8 @@ _DOWN: Final = Volume(Connection.STANDALONE, Role.SECONDARY, Role.UNKNOWN, Disk.
 """Stands for a device that /proc/drbd does not describe."""
 _ROLE_BIT: Final = 1
 """The bit of a UUID that says whether the disk was Primary."""
+_REJECTED_START: Final = frozenset({"ActiveState=failed", "ExecMainStatus=10"})
+"""The state of drbd@.service after drbdadm has rejected its files, as it does while the host lacks its address."""
 
 
 def run(*words: str, timeout_s: float = QUERY_S) -> str:
@@ -112,7 +114,7 @@ class Resource:
         self._mirrored = RUN / f"{name}.mirrored"
         """Exists if `core.is_mirrored` held at the last look."""
         self._given_up = RUN / f"{name}.given-up"
-        """Exists while the resource is StandAlone by DRBD's own decision. It outlasts the kernel's log."""
+        """Exists while the resource is StandAlone although nobody has asked for that. It outlasts the kernel's log."""
 
     def show(self) -> str:
         """Return the running configuration, which is empty if the resource is down. Note its devices for `volumes`."""
@@ -161,7 +163,7 @@ class Resource:
             volumes = tuple(_with_generation(minor, volume) for minor, volume in states.items())
             # The UUIDs belong to these states only if nothing has changed while they were read.
             if self.volumes() == states:
-                return Look(os.uname().nodename, volumes, unbroken, is_safe, time.time())
+                return Look(os.uname().nodename, volumes, unbroken, is_safe, time.time(), mirrored)
         raise OperatorError(f"the state of DRBD resource {self.name} keeps changing")
 
     def forget_looks(self) -> None:
@@ -191,6 +193,22 @@ class Resource:
         for minor, volume in self.volumes().items():
             if volume.is_primary:
                 run("drbdsetup", "secondary", minor, timeout_s=CHANGE_S)
+
+    def attach_after_failed_start(self) -> bool:
+        """If drbd@.service could not start, do its work except for the connection. Return whether that was so."""
+        instance = self.name.replace("-", r"\x2d")
+        unit = f"drbd@{instance}.service"
+        state = run("systemctl", "show", "--property=ActiveState,ExecMainStatus", unit)
+        if frozenset(state.split()) != _REJECTED_START:
+            return False
+        # Unlike `up` and `adjust`, these commands need no address.
+        run("drbdadm", "new-resource", self.name)
+        # A later `drbdadm down` must not be undone.
+        run("systemctl", "reset-failed", unit)
+        run("drbdadm", "new-minor", self.name)
+        _set_flag(self._given_up, True)
+        run("drbdadm", "attach", self.name, timeout_s=CHANGE_S)
+        return True
 
     def has_given_up(self) -> bool:
         """Return whether the resource is StandAlone, and known not to have been disconnected by hand."""

@@ -25,7 +25,7 @@ POLL_S: Final = 1.0
 EXAMINE_S: Final = 30.0
 """How often DRBD's tools are run while neither /proc/drbd nor the record changes."""
 REPAIR_S: Final = 20.0
-"""How long a resource stays StandAlone or frozen before each attempt to end that."""
+"""How long a resource stays down, StandAlone or frozen before each attempt to end that."""
 
 
 class Findings(NamedTuple):
@@ -76,7 +76,7 @@ class ResourceWatch:
         self._in_sync_since: float | None = None
         """Since when every poll has found the disks in sync; None if the last one has not."""
         self._repair_at: float | None = None
-        """When to reconnect, if the need lasts until then."""
+        """When to repair, if the need lasts until then."""
 
     def poll(self, now: float, *, is_stalled: bool = False) -> Findings:
         """Examine and repair the resource, and update its record. Raises OSError in a shortage."""
@@ -86,6 +86,8 @@ class ResourceWatch:
         self._examine_if_due(now)
         look = self._look
         if look is None:
+            with suppress(OperatorError):
+                self._bring_up(now)
             return Findings(self._fault, list(self.differences.warnings(self._record)))
         self.differences.update(look, now, failed_verify=self._failed_verify)
         # STALL-5: a stalled disk cannot go on alone, and recording that would bar the standby.
@@ -187,13 +189,29 @@ class ResourceWatch:
         if not _is_standalone(look):
             self._owes_connect = False
         is_stuck = _is_standalone(look) or _needs_consent(look)
-        if self._fault or not is_stuck:
+        if self._is_repair_due(now, is_needed=is_stuck and not self._fault):
+            self._reconnect(look, now)
+
+    def _bring_up(self, now: float) -> None:
+        """Apply DRBD-11."""
+        is_down = not self._resource.volumes()
+        if not is_down or not self._is_repair_due(now, is_needed=True):
+            return
+        # This raises for a version of DRBD that is not supported.
+        self._resource.show()
+        if self._resource.attach_after_failed_start():
+            self._log(f"attached DRBD resource {self._resource.name}, whose unit had failed to start")
+
+    def _is_repair_due(self, now: float, *, is_needed: bool) -> bool:
+        """Return True once for every REPAIR_S that the need lasts."""
+        if not is_needed:
             self._repair_at = None
         elif self._repair_at is None:
             self._repair_at = now + REPAIR_S
         elif now >= self._repair_at:
             self._repair_at = None
-            self._reconnect(look, now)
+            return True
+        return False
 
     def _reconnect(self, look: core.Look, now: float) -> None:
         assert not self._fault, "unsafe settings could discard data at the handshake"
@@ -246,7 +264,8 @@ def _why_not_in_sync(name: str, volume: core.Volume) -> str:
     if dropping.dropped_until(name) is not None:
         return "is disconnected for a while, because its peer's disk had stalled"
     if volume.connection == Connection.STANDALONE:
-        return f"is StandAlone: look for a failed bind or a split brain in `dmesg`, then run `drbdadm adjust {name}`"
+        causes = "look for a failed bind or a split brain in `dmesg`"
+        return f"is StandAlone: {causes}; unless a verify has found differences, run `drbdadm adjust {name}`"
     if not volume.is_connected:
         return "has no connection to its peer"
     if volume.differs:
