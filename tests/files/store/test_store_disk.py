@@ -7,6 +7,7 @@ import threading
 import time
 from contextlib import asynccontextmanager
 from resource import RUSAGE_THREAD, getrusage
+from types import SimpleNamespace
 from zlib import crc32
 
 import msgpack
@@ -21,7 +22,7 @@ from totemd.files.core.effects import OperationRecord, Promise, Store
 from totemd.files.core.entry import Entry
 from totemd.files.core.operation_bytes import checked_operation
 from totemd.files.core.operations import Change
-from totemd.files.core.steps import Put
+from totemd.files.core.steps import Put, Remove
 from totemd.files.store import database, journal
 from totemd.files.store import disk as disk_module
 from totemd.files.store.database import Database
@@ -29,6 +30,8 @@ from totemd.files.store.disk import Disk
 from totemd.files.store.disk_worker import AGAIN_AFTER, BLOCKED_SUBMITS_MAX, DiskWorker
 from totemd.files.store.kernel_writes import KernelWrites
 from totemd.files.store.readiness import Readiness
+from totemd.files.store.verification import Verification
+from totemd.record import replace
 from totemd.wire.epochs import BLOCK
 from worlds.file_steps import facts, operations
 
@@ -422,3 +425,35 @@ async def test_deleted_older_versions_are_logged_once(tmp_path, monkeypatch, lim
                 await trio.sleep(0.01)
         await trio.sleep(0.05)
     assert writer.said == [("info", f"deleted older versions of files: {counts} lack of space")]
+
+
+@pytest.mark.parametrize("step", [Put("/file", b"new"), Remove("/file"), Put("/other", b"")])
+@pytest.mark.trio
+async def test_a_repair_does_not_undo_a_change_that_overtakes_it(tmp_path, step):
+    async with writing(tmp_path) as writer:
+        await writer.begin()
+        await writer.put("/file", b"old")
+        entry = writer.state.tree.find("/file")
+        await writer.disk.ask(Database.mend, [replace(entry, data=b"damaged")])
+
+        async def ask(question, *arguments):
+            if question is not Database.entries:
+                writer.do(Change((step,)))
+                await writer.wait()
+            return await writer.disk.ask(question, *arguments)
+
+        store = SimpleNamespace(followers=[], state=writer.state, disk=SimpleNamespace(ask=ask))
+        assert await Verification(store)._check_disk([entry]) == (1, "")
+        _, stored = await writer.disk.ask(Database.entries, [entry.ident])
+        assert stored.get(entry.ident) == writer.state.tree.get(entry.ident)
+
+
+@pytest.mark.parametrize("paths", [("/name", "/name/file"), ("/name/file", "/name")])
+@pytest.mark.trio
+async def test_conflict_copies_whose_names_collide_do_not_block_the_store(tmp_path, paths):
+    async with writing(tmp_path) as writer:
+        await writer.begin()
+        await writer.put("/file", b"only here")
+        writer.disk.conflict_copies.add([(path, writer.state.tree.find("/file")) for path in paths])
+        writer.disk.conflict_copies.flush()
+    assert [path.read_bytes() for path in tmp_path.glob("aside/**/*") if path.is_file()] == [b"only here"] * 2

@@ -14,7 +14,8 @@ from totemd.files.core.entry import Entry
 from totemd.host.state import sync_directory
 
 NAMED_MAX: Final = 10
-_UNUSABLE_NAME: Final = (errno.ENAMETOOLONG, errno.EINVAL, errno.EILSEQ)
+_UNUSABLE_NAME: Final = (errno.ENAMETOOLONG, errno.EINVAL, errno.EILSEQ, errno.EEXIST, errno.EISDIR)
+"""The last two arise if a corrupt replica has a file and a directory under one name."""
 
 
 class ConflictCopies:

@@ -150,7 +150,7 @@ class Verification:
             try:
                 wrong = await self._wrong_on_disk(part)
                 if wrong:
-                    await self._store.disk.ask(Database.mend, wrong)
+                    await self._store.disk.ask(self._mend_unchanged, wrong)
                     repaired += len(wrong)
                     wrong = await self._wrong_on_disk(wrong)
             except OSError as error:
@@ -158,6 +158,12 @@ class Verification:
             if wrong:
                 return repaired, f"corrupt entries on disk: {len(wrong)}"
         return repaired, ""
+
+    def _mend_unchanged(self, database: Database, entries: Sequence[Entry]) -> None:
+        """Repair the entries that are still current. Runs in the database's thread, so later changes follow it."""
+        # While this call has waited for its turn, the database may have received a newer version or a removal.
+        tree = self._store.state.tree
+        database.mend([entry for entry in entries if tree.get(entry.ident) is entry])
 
     async def _wrong_on_disk(self, entries: Sequence[Entry]) -> Sequence[Entry]:
         """Compare the in-memory files and directories `entries` with the database, and return the mismatches.
