@@ -93,6 +93,16 @@ def test_a_port_that_the_firewall_closes(name, expected):
     assert (verdict(results).name, found.service, closed.rule in found.remedy) == (expected, name, True)
 
 
+def test_a_closed_replication_port_is_one_warning_also_for_a_service_with_clients():
+    web = replace(service(), definition=Definition(Resources(addresses=("192.0.2.9/24",))))
+    rule = "tcp dport { 7788 } accept"
+    closed = tuple(CutOff("web", nodeid, (7788,), rule, "input and output", "r0") for nodeid in (1, 2))
+    results = evaluate(replace(measured(web), cut_off=closed))
+    (concern,) = concerns(results)
+    assert verdict(results) is Verdict.WARNING
+    assert rule in concern.remedy
+
+
 def test_unreadable_services_are_not_healthy():
     assert verdict(evaluate(replace(measured(), services=None, services_error="timed out"))) is Verdict.UNKNOWN
 

@@ -7,7 +7,7 @@ import pytest
 from totemd.client.errors import Refused
 from totemd.firewall.endpoints import cut_off
 from totemd.firewall.status import Opening, Report
-from totemd.ha.core.model import Definition, Exposure, Fitness, Listener, Resources
+from totemd.ha.core.model import Definition, Exposure, Fitness, Listener, Mirror, Resources
 
 ANYWHERE = ("0.0.0.0", "255.255.255.255")
 OPENINGS = (
@@ -53,3 +53,14 @@ def test_a_service_is_cut_off_if_its_checked_port_or_all_ports_are_closed(listen
 
     assert found(Report(7, "", True, OPENINGS)) == ([closed] if closed else [])
     assert found(Report(7, "", True)) == found(Report(6, "", True, OPENINGS)) == []
+
+
+@pytest.mark.parametrize(("ports", "closed"), [((7788, 7788), [("r0", (7788,))]), ((7788, 80), []), ((), [])])
+def test_a_mirror_is_cut_off_if_both_its_ends_are_closed(ports, closed):
+    ends = tuple(Listener(f"192.0.2.{host}", port) for host, port in enumerate(ports, 1))
+    fitness = Fitness("data", exposure=Exposure(mirrors=(Mirror("r0", "ling", ends),)))
+    snapshot = SimpleNamespace(definitions={"data": None}, owners={}, fitness={1: {"data": fitness}})
+    shared = SimpleNamespace(is_enabled=True, version=7, report=lambda _: Report(7, "", True, OPENINGS))
+    files = SimpleNamespace(get=lambda _: SimpleNamespace(data=b""))
+    results = cut_off(files, shared, [SimpleNamespace(nodeid=1, state="member")], snapshot)
+    assert [(cut.resource, cut.ports) for cut in results] == closed

@@ -212,6 +212,7 @@ def test_package_contents(packages: dict[str, Path], tmp_path: Path) -> None:
         *("/usr/lib/sysusers.d/totemd.conf", "/usr/lib/tmpfiles.d/totemd.conf", "/usr/lib/sysctl.d/60-totemd.conf"),
         *("/usr/share/bash-completion/completions/totemctl", "/usr/share/zsh/vendor-completions/_totemctl"),
         *(f"/usr/lib/systemd/system/{unit}" for unit in UNITS),
+        "/usr/lib/systemd/system/drbd@.service.d/10-totemd.conf",
     } <= set(listed)
     # No files in directories that belong to the administrator or to another package.
     assert {path.split("/")[1] for path in listed} <= {"", "usr", "etc"}

@@ -10,6 +10,7 @@ from urllib.parse import urlsplit
 from totemd.client._files import Files
 from totemd.client.errors import Refused
 from totemd.client.records import Node
+from totemd.errors import printable
 from totemd.firewall.status import Opening, Shared
 from totemd.ha.core.documents import InvalidDocument, decode
 from totemd.ha.core.model import GUESTS, Fitness, Listener, Mirror, Resources
@@ -71,26 +72,57 @@ class CutOff:
     ports: tuple[int, ...]
     rule: str
     hook: str
+    resource: str = ""
+    """The service's DRBD resource, if the ports are those of its mirroring."""
 
 
 def cut_off(files: Files, shared: Shared, nodes: Sequence[Node], snapshot: Snapshot | None) -> tuple[CutOff, ...]:
-    """Return what the members' tables close to all clients: a service's checked port, or all of its ports."""
+    """Return what the members' tables close to all clients: a service's checked port, all its ports, or DRBD's."""
     if not shared.is_enabled:
         return ()
     groups: dict[tuple[str, NodeId], list[Endpoint]] = {}
     for one in endpoints(files, nodes, snapshot):
         groups.setdefault((one.service, one.nodeid), []).append(one)
-    found, reports = [], {node.nodeid: shared.report(node.nodeid) for node in nodes}
+    openings: dict[NodeId, Sequence[Opening]] = {}
+    for node in nodes:
+        report = shared.report(node.nodeid)
+        if report is not None and report.openings and report.version == shared.version:
+            openings[node.nodeid] = report.openings
+    found = []
     for (service, nodeid), group in groups.items():
-        report = reports[nodeid]
-        if report is None or not report.openings or report.version != shared.version:
+        if nodeid not in openings:
             continue
         needed = [one for one in group if one.is_checked] or group
-        if not any(one.lies_in(opening) for one in needed for opening in report.openings):
+        if not any(one.lies_in(opening) for one in needed for opening in openings[nodeid]):
             hook = needed[0].hook
             rule = "; ".join(dict.fromkeys(f"{one.match} accept" for one in needed if one.hook == hook))
             found.append(CutOff(service, nodeid, tuple(sorted({one.port for one in needed})), rule, hook))
+    if snapshot is not None:
+        for nodeid, open_ports in openings.items():
+            found.extend(_closed_mirrors(nodeid, open_ports, snapshot))
     return tuple(found)
+
+
+def _closed_mirrors(nodeid: NodeId, openings: Sequence[Opening], snapshot: Snapshot) -> Iterator[CutOff]:
+    """Yield the resources that cannot connect in either direction. The peer has the same ruleset."""
+    for service, mirror in _mirrors_of(nodeid, snapshot):
+        try:
+            ends = [
+                Endpoint(service, nodeid, ip_address(end.address).version, end.address, end.port) for end in mirror.ends
+            ]
+        except ValueError:
+            continue
+        if ends and not any(end.lies_in(opening) for end in ends for opening in openings):
+            ports = tuple(sorted({end.port for end in ends}))
+            yield CutOff(service, nodeid, ports, mirror_rules(mirror), "input and output", mirror.resource)
+
+
+def mirror_rules(mirror: Mirror) -> str:
+    """Return the rules that let a DRBD resource connect. They suit input and output chains."""
+    ports = ", ".join(map(str, sorted({end.port for end in mirror.ends})))
+    addresses = printable(", ".join(end.address for end in mirror.ends))
+    sources = f"{'ip6' if ':' in addresses else 'ip'} saddr {{ {addresses} }}"
+    return "; ".join(f"{sources} tcp {field} {{ {ports} }} accept" for field in ("dport", "sport"))
 
 
 def endpoints(files: Files, nodes: Sequence[Node], snapshot: Snapshot | None) -> Iterator[Endpoint]:
@@ -113,9 +145,13 @@ def endpoints(files: Files, nodes: Sequence[Node], snapshot: Snapshot | None) ->
 def mirrors(nodes: Sequence[Node], snapshot: Snapshot) -> Iterator[Mirror]:
     """Yield the DRBD resources as each node has last reported them. They mirror while their service is stopped, too."""
     for node in nodes:
-        for name, fitness in snapshot.fitness.get(node.nodeid, {}).items():
-            if name in snapshot.definitions:
-                yield from fitness.exposure.mirrors
+        yield from (mirror for _, mirror in _mirrors_of(node.nodeid, snapshot))
+
+
+def _mirrors_of(nodeid: NodeId, snapshot: Snapshot) -> Iterator[tuple[str, Mirror]]:
+    for service, fitness in snapshot.fitness.get(nodeid, {}).items():
+        if service in snapshot.definitions:
+            yield from ((service, mirror) for mirror in fitness.exposure.mirrors)
 
 
 def _of_service(name: str, nodeid: NodeId, resources: Resources, ports: dict[Listener, int]) -> Iterator[Endpoint]:

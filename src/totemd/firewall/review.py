@@ -7,7 +7,7 @@ from itertools import islice, product
 from typing import Final
 
 from totemd.errors import printable
-from totemd.firewall.endpoints import Endpoint
+from totemd.firewall.endpoints import Endpoint, mirror_rules
 from totemd.firewall.regions import Algebra, Region, Span, TooComplex, box, boxes
 from totemd.firewall.ruleset import Compiled, Objects
 from totemd.firewall.status import Opening
@@ -81,9 +81,7 @@ class Review:
         if any(verdict.admitted and not verdict.refused for verdict in verdicts):
             return ""
         ports = ", ".join(map(str, sorted({first.port, second.port})))
-        addresses = printable(f"{first.address}, {second.address}")
-        sources = f"{'ip6' if ':' in addresses else 'ip'} saddr {{ {addresses} }}"
-        rules = "; ".join(f"{sources} tcp {field} {{ {ports} }} accept" for field in ("dport", "sport"))
+        rules = mirror_rules(mirror)
         effect = "may cut off" if any(verdict.admitted for verdict in verdicts) else "cuts off"
         return f"the ruleset {effect} {label} (TCP {ports}): begin each input and output chain with `{rules}`"
 

@@ -150,6 +150,8 @@ class Outcome:
             self.problems.append(Problem("firewall", "The firewall closes ssh to everyone", _EDIT_RULESET))
         for one in cut_off(session.store, shared, view.nodes, session.services.view().snapshot):
             subject = f"service {one.service}" if one.service else "web UI"
+            if one.resource:
+                subject = f"mirroring of {subject}"
             text = f"The firewall cuts off the {subject}, for lack of `{one.rule}` in its {one.hook} chain"
             self.problems.append(Problem(subject, text, _EDIT_RULESET))
 

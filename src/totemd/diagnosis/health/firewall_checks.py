@@ -3,6 +3,7 @@
 from totemd.diagnosis.finding import Finding, found, not_applicable, passed, unknown
 from totemd.diagnosis.health.file_checks import without_store
 from totemd.diagnosis.health.model import Measured
+from totemd.errors import printable
 from totemd.ids import NodeId
 
 
@@ -12,11 +13,22 @@ def closed(state: Measured, check: str) -> list[Finding]:
     public = {one.name for one in services if one.definition and one.definition.resources.addresses}
     same: dict[tuple[str, str, str, str], list[NodeId]] = {}
     for one in state.cut_off:
-        if (one.service in public) == (check == "services"):
+        if not one.resource and (one.service in public) == (check == "services"):
             same.setdefault((one.service, ", ".join(map(str, one.ports)), one.rule, one.hook), []).append(one.nodeid)
     return [
         found(f"{check}.{'closed' if name else 'web'}", tuple(nodeids), (), name, ports=ports, rule=rule, hook=hook)
         for (name, ports, rule, hook), nodeids in same.items()
+    ]
+
+
+def _closed_mirrors(state: Measured) -> list[Finding]:
+    nodes: dict[tuple[str, str, str, str], list[NodeId]] = {}
+    for cut in state.cut_off:
+        if cut.resource:
+            nodes.setdefault((cut.service, cut.resource, cut.rule, cut.hook), []).append(cut.nodeid)
+    return [
+        found("firewall_rules.mirror", tuple(nodeids), (), service, what=printable(resource), rule=rule, hook=hook)
+        for (service, resource, rule, hook), nodeids in nodes.items()
     ]
 
 
@@ -36,6 +48,7 @@ def firewall(state: Measured) -> list[Finding]:
         for error, nodeids in faults.items()
     ]
     results += closed(state, "firewall_rules")
+    results += _closed_mirrors(state)
     if not (results or state.firewall.is_enabled):
         return [not_applicable("the firewall is disabled")]
     return results or [passed("no member has failed to apply the ruleset")]

@@ -258,6 +258,9 @@ RULES: Final = {
     "firewall_rules.web": Rule(
         "the cluster's firewall closes the web UI on {nodes} to all clients (TCP port {ports})", *_ADMIT
     ),
+    "firewall_rules.mirror": Rule(
+        "the cluster's firewall on {nodes} keeps DRBD resource {what} of service {service} from reconnecting", *_ADMIT
+    ),
     "firewall_rules.closed": Rule(_CLOSED, *_ADMIT),
     # Services
     "services.closed": Rule(_CLOSED, *_ADMIT, root_cause="firewall_rules"),
