@@ -530,3 +530,11 @@ def test_the_state_of_another_guest_of_the_same_name_is_kept(world, capsys):
     assert not world.start()
     assert world.state == foreign
     assert f"keeping {foreign}" in capsys.readouterr().out
+
+
+def test_a_state_is_not_that_of_other_disks_because_one_was_added(world):
+    world.save()
+    own = Drive("disk", (str(world.top),), is_disk=True)
+    added = Drive("added", ("nbd://storage/another",), is_disk=True)
+    assert state.is_of_other_disks(world.state, [added])
+    assert not state.is_of_other_disks(world.state, [own, added])

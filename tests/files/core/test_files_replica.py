@@ -445,7 +445,8 @@ def test_a_write_whose_outcome_is_forgotten_is_not_applied_again(group, monkeypa
 
 @pytest.mark.parametrize("is_outdated_too", [False, True])
 def test_content_that_differs_at_the_same_version_gets_a_conflict_copy(group, is_outdated_too):
-    for path in "ab":
+    # The file that differs has the last version that both sides know.
+    for path in "ba":
         group[1].put(path, b"same")
     group.settle(1)
     group.part({1, 2}, {3})
