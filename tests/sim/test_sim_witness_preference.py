@@ -2,10 +2,12 @@
 
 import pytest
 
+from totemd.ha.core.states import State
 from totemd.record import replace
 from totemd.sim.schedules.schedule import decode_schedule
 from totemd.sim.witness import server
 from totemd.sim.world import World
+from totemd.wire.witness import Stake
 
 pytestmark = [pytest.mark.long, pytest.mark.simulation]
 OWNERS = [1, pytest.param(2, marks=pytest.mark.slow)]
@@ -102,3 +104,14 @@ def test_a_dead_owner_costs_at_most_two_seconds(timeout_s, latency_s):
     indispensable_s = seconds_until_vote("4 service_policy 0 2")
     print(f"vote after {idle_s:.2f} s; of an owner {owner_s:.2f} s; of the only able node {indispensable_s:.2f} s")
     assert max(owner_s, indispensable_s) <= idle_s + 2
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("at", [10.01, 10.2, 10.4])
+@pytest.mark.parametrize("latency_s", [0.001, 0.2])
+def test_the_survivors_service_outlasts_the_wait_for_a_dead_indispensable_node(at, latency_s):
+    world = cluster(1, "2 service_add 1 3 2 0 2 0", "5 service_fencing 0", f"{at} off 1 0", latency_s=latency_s)
+    assert [life.node.witness._stake() for life in world.living] == [Stake.INDISPENSABLE, Stake.OWNER]
+    service = world.services._runners[2]._core.services["s1"]
+    assert not world.run_until(16, lambda: service.state is not State.RUNNING)
+    assert holders(world, 16) == [2]

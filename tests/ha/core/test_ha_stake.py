@@ -6,10 +6,14 @@ import pytest
 from test_ha_decisions import running
 from test_ha_observation import MISSING, view
 
-from totemd.admin.disasters.lost_disk import _refuse_in_partition
-from totemd.errors import OperatorError
+from totemd.admin.disasters import lost_disk
+from totemd.admin.errors import CommandError
+from totemd.cli.files.reading import status_text
+from totemd.files.core.round import OVERRIDABLE, REASONS
 from totemd.ha.core.marks import STAKE_SHIFT
-from totemd.ha.core.model import OUTDATED_DISK, Caveat
+from totemd.ha.core.model import OUTDATED_DISK, Caveat, Fencing
+from totemd.ha.core.stake import stake_in
+from totemd.record import replace
 from totemd.wire.witness import Stake
 
 
@@ -35,12 +39,47 @@ def test_the_status_suggests_a_loss_only_if_the_witness_misses_the_other_server(
     assert ("accept-data-loss" in repr(seen.service("web"))) != sees_peer
 
 
-def test_a_loss_is_refused_only_while_the_witness_sees_an_absent_server():
+def test_an_owner_is_indispensable_if_nobody_would_take_over():
+    cluster, owner = running(fencing=Fencing.POWER.value)
+    assert owner.runner.marks() >> STAKE_SHIFT == Stake.INDISPENSABLE
+    assert cluster.nodes[2].runner.marks() >> STAKE_SHIFT == Stake.NONE
+    service = owner.runner.services["web"]
+    held = replace(service.ownership.record, power_fenced=True)
+    assert stake_in(service.placement, held, 1) is Stake.INDISPENSABLE
+    service.placement.fenceable = service.placement.switchable = {1}
+    assert stake_in(service.placement, held, 1) is Stake.OWNER
+
+
+@pytest.mark.parametrize("witness", ["", "ready"])
+@pytest.mark.parametrize("reason", OVERRIDABLE)
+def test_the_status_of_witnessed_files_suggests_no_loss(reason, witness):
+    store = dict.fromkeys(("writable", "version", "entries", "bytes", "locks", "behind", "disk_error"), 0)
+    store |= {"text": REASONS[reason], "witness": witness, "copies": [], "limits": {"entries": 1, "total_bytes": 1}}
+    assert ("cluster recover" in status_text(store)) == (not witness)
+    assert REASONS[reason][:40] in status_text(store)
+
+
+def preview_loss(monkeypatch, *, seen_for_s, is_member=False, is_outdated=True):
+    """Preview `accept-data-loss` in virtual time, while the witness sees node 2 for `seen_for_s`."""
     seen = view(with_warning_on_standbys())
-    seen.ring.witness = SimpleNamespace(sees_peer=True)
-    _refuse_in_partition(seen)
-    seen.members.remove(2)
-    with pytest.raises(OperatorError, match="n2 is still in contact"):
-        _refuse_in_partition(seen)
-    seen.ring.witness.sees_peer = False
-    _refuse_in_partition(seen)
+    if not is_member:
+        seen.members.remove(2)
+    sleeps = []
+
+    def look():
+        seen.ring.witness = SimpleNamespace(sees_peer=sum(sleeps) < seen_for_s)
+        return seen
+
+    monkeypatch.setattr(lost_disk, "time", SimpleNamespace(monotonic=lambda: sum(sleeps), sleep=sleeps.append))
+    monkeypatch.setattr(lost_disk, "_resources", lambda *_: ["r0"])
+    monkeypatch.setattr(lost_disk, "_loss", lambda name: lost_disk.Loss(name, None, None) if is_outdated else None)
+    monkeypatch.setattr(lost_disk, "_is_current", lambda *_: False)
+    return lost_disk.accept_data_loss.function(SimpleNamespace(services=SimpleNamespace(view=look)), "web")
+
+
+def test_a_loss_is_refused_only_while_the_witness_keeps_seeing_an_absent_server(monkeypatch):
+    with pytest.raises(CommandError, match="n2 is still in contact"):
+        preview_loss(monkeypatch, seen_for_s=60)
+    assert preview_loss(monkeypatch, seen_for_s=4.5).losses
+    assert preview_loss(monkeypatch, seen_for_s=60, is_member=True).losses
+    assert not preview_loss(monkeypatch, seen_for_s=60, is_outdated=False).losses

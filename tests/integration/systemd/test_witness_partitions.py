@@ -76,5 +76,3 @@ def check_advice(hosts, standby):
     assert "the witness sees running" in text, text
     for advice in ("cluster recover", "witness takeover", "accept-data-loss"):
         assert advice not in text, text
-    preview = hosts.shell(standby, "totemctl service accept-data-loss db 2>&1", check=False)
-    assert "still in contact with the witness" in preview

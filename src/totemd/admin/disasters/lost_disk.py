@@ -2,6 +2,7 @@
 
 import time
 from contextlib import closing
+from typing import Final
 
 from totemd.admin.errors import CommandError
 from totemd.admin.operation import Declaration, Name, operation
@@ -13,7 +14,12 @@ from totemd.ha.status import View
 from totemd.ha.storage.drbd import commands, core
 from totemd.ha.storage.drbd.ledger import Ledger
 from totemd.ha.storage.drbd.resource import Resource
+from totemd.managed.witness import POLL_INTERVAL_S
+from totemd.managed.witness_daemons import IN_CONTACT_S
 from totemd.record import record
+
+CONTACT_ENDS_S: Final = IN_CONTACT_S + 3 * POLL_INTERVAL_S
+"""For how long a server that has just lost power may still seem to be in contact with the witness."""
 
 
 @record
@@ -58,8 +64,9 @@ def accept_data_loss(session: Session, name: Name, yes: bool = False) -> DataLos
     """Make this node's DRBD disks the current ones. Without `yes`, only say what would be lost."""
     view = session.services.view()
     try:
-        _refuse_in_partition(view)
         losses = tuple(filter(None, map(_loss, _resources(view, name))))
+        if losses:
+            view = _view_without_partition(session)
         for nodeid, report in view.placement(name).fitness.items():
             if nodeid != view.ring.nodeid and any(_is_current(report, loss.resource) for loss in losses):
                 raise OperatorError(f"the disk of {view.label(nodeid)} is current: run the service there, or resync")
@@ -77,13 +84,20 @@ def accept_data_loss(session: Session, name: Name, yes: bool = False) -> DataLos
     return DataLoss(name, losses, yes and bool(losses))
 
 
-def _refuse_in_partition(view: View) -> None:
-    absent = [node.nodeid for node in view.nodes if node.votes and node.nodeid not in view.members]
-    if absent and view.witness_sees_peer:
-        raise OperatorError(
-            f"{view.label(*absent)} is still in contact with the witness, so its disk may be intact: "
-            "repair the link to it. If its disk is destroyed, power it off first"
-        )
+def _view_without_partition(session: Session) -> View:
+    """Return the services' state, or raise if the witness keeps seeing a server that is outside the ring."""
+    deadline = time.monotonic() + CONTACT_ENDS_S
+    while True:
+        view = session.services.view()
+        absent = [node.nodeid for node in view.nodes if node.votes and node.nodeid not in view.members]
+        if not (absent and view.witness_sees_peer):
+            return view
+        if time.monotonic() >= deadline:
+            raise OperatorError(
+                f"{view.label(*absent)} is still in contact with the witness, so its disk may be intact: "
+                "repair the link to it. If its disk is destroyed, power it off first"
+            )
+        time.sleep(POLL_INTERVAL_S / 2)
 
 
 def _is_current(report: Fitness, resource: str) -> bool:

@@ -94,7 +94,8 @@ class Runner:
         self._planned_claims = self._claims()
         for name in plan({name: one.placement for name, one in self.services.items()}, self._planned_claims):
             self.services[name].wake()
-        stakes = (stake_in(service.placement, self._process.me.nodeid) for service in self.services.values())
+        nodeid = self._process.me.nodeid
+        stakes = (stake_in(service.placement, service.ownership.record, nodeid) for service in self.services.values())
         self._stake = max(stakes, default=Stake.NONE)
 
     def _affected(self, old: Snapshot, new: Snapshot) -> Collection[str]:

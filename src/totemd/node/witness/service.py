@@ -322,7 +322,8 @@ class WitnessService:
         return Stake.LOCKS if self._replica.has_locks(now) else Stake.NONE
 
     def _poll_interval_s(self) -> float:
-        if self._stake() >= Stake.OWNER:
+        # The holder has nothing to reserve, and each of its polls can cost the witness a disk write.
+        if self._stake() >= Stake.OWNER and not self.exchange.holds:
             return min(POLL_INTERVAL_S, self._timeout_s / POLLS_PER_TIMEOUT)
         return POLL_INTERVAL_S
 
