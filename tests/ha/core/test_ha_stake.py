@@ -7,7 +7,6 @@ from test_ha_decisions import running
 from test_ha_observation import MISSING, view
 
 from totemd.admin.disasters import lost_disk
-from totemd.admin.errors import CommandError
 from totemd.cli.files.reading import status_text
 from totemd.files.core.round import OVERRIDABLE, REASONS
 from totemd.ha.core.marks import STAKE_SHIFT
@@ -59,27 +58,17 @@ def test_the_status_of_witnessed_files_suggests_no_loss(reason, witness):
     assert REASONS[reason][:40] in status_text(store)
 
 
-def preview_loss(monkeypatch, *, seen_for_s, is_member=False, is_outdated=True):
-    """Preview `accept-data-loss` in virtual time, while the witness sees node 2 for `seen_for_s`."""
+@pytest.mark.parametrize("sees_peer", [False, True])
+@pytest.mark.parametrize("is_member", [False, True])
+def test_the_preview_of_a_loss_names_a_server_that_is_only_cut_off(monkeypatch, sees_peer, is_member):
     seen = view(with_warning_on_standbys())
+    seen.ring.witness = SimpleNamespace(sees_peer=sees_peer)
     if not is_member:
         seen.members.remove(2)
-    sleeps = []
-
-    def look():
-        seen.ring.witness = SimpleNamespace(sees_peer=sum(sleeps) < seen_for_s)
-        return seen
-
-    monkeypatch.setattr(lost_disk, "time", SimpleNamespace(monotonic=lambda: sum(sleeps), sleep=sleeps.append))
     monkeypatch.setattr(lost_disk, "_resources", lambda *_: ["r0"])
-    monkeypatch.setattr(lost_disk, "_loss", lambda name: lost_disk.Loss(name, None, None) if is_outdated else None)
+    monkeypatch.setattr(lost_disk, "_loss", lambda name: lost_disk.Loss(name, None, None))
     monkeypatch.setattr(lost_disk, "_is_current", lambda *_: False)
-    return lost_disk.accept_data_loss.function(SimpleNamespace(services=SimpleNamespace(view=look)), "web")
-
-
-def test_a_loss_is_refused_only_while_the_witness_keeps_seeing_an_absent_server(monkeypatch):
-    with pytest.raises(CommandError, match="n2 is still in contact"):
-        preview_loss(monkeypatch, seen_for_s=60)
-    assert preview_loss(monkeypatch, seen_for_s=4.5).losses
-    assert preview_loss(monkeypatch, seen_for_s=60, is_member=True).losses
-    assert not preview_loss(monkeypatch, seen_for_s=60, is_outdated=False).losses
+    session = SimpleNamespace(services=SimpleNamespace(view=lambda: seen))
+    preview = lost_disk.accept_data_loss.function(session, "web")
+    assert preview.losses
+    assert ("n2 is still in contact" in str(preview)) == (sees_peer and not is_member)

@@ -2,7 +2,6 @@
 
 import time
 from contextlib import closing
-from typing import Final
 
 from totemd.admin.errors import CommandError
 from totemd.admin.operation import Declaration, Name, operation
@@ -14,12 +13,7 @@ from totemd.ha.status import View
 from totemd.ha.storage.drbd import commands, core
 from totemd.ha.storage.drbd.ledger import Ledger
 from totemd.ha.storage.drbd.resource import Resource
-from totemd.managed.witness import POLL_INTERVAL_S
-from totemd.managed.witness_daemons import IN_CONTACT_S
 from totemd.record import record
-
-CONTACT_ENDS_S: Final = IN_CONTACT_S + 3 * POLL_INTERVAL_S
-"""For how long a server that has just lost power may still seem to be in contact with the witness."""
 
 
 @record
@@ -44,11 +38,18 @@ class DataLoss:
     service: str
     losses: tuple[Loss, ...]
     changed: bool
+    still_running: str = ""
+    """The other server, if it is outside the ring but in contact with the witness."""
 
     def __str__(self) -> str:
         if not self.losses:
             return f"Nothing to do: this node's disks of {self.service} are current."
         end = f"{self.service} can now run on this node." if self.changed else "Nothing was changed."
+        if self.still_running and not self.changed:
+            end += (
+                f"\n{self.still_running} is still in contact with the witness, so its disk may be intact. "
+                "Repair the link to it instead."
+            )
         return "\n".join([*(f"DRBD resource {one}." for one in self.losses), end])
 
 
@@ -65,8 +66,6 @@ def accept_data_loss(session: Session, name: Name, yes: bool = False) -> DataLos
     view = session.services.view()
     try:
         losses = tuple(filter(None, map(_loss, _resources(view, name))))
-        if losses:
-            view = _view_without_partition(session)
         for nodeid, report in view.placement(name).fitness.items():
             if nodeid != view.ring.nodeid and any(_is_current(report, loss.resource) for loss in losses):
                 raise OperatorError(f"the disk of {view.label(nodeid)} is current: run the service there, or resync")
@@ -81,23 +80,12 @@ def accept_data_loss(session: Session, name: Name, yes: bool = False) -> DataLos
                 commands.accept_loss(Resource(loss.resource), ledger)
     except (OperatorError, OSError) as error:
         raise CommandError(f"cannot continue {name} with this node's disk: {error}") from None
-    return DataLoss(name, losses, yes and bool(losses))
+    return DataLoss(name, losses, yes and bool(losses), _running_elsewhere(view))
 
 
-def _view_without_partition(session: Session) -> View:
-    """Return the services' state, or raise if the witness keeps seeing a server that is outside the ring."""
-    deadline = time.monotonic() + CONTACT_ENDS_S
-    while True:
-        view = session.services.view()
-        absent = [node.nodeid for node in view.nodes if node.votes and node.nodeid not in view.members]
-        if not (absent and view.witness_sees_peer):
-            return view
-        if time.monotonic() >= deadline:
-            raise OperatorError(
-                f"{view.label(*absent)} is still in contact with the witness, so its disk may be intact: "
-                "repair the link to it. If its disk is destroyed, power it off first"
-            )
-        time.sleep(POLL_INTERVAL_S / 2)
+def _running_elsewhere(view: View) -> str:
+    absent = [node.nodeid for node in view.nodes if node.votes and node.nodeid not in view.members]
+    return view.label(*absent) if absent and view.witness_sees_peer else ""
 
 
 def _is_current(report: Fitness, resource: str) -> bool:

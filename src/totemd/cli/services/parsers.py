@@ -184,7 +184,7 @@ example:
         "continue with this node's outdated DRBD disk",
         "Let a service run with this node's DRBD disk, after the only current disk is lost for good. Without --yes, "
         "only say what would be lost, and exit with status 1.",
-        "With --json: {service, changed, losses: [{resource, host, since}]}\n\n"
+        "With --json: {service, changed, still_running,\n              losses: [{resource, host, since}]}\n\n"
         "example:\n  totemctl service accept-data-loss data --yes",
     )
     loss.add_argument("--yes", action="store_true", help="give up the writes that only the other disk has")
