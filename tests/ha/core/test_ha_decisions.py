@@ -446,6 +446,16 @@ def test_a_stop_after_the_earliest_takeover_is_reported_once_the_daemon_is_back(
     assert [one.text for one in cluster.placement.fitness[1].warnings] == told
 
 
+@pytest.mark.parametrize("has_news", [False, True])
+@pytest.mark.parametrize("is_overdue", [False, True])
+def test_a_reply_wakes_a_service_only_with_news_or_after_its_deadline(has_news, is_overdue):
+    cluster, owner = running()
+    service = owner.runner.services["web"]
+    now = service.ownership.stop_at if is_overdue else cluster.now
+    owner.runner.polled(LeaseState() if has_news else cluster.lease(owner), now, now)
+    assert (service.due_at == -inf) == (has_news or is_overdue)
+
+
 def test_a_late_stop_is_not_reported_to_a_daemon_that_hangs(monkeypatch):
     cluster = RunnerWorld()
     assert cluster.run() == [1]
