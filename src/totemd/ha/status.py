@@ -117,6 +117,8 @@ class NodeFitness:
     """Whether it is an allowed standby on which the service is absent, and able to start."""
     has_copy: bool = False
     """Whether parts of the service are active although the node is not the owner."""
+    last_resort: bool = False
+    """Whether `problem` is only a forecast: the node tries a start if it is asked to, or if no node is ready."""
 
 
 @record
@@ -508,6 +510,7 @@ class View:
                     _shown_observation(seen),
                     ready=seen.is_absent and not (problem or is_owner),
                     has_copy=has_copy,
+                    last_resort=nodeid in placement.last_resorts and not is_owner,
                 )
             )
         return tuple(rows)

@@ -94,6 +94,7 @@ def test_only_an_absent_and_able_standby_is_ready(seen, ability, starts):
     assert not status(cluster).no_takeover
     cluster.nodes[2].probed = seen
     cluster.run()
+    assert [node.nodeid for node in status(cluster).nodes if node.last_resort] == starts
     standby = status(cluster).nodes[1]
     assert not standby.ready
     assert standby.problem == (seen.evidence or seen.obstacle)

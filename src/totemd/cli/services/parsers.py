@@ -35,7 +35,7 @@ Each service has these keys:
                     [{nodeid, name, problem, warning, failures, last_failure,
                       warnings: [{id, text, acknowledged}],
                       units: [{name, origin, disk}], log, check_fails,
-                      reaches_gateway, ready, has_copy,
+                      reaches_gateway, ready, has_copy, last_resort,
                       observation: {activity, evidence, ability, obstacle,
                                     max_age_s}}]"""
 
