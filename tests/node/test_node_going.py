@@ -26,6 +26,7 @@ class Daemon:
         configuration = Stub(votes=self.votes, voter_keys=self.votes)
         context = Stub(now=7.0, members=tuple(self.votes), configuration=configuration, timers=self)
         witness = Stub(state=witness_state, exchange=Stub(witness=witness_state), expect_departure=self.expect)
+        witness.runner_polled = lambda stake: None
         core = Stub(detector=Stub(voting=self))
         self.going = GoingNodes(context, core, self, None if witness_state is None else witness)
 
