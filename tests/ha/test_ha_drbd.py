@@ -664,6 +664,34 @@ def test_only_the_last_disconnect_counts_even_after_the_kernels_log_has_lost_it(
         assert not resource.Resource(tools.name).has_given_up()
 
 
+def test_a_disk_that_fails_during_the_claim_is_not_promoted(tools, store):
+    def fail_disk(step):
+        if step == "reply":
+            tools.become("Connected Secondary/Secondary Diskless/UpToDate r")
+
+    tools.become("Connected Secondary/Secondary UpToDate/UpToDate r")
+    store.faults = fail_disk
+    with pytest.raises(OperatorError, match="the disk is Diskless"):
+        commands.main("start", tools.name)
+    assert tools.changes == []
+
+
+@pytest.mark.parametrize(("minor", "is_kept_apart"), [(12, True), (0, False)])
+def test_the_only_current_disk_stays_apart_from_a_peer_that_drbd_prefers(tools, poll, minor, is_kept_apart):
+    tools.become(APART)
+    tools.dmesg = (
+        f"block drbd{minor}: uuid_compare()=-1 by rule 50\n"
+        f"block drbd{minor}: I shall become SyncTarget, but I am primary!\n"
+        f"drbd {tools.name}: conn( WFReportParams -> Disconnecting )\n"
+    )
+    poll(0)
+    tools.dmesg = ""
+    tools.become(APART.replace("Primary", "Secondary"))
+    findings = poll(watch.REPAIR_S)
+    assert tools.changes == ([] if is_kept_apart else ["connect"])
+    assert ("drbdadm invalidate" in findings.warnings[0].text) == is_kept_apart
+
+
 def test_a_repair_is_finished_when_the_address_returns(tools, ledger, poll):
     peer_records(ledger, alone=False)
     tools.become(FROZEN)

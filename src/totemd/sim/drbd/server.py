@@ -179,6 +179,8 @@ class Server(Machine):
         kernel = self.kernel
         while kernel.state.link >= Link.WFReportParams and not self.world.can_agree:
             yield self.world.delay()
+        if self.world.owner == kernel.number and not core.may_promote(self.look().volumes):
+            return
         if kernel.needs_consent:
             yield from self.fence_peer(kernel.connections)
         # DRBD asks no handler while it is connected, so nothing could refuse a promotion by hand.

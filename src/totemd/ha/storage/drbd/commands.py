@@ -54,6 +54,8 @@ def _persist(
 def _start(resource: Resource, ledger: Ledger) -> None:
     def attempt() -> None:
         ledger.change(core.claim, resource.look)
+        if not core.may_promote(resource.volumes().values()):
+            raise core.NotCurrent("the disk is no longer UpToDate")
         resource.promote()
         # The peer may have returned since the claim. DRBD promotes the target of a resync, but would not freeze it.
         if any(volume.disk != Disk.UP_TO_DATE for volume in resource.volumes().values()):

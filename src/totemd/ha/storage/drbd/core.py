@@ -234,12 +234,12 @@ def obstacle(stored: Record | None, look: Look) -> str:
         return ""
     if look.peer_is_primary:
         return "the disk has yet to be confirmed as current"
-    if _is_recorded_alone(stored, look) and look.is_in_sync:
+    if is_recorded_alone(stored, look) and look.is_in_sync:
         return "the only current disk was replaced or overwritten"
     return "the disk may be outdated, and waits to be compared with its peer"
 
 
-def _is_recorded_alone(stored: Record | None, look: Look) -> bool:
+def is_recorded_alone(stored: Record | None, look: Look) -> bool:
     """Return whether the record says that only this host's disk is current."""
     return stored is not None and stored.alone and stored.host == look.host
 
@@ -325,6 +325,14 @@ def claim(stored: Record | None, look: Look) -> Record:
     return _new_record(stored, look, alone=writes_unsafely or not have_same_writes(stored, look))
 
 
+def may_promote(volumes: Iterable[Volume]) -> bool:
+    """Return whether the disks are still usable, which they may have ceased to be while the claim was written.
+
+    DRBD would promote a host without a disk, and the peer would then call its own data the newest.
+    """
+    return all(volume.disk in _PROMOTABLE for volume in volumes)
+
+
 def fence(stored: Record | None, look: Look) -> Record:
     """Return what `fence-peer` must write before it consents, even if unchanged; or raise NotCurrent (DRBD-4)."""
     if look.is_connected:
@@ -365,7 +373,7 @@ def _maintains_record(stored: Record | None, look: Look) -> bool:
     if stored and any(map(_has_only_marks, look.volumes, stored.generations)):
         return True
     # A Secondary writes no data, so losing its peer does not make it the only current one.
-    return have_same_writes(stored, look) or _is_recorded_alone(stored, look)
+    return have_same_writes(stored, look) or is_recorded_alone(stored, look)
 
 
 def accept_loss(stored: Record | None, look: Look) -> Record:

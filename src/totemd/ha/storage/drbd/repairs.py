@@ -40,6 +40,12 @@ def has_failed_verify(kernel_log: str, minors: Iterable[str]) -> bool:
     return any(minor in latest and latest[minor] != "Began resync" for minor in minors)
 
 
+def has_refused_resync(kernel_log: str, minors: Iterable[str]) -> bool:
+    """Return whether the last handshake would have overwritten one of these devices, had it not been Primary."""
+    latest = dict(re.findall(r" drbd(\d+): (I shall become SyncTarget|uuid_compare)", kernel_log))
+    return any(minor in latest and latest[minor] != "uuid_compare" for minor in minors)
+
+
 class Fate(StrEnum):
     UNDECIDED = "undecided"
     """Both versions of the blocks exist."""

@@ -115,6 +115,8 @@ class Resource:
         """Exists if `core.is_mirrored` held at the last look."""
         self._given_up = RUN / f"{name}.given-up"
         """Exists while the resource is StandAlone although nobody has asked for that. It outlasts the kernel's log."""
+        self._refused_resync = RUN / f"{name}.refused-resync"
+        """Likewise, for `has_refused_resync`."""
 
     def show(self) -> str:
         """Return the running configuration, which is empty if the resource is down. Note its devices for `volumes`."""
@@ -215,6 +217,15 @@ class Resource:
         is_standalone = any(volume.connection == Connection.STANDALONE for volume in self.volumes().values())
         answer = is_standalone and repairs.has_given_up(_kernel_log(), self.name, before=self._given_up.exists())
         _set_flag(self._given_up, answer)
+        return answer
+
+    def has_refused_resync(self) -> bool:
+        """Return whether DRBD has gone StandAlone because it takes this disk for the older one."""
+        is_standalone = any(volume.connection == Connection.STANDALONE for volume in self.volumes().values())
+        answer = is_standalone and (
+            self._refused_resync.exists() or repairs.has_refused_resync(_kernel_log(), self.volumes())
+        )
+        _set_flag(self._refused_resync, answer)
         return answer
 
     def has_failed_verify(self) -> bool:

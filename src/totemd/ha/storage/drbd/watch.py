@@ -67,6 +67,8 @@ class ResourceWatch:
         self._settings_warning = ""
         self._failed_verify = False
         """What the kernel's log said about `_look`."""
+        self._refused_resync = False
+        """Whether DRBD would overwrite this disk at a reconnect, once it is Secondary."""
         self._owes_connect = False
         """Whether the resource is StandAlone because of a repair that this watch has yet to finish."""
         self._inputs: _Inputs | None = None
@@ -102,7 +104,11 @@ class ResourceWatch:
         if obstacle and not problem:
             problem = f"DRBD resource {name}: {obstacle}"
         lagging = core.lagging_host(self._record, look, self._mirror.peer or "the peer")
-        warnings = [*self.differences.warnings(self._record), *_warnings(name, self._record, look, obstacle, lagging)]
+        warnings = list(self.differences.warnings(self._record))
+        if self._is_misjudged(look):
+            warnings.append(_misjudged_warning(name))
+        else:
+            warnings += _warnings(name, self._record, look, obstacle, lagging)
         if self._settings_warning:
             warnings.append(Caveat(f"{DRBD_SETTINGS}:{name}", self._settings_warning))
         return Findings(problem, warnings)
@@ -165,6 +171,7 @@ class ResourceWatch:
             self._failed_verify = self._resource.has_failed_verify()
             # Note the cause of a disconnect while the log has it.
             self._resource.has_given_up()
+            self._refused_resync = self._resource.has_refused_resync()
         except OperatorError as error:
             self._look = None
             fault = fault or str(error)
@@ -213,6 +220,10 @@ class ResourceWatch:
             return True
         return False
 
+    def _is_misjudged(self, look: core.Look) -> bool:
+        """Return whether DRBD wants to overwrite the disk that the record calls the only current one."""
+        return self._refused_resync and core.is_recorded_alone(self._record, look)
+
     def _reconnect(self, look: core.Look, now: float) -> None:
         assert not self._fault, "unsafe settings could discard data at the handshake"
         name = self._resource.name
@@ -226,7 +237,7 @@ class ResourceWatch:
         dropped_until = dropping.dropped_until(name)
         is_drop_over = dropped_until is not None and now >= dropped_until
         is_wanted = self._owes_connect or is_drop_over or self._resource.has_given_up()
-        if is_wanted and self.differences.allows_reconnect:
+        if is_wanted and self.differences.allows_reconnect and not self._is_misjudged(look):
             # This fails while the host lacks its address.
             run("drbdadm", "connect", name)
             self._owes_connect = False
@@ -258,6 +269,12 @@ def _warnings(name: str, stored: core.Record | None, look: core.Look, obstacle: 
             if lagging:
                 text += f"; the disk of {lagging} may lack writes"
             yield Caveat(f"{REPLICATION}:{name}", text)
+
+
+def _misjudged_warning(name: str) -> Caveat:
+    danger = f"DRBD would overwrite the only current disk of {name} at a reconnect or a reboot"
+    on_peer = f"`drbdadm down {name}`, `drbdadm invalidate {name}` and `drbdadm up {name}`"
+    return Caveat(f"{REPLICATION}:{name}", f"{danger}: on its peer run {on_peer}, then here `drbdadm connect {name}`")
 
 
 def _why_not_in_sync(name: str, volume: core.Volume) -> str:
