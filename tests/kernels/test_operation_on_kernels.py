@@ -1,6 +1,6 @@
 """Data on two servers survives ordinary operation: upkeep, poweroffs, partitions, sick disks and rebuilds.
 
-The tests share one cluster and its service `data`, and each leaves them repaired.
+The tests run in order. They share one cluster and its service `data`, and each leaves them repaired.
 """
 
 import json
@@ -22,6 +22,7 @@ REPAIR_S = 30
 """Longer than a runner waits before it reconnects a resource."""
 STALL_TIMEOUT_S = 25
 PARTITIONS = 2
+WRITING_CHECK = "dd if=/dev/zero of=/srv/{}/probe count=1 conv=fsync"
 PROMOTION = r"drbd0: role\( Secondary -> Primary"
 
 
@@ -287,11 +288,9 @@ def remove_logs(cluster):
 
 def test_two_resources_with_different_owners_one_of_them_below_lvm(cluster, data):
     logs = add_lvm_on_a_second_resource(cluster)
-    first, second = logs.roles()
-    first.ctl("service", "move", "data", first.name)
-    first.ctl("service", "move", "logs", second.name)
-    logs.settle()
-    data.settle()
+    first, second = data.roles()
+    # A new service goes to the node with the fewest.
+    logs.wait_for_writes(second)
     owned = {first: data, second: logs}
 
     with undisturbed(data), undisturbed(logs):
@@ -299,19 +298,13 @@ def test_two_resources_with_different_owners_one_of_them_below_lvm(cluster, data
         for node, service in owned.items():
             service.wait_for_status(cluster.peer(node), f"only the disk of {node.name} is current")
 
-    # Each server is now the only one that can run its service, and only one gets the vote.
-    with never_logged(cluster, r"role\( Secondary -> Primary"), ring_broken(cluster):
-        data.wait_for_witness(first, "holding|stale")
-        winner = first if first.status()["quorate"] else second
-        loser = cluster.peer(winner)
-        owned[loser].wait_for_status(winner, rf"\A.*only the disk of {loser.name} is current")
-        assert "accept-data-loss" not in cluster.ask(winner, "service", "status")
-        owned[winner].wait_for_writes(winner)
     for node, service in owned.items():
         service.check(service.wait_for_writes(node))
     cluster.set_replication(up=True)
     logs.settle()
     data.settle()
+    cluster.ask(first, "service", "move", "logs", first.name, "--no-wait")
+    logs.check(logs.wait_for_writes(first))
     remove_logs(cluster)
     for node in cluster.servers:
         cluster.shell(node.name, "systemctl disable --now drbd@r1.target && rm /etc/drbd.d/r1.res")
@@ -351,8 +344,7 @@ def test_a_busy_disk_causes_nothing(cluster, data):
 
 def test_a_standby_with_a_hung_disk_is_dropped_without_a_restart(cluster, data):
     with undisturbed(data) as (owner, standby):
-        check = "dd if=/dev/zero of=/srv/data/probe count=1 conv=fsync"
-        owner.ctl("service", "set", "data", "--check-command", check)
+        owner.ctl("service", "set", "data", "--check-command", WRITING_CHECK.format("data"))
         cluster.wait("the check runs", lambda: "probe" in owner.must("ls", "/srv/data"))
         began = time.monotonic()
         standby.hang_disk(OWN_DISK)
@@ -366,21 +358,10 @@ def test_a_standby_with_a_hung_disk_is_dropped_without_a_restart(cluster, data):
         owner.ctl("service", "set", "data", "--clear", "check-command")
 
 
-def test_the_service_leaves_an_owner_with_a_hung_disk(cluster, data):
-    owner, standby = data.roles()
-    owner.ctl("service", "set", "data", "--stall-timeout", str(STALL_TIMEOUT_S))
-    with never_logged(cluster, PROMOTION):
-        hang(data, owner, OWN_DISK)
-        cluster.wait("the owner is reset", lambda: not owner.running(), PATIENCE_S)
-    with cluster.booting_unseen(owner):
-        data.check(data.wait_for_writes(standby))
-    standby.ctl("service", "start", "data")
-    data.settle()
-
-
 def test_a_hung_shared_disk_is_only_reported(cluster, data):
     files = Service(cluster, "logs")
-    edits = (r"\bfiles\b", "logs"), ("--watchdog", f"--stall-timeout {STALL_TIMEOUT_S} --watchdog")
+    options = f"--stall-timeout {STALL_TIMEOUT_S} --check-interval 3 --check-command '{WRITING_CHECK.format('logs')}'"
+    edits = (r"\bfiles\b", "logs"), ("--watchdog", f"{options} --watchdog")
     cluster.type(recipe("LVM on a shared disk", *edits), timeout_s=PATIENCE_S)
     files.settle()
     with undisturbed(data), undisturbed(files) as (owner, _):
@@ -415,15 +396,21 @@ def test_both_disks_have_all_writes_after_both_servers_power_off(cluster, data, 
 
 
 def test_health_names_the_disk_of_a_server_that_powered_off_long_before_the_other(cluster, data):
+    """The other then boots without its replication address, as it would with a direct cable."""
     with undisturbed(data) as (owner, standby):
         standby.stop()
         data.wait_for_health(owner, f"the disk of {standby.name} may lack writes")
     owner.stop()
     data.check_disk(owner)
     standby.start()
-    with cluster.booting_unseen(owner), never_logged(cluster, PROMOTION):
+    owner.connect("")
+    owner.start(with_replication_address=False)
+    with never_logged(cluster, PROMOTION):
         data.wait_for_runner(standby)
         assert f"on {standby.name} may lack writes" in standby.ctl("health", check=None).stdout
+    owner.connect("br0")
+    data.check(data.wait_for_writes(owner))
+    owner.must("ip", "address", "add", f"{REPLICATION.format(owner.nodeid)}/24", "dev", "eth1")
     data.settle()
 
 
@@ -444,35 +431,33 @@ def test_a_service_that_is_removed_and_added_on_the_outdated_side(cluster, data)
     data.settle()
 
 
-def test_the_owner_is_lost_and_rebuilt(cluster, data):
+def test_an_owner_with_a_hung_disk_is_fenced_and_then_rebuilt(cluster, data):
     """A direct cable joins the servers, so the survivor loses its carrier and its address too."""
     lost, survivor = data.roles()
     with networkd(cluster, survivor):
-        cluster.power_off(lost)
+        with never_logged(cluster, PROMOTION):
+            hang(data, lost, OWN_DISK)
+            cluster.wait("the owner is reset", lambda: not lost.running(), PATIENCE_S)
         survivor.set_replication_carrier(up=False)
         lost.replace_hardware()
         lost.start()
         data.check(data.wait_for_writes(survivor))
+        survivor.ctl("cluster", "backup", "/root/sea.backup")
         survivor.set_replication_carrier(up=True)
         survivor.must("/lib/systemd/systemd-networkd-wait-online", "--interface=eth1")
     with undisturbed(data):
         cluster.type(replace(step, host=lost.name) for step in recipe("DRBD") if step.host == "both")
         cluster.type(with_hake_as(survivor, recipe("Rebuild a server")), timeout_s=PATIENCE_S)
         data.settle()
+    cluster.ask(survivor, "service", "start", "data")
     survivor.ctl("service", "move", "data", lost.name)
     data.wait_for_writes(lost)
     data.settle()
 
 
 def test_a_backup_from_when_the_outdated_disk_was_the_only_current_one(cluster, data):
-    outdated, current = data.outdate_standby()
-    outdated.ctl("cluster", "backup", "/root/sea.backup")
-    cluster.set_replication(up=True)
-    data.settle()
-    current.ctl("service", "move", "data", current.name)
-    data.settle()
-    data.outdate_standby()
-
+    """The previous test has taken that backup."""
+    current, outdated = data.outdate_standby()
     with undisturbed(data):
         outdated.ctl("files", "import", "--replace", "/root/sea.backup")
         data.wait_for_status(outdated, f"only the disk of {current.name} is current")

@@ -15,6 +15,7 @@ from pathlib import Path
 
 from totemd_lab.booted import NETWORK
 from totemd_lab.booted.hosts import Host
+from totemd_lab.booted.node import OTHER_ADDRESS
 from totemd_lab.kernels.image import KERNEL_OPTIONS, PORTS, QEMU, Image
 from totemd_lab.kernels.timeline import Timeline
 from totemd_lab.places import SLOWNESS, Bridge, LabError, Machine, run
@@ -62,7 +63,7 @@ class KernelNode(Host):
             os.truncate(self.disks[device], 0)
             os.truncate(self.disks[device], size)
 
-    def start(self) -> None:
+    def start(self, *, with_replication_address: bool = True) -> None:
         """Switch the host on. The next command waits until it has booted."""
         assert not self.running()
         self._connected.close()
@@ -78,7 +79,7 @@ class KernelNode(Host):
                     (reader := threading.Thread(target=self._record, args=[source], daemon=True)).start()
                     self._connected.callback(reader.join)
             self._qemu = subprocess.Popen(
-                self._bridge.place.command(self._command_line(descriptors)),
+                self._bridge.place.command(self._command_line(descriptors, with_replication_address)),
                 stdin=subprocess.DEVNULL,
                 stderr=descriptors["console"],
                 pass_fds=list(descriptors.values()),
@@ -87,7 +88,7 @@ class KernelNode(Host):
             )
         self._control("qmp_capabilities")
 
-    def _command_line(self, descriptors: dict[str, int]) -> list[str]:
+    def _command_line(self, descriptors: dict[str, int], with_replication_address: bool) -> list[str]:
         words = ["-cpu", "kvm64", "-m", "768", "-accel", "tcg,tb-size=1024", "-initrd", str(self._image.initramfs)]
         for source, descriptor in descriptors.items():
             words += ["-chardev", f"socket,id={source},fd={descriptor}"]
@@ -104,7 +105,8 @@ class KernelNode(Host):
             words += ["-device", f"virtio-net,netdev={port},mac=52:54:00:00:0{link}:0{self.nodeid},romfile="]
         words += ["-virtfs", f"local,path={self._directory}/shared,mount_tag=shared,security_model=none"]
         identity = f"systemd.hostname={self.name} systemd.machine_id={self.nodeid:032x} net.ifnames=0"
-        addresses = f"eth0={self.address}/24 eth1={REPLICATION.format(self.nodeid)}/24"
+        second = f"{REPLICATION.format(self.nodeid)}/24" if with_replication_address else OTHER_ADDRESS
+        addresses = f"eth0={self.address}/24 eth1={second}"
         options = f"{KERNEL_OPTIONS} loglevel=1 printk.devkmsg=on log_buf_len=4M {identity} {addresses}"
         return [*QEMU, *words, "-device", "virtio-rng", "-append", options]
 

@@ -16,6 +16,13 @@ rm ./*.wants/@(*.timer|e2scrub*|*pstore*|nfs*|rpcbind*|lvm2-monitor*|blk-*)
 # Nothing here waits for quorum or mounts the shared files.
 ln -s /dev/null totemd-quorum.service
 ln -s /dev/null totemd-files-guard.service
+# With two services, totemd's polling fills an emulated CPU. It would starve the shell and the services' units,
+# and DRBD's handlers, which run outside system.slice, would starve it.
+for unit in lab-shell.service system-.slice system.slice; do
+    mkdir "$unit.d"
+    kind=${unit##*.}
+    printf '[%s]\nCPUWeight=400\n' "${kind^}" >"$unit.d/lab.conf"
+done
 # nfsdcld logs errors in a busy loop from the NFS server's stop until its own.
 mkdir nfsdcld.service.d
 printf '[Service]\nLogLevelMax=crit\n' >nfsdcld.service.d/lab.conf
