@@ -78,7 +78,8 @@ def build_parser() -> argparse.ArgumentParser:
     drbd.add_argument(
         "action",
         choices=("start", "stop", "fence-peer", "unfence-peer", "local-io-error", "keep"),
-        help="what to do; `keep`, on the owner, overwrites the blocks that differ on the other server",
+        metavar="ACTION",
+        help="one of %(choices)s; `keep`, on the owner, overwrites the blocks that differ on the other server",
     )
     drbd.add_argument("name", metavar="RESOURCE", nargs="?", help="the resource (default: $DRBD_RESOURCE)")
     return parser
