@@ -535,10 +535,7 @@ class View:
         else:
             last = "this node's possibly outdated records show the service as not assigned to any node"
         if self.ring.quorate:
-            cause = self._read_only
-            if self.witness_sees_peer and self._absent_stores:
-                cause = f"the replica on {self.label(*sorted(self._absent_stores))} is offline; see `totemctl why`"
-            return f"services cannot start or move while the shared files are read-only ({cause}); {last}"
+            return f"services cannot start or move while the shared files are read-only ({self._read_only}); {last}"
         if found is not None and found.terms.mode == FROZEN:
             return f"this node has no quorum, but maintenance mode leaves services where they are; {last}"
         return f"this node has no quorum, and services run only where there is quorum; {last}"

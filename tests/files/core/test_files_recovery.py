@@ -235,7 +235,7 @@ def test_the_text_says_whether_starting_a_node_can_help(absent):
         group.saved_marks[copies[nodeid]] = marks[nodeid % 2]
         group.start(nodeid, disk=copies[nodeid])
     group.settle(1)
-    with pytest.raises(FileError, match="totemctl cluster recover") as caught:
+    with pytest.raises(FileError, match="totemctl why" if absent else "totemctl cluster recover") as caught:
         group[2].put("/refused")
     assert group[2].replica.reason == "damaged"
     assert ("Start the missing nodes" if absent else "all replicas are present") in str(caught.value)

@@ -7,8 +7,7 @@ from test_ha_decisions import running
 from test_ha_observation import MISSING, view
 
 from totemd.admin.disasters import lost_disk
-from totemd.cli.files.reading import status_text
-from totemd.files.core.round import OVERRIDABLE, REASONS
+from totemd.files.core.round import OVERRIDABLE, explain
 from totemd.ha.core.marks import STAKE_SHIFT
 from totemd.ha.core.model import OUTDATED_DISK, Caveat, Fencing
 from totemd.ha.core.stake import stake_in
@@ -49,13 +48,11 @@ def test_an_owner_is_indispensable_if_nobody_would_take_over():
     assert stake_in(service.placement, held, 1) is Stake.OWNER
 
 
-@pytest.mark.parametrize("witness", ["", "ready"])
 @pytest.mark.parametrize("reason", OVERRIDABLE)
-def test_the_status_of_witnessed_files_suggests_no_loss(reason, witness):
-    store = dict.fromkeys(("writable", "version", "entries", "bytes", "locks", "behind", "disk_error"), 0)
-    store |= {"text": REASONS[reason], "witness": witness, "copies": [], "limits": {"entries": 1, "total_bytes": 1}}
-    assert ("cluster recover" in status_text(store)) == (not witness)
-    assert REASONS[reason][:40] in status_text(store)
+def test_a_store_never_suggests_giving_up_an_absent_replica(reason):
+    text = explain(reason, all_present=False)
+    assert "cluster recover" not in text
+    assert "totemctl why" in text
 
 
 @pytest.mark.parametrize("sees_peer", [False, True])

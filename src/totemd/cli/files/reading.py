@@ -50,7 +50,8 @@ def status_text(found: dict[str, Any]) -> str:
     """Format the output of `totemctl files status`: writability, replicas, space used and locks."""
     here = sum(replica["here"] for replica in found["copies"])
     limits = found["limits"]
-    state = "writable" if found["writable"] else f"read-only: {_why_read_only(found)}"
+    reason = found["text"] or "this replica is not up to date yet"
+    state = "writable" if found["writable"] else f"read-only: {reason}"
     lines = [
         f"Files:    {state}",
         f"Version:  {found['version']}",
@@ -85,15 +86,6 @@ def status_text(found: dict[str, Any]) -> str:
             f"This node cannot write to its disk: {printable(found['disk_error'])}. The other replicas continue."
         )
     return "\n".join(lines) + "\n"
-
-
-def _why_read_only(store: dict[str, Any]) -> str:
-    text: str = store["text"] or "this replica is not up to date yet"
-    cause, _, advice = text.rpartition(". ")
-    if store.get("witness") and "cluster recover" in advice:
-        # The store does not know whether the witness sees the other node running.
-        return f"{cause}. See `totemctl why`"
-    return text
 
 
 def _format_usage(used: int, limit: int) -> str:

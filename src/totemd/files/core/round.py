@@ -16,21 +16,21 @@ from totemd.files.core.state import REPLICAS_MAX, VotingReplica
 from totemd.record import record
 from totemd.wire.epochs import EPOCH_MAX, is_takeover, next_epoch
 
+_OTHERWISE: Final = "If you cannot, see `totemctl why`"
+"""Only the diagnosis may advise giving up an absent replica: a store cannot tell whether that node still runs."""
+
 REASONS: Final = {
     "apart": "totemd-files is not connected to totemd on this node: start totemd, or restart it after an upgrade",
     "comparing": "the replicas are determining which has the newest state",
     "no_quorum": "the cluster has no quorum",
     "no_majority": "too few replicas are present: a majority is required. "
-    "Start totemd-files on the other nodes. If they are lost for good, run `totemctl cluster recover`",
+    f"Start totemd-files on the other nodes. {_OTHERWISE}",
     "damaged": "a replica has lost writes (a damaged journal, or a disk that was rolled back). Those writes may now "
-    "exist only on absent replicas. Start the missing nodes. "
-    "To accept the loss, run `totemctl cluster recover`",
+    f"exist only on absent replicas. Start the missing nodes. {_OTHERWISE}",
     "no_witness_vote": "the other replica is absent, and this node does not have the witness's vote: the witness is "
-    "unreachable, or the other replica may have newer writes. Start totemd-files on the other node. "
-    "If that node is lost for good, run `totemctl cluster recover`",
+    f"unreachable, or the other replica may have newer writes. Start totemd-files on the other node. {_OTHERWISE}",
     "stale": "the witness reports that this replica is missing recent writes: the replica was offline, or a disk was "
-    "rolled back. To recover the writes, start totemd-files on the other node. "
-    "If that node is lost for good, run `totemctl cluster recover`, which gives up the writes",
+    f"rolled back. To recover the writes, start totemd-files on the other node. {_OTHERWISE}",
     "no_store": "the shared files are not initialized yet: start all nodes, or run `totemd-files serve --init` on one",
     "other_store": "this node's replica belongs to another cluster or was initialized separately: "
     "move the replica's database elsewhere, so that this node can copy the files from the cluster",

@@ -382,9 +382,8 @@ class Database:
     def _prune(self, now_ns: int) -> None:
         run = self._connection.execute
         self._expired += run("DELETE FROM old WHERE until_ns < ?", (now_ns - OLD_S * 10**9,)).rowcount
-        unexpired = self._query_int("SELECT count(*) FROM old")
-        self._old_bytes = shrink(self._connection, self._old_bytes_max * 3 // 4)
-        self._displaced += unexpired - self._query_int("SELECT count(*) FROM old")
+        self._old_bytes, displaced = shrink(self._connection, self._old_bytes_max * 3 // 4)
+        self._displaced += displaced
         run(
             "DELETE FROM contents WHERE digest NOT IN (SELECT content FROM entries)"
             " AND digest NOT IN (SELECT content FROM old)"

@@ -31,15 +31,17 @@ def used_bytes(connection: sqlite3.Connection) -> int:
     return int(connection.execute(f"SELECT total({_COST}) FROM old").fetchone()[0])
 
 
-def shrink(connection: sqlite3.Connection, room_bytes: int) -> int:
-    """Delete older versions until they fit into `room_bytes`. Return the room that they then take."""
+def shrink(connection: sqlite3.Connection, room_bytes: int) -> tuple[int, int]:
+    """Delete older versions until they fit into `room_bytes`. Return (the room then taken, the number deleted)."""
+    changes_before = connection.total_changes
     used = used_bytes(connection)
     if used > room_bytes:
         _cut_to_shares(connection, used - room_bytes, range(room_bytes // SHARES_MAX, room_bytes + 1))
         _keep_newest(connection, room_bytes, "1")
         used = used_bytes(connection)
+    deleted = connection.total_changes - changes_before
     connection.execute("DELETE FROM moved WHERE version NOT IN (SELECT version FROM old)")
-    return used
+    return used, deleted
 
 
 def _cut_to_shares(connection: sqlite3.Connection, excess_bytes: int, shares: range) -> None:
