@@ -1,6 +1,6 @@
 """Data on two servers survives ordinary operation: upkeep, poweroffs, partitions, sick disks and rebuilds.
 
-The tests run in order. They share one cluster and its service `data`, and each leaves them repaired.
+The tests run in order. They share one cluster and its service `data`, and all but the last leave them repaired.
 """
 
 import json
@@ -9,6 +9,7 @@ import time
 import uuid
 from contextlib import contextmanager
 from dataclasses import replace
+from functools import partial
 
 import pytest
 
@@ -22,6 +23,8 @@ REPAIR_S = 30
 """Longer than a runner waits before it reconnects a resource."""
 STALL_TIMEOUT_S = 25
 PARTITIONS = 2
+FENCING_S = 50
+"""Longer than a host without quorum has to stop its services, before its watchdog resets it."""
 WRITING_CHECK = "dd if=/dev/zero of=/srv/{}/probe count=1 conv=fsync"
 PROMOTION = r"drbd0: role\( Secondary -> Primary"
 
@@ -244,6 +247,7 @@ def test_the_witness_votes_for_the_only_allowed_server(cluster, data):
     owner.ctl("service", "set", "data", "--allow", owner.name)
     for _ in range(PARTITIONS):
         expect_the_owner_to_win(cluster, data)
+    data.wait_for_witness(owner, "ready")
     owner.ctl("service", "set", "data", "--clear", "allow")
     data.settle()
 
@@ -280,17 +284,42 @@ def add_lvm_on_a_second_resource(cluster):
     return logs
 
 
-def remove_logs(cluster):
-    cluster.shell("hake", "totemctl service remove logs")
+def remove_logs(cluster, standby):
+    standby.ctl("service", "remove", "logs")
     for node in cluster.servers:
         node.must("sed", "-i", r"\|/srv/logs|d", "/etc/fstab")
+
+
+def partition_owners(cluster, owned):
+    """Each server is the only one that can run its service, and only one gets the witness's vote."""
+    began = time.monotonic()
+    with never_logged(cluster, r"role\( Secondary -> Primary"):
+        cluster.set_ring(up=False)
+        votes = partial(cluster.timeline.find, "", "log", "continuing with the witness's vote", began)
+        cluster.wait("a server continues", votes)
+        winner = cluster.node(votes()[0].host)
+        loser = cluster.peer(winner)
+        time.sleep(FENCING_S)
+        # An emulated CPU needs about the whole stop timeout for each unit's stop command.
+        if loser.running():
+            assert "ro:Primary" not in loser.must("cat", "/proc/drbd")
+            assert "accept-data-loss" not in cluster.ask(winner, "service", "status")
+        else:
+            assert cluster.timeline.find(loser.name, "qemu", "WATCHDOG", began)
+            loser.start()
+        owned[loser].wait_for_status(winner, rf"\A.*only the disk of {loser.name} is current")
+        owned[winner].wait_for_writes(winner)
+    cluster.set_ring(up=True)
+    owned[loser].wait_for_runner(loser)
 
 
 def test_two_resources_with_different_owners_one_of_them_below_lvm(cluster, data):
     logs = add_lvm_on_a_second_resource(cluster)
     first, second = data.roles()
-    # A new service goes to the node with the fewest.
-    logs.wait_for_writes(second)
+    # A new service goes to the node with the fewest, unless that is not ready yet.
+    if logs.wait_for_writes() is first:
+        cluster.ask(second, "service", "move", "logs", second.name, "--no-wait")
+        logs.wait_for_writes(second)
     owned = {first: data, second: logs}
 
     with undisturbed(data), undisturbed(logs):
@@ -298,6 +327,7 @@ def test_two_resources_with_different_owners_one_of_them_below_lvm(cluster, data
         for node, service in owned.items():
             service.wait_for_status(cluster.peer(node), f"only the disk of {node.name} is current")
 
+    partition_owners(cluster, owned)
     for node, service in owned.items():
         service.check(service.wait_for_writes(node))
     cluster.set_replication(up=True)
@@ -305,9 +335,12 @@ def test_two_resources_with_different_owners_one_of_them_below_lvm(cluster, data
     data.settle()
     cluster.ask(first, "service", "move", "logs", first.name, "--no-wait")
     logs.check(logs.wait_for_writes(first))
-    remove_logs(cluster)
+    remove_logs(cluster, second)
     for node in cluster.servers:
-        cluster.shell(node.name, "systemctl disable --now drbd@r1.target && rm /etc/drbd.d/r1.res")
+        node.must("systemctl", "disable", "--no-reload", "drbd@r1.target")
+        node.must("systemctl", "stop", "drbd@r1.target", "drbd@r1.service")
+        node.must("rm", "/etc/drbd.d/r1.res")
+    data.settle()
 
 
 # Sick disks
@@ -364,13 +397,13 @@ def test_a_hung_shared_disk_is_only_reported(cluster, data):
     edits = (r"\bfiles\b", "logs"), ("--watchdog", f"{options} --watchdog")
     cluster.type(recipe("LVM on a shared disk", *edits), timeout_s=PATIENCE_S)
     files.settle()
-    with undisturbed(data), undisturbed(files) as (owner, _):
+    with undisturbed(data), undisturbed(files) as (owner, standby):
         hang(files, owner, SHARED_DISK)
         time.sleep(STALL_TIMEOUT_S)
         owner.limit_disk(SHARED_DISK, 0)
         wait_for_no_finding(files, owner)
     files.settle()
-    remove_logs(cluster)
+    remove_logs(cluster, standby)
 
 
 # Clean poweroffs
@@ -455,6 +488,17 @@ def test_an_owner_with_a_hung_disk_is_fenced_and_then_rebuilt(cluster, data):
     data.settle()
 
 
+def restore(data, outdated):
+    """Dissolve the cluster, and restore the outdated server's backup."""
+    for node in (outdated, data.cluster.peer(outdated)):
+        node.must("systemctl", "stop", "totemd-services.path", "totemd-services", "totemd", "totemd-files")
+        node.ctl("cluster", "separate", "--yes")
+    restored = outdated.ctl("cluster", "restore", "/root/sea.backup", check=3, timeout_s=PATIENCE_S)
+    assert "Restored it as a new cluster" in restored.stdout
+    assert "let DRBD connect to the other server's disk" in restored.stdout
+    data.wait_for_status(outdated, r"\A.*waits to be compared with its peer")
+
+
 def test_a_backup_from_when_the_outdated_disk_was_the_only_current_one(cluster, data):
     """The previous test has taken that backup."""
     current, outdated = data.outdate_standby()
@@ -463,14 +507,27 @@ def test_a_backup_from_when_the_outdated_disk_was_the_only_current_one(cluster, 
         data.wait_for_status(outdated, f"only the disk of {current.name} is current")
 
     with never_logged(cluster, PROMOTION, outdated.name):
-        for node in (outdated, current):
-            node.must("systemctl", "stop", "totemd-services.path", "totemd-services", "totemd", "totemd-files")
-            node.ctl("cluster", "separate", "--yes")
-        restored = outdated.ctl("cluster", "restore", "/root/sea.backup", check=3, timeout_s=PATIENCE_S)
-        assert "Restored it as a new cluster" in restored.stdout
-        data.wait_for_status(outdated, r"\A.*waits to be compared with its peer")
+        restore(data, outdated)
         cluster.shell(current.name, "totemctl cluster join", outdated.ctl("cluster", "invite").stdout)
         current.ctl("files", "wait", "--no-mount")
         cluster.add_witness("tope", outdated.name)
     cluster.set_replication(up=True)
     data.settle()
+
+
+def test_after_a_restore_an_outdated_disk_beside_a_blank_one_waits_for_the_administrator(cluster, data):
+    _, outdated = data.roles()
+    outdated.must("rm", "-f", "/root/sea.backup")
+    outdated.ctl("cluster", "backup", "/root/sea.backup")
+    began = time.monotonic()
+    lost, _ = data.outdate_standby()
+    with never_logged(cluster, PROMOTION):
+        restore(data, outdated)
+        cluster.shell(lost.name, "drbdadm down r0 && drbdadm create-md --force r0 && drbdadm up r0")
+        cluster.set_replication(up=True)
+        cluster.wait_logged(outdated, "Resync done", began)
+        time.sleep(REPAIR_S)
+        data.wait_for_status(outdated, r"\A.*no record says that it was current")
+    data.given_up |= set(data.acknowledged(began))
+    outdated.ctl("service", "accept-data-loss", "data", "--yes")
+    data.check(data.wait_for_writes(outdated))
