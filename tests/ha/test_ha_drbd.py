@@ -36,7 +36,7 @@ STANDBY = "Connected Secondary/Primary UpToDate/UpToDate r"
 CUT_OFF = "WFConnection Secondary/Unknown UpToDate/DUnknown r"
 APART = "StandAlone Primary/Unknown UpToDate/Outdated r"
 CLOSING = "Disconnecting Primary/Unknown Failed/DUnknown s"
-GENERATIONS = (core.Generation("A0", "", "B0", "C0"),) * 2
+GENERATIONS = (core.Generation("A0", "", "B0", "4"),) * 2
 
 
 class Tools:
@@ -90,7 +90,7 @@ class Tools:
                 return f"{other}resource {self.name} {{\n net {{\n {self.net}\n }}\n _this_host {{\n{volumes}}}\n}}\n"
             case "drbdsetup", "get-gi", _:
                 current = 0xA1 if " Primary" in self.state else 0xA0
-                return "".join(f"{uuid:016X}:" for uuid in (current, 0, 0xB1, 0xC0)) + "1:1\n"
+                return "".join(f"{uuid:016X}:" for uuid in (current, 0, 0xB1, 4)) + "1:1\n"
             case "setsid", "--fork", "drbdadm", "disconnect", "--force", self.name:
                 self.become(CLOSING)
                 return ""
@@ -658,10 +658,10 @@ def test_only_the_last_disconnect_counts_even_after_the_kernels_log_has_lost_it(
     ]:
         log += f"drbd {tools.name}: {error} failed, err = -99\ndrbd {tools.name}: conn( {before} -> Disconnecting )\n"
         for tools.dmesg in (log, ""):
-            assert resource.Resource(tools.name).has_given_up() == has_given_up
+            assert resource.Resource(tools.name).causes().has_given_up == has_given_up
     for state in (IN_SYNC, APART):
         tools.become(state)
-        assert not resource.Resource(tools.name).has_given_up()
+        assert not resource.Resource(tools.name).causes().has_given_up
 
 
 def test_a_disk_that_fails_during_the_claim_is_not_promoted(tools, store):
@@ -690,6 +690,24 @@ def test_the_only_current_disk_stays_apart_from_a_peer_that_drbd_prefers(tools, 
     findings = poll(watch.REPAIR_S)
     assert tools.changes == ([] if is_kept_apart else ["connect"])
     assert ("drbdadm invalidate" in findings.warnings[0].text) == is_kept_apart
+    assert (findings.warnings[0].id.partition(":")[0] in service_checks._HARMS) == is_kept_apart
+
+
+@pytest.mark.parametrize(("ending", "waits_s"), [("", 60), (" exit code 1 (0x100)", 20)])
+def test_a_slow_handler_gets_more_time_than_one_that_has_failed(tools, ledger, poll, ending, waits_s):
+    peer_records(ledger, alone=False)
+    call = f"drbd {tools.name}: helper command: /sbin/drbdadm fence-peer {tools.name}"
+    tools.dmesg = f"{call} exit code 4 (0x400)\n{call}{ending}\n"
+    for began in (0, 100):
+        tools.become(FROZEN)
+        tools.changes.clear()
+        for seconds in (0, 19, 20, 21, 59, 60, 80):
+            poll(began + seconds)
+            if seconds < waits_s:
+                assert not tools.changes
+        assert tools.changes.count("connect") == (3 if ending else 1)
+        tools.become(IN_SYNC)
+        poll(began + 90)
 
 
 def test_a_repair_is_finished_when_the_address_returns(tools, ledger, poll):
@@ -838,6 +856,18 @@ def test_the_advice_has_the_programs_path_if_the_kernel_would_not_find_it(tools,
 # The watch
 
 
+def test_an_examination_reads_the_files_and_the_log_once_and_ignores_other_resources(tools, poll):
+    tools.become(APART, marked=4)
+    poll(0)
+    assert tools.calls.count("dump-xml") == tools.calls.count("--facility=kern") == 1
+    poll(1)
+    poll(2)
+    tools.calls.clear()
+    resource.PROC.write_text(resource.PROC.read_text().replace("0: cs:WFConnection", "0: cs:Connected"))
+    poll(3)
+    assert not tools.calls
+
+
 def test_the_tools_run_twice_after_a_change_and_otherwise_every_30_seconds(tools, poll):
     examined = []
     for now in range(100, 145):
@@ -846,7 +876,8 @@ def test_the_tools_run_twice_after_a_change_and_otherwise_every_30_seconds(tools
         poll(now)
         if tools.calls:
             examined.append(now)
-    assert examined == [100, 101, 131, 140, 141]
+    # The first examination finds the devices, which is a change too.
+    assert examined == [100, 101, 102, 132, 140, 141]
 
 
 @pytest.mark.parametrize(

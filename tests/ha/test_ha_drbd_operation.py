@@ -7,11 +7,13 @@ from types import SimpleNamespace
 import pytest
 from test_ha_drbd import CUT_OFF, DRBDADM, GENERATIONS, ME, STANDBY, Store, install_tools, peer_records
 
+from totemd.admin.disasters import lost_disk, outcome
 from totemd.admin.files.tree_upload import without_runtime_state
 from totemd.diagnosis.health import measure, service_checks
 from totemd.errors import OperatorError
 from totemd.ha import programs
-from totemd.ha.core.model import Listener, Mirror
+from totemd.ha.admin.settings import applied
+from totemd.ha.core.model import Listener, Mirror, Policy
 from totemd.ha.core.states import State
 from totemd.ha.definitions import Unsafe
 from totemd.ha.runner.lifecycle import drivers
@@ -20,6 +22,7 @@ from totemd.ha.runner.units import Unit
 from totemd.ha.storage import lvm
 from totemd.ha.storage.drbd import commands, core, layout, watch
 from totemd.ha.storage.drbd.ledger import DIRECTORY, Ledger
+from totemd.ha.storage.drbd.resource import Resource
 
 UNITS = Path(__file__).parents[2] / "packaging/systemd"
 OUTDATED = CUT_OFF.replace("UpToDate", "Outdated")
@@ -93,7 +96,8 @@ def test_the_connection_is_read_with_drbdadm(tools, tmp_path, written, address):
     body = f"device /dev/drbd3; disk /dev/null; meta-disk internal; {hosts}"
     tools.file = tmp_path / "drbd.conf"
     tools.file.write_text(f"global {{ usage-count no; }} resource r0 {{ {body} }}")
-    assert layout.read_mirror("r0") == Mirror("r0", "ling", (Listener(address, 7788), Listener(address, 7789)))
+    mirror = layout.find_mirror("r0", layout.read_files())
+    assert mirror == Mirror("r0", "ling", (Listener(address, 7788), Listener(address, 7789)))
 
 
 @pytest.mark.parametrize("is_removed", [False, True])
@@ -170,3 +174,69 @@ def test_a_secondary_need_not_see_the_group(monkeypatch, order, active, is_unsaf
         scope.members[name] = Member(Unit({"Id": name, "LoadState": "loaded", "FragmentPath": "/x"}), "")
     monkeypatch.setattr(drivers, "faults", lambda _: [(order[-1], drivers.Fault("", "not found", is_unsafe))])
     assert bool(drivers.reviewable_faults(scope, active)) == counts
+
+
+STEP = 1 << 48
+COPYING = "SyncSource Secondary/Secondary UpToDate/Inconsistent r"
+COPIED = "Connected Secondary/Secondary UpToDate/UpToDate r"
+
+
+def set_uuids(tools, *uuids):
+    tools.outputs["get-gi"] = "".join(f"{uuid:016X}:" for uuid in (0xA0, *uuids))
+
+
+@pytest.mark.parametrize(
+    ("state", "uuids"),
+    [
+        (COPYING.replace("SyncSource", "WFBitMapS"), (0, 0xB0 + STEP, 0xB0)),
+        (COPYING, (0x70, 0xB0 + STEP, 0xB0)),
+        (COPYING.replace("SyncSource", "PausedSyncS"), (0x70, 0xB0, 4)),
+        (COPIED, (0, 0x70, 0xB0)),
+    ],
+)
+def test_without_a_record_a_disk_that_fills_a_blank_one_waits_for_the_administrator(tools, state, uuids):
+    """[DRBD-12]"""
+    tools.become(state)
+    set_uuids(tools, *uuids)
+    with pytest.raises(OperatorError, match="no record says that it was current"):
+        commands.main("start", tools.name)
+    watching = watch.ResourceWatch(tools.name, print)
+    assert "accept-data-loss" in watching.poll(0).warnings[0].text
+
+    # A second resync hides the first.
+    tools.become(COPIED)
+    set_uuids(tools, 0, 0x70 + STEP, 0x70)
+    assert "no record says that it was current" in watching.poll(1).problem
+    assert not tools.changes
+    assert "unknown whether there are any" in str(lost_disk._loss(tools.name))
+    commands.accept_loss(Resource(tools.name), watching.ledger)
+    assert watching.poll(2) == ("", [])
+
+
+@pytest.mark.parametrize(
+    ("state", "uuids"),
+    [
+        (COPYING, (0x70, 4, 0)),
+        (COPIED, (0, 0x70, 4)),
+        (COPIED, (0, 4, 0)),
+        (COPYING.replace("SyncSource", "WFBitMapS"), (0x90, 0x70, 0xB0)),
+        (COPYING, (0xB0 + STEP, 0xB1, 0x70)),
+        (COPIED, (0, 0xB1 + STEP, 0xB0)),
+        (COPIED, (0, 0xB0, 0xB0 + 0xFFFF * STEP)),
+    ],
+)
+def test_without_a_record_a_new_resource_or_a_source_that_was_ahead_starts(tools, state, uuids):
+    tools.become(state)
+    set_uuids(tools, *uuids)
+    assert not watch.ResourceWatch(tools.name, print).poll(0).problem
+
+
+def test_a_restore_advises_to_connect_a_disk_that_waits_for_its_peer(tools):
+    tools.become(CUT_OFF)
+    fitness = SimpleNamespace(warnings=watch.ResourceWatch(tools.name, print).poll(0).warnings, check_fails=False)
+    view = SimpleNamespace(ring=SimpleNamespace(nodeid=1), present=True, snapshot=SimpleNamespace(policy=Policy()))
+    view.placement = lambda _name: SimpleNamespace(fitness={1: fitness})
+    service = SimpleNamespace(name="data", definition=applied({"units": (DRBD,)}, None), waits_for=())
+    [step] = outcome._steps(view, service)
+    assert step.startswith("let DRBD connect")
+    assert "`totemctl service accept-data-loss data`" in step

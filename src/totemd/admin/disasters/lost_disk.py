@@ -8,7 +8,7 @@ from totemd.admin.operation import Declaration, Name, operation
 from totemd.admin.session import Session
 from totemd.errors import OperatorError, printable
 from totemd.ha.admin import find_service
-from totemd.ha.core.model import OUTDATED_DISK, REPLICATION, Fitness
+from totemd.ha.core.model import MISJUDGED_DISK, OUTDATED_DISK, REPLICATION, Fitness
 from totemd.ha.status import View
 from totemd.ha.storage.drbd import commands, core
 from totemd.ha.storage.drbd.ledger import Ledger
@@ -90,6 +90,8 @@ def _running_elsewhere(view: View) -> str:
 
 def _is_current(report: Fitness, resource: str) -> bool:
     ids = {one.id for one in report.warnings}
+    if f"{MISJUDGED_DISK}:{resource}" in ids:
+        return True
     return not report.problem or (f"{REPLICATION}:{resource}" in ids and f"{OUTDATED_DISK}:{resource}" not in ids)
 
 
@@ -111,5 +113,6 @@ def _loss(name: str) -> Loss | None:
         return None
     # This raises now what the change would raise.
     core.accept_loss(found, look)
-    is_known = found and found.alone and (found.host != look.host or look.is_in_sync)
+    names_host = found and found.alone and found.host != core.UNKNOWN_HOST
+    is_known = found and names_host and (found.host != look.host or look.is_in_sync)
     return Loss(name, printable(found.host), found.since) if found and is_known else Loss(name, None, None)

@@ -21,7 +21,7 @@ from totemd.firewall.node import local_traffic
 from totemd.firewall.shared import RULESET
 from totemd.firewall.status import read_shared
 from totemd.ha.core.documents import InvalidDocument, decode
-from totemd.ha.core.model import Definition
+from totemd.ha.core.model import OUTDATED_DISK, Definition
 from totemd.ha.core.states import State
 from totemd.ha.status import ServiceStatus, View
 from totemd.host.addresses import machine_subnets
@@ -175,7 +175,13 @@ def _steps(view: View, service: ServiceStatus) -> Iterator[str]:
         can_join = options == "--clear allow" and definition.allow != (NOBODY,)
         joining = "let one of its allowed nodes join, or " if can_join else ""
         yield f"{joining}run `totemctl service set {name} {options}`"
-    if definition.started and (fitness := view.placement(name).fitness.get(me)) and fitness.check_fails:
+    fitness = view.placement(name).fitness.get(me)
+    if fitness and any(warning.id.startswith(f"{OUTDATED_DISK}:") for warning in fitness.warnings):
+        yield (
+            "let DRBD connect to the other server's disk and finish its resync; "
+            f"if that disk is lost, or the service still waits, see `totemctl service accept-data-loss {name}`"
+        )
+    if definition.started and fitness and fitness.check_fails:
         yield f"make the followed check {definition.followed_url or 'command'} pass on this host"
     if service.waits_for:
         yield f"get {', '.join(service.waits_for)} to run"

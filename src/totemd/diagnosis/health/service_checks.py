@@ -15,6 +15,7 @@ from totemd.ha.core.model import (
     DRBD_SETTINGS,
     FROZEN_DISK,
     FROZEN_UNIT,
+    MISJUDGED_DISK,
     MISSING,
     NO_ANSWER,
     NO_GATEWAY,
@@ -47,6 +48,7 @@ _HARMS: Final = {
     ADDRESS_CONFLICT: "services.address_conflict",
     DIFFERING_DISKS: "services.differences",
     OVERWRITTEN_DISK: "services.overwritten",
+    MISJUDGED_DISK: "services.misjudged_disk",
 }
 _LACKS: Final = {
     MISSING: "service_failover.missing",

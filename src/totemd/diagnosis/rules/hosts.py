@@ -304,6 +304,11 @@ RULES: Final = {
         "restore damaged files from a backup; `{command}` shows the sectors, and the direction of the resync",
         "journalctl _TRANSPORT=kernel --grep drbd",
     ),
+    "services.misjudged_disk": Rule(
+        "service {service} is about to lose its latest writes; on {nodes}, {text}",
+        "run those commands before you reboot that node or stop the service; `{command}` shows how DRBD has decided",
+        "journalctl _TRANSPORT=kernel --grep drbd",
+    ),
     "service_failover.drbd_settings": Rule(
         "service {service} may not survive the next fault; on {nodes}, {text}",
         "correct DRBD's files there; `{command}` checks their syntax",

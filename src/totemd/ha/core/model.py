@@ -86,6 +86,7 @@ OUTDATED_DISK: Final = "outdated-disk"
 FROZEN_DISK: Final = "frozen-disk"
 DIFFERING_DISKS: Final = "differences"
 OVERWRITTEN_DISK: Final = "overwritten"
+MISJUDGED_DISK: Final = "misjudged-disk"
 DRBD_SETTINGS: Final = "drbd-settings"
 # The kinds of warning about IO that stands still: the service's own, or that of a DRBD standby.
 STALLED_DISK: Final = "stalled-disk"

@@ -85,11 +85,10 @@ def _has_uncounted_requests(name: str) -> bool:
 
 
 def _mirrored(minor: str, stat: list[int], below: tuple[str, ...]) -> Device | None:
-    volume = resource.devices().get(minor)
-    line = re.search(rf"(?m)^ *{minor}: cs:.*\n +(ns:.*)", resource.PROC.read_text())
-    if not (volume and line):
+    device = resource.counted_device(minor)
+    if device is None:
         return None
-    counts = {key: int(value) for key, value in re.findall(r"(\w+):(-?\d+)", line[1])}
+    volume, counts = device
     mirror = DrbdCounters(
         is_primary=volume.is_primary,
         is_frozen=volume.frozen,

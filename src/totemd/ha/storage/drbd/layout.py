@@ -9,14 +9,25 @@ from totemd.ha.core.model import Listener, Mirror
 from totemd.ha.storage.drbd.resource import devices, run
 
 
-def read_mirror(name: str) -> Mirror:
-    """Describe a resource's connection, or raise OperatorError. The kernel has no addresses while it is StandAlone."""
+def read_files() -> ElementTree.Element:
+    """Return the configuration in DRBD's files, or raise OperatorError."""
     try:
-        root = ElementTree.fromstring(run("drbdadm", "dump-xml", "all", "--dry-run"))
-        hosts = root.findall(f"resource[@name='{name}']/host")
-        addresses = (address for host in hosts for address in host.findall("address"))
+        # Without --dry-run, this fails while a port has lost its address. The handlers still work then.
+        return ElementTree.fromstring(run("drbdadm", "dump-xml", "all", "--dry-run"))
+    except OperatorError as error:
+        # The kernel calls each handler through drbdadm, which reads the files of all resources.
+        raise OperatorError(f"DRBD cannot read its configuration, so a lost link freezes writes: {error}") from None
+    except ElementTree.ParseError as error:
+        raise OperatorError(f"cannot parse the output of `drbdadm dump-xml all`: {error}") from None
+
+
+def find_mirror(name: str, files: ElementTree.Element) -> Mirror:
+    """Describe a resource's connection, or raise OperatorError. The kernel has no addresses while it is StandAlone."""
+    hosts = files.findall(f"resource[@name='{name}']/host")
+    addresses = (address for host in hosts for address in host.findall("address"))
+    try:
         ends = tuple(Listener(address.text or "", int(address.get("port", ""))) for address in addresses)
-    except (ElementTree.ParseError, ValueError) as error:
+    except ValueError as error:
         raise OperatorError(f"cannot find the addresses of DRBD resource {name}: {error}") from None
     names = (host.get("name", "") for host in hosts)
     peers = [peer for peer in names if os.uname().nodename not in peer.split()]

@@ -46,6 +46,12 @@ def has_refused_resync(kernel_log: str, minors: Iterable[str]) -> bool:
     return any(minor in latest and latest[minor] != "uuid_compare" for minor in minors)
 
 
+def is_fencing(kernel_log: str, name: str) -> bool:
+    """Return whether DRBD has called `fence-peer`, and no call has returned since."""
+    endings = re.findall(rf"drbd {re.escape(name)}: helper command: \S+ fence-peer (.*)", kernel_log)
+    return bool(endings) and "exit code" not in endings[-1]
+
+
 class Fate(StrEnum):
     UNDECIDED = "undecided"
     """Both versions of the blocks exist."""

@@ -15,7 +15,7 @@ from totemd.ha.core.observation import Observation, maybe_present, present, unab
 from totemd.ha.core.templates import Precursors
 from totemd.ha.storage.drbd import core, repairs
 from totemd.ha.storage.drbd.core import Connection, Disk, Generation, Look, Role, Volume
-from totemd.record import replace
+from totemd.record import record, replace
 
 PROC: Final = Path("/proc/drbd")
 RUN: Final = Path("/run/totemd-drbd")
@@ -27,7 +27,7 @@ _LOOKS_MAX: Final = 5
 _DEVICE: Final = re.compile(
     r"^ *(?P<minor>\d+): cs:(?P<connection>\w+) ro:(?P<role>\w+)/(?P<peer_role>\w+)"
     r" ds:(?P<disk>\w+)/(?P<peer_disk>\w+) . (?P<io>[rs]).*"
-    r"\s+ns:\d+ nr:(?P<received>\d+).* oos:(?P<out_of_sync>\d+)",
+    r"\s+(?P<counts>ns:\d+ nr:(?P<received>\d+).* oos:(?P<out_of_sync>\d+))",
     re.MULTILINE,
 )
 """A device's two lines in /proc/drbd. IO is running or suspended."""
@@ -65,6 +65,15 @@ def devices() -> dict[str, Volume]:
     return {device["minor"]: _volume(device) for device in _DEVICE.finditer(_proc())}
 
 
+def counted_device(minor: str) -> tuple[Volume, dict[str, int]] | None:
+    """Return a device's state and its counters at one moment, or None if it is down. Does not block."""
+    for device in _DEVICE.finditer(_proc()):
+        if device["minor"] == minor:
+            counts = re.findall(r"(\w+):(-?\d+)", device["counts"])
+            return _volume(device), {key: int(value) for key, value in counts}
+    return None
+
+
 def _volume(device: re.Match[str]) -> Volume:
     return Volume(
         connection=device["connection"],
@@ -100,6 +109,18 @@ def _set_flag(path: Path, value: bool) -> None:
         path.unlink(missing_ok=True)
 
 
+@record
+class Causes:
+    """What the kernel's log says about a resource's present state."""
+
+    has_given_up: bool = False
+    """It is StandAlone, and known not to have been disconnected by hand."""
+    has_refused_resync: bool = False
+    """It is StandAlone because DRBD takes this disk for the older one, and would overwrite it once it is Secondary."""
+    has_failed_verify: bool = False
+    """A verify has marked blocks."""
+
+
 class Resource:
     """One resource. Roles are changed by minor number, which works whatever has become of the configuration file."""
 
@@ -116,7 +137,7 @@ class Resource:
         self._given_up = RUN / f"{name}.given-up"
         """Exists while the resource is StandAlone although nobody has asked for that. It outlasts the kernel's log."""
         self._refused_resync = RUN / f"{name}.refused-resync"
-        """Likewise, for `has_refused_resync`."""
+        """Likewise, for `Causes.has_refused_resync`."""
 
     def show(self) -> str:
         """Return the running configuration, which is empty if the resource is down. Note its devices for `volumes`."""
@@ -212,26 +233,21 @@ class Resource:
         run("drbdadm", "attach", self.name, timeout_s=CHANGE_S)
         return True
 
-    def has_given_up(self) -> bool:
-        """Return whether the resource is StandAlone, and known not to have been disconnected by hand."""
-        is_standalone = any(volume.connection == Connection.STANDALONE for volume in self.volumes().values())
-        answer = is_standalone and repairs.has_given_up(_kernel_log(), self.name, before=self._given_up.exists())
-        _set_flag(self._given_up, answer)
-        return answer
+    def causes(self) -> Causes:
+        """Read the kernel's log if the state needs explaining, and note the cause of a disconnect while it is there."""
+        volumes = self.volumes()
+        is_standalone = any(volume.connection == Connection.STANDALONE for volume in volumes.values())
+        marked = [minor for minor, volume in volumes.items() if volume.out_of_sync]
+        log = _kernel_log() if is_standalone or marked else ""
+        has_given_up = is_standalone and repairs.has_given_up(log, self.name, before=self._given_up.exists())
+        _set_flag(self._given_up, has_given_up)
+        has_refused = is_standalone and (self._refused_resync.exists() or repairs.has_refused_resync(log, volumes))
+        _set_flag(self._refused_resync, has_refused)
+        return Causes(has_given_up, has_refused, repairs.has_failed_verify(log, marked))
 
-    def has_refused_resync(self) -> bool:
-        """Return whether DRBD has gone StandAlone because it takes this disk for the older one."""
-        is_standalone = any(volume.connection == Connection.STANDALONE for volume in self.volumes().values())
-        answer = is_standalone and (
-            self._refused_resync.exists() or repairs.has_refused_resync(_kernel_log(), self.volumes())
-        )
-        _set_flag(self._refused_resync, answer)
-        return answer
-
-    def has_failed_verify(self) -> bool:
-        """Return whether the kernel's log shows that a verify has marked blocks."""
-        marked = [minor for minor, volume in self.volumes().items() if volume.out_of_sync]
-        return bool(marked) and repairs.has_failed_verify(_kernel_log(), marked)
+    def is_fencing(self) -> bool:
+        """Return whether the kernel's log shows that `fence-peer` still runs."""
+        return repairs.is_fencing(_kernel_log(), self.name)
 
 
 def observe(name: str, _adopts: bool, _precursors: Precursors) -> Observation:

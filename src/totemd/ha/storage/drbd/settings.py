@@ -4,13 +4,14 @@ import os
 import re
 import shutil
 import sys
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from typing import Final
 from xml.etree import ElementTree
 
 from totemd.errors import OperatorError
 from totemd.ha.definitions import Unsafe
-from totemd.ha.storage.drbd.resource import Resource, run
+from totemd.ha.storage.drbd import layout
+from totemd.ha.storage.drbd.resource import Resource
 
 HANDLER_PATH: Final = "/sbin:/usr/sbin:/bin:/usr/bin"
 """The PATH that the kernel gives to handlers."""
@@ -81,16 +82,8 @@ def _shown_options(text: str) -> dict[str, str]:
     return {key: value or "yes" for key, value in statements}
 
 
-def _configured(name: str) -> list[dict[str, str]]:
+def _configured(name: str, root: ElementTree.Element) -> list[dict[str, str]]:
     """Return the options and handlers that DRBD's files give to each of this host's volumes."""
-    try:
-        # Without --dry-run, this fails while a port has lost its address. The handlers still work then.
-        root = ElementTree.fromstring(run("drbdadm", "dump-xml", "all", "--dry-run"))
-    except OperatorError as error:
-        # The kernel calls each handler through drbdadm, which reads the files of all resources.
-        raise OperatorError(f"DRBD cannot read its configuration, so a lost link freezes writes: {error}") from None
-    except ElementTree.ParseError as error:
-        raise OperatorError(f"cannot parse the output of `drbdadm dump-xml all`: {error}") from None
     resource = f"resource[@name='{name}']"
     hostname = os.uname().nodename
     shared = root.findall("common") + root.findall(resource)
@@ -134,7 +127,7 @@ def _handler_program() -> str:
     return shutil.which(_PROGRAM, path=elsewhere) or _PROGRAM
 
 
-def check(resource: Resource) -> str:
+def check(resource: Resource, read_files: Callable[[], ElementTree.Element] = layout.read_files) -> str:
     """Raise Unsafe with the lines to add, or OperatorError if the settings are unknown. Passes while it is down.
 
     Return a warning about settings that lose no write, but can stop all writing; or "".
@@ -146,7 +139,7 @@ def check(resource: Resource) -> str:
     running = _running(shown)
     kernel_lacks = _corrections(running)
     try:
-        volumes = _configured(name)
+        volumes = _configured(name, read_files())
         # All volumes have the same handlers.
         file_lacks = _corrections(volumes) + _handler_corrections(volumes[0])
     except OperatorError:

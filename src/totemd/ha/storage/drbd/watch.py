@@ -2,21 +2,21 @@
 
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
+from functools import cache
 from typing import Final, NamedTuple
 
 import trio
 
 from totemd.client.errors import TotemdClientError
 from totemd.errors import OperatorError
-from totemd.ha.core.model import DRBD_SETTINGS, FROZEN_DISK, OUTDATED_DISK, REPLICATION, Caveat, Mirror
+from totemd.ha.core.model import DRBD_SETTINGS, FROZEN_DISK, MISJUDGED_DISK, OUTDATED_DISK, REPLICATION, Caveat, Mirror
 from totemd.ha.definitions import Unsafe
-from totemd.ha.storage.drbd import core, dropping, settings
+from totemd.ha.storage.drbd import core, dropping, layout, settings
 from totemd.ha.storage.drbd.core import Connection, Disk
 from totemd.ha.storage.drbd.differences import DifferenceWatch
-from totemd.ha.storage.drbd.layout import read_mirror
 from totemd.ha.storage.drbd.ledger import Ledger
 from totemd.ha.storage.drbd.repairs import Differences
-from totemd.ha.storage.drbd.resource import Resource, devices, run
+from totemd.ha.storage.drbd.resource import Causes, Resource, devices, run
 from totemd.host.clock import clock
 from totemd.host.shortage.threads import in_thread
 from totemd.record import record
@@ -26,6 +26,8 @@ EXAMINE_S: Final = 30.0
 """How often DRBD's tools are run while neither /proc/drbd nor the record changes."""
 REPAIR_S: Final = 20.0
 """How long a resource stays down, StandAlone or frozen before each attempt to end that."""
+HANDLER_S: Final = 60.0
+"""How long it stays frozen instead while `fence-peer` still runs. On a busy host, a second call would slow both."""
 
 
 class Findings(NamedTuple):
@@ -42,7 +44,9 @@ class _Inputs:
 
     stored: core.Record | None
     differences: Differences | None
-    devices: dict[str, core.Volume]
+    volumes: dict[str, core.Volume]
+    minors: frozenset[str]
+    """Those of all resources, because a new one may belong to this resource."""
     has_sync_lasted: bool
     """Whether the disks have been in sync for longer than a one-sided handshake can last."""
 
@@ -57,7 +61,6 @@ class ResourceWatch:
         self._log = log
         self._mirror = Mirror(name)
         """The connection as last read. It stays while DRBD's files are unreadable."""
-        self._read_mirror_at = 0.0
         self._record: core.Record | None = None
         """The record as last read or written. It stays while the store does not answer."""
         self._look: core.Look | None = None
@@ -65,10 +68,10 @@ class ResourceWatch:
         self._fault = ""
         """Why the last examination has failed, or what it found wrong with the settings."""
         self._settings_warning = ""
-        self._failed_verify = False
+        self._causes = Causes()
         """What the kernel's log said about `_look`."""
-        self._refused_resync = False
-        """Whether DRBD would overwrite this disk at a reconnect, once it is Secondary."""
+        self._frozen_since: float | None = None
+        """Since when DRBD has waited for `fence-peer`; None if it does not."""
         self._owes_connect = False
         """Whether the resource is StandAlone because of a repair that this watch has yet to finish."""
         self._inputs: _Inputs | None = None
@@ -91,7 +94,7 @@ class ResourceWatch:
             with suppress(OperatorError):
                 self._bring_up(now)
             return Findings(self._fault, list(self.differences.warnings(self._record)))
-        self.differences.update(look, now, failed_verify=self._failed_verify)
+        self.differences.update(look, now, failed_verify=self._causes.has_failed_verify)
         # STALL-5: a stalled disk cannot go on alone, and recording that would bar the standby.
         if not (is_stalled and look.is_frozen):
             with suppress(TotemdClientError, OperatorError):
@@ -113,14 +116,10 @@ class ResourceWatch:
             warnings.append(Caveat(f"{DRBD_SETTINGS}:{name}", self._settings_warning))
         return Findings(problem, warnings)
 
-    def mirror(self, now: float) -> Mirror | None:
-        """Return the resource's connection, or None while the resource is down. Blocks."""
+    def mirror(self) -> Mirror | None:
+        """Return the resource's connection, or None while the resource is down."""
         if not self._resource.volumes():
             return None
-        if now >= self._read_mirror_at:
-            self._read_mirror_at = now + EXAMINE_S
-            with suppress(OperatorError):
-                self._mirror = read_mirror(self._resource.name)
         return self._mirror
 
     @property
@@ -146,7 +145,13 @@ class ResourceWatch:
 
     def _examine_if_due(self, now: float) -> None:
         in_sync_s = self._time_in_sync(now)
-        inputs = _Inputs(self._record, self.differences.known, devices(), has_sync_lasted=in_sync_s >= core.HANDSHAKE_S)
+        inputs = _Inputs(
+            self._record,
+            self.differences.known,
+            self._resource.volumes(),
+            frozenset(devices()),
+            has_sync_lasted=in_sync_s >= core.HANDSHAKE_S,
+        )
         if inputs != self._inputs:
             self._examine(in_sync_s)
             self._inputs = inputs
@@ -160,18 +165,19 @@ class ResourceWatch:
         """Run DRBD's tools."""
         fault = ""
         is_safe = True
+        read_files = cache(layout.read_files)
         try:
-            self._settings_warning = settings.check(self._resource)
+            self._settings_warning = settings.check(self._resource, read_files)
         except OperatorError as error:
             fault = str(error)
             self._settings_warning = fault
             is_safe = not isinstance(error, Unsafe)
+        if self._resource.volumes():
+            with suppress(OperatorError):
+                self._mirror = layout.find_mirror(self._resource.name, read_files())
         try:
             self._look = self._resource.look(is_safe=is_safe, in_sync_s=in_sync_s)
-            self._failed_verify = self._resource.has_failed_verify()
-            # Note the cause of a disconnect while the log has it.
-            self._resource.has_given_up()
-            self._refused_resync = self._resource.has_refused_resync()
+            self._causes = self._resource.causes()
         except OperatorError as error:
             self._look = None
             fault = fault or str(error)
@@ -195,9 +201,17 @@ class ResourceWatch:
             return
         if not _is_standalone(look):
             self._owes_connect = False
+        if not _needs_consent(look):
+            self._frozen_since = None
+        elif self._frozen_since is None:
+            self._frozen_since = now
         is_stuck = _is_standalone(look) or _needs_consent(look)
-        if self._is_repair_due(now, is_needed=is_stuck and not self._fault):
+        if self._is_repair_due(now, is_needed=is_stuck and not self._fault) and not self._awaits_handler(now):
             self._reconnect(look, now)
+
+    def _awaits_handler(self, now: float) -> bool:
+        has_time_left = self._frozen_since is not None and now < self._frozen_since + HANDLER_S
+        return has_time_left and self._resource.is_fencing()
 
     def _bring_up(self, now: float) -> None:
         """Apply DRBD-11."""
@@ -222,7 +236,7 @@ class ResourceWatch:
 
     def _is_misjudged(self, look: core.Look) -> bool:
         """Return whether DRBD wants to overwrite the disk that the record calls the only current one."""
-        return self._refused_resync and core.is_recorded_alone(self._record, look)
+        return self._causes.has_refused_resync and core.is_recorded_alone(self._record, look)
 
     def _reconnect(self, look: core.Look, now: float) -> None:
         assert not self._fault, "unsafe settings could discard data at the handshake"
@@ -236,7 +250,7 @@ class ResourceWatch:
             self._owes_connect = True
         dropped_until = dropping.dropped_until(name)
         is_drop_over = dropped_until is not None and now >= dropped_until
-        is_wanted = self._owes_connect or is_drop_over or self._resource.has_given_up()
+        is_wanted = self._owes_connect or is_drop_over or self._resource.causes().has_given_up
         if is_wanted and self.differences.allows_reconnect and not self._is_misjudged(look):
             # This fails while the host lacks its address.
             run("drbdadm", "connect", name)
@@ -274,7 +288,8 @@ def _warnings(name: str, stored: core.Record | None, look: core.Look, obstacle: 
 def _misjudged_warning(name: str) -> Caveat:
     danger = f"DRBD would overwrite the only current disk of {name} at a reconnect or a reboot"
     on_peer = f"`drbdadm down {name}`, `drbdadm invalidate {name}` and `drbdadm up {name}`"
-    return Caveat(f"{REPLICATION}:{name}", f"{danger}: on its peer run {on_peer}, then here `drbdadm connect {name}`")
+    advice = f"on its peer run {on_peer}, then here `drbdadm connect {name}`"
+    return Caveat(f"{MISJUDGED_DISK}:{name}", f"{danger}: {advice}")
 
 
 def _why_not_in_sync(name: str, volume: core.Volume) -> str:
@@ -382,7 +397,7 @@ class ServiceWatch:
                 findings = watch.poll(clock(), is_stalled=name in self.stalled)
                 problem = problem or findings.problem
                 warnings += findings.warnings
-            mirrors = (watch.mirror(clock()) for watch in self._watches.values())
+            mirrors = (watch.mirror() for watch in self._watches.values())
             self._polled_mirrors = tuple(filter(None, mirrors))
         except (OSError, MemoryError, OperatorError) as error:
             return Findings(f"cannot examine DRBD: {error}", self.warnings)
