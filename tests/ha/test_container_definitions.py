@@ -104,8 +104,17 @@ def podman(tmp_path, monkeypatch):
     return install
 
 
-@pytest.mark.parametrize(("answer", "is_removed"), [("echo true", True), ("exit 125", True), ("echo false", False)])
-def test_a_container_that_was_made_to_last_is_not_removed(podman, answer, is_removed):
+@pytest.mark.parametrize(
+    ("answer", "is_removed"),
+    [
+        ("echo true", True),
+        ("[ $2 = exists ] && exit 1; exit 125", True),
+        ("[ $2 = exists ] || exit 125", False),
+        ("exit 125", False),
+        ("echo false", False),
+    ],
+)
+def test_a_container_that_may_have_been_made_to_last_is_not_removed(podman, answer, is_removed):
     removed = podman(answer)
     containers.clean_up("podman", "web")
     assert removed.exists() == is_removed

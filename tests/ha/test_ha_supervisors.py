@@ -141,10 +141,14 @@ def test_a_command_claims_exactly_what_it_names(host, command, names):
     ("command", "properties", "advice"),
     [
         ("docker run image --name web", {}, "put --name"),
-        ("docker run --restart always image", {}, "add --name"),
-        ("docker run --restart always $IMAGE serve", {}, "add --name"),
-        ("docker run --restart always --env-file /site image serve", {}, "add --name"),
-        ("podman run --restart always image", {"User": "1000"}, "add --name"),
+        ("docker run --restart always image", {}, "put --name"),
+        ("docker run --restart always $IMAGE serve", {}, "put --name"),
+        ("docker run --restart always --env-file /site image serve", {}, "put --name"),
+        ("podman run --restart always image", {"User": "1000"}, "put --name"),
+        ("podman run --restart always --name web image", {"User": "1000"}, "as root"),
+        ("docker run --restart always --name $UNSET image", {}, "fixed names"),
+        ("docker run $OPTIONS --restart=always image", {}, "put --name"),
+        ("docker run --restart no image", {}, "put --name"),
         ("docker start $UNSET", {}, "fixed names"),
         ("docker --context other start web", {}, "default connection"),
         ("docker start web", {"Environment": ["DOCKER_CONTEXT=rootless"]}, "default connection"),
@@ -161,10 +165,10 @@ def test_what_is_not_certain_is_a_warning_and_no_claim(host, command, properties
     unit = unit_of(command, **properties)
     supervised = host.manage(unit)
     assert advice in warnings_of(supervised)
-    assert supervised.may_return(UNIT) == ("--restart" in command)
+    assert supervised.may_return(UNIT) == ("always" in command)
     assert not watch.Preview([unit]).through_helpers
-    assert not guards.read_claims()
-    assert bool(watch.Preview([unit]).returning) == ("--restart" in command)
+    assert all(claim.is_mark for claim in guards.read_claims().get(UNIT, ()))
+    assert bool(watch.Preview([unit]).returning) == ("always" in command)
 
 
 def test_what_a_unit_starts_early_and_stops_is_its_payload(host):
@@ -248,7 +252,7 @@ def test_the_owner_restarts_no_container_before_its_disk_is_mounted(host):
         assert host.skipped_by_docker() == skipped
 
 
-@pytest.mark.parametrize("program", ["grep", "paste", "dd"])
+@pytest.mark.parametrize("program", ["grep", "dd"])
 def test_docker_does_not_start_if_its_guard_fails(host, program):
     host.container("web")
     host.manage(unit_of("docker start web"))
@@ -351,38 +355,73 @@ def unnamed_container(host, name, old="", new=""):
     return config
 
 
-def test_an_unnamed_docker_container_is_known_by_its_settings(host):
-    supervised = host.manage(unit_of("docker run -d --restart always -p 81:80 -e A=1 app:1 serve"))
-    unnamed_container(host, "named")
+@pytest.mark.parametrize("words", ["-e A=1 app:1 serve", "--env-file /site app:1", "-e A=$X app:1", "$IMAGE"])
+def test_an_unnamed_container_is_unknown_and_is_left_alone(host, words):
+    supervised = host.manage(unit_of(f"docker run -d --restart always {words}"))
+    unnamed_container(host, "calm_bohr")
+    seen = trio.run(supervised.observe)
+    assert seen.activity is Activity.UNKNOWN
+    assert "docker rm -f calm_bohr" in seen.evidence
+    ServiceFiles("app").environment.touch()
+    trio.run(supervised.stop, UNIT, 0)
+    assert not supervised.kill_soon()
+    assert not (host.root / "docker.log").exists()
+    assert not host.skipped_by_docker()
+    assert trio.run(supervised.observe).is_absent, "a failed stop would reset the host"
+    assert supervised.may_return(UNIT)
+
+
+def test_only_a_running_lookalike_prevents_a_start(host):
+    unit = unit_of("docker run -d --restart always app:1 serve")
+    host.manage(unit)
+    scope = Scope()
+    scope.members[UNIT] = Member(unit, "", Role.WORKER)
+    scope.start_order = [UNIT]
+    systemd = Mock(start=AsyncMock(), refresh=AsyncMock(), watch=lambda *_: Mock(has_job=False, is_down=True))
+
+    async def start_service():
+        group = UnitGroup(systemd)
+        group.follow(scope)
+        await group.start((), AsyncMock())
+
+    unnamed_container(host, "other-calm_bohr")
     unnamed_container(host, "other_image", "app:1", "app:12")
     unnamed_container(host, "other_command", '"serve"', '"serve","more"')
-    unnamed_container(host, "other_variable", "A=1", "A=12")
-    unnamed_container(host, "other_port", "81", "82")
-    unnamed_container(host, "other_volume", "null", '["/a:/b"]')
     unnamed_container(host, "other_policy", "always", "no")
-    assert not warnings_of(supervised)
-    assert "add --name" in warnings_of(supervised)
-    assert supervised.may_return(UNIT)
+    unnamed_container(host, "other_state", '"Running":true', '"Running":false')
+    trio.run(start_service)
     unnamed_container(host, "calm_bohr")
-    assert trio.run(supervised.observe).evidence == "the docker container calm_bohr is still running"
-    assert not supervised.may_return(UNIT)
-    assert host.skipped_by_docker() == {"calm_bohr"}
+    with pytest.raises(OSError, match="docker rm -f calm_bohr"):
+        trio.run(start_service)
+    systemd.start.assert_awaited_once()
+
+
+@pytest.mark.parametrize("program", ["docker", "podman"])
+def test_claims_are_private_and_quote_no_password(host, program):
+    host_files.CLAIMS.mkdir(parents=True)
+    host_files.CLAIMS.chmod(0o755)
+    host.manage(unit_of(f"{program} run --restart always -e PASSWORD=secret app serve secret"))
+    assert "secret" not in (host_files.CLAIMS / UNIT).read_text()
     assert not host_files.CLAIMS.stat().st_mode & 0o077
-    assert not watch.Preview([unit_of("docker run --restart always app:12 serve")]).active
 
 
-def test_an_unnamed_container_stays_claimed_after_an_edit_until_it_is_removed(host):
-    config = unnamed_container(host, "calm_bohr", '"Running":true', '"Running":false')
-    host.manage(unit_of("docker run --restart always -p 81:80 app:1"))
+@pytest.mark.parametrize("running", ["true", "false"])
+def test_an_unnamed_container_may_return_after_an_edit_until_it_is_removed(host, running):
+    config = unnamed_container(host, "calm_bohr", '"Running":true', f'"Running":{running}')
+    host.manage(unit_of("docker run --restart always app:1"))
     supervised = host.manage(unit_of("docker start web"))
-    assert host.skipped_by_docker() == {"calm_bohr"}
+    assert "docker rm -f calm_bohr" in warnings_of(supervised)
+    assert supervised.may_return(UNIT)
+    assert trio.run(supervised.observe).is_absent == (running == "false")
     config.unlink()
     trio.run(supervised.guard)
-    assert len(guards.read_claims()[UNIT]) == 1
+    unnamed_container(host, "later_bystander")
+    assert trio.run(supervised.observe) == CLEAR
+    assert not supervised.may_return(UNIT)
 
 
-@pytest.mark.parametrize(("operands", "is_claimed"), [('"app"', True), ('"app","more"', False)])
-def test_an_unnamed_podman_container_is_known_by_its_command_line(host, operands, is_claimed):
+@pytest.mark.parametrize(("operands", "activity"), [('"app"', Activity.UNKNOWN), ('"app","more"', Activity.ABSENT)])
+def test_an_unnamed_podman_container_is_suspected_by_its_command_line(host, operands, activity):
     engines._create_command.cache_clear()
     supervised = host.manage(unit_of("podman run --restart=always app"))
     container = {"Id": "a1b2c3", "Names": ["calm_bohr"], "Labels": None, "Pid": os.getpid(), "State": "running"}
@@ -393,9 +432,9 @@ def test_an_unnamed_podman_container_is_known_by_its_command_line(host, operands
     esac"""
     host.program("podman", answers)
     host.program("systemctl", "echo ExecStart=podman start --all --filter restart-policy=always")
-    assert trio.run(supervised.observe).is_present == is_claimed
+    assert trio.run(supervised.observe).activity is activity
     assert host.start_unit("podman-restart.service") == 0
-    assert ("start a1b2c3" in host.calls("podman")) != is_claimed
+    assert "start a1b2c3" in host.calls("podman")
 
 
 def test_an_idle_runner_reads_only_what_has_changed(host, monkeypatch):

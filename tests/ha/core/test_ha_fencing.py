@@ -134,6 +134,30 @@ def test_a_payload_that_returns_at_boot_is_taken_over_only_if_that_is_accepted(a
     assert site.calls == []
 
 
+def test_a_payload_that_returns_at_boot_pins_its_service_beyond_a_release_until_that_is_accepted():
+    site = Site(warning="unguarded:a", terms=Terms(1, 1, 2))
+    site.change(target=2, request=1)
+    assert site.run(5) == [1]
+    site.change(started=False)
+    assert site.run(5) == []
+    assert not site.record.owner.instance
+    site.owner.leave()
+    site.change(started=True)
+    site.assert_nothing_happens(30)
+    assert "totemctl service acknowledge web unguarded:a" in site.placement.obstacle(2)
+    site.change(acknowledged=("unguarded:a",))
+    assert site.run(5) == [2]
+
+
+def test_a_pin_follows_the_payload_while_the_mode_stays_manual():
+    site = Site(warning="escapes:a")
+    for kind, candidates in (("unguarded", [1]), ("escapes", [1, 2, 3])):
+        site.owner.workloads["web"].units = (UNITS[kind],)
+        site.owner.workloads["web"].warnings = (Caveat(f"{kind}:a", "text"),)
+        site.run(2)
+        assert sorted(site.placement.candidates) == candidates
+
+
 def test_a_poweroff_for_another_service_does_not_free_a_payload_that_returns_at_boot():
     site = Site(2, terms=Terms(1, 2))
     site.owner.workloads["web"].units = (UNITS["unguarded"],)

@@ -194,6 +194,9 @@ class Admin:
             if view.has_unfenced_disk(definition):
                 # No node may have reported these yet.
                 current |= definition.disk_warnings
+            # A pin outlasts its node's warning, and is lifted only by name.
+            pins = set(view.placement(name).pins)
+            current = current | pins if ids else current - pins
             mounts = [one for one in current | before if one.startswith(f"{MOUNT}:")]
             named = {each for one in ids for each in (mounts if one == UNFENCED_DISK else [one])}
             if unknown := sorted(named - current - before):

@@ -165,6 +165,10 @@ class OwnerRecord:
     blame: Blame = Blame()
     may_return: bool = False
     """Whether the owner's next boot would start the payload, so that even fencing frees nothing (OWN-14)."""
+    pinned_to: NodeId = 0
+    """The node on which such a payload may return, also after a release. No other node takes the service."""
+    pinned_by: tuple[str, ...] = ()
+    """The units that have such a payload there."""
 
     def followed_by(self, owner: Contender, terms: Terms, reason: str) -> "OwnerRecord":
         """Return the next record, with what outlasts an owner."""
@@ -174,6 +178,8 @@ class OwnerRecord:
             failbacks=self.failbacks,
             failback_to=self.failback_to,
             blame=self.blame,
+            pinned_to=self.pinned_to,
+            pinned_by=self.pinned_by,
         )
 
     def has_ended(self, ended: Mapping[str, int]) -> bool:

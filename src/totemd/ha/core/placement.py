@@ -3,10 +3,11 @@
 There is no central manager: every node computes the same result from the same shared files.
 """
 
+import shlex
 from collections.abc import Iterable, Mapping
 from typing import Final
 
-from totemd.ha.core.model import CUT_OFF, MISSING, PORT_TAKEN, UNOBSERVED, UNSTARTABLE, Definition, Fitness
+from totemd.ha.core.model import CUT_OFF, MISSING, PORT_TAKEN, UNGUARDED, UNOBSERVED, UNSTARTABLE, Definition, Fitness
 from totemd.ha.core.observation import (
     UNEXAMINED,
     Ability,
@@ -18,6 +19,7 @@ from totemd.ha.core.observation import (
     unlikely,
 )
 from totemd.ha.core.ownership import AUTOMATIC, FROZEN
+from totemd.ha.core.risks import accepts_second_copy
 from totemd.ha.core.signals import Signal, Signals
 from totemd.ha.core.snapshot import Snapshot
 from totemd.ha.core.states import State
@@ -88,8 +90,13 @@ class Placement:
             elif signalled or (signalled is None and fitness is not None and fitness.stray):
                 self.strays.append(nodeid)
         self._doubts: dict[NodeId, str] = {}
-        able = [nodeid for nodeid in self.fitness if not self.obstacle(nodeid)]
         found = snapshot.owners.get(name)
+        self._name = name
+        self._pinned_to = found.pinned_to if found else 0
+        pinned_by = found.pinned_by if found else ()
+        self.pins = [f"{UNGUARDED}:{unit}" for unit in pinned_by if not accepts_second_copy(definition, unit)]
+        """The warnings that keep the service on its last node until they are acknowledged (OWN-14)."""
+        able = [nodeid for nodeid in self.fitness if not self.obstacle(nodeid)]
         self._may_return = found is not None and found.may_return
         requested = (found.request if found else 0) != definition.request
         is_held = found is not None and found.owner.instance in present
@@ -223,4 +230,10 @@ class Placement:
             return fitness.problem if fitness and fitness.problem else SHUTTING_DOWN
         if report.instance in self.ended:
             return "the node cannot write to the shared files"
+        if self.pins and nodeid != self._pinned_to:
+            command = shlex.join(["totemctl", "service", "acknowledge", self._name, *self.pins])
+            return (
+                f"a container with a restart policy may return on node {self._pinned_to}: "
+                f"do what the service's warning says, or accept a second copy with `{command}`"
+            )
         return (fitness.problem or self._doubts.get(nodeid, "")) if fitness else NOT_EXAMINED

@@ -49,8 +49,13 @@ def _hazards_of(unit: ManagedUnit) -> Iterator[Hazard]:
         yield Hazard.STOP_COMMAND
 
 
-def _accepts_second_copy(definition: Definition, unit: ManagedUnit) -> bool:
-    return any(f"{kind}:{unit.name}" in definition.acknowledged for kind in (UNGUARDED, ESCAPES))
+def accepts_second_copy(definition: Definition, unit: str) -> bool:
+    return any(f"{kind}:{unit}" in definition.acknowledged for kind in (UNGUARDED, ESCAPES))
+
+
+def returning_units(definition: Definition, units: Collection[ManagedUnit]) -> tuple[str, ...]:
+    """Return the units that cause `Risks.may_return`."""
+    return tuple(unit.name for unit in units if unit.may_return and not accepts_second_copy(definition, unit.name))
 
 
 def risks_on(
@@ -58,7 +63,7 @@ def risks_on(
 ) -> Risks:
     """Return the risks of a service that has `units` on a node. `devices` are the nodes that have a fence device."""
     demands_power_off = definition.fencing == Fencing.POWER
-    may_return = any(unit.may_return and not _accepts_second_copy(definition, unit) for unit in units)
+    may_return = bool(returning_units(definition, units))
     if definition.terms.watchdog_s:
         return Risks(needs_power_off=demands_power_off, may_return=may_return)
 

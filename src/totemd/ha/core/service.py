@@ -38,7 +38,7 @@ from totemd.ha.core.ownership import (
 )
 from totemd.ha.core.placement import Placement
 from totemd.ha.core.ports import Host, Purpose, Stop, Workload
-from totemd.ha.core.risks import Risks, is_lifted_by_fencing, risks_on
+from totemd.ha.core.risks import Risks, is_lifted_by_fencing, returning_units, risks_on
 from totemd.ha.core.signals import SIGNAL_AFTER_S, Signal
 from totemd.ha.core.stalls import Partner
 from totemd.ha.core.states import FOREIGN, IDLE, INACTIVE, PUBLISHED, SUPERVISED, TRANSITIONS, State, parse_published
@@ -780,6 +780,7 @@ class Service:
         last = self._failback.kept(last, request)
         # These fields say why the mode is manual.
         risks = self._risks() if terms.mode == MANUAL else Risks()
+        returning = returning_units(self.definition, self.workload.units)
         return replace(
             last.followed_by(self._me, terms, reason[:REASON_LENGTH_MAX]),
             state=state.value,
@@ -789,6 +790,8 @@ class Service:
             blame=self._own_blame(),
             escapes=risks.escapes,
             may_return=risks.may_return,
+            pinned_to=self._me.nodeid if returning else 0,
+            pinned_by=returning,
             unfenced_disk=risks.unfenced_disk,
             power_fenced=risks.needs_power_off and not self.ownership.may_overlap,
             ran_on=self._me.nodeid if self.state is State.RUNNING else last.ran_on,

@@ -100,6 +100,8 @@ class UnitGroup:
             if name in kept and self.scope.members[name].unit.is_task:
                 continue
             await self._guard_payloads(name)
+            brought = self.states.keys() & self.scope.reach([name], lambda unit: unit.pulls)
+            await self.supervised.refuse_second_copy(other for other in brought if self.states[other].is_down)
             await before_next()
             # systemd refuses to start the socket of a service that is running already.
             with suppress(Silent if name in self.scope.listed else OSError):

@@ -13,6 +13,7 @@ from totemd.ha.runner.guests import definition
 
 CLEANUP_TIMEOUT_S: Final = 60.0
 
+_NO_SUCH_CONTAINER: Final = 1
 _MACHINE_LENGTH_MAX: Final = 12
 """With a longer name, nspawn shortens the names of the host's interfaces in a way that depends on its version."""
 _OPTION: Final = re.compile(r"--([a-z][a-z0-9-]*)(?:=(.*))?", re.DOTALL)
@@ -139,23 +140,32 @@ def clean_up(kind: str, name: str) -> None:
 
 
 def _remove_from_podman(container: str) -> None:
-    # Ours have --rm. The inspection fails if there is no container, or only the storage that a crash has left.
-    auto_remove = _run("podman", "container", "inspect", "--format={{.HostConfig.AutoRemove}}", container, quiet=True)
+    # Ours have --rm.
+    inspection = _run("podman", "container", "inspect", "--format={{.HostConfig.AutoRemove}}", container, quiet=True)
+    auto_remove = inspection.stdout.strip()
     if auto_remove == b"false":
-        print(
-            f"keeping the container {container}, which the cluster has not created; "
-            f"the service cannot start here until you run: podman rename {container} old-{container}",
-            flush=True,
-        )
+        doubt = "which the cluster has not created"
+    elif auto_remove != b"true" and _may_exist(container):
+        doubt = "which podman cannot inspect"
+    else:
+        # Without a container, this removes the storage that a crash has left.
+        _run("podman", "rm", "--force", "--ignore", "--time=0", container)
         return
-    _run("podman", "rm", "--force", "--ignore", "--time=0", container)
+    print(
+        f"keeping the container {container}, {doubt}; "
+        f"the service cannot start here until you remove it, or run: podman rename {container} old-{container}",
+        flush=True,
+    )
 
 
-def _run(*command: str, quiet: bool = False) -> bytes:
+def _may_exist(container: str) -> bool:
+    return _run("podman", "container", "exists", container).returncode != _NO_SUCH_CONTAINER
+
+
+def _run(*command: str, quiet: bool = False) -> subprocess.CompletedProcess[bytes]:
     # A failure is in the unit's log. If it matters, the start fails too.
     errors = subprocess.DEVNULL if quiet else None
     try:
-        done = subprocess.run(command, stdout=subprocess.PIPE, stderr=errors, check=False, timeout=CLEANUP_TIMEOUT_S)
+        return subprocess.run(command, stdout=subprocess.PIPE, stderr=errors, check=False, timeout=CLEANUP_TIMEOUT_S)
     except subprocess.TimeoutExpired:
         raise OperatorError(f"{' '.join(command)} did not end within {CLEANUP_TIMEOUT_S:g} s") from None
-    return done.stdout.strip()

@@ -6,7 +6,7 @@ A claim that is too wide stops other people's containers, so whatever is not cer
 import json
 import os
 import re
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping, Sequence
 from enum import StrEnum
 from typing import Final, NamedTuple
 
@@ -17,11 +17,7 @@ from totemd.ha.runner import escapes
 from totemd.ha.runner.supervisors.commands import Command, Files, assignments, unfold
 from totemd.ha.runner.units import Unit
 
-UNNAMED_RESTART: Final = (
-    "its container has a restart policy, but no name: add --name, and remove the old containers on all nodes. "
-    "Acknowledging this allows automatic takeover"
-)
-
+_UNNAMED: Final = "its container has no name: put --name right after `run`"
 _CALL_DIRECTLY: Final = "call docker, podman or virsh directly in ExecStart=, with fixed names"
 _OTHER_INSTANCE: Final = "it does not use this host's system-wide {}: run it as root, with the default connection"
 _COMPOSE_FILES: Final = ("compose.yaml", "compose.yml", "docker-compose.yaml", "docker-compose.yml")
@@ -33,12 +29,10 @@ _SWITCHES: Final = re.compile(
     r"|autodestroy|bypass-cache|validate|reset-nvram)|-r"
 )
 """The options that take no value."""
-_VERBATIM: Final = re.compile(r"-[ehuvw]|--(env|hostname|user|volume|volumes-from|workdir|net|network|ip|entrypoint)")
-"""The options of `docker run` whose value stands in the container's description."""
-_INCIDENTAL: Final = re.compile(r"-m|--(restart|pull|ulimit|shm-size|(cap-|cpu|dns|health-|log-|memory|stop-).*)")
-"""Those that do not make it a different application."""
 
 GENERATED_NAME: Final = '"Name":"/[a-z]+_[a-z]+[0-9]?"'
+_RESTART_POLICY: Final = r'"RestartPolicy":\{"Name":"(always|unless-stopped|on-failure)"|"--restart(=|",")(?!no")'
+_MARK: Final = ("^unnamed$",)
 
 
 class Supervisor(StrEnum):
@@ -68,15 +62,25 @@ class Claim(NamedTuple):
 
     supervisor: Supervisor
     patterns: tuple[str, ...]
-    """They must all match, and mean the same to Python and to `grep -E`."""
+    """They must all match. Those that are installed mean the same to Python and to `grep -E`."""
 
     @property
-    def is_unnamed(self) -> bool:
-        """Whether it goes by a container's settings. Each start of its unit leaves another such container."""
-        return GENERATED_NAME in self.patterns
+    def is_mark(self) -> bool:
+        """See `unnamed_mark`."""
+        return self.patterns == _MARK
 
     def covers(self, supervisor: Supervisor, description: str) -> bool:
         return supervisor is self.supervisor and all(re.search(pattern, description) for pattern in self.patterns)
+
+
+def unnamed_mark(supervisor: Supervisor) -> Claim:
+    """Return a claim that covers nothing. It records, beyond an edit, that a unit may have left unnamed containers."""
+    return Claim(supervisor, _MARK)
+
+
+def any_unnamed(supervisor: Supervisor, *patterns: str) -> Claim:
+    """Select the containers that have a restart policy but no name, whoever has created them."""
+    return Claim(supervisor, (GENERATED_NAME, _RESTART_POLICY, *patterns))
 
 
 class Analysis:
@@ -87,6 +91,10 @@ class Analysis:
         self.claims: set[Claim] = set()
         self.doubts: list[str] = []
         """Why a part of the payload is not claimed, and what to change."""
+        self.why_returning = ""
+        """The doubt about a container that is known to have a restart policy."""
+        self.lookalikes: set[Claim] = set()
+        """What its unnamed containers look like. Never installed: they fit others' too, and may quote a password."""
         self.files = Files()
         self.does_more = False
         """Whether the unit also runs programs other than the supervisors' clients."""
@@ -97,16 +105,15 @@ class Analysis:
         return unit is self._unit and unit.payload is not Payload.FOREIGN and not self.files.have_changed()
 
     @property
-    def may_return(self) -> bool:
-        """Whether a supervisor is known to restart a container that no claim covers."""
-        return UNNAMED_RESTART in self.doubts
-
-    @property
     def gravest_doubt(self) -> str:
-        return UNNAMED_RESTART if self.may_return else next(iter(self.doubts), "")
+        return self.why_returning or next(iter(self.doubts), "")
 
 
 class _Doubt(Exception):
+    pass
+
+
+class _Unnamed(_Doubt):
     pass
 
 
@@ -128,9 +135,6 @@ class _Options:
 
     def all(self, *names: str) -> list[str]:
         return [value for name, value in self._given if name in names]
-
-    def names(self) -> list[str]:
-        return sorted({name for name, _ in self._given})
 
     def last(self, *names: str) -> str:
         return next(reversed(self.all(*names)), "")
@@ -170,6 +174,8 @@ def analyse(unit: Unit) -> Analysis:
     analysis.files.stamps = helpers.files.stamps | analysis.files.stamps
     analysis.does_more |= helpers.does_more
     analysis.doubts += helpers.doubts
+    analysis.why_returning = analysis.why_returning or helpers.why_returning
+    analysis.lookalikes |= helpers.lookalikes
     if not analysis.claims and escapes.stops_through_supervisor(unit):
         analysis.claims = helpers.claims
         analysis.files.missing += helpers.files.missing
@@ -221,15 +227,23 @@ def _add_commands(analysis: Analysis, unit: Unit, commands: Iterable[Command]) -
                 analysis.claims.update(_claims_of(command, analysis, is_root=unit.is_root))
             except _Doubt as doubt:
                 analysis.doubts.append(str(doubt))
+                if _has_restart_policy(command.words):
+                    analysis.why_returning = str(doubt)
         else:
             analysis.does_more = True
             if cause := escapes.predict(unit, [" ".join(command.words)]):
                 analysis.doubts.append(_unknown_tool(cause))
 
 
+def _has_restart_policy(words: Sequence[str]) -> bool:
+    # Not by `_Options`, which would end at a variable that stands for options.
+    return bool(re.search(r"\0--restart[=\0](?!no\0)", "\0".join(words)))
+
+
 def _claims_of(command: Command, analysis: Analysis, *, is_root: bool) -> list[Claim]:
     supervisor = _PROGRAMS[command.program]
     options = _Options(command.words[1:])
+    is_system_wide = _is_system_wide(supervisor, options, command.environment, is_root=is_root)
     if command.program.endswith("-compose"):
         selections = _project(options, command, analysis)
     elif options.operands[:1] == ["compose"]:
@@ -237,15 +251,20 @@ def _claims_of(command: Command, analysis: Analysis, *, is_root: bool) -> list[C
     elif supervisor is Supervisor.LIBVIRT:
         selections = _named(_guests(options.operands, command, analysis.files))
     else:
-        selections = _containers(supervisor, options.operands)
+        try:
+            selections = _containers(options.operands)
+        except _Unnamed:
+            if is_system_wide and _has_restart_policy(command.words):
+                analysis.lookalikes.add(_lookalike(supervisor, options.operands))
+            raise
     claims = [Claim(supervisor, patterns) for patterns in selections]
     doubt = ""
     if not command.is_certain:
         doubt = f"its script or template may also serve other units: {_CALL_DIRECTLY}"
-    elif not _is_system_wide(supervisor, options, command.environment, is_root=is_root):
+    elif not is_system_wide:
         doubt = _OTHER_INSTANCE.format(supervisor)
     if claims and doubt:
-        raise _Doubt(UNNAMED_RESTART if claims[0].is_unnamed else doubt)
+        raise _Doubt(doubt)
     return claims
 
 
@@ -256,7 +275,7 @@ def _is_system_wide(supervisor: Supervisor, options: _Options, variables: Mappin
     return not has_own_instance and all(address in _LOCAL for address in addresses)
 
 
-def _containers(supervisor: Supervisor, words: Sequence[str]) -> list[tuple[str, ...]]:
+def _containers(words: Sequence[str]) -> list[tuple[str, ...]]:
     if words[:1] == ["container"]:
         words = words[1:]
     verb = next(iter(words), "")
@@ -266,50 +285,30 @@ def _containers(supervisor: Supervisor, words: Sequence[str]) -> list[tuple[str,
         return _named(_Options(words[1:]).operands)
     if verb != "run":
         return []
-    options = _Options(words[1:], with_value=("-a", "--attach"))
-    restarts = options.last("--restart") not in ("", "no")
-    if options.last("--cgroups") in ("split", "disabled") and not restarts:
+    options = _run_options(words)
+    if options.last("--cgroups") in ("split", "disabled") and not _has_restart_policy(words):
         return []
     if name := options.last("--name"):
         return _named([name])
-    if not restarts:
-        raise _Doubt("its container has no name: put --name right after `run`")
-    if not (options.operands and all(map(_is_known, words))):
-        raise _Doubt(UNNAMED_RESTART)
+    raise _Unnamed(_UNNAMED)
+
+
+def _run_options(words: Sequence[str]) -> _Options:
+    return _Options(words[words.index("run") + 1 :], with_value=("-a", "--attach"))
+
+
+def _lookalike(supervisor: Supervisor, words: Sequence[str]) -> Claim:
+    """Select what a `run` without a name may have created. Unlike podman, docker does not record the command line."""
+    operands = _run_options(words).operands
+    if not (operands and all(map(_is_known, operands))):
+        return any_unnamed(supervisor)
     if supervisor is Supervisor.PODMAN:
-        return [(GENERATED_NAME, f'"CreateCommand":.*,{_strings(words)}]$')]
-    return [(GENERATED_NAME, *_docker_settings(options))]
-
-
-def _docker_settings(options: _Options) -> Iterator[str]:
-    """Yield the patterns for what `docker run` creates. Unlike podman, docker does not record the command line."""
-    image, *arguments = options.operands
-    # The image's default command is not known, so the claim would cover all other commands too.
-    if not (arguments or options.all("-p", "--publish")):
-        raise _Doubt(UNNAMED_RESTART)
-    yield f'"Image":{_strings([image])}'
+        return any_unnamed(supervisor, f'"CreateCommand":.*,{_strings(operands)}]$')
+    image, *arguments = operands
+    patterns = [f'"Image":{_strings([image])}']
     if arguments:
-        yield rf'"Cmd":\[{_strings(arguments)}]'
-    policy = options.last("--restart").partition(":")[0]
-    yield rf'"RestartPolicy":\{{"Name":{_strings([policy])}'
-    if not options.all("-v", "--volume"):
-        yield '"Binds":null'
-    if not options.all("-p", "--publish"):
-        yield r'"PortBindings":\{}'
-    for name in options.names():
-        if name in ("-p", "--publish"):
-            yield from map(_port_binding, options.all(name))
-        elif _VERBATIM.fullmatch(name):
-            yield from (_strings([value]) for value in options.all(name))
-        elif not (_SWITCHES.fullmatch(name) or _INCIDENTAL.fullmatch(name)):
-            # It may be all that distinguishes somebody else's container.
-            raise _Doubt(UNNAMED_RESTART)
-
-
-def _port_binding(published: str) -> str:
-    on_host = published.rpartition(":")[0]
-    address, _, port = on_host.rpartition(":")
-    return f'"HostIp":{_strings([address.strip("[]")])},"HostPort":{_strings([port])}'
+        patterns.append(rf'"Cmd":\[{_strings(arguments)}]')
+    return any_unnamed(supervisor, *patterns)
 
 
 def _guests(words: Sequence[str], command: Command, files: Files) -> list[str]:

@@ -64,23 +64,12 @@ guard_docker() {
         for directory in "$root"/containers "$root"/*.*/containers; do
             set -- "$directory"/*/config.v2.json
             [ -e "$1" ] || continue
-            listing=$(cd "$directory" && describe_marked)
+            listing=$(cd "$directory" && search -H "$mark" ./*/config.v2.json)
             listing=$(forbidden docker "$listing")
             for container in $(printf '%s\n' "$listing" | cut -d/ -f2 | sort -u); do
                 clear_mark "$directory/$container/config.v2.json"
             done
         done
-    done
-}
-
-# Prints a line for each container in this directory that has the mark.
-describe_marked() {
-    marked=$(search -l "$mark" ./*/config.v2.json) || exit
-    for config in $marked; do
-        settings=${config%/*}/hostconfig.json
-        [ -e "$settings" ] || settings=/dev/null
-        printf '%s:' "$config"
-        paste "$config" "$settings" || exit
     done
 }
 
@@ -99,11 +88,7 @@ start_podman() {
         listing=$(podman ps --all --filter "$filter" --format '{{.ID}} "Name":"/{{.Names}}" {{json .Labels}}')
         for container in $(printf '%s\n' "$listing" | cut -d' ' -f1); do
             description=$(printf '%s\n' "$listing" | search "^$container ")
-            if ! created=$(podman container inspect --format '{{json .Config.CreateCommand}}' "$container"); then
-                status=1
-                continue
-            fi
-            refused=$(forbidden podman "$description \"CreateCommand\":$created")
+            refused=$(forbidden podman "$description")
             if [ -n "$refused" ]; then
                 echo "totemd: not restarting $container, because this node does not own its service"
             else

@@ -4,6 +4,7 @@ from collections.abc import Collection, Mapping
 from contextlib import suppress
 from functools import cache, lru_cache
 from pathlib import Path
+from stat import S_IMODE
 from typing import Final
 
 from totemd.errors import OperatorError
@@ -13,6 +14,7 @@ from totemd.ha.runner.supervisors.commands import stamp
 
 RELOAD_S: Final = 60.0
 
+_PRIVATE: Final = 0o700
 _HEADING: Final = (
     "# totemd-services has installed this, so that only a service's owner runs its containers and guests.\n"
 )
@@ -60,8 +62,10 @@ def install(claims: Mapping[str, Collection[Claim]]) -> None:
         supervisors = sorted({claim.supervisor for of_unit in claims.values() for claim in of_unit})
         if supervisors:
             host_files.update(_script_path(), script(), durably=True)
-            # A claim may quote a password from a container's command line.
-            host_files.CLAIMS.mkdir(mode=0o700, exist_ok=True)
+            host_files.CLAIMS.mkdir(mode=_PRIVATE, exist_ok=True)
+            # Even a chmod without effect would change the directory's stamp.
+            if S_IMODE(host_files.CLAIMS.stat().st_mode) != _PRIVATE:
+                host_files.CLAIMS.chmod(_PRIVATE)
         for unit, of_unit in claims.items():
             lines = sorted("\t".join([claim.supervisor, *claim.patterns]) + "\n" for claim in of_unit)
             if lines:

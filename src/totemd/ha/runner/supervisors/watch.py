@@ -17,7 +17,15 @@ from totemd.ha.runner import escapes
 from totemd.ha.runner.kill_log import log_kill
 from totemd.ha.runner.scope import Role, Scope
 from totemd.ha.runner.supervisors import engines, guards
-from totemd.ha.runner.supervisors.claims import UNNAMED_RESTART, Analysis, Claim, Supervisor, analyse, may_hand_over
+from totemd.ha.runner.supervisors.claims import (
+    Analysis,
+    Claim,
+    Supervisor,
+    analyse,
+    any_unnamed,
+    may_hand_over,
+    unnamed_mark,
+)
 from totemd.ha.runner.supervisors.engines import Guest
 from totemd.ha.runner.units import Unit, template_of
 from totemd.host.shortage.threads import in_thread
@@ -52,6 +60,17 @@ def _list(claims: Collection[Claim]) -> list[Guest]:
     return [guest for name in supervisors for guest in engines.guests(name) if _covered(claims, guest)]
 
 
+def _unnamed_of(claims: Iterable[Claim]) -> set[Claim]:
+    return {any_unnamed(claim.supervisor) for claim in claims if claim.is_mark}
+
+
+def _about_unnamed(guest: Guest) -> str:
+    return printable(
+        f"{guest} may be the service's. If so, run there: {guest.supervisor} rm -f {guest.name}; "
+        f"if not: {guest.supervisor} rename {guest.name} other-{guest.name}"
+    )
+
+
 def _has_started(service: str) -> bool:
     """Return whether a runner has started a service here, and has yet to verify its stop."""
     return ServiceFiles(service).environment.exists()
@@ -71,7 +90,7 @@ class Preview:
             analysis = analyse(unit)
             if analysis.doubts:
                 self.warnings.append(unguarded(unit.name, analysis.gravest_doubt))
-            if analysis.may_return:
+            if analysis.why_returning:
                 self.returning.add(unit.name)
             if escapes.is_only_through_helpers(unit):
                 self.through_helpers.add(unit.name)
@@ -87,6 +106,8 @@ class _Listing:
         """Each with the last unit in the order of stopping that claims it."""
         self.shared: set[str] = set()
         """The units with a guest that another service claims too."""
+        self.unnamed: dict[str, list[Guest]] = {}
+        """By unit, the containers that it may have left. They may be somebody else's, and are never stopped."""
         self.is_started = False
         self.may_resume = False
         installed = guards.read_claims() if holders else {}
@@ -95,9 +116,14 @@ class _Listing:
             return
         service = guards.service_of(holders[next(iter(own))])
         self.is_started = _has_started(service)
-        for guest in _list({claim for claims in own.values() for claim in claims}):
-            unit = next(unit for unit in reversed(own) if _covered(own[unit], guest))
+        all_own = {claim for claims in own.values() for claim in claims}
+        for guest in _list(all_own | _unnamed_of(all_own)):
+            unit = next((unit for unit in reversed(own) if _covered(own[unit], guest)), "")
             claimants = {guards.service_of(holder) for holder, claims in installed.items() if _covered(claims, guest)}
+            if not claimants:
+                self._add_unnamed(guest, own)
+            if not unit:
+                continue
             rivals = claimants - {service, ""}
             if rivals:
                 self.shared.add(unit)
@@ -105,6 +131,11 @@ class _Listing:
                 self.guests[guest] = unit
         if self.is_started and not self.active() and any(guest.may_resume for guest in self.guests):
             self.may_resume = engines.is_docker_starting()
+
+    def _add_unnamed(self, guest: Guest, own: Mapping[str, Collection[Claim]]) -> None:
+        for unit, claims in own.items():
+            if _covered(_unnamed_of(claims), guest):
+                self.unnamed.setdefault(unit, []).append(guest)
 
     def active(self) -> dict[Guest, str]:
         return {guest: unit for guest, unit in self.guests.items() if guest.is_active}
@@ -203,10 +234,28 @@ class Supervised:
 
     def may_return(self, unit: str) -> bool:
         """See `ManagedUnit.may_return`."""
-        if (analysis := self._analyses.get(unit)) is None:
-            return False
-        # Only a match shows that the supervisor records the settings as expected.
-        return analysis.may_return or any(claim.is_unnamed for claim in analysis.claims - self._confirmed)
+        creates_such = unit in self._analyses and bool(self._analyses[unit].why_returning)
+        return creates_such or unit in self._listing.unnamed
+
+    async def refuse_second_copy(self, units: Iterable[str]) -> None:
+        """Raise OSError if an unnamed container from an earlier start of these units may still run."""
+        units = list(filter(self.may_return, units))
+        if not units:
+            return
+        try:
+            await self._look()
+        except OperatorError as error:
+            raise OSError(printable(f"cannot list the service's containers: {error}")) from None
+        if doubt := next(self._possible_copies(units), ""):
+            raise OSError(doubt)
+
+    def _possible_copies(self, units: Iterable[str]) -> Iterator[str]:
+        for name in units:
+            lookalikes = self._analyses[name].lookalikes if name in self._analyses else set()
+            for guest in self._listing.unnamed.get(name, ()):
+                # An edited unit no longer tells what its containers looked like.
+                if guest.is_active and (not lookalikes or _covered(lookalikes, guest)):
+                    yield _about_unnamed(guest)
 
     def _review(self) -> Iterator[Caveat]:
         unmatched_before = self._unmatched
@@ -215,6 +264,7 @@ class Supervised:
         for name, unit in self._units.items():
             analysis = self._analyses.get(name, Analysis(unit))
             causes = [self._failure, analysis.gravest_doubt]
+            causes += map(_about_unnamed, self._listing.unnamed.get(name, ()))
             if name in self._listing.shared:
                 causes.append(_SHARED)
             is_unread = analysis.files.missing and not analysis.claims and unit.handover
@@ -222,8 +272,7 @@ class Supervised:
                 self._unmatched.add(name)
                 # A client that stays in the foreground needs a moment to create its container.
                 if name in unmatched_before:
-                    mismatch = UNNAMED_RESTART if self.may_return(name) else _NOT_FOUND
-                    causes.append(f"{analysis.files.missing[0]} cannot be read" if is_unread else mismatch)
+                    causes.append(f"{analysis.files.missing[0]} cannot be read" if is_unread else _NOT_FOUND)
             if cause := next(filter(None, causes), ""):
                 yield unguarded(name, cause)
 
@@ -263,6 +312,9 @@ class Supervised:
             return maybe_present(printable(f"cannot list the service's containers or guests: {error}"))
         active = (guest for guest, unit in listing.active().items() if unit not in kept)
         parts = [present(printable(f"{guest} is still running")) for guest in active]
+        # A failed stop would reset the host, perhaps for somebody else's container. The service is pinned here instead.
+        if not listing.is_started:
+            parts += map(maybe_present, self._possible_copies(self._units))
         if listing.may_resume:
             parts.append(present("docker is starting, and may restart the service's containers"))
         # It would hit what the next start creates.
@@ -353,6 +405,7 @@ def _claim(
     installed = guards.read_claims()
     for name, holder in holders.items():
         wanted[holder] |= analyses[name].claims
+        wanted[holder] |= {unnamed_mark(lookalike.supervisor) for lookalike in analyses[name].lookalikes}
         if analyses[name].files.missing or not units[name].loaded:
             wanted[holder] |= installed.get(holder, set())
     for holder, claims in wanted.items():
@@ -368,10 +421,9 @@ def _still_needed(unit: str, former: Collection[Claim]) -> Collection[Claim]:
     if _has_started(guards.service_of(unit)):
         return former
     try:
-        guests = _list(former)
+        is_running = any(guest.is_active for guest in _list(former))
+        if is_running or _list(_unnamed_of(former)):
+            return former
     except OperatorError:
         return former
-    if any(guest.is_active for guest in guests):
-        return former
-    # Any edit of its command, such as a new image, leaves an unnamed container behind with its restart policy.
-    return [claim for claim in former if claim.is_unnamed and any(_covered([claim], guest) for guest in guests)]
+    return ()
