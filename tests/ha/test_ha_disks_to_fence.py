@@ -14,6 +14,7 @@ from totemd.ha.core.model import (
     DEFINITIONS,
     FENCE_DEVICES,
     NODES,
+    OWNERS,
     Assessment,
     Definition,
     FenceDevice,
@@ -22,7 +23,7 @@ from totemd.ha.core.model import (
     NodeReport,
     Resources,
 )
-from totemd.ha.core.ownership import AUTOMATIC, UNFENCED, Terms
+from totemd.ha.core.ownership import AUTOMATIC, UNFENCED, Contender, OwnerRecord, Terms
 from totemd.ha.core.snapshot import Snapshot
 from totemd.ha.status import View
 from totemd.record import replace
@@ -34,10 +35,12 @@ ANSWERS = {1: Assessment(units=tuple(ManagedUnit(unit, disk="nfs" not in unit) f
 FAILURE = Assessment(problem="cannot examine the units")
 
 
-def view_of(stored, devices=(), version="0.5.0", reported=()):
+def view_of(stored, devices=(), version="0.5.0", reported=(), owner=None):
     files = {f"{FENCE_DEVICES}/{nodeid}": (1, encode(FenceDevice("fence_test", 10))) for nodeid in devices}
     if stored:
         files[f"{DEFINITIONS}/db"] = 1, encode(stored)
+    if owner:
+        files[f"{OWNERS}/db"] = 1, encode(owner)
     if reported:
         report = NodeReport("runner", services=(Fitness("db", units=reported),), version=version)
         files[f"{NODES}/1"] = 1, encode(report)
@@ -110,3 +113,14 @@ def test_each_command_stores_the_mode_that_fits_all_disks_and_devices(monkeypatc
     assert stored.terms.mode == AUTOMATIC
     admin.account_for_fence_devices(without=2)
     assert stored.terms.mode == UNFENCED
+
+
+def test_a_pin_is_acknowledged_only_by_name_and_needs_no_report(monkeypatch):
+    owner = OwnerRecord(Contender("", 1), Terms(), pinned_to=1, pinned_by=("a.service",))
+    view = view_of(Definition(Resources(("a.service",))), owner=owner)
+    written = {}
+    monkeypatch.setattr(Access, "write", lambda _, decide, **options: written.update(decide(view)))
+    Admin(None, None).acknowledge("db")
+    assert not written
+    Admin(None, None).acknowledge("db", ["unguarded:a.service"])
+    assert written[f"{DEFINITIONS}/db"].acknowledged == ("unguarded:a.service",)

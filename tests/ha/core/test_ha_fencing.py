@@ -137,9 +137,10 @@ def test_a_payload_that_returns_at_boot_is_taken_over_only_if_that_is_accepted(a
 def test_a_payload_that_returns_at_boot_pins_its_service_beyond_a_release_until_that_is_accepted():
     site = Site(warning="unguarded:a", terms=Terms(1, 1, 2))
     site.change(target=2, request=1)
-    assert site.run(5) == [1]
+    site.assert_nothing_happens(5)
+    assert site.owner.workloads["web"].condition is State.RUNNING
     site.change(started=False)
-    assert site.run(5) == []
+    site.run(5)
     assert not site.record.owner.instance
     site.owner.leave()
     site.change(started=True)

@@ -24,8 +24,6 @@ SERVICES = {
     "blog": r"^\S+ \S+ /bin/httpd -f -p 8082 ",
     "mail": "-name guest=mail,",
     "news": "-name guest=news,",
-    "feed": r"^\S+ \S+ /bin/httpd -f -p 8083 ",
-    "chat": r"^\S+ \S+ /bin/httpd -f -p 8084 ",
 }
 BYSTANDERS = {
     "docker": r"^\S+ \S+ /bin/sleep 7001",
@@ -45,10 +43,6 @@ RemainAfterExit=yes
 ExecStartPre=-docker rm blog
 ExecStart=docker run -d --init --restart always --name blog localhost/app /bin/httpd -f -p 8082
 """
-UNNAMED = {
-    "feed": "docker run -d --init --restart always -p 83:8083 -e A=1 -v /srv:/srv localhost/app /bin/httpd -f -p 8083",
-    "chat": "podman run -d --init --restart always --network host localhost/app /bin/httpd -f -p 8084",
-}
 NO_RUNNER = "/etc/systemd/system/totemd-services.service.d/broken.conf"
 PLACEMENT = "--allow hake,ling --prefer hake --watchdog 10"
 
@@ -72,9 +66,6 @@ class Site(DebianServers):
         for name in ("mail", "mail2", "news"):
             host.write(f"/srv/{name}.xml", supervisors.domain_xml(name))
         host.write("/etc/systemd/system/blog.service", BLOG)
-        for name, command in UNNAMED.items():
-            unit = f"[Service]\nType=oneshot\nRemainAfterExit=yes\nExecStart={command}\n"
-            host.write(f"/etc/systemd/system/{name}.service", unit)
         host.write("/etc/default/libvirt-guests", "ON_BOOT=start\nON_SHUTDOWN=suspend\n")
         # On a real host, libvirt gives this order to the scope of each guest. These guests have no scopes.
         host.write("/etc/systemd/system/virt-guest-shutdown.target.d/scope.conf", "[Unit]\nAfter=libvirtd.service\n")
@@ -125,8 +116,7 @@ def typed(request):
         site.ctl("files mkdir -p /agents")
         site.ctl("files put /agents/news.ocf", "heartbeat:VirtualDomain\nconfig=/srv/news.xml\nforce_stop=true\n")
         site.ctl(f"service add news --unit ha-ocf@news.service {PLACEMENT}")
-        for name in ("blog", *UNNAMED):
-            site.ctl(f"service add {name} --unit {name}.service {PLACEMENT}")
+        site.ctl(f"service add blog --unit blog.service {PLACEMENT}")
         yield site
 
 
@@ -206,19 +196,41 @@ def test_an_owner_that_is_cut_off_ends_its_copies_without_a_reset(site):
     site.wait_for_runner("ling")
 
 
-def test_a_container_that_cannot_be_recognized_has_no_automatic_takeover(site):
-    command = "docker run --init --restart on-failure --env-file /dev/null localhost/app /bin/sleep 7003"
-    site.install_units({"nameless.service": f"[Service]\nExecStart={command}\n"})
-    cause = "not automatic, because a container without a name"
-    assert cause in site.ctl(f"service add nameless --unit nameless.service {PLACEMENT}")
-    site.wait("the owner has recorded it", lambda: cause in site.ctl("service status nameless", check=False))
-    site.wait("health gives advice", lambda: "add --name" in site.ctl("health", check=False))
+@pytest.mark.parametrize("engine", ["docker", "podman"])
+def test_an_unnamed_container_pins_its_service_and_a_lookalike_is_left_alone(site, engine):
+    name = f"unnamed-{engine}"
+    command = f"{engine} run -d --init --restart always --network host --env-file /dev/null localhost/app /bin/sleep 73"
+
+    def status():
+        return site.ctl(f"service status {name}", check=False)
+
+    def running_on(host):
+        listing = site.shell(host, f"{engine} ps --no-trunc")
+        return [line.split()[-1] for line in listing.splitlines() if "sleep 73" in line]
+
+    site.install_units({f"{name}.service": f"[Service]\nType=oneshot\nRemainAfterExit=yes\nExecStart={command}\n"})
+    added = site.ctl(f"service add {name} --unit {name}.service {PLACEMENT}")
+    assert "not automatic, because an unidentified container" in added
+    site.wait("the service is pinned", lambda: "may return on node" in status())
+    assert "may return on node" in site.ctl(f"service move {name} ling", check=False)
+    assert "put --name" in status()
+
+    site.shell("ling", command)
+    (lookalike,) = running_on("ling")
+    advice = f"{engine} rename {lookalike} other-{lookalike}"
+    site.wait("status names the lookalike", lambda: advice in status(), 60)
+    site.shell("ling", advice)
+    site.wait("the doubt is gone", lambda: advice not in status(), 60)
+    assert running_on("ling") == [f"other-{lookalike}"]
+
+    for host in BOTH:
+        (container,) = running_on(host)
+        site.shell(host, f"{engine} rm -f {container}")
+    site.ctl(f"service remove {name}")
 
 
 def test_the_guards_end_with_the_last_service(site):
     site.for_each("service remove {}", SERVICES)
-    # Each start has left an unnamed container, and docker would now restart them all.
-    site.shell("ling", "docker ps -aq --filter volume=/srv | xargs -r docker rm")
     search = "find /etc/systemd /etc/libvirt/hooks -name zz-totemd-supervisor.conf -o -name totemd"
     site.wait("the files are gone", lambda: not site.shell("ling", search))
     site.shell("ling", "virsh start mail && docker start blog && systemctl restart docker")
