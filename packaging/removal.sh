@@ -214,6 +214,9 @@ delete_drop_in() {
 }
 
 release_guards() {
+    for order in "$unit_settings"/totemd-services-shutdown.service.d/*.totemd.conf; do
+        [ ! -e "$order" ] || delete_drop_in "$order"
+    done
     [ -n "$(guarded_units)" ] || return 0
     for mount in $(guarded_units); do
         case $mount in *.mount) hold_service "$mount" ;; esac

@@ -9,7 +9,7 @@ import pytest
 from mutations import Mutation, planted
 from totemd.managed import witness as witness_rules
 from totemd.managed.change import Change
-from totemd.node.witness.service import WitnessService
+from totemd.node.witness.service import INTRODUCTION_S, WitnessService
 from totemd.services.changes import synchronization
 from totemd.services.changes import witness as change_rules
 from totemd.services.changes.confirmation import Confirmation
@@ -189,6 +189,21 @@ def test_a_replaced_identity_is_unknown_to_the_witness():
     world.run_until(20)
     assert [record.nodes for record in world.witness_server.records.values()] == [(identity_of(1).public_key,)]
     assert "no record" in take_over(world, 2)
+
+
+def test_a_new_voter_advises_removing_the_witness_only_if_it_stays_unknown():
+    def set_votes(nodeid, old, new):
+        line = f"quorum_votes: {{}}\n{key_line(nodeid)}"
+        return change(world, 1, lambda text: text.replace(line.format(old), line.format(new)))
+
+    world = cluster("4 off 2 0", "10 witness_cut 1 90 0", votes="1 1 0", until=8)
+    assert set_votes(2, 1, 0) == ""
+    world.run_until(15)
+    assert set_votes(3, 0, 1) == ""
+    world.run_until(world.now + 2)
+    assert status(world, 3)["state"] == "enrolling"
+    world.run_until(world.now + INTRODUCTION_S)
+    assert status(world, 3)["state"] == "unknown"
 
 
 @pytest.mark.slow

@@ -575,7 +575,7 @@ class WitnessStatus:
     - "connecting": the witness has not answered yet.
     - "unreachable": the witness no longer answers.
     - "unknown": the witness has no record of this node.
-    - "enrolling": the witness is being added to the cluster.
+    - "enrolling": the witness is being added to the cluster, or has yet to learn of this new node.
     - "ready": either node can continue if the other fails.
     - "holding": this node has the witness's vote.
     - "stale": this node cannot get the witness's vote, because its data may be out of date.
@@ -669,6 +669,11 @@ class Status:
     """
     cluster_version: ClusterVersion | None = None
     """The oldest release in the cluster, which decides the features in use. None if the daemon is too old."""
+
+
+def sees_peer(status: Status) -> bool:
+    """Return whether a witness sees the other node running. No advice may then give up that node's data."""
+    return status.witness is not None and status.witness.sees_peer
 
 
 @record

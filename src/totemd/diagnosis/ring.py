@@ -7,7 +7,7 @@ from collections import Counter
 from collections.abc import Iterator, Mapping, Sequence
 from typing import Final
 
-from totemd.client.records import ClusterWarning, HistoryEvent, HostFacts, Node, Status
+from totemd.client.records import ClusterWarning, HistoryEvent, HostFacts, Node, Status, sees_peer
 from totemd.diagnosis.absences import ABSENCE_WARNING_KINDS, absence_of, absences, is_managed
 from totemd.diagnosis.causes import path_faults, path_to, sign_of, with_ruled_out
 from totemd.diagnosis.detector_messages import WAIT_FOR_ALL, forming_text, lease_text, quorum_blocker
@@ -18,7 +18,7 @@ from totemd.diagnosis.names import event_text
 from totemd.diagnosis.neighbours import with_neighbours
 from totemd.diagnosis.older import failed_write, recorded_conditions, warning_facts
 from totemd.diagnosis.rules.ring import BUSY, MEASURED
-from totemd.diagnosis.witness import missing_vote, sees_peer
+from totemd.diagnosis.witness import missing_vote
 from totemd.errors import refusal_sentence
 from totemd.ids import NodeId
 from totemd.naming import listed

@@ -19,11 +19,6 @@ def spare_votes(status: Status) -> int:
     return int(status.witness.state == "ready")
 
 
-def sees_peer(status: Status) -> bool:
-    """Return whether a witness sees the other node running. No advice may then give up that node's data."""
-    return status.witness is not None and status.witness.sees_peer
-
-
 def standby_note(status: Status) -> str:
     """Return the text to append to a vote count if the witness is ready to break a tie; otherwise ""."""
     return (

@@ -2,6 +2,8 @@
 
 /etc/systemd/system/UNIT.d/zz-totemd-service.conf   the guard: lets the unit start only while NAME.owner exists
 /etc/systemd/system/UNIT.d/zz-totemd-hold.NAME.conf blocks a unit that has lost its guard (`mounts.holds`)
+/etc/systemd/system/totemd-services-shutdown.service.d/UNIT.totemd.conf
+                                                    keeps up what the unit starts after, while the host shuts down
 /var/lib/totemd-services/supervisors/claims/UNIT    extends the guard to containers and guests (`runner.supervisors`)
 /run/totemd-services/NAME.owner                     exists while this node may start the service NAME
 /run/totemd-services/NAME.env                       the environment of the service's units
@@ -42,6 +44,7 @@ SUPERVISOR_LOCK: Final = _thread.allocate_lock()
 """For the claims, the hook and the supervisors' drop-ins, which the threads of all services share."""
 
 _STOPS_WITH: Final = "StopPropagatedFrom="
+_OUTLASTING: Final = "# At a shutdown, these units of the host stop after the runner: "
 _HEADING: Final = "# The cluster decides where this unit runs: totemctl service status "
 
 
@@ -116,14 +119,19 @@ def remove_holds(unit: str) -> None:
         file.unlink(missing_ok=True)
 
 
-def guard_text(name: str, unit: str, *, watched: bool, after: str = "", mounts: Sequence[str] = ()) -> str:
+def guard_text(
+    name: str, unit: str, *, watched: bool, after: str = "", mounts: Sequence[str] = (), outlasting: Sequence[str] = ()
+) -> str:
     """Return the drop-in that lets `unit` start only while this node owns service `name`.
 
     The runner, instead of systemd, restarts a unit that is `watched`. The unit runs only while it has its `mounts`.
+    `outlasting` are the units of the host that a shutdown must stop later; `install_guard` arranges that.
     """
     text = f"{_HEADING}{name}\n[Unit]\nConditionPathExists={RUN}/{name}.owner\n"
     # At a host shutdown, systemd leaves the stop to the runner.
     text += "Before=totemd-services-shutdown.service\n"
+    if outlasting:
+        text += f"{_OUTLASTING}{' '.join(outlasting)}\n"
     if watched:
         text += "StartLimitIntervalSec=0\n"
     for mount in mounts:
@@ -136,6 +144,23 @@ def guard_text(name: str, unit: str, *, watched: bool, after: str = "", mounts: 
         # An automatic restart may skip the condition, so it must not follow the kill at a deadline.
         text += "Restart=no\nRestartForceExitStatus=\n" if watched else "RestartPreventExitStatus=SIGKILL\n"
     return text
+
+
+def _stop_order_path(unit: str) -> Path:
+    return UNITS / "totemd-services-shutdown.service.d" / f"{unit}.totemd.conf"
+
+
+def install_guard(unit: str, text: str) -> None:
+    """Install a drop-in from `guard_text`. systemd must reload afterwards."""
+    # At a shutdown the runner stops the unit with ignore-dependencies, which voids the unit's own After=.
+    outlasting = text.partition(_OUTLASTING)[2].partition("\n")[0]
+    if outlasting:
+        update(_stop_order_path(unit), f"[Unit]\nAfter={outlasting}\n", durably=True)
+    else:
+        _remove_drop_in(_stop_order_path(unit))
+    # After a power cut, a lost guard would let an enabled unit start at boot.
+    update(guard_path(unit), text, durably=True)
+    remove_holds(unit)
 
 
 def drop_ins() -> list[Path]:
@@ -161,6 +186,7 @@ def bound_mounts(text: str) -> list[str]:
 def remove_guard(unit: str) -> None:
     """Delete a unit's drop-in and claims. systemd must reload afterwards."""
     with SUPERVISOR_LOCK:
+        _remove_drop_in(_stop_order_path(unit))
         _remove_drop_in(guard_path(unit))
         (CLAIMS / unit).unlink(missing_ok=True)
         if CLAIMS.exists() and not any(guard_path(other).exists() for other in os.listdir(CLAIMS)):

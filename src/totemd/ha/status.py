@@ -4,7 +4,7 @@ from collections.abc import Collection, Iterable, Mapping, Sequence
 from functools import cached_property
 from typing import Final
 
-from totemd.client.records import Node, Status, WitnessStatus
+from totemd.client.records import Node, Status, WitnessStatus, sees_peer
 from totemd.client.versions import version_in
 from totemd.errors import printable
 from totemd.ha.core.model import (
@@ -229,11 +229,6 @@ class View:
             if report.is_too_old and is_latest:
                 too_old.add(nodeid)
         return too_old
-
-    @property
-    def witness_sees_peer(self) -> bool:
-        """Whether the other of two servers is known to run. No advice may then give up its data."""
-        return self.ring.witness is not None and self.ring.witness.sees_peer
 
     def label(self, *nodeids: NodeId) -> str:
         """Return the names of the given nodes as a comma-separated list."""
@@ -524,7 +519,7 @@ class View:
     def _with_safe_advice(self, warning: Caveat) -> Caveat:
         """Replace a runner's advice to accept a loss of data, if both servers run. The runner cannot know that."""
         kind, _, resource = warning.id.partition(":")
-        if kind != OUTDATED_DISK or not self.witness_sees_peer:
+        if kind != OUTDATED_DISK or not sees_peer(self.ring):
             return warning
         advice = "the witness sees both servers running, so check the replication link and the other server's disk"
         return Caveat(warning.id, f"DRBD resource {resource} cannot be promoted; {advice}")

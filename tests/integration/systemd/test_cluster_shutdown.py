@@ -15,10 +15,30 @@ UNIT = """\
 ExecStart=sh -c 'echo %p started >>/lab/shared/log; exec sleep 1000'
 ExecStop=sh -ec 'echo %p stopping >>/lab/shared/log; sleep {}; {}; echo %p stopped >>/lab/shared/log'
 """
+HANGS_AT_BOOT = """\
+[Unit]
+DefaultDependencies=no
+Conflicts=shutdown.target
+[Service]
+Type=oneshot
+ExecStart=sleep 3000
+"""
+# Its stop ends during that of the database, which makes systemd reconsider whether the cache may stop.
+CACHE_CLIENT = """\
+[Unit]
+After=cache.service
+[Service]
+ExecStart=sleep 3000
+ExecStop=timeout 80 sh -c 'while systemctl -q is-active db; do sleep 1; done'
+"""
 UNITS = {
+    "totemd.service.d/host.conf": "[Unit]\nWants=drbd.service cache.service cache-client.service\n",
+    "drbd.service": HANGS_AT_BOOT,
+    "cache.service": "[Service]\nExecStart=sleep 3000\n",
+    "cache-client.service": CACHE_CLIENT,
     "srv-data.mount": "[Mount]\nWhat=tmpfs\nType=tmpfs\n",
     # Longer than its grace period and stop timeout.
-    "db.service": UNIT.format(12, "mountpoint /srv/data"),
+    "db.service": UNIT.format(12, "mountpoint /srv/data; systemctl is-active cache") + "[Unit]\nAfter=cache.service\n",
     "app.service": UNIT.format(4, "true"),
 }
 STOPS = ["app stopping", "app stopped", "db stopping", "db stopped"]
@@ -91,5 +111,6 @@ def test_the_command(cluster, log):
     [{"n2": 0, "n3": 0, "n1": 0}, {"n3": 0, "n1": 5, "n2": 8}, {"n3": 0, "n2": 5}, {"n1": 0, "n3": 12, "n2": 15}],
 )
 def test_poweroff(cluster, log, delays_s):
+    assert cluster.shell("n1", "systemctl is-active drbd totemd-services-shutdown").split() == ["activating", "active"]
     cluster.poweroff(delays_s)
     assert log.read_text().splitlines() == STOPS, cluster.node("n1").last_journal

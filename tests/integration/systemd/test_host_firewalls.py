@@ -41,6 +41,8 @@ def is_served(cluster, client):
 
 def test_the_printed_advice_opens_firewalld_and_ufw():
     with BootedCluster(list(TOOLS), UNITS) as cluster:
+        for node in cluster.nodes:
+            node.add_fuse()
         cluster.node("hake").install("firewalls", "(?!ufw)")
         cluster.node("ling").install("firewalls", "ufw|iptables|libip|libnetfilter|libnf")
         cluster.shell("hake", START_FIREWALLD)
@@ -53,7 +55,7 @@ def test_the_printed_advice_opens_firewalld_and_ufw():
         refusal = cluster.shell("ling", "totemctl cluster join", ticket, check=False)
         for name in TOOLS:
             follow(cluster, name, refusal)
-        assert "unicast" not in cluster.shell("ling", "totemctl cluster join && totemctl files wait --no-mount", ticket)
+        assert "unicast" not in cluster.shell("ling", "totemctl cluster join && totemctl files wait", ticket)
         assert doctor(cluster, "hake").startswith("ok")
         follow(cluster, "ling", doctor(cluster, "ling"))
         assert doctor(cluster, "ling").startswith("ok")
@@ -68,10 +70,7 @@ def test_the_printed_advice_opens_firewalld_and_ufw():
         cluster.shell("hake", "firewall-cmd --reload")
         cluster.shell("ling", "ufw reload")
         assert is_served(cluster, "ling")
-        status = "totemctl service status page"
-        cluster.wait(
-            "ling is ready", lambda: "On ling: ready" in " ".join(cluster.shell("hake", status, check=False).split())
-        )
+        cluster.wait_for_runner("ling", list(TOOLS))
         cluster.shell("hake", "totemctl service move page ling")
         cluster.wait("ufw admits the client", lambda: is_served(cluster, "hake"))
 

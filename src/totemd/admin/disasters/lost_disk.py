@@ -6,6 +6,7 @@ from contextlib import closing
 from totemd.admin.errors import CommandError
 from totemd.admin.operation import Declaration, Name, operation
 from totemd.admin.session import Session
+from totemd.client.records import sees_peer
 from totemd.errors import OperatorError, printable
 from totemd.ha.admin import find_service
 from totemd.ha.core.model import MISJUDGED_DISK, OUTDATED_DISK, REPLICATION, Fitness
@@ -85,7 +86,7 @@ def accept_data_loss(session: Session, name: Name, yes: bool = False) -> DataLos
 
 def _running_elsewhere(view: View) -> str:
     absent = [node.nodeid for node in view.nodes if node.votes and node.nodeid not in view.members]
-    return view.label(*absent) if absent and view.witness_sees_peer else ""
+    return view.label(*absent) if absent and sees_peer(view.ring) else ""
 
 
 def _is_current(report: Fitness, resource: str) -> bool:

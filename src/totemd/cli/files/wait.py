@@ -71,7 +71,8 @@ def _caught_up(socket: str | None, answer_s: float) -> int:
 
 def _check_mount(directory: Path, answer_s: float) -> None:
     if mounted_source(directory) != FILES:
-        raise _NotReady(f"the shared files are not mounted at {directory} (see --mount and --no-mount)")
+        cause = "" if Path("/dev/fuse").exists() else ": this host has no /dev/fuse"
+        raise _NotReady(f"the shared files are not mounted at {directory} (see --mount and --no-mount){cause}")
     # A system call on a stalled mount has no timeout.
     call = BackgroundCall(partial(os.statvfs, directory))
     call.wait(answer_s)

@@ -3,12 +3,12 @@
 from collections.abc import Callable, Iterable
 from typing import Final, TypeVar
 
+from totemd.client.records import sees_peer
 from totemd.diagnosis.absences import is_managed
 from totemd.diagnosis.finding import Finding, Outcome, found, not_applicable, passed, unknown
 from totemd.diagnosis.health.model import Measured, StoreReport, StoreStatus
 from totemd.diagnosis.older import unwritable_database
 from totemd.diagnosis.rules import RULES
-from totemd.diagnosis.witness import sees_peer
 from totemd.errors import printable
 from totemd.ids import NodeId
 from totemd.naming import listed, say

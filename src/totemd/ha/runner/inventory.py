@@ -20,7 +20,7 @@ from totemd.ha.runner.latent.audit import audit
 from totemd.ha.runner.lifecycle.shared_mount import SharedMount
 from totemd.ha.runner.scope import Request, Role, Scope, resolve
 from totemd.ha.runner.systemd import Systemd
-from totemd.ha.runner.units import Unit, is_manageable, template_of
+from totemd.ha.runner.units import PROBE, Unit, is_manageable, template_of
 from totemd.host.clock import clock
 from totemd.host.shortage.failures import SHORTAGES
 from totemd.host.shortage.threads import in_thread, retry_in_thread
@@ -42,6 +42,10 @@ _FOUNDATIONS: Final = frozenset(
     )
 )
 """The units that the mount of the shared files may need. Nothing that comes before them can wait for it."""
+_IMPLICIT_ORDER: Final = re.compile(
+    r".*\.(device|slice)|-\.mount|(basic|sysinit|local-fs.*|blockdev@.*)\.target|systemd-(journald|fsck|tmpfiles).*"
+)
+"""What systemd itself adds to After=. These units stop late anyway, and some come and go with a mount."""
 
 
 class Subscriber(Protocol):
@@ -323,7 +327,7 @@ class Inventory:
         for unit, (name, text) in wanted.items():
             if installed.get(unit) != text:
                 try:
-                    await in_thread(_install, unit, text, essential=True)
+                    await in_thread(host_files.install_guard, unit, text, essential=True)
                     changed.append(unit)
                 except OSError as error:
                     scopes[name].problems.append(f"cannot install the systemd drop-in of {unit}: {error}")
@@ -356,12 +360,6 @@ class Inventory:
             self._stamps = {path: self._stamps.get(path, stamp) for path, stamp in now.items()}
 
 
-def _install(unit: str, text: str) -> None:
-    # After a power cut, a lost guard would let an enabled unit start at boot.
-    host_files.update(host_files.guard_path(unit), text, durably=True)
-    host_files.remove_holds(unit)
-
-
 def _loaded_units(scopes: Mapping[str, Scope]) -> Iterator[tuple[str, Unit]]:
     for name, scope in scopes.items():
         units = (*(member.unit for member in scope.members.values()), *scope.also_guarded.values())
@@ -376,6 +374,12 @@ def _can_follow_mount(unit: Unit) -> bool:
     """Return whether the unit can be ordered after the mount of the shared files."""
     # An earlier unit would make a cycle. The mount's start would also wait for the slow stop of a guest or an agent.
     return "basic.target" in unit.after and _FOUNDATIONS.isdisjoint(unit.before) and not unit.payload
+
+
+def _outlasting(unit: Unit, scope: Scope) -> list[str]:
+    """Return the units of the host that a shutdown could otherwise stop before `unit` has stopped."""
+    earlier = set(unit.after) - scope.members.keys() - _FOUNDATIONS
+    return sorted(name for name in earlier if not (_IMPLICIT_ORDER.fullmatch(name) or f"@{PROBE}." in name))
 
 
 def _guards_for(name: str, scope: Scope, *, waits_for_mount: bool) -> Iterator[tuple[str, str]]:
@@ -394,7 +398,12 @@ def _guards_for(name: str, scope: Scope, *, waits_for_mount: bool) -> Iterator[t
             yield (
                 unit,
                 host_files.guard_text(
-                    name, unit, watched=member.role >= Role.NEEDED, after=after, mounts=scope.bindings.get(unit, ())
+                    name,
+                    unit,
+                    watched=member.role >= Role.NEEDED,
+                    after=after,
+                    mounts=scope.bindings.get(unit, ()),
+                    outlasting=_outlasting(member.unit, scope),
                 ),
             )
 

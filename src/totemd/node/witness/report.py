@@ -29,7 +29,7 @@ _IF_LOST: Final = "If the other node is lost for good, `totemctl cluster recover
 
 
 def describe(
-    context: NodeContext, exchange: Exchange, peer: NodeId, config_version: int, *, suspended: bool
+    context: NodeContext, exchange: Exchange, peer: NodeId, config_version: int, *, suspended: bool, is_new_voter: bool
 ) -> tuple[str, str]:
     """Return the witness status as a keyword, such as "ready" or "stale", and a sentence that explains it.
 
@@ -48,6 +48,8 @@ def describe(
     if exchange.error:
         what = "cannot vote" if exchange.storage_fault else "is unreachable"
         return "unreachable", f"the witness {what} ({exchange.error}); until it is back, quorum needs both nodes"
+    if exchange.result is Result.UNKNOWN and is_new_voter:
+        return "enrolling", f"this node has just got its vote, and {other} has yet to report that to the witness"
     if exchange.result is Result.UNKNOWN:
         return "unknown", UNKNOWN
     if record is None:

@@ -53,6 +53,8 @@ The jump makes this node's corosync.conf newer than any version that the other n
 """
 
 _TIMER: Final = "witness"
+INTRODUCTION_S: Final = 15.0
+"""How long the other node may take to store the change that gives this node its vote, and to tell the witness."""
 
 
 class Standing(Protocol):
@@ -97,6 +99,8 @@ class WitnessService:
         self._counted: NodeId = 0
         self._takeover_done: Callable[[str | None], None] | None = None
         self._logged = ""
+        self._introduced_by = -inf
+        """When the witness should know this node, if it was without a vote earlier."""
         self._expects_departure = False
         self._need = Need()
         self._runner_stake = Stake.NONE
@@ -359,7 +363,10 @@ class WitnessService:
         if self._standing.has_given_up:
             return "refused", self._context.barred
         version = self._changes.current().version
-        return report.describe(self._context, self.exchange, self._peer, version, suspended=self._is_suspended)
+        is_new_voter = self._context.now < self._introduced_by
+        return report.describe(
+            self._context, self.exchange, self._peer, version, suspended=self._is_suspended, is_new_voter=is_new_voter
+        )
 
     # Decisions
 
@@ -388,6 +395,7 @@ class WitnessService:
                 notice = replace(notice, serial=next(self._serials), daemon=self._standing.daemon)
                 self._retirement.begin(self._settings, notice)
         self._settings = settings
+        self._introduced_by = min(self._introduced_by, context.now + INTRODUCTION_S) if self._is_voter else inf
         if self._standing.has_given_up:
             self.exchange.holds = False
             self._end_takeover(context.barred)
