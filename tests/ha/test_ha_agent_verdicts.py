@@ -13,6 +13,7 @@ from totemd.ha.agents import ocf, resource
 from totemd.ha.core.observation import CLEAR, Ability, Activity
 from totemd.ha.core.templates import Precursors
 from totemd.ha.runner import review
+from totemd.ha.runner.lifecycle import drivers
 
 METADATA = """<resource-agent><parameters>
 <parameter name="config"/><parameter name="password"/><parameter name="ip"/><parameter name="cidr_netmask"/>
@@ -29,6 +30,7 @@ class Agent:
     def __init__(self):
         self.kind = "nginx"
         self.lines = ""
+        self.version = 5
         self.is_active = False
         self.has_files = True
         self.is_mounted = True
@@ -40,7 +42,9 @@ class Agent:
         self.monitors = 1
         """The unit gets SIGTERM after so many."""
 
-    def definition(self, path, **_):
+    def definition(self, path, check=None, **_):
+        if check:
+            check(None, SimpleNamespace(version=self.version))
         others = {
             "/agents/disk.ocf": "heartbeat:Filesystem\ndirectory=/srv/",
             "/agents/vip.ocf": "heartbeat:IPaddr2\nip=192.0.2.11\ncidr_netmask=24",
@@ -84,6 +88,7 @@ def agent(tmp_path, monkeypatch):
     monkeypatch.setattr(ocf, "is_mounted", lambda: agent.is_mounted)
     monkeypatch.setattr(definitions, "STORE_WAIT_S", 0)
     monkeypatch.setattr(definitions, "read", agent.definition)
+    monkeypatch.setattr(definitions, "check_author", lambda *_: None)
     monkeypatch.setattr(programs, "run", agent.run)
     handler = signal.getsignal(signal.SIGTERM)
     yield agent
@@ -449,3 +454,18 @@ def test_a_monitor_does_not_count_while_drbd_holds_up_the_service(agent, monkeyp
     with pytest.raises(OperatorError, match="not running"):
         ocf.run("a", set)
     assert list(times) == ([105, 106] if ago_s else [])
+
+
+def test_the_runner_learns_which_version_a_failed_start_has_used(agent):
+    agent.statuses = {"start": 1}
+    with pytest.raises(OperatorError):
+        ocf.run("a", set)
+    agent.version = 6
+    assert drivers.started_versions(["ha-ocf@b.service", "srv.mount", "ha-ocf@a.service"]) == (5, 0)
+
+
+def test_no_disk_explains_a_missing_nginx(agent):
+    agent.lines = "config=/srv/nginx.conf"
+    agent.has_files = False
+    agent.reason = "nginx binary not found! Please verify you've installed it"
+    assert ocf.observe("a", True, DISK).ability is Ability.UNABLE

@@ -67,6 +67,7 @@ class FakeWorkload:
 
     detail = "exit status 1 \x1b[2J"
     is_excused = lacks_mount = False
+    started_versions = ()
     abandoned = False
     exposure = Exposure()
     overdue_s = 0.0

@@ -35,7 +35,7 @@ from totemd.ha.core.risks import risks_on
 from totemd.ha.core.signals import Signals
 from totemd.ha.core.snapshot import Snapshot
 from totemd.ha.core.states import State, parse_published
-from totemd.ha.core.suspension import why_no_reset, why_suspended
+from totemd.ha.core.suspension import why_no_reset, why_spared, why_suspended
 from totemd.ha.core.switching import why_no_switch, with_switches
 from totemd.ha.logs import decode_log, log_path
 from totemd.ha.survival import Obstacle, Replica, obstacle_without
@@ -583,10 +583,10 @@ class View:
         if placement.blame and placement.has_cost_host:
             reason = f"{reason}; {why_no_reset(name, placement.blame, self.label)}"
         if found.state == State.BLOCKED:
-            if not (found.terms.watchdog_s or placement.has_cost_host) and (fencing := self._fencing(name, found)):
+            if not (found.terms.watchdog_s or placement.spares_host) and (fencing := self._fencing(name, found)):
                 reason = f"{reason}; {fencing}"
-            if placement.is_suspended and not placement.has_cost_host:
-                reason = f"{reason}; after a reset or power-off it waits for `totemctl service start {name}`"
+            if placement.has_never_run and placement.definition.started and not placement.has_cost_host:
+                reason = f"{reason}; {why_spared(name)}"
             return State.BLOCKED, (
                 f"the service did not stop on {owner}: {reason}; "
                 "clean up its remaining units and addresses on that node and run `systemctl reset-failed`, "

@@ -162,7 +162,7 @@ def test_a_service_that_has_cost_a_host_says_so_and_its_advice_works(site):
 def test_a_suspended_service_says_why_and_its_advice_works(site):
     site.hake.faults.update(("crashes", "hangs"))
     site.ctl(f"{ADD} --watchdog 2 --no-wait")
-    site.wait_for("after a reset or power-off it waits")
+    site.wait_for("no host is fenced for it")
     site.hake.halt()
     site.wait_for("suspended, because hake was reset")
     service = site.services()["web"]
@@ -170,3 +170,15 @@ def test_a_suspended_service_says_why_and_its_advice_works(site):
     assert "suspended, because hake" in " ".join(site.ctl("health", None).out.split())
     assert site.changes(service["reason"].split("`")[-2].removeprefix("totemctl "))
     assert len(site.active()) == 1
+
+
+def test_a_blocked_service_that_has_never_run_can_be_removed_as_advised(site):
+    site.hake.faults.update(("crashes", "hangs"))
+    site.ctl(f"{ADD} --watchdog 2 --no-wait")
+    site.wait_for("no host is fenced for it")
+    assert site.changes(site.services()["web"]["reason"].split("`")[1].removeprefix("totemctl "))
+    assert site.services()["web"]["state"] == "blocked"
+    site.hake.faults.remove("hangs")
+    site.wait_for("stopped")
+    assert site.changes("service remove web")
+    assert not site.services()

@@ -55,6 +55,7 @@ class Workload:
     exposure = Exposure()
     abandoned = is_slow = killed = False
     is_excused = lacks_mount = False
+    started_versions = ()
     condition = State.STOPPED
     deadline = inf
     token = overdue_s = 0
@@ -729,10 +730,12 @@ def test_only_services_with_news_are_stepped(monkeypatch):
     assert (cluster.run(), stepped) == ([1], {"web"})
 
 
-@pytest.mark.parametrize(("doubt", "is_reported"), [("details", False), ("systemd is silent", True)])
+@pytest.mark.parametrize(
+    ("doubt", "is_reported"), [(maybe_present("its probe fails"), False), (unseen("details", present("details")), True)]
+)
 def test_a_merely_suspected_copy_is_stopped_but_not_reported(monkeypatch, doubt, is_reported):
     def observation(node):
-        return maybe_present(doubt) if node.condition is State.STRAY else CLEAR
+        return combine(CLEAR, doubt) if node.condition is State.STRAY else CLEAR
 
     cluster = RunnerWorld()
     cluster.run()

@@ -68,7 +68,7 @@ class Host:
                 released=False,
                 signalled_state="",
                 blame=None,
-                has_cost_host=False,
+                spares_host=False,
                 gains_without=lambda _: True,
                 may_fence=lambda _: True,
             ),

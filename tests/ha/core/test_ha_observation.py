@@ -13,6 +13,7 @@ from totemd.diagnosis.health import service_checks
 from totemd.ha.admin.requests import successor
 from totemd.ha.core.documents import InvalidDocument, decode, encode
 from totemd.ha.core.failback import FAILBACK_S
+from totemd.ha.core.incidents import FAILURE_EXPIRY_S
 from totemd.ha.core.model import NODES, Caveat
 from totemd.ha.core.observation import (
     CLEAR,
@@ -283,3 +284,37 @@ def test_the_report_of_release_0_4_counts_as_an_observation(fields, shown):
     node = status(cluster).nodes[1]
     assert (node.observation.activity, node.observation.ability) == shown
     assert node.ready == (not fields)
+
+
+def test_a_last_resort_that_lacks_something_comes_after_one_in_doubt():
+    cluster, owner = running(prefer=(1, 2, 3))
+    cluster.nodes[2].probed = unlikely("no program")
+    cluster.nodes[3].probed = unlikely("no file behind the link", Ability.UNKNOWN)
+    cluster.run()
+    owner.runner.leave()
+    assert cluster.run(5) == [3]
+
+
+def test_a_node_whose_start_has_failed_is_not_ready_until_the_service_runs():
+    cluster, owner = running(allow=(1,))
+    owner.start = lambda _token: setattr(owner, "condition", State.FAILED)
+    owner.condition = State.FAILED
+    cluster.run(2)
+    cluster.change(started=False)
+    cluster.run(2 * FAILURE_EXPIRY_S)
+    node = status(cluster).nodes[0]
+    assert (node.ready, node.last_resort) == (False, True)
+    assert node.problem == "the last start on this node failed: details"
+    cluster.change(started=True, allow=())
+    assert cluster.run(5) == [2]
+    assert status(cluster).nodes[0].ready
+
+
+def test_a_restart_replaces_the_reason_of_an_earlier_move():
+    cluster, _ = running()
+    cluster.change(request=1, target=2)
+    assert cluster.run(5) == [2]
+    assert status(cluster).reason == "an administrator moved it"
+    cluster.nodes[2].condition = State.FAILED
+    assert cluster.run() == [2]
+    assert status(cluster).reason == "it started again after a stop: details"

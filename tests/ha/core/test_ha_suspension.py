@@ -4,8 +4,8 @@ import pytest
 from test_ha_fencing import Site
 
 from totemd.ha.core.documents import encode
-from totemd.ha.core.model import OWNERS, Caveat
-from totemd.ha.core.ownership import Blame, Terms
+from totemd.ha.core.model import OWNERS, Caveat, Resources
+from totemd.ha.core.ownership import Blame, Setup, Terms
 from totemd.ha.core.ports import Power, Purpose
 from totemd.ha.core.states import State
 from totemd.record import replace
@@ -53,6 +53,30 @@ def lose_owner(site):
     site.owner.leave()
 
 
+def cut_off_owner(site):
+    site.run(1)
+    site.owner.term = ""
+    site.owner.is_member = False
+    lose_owner(site)
+    site.owner.term = "next"
+
+
+def block_next_start(site, versions, **changes):
+    """Restart the service with these versions of its agents' files. Both the start and its stop fail."""
+    owner = site.owner
+
+    def start(_token):
+        owner.started_versions = versions
+        owner.condition = State.FAILED
+        owner.is_slow = True
+
+    owner.start = start
+    site.change(request=1, restart=1, **changes)
+    site.run(2)
+    assert owner.condition is State.STOPPING
+    owner.condition = State.BLOCKED
+
+
 def boot_owner(site):
     site.owner.boot()
     site.owner.is_slow = False
@@ -73,10 +97,12 @@ def assert_suspended_until_started(site):
 
 @EITHER
 @pytest.mark.parametrize("boots_at_once", [False, True])
-def test_a_service_that_has_never_run_stays_down_until_it_is_started(settings, boots_at_once):
+def test_a_service_that_has_never_run_costs_no_host_and_is_suspended_if_that_is_lost(settings, boots_at_once):
     site = never_run(**settings)
     site.owner.condition = State.BLOCKED
-    lose_owner(site)
+    site.assert_nothing_happens(1000)
+    assert is_fed(site)
+    cut_off_owner(site)
     if boots_at_once:
         boot_owner(site)
     assert site.record.blame.cause == "details"
@@ -87,8 +113,9 @@ def test_a_service_that_has_never_run_stays_down_until_it_is_started(settings, b
 def test_the_hosts_other_services_fail_over(settings):
     site = never_run(2, **settings)
     site.owner.condition = State.BLOCKED
-    lose_owner(site)
-    assert site.run(20) == [2]
+    cut_off_owner(site)
+    site.run(20)
+    assert site.snapshot.owners["s1"].owner.nodeid == 2
     assert site.snapshot.owners["s1"].state == State.RUNNING
 
 
@@ -139,14 +166,52 @@ def test_the_reset_waits_for_the_record_but_not_beyond_the_deadline():
 
 
 def test_the_fencer_records_the_blame_for_an_owner_without_a_store():
-    site = never_run()
+    site = Site()
     site.owner.has_store = False
-    site.owner.condition = State.BLOCKED
+    site.owner.block()
     site.run(12)
     # The device acts although the agent has failed.
     site.confirm(Power.UNKNOWN)
     boot_owner(site)
-    assert_suspended_until_started(site)
+    assert len(site.run(100)) == 1
+    assert site.record.blame.is_final
+
+
+def test_a_signal_about_a_service_that_has_never_run_costs_no_host():
+    site = never_run()
+    site.owner.has_store = False
+    site.owner.condition = State.BLOCKED
+    site.assert_nothing_happens(1000)
+
+
+@EITHER
+@pytest.mark.parametrize(
+    ("versions", "changes", "is_spared"),
+    [
+        ((5, 9), {}, False),
+        ((5, 0), {}, False),
+        ((5, 9), {"revision": 2, "failback": True}, False),
+        ((6, 9), {}, True),
+        ((5, 9), {"revision": 2, "resources": Resources(("typo.service",))}, True),
+    ],
+)
+def test_only_a_setup_that_has_run_costs_a_host(settings, versions, changes, is_spared):
+    site = Site(**settings)
+    site.owner.started_versions = (5, 9)
+    site.owner.condition = State.RUNNING
+    site.run()
+    block_next_start(site, versions, **changes)
+    assert site.run(12) == []
+    assert (is_fed(site) and not site.calls) == is_spared
+
+
+def test_a_service_that_ran_under_the_previous_release_is_fenced():
+    site = never_run(**WATCHDOG)
+    path = f"{OWNERS}/web"
+    site.put(path, encode(replace(site.record, ran_on=1, ran_with=Setup(), previous=site.snapshot.versions[path])))
+    site.owner.condition = State.BLOCKED
+    site.run(2)
+    assert not is_fed(site)
 
 
 @EITHER
@@ -225,6 +290,7 @@ def test_a_stalled_disk_is_left_only_if_fencing_would_end_the_stop(settings):
     assert can_take_over(Site(**settings))
     assert not can_take_over(Site(allow=(1,), **settings))
     assert not can_take_over(Site(devices=()))
+    assert not can_take_over(never_run(**settings))
     assert not can_take_over(failed_over(**settings))
 
 

@@ -157,6 +157,30 @@ def test_a_stop_that_fails_blocks(cluster, fault):
     assert cluster.having() == ["ling"]
 
 
+def test_a_mistake_that_fails_every_action_costs_no_host(cluster):
+    add_faulty(cluster, "--grace 5 --watchdog 12")
+    cluster.rejoin("hake")
+    cluster.ctl("service move it hake")
+    cluster.define("it", "lab:Faulty", "state=/run/typo")
+    fault = "echo 'echo ocf-exit-reason:a typo; exit 1' | tee /run/before-stop >/run/before-monitor; exit 1"
+    cluster.node("hake").write("/run/before-start", fault)
+    cluster.ctl("service restart it --no-wait")
+    cluster.wait_for_status("it", "blocked")
+    cluster.shell("hake", ": >/run/actions")
+    # These attempts are 10 s apart, and so outlast the watchdog.
+    cluster.wait("the stop is repeated", lambda: cluster.shell("hake", "cat /run/actions").count("stop") > 2, 90)
+    assert not cluster.watchdogs["hake"].expired
+    assert not cluster.having("/run/typo")
+    status = " ".join(cluster.ctl("service status it", check=False).split())
+    assert "a typo" in status
+    assert "no host is fenced" in status
+    cluster.ctl("service stop it --no-wait")
+    cluster.shell("hake", "rm /run/ha-ocf/it")
+    cluster.wait("it is released", lambda: "did not stop on" not in cluster.ctl("service status it", check=False), 60)
+    cluster.ctl("service remove it")
+    assert not cluster.ctl("files ls /totemd-services/definitions").strip()
+
+
 def test_a_file_system_and_an_address_fail_over(cluster):
     cluster.define("disk", "heartbeat:Filesystem", "device=/dev/shared", "directory=/srv/disk", "fstype=ext4")
     units = "--unit ha-ocf@disk.service --unit ha-ocf@vip.service"

@@ -238,7 +238,12 @@ class Admin:
         """Stop a service until it is started again."""
 
         def decide(view: View) -> Writes:
-            definition = changeable(view, name, despite=State.LOST)
+            tolerated = State.LOST
+            is_blocked = find_service(view, name).state == State.BLOCKED
+            if is_blocked and view.placement(name).has_never_run:
+                # Otherwise each cleanup would lead to the next start, which blocks again.
+                tolerated = State.BLOCKED
+            definition = changeable(view, name, despite=tolerated)
             stopped = replace(definition, started=False, started_since=0)
             return {f"{DEFINITIONS}/{name}": stopped} if definition.started else {}
 

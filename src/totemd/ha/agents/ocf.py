@@ -9,6 +9,7 @@ facts have files of their own:
 .NAME.mount      the real path of its `directory`, which the runner could not resolve on a hung disk
 .NAME.failure    why the unit has failed
 .NAME.unstopped  why the last stop was not believed
+.NAME.version    the version of its definition at its last start on this host
 """
 
 import fcntl
@@ -26,7 +27,7 @@ from totemd.errors import OperatorError
 from totemd.files import MOUNTPOINT
 from totemd.files.mount.mountpoint import is_mounted
 from totemd.ha import definitions
-from totemd.ha.agents.resource import TIME_MAX_S, VALIDATE, Resource, check_name, read
+from totemd.ha.agents.resource import TIME_MAX_S, VALIDATE, Resource, check_name, read, read_with_version
 from totemd.ha.agents.verdicts import REFUSALS, Outstanding, Phase, Probed, Sight, StopAttempt, forecast
 from totemd.ha.core import stalls
 from totemd.ha.core.observation import (
@@ -38,8 +39,9 @@ from totemd.ha.core.observation import (
     unable,
     unlikely,
 )
-from totemd.ha.core.templates import Precursors, instance_of, unescape
+from totemd.ha.core.templates import Precursors, instance_of
 from totemd.ha.host_files import ServiceFiles, update
+from totemd.ha.mounts import table
 from totemd.host.clock import clock
 from totemd.host.service_manager import notify_service_manager
 
@@ -50,11 +52,6 @@ SETTLE_S: Final = 3.0
 """For how long a probe may still find a resource whose stop has succeeded."""
 
 _RETRY_S: Final = 0.2
-_ADDRESS_AGENTS: Final = ("heartbeat:IPaddr", "heartbeat:IPaddr2")
-_DAEMON_AGENTS: Final = tuple(
-    f"heartbeat:{name}" for name in ("anything", "apache", "mysql", "nginx", "pgsql", "rsyncd")
-)
-"""Their resource ends with their daemon. A process of another agent may be a mere helper, and no meta-data tells."""
 
 
 # The record in /run
@@ -116,6 +113,13 @@ def last_failure(name: str) -> str:
     return ""
 
 
+def started_version(name: str) -> int:
+    """See `Driver.started_version`."""
+    with suppress(FileNotFoundError, ValueError):
+        return int(_note(name, "version").read_text())
+    return 0
+
+
 def remains(name: str) -> str:
     """Describe a resource whose stop has yet to be verified, or return ""."""
     if not (RUN / name).is_file():
@@ -170,15 +174,15 @@ def _outstanding(precursors: Precursors) -> Outstanding:
     for unit in precursors.units:
         earlier = _resource_of(unit)
         if unit.endswith(".mount"):
-            directory = unescape(unit.removesuffix(".mount").replace("-", "/"))
+            directory = table.mount_point(unit)
             # Units also depend on the host's own mounts.
-            if not os.path.ismount(f"/{directory}"):
-                directories.append(f"/{directory}")
+            if not os.path.ismount(directory):
+                directories.append(directory)
         elif unit in precursors.disks:
             directories.append("/dev")
         elif earlier and earlier.agent == "heartbeat:Filesystem":
             directories.append(earlier.values.get("directory", ""))
-        elif earlier and earlier.agent in _ADDRESS_AGENTS:
+        elif earlier and earlier.traits.adds_address:
             subnet = f"{earlier.values.get('ip')}/{earlier.values.get('cidr_netmask', '')}"
             subnets.append(subnet.removesuffix("/"))
         else:
@@ -276,10 +280,11 @@ def run(name: str, daemons: Callable[[], set[int]]) -> None:
     signal.signal(signal.SIGTERM, lambda number, _: signals.put(number))
     with _locked(name), _noting_failure(name, "failure"):
         _note(name, "failure").unlink(missing_ok=True)
-        resource = read(name, definitions.STORE_WAIT_S)
+        resource, version = read_with_version(name, definitions.STORE_WAIT_S)
         _wait_for_mount(resource)
         phase = _prepare(resource)
         if signals.empty():
+            update(_note(name, "version"), str(version))
             _record(resource, phase)
             _note(name, "service").write_text(os.environ["TOTEMD_SERVICE"])
             if directory := resource.values.get("directory"):
@@ -358,7 +363,7 @@ def _monitor(resource: Resource, signals: SimpleQueue[int], daemons: Callable[[]
             outcome = resource.call("monitor", interval_s)
             if Probed.of(outcome.status) is Probed.WORKING:
                 has_worked = True
-                has_daemon = resource.agent in _DAEMON_AGENTS and not processes.isdisjoint(daemons())
+                has_daemon = resource.traits.is_daemon and not processes.isdisjoint(daemons())
                 update(_note(resource.name, "phase"), Phase.CONTAINED if has_daemon else Phase.RUNNING)
                 notify_service_manager("READY=1", f"STATUS={'degraded' if outcome.status else 'running'}")
             else:

@@ -9,11 +9,14 @@ from functools import lru_cache
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from totemd.client._files import Files
+from totemd.client.files import FileEntry
 from totemd.durations import parse_duration
 from totemd.errors import OperatorError, printable
 from totemd.files.reserved import AGENTS
 from totemd.ha import definitions, programs
 from totemd.ha.agents import parameters
+from totemd.ha.agents.traits import TRAITS, Traits
 from totemd.ha.agents.verdicts import MEANINGS, UNIMPLEMENTED
 
 OCF_ROOT: Final = Path("/usr/lib/ocf")
@@ -31,12 +34,6 @@ _UNDECLARED: Final = (_CHECK_LEVEL, "trace_ra", "trace_dir")
 """All agents take these, but their meta-data does not say so."""
 _EXIT_REASON: Final = re.compile(r"ocf-exit-reason:(.+)")
 _LOGGED_ERROR: Final = re.compile(r"ERROR: (.+)")
-_WORK_UNPROMOTED: Final = ("heartbeat:db2", "heartbeat:mysql", "heartbeat:pgsql", "heartbeat:SAPInstance")
-"""The meta-data does not tell these from agents whose start yields only a replica."""
-_SEARCHED_PROGRAMS: Final = {"heartbeat:rsyncd": {"binpath": "rsync"}}
-"""Parameters that a start looks up in PATH but validate-all does not, with their defaults."""
-_VALID_DEFAULTS: Final = {"heartbeat:nginx": {"status10url": "http://localhost/"}}
-"""Stand-ins for an agent's own defaults that work, but that its validate-all rejects."""
 _SECRET: Final = re.compile(r"passw|passphrase|secret|token|credential|(pass|pwd|key)$", re.IGNORECASE)
 
 
@@ -49,6 +46,10 @@ class Resource(NamedTuple):
     @property
     def program(self) -> Path:
         return OCF_ROOT.joinpath("resource.d", *self.agent.split(":"))
+
+    @property
+    def traits(self) -> Traits:
+        return TRAITS.get(self.agent, Traits())
 
     @property
     def secrets(self) -> list[str]:
@@ -74,9 +75,9 @@ class Resource(NamedTuple):
         }
         if action == VALIDATE:
             environment[_CHECK_LEVEL] = environment[f"OCF_RESKEY_{_CHECK_LEVEL}"] = _HOST_LEVEL
-            for key, default in _VALID_DEFAULTS.get(self.agent, {}).items():
+            for key, default in self.traits.valid_defaults:
                 environment.setdefault(f"OCF_RESKEY_{key}", default)
-            for key, default in _SEARCHED_PROGRAMS.get(self.agent, {}).items():
+            for key, default in self.traits.searched_programs:
                 if program := shutil.which(self.values.get(key, default)):
                     environment[f"OCF_RESKEY_{key}"] = program
         elif _CHECK_LEVEL in self.values:
@@ -150,7 +151,7 @@ def parse(name: str, text: str) -> Resource:
             f"{path}: {resource.program} is not installed; most agents are in the package resource-agents"
         )
     metadata = _metadata(agent, resource.program.stat().st_ctime_ns)
-    if "promote" in metadata.actions and agent not in _WORK_UNPROMOTED:
+    if "promote" in metadata.actions and not resource.traits.works_unpromoted:
         raise OperatorError(f"{path}: {agent} needs a promoted role, which ha-ocf@ does not support")
     for key, default_s in TIMES_S.items():
         action, _, attribute = key.partition("-")
@@ -174,11 +175,24 @@ def parse(name: str, text: str) -> Resource:
 
 def read(name: str, wait_s: float = 0) -> Resource:
     """Return a checked definition from the shared files. Raises OperatorError."""
+    resource, _ = read_with_version(name, wait_s)
+    return resource
+
+
+def read_with_version(name: str, wait_s: float) -> tuple[Resource, int]:
+    """Like `read`, but also return the file's version. Unlike a digest, that reveals nothing about a password."""
+    version = 0
+
+    def check(files: Files, entry: FileEntry) -> None:
+        nonlocal version
+        definitions.check_author(files, entry)
+        version = entry.version
+
     check_name(name)
-    resource = parse(name, definitions.read(path_of(name), wait_s=wait_s, check=definitions.check_author))
+    resource = parse(name, definitions.read(path_of(name), wait_s=wait_s, check=check))
     if resource.secrets:
         definitions.read(path_of(name), wait_s=wait_s, is_secret=True)
-    return resource
+    return resource, version
 
 
 def check_name(name: str) -> None:

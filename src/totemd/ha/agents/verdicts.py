@@ -28,8 +28,10 @@ MEANINGS: Final = {
     191: "promoted",
 }
 
-_MISSING_PROGRAM: Final = re.compile(r"find command: (?:/usr/|/s?bin/|[^/])|: required binary not installed")
-"""How the agents' shell library reports a program that a package installs."""
+_MISSING_PROGRAM: Final = re.compile(
+    r"find command: (?:/usr/|/s?bin/|[^/])|: required binary not installed|binary not found"
+)
+"""How agents report a program that a package installs."""
 _PATH: Final = re.compile(r"(?<![\w:])/\w(?:[\w./@+-]*\w)?")
 
 

@@ -27,6 +27,7 @@ _OMITTED_IF_DEFAULT: Final = (
     "fencing",
     "fixed_startup",
     "needs_stop_command",
+    "ran_with",
     "unfenced_disk",
 )
 """Fields that the previous release lacks, or that would bloat reports.

@@ -304,7 +304,7 @@ class Fencer:
         if owner.instance in (self._lease.present or ()):
             state = service.placement.signalled_state or owner_record.state
             will_reset_itself = bool(owner_record.terms.watchdog_s)
-            if state == State.BLOCKED and not (will_reset_itself or service.placement.has_cost_host):
+            if state == State.BLOCKED and not (will_reset_itself or service.placement.spares_host):
                 return Cause.BLOCKED
             return None
         if owner_record.terms.allows_takeover or owner.nodeid in self._lease.paused:
@@ -380,7 +380,7 @@ class Fencer:
         self._attempt = _Attempt(target, name, due[name], now + timeout_s)
         if due[name] is Cause.BLOCKED and owner_record.state != State.BLOCKED:
             # OWN-30: the owner could only signal its failed stop.
-            blame = new_blame(owner_record, self._services[name].definition)
+            blame = new_blame(owner_record, self._services[name].definition, suspends=False)
             owner_record = replace(owner_record, blame=blame)
         # The owner's first record has no token but its version, which this write changes.
         token = owner_record.token or self._services[name].ownership.version

@@ -36,6 +36,8 @@ class Incidents:
     def __init__(self, timer: Timer) -> None:
         self._timer = timer
         self.failures: list[_Failure] = []
+        self.failed_start = ""
+        """Why a start has failed here, until the service runs on any node. Time alone cures no mistake."""
         self._warnings: dict[str, tuple[float, Caveat]] = {}
         self._abandoned = ""
         self._failed_at = -inf
@@ -78,10 +80,11 @@ class Incidents:
     def reset(self) -> None:
         """Begin afresh at an administrator's request. A late stop still calls for a check of the data."""
         self.failures, self._abandoned = [], ""
+        self.failed_start = ""
         self._is_restarting = False
         self._warnings = {kind: one for kind, one in self._warnings.items() if kind == LATE_STOP}
 
-    def fail(self, cause: str, *, may_restart: bool = True) -> None:
+    def fail(self, cause: str, *, may_restart: bool = True, is_start: bool = False) -> None:
         """Count a failure."""
         now = self._timer.now
         # A slow restart can outlast the failure that caused it.
@@ -90,11 +93,17 @@ class Incidents:
         pause_s = LAST_RESORT_S if may_restart or keeps_failing else QUICK_RESORT_S
         self.failures.append(_Failure(now, cause, is_final=has_had_restart or not may_restart, retry_at=now + pause_s))
         self._failed_at = now
+        if is_start:
+            self.failed_start = cause
         self._is_restarting = not self._has_given_up
 
     def recovered(self) -> None:
         """Note that the service runs."""
         self._is_restarting = False
+
+    def forget_failed_start(self) -> None:
+        """Note that the service runs on some node."""
+        self.failed_start = ""
 
     def forgive(self) -> None:
         """Forget the latest failures, because a service that this one needs is down."""
@@ -102,6 +111,8 @@ class Incidents:
 
     def _forget_since(self, moment: float) -> None:
         self.failures = [failure for failure in self.failures if failure.at < moment]
+        if self._failed_at >= moment:
+            self.failed_start = ""
         self._is_restarting = False
 
     def follow_mount(self, *, is_away: bool) -> None:

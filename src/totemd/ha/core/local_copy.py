@@ -4,7 +4,7 @@ from typing import Final
 
 from totemd.ha.core.model import Definition
 from totemd.ha.core.ports import Host, Purpose, Stop
-from totemd.ha.core.states import INACTIVE, TOLD_TO_STOP, TRANSITIONS, State, observed
+from totemd.ha.core.states import INACTIVE, SUPERVISED, TOLD_TO_STOP, TRANSITIONS, State, observed
 from totemd.ha.core.timer import Timer
 from totemd.record import replace
 
@@ -31,6 +31,8 @@ class LocalCopy:
         """Why the service is on this node."""
         self.has_started = False
         """Whether this runner has started these units and addresses, and has kept the service since."""
+        self.has_come_up = False
+        """Whether the last start has succeeded."""
         self._last_stop_reason = ""
 
     @property
@@ -50,6 +52,8 @@ class LocalCopy:
         assert state in TRANSITIONS[before], f"service {self._name} cannot go from {before} to {state}"
         self.state = state
         self.entered_at = self._timer.now
+        if state is State.RUNNING:
+            self.has_come_up = True
         self._note_change(before)
         if state not in TOLD_TO_STOP:
             self.stop = None
@@ -99,6 +103,7 @@ class LocalCopy:
         assert token, "only the owner starts a service"
         self._enter(State.STARTING)
         self.has_started = True
+        self.has_come_up = False
         self.workload.start(token)
 
     def begin_stop(self, stop: Stop) -> bool:
@@ -107,6 +112,9 @@ class LocalCopy:
             return False
         if self.stop is not None and not _overtakes(stop.purpose, self.stop.purpose):
             return False
+        if self.has_come_up and self.state in SUPERVISED:
+            # A new claim brings its own reason, so this shows only if the service starts again in place.
+            self.placed_reason = f"it started again after a stop: {stop.reason}"
         self._enter(State.STOPPING)
         self.stop = stop
         self._last_stop_reason = stop.reason

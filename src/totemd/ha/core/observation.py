@@ -45,6 +45,8 @@ class Observation:
     """Whether a part has yet to give its first result, and soon will."""
     max_age_s: int = 0
     """The age at which the runner would have made it unknown; 0 if it follows events, or the bound is not known."""
+    was_present: bool = False
+    """Whether the runner cannot look, after it last saw the service present."""
 
     @property
     def is_absent(self) -> bool:
@@ -58,6 +60,11 @@ class Observation:
     def suggests_copy(self) -> bool:
         """Whether a start on another node could be a second copy."""
         return not self.is_absent and not self.has_lapsed
+
+    @property
+    def is_only_suspected(self) -> bool:
+        """Whether there may be a copy, but none has been seen."""
+        return self.suggests_copy and not (self.is_present or self.was_present)
 
     @property
     def veto(self) -> str:
@@ -85,7 +92,9 @@ def maybe_present(evidence: str) -> Observation:
 def unseen(evidence: str, last: Observation) -> Observation:
     """The runner lacks the means to look, such as memory or its store. `last` is the previous observation."""
     assert evidence
-    return Observation(Activity.UNKNOWN, evidence[:EVIDENCE_LENGTH_MAX], has_lapsed=not last.suggests_copy)
+    return Observation(
+        Activity.UNKNOWN, evidence[:EVIDENCE_LENGTH_MAX], has_lapsed=not last.suggests_copy, was_present=last.is_present
+    )
 
 
 def unable(obstacle: str) -> Observation:
@@ -129,6 +138,7 @@ def combine(*parts: Observation) -> Observation:
         least_able.is_forecast,
         any(part.is_pending for part in parts),
         max((part.max_age_s for part in parts), default=0),
+        most_active.was_present,
     )
 
 

@@ -106,7 +106,7 @@ class Contender:
 
 @record
 class Blame:
-    """That a service's failed stop is about to cost a host a reset or its power, or has done so (OWN-30)."""
+    """That a service's failed stop may cost a host a reset or its power, or has done so (OWN-30)."""
 
     nodeid: NodeId = 0
     """That host; 0 if there is nothing to blame the service for."""
@@ -116,7 +116,17 @@ class Blame:
     is_final: bool = False
     """Whether the host has been lost since."""
     suspends: bool = True
-    """False if the service has run before, so that the fault may be the host's. It then fails over."""
+    """False if this setup has run before, so that the fault may be the host's. Only then is the host fenced for it."""
+
+
+@record
+class Setup:
+    """Identifies what a service was started with."""
+
+    parts: int = 0
+    """A checksum of its units and addresses."""
+    versions: tuple[int, ...] = ()
+    """See `Workload.started_versions`."""
 
 
 @record
@@ -169,12 +179,15 @@ class OwnerRecord:
     """The node on which such a payload may return, also after a release. No other node takes the service."""
     pinned_by: tuple[str, ...] = ()
     """The units that have such a payload there."""
+    ran_with: Setup = Setup()
+    """What last ran on `ran_on`. Release 0.4.0 does not record it."""
 
     def followed_by(self, owner: Contender, terms: Terms, reason: str) -> "OwnerRecord":
         """Return the next record, with what outlasts an owner."""
         return replace(
             OwnerRecord(owner, terms, reason=reason, request=self.request, examined=self.examined),
             ran_on=self.ran_on,
+            ran_with=self.ran_with,
             failbacks=self.failbacks,
             failback_to=self.failback_to,
             blame=self.blame,

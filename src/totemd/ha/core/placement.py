@@ -111,6 +111,8 @@ class Placement:
         """The nodes that can run the service; once planned, the best first."""
         self.last_resorts = {nodeid for nodeid in able if self.forecast(nodeid).obstacle}
         """The candidates on which a start is not expected to work (OWN-32)."""
+        self.least_likely = {nodeid for nodeid in self.last_resorts if self.forecast(nodeid).ability is Ability.UNABLE}
+        """Those of them that are known to lack something, such as a program."""
         self.reason_to_move = ""
         """Why the plan has a better node for the running service; empty if it has none."""
         self.released = found is not None and found.has_ended(self.ended)
@@ -125,6 +127,10 @@ class Placement:
         """The failed stop that has cost a host, or is about to (OWN-30)."""
         self.has_cost_host = self.blame is not None and self.blame.is_final
         self.is_suspended = self.blame is not None and self.blame.suspends
+        self.has_never_run = self.is_suspended or found is None or not found.ran_on
+        """Whether the record shows that a blocked service has not run as it is now defined."""
+        self.spares_host = self.has_cost_host or self.has_never_run
+        """Whether a failed stop is no cause for fencing."""
         is_held_back = definition.maintenance or self.is_suspended
         self.needs_node = definition.started and is_free and not (self.host or is_held_back)
         is_homeless = found is not None and owner is None and not requested and found.owner.nodeid != found.ran_on

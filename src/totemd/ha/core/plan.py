@@ -51,8 +51,8 @@ class _Layout:
         first = placement.target or placement.origin
 
         def rank(node: NodeId) -> tuple[int, ...]:
-            is_last_resort = node in placement.last_resorts
-            return node != first, is_last_resort, clashes[node], placement.preference(node), self._load[node], node
+            doubts = (node in placement.last_resorts, node in placement.least_likely)
+            return node != first, *doubts, clashes[node], placement.preference(node), self._load[node], node
 
         return sorted(placement.candidates, key=rank)
 

@@ -86,6 +86,10 @@ class Workload(Protocol):
         """Whether that mount is away, which may be the cause of a failure that is not excused."""
 
     @property
+    def started_versions(self) -> tuple[int, ...]:
+        """For each resource agent, by name, the version of its file at its last start on this host; 0 if none."""
+
+    @property
     def overdue_s(self) -> float:
         """For how long after its deadline the service may have been active, before it last became STOPPED."""
 

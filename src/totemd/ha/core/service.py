@@ -22,7 +22,7 @@ from totemd.ha.core.model import (
     Fitness,
     Resources,
 )
-from totemd.ha.core.observation import Activity
+from totemd.ha.core.observation import Ability, Activity, Observation, combine, unlikely
 from totemd.ha.core.ownership import (
     AUTOMATIC,
     FROZEN,
@@ -42,7 +42,15 @@ from totemd.ha.core.risks import Risks, is_lifted_by_fencing, returning_units, r
 from totemd.ha.core.signals import SIGNAL_AFTER_S, Signal
 from totemd.ha.core.stalls import Partner
 from totemd.ha.core.states import FOREIGN, IDLE, INACTIVE, PUBLISHED, SUPERVISED, TRANSITIONS, State, parse_published
-from totemd.ha.core.suspension import after_loss, kept_by_owner, new_blame, standing_blame, why_suspended
+from totemd.ha.core.suspension import (
+    after_loss,
+    has_run,
+    kept_by_owner,
+    new_blame,
+    setup_of,
+    standing_blame,
+    why_suspended,
+)
 from totemd.ha.core.timer import Stopwatch, Timer
 from totemd.ids import NodeId
 from totemd.record import record, replace
@@ -386,7 +394,7 @@ class Service:
         """Return whether to let the watchdog reset this host, because the service should have stopped but has not."""
         # OWN-30: the reset for a failed stop waits until the cluster will remember it. The deadline never waits.
         blame = self._standing_blame()
-        is_accounted_for = self._is_stop_forced or (blame is not None and not blame.is_final)
+        is_accounted_for = self._is_stop_forced or (blame is not None and not (blame.is_final or blame.suspends))
         has_failed = self.workload.condition is State.BLOCKED and is_accounted_for
         overdue = now >= self.ownership.stop_at or has_failed
         return bool(self.ownership.watchdog_s) and overdue and not self.stopped
@@ -399,11 +407,14 @@ class Service:
     def _may_cost_host(self) -> bool:
         return bool(self.ownership.watchdog_s or self.placement.may_fence(self._me.nodeid))
 
+    def _has_run(self) -> bool:
+        return has_run(self.ownership.record, setup_of(self.workload))
+
     def partner(self) -> Partner:
         """Return what decides whether a stalled disk leads to a failover, or to the drop of a standby."""
         blame = self._standing_blame()
         # Nothing can be unmounted from a stalled disk, so without fencing a stop would only block the service.
-        would_be_fenced = self._may_cost_host() and not (blame and blame.is_final)
+        would_be_fenced = self._may_cost_host() and self._has_run() and not (blame and blame.is_final)
         has_successor = self.placement.gains_without(self._me.nodeid) and not self._is_pinned()
         reports = (fitness for nodeid, fitness in self.placement.fitness.items() if nodeid != self._me.nodeid)
         ids = (warning.id.partition(":") for fitness in reports for warning in fitness.warnings)
@@ -419,7 +430,8 @@ class Service:
         kept = kept_by_owner(self._standing_blame(), self.state, is_host_lost=is_host_lost)
         is_to_blame = self._is_blocked() and self._may_cost_host() and not self._is_stop_forced
         if is_to_blame and not kept.nodeid:
-            return new_blame(stored, self.definition, self.workload.detail[:REASON_LENGTH_MAX])
+            cause = self.workload.detail[:REASON_LENGTH_MAX]
+            return new_blame(stored, self.definition, cause, suspends=not self._has_run())
         return kept
 
     def _suspension(self) -> Stop | None:
@@ -511,6 +523,9 @@ class Service:
             self._incidents.forgive()
         if self.state is State.RUNNING:
             self._incidents.recovered()
+        runs_elsewhere = placement.runs and self._is_other_node(placement.host)
+        if self.state is State.RUNNING or runs_elsewhere:
+            self._incidents.forget_failed_start()
         self._incidents.follow_mount(is_away=self.workload.lacks_mount)
         is_to_move = placement.target or placement.ban(self._me.nodeid) or placement.reason_to_move
         runs_in_place = self.state is State.RUNNING and not is_to_move
@@ -557,9 +572,17 @@ class Service:
             exposure=workload.exposure,
             check_fails=bool(self._followed.failure) and not problem,
             power_fenced=power_fenced,
-            observation=workload.observation,
+            observation=self._reported_observation(),
             unobserved=is_unobserved,
         )
+
+    def _reported_observation(self) -> Observation:
+        """Add what only a start can show, such as a wrong path on the service's own disk (OWN-32)."""
+        seen = self.workload.observation
+        cause = self._incidents.failed_start
+        if cause and not self._is_owner:
+            return combine(seen, unlikely(f"the last start on this node failed: {cause}", Ability.UNKNOWN))
+        return seen
 
     # The second half: what to do
 
@@ -698,7 +721,8 @@ class Service:
         if abandoned:
             self._incidents.abandon(cause)
         elif not is_excused:
-            self._incidents.fail(cause, may_restart=bool(self.definition.resources.units))
+            has_units = bool(self.definition.resources.units)
+            self._incidents.fail(cause, may_restart=has_units, is_start=has_units and not self._copy.has_come_up)
         self._host.note(self.name, "failed", cause)
         self.wake()
         purpose = Purpose.MOVE if self._incidents.problem else Purpose.RESTART
@@ -795,6 +819,7 @@ class Service:
             unfenced_disk=risks.unfenced_disk,
             power_fenced=risks.needs_power_off and not self.ownership.may_overlap,
             ran_on=self._me.nodeid if self.state is State.RUNNING else last.ran_on,
+            ran_with=setup_of(self.workload) if self.state is State.RUNNING else last.ran_with,
         )
 
     # Without a store (OWN-10)
@@ -860,10 +885,7 @@ class Service:
         is_unexpected = self.state is State.STRAY or was_examined(self.definition, self.ownership.record)
         if self.state in FOREIGN and is_unexpected:
             reason = self.workload.detail
-            seen = self.workload.observation
-            # A doubt with other evidence means that the runner has lost sight of a copy.
-            is_only_suspected = seen.suggests_copy and not seen.is_present and seen.evidence == reason
-            if not is_only_suspected:
+            if not self.workload.observation.is_only_suspected:
                 reason = f"the service was started outside the cluster's control ({reason})"
                 warning = f"a copy had to be stopped, because {reason}"
                 self._incidents.warn(Caveat(f"{STRAY_COPY}:{self.name}", warning))

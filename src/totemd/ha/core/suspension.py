@@ -2,21 +2,44 @@
 
 The blame is written into the owner record before the host is reset or powered off, so it outlasts that host. The
 owner withdraws it if the service stops after all. Otherwise it becomes final, and no further failed stop costs a
-host. A service that has never run is then suspended.
+host.
+
+A setup that has never run would probably fail on the next node too, so its failed stop costs no host at all. It stays
+blocked, and is suspended if its host is lost for another reason.
 """
 
 from collections.abc import Callable, Mapping
+from zlib import crc32
 
 from totemd.ha.core.model import Definition
-from totemd.ha.core.ownership import Blame, OwnerRecord
+from totemd.ha.core.ownership import Blame, OwnerRecord, Setup
+from totemd.ha.core.ports import Workload
 from totemd.ha.core.states import INACTIVE, SUPERVISED, State
 from totemd.ids import NodeId
 from totemd.record import replace
 
 
-def new_blame(stored: OwnerRecord, definition: Definition, cause: str = "") -> Blame:
+def setup_of(workload: Workload) -> Setup:
+    """Return what this host has started."""
+    parts = " ".join((*workload.resources.units, *workload.resources.addresses))
+    return Setup(crc32(parts.encode()), workload.started_versions)
+
+
+def has_run(stored: OwnerRecord | None, setup: Setup) -> bool:
+    """Return whether a start with this setup has succeeded on any node."""
+    if stored is None or not stored.ran_on:
+        return False
+    if stored.ran_with == Setup():
+        return True
+    # An agent that the failed start has not reached shows an older version.
+    versions = zip(setup.versions, stored.ran_with.versions, strict=False)
+    is_edited = any(started > proven for started, proven in versions)
+    return setup.parts == stored.ran_with.parts and not is_edited
+
+
+def new_blame(stored: OwnerRecord, definition: Definition, cause: str = "", *, suspends: bool) -> Blame:
     """Return the blame for a stop that has failed on the recorded owner."""
-    return Blame(stored.owner.nodeid, cause, definition.request, suspends=not stored.ran_on)
+    return Blame(stored.owner.nodeid, cause, definition.request, suspends=suspends)
 
 
 def standing_blame(stored: OwnerRecord | None, definition: Definition, ended: Mapping[str, int]) -> Blame | None:
@@ -52,6 +75,14 @@ def why_no_reset(name: str, blame: Blame, label: Callable[[NodeId], str]) -> str
     return (
         f"{label(blame.nodeid)} was reset or powered off after the service failed to stop there, "
         f"so no other host will be for a failed stop until you run `totemctl service start {name}`"
+    )
+
+
+def why_spared(name: str) -> str:
+    """Say why a blocked service that has never run costs no host, and how to get rid of it."""
+    return (
+        "it has never run as it is now defined, so no host is fenced for it; before you clean up, run "
+        f"`totemctl service stop {name} --no-wait`, and afterwards correct or remove the service"
     )
 
 

@@ -35,6 +35,7 @@ from totemd.ha.runner.deadman import Deadman
 from totemd.ha.runner.footprint import Footprint
 from totemd.ha.runner.guests.qemu.attendant import Attendant
 from totemd.ha.runner.inventory import Inventory
+from totemd.ha.runner.lifecycle import drivers
 from totemd.ha.runner.lifecycle.mount_watch import MountWatch
 from totemd.ha.runner.lifecycle.payloads import PROBE_VALID_S
 from totemd.ha.runner.lifecycle.presence import Leftover, Presence
@@ -164,6 +165,7 @@ class SystemdWorkload:
         self.exposure = Exposure()
         self.abandoned = self.closed = False
         self.is_excused = False
+        self.started_versions: tuple[int, ...] = ()
 
         self._scoped = trio.Event()
         self._activity = trio.CancelScope()
@@ -448,6 +450,9 @@ class SystemdWorkload:
             self.is_excused = self._mount_need.excuse_failure(was_running=self.condition is State.RUNNING)
         if condition in (State.STARTING, State.PAUSED, State.FAILED):
             detail = self._mount_need.explain(detail)
+        if condition in (State.RUNNING, State.BLOCKED, State.STRAY):
+            with SHORTAGES.tolerated():
+                self.started_versions = drivers.started_versions(self._group.payloads.units)
         self.condition, self.detail = condition, _first([detail])
         self._seen = seen or self._seen
         self._update_attributes()

@@ -155,6 +155,7 @@ class SimulatedWorkload:
     abandoned = False
     is_excused = False
     lacks_mount = False
+    started_versions = ()
     overdue_s = 0.0
     warnings = ()
     purpose: Purpose | None = None

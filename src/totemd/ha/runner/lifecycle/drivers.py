@@ -48,11 +48,21 @@ class Driver:
     """For how long the periodic audit reuses a review."""
     last_failure: Callable[[str], str] | None = None
     """Says why the unit has failed, or returns "". Must not block."""
+    started_version: Callable[[str], int] | None = None
+    """Returns the version of the shared file with which this host last began a start, or 0. Must not block."""
 
 
 DRIVERS: Final[Mapping[str, Driver]] = {
     "lvm": Driver(lvm.review, lvm.look, identity=lvm.identity),
-    "ocf": Driver(resource.read, ocf.look, ocf.observe, resource.path_of, review_s=1.0, last_failure=ocf.last_failure),
+    "ocf": Driver(
+        resource.read,
+        ocf.look,
+        ocf.observe,
+        resource.path_of,
+        review_s=1.0,
+        last_failure=ocf.last_failure,
+        started_version=ocf.started_version,
+    ),
     **{
         kind: Driver(partial(guests.review, kind), subject=partial(definition.path_of, kind), review_s=1.0)
         for kind in guests.PARSERS
@@ -129,6 +139,12 @@ def last_failure(unit: str) -> str:
         if driver.last_failure:
             return driver.last_failure(instance.name)
     return ""
+
+
+def started_versions(units: Iterable[str]) -> tuple[int, ...]:
+    """Return `Workload.started_versions`. Raises OSError."""
+    instances = _instances(sorted(units))
+    return tuple(driver.started_version(instance.name) for _, instance, driver in instances if driver.started_version)
 
 
 async def probe(

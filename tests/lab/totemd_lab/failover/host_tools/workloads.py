@@ -218,8 +218,7 @@ _ALL = (
         "missing-program",
         process=_NGINX_PROCESS,
         agent="heartbeat:nginx",
-        # The agent's validate-all rejects its own default URL, so no standby would be ready.
-        parameters=("configfile=/etc/totemd/shared/nginx.conf", "status10url=http://localhost/"),
+        parameters=("configfile=/etc/totemd/shared/nginx.conf",),
         mistakes=("configfile=/etc/totemd/shared/ngnix.conf", "options=-Z"),
         program="/usr/sbin/nginx",
         shared_files=_NGINX_FILES,
