@@ -29,6 +29,7 @@ _OMITTED_IF_DEFAULT: Final = (
     "needs_stop_command",
     "ran_with",
     "unfenced_disk",
+    "was_present",
 )
 """Fields that the previous release lacks, or that would bloat reports.
 
