@@ -153,6 +153,7 @@ class Files(Closing):
     remove = answered(files.remove)
     rename = answered(files.rename)
     set_rights = answered(files.set_rights)
+    set_secret = answered(files.set_secret)
     barrier = answered(files.barrier)
     outcome = answered(files.outcome)
     old_versions = answered(files.old_versions)

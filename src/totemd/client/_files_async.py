@@ -112,6 +112,7 @@ class AsyncFiles(BaseClient):
     remove = awaited(files.remove)
     rename = awaited(files.rename)
     set_rights = awaited(files.set_rights)
+    set_secret = awaited(files.set_secret)
     barrier = awaited(files.barrier)
     outcome = awaited(files.outcome)
     old_versions = awaited(files.old_versions)

@@ -75,6 +75,8 @@ class FileEntry:
     it."""
     lease: int = 0
     """The token of the lease or lock with which this file vanishes; 0 for a permanent file."""
+    secret: bool = False
+    """Whether API tokens are denied the content of this file, or of the files below this directory."""
 
 
 @record
@@ -155,6 +157,7 @@ class OldVersion:
     until_ns: int
     author: str = field(default="", compare=False)
     """Who made this version, such as "alice on hake" or "token ci on ling"; empty if this node does not know."""
+    secret: bool = False
 
 
 @record
@@ -192,6 +195,8 @@ class PastEntry:
     owner: str
     group: str
     same_as: int
+    secret: bool = False
+    """Whether the entry itself was marked as secret."""
 
 
 @record
@@ -492,6 +497,8 @@ def change(
         )
     sent = [dict(step) for step in steps]
     needs = {"conditions" if one.get("do") == "check" else "leased_files" for one in sent if _is_extended(one)}
+    if any("secret" in step for step in sent):
+        needs.add("secrets")
     wanted = {"steps": sent, "timeout_s": timeout_s, "caller": list(caller) or None}
     return Request("files_change", wanted, _version, tuple(needs))
 
@@ -510,6 +517,7 @@ def put(
     lease: Held | tuple[str, int] | None = None,
     if_versions: Mapping[str, int] | None = None,
     if_held: Held | tuple[str, int] | None = None,
+    secret: bool = False,
 ) -> Request[int]:
     """Create or replace a file and return its new version.
 
@@ -518,10 +526,14 @@ def put(
 
     With `lease`, which is a lease or a held lock, the file is removed when that is released or expires. A later `put`
     without `lease` keeps this binding.
+
+    With `secret`, the file becomes secret as by `set_secret`, and the default mode is 600.
     """
     step: dict[str, object] = {"do": "put", "path": path, "data": data, "if_version": if_version, "mode": mode}
     if lease is not None:
         step |= _acquisition(lease)
+    if secret:
+        step["secret"] = True
     return change([step], timeout_s=timeout_s, if_versions=if_versions, if_held=if_held)
 
 
@@ -561,6 +573,11 @@ def set_rights(
 ) -> Request[int]:
     """Change the mode, owner or group of a file or directory."""
     return change([{"do": "rights", "path": path, "mode": mode, "owner": owner, "group": group}])
+
+
+def set_secret(path: str, secret: bool = True) -> Request[int]:
+    """Withhold a file, or all below a directory, from API tokens, or end that. Modes still decide for local users."""
+    return change([{"do": "rights", "path": path, "secret": secret}])
 
 
 def barrier(*, timeout_s: float = TIMEOUT_S) -> Request[int]:
