@@ -23,7 +23,10 @@ from totemd.diagnosis.finding import found
 from totemd.diagnosis.health.measure import measure
 from totemd.diagnosis.health.registry import evaluate, without_daemon
 from totemd.diagnosis.names import counted, names_or_addresses
+from totemd.elapsed import ClockSteps
 from totemd.errors import MachineError, OperatorError, printable
+from totemd.host.clock import boot_time
+from totemd.host.resources import read_boot_id
 from totemd.ipc.native.access import ALERTS
 from totemd.record import replace
 
@@ -44,7 +47,7 @@ WAITING_MAX: Final = 100
 """The maximum number of alerts queued for the handlers."""
 
 STATE_AGE_MAX_S: Final = 3600.0
-"""The maximum age of the monitor's state file. An older file is ignored at startup."""
+"""The maximum age of the monitor's state file. One that was seen to get older is ignored at startup."""
 
 SAVED_S: Final = 600.0
 
@@ -64,6 +67,9 @@ class AlertMonitor:
         self._snapshot: tuple[Status, Mapping[int, str]] | None = None
         """The daemon's most recent status reply, and the node names by node id."""
         self._events: deque[HistoryEvent] = deque(maxlen=EVENTS)
+        self._steps = ClockSteps()
+        self._are_dates_stale = False
+        """Whether the clock has stepped since the daemon dated `_events`."""
         self._waiting: deque[Mapping[str, Any]] = deque()
         self._changed, self._work = trio.Event(), trio.Event()
         self._saved = ""
@@ -99,12 +105,21 @@ class AlertMonitor:
 
     # Following the cluster
 
+    def _now(self) -> float:
+        """Return the time of day, after telling the policy of any step."""
+        now = time.time()
+        step_s = self._steps.observe(now, boot_time())
+        if step_s and self._policy is not None:
+            self._policy.clock_stepped(step_s)
+            self._are_dates_stale = True
+        return now
+
     async def _follow(self, client: Client, socket: str | None) -> None:
         if self._policy is None:
             self._policy = AlertPolicy(client.welcome.nodeid)
             self._restore(self._policy)
         policy = self._policy
-        policy.set_monitors((), time.time())
+        policy.set_monitors((), self._now())
         self._connected = True
         async with client.history_track() as events, trio.open_nursery() as nursery:
             self._events = deque(await client.history(limit=EVENTS), EVENTS)
@@ -112,25 +127,35 @@ class AlertMonitor:
             joined = False
             while True:
                 await self._evaluate(client, policy, socket)
-                if not joined and policy.may_send_alerts(time.time()):
+                if not joined and policy.may_send_alerts(self._now()):
                     joined = True
                     nursery.start_soon(self._track_monitors, client, policy)
-                with trio.move_on_after(policy.next_check_s(time.time())):
+                with trio.move_on_after(policy.next_check_s(self._now())):
                     await self._changed.wait()
                 self._changed = trio.Event()
 
     async def _collect_events(self, events: Subscription[WatchEvent]) -> None:
         async for event in events:
             assert isinstance(event, HistoryEvent)
+            # The clock may be right again by the next evaluation.
+            self._now()
             if all((event.node, event.number) != (each.node, each.number) for each in self._events):
                 self._events.append(event)
             self._changed.set()
+
+    async def _renew_dates(self, client: Client) -> None:
+        self._are_dates_stale = False
+        self._events.clear()
+        stored = await client.history(limit=EVENTS)
+        # More events may have arrived meanwhile.
+        by_number = {(event.node, event.number): event for event in (*stored, *self._events)}
+        self._events = deque(by_number.values(), EVENTS)
 
     async def _track_monitors(self, client: Client, policy: AlertPolicy) -> None:
         async with client.join(ALERTS) as group:
             async for event in group:
                 if isinstance(event, MembersChanged):
-                    self._enqueue(policy.set_monitors([member.nodeid for member in event.members], time.time()))
+                    self._enqueue(policy.set_monitors([member.nodeid for member in event.members], self._now()))
 
     async def _evaluate(self, client: Client, policy: AlertPolicy, socket: str | None) -> None:
         status, nodes = await _ask(client)
@@ -140,8 +165,13 @@ class AlertMonitor:
         state = await trio.to_thread.run_sync(measuring, abandon_on_cancel=True)
         # Measuring a stalled ring takes seconds, in which the membership may have changed.
         status, nodes = await _ask(client)
+        now = self._now()
+        if self._are_dates_stale:
+            await self._renew_dates(client)
+            self._changed.set()
+            return
         events = tuple(sorted(self._events, key=lambda event: event.time))
-        state = replace(state, time=time.time(), status=status, nodes=nodes, events=events)
+        state = replace(state, time=now, status=status, nodes=nodes, events=events)
         self._snapshot = status, names_or_addresses(nodes)
         self._enqueue(policy.evaluate(status, nodes, events, state.time, evaluate(state)))
         self._save()
@@ -152,7 +182,7 @@ class AlertMonitor:
         status, names = self._snapshot
         self._snapshot = replace(status, quorate=False), names
         results = without_daemon(found("daemon.gone", node=status.nodeid))
-        self._enqueue(self._policy.evaluate(status, (), (), time.time(), results))
+        self._enqueue(self._policy.evaluate(status, (), (), self._now(), results))
         self._save()
 
     def _enqueue(self, alerts: Iterable[Alert]) -> None:
@@ -198,8 +228,10 @@ class AlertMonitor:
     def _restore(self, policy: AlertPolicy) -> None:
         try:
             state = json.loads(self._file.read_text())
-            if state["saved"] > time.time() - STATE_AGE_MAX_S:
+            age_s, step_s = _since_saved(state, self._now())
+            if age_s < STATE_AGE_MAX_S:
                 policy.restore(state)
+                policy.clock_stepped(step_s)
                 if not self._waiting:
                     self._waiting.extend(state["waiting"])
                     self._work.set()
@@ -211,18 +243,29 @@ class AlertMonitor:
     def _save(self) -> None:
         if self._policy is None:
             return
+        now = self._now()
         state = {**self._policy.state(), "waiting": [*self._waiting]}
         text = json.dumps(state)
-        if text == self._saved and time.time() < self._saved_at + SAVED_S:
+        if text == self._saved and boot_time() < self._saved_at + SAVED_S:
             return
         temporary = self._file.with_suffix(".new")
         try:
-            temporary.write_text(json.dumps({**state, "saved": time.time()}))
+            temporary.write_text(json.dumps({**state, "saved": now, "boot": read_boot_id(), "uptime_s": boot_time()}))
             os.replace(temporary, self._file)
         except OSError as error:
             # Carry on, because a full disk may be the very problem to alert about.
             self._log(f"cannot write {self._file}, alerts may be repeated after a restart: {error.strerror}")
-        self._saved, self._saved_at = text, time.time()
+        self._saved, self._saved_at = text, boot_time()
+
+
+def _since_saved(state: Mapping[str, Any], now: float) -> tuple[float, float]:
+    """Return the time that has been seen to pass since a state was saved, and the step that the clock has made."""
+    if state.get("boot") == read_boot_id():
+        steps = ClockSteps()
+        steps.observe(state["saved"], state["uptime_s"])
+        return boot_time() - state["uptime_s"], steps.observe(now, boot_time())
+    by_date_s = now - state["saved"]
+    return min(by_date_s, boot_time()), min(by_date_s, 0.0)
 
 
 async def _ask(client: Client) -> tuple[Status, tuple[Node, ...]]:

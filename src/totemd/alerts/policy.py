@@ -11,7 +11,7 @@ alerts from both sides therefore get resolved.
 A continuing problem fires only one alert. A problem that ends and later returns fires a new alert. One alert can cover
 several problems, and stays open until all of them are over.
 
-This module does no I/O; callers supply the current time.
+This module does no I/O; callers supply the time of day, and report each of its steps to `clock_stepped`.
 """
 
 from collections import Counter, deque
@@ -36,6 +36,7 @@ from totemd.diagnosis.finding import Finding, Outcome
 from totemd.diagnosis.finding import found as make_finding
 from totemd.diagnosis.health.registry import without_probes
 from totemd.diagnosis.incidents import paused, rescues, returns, transient_incidents
+from totemd.elapsed import SKEW_S
 from totemd.ids import NodeId
 from totemd.record import record, replace
 
@@ -213,7 +214,9 @@ class AlertPolicy:
             self._due = {key: due for key, due in self._due.items() if key in present}
             self._latest = [each for each in self._latest if not _announces_return(each[1], absent)]
         self._schedule((*found, *passed), now)
-        starts = any(each.kind == "started" and each.node == self._me and each.time > now - START_S for each in events)
+        # Without the daemon, there are no events, and `status` is its last one.
+        has_started = any(event.kind == "started" and event.node == self._me for event in events)
+        starts = has_started and status.uptime_s < START_S
         if starts or not self._watching_since:
             self._watching_since = now
         if not starts:
@@ -222,6 +225,23 @@ class AlertPolicy:
                 alerts += self._fire([each for each in found if is_local(each.keys) == local], ring_seq, now)
             alerts += self._report_incidents(passed, now)
         return tuple(alert for alert, teller in alerts if self._assign_sender(alert, teller, now))
+
+    def clock_stepped(self, step_s: float) -> None:
+        """Move all remembered times along with the clock, so that every delay keeps its length."""
+        self._due = {key: at + step_s for key, at in self._due.items()}
+        self._clears_at = {key: at + step_s for key, at in self._clears_at.items()}
+        self._latest = [(at + step_s, alert, teller) for at, alert, teller in self._latest]
+        if self._watching_since:
+            self._watching_since += step_s
+        for trouble in self._open.values():
+            trouble.since += step_s
+            if trouble.gone_at:
+                trouble.gone_at += step_s
+        for past in self._past.values():
+            past.over_at += step_s
+            # The daemon dates the event anew, and only roughly. It was before its alert in any case.
+            if past.event_at and abs(step_s) > SKEW_S:
+                past.event_at = past.over_at
 
     def may_send_alerts(self, now: float) -> bool:
         """Return whether this node's alert service is past its warm-up period and may send alerts.

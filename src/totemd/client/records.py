@@ -472,6 +472,10 @@ class HostFacts:
     log_error: str = ""
     """Why the daemon could not open a log file."""
     neighbours: tuple[NeighbourFault, ...] = ()
+    web_certificate_lifetime_s: int | None = None
+    """The whole period for which the web UI's certificate is valid."""
+    api_token_s: float | None = None
+    """The time until the next API token expires, among those that were created for 30 days or more."""
 
 
 @record

@@ -16,7 +16,7 @@ from totemd.host.addresses import interfaces_with, neighbours
 from totemd.host.own_units import own_units
 from totemd.host.shortage.failures import SHORTAGES, Shortages
 from totemd.host.shortage.tasks import has_free_tasks
-from totemd.host.web.expiry import published_expiry
+from totemd.host.web.expiry import published_expiry, published_lifetime_s
 from totemd.record import record
 
 if TYPE_CHECKING:
@@ -78,6 +78,7 @@ class Inspection:
             "faults": faults,
             "shortages": _shortages(units),
             "web_certificate_s": _web_certificate_s(units),
+            "web_certificate_lifetime_s": published_lifetime_s(),
             "neighbours": [*islice(_neighbour_faults(running.configuration), NEIGHBOURS_MAX)],
         }
 

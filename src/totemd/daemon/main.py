@@ -703,6 +703,8 @@ class Daemon:
                 self._node.disk_looked_at(None, trio.current_time())
             facts |= self._qb.facts()
             facts["log_error"] = self._logger.file_error[:ERROR_CHARS_MAX]
+            if (tokens := self._node.api.tokens) is not None:
+                facts["api_token_s"] = tokens.next_expiry_s()
             facts["cpu_percent"] = self._cpu.percent()
             facts["witness"] = None if self._node.witness is None else self._node.witness.status()
             facts["connections"] = asdict(self._clients.holders.usage())

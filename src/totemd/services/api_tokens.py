@@ -9,10 +9,12 @@ from before the horizon that this node does not know counts as revoked.
 """
 
 import re
+from collections import deque
 from collections.abc import Callable, Iterable
 from struct import Struct
 from typing import Final
 
+from totemd.elapsed import SKEW_S, Ages
 from totemd.errors import BadPacket, Code, MachineError, ServiceError, printable
 from totemd.ids import NodeId
 from totemd.limits import API_ROLES, API_TOKENS_MAX
@@ -27,6 +29,10 @@ NAME: Final = re.compile(r"[A-Za-z0-9][A-Za-z0-9_.@-]{0,63}")
 SESSIONS_MAX: Final = 100
 REVOKED_KEPT: Final = 500
 EXPIRED_KEPT_S: Final = 86400
+LONG_LIVED_S: Final = 30 * 86400
+"""The lifetime from which the health checks announce a token's expiry."""
+DRIFT: Final = 1.01
+"""How much faster than true time a monotonic clock may run."""
 EXPIRY_CHECK_S: Final = 5.0
 REPLICATION_TIMEOUT_S: Final = 8.0
 
@@ -134,6 +140,9 @@ class ApiTokens:
         self._tokens: dict[bytes, StoredToken] = {}
         self._horizon = 0
         self._sessions: dict[bytes, StoredToken] = {}
+        self._ages = Ages[bytes]()
+        self._deleted: deque[bytes] = deque(maxlen=API_TOKENS_MAX)
+        """The digests of the expired tokens that this node has deleted. Members that started later still send them."""
         self._unsent = False
         self._waiting: dict[Done, list[StoredToken]] = {}
         """The unfinished requests to create or revoke API tokens on this node.
@@ -158,6 +167,12 @@ class ApiTokens:
     def state(self, token: StoredToken) -> str:
         """Return "valid", "revoked" or "expired"."""
         return "revoked" if token.revoked else "expired" if 0 < token.expires <= self._unix_time() else "valid"
+
+    def next_expiry_s(self) -> float | None:
+        """Return the time until the first valid, long-lived token expires, or None if there is none."""
+        valid = [token for token in self._tokens.values() if self.state(token) == "valid"]
+        ends = [token.expires for token in valid if token.expires - token.created >= LONG_LIVED_S]
+        return min(ends) - self._unix_time() if ends else None
 
     def verify(self, digest: bytes) -> StoredToken:
         """Look up an API token by the hash of its secret. Raise ServiceError (SECURITY) unless the token is valid."""
@@ -309,10 +324,63 @@ class ApiTokens:
                 # The sender missed the revocation, and must be told.
                 merged[entry.digest], room, self._unsent = replace(entry, revoked=True), room - 1, True
                 self._host.log("notice", f"API token {entry.name} is too old to be new here, so it counts as revoked")
-        oldest = self._unix_time() - EXPIRED_KEPT_S
-        self._tokens = {digest: each for digest, each in merged.items() if not 0 < each.expires < oldest}
+        self._tokens = merged
+        self._ages.keep_only(merged)
+        self._revoke_outlived()
+        self._delete_expired()
         self._check_users()
         return self._tokens != before or self._horizon != horizon
+
+    def _expiring(self) -> list[StoredToken]:
+        return [token for token in self._tokens.values() if token.expires and not token.revoked]
+
+    def _lifetime_left_s(self, token: StoredToken) -> float:
+        """Return the time until this daemon has seen a token's whole lifetime pass; negative once it has."""
+        return DRIFT * max(0, token.expires - token.created) - self._ages.see(token.digest, self._host.now)
+
+    def _revoke_outlived(self) -> None:
+        """End the tokens that outlive their lifetime, because the clock was ahead at their creation."""
+        # `create` may have moved `created` to just after one of these, which hides the lifetime.
+        moved_to = {token.created + 1 for token in self._revoked()}
+        waits_s = []
+        for token in self._expiring():
+            left_s = self._lifetime_left_s(token) + SKEW_S
+            if token.created in moved_to or token.created <= self._horizon + 1:
+                continue
+            if left_s > 0:
+                waits_s.append(left_s)
+            elif self.state(token) == "valid":
+                self._tokens[token.digest] = replace(self._tokens.pop(token.digest), revoked=True)
+                self._unsent = True
+                self._host.log(
+                    "notice", f"API token {token.name} is revoked: its lifetime has passed, whatever the date"
+                )
+            else:
+                # The clock may yet be set back.
+                waits_s.append(SKEW_S / 2)
+        if waits_s:
+            self._host.set_timer("lifetimes", max(EXPIRY_CHECK_S, min(waits_s)), self._check_lifetimes)
+
+    def _check_lifetimes(self) -> None:
+        if self._merge(()):
+            self._save(self._log_failure)
+            self.retry_pending()
+
+    def _delete_expired(self) -> None:
+        """Delete the tokens that cannot work again, or whose room is needed. Only the horizon ends revoked ones."""
+        oldest = self._unix_time() - EXPIRED_KEPT_S
+        count = len(self._tokens) - len(self._revoked())
+        deleted = set(self._deleted)
+        for token in sorted(self._expiring(), key=lambda token: token.expires):
+            if token.expires >= oldest:
+                break
+            if token.digest not in deleted:
+                if self._lifetime_left_s(token) > -EXPIRED_KEPT_S and count < API_TOKENS_MAX:
+                    continue
+                self._deleted.append(token.digest)
+                self._host.log("info", f"deleted the expired API token {token.name}")
+            del self._tokens[token.digest]
+            count -= 1
 
     def _revoked(self) -> list[StoredToken]:
         return [each for each in self._tokens.values() if each.revoked]

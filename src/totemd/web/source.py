@@ -20,6 +20,7 @@ from totemd.diagnosis.health.measure import measure
 from totemd.diagnosis.health.model import Measured, StoreStatus
 from totemd.diagnosis.health.registry import Verdict, diagnose, evaluate, verdict
 from totemd.diagnosis.store_startup import connection_fault
+from totemd.elapsed import ClockSteps
 from totemd.ha.status import Overview
 from totemd.record import record
 from totemd.web.charts import INTERVAL_S, Samples
@@ -119,6 +120,9 @@ class Source:
         """The last snapshot of the cluster's state that was fetched successfully from the daemon."""
         self.link_matrix = QueryCache(lambda: self.ask(_link_matrix), CACHE_TTL_S)
         self.samples = Samples()
+        self._steps = ClockSteps()
+        self._are_dates_stale = False
+        """Whether the clock has stepped since the daemon dated the events."""
         self.starts: dict[int, HistoryEvent] = {}
         """The history event that records the latest start of each node's daemon, by node id."""
 
@@ -130,9 +134,7 @@ class Source:
                     open_client(self.socket, name="totemctl web") as client,
                     client.history_track() as subscription,
                 ):
-                    self._add_events(await client.history(kinds="started", limit=EVENTS_MAX))
-                    self._events.clear()
-                    self._add_events(await client.history(limit=EVENTS_MAX))
+                    await self._load_events(client)
                     self._client = client
                     async for event in subscription:
                         if not isinstance(event, DaemonRestarted):
@@ -151,10 +153,20 @@ class Source:
                 status = await self.ask(lambda client: client.status())
                 nodes = await self.ask(lambda client: client.nodes())
                 stats = await self.ask(lambda client: client.stats())
-                self.samples.add(time.time(), status, nodes, stats.get("groups", {}).get("messages_delivered", 0))
+                self.samples.add(time.monotonic(), status, nodes, stats.get("groups", {}).get("messages_delivered", 0))
             await trio.sleep(INTERVAL_S)
 
+    async def _load_events(self, client: Client) -> None:
+        self._add_events(await client.history(kinds="started", limit=EVENTS_MAX))
+        self._events.clear()
+        self._add_events(await client.history(limit=EVENTS_MAX))
+
+    def _watch_clock(self) -> None:
+        if self._steps.observe(time.time(), time.monotonic()):
+            self._are_dates_stale = True
+
     def _add_events(self, events: Iterable[HistoryEvent]) -> None:
+        self._watch_clock()
         for event in events:
             self._events[event.node, event.number] = masked_event(event)
             if event.kind == "started" and event.number >= self.starts.get(event.node, event).number:
@@ -186,6 +198,11 @@ class Source:
         raise ConnectionLost(f"the daemon has not answered within {REPLY_TIMEOUT_S:g} s")
 
     async def _fetch_snapshot(self) -> ClusterSnapshot:
+        self._watch_clock()
+        if self._are_dates_stale:
+            stepped_s = self._steps.total_s
+            await self.ask(self._load_events)
+            self._are_dates_stale = self._steps.total_s != stepped_s
         now, status = time.time(), await self.ask(lambda client: client.status())
         nodes, events = await self.ask(lambda client: client.nodes()), self._latest()
         # An open page refreshes continuously, so it sends no test messages or writes.

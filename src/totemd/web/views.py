@@ -83,7 +83,7 @@ class Views:
             "cards": problem_cards(seen),
             "checks": health_report(seen.results).checks,
             "margin": quorum_margin(status),
-            "charts": draw_charts(self._source.samples.latest(), time.time()),
+            "charts": draw_charts(self._source.samples.latest(), time.monotonic()),
             "names": names,
             "picture": draw(seen.nodes, names),
             "facts": [

@@ -178,6 +178,9 @@ def test_older_versions_are_kept_for_a_time(tmp_path, monkeypatch):
     write(database, state, Remove("a"), now_ns=3 * DAY_NS)
     assert [one.version for one in database.old_versions("/a", 10)] == [second, first]
     assert database.old_content("/a", first) == b"1"
+    database.tidy(3 * DAY_NS)
+    later = module.clock() + OLD_S + 1
+    monkeypatch.setattr(module, "clock", lambda: later)
     database.tidy(2 * DAY_NS + OLD_S * 10**9 + 1)
     assert [one.version for one in database.old_versions("/a", 10)] == [second]
     assert database.old_content("/a", first) is None

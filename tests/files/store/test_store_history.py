@@ -47,8 +47,10 @@ def state():
     return state
 
 
-def test_records_expire_into_one_gap(database, state):
+def test_records_expire_into_one_gap(database, state, monkeypatch):
     database.write(applied(state, *((day * DAY_NS, Put("a", b"%d" % day)) for day in (1, 2, 3, 4))), 0)
+    monkeypatch.setattr("totemd.files.store.database.clock", iter((0, OLD_S, OLD_S)).__next__)
+    database.tidy(4 * DAY_NS)
     for day in (1, 2):
         database.tidy(day * DAY_NS + OLD_S * 10**9 + 1)
     assert database.history(0, 0, 10, 5 * DAY_NS).gaps == [Gap(PRUNED, 0, 2 * DAY_NS, state.version - 2)]

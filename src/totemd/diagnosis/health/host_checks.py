@@ -8,6 +8,7 @@ from totemd.diagnosis.absences import is_managed
 from totemd.diagnosis.finding import Finding, found, not_applicable, passed, unknown
 from totemd.diagnosis.health.file_checks import DISK_LOW_BYTES, without_store
 from totemd.diagnosis.health.model import Measured
+from totemd.diagnosis.names import counted
 from totemd.diagnosis.ring import CRASH_LOOP_MIN
 from totemd.diagnosis.rules import RULES
 from totemd.errors import printable
@@ -22,6 +23,11 @@ MEMORY_LOW_BYTES: Final = 256 * 2**20
 MEMORY_LOW_SHARE: Final = 0.02
 SUSPECT_LINK_MS: Final = 50.0
 """A round trip this long explains slow messages and writes. Alone it is no fault: the average lags by minutes."""
+
+DAY_S: Final = 86400
+CERTIFICATE_NOTICE_S: Final = 14 * DAY_S
+AUTHORITY_NOTICE_S: Final = 90 * DAY_S
+TOKEN_NOTICE_S: Final = 7 * DAY_S
 
 FILES_UNIT: Final = "totemd-files.service"
 _ALWAYS_ON: Final = ("totemd-web.service", "totemd-alerts.service")
@@ -85,9 +91,46 @@ def units(_: Measured, nodeid: NodeId, host: HostFacts) -> Iterator[Finding]:
 
 
 def certificate(_: Measured, nodeid: NodeId, host: HostFacts) -> Iterator[Finding]:
-    """Check that the web UI's certificate has not expired."""
-    if (host.web_certificate_s or 0.0) < 0:
+    """Check that the web UI's certificate has not expired, and that its renewal is not overdue."""
+    left_s = host.web_certificate_s
+    if left_s is None:
+        return
+    # Short-lived certificates are usually renewed when a third of their time is left.
+    notice_s = min(CERTIFICATE_NOTICE_S, (host.web_certificate_lifetime_s or 0) / 4)
+    if left_s < 0:
         yield found("web_certificate", (nodeid,))
+    elif left_s < notice_s:
+        yield found("web_certificate.expiring", (nodeid,), left=_days(left_s))
+
+
+def authority(state: Measured) -> Finding:
+    """Check the dates of the cluster's certificate authority."""
+    if state.authority_error:
+        return unknown(state.authority_error)
+    if state.authority is None:
+        return not_applicable("remote access is not enabled, or the shared files are unavailable")
+    left_s = state.authority.end - state.time
+    if left_s < 0:
+        return found("web_authority", problem="has expired")
+    if state.time < state.authority.begin:
+        return found("web_authority", problem="is not valid yet")
+    if left_s < AUTHORITY_NOTICE_S:
+        return found("web_authority", problem=f"expires within {_days(left_s)}")
+    return passed("the certificate authority is valid")
+
+
+def api_tokens(state: Measured) -> list[Finding]:
+    """Check that no long-lived API token is about to expire. All members have the same tokens."""
+    return of_hosts(_expiring_token, "no long-lived API token expires soon")(state)[:1]
+
+
+def _expiring_token(_: Measured, nodeid: NodeId, host: HostFacts) -> Iterator[Finding]:
+    if host.api_token_s is not None and host.api_token_s < TOKEN_NOTICE_S:
+        yield found("api_tokens", left=_days(host.api_token_s))
+
+
+def _days(seconds: float) -> str:
+    return counted(int(seconds // DAY_S) + 1, "day")
 
 
 def host_resources(state: Measured) -> list[Finding]:

@@ -14,11 +14,12 @@ from totemd.client.errors import Refused, TotemdClientError, TryAgain
 from totemd.client.records import HistoryEvent, HostReport, Node, Status
 from totemd.diagnosis.finding import Finding, found, not_applicable, passed, unknown
 from totemd.diagnosis.health.host_reports import current_hosts
-from totemd.diagnosis.health.model import Measured, StoreStatus, SurveyResults
+from totemd.diagnosis.health.model import Measured, StoreStatus, SurveyResults, Validity
 from totemd.firewall.status import UNUSED, Shared, read_shared
 from totemd.ha.admin.access import Access
 from totemd.ha.core.model import ROOT
 from totemd.ha.status import View
+from totemd.host.web.settings import AUTHORITY, SETTINGS
 from totemd.measures import SLOW_COUNT, SLOW_S
 from totemd.record import replace
 
@@ -80,10 +81,30 @@ def measure(
     firewall = _read_firewall(store_socket, nodes, view, timeout_s) if store and store.entries else (UNUSED, ())
     services = view.overview() if view else None
     state = Measured(now, status, nodes, events, delivery, reply, store, commit, services, failure, hosts, *firewall)
+    if store and store.entries:
+        state = _with_authority(state, store_socket, timeout_s)
     # A server that has missed writes to its disk has also missed their record, and cannot report while it is alone.
     if store and commit is None:
         return replace(state, outdated_disks=_read_outdated_disks())
     return state
+
+
+def _with_authority(state: Measured, socket: str | None, timeout_s: float) -> Measured:
+    try:
+        with open_files(socket, name=CLIENT_NAME, timeout_s=timeout_s) as files:
+            files.stat(SETTINGS)
+            text = files.get(AUTHORITY).data or b""
+        # Imported here, because the commands must start quickly.
+        from cryptography.x509 import load_pem_x509_certificate
+
+        certificate = load_pem_x509_certificate(text)
+    except ValueError:
+        return replace(state, authority_error=f"{AUTHORITY} is damaged: run totemctl web enable")
+    except TotemdClientError as error:
+        is_disabled = isinstance(error, Refused) and error.code == "not_found"
+        return state if is_disabled else replace(state, authority_error=f"cannot read {AUTHORITY}: {error}")
+    dates = Validity(certificate.not_valid_before_utc.timestamp(), certificate.not_valid_after_utc.timestamp())
+    return replace(state, authority=dates)
 
 
 def _read_outdated_disks() -> tuple[str, ...]:

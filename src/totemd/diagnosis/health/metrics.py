@@ -6,7 +6,7 @@ from typing import Final
 from totemd.client import prometheus
 from totemd.client.metrics import Metric
 from totemd.client.prometheus import Sample
-from totemd.client.records import Vitals, WitnessStatus
+from totemd.client.records import HostFacts, Vitals, WitnessStatus
 from totemd.diagnosis.finding import Finding, Outcome
 from totemd.diagnosis.health.model import Measured, StoreReport, StoreStatus
 from totemd.diagnosis.health.registry import CHECKS, evaluate, verdict
@@ -75,6 +75,15 @@ def _of_replicas(name: str, text: str, read: Callable[[StoreStatus, StoreReport]
     return Gauge(name, ("node_id",), text, samples)
 
 
+def _of_hosts(name: str, text: str, read: Callable[[HostFacts], float | None]) -> Gauge:
+    def samples(state: Measured, results: Sequence[Finding]) -> Iterable[Sample]:
+        for nodeid, host in state.host_facts.items():
+            if (value := read(host)) is not None:
+                yield (str(nodeid),), value
+
+    return Gauge(name, ("node_id",), text, samples)
+
+
 def _of_services(name: str, labels: tuple[str, ...], text: str, read: Callable[[Overview], Iterable[Sample]]) -> Gauge:
     return Gauge(name, labels, text, lambda state, _: [] if state.services is None else read(state.services))
 
@@ -130,6 +139,22 @@ GAUGES: Final = (
         lambda seen: seen.state == "stale",
     ),
     _of_witness("totemd_witness_latency_seconds", "round-trip time to the witness", lambda seen: seen.round_trip_s),
+    _of_hosts(
+        "totemd_web_certificate_expiry_seconds",
+        "seconds until the certificate of the node's web UI expires; negative once it has",
+        lambda host: host.web_certificate_s,
+    ),
+    Gauge(
+        "totemd_web_authority_expiry_seconds",
+        (),
+        "seconds until the web UI's certificate authority expires; absent without remote access",
+        lambda state, _: [] if state.authority is None else [((), state.authority.end - state.time)],
+    ),
+    _of_hosts(
+        "totemd_api_token_expiry_seconds",
+        "seconds until the next API token expires that was created for 30 days or more; absent without one",
+        lambda host: host.api_token_s,
+    ),
     _of_store("totemd_files_writable", "1 if the shared files are writable on this node", lambda store: store.writable),
     _of_store(
         "totemd_files_version",

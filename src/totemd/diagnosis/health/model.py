@@ -138,6 +138,14 @@ class StoreStatus:
 
 
 @record
+class Validity:
+    """The Unix times between which a certificate is valid."""
+
+    begin: float
+    end: float
+
+
+@record
 class Measured:
     """The state of the cluster as measured on one node at the wall-clock time `time`."""
 
@@ -163,6 +171,9 @@ class Measured:
     """The services and web UIs that the firewall closes to all clients."""
     outdated_disks: tuple[str, ...] = ()
     """This host's DRBD devices that are behind their peers. Read only while the shared files are read-only."""
+    authority: Validity | None = None
+    """The dates of the web UI's certificate authority. None without remote access, or without the store."""
+    authority_error: str = ""
 
     @property
     def host_facts(self) -> dict[NodeId, HostFacts]:

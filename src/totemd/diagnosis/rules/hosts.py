@@ -5,6 +5,10 @@ from typing import Final
 from totemd.diagnosis.rules.ring import DOCTOR
 from totemd.diagnosis.rules.rule import Outcome, Rule
 
+_RENEW: Final = (
+    "copy a renewed one over the files of --certificate and --key, and restart totemd-web; "
+    "without these options, `{command}` there says why the renewal fails"
+)
 _RUN: Final = "run `{command}` on {nodes}"
 _NO_RESTART: Final = "the daemon of {nodes} would not start again: {error}"
 _COPY_KEY: Final = "copy {path} from another node to {nodes}, with its owner and mode"
@@ -152,9 +156,26 @@ RULES: Final = {
     ),
     "web_certificate": Rule(
         "the certificate of the web UI on {nodes} has expired, so browsers and API clients refuse it",
-        "copy a renewed one over the files of --certificate and --key, and restart totemd-web; "
-        "without these options, `{command}` there says why the renewal fails",
+        _RENEW,
         "systemctl status totemd-web",
+        follows=("clock_skew",),
+    ),
+    "web_certificate.expiring": Rule(
+        "the certificate of the web UI on {nodes} expires within {left}",
+        _RENEW,
+        "systemctl status totemd-web",
+        follows=("clock_skew",),
+    ),
+    "web_authority": Rule(
+        "the certificate authority of the web UI {problem}",
+        "if this host's date is right, run `{command}`, and import the new authority into browsers and API clients",
+        "totemctl web enable --new-authority",
+        follows=("clock_skew",),
+    ),
+    "api_tokens": Rule(
+        "a long-lived API token expires within {left}",
+        "find it with `{command}`, give its users a new token, and revoke it",
+        "totemctl token list",
         follows=("clock_skew",),
     ),
     "units.frozen": Rule(

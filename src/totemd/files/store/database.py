@@ -27,9 +27,11 @@ from totemd.files.store.change_times import ChangeTimes
 from totemd.files.store.conflict_copies import ConflictCopies
 from totemd.files.store.history import History, Page
 from totemd.files.store.reads.restart import create_overlay_tables, read_overlay, write_overlay
+from totemd.files.store.tables.aging import MARKS_TABLE, AgeMarks
 from totemd.files.store.tables.shares import MOVED_TABLE, shrink, used_bytes
 from totemd.files.store.tables.slices import insert_contents, run_for, slices
 from totemd.files.store.unwritten import OLD_COST_BYTES, Unwritten
+from totemd.host.clock import clock
 from totemd.host.state import sync_directory
 from totemd.record import record
 from totemd.wire.epochs import BLOCK
@@ -149,6 +151,7 @@ class Database:
             path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
             self._connection = sqlite3.connect(path, check_same_thread=False, isolation_level=None, timeout=1.0)
             path.chmod(0o600)
+            self._marks = AgeMarks(self._connection)
             self._disk_bytes = shutil.disk_usage(path).total
             run = self._connection.execute
             # Lock out other stores and external readers. Backups go through the store.
@@ -257,6 +260,8 @@ class Database:
             try:
                 if not self._history.is_prepared:
                     self._history.prepare()
+                    run("DROP TABLE IF EXISTS age_marks")
+                run(MARKS_TABLE)
                 create_overlay_tables(self._connection)
                 run(_AUTHORS)
                 run(MOVED_TABLE)
@@ -284,6 +289,7 @@ class Database:
                 self._set_fact("promised_epoch", str(new.promise.epoch).encode())
                 self._set_fact("store", new.promise.store)
             if new.version is not None:
+                self._marks.before_insertion()
                 self._write_changes(new, new.version)
                 self._set_fact("version", str(new.version).encode())
             if new.digest:
@@ -366,13 +372,14 @@ class Database:
             self._connection.execute("PRAGMA shrink_memory")
 
     def tidy(self, now_ns: int) -> str:
-        """Delete the older file versions whose retention period has ended. Raise OSError if the disk fails.
+        """Delete the older file versions that were seen to outlast their retention. Raise OSError if the disk fails.
 
         Return a line for the log about all that were deleted since the last call, or "".
         """
         with self._transaction():
+            self._marks.advance(int(self._fact("version") or b"0"), clock(), OLD_S)
             self._prune(now_ns)
-            self._history.expire(now_ns - OLD_S * 10**9)
+            self._history.expire(self._marks.last_aged("history", OLD_S), now_ns - OLD_S * 10**9, now_ns)
         if not (self._expired or self._displaced):
             return ""
         text = f"deleted older versions of files: {self._expired} for their age, {self._displaced} for lack of space"
@@ -381,7 +388,8 @@ class Database:
 
     def _prune(self, now_ns: int) -> None:
         run = self._connection.execute
-        self._expired += run("DELETE FROM old WHERE until_ns < ?", (now_ns - OLD_S * 10**9,)).rowcount
+        bounds = self._marks.last_aged("old", OLD_S), now_ns - OLD_S * 10**9, now_ns
+        self._expired += run("DELETE FROM old WHERE number <= ? AND until_ns NOT BETWEEN ? AND ?", bounds).rowcount
         self._old_bytes, displaced = shrink(self._connection, self._old_bytes_max * 3 // 4)
         self._displaced += displaced
         run(
@@ -442,8 +450,7 @@ class Database:
     def old_versions(self, path: str, limit: int) -> list[OldVersion]:
         """Return up to `limit` older versions of the files at or below `path`, newest first."""
         rows = self._connection.execute(
-            f"SELECT {_OLD} FROM old WHERE path = ? OR (path > ? AND path < ?)"
-            " ORDER BY until_ns DESC, number DESC LIMIT ?",
+            f"SELECT {_OLD} FROM old WHERE path = ? OR (path > ? AND path < ?) ORDER BY +number DESC LIMIT ?",
             (path, *_subtree_bounds(path), limit),
         )
         return [OldVersion(*row) for row in rows]

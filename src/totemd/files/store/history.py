@@ -180,10 +180,11 @@ class History:
         if last - self._query_int("SELECT min(number) FROM history") >= records_max:
             self._drop(last - records_max * 3 // 4)
 
-    def expire(self, before_ns: int) -> None:
-        """Trim the log of past file changes: delete the leading records from before the time `before_ns`."""
-        kept = self._query_int("SELECT min(number) FROM history WHERE until_ns >= ?", before_ns)
-        self._drop(kept - 1 if kept else self._query_int("SELECT max(number) FROM history"))
+    def expire(self, last_aged: int, before_ns: int, now_ns: int) -> None:
+        """Delete the leading records up to number `last_aged` that are dated before `before_ns`, or in the future."""
+        kept = self._query_int("SELECT min(number) FROM history WHERE until_ns BETWEEN ? AND ?", before_ns, now_ns)
+        last = min(last_aged, kept - 1) if kept else last_aged
+        self._drop(self._query_int("SELECT max(number) FROM history WHERE number <= ?", last))
 
     def _drop(self, number: int) -> None:
         """Delete the oldest records from the log of past file changes, up to and including the record `number`.

@@ -286,7 +286,7 @@ def run(name: str, daemons: Callable[[], set[int]]) -> None:
         if signals.empty():
             update(_note(name, "version"), str(version))
             _record(resource, phase)
-            _note(name, "service").write_text(os.environ["TOTEMD_SERVICE"])
+            _note_service(name, os.environ["TOTEMD_SERVICE"])
             if directory := resource.values.get("directory"):
                 update(_note(name, "mount"), os.path.realpath(directory))
             if phase is not Phase.RUNNING:
@@ -382,6 +382,17 @@ def _was_held_up(files: ServiceFiles, began: float) -> bool:
     with suppress(FileNotFoundError):
         return stalls.is_excused(began, float(files.held_up.read_text()))
     return False
+
+
+def _note_service(name: str, service: str) -> None:
+    """The notes' times give the order of the starts, so they must increase even if the clock was set back."""
+    own = _note(name, "service")
+    own.write_text(service)
+    latest_ns = 0
+    for note in RUN.glob(".*.service"):
+        with suppress(FileNotFoundError):
+            latest_ns = max(latest_ns, note.stat().st_mtime_ns)
+    os.utime(own, ns=(latest_ns + 1, latest_ns + 1))
 
 
 def wait_for_users(name: str) -> None:

@@ -7,7 +7,7 @@ ones, so a client may trust any of those. The subject stays, or GnuTLS would loo
 """
 
 from collections.abc import Iterable, Sequence
-from datetime import datetime, timedelta
+from datetime import UTC, datetime, timedelta
 from ipaddress import ip_address, ip_network
 from itertools import pairwise
 from typing import Final, NamedTuple, Self
@@ -21,6 +21,8 @@ from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 from totemd.host.web.settings import KEY_MARK, in_scope, is_address
 
 AUTHORITY_LIFETIME: Final = timedelta(days=20 * 365)
+EARLIEST: Final = datetime(2026, 1, 1, tzinfo=UTC)
+"""A date that has passed. Browsers import the authority once, so it must be valid even if the clock was wrong."""
 LIFETIME: Final = timedelta(days=30)
 CLOCK_TOLERANCE: Final = timedelta(days=1)
 KEYS_MAX: Final = 7
@@ -179,8 +181,10 @@ def _self_signed(
         if not any(other.endswith(f".{name}") or (other[0] == "." and name.endswith(other)) for other in names)
         and name[0] != "."
     ]
+    begin = min(now, EARLIEST)
+    end = max(now, EARLIEST) + AUTHORITY_LIFETIME
     return (
-        _builder(key.public_key(), subject, subject, now, AUTHORITY_LIFETIME, path_length)
+        _builder(key.public_key(), subject, subject, begin, end - begin, path_length)
         .add_extension(x509.NameConstraints(permitted, excluded or None), critical=True)
         .sign(key, hashes.SHA256())
     )

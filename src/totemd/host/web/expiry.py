@@ -1,4 +1,4 @@
-"""The file in which totemd-web tells the daemon when its certificate expires. Its other directories are private."""
+"""The files in which totemd-web tells the daemon when its certificate expires. Its other directories are private."""
 
 import os
 from contextlib import suppress
@@ -9,21 +9,36 @@ from totemd.errors import MachineError
 from totemd.host.state import read_file, replace_file
 
 FILE: Final = Path("/var/cache/totemd-web/expiry")
+LIFETIME_FILE: Final = FILE.with_name("lifetime")
 
 
-def publish_expiry(unix_time: int | None) -> None:
-    """Update the file, if this process is the systemd unit. None stands for no certificate."""
-    if os.environ.get("CACHE_DIRECTORY") == str(FILE.parent) and unix_time != published_expiry():
+def publish_expiry(unix_time: int | None, lifetime_s: int | None = None) -> None:
+    """Update the files, if this process is the systemd unit. None stands for no certificate."""
+    _publish(LIFETIME_FILE, lifetime_s)
+    _publish(FILE, unix_time)
+
+
+def _publish(file: Path, seconds: int | None) -> None:
+    if os.environ.get("CACHE_DIRECTORY") == str(file.parent) and seconds != _published(file):
         with suppress(MachineError, OSError):
             # On a full disk, no time is better than that of the previous certificate.
-            FILE.unlink(missing_ok=True)
-            if unix_time is not None:
-                replace_file(FILE, b"%d" % unix_time, 0o644)
+            file.unlink(missing_ok=True)
+            if seconds is not None:
+                replace_file(file, b"%d" % seconds, 0o644)
 
 
 def published_expiry() -> int | None:
     """Return the Unix time in the file, or None."""
+    return _published(FILE)
+
+
+def published_lifetime_s() -> int | None:
+    """Return the certificate's whole period of validity, or None."""
+    return _published(LIFETIME_FILE)
+
+
+def _published(file: Path) -> int | None:
     with suppress(MachineError, OSError, ValueError):
-        if FILE.is_file() and not FILE.is_symlink():
-            return int(read_file(FILE, 12) or b"")
+        if file.is_file() and not file.is_symlink():
+            return int(read_file(file, 12) or b"")
     return None

@@ -128,12 +128,13 @@ class Reporter:
         `what` is a label such as "disk". Events with the same label and the same `nodes` count as repeats. Rapid
         repeats are merged into one entry, which has the latest event and the number of occurrences.
         """
-        at = self.history.unix_time()
+        happened = self._context.now
         details = self._with_ring_seq(details)
 
         def note(times: int) -> None:
             found = {**details, "times": times} if times > 1 else details
-            self.history.note(kind, text, nodes, found, at=at)
+            age_s = self._context.now - happened
+            self.history.note(kind, text, nodes, found, at=self.history.unix_time() - age_s)
 
         self._repetitions.record_occurrence((what, tuple(nodes)), note)
 
@@ -388,6 +389,7 @@ class Reporter:
     def _check_warnings(self) -> None:
         """Record in the cluster history which status warnings have appeared or been resolved since the last check."""
         context = self._context
+        self.history.read_clock()
         if self._ring.state is State.OPERATIONAL and not context.synchronizing:
             found = {_key(warning.kind, warning.nodes, warning.text): warning for warning in self._warnings()}
             for key in [key for key in self._warned if key not in found]:

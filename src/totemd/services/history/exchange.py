@@ -15,7 +15,9 @@ import msgpack
 from totemd.errors import BadPacket
 from totemd.ids import NO_RING, NodeId, RingId
 from totemd.limits import PROCESSOR_COUNT_MAX
+from totemd.record import replace
 from totemd.services.base import Host, ServiceId
+from totemd.services.history.event import TIME_MAX
 from totemd.services.history.node_log import Entry, entry_of, unpacked
 from totemd.totem.api import MembershipKind, RingMembership
 from totemd.wire.service import SERVICE_HEADER_SIZE, encode_service_header
@@ -54,6 +56,9 @@ class Store(Protocol):
 
         For the local node, this includes events that are on disk but not yet replicated.
         """
+
+    def read_clock(self) -> float:
+        """Return the present in the steady time of `Entry.seen_at`."""
 
     def take(self, node: NodeId, entries: Iterable[Entry]) -> None:
         """Append received history events to the local copy of `node`'s log.
@@ -152,9 +157,10 @@ class Exchange:
         found = self._next_chunk()
         if found is not None:
             node, after, entries = found
-            self._sending = self._send(
-                Function.EVENTS, [node, after, [[entry.number, entry.data] for entry in entries]]
-            )
+            now = self._store.read_clock()
+            items = [[entry.number, entry.data] for entry in entries]
+            ages_ms = [_age_ms(entry, now) for entry in entries]
+            self._sending = self._send(Function.EVENTS, [node, after, items, ages_ms])
             return self._sending
         return True
 
@@ -176,7 +182,7 @@ class Exchange:
             if function == Function.STATE:
                 self._receive_state(*fields[2:4])
             elif function == Function.EVENTS and len(fields) > 4:
-                self._receive_events(*fields[2:5])
+                self._receive_events(*fields[2:6])
         self.send_next()
 
     def _replicates(self, member: NodeId) -> bool:
@@ -202,13 +208,18 @@ class Exchange:
                 self._positions[member] = found
         self._share_equal_positions()
 
-    def _receive_events(self, node: Any, after: Any, items: Any) -> None:
+    def _receive_events(self, node: Any, after: Any, items: Any, ages_ms: Any = None) -> None:
         if type(items) is not list or not items:
             raise BadPacket(
                 _INVALID_MESSAGE,
                 text="invalid event history message (EVENTS): expected a non-empty list of events",
             )
-        entries = [entry_of(_number(node), item) for item in items]
+        # Older releases send no ages.
+        if type(ages_ms) is not list or len(ages_ms) != len(items):
+            ages_ms = [None] * len(items)
+        now = self._store.read_clock()
+        pairs = zip(items, ages_ms, strict=True)
+        entries = [_with_age(entry_of(_number(node), item), age_ms, now) for item, age_ms in pairs]
         numbers = [_number(after), *(entry.number for entry in entries)]
         if any(former >= number for former, number in pairwise(numbers)):
             raise BadPacket(
@@ -276,6 +287,18 @@ class Exchange:
         # Among the members that have these events, `node` itself is preferred, then the lowest id.
         having = [member for member, lasts in self._positions.items() if lasts.get(node, 0) == last]
         return node if node in having else min(having)
+
+
+def _age_ms(entry: Entry, now: float) -> int | None:
+    if entry.seen_at is None or not entry.is_age_known:
+        return None
+    return max(0, round(1000 * (now - entry.seen_at)))
+
+
+def _with_age(entry: Entry, age_ms: object, now: float) -> Entry:
+    if type(age_ms) is int and 0 <= age_ms <= 1000 * TIME_MAX:
+        return replace(entry, seen_at=now - age_ms / 1000, is_age_known=True)
+    return replace(entry, seen_at=now)
 
 
 def _first_chunk(entries: Iterable[Entry]) -> list[Entry]:

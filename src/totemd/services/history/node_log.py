@@ -24,6 +24,10 @@ class Entry:
     time: float
     kind: str
     data: bytes
+    seen_at: float | None = None
+    """When the event happened at the latest, in this daemon's steady time. None if it was read from disk."""
+    is_age_known: bool = False
+    """Whether it happened just then."""
 
     @property
     def size_bytes(self) -> int:

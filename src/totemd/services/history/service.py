@@ -13,7 +13,9 @@ from totemd.errors import BadPacket, MachineError
 from totemd.ids import NodeId
 from totemd.limits import PROCESSOR_COUNT_MAX
 from totemd.naming import mentions_of
+from totemd.record import replace
 from totemd.services.base import Host, Listener, ServiceId
+from totemd.services.history.dates import Dates
 from totemd.services.history.event import HistoryEvent, decode_event, encode_event
 from totemd.services.history.exchange import Exchange, LatestNumbers
 from totemd.services.history.node_log import Entry, NodeLog, make_entry, pack, unpacked
@@ -51,6 +53,7 @@ class History:
         """Load the event history from disk. `takes_part(nodeid)` tells whether a node runs the history service."""
         self._host = host
         self.unix_time = unix_time
+        self._dates = Dates(host, unix_time)
         self.logs: dict[NodeId, NodeLog] = {}
         # Their sequence numbers are provisional. A node that has lost its disk starts counting from the beginning,
         # while other nodes still hold its older events. When those arrive, these events are renumbered to follow them.
@@ -101,7 +104,9 @@ class History:
         known = HistoryEvent(me, number, time, kind, about, safe, data)
         encoded = encode_event(known)
         event = decode_event(me, number, encoded)
-        self._unreplicated.append(make_entry(event, encoded))
+        age_s = 0.0 if at is None else self.unix_time() - at
+        entry = replace(make_entry(event, encoded), seen_at=self.read_clock() - age_s, is_age_known=True)
+        self._unreplicated.append(entry)
         self._noted += 1
         if len(self._unreplicated) > UNSHARED_MAX:
             del self._unreplicated[0]
@@ -140,20 +145,21 @@ class History:
         limit: int,
     ) -> list[HistoryEvent]:
         """Return up to `limit` of the latest events that match the filters, in chronological order."""
+        self.read_clock()
         found = [
-            (entry.time, log.node, entry.number, entry.data)
+            (time, log.node, entry.number, entry.data)
             for log in self.logs.values()
-            for entry in self._entries(log)
-            if (since is None or entry.time >= since)
-            and (until is None or entry.time <= until)
+            for time, entry in self._dates.dated(self._entries(log))
+            if (since is None or time >= since)
+            and (until is None or time <= until)
             and (not kinds or entry.kind in kinds)
         ]
         events: list[HistoryEvent] = []
         size = 0
-        for _, node, number, data in sorted(found, reverse=True):
+        for time, node, number, data in sorted(found, reverse=True):
             if len(events) == limit or size + len(data) > FOUND_BYTES_MAX:
                 break
-            event = decode_event(node, number, data)
+            event = _redated(decode_event(node, number, data), time)
             if not nodes or not set(nodes).isdisjoint(event.nodes):
                 events.append(event)
                 size += len(data)
@@ -185,6 +191,10 @@ class History:
 
     # Interface for the exchange
 
+    def read_clock(self) -> float:
+        """Return the steady time. Call this every few seconds, so that no slew is taken for a step."""
+        return self._dates.read_clock()
+
     def lasts(self) -> LatestNumbers:
         return {node: log.last for node, log in self.logs.items() if log.last}
 
@@ -199,15 +209,15 @@ class History:
 
     def take(self, node: NodeId, entries: Iterable[Entry]) -> None:
         log = self.logs.get(node) or self._new_log(node)
-        for entry in entries:
-            log.append(entry)
+        for time, entry in self._dates.dated(entries):
             if log is self.own and self._unreplicated and self._unreplicated[0].data == entry.data:
-                del self._unreplicated[0]
+                log.append(replace(self._unreplicated.pop(0), number=entry.number))
                 self._settled += 1
                 self._end_wait(self._settled, 0.0)
                 continue
             # This may include this node's own events that its disk has lost.
-            self._notify(decode_event(node, entry.number, entry.data))
+            log.append(entry)
+            self._notify(_redated(decode_event(node, entry.number, entry.data), time))
             if not self._others_dirty:
                 self._others_dirty = True
                 self._host.set_timer(_OTHERS, STORE_OTHERS_DELAY_S, self.store_others)
@@ -226,9 +236,7 @@ class History:
 
     def _numbered(self, entries: Iterable[Entry]) -> Iterable[Entry]:
         """Number this node's new history events (`entries`) consecutively, following its last replicated event."""
-        return (
-            Entry(number, entry.time, entry.kind, entry.data) for number, entry in enumerate(entries, self.own.last + 1)
-        )
+        return (replace(entry, number=number) for number, entry in enumerate(entries, self.own.last + 1))
 
     def _new_log(self, node: NodeId) -> NodeLog:
         if len(self.logs) >= PROCESSOR_COUNT_MAX:
@@ -283,6 +291,12 @@ class History:
         for node, events in logs.items():
             if type(node) is int and 0 < node < 2**32 and node != self._host.nodeid:
                 self._new_log(node).read(events)
+
+
+def _redated(event: HistoryEvent, time: float) -> HistoryEvent:
+    if time == event.time:
+        return event
+    return replace(event, time=time, details={**event.details, "recorded_time": event.time})
 
 
 def _latest(log: NodeLog) -> float:

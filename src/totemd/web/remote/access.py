@@ -13,17 +13,21 @@ from ipaddress import ip_address
 from pathlib import Path
 from typing import Final
 
+from cryptography import x509
+
 from totemd.admin.errors import CommandError
 from totemd.errors import MachineError
 from totemd.host.addresses import machine_addresses
 from totemd.host.certificates import own_certificate
 from totemd.host.web.expiry import publish_expiry
 from totemd.host.web.settings import as_hosts, link_to
-from totemd.web.remote.cluster import RENEW_BEFORE, ClusterAccess
+from totemd.web.remote.cluster import ClusterAccess, is_due
 from totemd.web.remote.pem import Certificate, read_files
 
 EVERYWHERE: Final = ""
 """The address that stands for all IPv4 and IPv6 addresses."""
+
+_SELF_SIGNED: Final = "certificate.pem"
 
 
 class Access:
@@ -66,10 +70,9 @@ class Access:
             except CommandError as error:
                 # A renewal may have replaced only one of two files so far.
                 self.problem = f"keeping the previous certificate: {error}"
-        if self._self_signed is not None and _needs_renewal(self._self_signed):
+        if self._self_signed is not None and _is_ours(self._self_signed):
             try:
-                self._self_signed = self._load_self_signed(renew=True)
-                self._log(f"the renewed certificate has the SHA-256 fingerprint {self._self_signed.fingerprint}")
+                self._renew_self_signed(self._self_signed)
             except (CommandError, MachineError, OSError) as error:
                 self.problem = f"cannot renew the self-signed certificate: {error}"
         issued = self.cluster.issued
@@ -77,8 +80,11 @@ class Access:
         names |= {*(issued.hosts + issued.node if issued else ()), *(self._given.hosts if self._given else ())}
         self.names.intersection_update(names)
         self.names.update(names)
-        served = self.certificate()
-        publish_expiry(int(served.leaf.not_valid_after_utc.timestamp()) if served else None)
+        if served := self.certificate():
+            end = int(served.leaf.not_valid_after_utc.timestamp())
+            publish_expiry(end, end - int(served.leaf.not_valid_before_utc.timestamp()))
+        else:
+            publish_expiry(None)
 
     @property
     def binding(self) -> tuple[str, int]:
@@ -144,19 +150,36 @@ class Access:
                 f"the certificate in {self._options.certificate} expired on {end:%Y-%m-%d}: browsers will refuse it"
             )
 
-    def _load_self_signed(self, *, renew: bool = False) -> Certificate:
-        file = self._options.state_dir / "certificate.pem"
+    def _renew_self_signed(self, current: Certificate) -> None:
+        """Clients pin the certificate. So the former one is kept, and returns if only a wrong clock had ended it."""
+        file = self._options.state_dir / _SELF_SIGNED
+        former = file.with_suffix(".former")
+        if _holds_current_certificate(former):
+            former.replace(file)
+        elif is_due(current.leaf):
+            with suppress(FileNotFoundError):
+                file.replace(former)
+        else:
+            return
+        self._self_signed = self._load_self_signed()
+        self._log(f"the renewed certificate has the SHA-256 fingerprint {self._self_signed.fingerprint}")
+
+    def _load_self_signed(self) -> Certificate:
+        file = self._options.state_dir / _SELF_SIGNED
         self._options.state_dir.mkdir(parents=True, exist_ok=True, mode=0o700)
         addresses = [str(self._listen)]
         with suppress(MachineError):
             addresses = machine_addresses() if self._listen.is_unspecified else addresses
-        if renew:
-            file.unlink(missing_ok=True)
         own_certificate(file, as_hosts([*self._own_names, *addresses]))
         return Certificate(read_files(file, None), self._options.run_dir)
 
 
-def _needs_renewal(certificate: Certificate) -> bool:
+def _holds_current_certificate(file: Path) -> bool:
+    with suppress(FileNotFoundError, ValueError):
+        return not is_due(x509.load_pem_x509_certificate(file.read_bytes()))
+    return False
+
+
+def _is_ours(certificate: Certificate) -> bool:
     # An administrator may have put another certificate in its place.
-    is_ours = certificate.leaf.issuer.rfc4514_string() == "CN=totemd"
-    return is_ours and certificate.leaf.not_valid_after_utc - RENEW_BEFORE < datetime.now(UTC)
+    return certificate.leaf.issuer.rfc4514_string() == "CN=totemd"

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Final
 
 import trio
+from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 
 from totemd.admin.errors import CommandError
@@ -45,6 +46,11 @@ class Issued:
     hosts: tuple[str, ...]
     key: str
     certificates: tuple[str, ...]
+
+
+def is_due(leaf: x509.Certificate) -> bool:
+    """Return whether a certificate expires soon, or is not valid yet."""
+    return not leaf.not_valid_before_utc <= datetime.now(UTC) <= leaf.not_valid_after_utc - RENEW_BEFORE
 
 
 def open_store() -> AbstractAsyncContextManager[AsyncFiles]:
@@ -138,8 +144,7 @@ class ClusterAccess:
         return ()
 
     def _is_due(self) -> bool:
-        leaf = self.certificates[0].leaf
-        return not leaf.not_valid_before_utc <= datetime.now(UTC) <= leaf.not_valid_after_utc - RENEW_BEFORE
+        return is_due(self.certificates[0].leaf)
 
     def _use(self, issued: Issued) -> None:
         if not issued.certificates:

@@ -53,7 +53,7 @@ def stamp(path: str | Path) -> object:
         return None
     except OSError:
         return object()
-    if time.time() - status.st_ctime < SETTLE_S:
+    if abs(time.time() - status.st_ctime) < SETTLE_S:
         return object()
     return status.st_dev, status.st_ino, status.st_size, status.st_mtime_ns, status.st_ctime_ns
 

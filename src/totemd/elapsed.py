@@ -1,0 +1,51 @@
+"""Time that has been seen to pass (protocol/, chapter "Irreversible actions", section "Wrong clocks").
+
+A wall clock can be wrong by years, so the difference between two of its readings proves nothing. Here, `now` is always
+a reading of a monotonic clock, in seconds.
+"""
+
+from collections.abc import Hashable, Iterable
+from typing import Final, Generic, TypeVar
+
+K = TypeVar("K", bound=Hashable)
+
+STEP_MIN_S: Final = 5.0
+SLEW_MAX: Final = 0.11
+"""The share by which NTP can change the rate of the wall clock."""
+SKEW_S: Final = 60.0
+"""How far a date may be off before it counts as wrong."""
+
+
+class Ages(Generic[K]):
+    """How long each of some things has been seen to exist. That is never more than its true age."""
+
+    def __init__(self) -> None:
+        self._first_seen: dict[K, float] = {}
+
+    def see(self, key: K, now: float, earlier_s: float = 0.0) -> float:
+        """Return the age of `key`. A new one starts at `earlier_s`, the age that an earlier process has stored."""
+        return now - self._first_seen.setdefault(key, now - earlier_s)
+
+    def keep_only(self, keys: Iterable[K]) -> None:
+        """Forget all other things."""
+        self._first_seen = {key: self._first_seen[key] for key in keys if key in self._first_seen}
+
+
+class ClockSteps:
+    """Tells the steps of a wall clock from the passing of time."""
+
+    def __init__(self) -> None:
+        self.total_s = 0.0
+        """The sum of all steps. The wall clock minus this is a steady time, which follows only NTP's slews."""
+        self._last: tuple[float, float] | None = None
+
+    def observe(self, unix_time: float, now: float) -> float:
+        """Take a reading of both clocks. Return the step since the last one: 0 for none, and negative if backwards."""
+        last_unix_time, last_now = self._last or (unix_time, now)
+        self._last = unix_time, now
+        passed_s = now - last_now
+        step_s = unix_time - last_unix_time - passed_s
+        if abs(step_s) <= min(SKEW_S, STEP_MIN_S + SLEW_MAX * abs(passed_s)):
+            return 0.0
+        self.total_s += step_s
+        return step_s
