@@ -26,6 +26,7 @@ from lonely_files import LonelyFiles
 from totemd.cli.ctl import main
 from totemd.client import blocking, open_files
 from totemd.client.files import set_limits
+from totemd_lab import proc
 from totemd_lab.configuration import RingSettings
 from totemd_lab.loopback import LoopbackCluster
 from totemd_lab.requirements import refuse, require_mounts
@@ -124,6 +125,22 @@ def shell(text, place):
     """Run a shell command in the directory `place`."""
     assert place.is_dir()
     return subprocess.run(["sh", "-euc", text], cwd=place, capture_output=True, text=True, timeout=300, check=False)
+
+
+def test_files_that_another_node_removes_are_forgotten(nodes, here):
+    (here / "open").write_text("still here")
+    resident = []
+    with open_files(nodes[1].socket) as files, (here / "open").open() as held:
+        files.remove("/work/open")
+        for batch in range(32):
+            paths = [f"/work/{batch}-{number}" for number in range(250)]
+            files.change([{"do": "put", "path": path, "data": b""} for path in paths])
+            assert sum(path.is_file() for path in here.iterdir()) == 250
+            files.change([{"do": "remove", "path": path} for path in paths])
+            resident.append(proc.memory(nodes[0].server()).resident)
+        assert held.read() == "still here"
+    # The last 6000 inodes alone would take over 5 MB.
+    assert resident[-1] - resident[7] < 2_000_000
 
 
 def test_changes_on_one_node_are_visible_on_the_other(here, there):

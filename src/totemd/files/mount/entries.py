@@ -5,7 +5,7 @@ The server publishes change counters in shared memory. A cached entry is used on
 
 import errno
 import time
-from collections.abc import Mapping
+from collections.abc import Callable, Mapping
 from pathlib import Path
 from threading import Lock
 from typing import Any, Final
@@ -18,6 +18,9 @@ from totemd.files.store.stamps import FILE_NAME, StampReader
 from totemd.record import record
 
 CACHED_MAX: Final = 100_000
+
+SWEEP_KEYS: Final = 512
+"""The least growth of the cache between two sweeps, and the number of dropped keys that is worth a reclaim."""
 
 ALIVE_S: Final = 0.1
 """Seconds for which the mount trusts its metadata cache after a reply from the totemd-files server.
@@ -93,6 +96,7 @@ class _Cache:
         self.entries: dict[int | tuple[int, str], tuple[int, Stat]] = {}
         """The cached entries, keyed both by entry id and by the pair of directory id and name."""
         self.quota: tuple[int, Quota] | None = None
+        self.sweep_at = SWEEP_KEYS
 
     def count(self) -> int:
         return 0 if self.stamps is None else self.stamps.count()
@@ -104,11 +108,20 @@ class _Cache:
         return known[1]
 
     def put(self, count: int, entry: Stat, directory: int, name: str) -> None:
-        if len(self.entries) >= 2 * CACHED_MAX:
-            self.entries.clear()
         known = self.entries[entry.ident] = count, entry
         if name:
             self.entries[directory, name] = known
+
+    def sweep(self) -> int:
+        """Drop the stale keys, or all if the cache stays full. Return their number."""
+        # Other threads go on adding entries. Losing those is harmless.
+        before = self.entries.copy()
+        kept = {key: known for key, known in before.items() if self.get(key) is not None}
+        if len(kept) >= 2 * CACHED_MAX:
+            kept = {}
+        self.entries = kept
+        self.sweep_at = len(kept) + min(len(kept), CACHED_MAX // 2) + SWEEP_KEYS
+        return len(before) - len(kept)
 
 
 class Entries:
@@ -123,6 +136,18 @@ class Entries:
         self._cache = _Cache(None)
         self._alive_until = 0.0
         self._renewing = Lock()
+        self._dropped = 0
+        """The keys that have left the cache since the last call of `reclaim_inodes`."""
+        self.reclaim_inodes: Callable[[], None] = lambda: None
+        """Makes the kernel forget its unused inodes."""
+
+    def sweep(self) -> None:
+        """Forget the files that have changed or were removed."""
+        with self._renewing:
+            self._dropped += self._cache.sweep()
+            if self._dropped >= SWEEP_KEYS:
+                self._dropped = 0
+                self.reclaim_inodes()
 
     def stat(self, ident: int, name: str = "") -> Stat:
         """Return the metadata of the file or directory with the id `ident`, from the cache if possible.
@@ -195,6 +220,8 @@ class Entries:
         return entry, answer
 
     def _ask(self, request: str, arguments: dict[str, object]) -> Mapping[str, Any]:
+        if len(self._cache.entries) >= self._cache.sweep_at:
+            self.sweep()
         asked_at = time.monotonic()
         answer = self._calls.ask(Request(request, arguments, as_map))
         if asked_at >= self._alive_until:
@@ -209,6 +236,10 @@ class Entries:
         stamps = self._cache.stamps
         try:
             if stamps is None or stamps.inode != self._stamps_path.stat().st_ino:
-                self._cache = _Cache(StampReader(self._stamps_path))
+                self._replace_cache(StampReader(self._stamps_path))
         except (OSError, ValueError):
-            self._cache = _Cache(None)
+            self._replace_cache(None)
+
+    def _replace_cache(self, stamps: StampReader | None) -> None:
+        self._dropped += len(self._cache.entries)
+        self._cache = _Cache(stamps)

@@ -12,6 +12,7 @@ import errno
 import os
 import signal
 from collections.abc import Callable
+from contextlib import closing
 from pathlib import Path
 from typing import Final
 
@@ -20,6 +21,7 @@ from totemd.files.mount.calls import StoreCalls
 from totemd.files.mount.mountpoint import DEAD_MOUNT_ERRORS, FILES, GUARD_TMPFS, Log, locked, mounted_source, unmount
 from totemd.files.mount.operations import Operations
 from totemd.files.mount.probe import MountProbe
+from totemd.files.mount.reclaim import Reclaimer
 from totemd.files.mount.requests import Requests
 from totemd.files.mount.threads import STOP_SIGNALS, Threads, who
 from totemd.host.core_files import disable_core_dumps
@@ -28,7 +30,7 @@ from totemd.host.portability import system_call
 STOP_S: Final = 5
 """Seconds that the FUSE server gets at shutdown to finish its requests, before it is killed."""
 
-_SIGNALS: Final = (*STOP_SIGNALS, signal.SIGCHLD)
+_SIGNALS: Final = (*STOP_SIGNALS, signal.SIGCHLD, signal.SIGIO)
 
 # From mount(2) and prctl(2).
 _MS_NOSUID, _MS_NODEV, _MS_NOATIME = 2, 4, 1024
@@ -42,12 +44,19 @@ def run(directory: Path, socket: str, log: Log, ready: Callable[[], None]) -> No
     Raise MachineError or OperatorError if mounting fails or the server process exits unexpectedly.
     """
     uid, gid = _store_owner(socket)
-    with MountProbe(directory, socket) as probe:
-        _supervise(directory, socket, uid, gid, log, ready, probe)
+    with MountProbe(directory, socket) as probe, closing(Reclaimer(directory, log)) as reclaimer:
+        _supervise(directory, socket, uid, gid, log, ready, probe, reclaimer)
 
 
 def _supervise(
-    directory: Path, socket: str, uid: int, gid: int, log: Log, ready: Callable[[], None], probe: MountProbe
+    directory: Path,
+    socket: str,
+    uid: int,
+    gid: int,
+    log: Log,
+    ready: Callable[[], None],
+    probe: MountProbe,
+    reclaimer: Reclaimer,
 ) -> None:
     with locked(directory):
         _prepare(directory, log)
@@ -60,7 +69,7 @@ def _supervise(
         server = os.fork()
         if not server:
             os.close(ready_reader)
-            _run_server(device, socket, uid, gid, ready_writer, log)
+            _run_server(device, socket, uid, gid, ready_writer, log, reclaimer)
         os.close(device)
         os.close(ready_writer)
         if not os.read(ready_reader, 1):
@@ -68,7 +77,10 @@ def _supervise(
         log("notice", f"the shared files are mounted at {directory}")
         probe.start()
         ready()
-        while signal.sigwait(_SIGNALS) == signal.SIGCHLD:
+        while (received := signal.sigwait(_SIGNALS)) not in STOP_SIGNALS:
+            if received == signal.SIGIO:
+                reclaimer.serve()
+                continue
             ended, status = os.waitpid(server, os.WNOHANG)
             if ended:
                 server = 0
@@ -148,7 +160,9 @@ def _mount(directory: Path, device: int) -> None:
         raise MachineError(f"cannot mount at {directory}: {error.strerror}") from error
 
 
-def _run_server(device: int, socket: str, uid: int, gid: int, ready_writer: int, log: Log) -> None:
+def _run_server(
+    device: int, socket: str, uid: int, gid: int, ready_writer: int, log: Log, reclaimer: Reclaimer
+) -> None:
     """Drop privileges and serve FUSE requests in the forked child process, then exit. This function does not return."""
     status = 1
     try:
@@ -165,7 +179,9 @@ def _run_server(device: int, socket: str, uid: int, gid: int, ready_writer: int,
         def began() -> None:
             os.write(ready_writer, b"1")
 
-        Threads(device, Requests(Operations(StoreCalls(socket), who, log), began), log).run()
+        operations = Operations(StoreCalls(socket), who, log)
+        operations.backend.entries.reclaim_inodes = reclaimer.request
+        Threads(device, Requests(operations, began), log).run()
         status = 0
     except BaseException:
         import traceback

@@ -101,6 +101,10 @@ class Requests:
             raise OSError(errno.ENOSYS, f"unsupported FUSE opcode {kind}")
         return None
 
+    def sweep(self) -> None:
+        """Forget removed files. Call this now and then."""
+        self._operations.backend.entries.sweep()
+
     def end(self) -> None:
         """Save local copies of buffered writes that have not reached the cluster. Call this when the mount stops."""
         self._operations.end()

@@ -25,6 +25,7 @@ THREADS_MAX: Final = CHANGES_MAX + 100
 IDLE_THREADS_MAX: Final = 16
 
 POLL_S: Final = 0.01
+SWEEP_S: Final = 30.0
 
 _served: Final = threading.local()
 
@@ -58,7 +59,9 @@ class Threads:
             with self._lock:
                 self._begin_thread()
             time.sleep(POLL_S)
-        self._ended.wait()
+        while not self._ended.wait(SWEEP_S):
+            with suppress(MemoryError):
+                self._requests.sweep()
         # Rescue drafts first: a hanging commit can prolong the wait below until this process is killed.
         self._requests.end()
         # Finish the requests in progress. The supervisor kills this process if that takes too long.
