@@ -2,6 +2,8 @@
 
 Runs three daemons in network namespaces, each with a store (needs root and /dev/fuse). The ring's pause is the highest
 latency in a sequence of safe messages, each of which needs the token to rotate.
+
+--removed, --api-writes and --restore-after measure the cost of past activity instead, on loopback.
 """
 
 import multiprocessing
@@ -17,6 +19,7 @@ from pathlib import Path
 from bench_script import parser_for
 from totemd.client import Delivered, Files, files, open_files
 from totemd.client.blocking import connect
+from totemd_bench import costs
 from totemd_bench.files import mounted, start_stores
 from totemd_bench.plan import Engine, Options
 from totemd_bench.stage import installed, settings_for
@@ -155,9 +158,20 @@ def main() -> None:
     parser = parser_for(__doc__, python=True)
     parser.add_argument("--entries", type=int, default=262_144, help="entries to catch up on (default 262144)")
     parser.add_argument("--mib", type=int, default=128, help="total size of the files in MiB (default 128)")
+    instead = parser.add_mutually_exclusive_group()
+    instead.add_argument("--removed", type=int, metavar="N", help="the mount's memory after N removed files")
+    instead.add_argument("--api-writes", type=int, metavar="N", help="bytes on disk for N writes by socket and by API")
+    instead.add_argument("--restore-after", type=int, metavar="N", help="restore --at of a file after N other writes")
     arguments = parser.parse_args()
-    with three_nodes(arguments.python) as nodes, open_files(nodes[0].store_socket) as there:
-        measure(nodes, there, arguments.entries, arguments.mib * MIB)
+    if arguments.removed:
+        costs.removed_files(arguments.python, arguments.removed)
+    elif arguments.api_writes:
+        costs.api_writes(arguments.python, arguments.api_writes)
+    elif arguments.restore_after:
+        costs.quiet_restore(arguments.python, arguments.restore_after)
+    else:
+        with three_nodes(arguments.python) as nodes, open_files(nodes[0].store_socket) as there:
+            measure(nodes, there, arguments.entries, arguments.mib * MIB)
 
 
 if __name__ == "__main__":
