@@ -194,11 +194,16 @@ DRAINING = [row for row in CHANGES if row.scene.__qualname__.startswith("service
 def test_one_action_is_one_entry_that_names_its_object(cluster, row):
     def entries():
         with blocking.connect(cluster.nodes[row.operation == "shut_down"].socket) as client:
-            return {(one.time, one.text) for one in client.history(limit=1000) if one.kind.startswith("token_")}
+            return {(one.time, one.text) for one in client.history(limit=1000) if f"token {name}" in one.text}
 
+    # The shared tokens are so busy that their writes are summarized.
+    name = f"for-{row.operation}"
+    with blocking.connect(cluster.nodes[0].socket) as client:
+        token = client.token_create(name, row.role)
+    wait_for("the token is recorded", entries, 10)
     with row.scene(cluster) as values:
         before = entries()
-        assert by_api(cluster, row, values, row.role).status in (200, 204)
+        assert by_api(cluster, row, values, token).status in (200, 204)
         wait_for("the action is recorded", lambda: entries() - before, 10)
         ((_, text),) = entries() - before
     route = re.sub(r"\{(\w+)\*?\}", r"(?P<\1>.+)", REMOTE[row.operation].route)

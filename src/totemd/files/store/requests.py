@@ -1,13 +1,12 @@
 """Common code for client requests to totemd-files: the definition of a request type, and the handlers' base class."""
 
 from collections.abc import Awaitable, Callable, Mapping
-from contextlib import AbstractAsyncContextManager, suppress
+from contextlib import AbstractAsyncContextManager
 from functools import partial
 from typing import Any, Final, TypeAlias
 
 from totemd.client.api_tokens import ApiToken
 from totemd.config.uidgid import WEB_USER
-from totemd.errors import printable
 from totemd.files.core.entry import DIRECTORY, FILE, LINK
 from totemd.files.core.errors import FileError
 from totemd.files.core.operations import Acquire, Change, Operation, Release
@@ -22,9 +21,9 @@ from totemd.files.store.arguments import (
     TEXT,
 )
 from totemd.files.store.store import FileStore
+from totemd.files.store.token_writes import audit_text
 from totemd.ipc.native.arguments import Argument, Arguments
 from totemd.record import record
-from totemd.services.history.event import EventKind
 
 KINDS: Final = {FILE: "file", DIRECTORY: "directory", LINK: "link"}
 
@@ -63,7 +62,6 @@ def optional(name: str, kind: Any, default: object = None) -> Argument:
 
 AFTER: Final = optional("after", TEXT, "")
 
-NOTE_MAX: Final = 500
 _VERBS: Final = {Put: "write", Remove: "delete", Rename: "rename", SetRights: "set the metadata of"}
 
 
@@ -139,26 +137,24 @@ class Handler:
             if self._token is None or not (what := _describe(operation, self._hooks)):
                 return await self._store.do(operation, timeout_s, numbered, self._writer)
             # A change can be committed even though the request times out or the client disconnects.
-            verb = "may have committed"
+            is_possible = True
+            is_certain = False
             try:
                 result = await self._store.do(operation, timeout_s, numbered, self._writer)
-                verb = "committed"
+                is_certain = True
                 return result
             except FileError as error:
-                verb = verb if error.code == "open" else ""
+                is_possible = error.code == "open"
                 raise
             finally:
-                if verb:
-                    self._spawn(partial(self._record, f"{verb} a change by token {self._token.name}: {what}"))
+                if is_possible:
+                    self._spawn(partial(self._record, self._token.name, what, is_certain=is_certain))
 
-    async def _record(self, text: str) -> None:
+    async def _record(self, token: str, what: str, *, is_certain: bool) -> None:
         """Add an audit record of a write made with an API token to the log and the cluster's event history."""
-        text = printable(text)
-        self._store.log("info", text)
-        if self._is_announced:
-            return
-        with suppress(FileError):
-            await self._store.note_in_history(EventKind.TOKEN_WRITE, text[:NOTE_MAX])
+        self._store.log("info", audit_text(token, what, is_certain=is_certain))
+        if not self._is_announced:
+            await self._store.token_writes.record(token, what, is_certain=is_certain)
 
     def _check_quota(self, operation: Operation) -> None:
         """Raise FileError if the operation would exceed a per-user quota. Subclasses override this; the default

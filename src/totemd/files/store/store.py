@@ -53,6 +53,7 @@ from totemd.files.store.locks.presence import Presence
 from totemd.files.store.marks_file import MarkItems, MarksFile
 from totemd.files.store.readiness import Readiness
 from totemd.files.store.reads.subtrees import Subtrees
+from totemd.files.store.token_writes import TokenWrites
 from totemd.files.store.unwritten import Unwritten
 from totemd.host.shortage.memory import memory_bytes
 from totemd.ipc.native.access import FILES, LOCKS, SURVEY
@@ -99,6 +100,7 @@ class FileStore:
         """The most that one of the large buffers may hold on this host."""
         self.view.queued_bytes_max = min(self.view.queued_bytes_max, self.buffer_bytes)
         self.subtrees = Subtrees(self.buffer_bytes)
+        self.token_writes = TokenWrites(self.note_in_history, socket)
         self.sealed = False
         """Whether the ring is encrypted, not just authenticated. Writes to the root-only directory /private require
         this.
@@ -375,6 +377,7 @@ class FileStore:
             await nursery.start(self.readiness.run)
             nursery.start_soon(self.disk.run, self.readiness, self._on_written, self.log)
             nursery.start_soon(self._marks_file.keep_saved, self._marks)
+            nursery.start_soon(self.token_writes.run)
             last_logged = ""
             while True:
                 try:
