@@ -109,8 +109,23 @@ async def store(monkeypatch, nursery):
 
 async def change(store, *files):
     store.files.update({one.path: one for one in files})
-    store.notify(None)
+    store.notify(Stub(ends_transaction=True))
     await trio.sleep(RETRY_S / 2)
+
+
+async def test_half_of_a_transaction_is_never_shown(autojump_clock, store):
+    await change(store, file("/a/b"))
+    store.notify(Stub(ends_transaction=False))
+    await trio.sleep(RETRY_S)
+    assert len(store.seen) == 2
+    # Both files are rewritten between the listing and the fetch of the second.
+    rewritten = [file("/a/b"), file("/a/c")]
+    for entry in rewritten:
+        entry.version = 6
+    store.get.side_effect = rewritten[1:]
+    store.read_tree = AsyncMock(return_value=Stub(entries=rewritten))
+    await change(store, file("/a/c"))
+    assert store.seen[2:] == [{"/a/b": (6, b"content"), "/a/c": (6, b"content")}]
 
 
 async def test_only_changed_files_up_to_a_mebibyte_are_fetched(autojump_clock, store):

@@ -277,6 +277,8 @@ def test_streams_resume_and_end_when_the_token_is_revoked(cluster, api):
         live = api("PUT", "/files/watched", b"2").body["version"]
         other.history_note("file_rescued", "live")
         assert [next(changes)["data"]["version"] for _ in range(2)] == [missed, live]
+        api("PUT", "/files/watched?mode=644", b"3")
+        assert [next(changes)["data"]["ends_transaction"] for _ in range(2)] == [False, True]
         notes = (each["data"]["text"].split()[-1] for each in history if each["data"]["kind"] == "file_rescued")
         assert [next(notes), next(notes)] == ["missed", "live"]
         other.token_revoke("watcher")

@@ -20,7 +20,7 @@ from totemd.client._address import address
 from totemd.client._async import Client, connected, open_client
 from totemd.client._files_async import AsyncFiles
 from totemd.client.errors import ConnectionLost, ProtocolError, Refused, TotemdClientError
-from totemd.client.files import TOTEMD_FILES, FileEntry
+from totemd.client.files import TOTEMD_FILES, FileChange, FileEntry
 from totemd.ha.core import RUNNER_ENTRY, RUNNER_VERSION_ENTRY
 from totemd.ha.core.ownership import RETRY_S, Done, LeaseState
 from totemd.host.clock import clock
@@ -28,6 +28,9 @@ from totemd.releases import PREVIOUS, is_too_old
 
 STATE_FILE_BYTES_MAX: Final = 1 << 20
 """The largest shared file that `Follower` reads. To limit memory use, it reports larger files as empty."""
+REREAD_BYTES_MAX: Final = 16 << 20
+"""The largest tree that is read in one piece if it has changed while its files were fetched."""
+
 CONCURRENT_MAX: Final = 32
 """The limit for concurrent reads, and that for writes. The store takes 64 requests of one client at a time."""
 ENTRY_RETRY_S: Final = 5.0
@@ -211,13 +214,17 @@ class Follower:
     async def _follow(self, store: AsyncFiles) -> None:
         self._cache = {}
         async with store.watch(self._path) as changes, anyio.create_task_group() as tasks:
-            changes.listen(lambda _: self._outdated.set())
+            changes.listen(self._changed)
             tasks.start_soon(self._read_when_outdated, store)
             # With a listener, this only waits for the end of the connection.
             with suppress(TotemdClientError):
                 await changes.next_event()
             tasks.cancel_scope.cancel()
         raise ConnectionLost("the connection to totemd-files has ended")
+
+    def _changed(self, change: FileChange) -> None:
+        if change.ends_transaction:
+            self._outdated.set()
 
     async def _read_when_outdated(self, store: AsyncFiles) -> None:
         while True:
@@ -244,8 +251,7 @@ class Follower:
             raise
         if entries[0].kind == "directory":
             entries += await store.list(self._path, whole=True)
-        found = {entry.path: (entry.version, b"") for entry in entries if entry.kind != "directory"}
-        files = [one for one in self._trusted(entries) if one.kind == "file" and one.size <= STATE_FILE_BYTES_MAX]
+        files = self._state_files(entries)
         self._cache = {
             entry.path: known
             for entry in files
@@ -256,7 +262,17 @@ class Follower:
             self._cache[path] = await store.get(path)
 
         await _for_each([entry.path for entry in files if entry.path not in self._cache], fetch)
-        return found | {path: (entry.version, entry.data or b"") for path, entry in self._cache.items()}
+        is_torn = len(entries) > 1 and any(self._cache[entry.path].version != entry.version for entry in files)
+        if is_torn and sum(entry.size for entry in entries) <= REREAD_BYTES_MAX:
+            # The cache would show half of a transaction. Another try could be overtaken in the same way.
+            entries = list((await store.read_tree(self._path)).entries)
+            self._cache = {entry.path: entry for entry in self._state_files(entries)}
+        listed = {entry.path: (entry.version, b"") for entry in entries if entry.kind != "directory"}
+        return listed | {path: (entry.version, entry.data or b"") for path, entry in self._cache.items()}
+
+    def _state_files(self, entries: Sequence[FileEntry]) -> list[FileEntry]:
+        trusted = self._trusted(entries)
+        return [entry for entry in trusted if entry.kind == "file" and entry.size <= STATE_FILE_BYTES_MAX]
 
     def write(self, path: str, data: bytes, if_version: int | None, done: Done) -> None:
         """Start writing a shared file in the background, and call `done` when the write ends.

@@ -134,12 +134,16 @@ class FileChange:
     - "renamed": the entry was moved to the path `to`.
     - "rights": the mode or ownership changed.
     - "all": the individual changes cannot be reported, so the client must read everything again.
+
+    `ends_transaction` is false if this watch has more changes of the same transaction to report. Stores before
+    release 0.5 do not tell, and it is then always true.
     """
 
     version: int
     what: str
     path: str
     to: str | None = None
+    ends_transaction: bool = field(default=True, compare=False)
 
 
 @record

@@ -186,3 +186,22 @@ def test_wait_says_that_the_other_replicas_do_not_answer(tmp_path, capsys):
         status, text = waited(capsys, "--socket", cut_off.path, "--no-mount", "--timeout", "0")
     reason = "the other replicas do not answer, so this node cannot confirm that its shared files are up to date"
     assert (status, text.rpartition(": ")[2]) == (2, reason)
+
+
+def test_a_filtered_watch_marks_the_end_of_each_transaction(store, request, capsys):
+    files = open_files(store.socket)
+    request.addfinalizer(files.close)
+    since = files.change([{"do": "directory", "path": "/marked"}])
+    with files.watch("/marked") as live:
+        for paths in (["/marked/a", "/beside", "/marked/b", "/beside"], ["/beside"], ["/marked/c"]):
+            files.change([{"do": "put", "path": path, "data": b""} for path in paths])
+        assert [live.next_change(30).ends_transaction for _ in range(3)] == [False, True, True]
+    words = ["files", "watch", "/marked", "--since", str(since), "--count", "3"]
+    assert main([*words, "--transactions"]) == 0
+    assert [line.split()[1] for line in capsys.readouterr().out.splitlines()] == ["put", "put", "end", "put", "end"]
+    assert main(["--json", *words]) == 0
+    assert [json.loads(line)["ends_transaction"] for line in capsys.readouterr().out.splitlines()] == [
+        False,
+        True,
+        True,
+    ]

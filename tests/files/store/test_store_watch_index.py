@@ -53,7 +53,12 @@ def test_watchers_hear_the_same_as_if_all_were_visited(seed):
         rights = SetRights(path(), mode=random.choice([0o700, 0o711, 0o755]))
         steps = [Put(path(), b""), MakeDirectory(path()), Remove(path(), whole=True), Rename(path(), path())]
         chosen = random.choices([*steps, link, rights], k=random.choice([1, 1, 2]))
+        heard = {key: len(events) for key, events in indexed.told.items()}
         indexed.change(*chosen)
+        for key, events in indexed.told.items():
+            assert events[-1]["ends_transaction"]
+            single = [event for event in events[heard.get(key, 0) :] if event["what"] != "all"]
+            assert not any(event["ends_transaction"] for event in single[:-1])
         plain.change(*chosen)
     assert indexed.told == plain.told != {}
     for key in range(30):

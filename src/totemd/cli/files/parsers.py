@@ -149,6 +149,9 @@ examples:
         type=number(1, "count"),
         help="exit after N file changes or, with --exec, after N runs of the command",
     )
+    watch.add_argument(
+        "--transactions", action="store_true", help="print the line `VERSION end` after the changes of each transaction"
+    )
     watch.add_argument("--exec", metavar="COMMAND", help="run this shell command whenever the watched files change")
     watch.add_argument(
         "--debounce",

@@ -51,6 +51,8 @@ def watch(arguments: Namespace) -> int:
             else:
                 to = f" -> {printable(change.to)}" if change.to else ""
                 print(f"{change.version} {change.what:9} {printable(change.path)}{to}", flush=True)
+                if arguments.transactions and change.ends_transaction:
+                    print(f"{change.version} end", flush=True)
     return 0
 
 
@@ -83,8 +85,11 @@ class _Changed:
         self.paths: set[str] = set()
         self._watched = watched
         self._bytes = 0
+        self.is_whole = True
+        """Whether the latest change has ended its transaction."""
 
     def add(self, change: FileChange) -> None:
+        self.is_whole = change.ends_transaction
         for path in {change.path, change.to or change.path} - self.paths:
             self.paths.add(path)
             # Count the argument's NUL terminator and its argv pointer too.
@@ -125,6 +130,8 @@ def _collect(changes: Watch, changed: _Changed, debounce_s: float) -> None:
     """
     deadline = time.monotonic() + max(DELAY_MIN_S, DELAY_FACTOR * debounce_s)
     while (left_s := deadline - time.monotonic()) > 0 and (change := changes.next_change(min(debounce_s, left_s))):
+        changed.add(change)
+    while not changed.is_whole and (change := changes.next_change(DELAY_MIN_S)):
         changed.add(change)
 
 

@@ -475,6 +475,8 @@ class Interface(LockRequests, HistoryRequests, ReadRequests, WebRequests):
                 watcher.start_anew(view.version)
             for known in missed or ():
                 watcher.tell(known)
+                if known.ends_transaction:
+                    watcher.end_transaction()
         self._watched[ident] = subscription
         self._recent.add(subscription, watcher)
         return {"version": view.version}

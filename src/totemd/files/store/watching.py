@@ -1,6 +1,6 @@
 """Sends file change events to the clients that watch a path. Each client sees only what its permissions allow."""
 
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable
 from pathlib import Path
 from posixpath import normpath
 from typing import Final
@@ -46,6 +46,7 @@ class RecordedEvent:
     event: Event
     place: EventPath
     to: EventPath | None
+    ends_transaction: bool
 
 
 class Watcher:
@@ -60,6 +61,20 @@ class Watcher:
         """Only a change above, at or below one of these paths concerns this watcher."""
         self._outbox = outbox
         self._subscription = subscription
+        self._held: dict[str, object] | None = None
+        """The latest event, until it is known whether this client gets another one of the same transaction."""
+        self._held_bytes = 0
+
+    def end_transaction(self) -> None:
+        """Call this after `tell` has been given the last event of a transaction."""
+        self._release(ends_transaction=True)
+
+    def _release(self, *, ends_transaction: bool) -> None:
+        held = self._held
+        if held is not None:
+            self._held = None
+            held["ends_transaction"] = ends_transaction
+            self._outbox.tell(self._subscription, held, self._held_bytes)
 
     def tell(self, known: RecordedEvent) -> None:
         """Send a file change event to the client if it affects the watched path and the client's user may see it."""
@@ -77,7 +92,7 @@ class Watcher:
             self._send_if_visible(place, event.version, "all")
         target = self._target
         if target is not None and (self._is_near(place, target) or (to is not None and self._is_near(to, target))):
-            self.start_anew(event.version)
+            self._send(event.version, "all", self._path)
 
     def follow_links(self, tree: TreeQueries) -> bool:
         """Resolve the symbolic links in the watched path again. Return whether it now leads elsewhere."""
@@ -98,6 +113,7 @@ class Watcher:
     def start_anew(self, version: int) -> None:
         """Tell the client to reread all watched files, instead of sending an event for each change."""
         self._send(version, "all", self._path)
+        self.end_transaction()
 
     def _is_visible(self, place: EventPath) -> bool:
         """Return whether the changed path `place` is at or below the watched path, and the client's user may see it."""
@@ -121,8 +137,9 @@ class Watcher:
         return len(place.names) < len(self._path) and self._path[: len(place.names)] == place.names
 
     def _send(self, version: int, what: str, path: Names, to: Names | None = None) -> None:
-        data = event_map(version, what, path, to)
-        self._outbox.tell(self._subscription, data, sum(map(len, path)) + sum(map(len, to or ())))
+        self._release(ends_transaction=False)
+        self._held = event_map(version, what, path, to)
+        self._held_bytes = sum(map(len, path)) + sum(map(len, to or ()))
 
 
 def _resolve(caller: Caller, tree: TreeQueries, path: Names, visited: set[Names]) -> Names | None:
@@ -147,13 +164,14 @@ def _resolve(caller: Caller, tree: TreeQueries, path: Names, visited: set[Names]
     return None
 
 
-def event_map(version: int, what: str, path: Names, to: Names | None = None) -> Mapping[str, object]:
+def event_map(version: int, what: str, path: Names, to: Names | None = None) -> dict[str, object]:
     """Return a file change event as the map that is sent to clients."""
     return {
         "version": version,
         "what": what,
         "path": "/" + "/".join(path),
         "to": None if to is None else "/" + "/".join(to),
+        "ends_transaction": True,
     }
 
 
@@ -198,7 +216,9 @@ class RecentEvents:
 
     def _follow(self, changes: Stored) -> None:
         new = [
-            RecordedEvent(event, self._place(event.path), self._place(event.to) if event.to else None)
+            RecordedEvent(
+                event, self._place(event.path), self._place(event.to) if event.to else None, event is changes.events[-1]
+            )
             for event in changes.events
         ]
         self._events += new
@@ -229,6 +249,8 @@ class RecentEvents:
             for known in new:
                 for watcher in _watchers_at(near[known.place.names] + (near[known.to.names] if known.to else [])):
                     watcher.tell(known)
+            for watcher in concerned:
+                watcher.end_transaction()
         if any(known.event.what not in ("put", "directory") for known in new):
             for watcher in concerned:
                 if self._follow_links(watcher):

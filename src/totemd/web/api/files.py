@@ -192,6 +192,8 @@ async def watch_files(call: Call, path: _Path = "/", last_event_id: Number = -1)
     Each event's data has `version`, `what` (the kind of change), `path` and `to` (the new path after a rename). With
     Last-Event-ID, the missed changes are sent first. If those changes are no longer known, an event with `what` set to
     "all" tells you to read the path again.
+
+    `ends_transaction` is false if more events of the same transaction follow.
     """
     store = await call.store()
     since = (await store.status())["version"] if last_event_id < 0 else last_event_id
