@@ -11,6 +11,7 @@ from collections.abc import Callable
 from typing import Any
 
 from totemd.cli.daemon import main
+from totemd.daemon.managed import own_identity
 from totemd.daemon.managed.configuration_effects import ConfigurationWriter
 from totemd.daemon.managed.configuration_files import ConfigurationFiles
 
@@ -46,6 +47,7 @@ wrapped("store", lambda name, data: f"store {name}", lambda name, data: f"stored
 wrapped("write", lambda text, keys: "write", lambda text, keys: "written")
 wrapped("write_keys", lambda keys: "write", lambda keys: "keys")
 wrapped("_checked", lambda text: "check", lambda text: "checked", ConfigurationWriter)
+wrapped("store_identity", lambda identity: "" if identity.spare_keys else "erase", lambda _: "spare key", own_identity)
 
 if __name__ == "__main__":
     sys.exit(main())

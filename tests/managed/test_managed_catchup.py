@@ -326,3 +326,21 @@ def test_a_rejection_from_another_node_does_not_end_the_fetch() -> None:
     stale.machine.hear(3, bytes((NOTHING,)) + fetch.nonce, net.now)
     stale.machine.hear(2, bytes((NOTHING,)) + bytes(16), net.now)
     assert stale.machine.fetching_from == 2
+
+
+def test_a_node_that_has_missed_a_renewal_catches_up_only_with_its_new_key() -> None:
+    """[CHG-28]"""
+    net = Net()
+    stale, member = pair(net)
+    assert stale.identity is not None
+    assert member.identity is not None
+    for_stale = new_identity(net.random.randbytes)
+    for_member = new_identity(net.random.randbytes)
+    member.machine.use_identity(member.identity.with_spare(for_member.private_key).using(for_member.public_key))
+    member.known[1] = for_stale.public_key
+    stale.machine.behind(2, 8, net.now)
+    net.run(10)
+    assert stale.taken == []
+    stale.machine.use_identity(stale.identity.with_spare(for_stale.private_key))
+    net.run(5)
+    assert stale.taken == [(2, HANDED)]

@@ -9,6 +9,7 @@ key encrypts only one box (protocol/, chapter "Joining").
 """
 
 from collections.abc import Callable, Mapping
+from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from totemd.errors import BadPacket
@@ -51,7 +52,7 @@ def seal_box(
 
 
 def open_box(identity: Identity, sender_public_key: bytes, box: bytes, context: bytes) -> bytes:
-    """Decrypt data that `seal_box` encrypted for this node, and return the plaintext.
+    """Decrypt data that `seal_box` encrypted for any of this node's keys, and return the plaintext.
 
     Raise BadPacket if `box` is damaged or was made with a different recipient, sender or context.
     """
@@ -64,15 +65,15 @@ def open_box(identity: Identity, sender_public_key: bytes, box: bytes, context: 
             f"version {BOX_VERSION}",
         )
     public = box[1 : 1 + KEY_SIZE]
-    shared = _exchange(identity.private_key, public) + _exchange(identity.private_key, sender_public_key)
-    cipher = _cipher(shared, sender_public_key, identity.public_key, public)
-    try:
-        return bytes(cipher.decrypt(_NONCE, box[1 + KEY_SIZE :], context))
-    except InvalidTag:
-        raise BadPacket(
-            "bad box",
-            text="the encrypted data is damaged, or was not encrypted by the expected node for this node and request",
-        ) from None
+    for private_key in identity.private_keys:
+        shared = _exchange(private_key, public) + _exchange(private_key, sender_public_key)
+        cipher = _cipher(shared, sender_public_key, Identity(identity.uuid, private_key).public_key, public)
+        with suppress(InvalidTag):
+            return bytes(cipher.decrypt(_NONCE, box[1 + KEY_SIZE :], context))
+    raise BadPacket(
+        "bad box",
+        text="the encrypted data is damaged, or was not encrypted by the expected node for this node and request",
+    )
 
 
 def seal_boxes(

@@ -131,12 +131,18 @@ class CatchUp:
         self._identity = identity
         self._random_bytes = random_bytes
         self._server = _Server(self)
+        self._turns: dict[NodeId, int] = {}
+        """For each listed node, the index of the private key that seals the next parcel for it."""
         self._candidates: dict[NodeId, int] = {}
         """The members known to have a newer configuration than this node, each with its configuration version."""
         self._asked: set[NodeId] = set()
         self._last_logged: tuple[NodeId, int] | None = None
         self._fetch: _Fetch | None = None
         self._deadline = inf
+
+    def use_identity(self, identity: Identity) -> None:
+        """Take over this node's keys after a step of their renewal."""
+        self._identity = identity
 
     @property
     def fetching_from(self) -> NodeId | None:
@@ -266,10 +272,19 @@ class CatchUp:
             # Never send an unboxed parcel in a cluster whose nodes have their own keys.
             return None
         try:
-            return wrap(handed, self._identity, public_key, self._context(nonce, nodeid), self._random_bytes)
+            return wrap(handed, self._sender_for(nodeid), public_key, self._context(nonce, nodeid), self._random_bytes)
         except (BadPacket, ValueError) as problem:
             self._environment.log("err", f"cannot send the configuration to node {nodeid}: {problem}")
             return None
+
+    def _sender_for(self, nodeid: NodeId) -> Identity | None:
+        """Return each of this node's keys in turn: a node that has missed a renewal knows only an earlier one."""
+        if self._identity is None:
+            return None
+        keys = self._identity.private_keys
+        turn = self._turns.get(nodeid, 0) % len(keys)
+        self._turns[nodeid] = turn + 1
+        return Identity(self._identity.uuid, keys[turn])
 
     def _context(self, nonce: bytes, asker: NodeId) -> bytes:
         return _CONTEXT + self._cluster_id + nonce + asker.to_bytes(4, "little")

@@ -47,11 +47,13 @@ RIGHTS: Final = {
     "cluster_set_node": Right("admin", "requested a change of {node}"),
     # Only the length of an id, in case someone passes a whole ticket.
     "cluster_revoke": Right("admin", "requested the revocation of join ticket {ticket!s:.12}"),
+    "cluster_revoke_later": Right("admin", "requested that absent nodes revoke join ticket {ticket}"),
     "cluster_remove": Right("admin", "requested the removal of {node}"),
     "config_validate": Right("operator"),
     "config_propose": Right("admin", "requested a configuration change"),
     "config_rollback": Right("admin", "requested a rollback of the configuration to {version}"),
     "config_rotate_key": Right("admin", "requested a new cluster key"),
+    "config_renew_keys": Right("admin", "requested new keys for the cluster and its nodes"),
     "cluster_add_link": Right("admin", "requested a new link"),
     "cluster_remove_link": Right("admin", "requested the removal of link {number}"),
     "cluster_remove_witness": Right("admin", "requested the removal of the witness"),

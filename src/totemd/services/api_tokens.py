@@ -20,6 +20,7 @@ from totemd.ids import NodeId
 from totemd.limits import API_ROLES, API_TOKENS_MAX
 from totemd.record import record, replace
 from totemd.services.base import Host, ServiceId
+from totemd.services.derived_credentials import DerivedCredentials, Fact, creation, ticket_revocation
 from totemd.totem.api import MembershipKind, RingMembership
 from totemd.wire.service import SERVICE_HEADER_SIZE, encode_service_header
 
@@ -40,6 +41,9 @@ _ENTRY: Final = Struct("<32s64sQQB?")
 
 _HORIZON: Final = bytes(32)
 """The digest of the entry that carries the horizon. Older daemons store and forward it as a revoked token."""
+
+_FACT_EXPIRES: Final = 1
+"""The expiry time of a revoked entry that carries a `Fact`. Older daemons drop it as long expired."""
 
 _WIRE_ROLES: Final = ("viewer", "operator", "admin")
 _ONCALL_MARK: Final = b"\0oncall\0"
@@ -78,6 +82,10 @@ def sha256(data: bytes) -> bytes:
 
 def _marked(digest: bytes) -> bytes:
     return digest[: -len(_ONCALL_MARK)] + _ONCALL_MARK
+
+
+def _entry_of(fact: Fact) -> StoredToken:
+    return StoredToken(fact.digest, fact.name, API_ROLES[0], fact.serial, _FACT_EXPIRES, True)
 
 
 def released_role(role: str) -> str:
@@ -139,6 +147,9 @@ class ApiTokens:
         self._file = state_file_name(host.nodeid)
         self._tokens: dict[bytes, StoredToken] = {}
         self._horizon = 0
+        self.derived = DerivedCredentials()
+        self.on_merged: Callable[[], None] = lambda: None
+        """Called whenever a token or ticket may have been revoked."""
         self._sessions: dict[bytes, StoredToken] = {}
         self._ages = Ages[bytes]()
         self._deleted: deque[bytes] = deque(maxlen=API_TOKENS_MAX)
@@ -160,9 +171,10 @@ class ApiTokens:
         return [*self._tokens.values(), *self._sessions.values()]
 
     def table(self) -> bytes:
-        """Return the encoded list of the replicated tokens, with the horizon."""
+        """Return the encoded list of the replicated tokens, with the horizon and the facts about derived ones."""
         horizon = [StoredToken(_HORIZON, "older-revoked-tokens", API_ROLES[0], self._horizon, 0, True)]
-        return encode_table([*self._tokens.values(), *(horizon if self._horizon else ())])
+        facts = map(_entry_of, self.derived.facts())
+        return encode_table([*self._tokens.values(), *(horizon if self._horizon else ()), *facts])
 
     def state(self, token: StoredToken) -> str:
         """Return "valid", "revoked" or "expired"."""
@@ -182,6 +194,15 @@ class ApiTokens:
             raise ServiceError(Code.SECURITY, f"the API token is {state}: create one with totemctl token create")
         return token
 
+    def is_revoked(self, digest: bytes) -> bool:
+        """Return whether a token that this node has known can never be valid again."""
+        token = self._tokens.get(digest) or self._sessions.get(digest)
+        return token is None or token.revoked
+
+    def named(self, name: str) -> list[bytes]:
+        """Return the hashes of the valid replicated tokens with this name. Partitions may each have created one."""
+        return [token.digest for token in self._tokens.values() if token.name == name and self.state(token) == "valid"]
+
     def check_quorum(self, token: StoredToken) -> None:
         """Refuse the API `token` with ServiceError (BUSY) if this node has no quorum.
 
@@ -196,12 +217,21 @@ class ApiTokens:
             )
 
     def create(
-        self, digest: bytes, name: str, role: str, ttl_s: int | None, done: Done, *, session: bool, not_after: int = 0
+        self,
+        digest: bytes,
+        name: str,
+        role: str,
+        ttl_s: int | None,
+        done: Done,
+        *,
+        session: bool,
+        not_after: int = 0,
+        parent: bytes = b"",
     ) -> None:
         """Create an API token, and call `done` once all members accept it. May raise ServiceError.
 
         `digest` is the hash of the token's secret. A `session` token is kept only in this node's memory. Unless
-        `not_after` is 0, the token expires at that time at the latest.
+        `not_after` is 0, the token expires at that time at the latest. It is revoked with the token `parent`.
         """
         if digest.endswith(_ONCALL_MARK):
             raise ServiceError(Code.INVALID_PARAM, "the digest is not the SHA-256 hash of a secret")
@@ -227,7 +257,15 @@ class ApiTokens:
                 Code.NO_RESOURCES,
                 f"too many API tokens: the limit is {API_TOKENS_MAX}; revoke those that are unused or have expired",
             )
+        if parent:
+            self.derived.learn(creation(digest, parent))
         self._change([token], done)
+
+    def revoke_ticket(self, ident: str, done: Done) -> None:
+        """Record the revocation of a join ticket, or of "all", for issuers that are absent."""
+        # The time keeps the number ahead of revocations that this node has missed.
+        serial = max(self.derived.serial + 1, int(self._unix_time()))
+        self._change([_entry_of(ticket_revocation(ident, serial))], done)
 
     def revoke(self, name: str, done: Done) -> None:
         """Revoke the API token `name`, and call `done` once all members have received the revocation.
@@ -308,9 +346,10 @@ class ApiTokens:
         Also drop the tokens that expired long ago.
         """
         before, merged, horizon = self._tokens, dict(self._tokens), self._horizon
+        facts = self.derived.facts()
         # Partitions may each have created tokens up to the limit.
         room = 2 * API_TOKENS_MAX + REVOKED_KEPT - len(merged)
-        for entry in entries:
+        for entry in self._take_facts(entries):
             known = merged.get(entry.digest)
             if entry.digest == _HORIZON:
                 self._horizon = max(self._horizon, entry.created)
@@ -328,8 +367,31 @@ class ApiTokens:
         self._ages.keep_only(merged)
         self._revoke_outlived()
         self._delete_expired()
+        self._revoke_descendants()
         self._check_users()
-        return self._tokens != before or self._horizon != horizon
+        self.on_merged()
+        return self._tokens != before or self._horizon != horizon or self.derived.facts() != facts
+
+    def _take_facts(self, entries: Iterable[StoredToken]) -> list[StoredToken]:
+        """Learn the facts among `entries`, and return the other entries."""
+        others = []
+        for entry in entries:
+            if entry.revoked and entry.expires == _FACT_EXPIRES and entry.digest not in self._tokens:
+                self.derived.learn(Fact(entry.digest, entry.name, entry.created))
+            else:
+                others.append(entry)
+        return others
+
+    def _revoke_descendants(self) -> None:
+        revoked = {token.digest for token in self._revoked()}
+        unrevoked = [digest for digest in self._tokens if digest not in revoked]
+        for digest in self.derived.descendants(revoked, unrevoked):
+            token = self._tokens.pop(digest)
+            self._tokens[digest] = replace(token, revoked=True)
+            # Older daemons do not know a token's creator.
+            self._unsent = True
+            self._host.log("notice", f"API token {token.name} is revoked with the token that created it")
+        self.derived.keep_creators_of(self._tokens)
 
     def _expiring(self) -> list[StoredToken]:
         return [token for token in self._tokens.values() if token.expires and not token.revoked]
@@ -392,7 +454,9 @@ class ApiTokens:
 
     def membership_changed(self, change: RingMembership) -> None:
         """Schedule a multicast of this node's API tokens, so that all members of a new ring learn them."""
-        self._unsent |= change.kind is MembershipKind.REGULAR and bool(self._tokens or self._horizon)
+        self._unsent |= change.kind is MembershipKind.REGULAR and bool(
+            self._tokens or self._horizon or self.derived.serial
+        )
 
     def retry_pending(self) -> None:
         """Multicast this node's list of API tokens, if it is waiting to be sent and the ring has synchronized."""
@@ -436,7 +500,7 @@ class ApiTokens:
                     raise BadPacket(
                         "token table damaged", "the API token file is damaged or belongs to another cluster"
                     )
-                self._tokens = {each.digest: each for each in decode_table(data[32:])}
+                self._tokens = {each.digest: each for each in self._take_facts(decode_table(data[32:]))}
                 if horizon := self._tokens.pop(_HORIZON, None):
                     self._horizon = horizon.created
         except (BadPacket, MachineError) as error:

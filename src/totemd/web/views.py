@@ -16,7 +16,8 @@ from totemd.admin.session import Session
 from totemd.client import Client
 from totemd.client.api_tokens import token_list
 from totemd.client.errors import TotemdClientError
-from totemd.client.records import HistoryEvent
+from totemd.client.records import HistoryEvent, Node, as_map
+from totemd.client.requests import Request
 from totemd.diagnosis.doctor.report import PROBLEM, ReportLine, line_of, summary
 from totemd.diagnosis.health.registry import FAILOVER, SERVICES
 from totemd.diagnosis.names import names_of
@@ -105,18 +106,18 @@ class Views:
             return self._source.last, str(error)
 
     async def nodes(self, query: Query, caller: Caller = ANONYMOUS) -> ViewResult:
-        """Build the list of nodes and the witness. Admins also see the join tickets that this node has issued."""
+        """Build the list of nodes and the witness. Admins also see the members' join tickets."""
         seen, problem = await self._latest_snapshot()
         if seen is None:
             return "away.html", {"problem": problem}
-        issued = await self._ask_as_admin(caller, lambda client: client.cluster_tickets())
+        issued = await self._ask_as_admin(caller, partial(_tickets, seen))
         return "nodes.html", {
             "seen": seen,
             "problem": problem,
             "names": names_of(seen.nodes),
             "nodes": [node_row(node, seen, self._source.starts) for node in seen.nodes],
             "gauges": _gauges(seen),
-            "tickets": issued["tickets"] if issued else (),
+            "tickets": issued or (),
         }
 
     async def _ask_as_admin(self, caller: Caller, question: Callable[[Client], Awaitable[T]]) -> T | None:
@@ -234,3 +235,21 @@ def _diagnose(socket: str | None) -> list[ReportLine]:
     with Session(socket, token=None) as session:
         names = known_names(session)
         return [line_of(each, names=names) for each in examine(session)]
+
+
+async def _tickets(seen: ClusterSnapshot, client: Client) -> list[dict[str, object]]:
+    """Return the tickets of the members that answer in time, each with its `issuer`."""
+    issued: dict[int, list[dict[str, object]]] = {}
+    # The daemon limits a connection's pending requests.
+    at_once = trio.CapacityLimiter(8)
+
+    async def ask(node: Node) -> None:
+        with suppress(TotemdClientError), trio.move_on_after(REPLY_TIMEOUT_S / 2):
+            async with at_once:
+                reply = await client.call(Request("cluster_tickets", {"on": node.nodeid}, as_map))
+            issued[node.nodeid] = [{**ticket, "issuer": node} for ticket in reply["tickets"]]
+
+    async with trio.open_nursery() as nursery:
+        for node in seen.nodes:
+            nursery.start_soon(ask, node)
+    return [ticket for nodeid in sorted(issued) for ticket in issued[nodeid]]

@@ -63,6 +63,7 @@ def new_front(changes: Changes, proposer: Proposer, parse: ParseText) -> Configu
         lambda: FileState("", edited=False, problem=""),
         parse,
         lambda: None,
+        cast(Any, None),
     )
 
 

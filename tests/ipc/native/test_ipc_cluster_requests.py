@@ -26,7 +26,9 @@ class RecordingBackend:
         self.asked: list[tuple[object, ...]] = []
         self.waiting: list[Done] = []
 
-    def invite(self, ttl_s: int, node_name: str | None, votes: int, done: Done, uses: int = 1) -> None:
+    def invite(
+        self, ttl_s: int, node_name: str | None, votes: int, done: Done, uses: int = 1, parent: bytes = b""
+    ) -> None:
         self._ask(done, "invite", ttl_s, node_name, votes)
 
     def tickets(self, done: Done) -> None:

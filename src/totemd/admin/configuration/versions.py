@@ -9,11 +9,13 @@ from totemd.admin.operation import Declaration, Field, operation
 from totemd.admin.secrets import with_secrets, without_secrets
 from totemd.admin.session import Session
 from totemd.client import requests
-from totemd.client.config_records import ChangeOutcome, ConfigurationVersion, HistoryEntry
+from totemd.client.config_records import ChangeOutcome, ConfigurationVersion, HistoryEntry, decode_outcome
 from totemd.client.errors import Refused
+from totemd.client.versions import cluster_version
 from totemd.config.parser import parse, value_of
 from totemd.errors import ConfigError
-from totemd.managed.change import ROLLBACK_AFTER_DEFAULT_S, TEXT_MAX_BYTES, VERSION_MAX
+from totemd.managed.change import ROLLBACK_AFTER_DEFAULT_S, TEXT_MAX_BYTES, VERSION_MAX, WHAT_MAX
+from totemd.managed.key_renewal import KEY_RENEWAL
 from totemd.managed.text import difference, digest
 from totemd.record import record, replace
 
@@ -204,11 +206,33 @@ def roll_back_configuration(session: Session, version: Version) -> Change:
     Declaration(
         "Rotate the key",
         "cluster rotate-key",
-        "Absent nodes get the new key when they return.",
+        "Absent nodes get the new key when they return, unless the nodes' keys are renewed too. That shuts out "
+        "absent nodes and all earlier disks and snapshots, and revokes all tickets.",
         route="POST /rotate-key",
         right="config_rotate_key",
     )
 )
-def rotate_key(session: Session) -> Change:
+def rotate_key(
+    session: Session,
+    node_keys: Annotated[bool, Field("Also renew the nodes' own keys, and erase all old keys")] = False,
+    without: Annotated[str, Field("Absent nodes to shut out, separated by commas (optional)", 0, WHAT_MAX)] = "",
+) -> Change:
     """Replace the cluster's encryption key, without downtime."""
-    return proposals.propose(session, requests.config_rotate_key())
+    if not node_keys:
+        if without:
+            raise CommandError("--without needs --node-keys", "usage")
+        return proposals.propose(session, requests.config_rotate_key())
+    if refusal := cluster_version(session.daemon).refusal(KEY_RENEWAL):
+        raise CommandError(refusal, "not_supported")
+    change = proposals.propose(session, requests.Request("config_renew_keys", {"without": without}, decode_outcome))
+    session.progress("The members have new keys, and have erased the old ones. All tickets are revoked.")
+    for name in without.replace(",", " ").split():
+        session.warn(
+            f"{name} is shut out. To bring it back, stop its daemon, run `totemctl cluster invite --replace {name}` "
+            "here, and then `totemctl cluster join --replace` there"
+        )
+    session.warn(
+        "an old disk or backup still has the secrets that were in the shared files: replace them. If remote access "
+        "is enabled, also run `totemctl web enable --new-authority`"
+    )
+    return change

@@ -1,6 +1,6 @@
-"""The operations on join tickets. A ticket is known only to the node that issued it."""
+"""The operations on join tickets. Each is kept by the node that issued it."""
 
-from typing import Annotated, Final
+from typing import Annotated, Any, Final
 
 from totemd.admin import replica_setup
 from totemd.admin.errors import CommandError
@@ -8,11 +8,17 @@ from totemd.admin.operation import Declaration, Field, Name, NodeName, OnNode, o
 from totemd.admin.session import Session
 from totemd.client import requests
 from totemd.client._decoding import decode, decode_list
+from totemd.client.records import as_map
+from totemd.client.versions import cluster_version
 from totemd.ids import NodeId
 from totemd.limits import TICKET_TTL_MAX_S, TICKET_USES_MAX, VOTES_MAX
-from totemd.record import record
+from totemd.managed.join.issued_tickets import ALL
+from totemd.record import record, replace
+from totemd.releases import Feature, Release
 
 TIMEOUT_S: Final = 30.0
+
+_REVOCATION_LATER: Final = Feature("revoking the tickets of absent nodes", Release(0, 5))
 
 Lifetime = Annotated[int, Field("Seconds until the ticket expires", 1, TICKET_TTL_MAX_S)]
 
@@ -51,7 +57,7 @@ class TicketUse:
 
 @record
 class TicketState:
-    """The status of a ticket that this node has issued. The secret is omitted."""
+    """The status of a ticket. The secret is omitted."""
 
     id: str
     state: str
@@ -63,6 +69,7 @@ class TicketState:
     replaces: NodeId | None = None
     max_uses: int = 1
     uses_left: int | None = None
+    issuer: NodeId | None = None
 
 
 @operation(
@@ -128,8 +135,13 @@ def replace_node(session: Session, node: NodeName, ttl_s: Lifetime = 600) -> Rep
     )
 )
 def list_tickets(session: Session, node: OnNode = None) -> tuple[TicketState, ...]:
-    """List the join tickets that a node has issued."""
-    return decode_list(TicketState, session.ask(session.on(node, requests.cluster_tickets()), TIMEOUT_S), "tickets")
+    """List the join tickets of all members, or those that one has issued."""
+    if node is not None:
+        return _ask_issuer(session, node, requests.cluster_tickets())
+    tickets, silent = _all_tickets(session)
+    if silent:
+        session.warn(f"the tickets of {silent} are not listed, because there was no answer")
+    return tickets
 
 
 @operation(
@@ -144,10 +156,59 @@ def list_tickets(session: Session, node: OnNode = None) -> tuple[TicketState, ..
     )
 )
 def revoke_ticket(session: Session, ticket: Name, node: OnNode = None) -> tuple[TicketState, ...]:
-    """Revoke the join ticket with this id, or "all"."""
-    revoked = decode_list(
-        TicketState, session.ask(session.on(node, requests.cluster_revoke(ticket)), TIMEOUT_S), "tickets"
-    )
+    """Revoke the join ticket with this id, or "all", whichever node has issued it."""
+    if node is None:
+        revoked = _revoke_anywhere(session, ticket)
+    else:
+        revoked = _ask_issuer(session, node, requests.cluster_revoke(ticket))
     for use in (use for each in revoked for use in each.uses if use.nodeid is not None):
         session.warn(f"{use} with this ticket. To remove that node: totemctl node remove {use.nodeid}")
     return revoked
+
+
+def _revoke_anywhere(session: Session, ident: str) -> tuple[TicketState, ...]:
+    request = requests.cluster_revoke(ident)
+    known, silent = _all_tickets(session)
+    if ident == ALL:
+        issuers = {str(ticket.issuer) for ticket in known if ticket.state == "open"}
+    else:
+        issuers = {str(ticket.issuer) for ticket in known if ticket.id == ident}
+    revoked: list[TicketState] = []
+    for issuer in sorted(issuers):
+        revoked += _ask_issuer(session, issuer, request)
+    if ident == ALL and silent:
+        session.warn(_revoke_later(session, ident, silent))
+    elif ident != ALL and not revoked:
+        advice = "see totemctl cluster invite --list"
+        if silent:
+            advice = _revoke_later(session, ident, silent)
+        raise CommandError(f'the members did not issue ticket "{ident}"; {advice}', "failed_operation")
+    return tuple(revoked)
+
+
+def _revoke_later(session: Session, ident: str, silent: str) -> str:
+    """Leave a revocation with the members for the `silent` nodes, and say what becomes of it."""
+    if not cluster_version(session.daemon).has(_REVOCATION_LATER):
+        return f"{silent} did not answer, and not all nodes run release 0.5: repeat this when all are present"
+    session.ask(requests.Request("cluster_revoke_later", {"ticket": ident}, as_map), TIMEOUT_S)
+    return f"{silent} did not answer, and will apply the revocation on returning"
+
+
+def _ask_issuer(session: Session, node: str, request: requests.Request[dict[str, Any]]) -> tuple[TicketState, ...]:
+    issuer = session.member(node).nodeid
+    tickets = decode_list(TicketState, session.ask(session.on(node, request), TIMEOUT_S), "tickets")
+    return tuple(replace(ticket, issuer=issuer) for ticket in tickets)
+
+
+def _all_tickets(session: Session) -> tuple[tuple[TicketState, ...], str]:
+    """Return the tickets of all nodes that answer, and the names of the other nodes."""
+    tickets: list[TicketState] = []
+    silent = []
+    for node in session.daemon.nodes():
+        try:
+            tickets += _ask_issuer(session, str(node.nodeid), requests.cluster_tickets())
+        except CommandError:
+            if node.local:
+                raise
+            silent.append(session.label(str(node.nodeid)))
+    return tuple(tickets), ", ".join(silent)

@@ -85,7 +85,8 @@ def list_tokens(session: Session) -> Tokens:
     Declaration(
         "Revoke the token",
         "token revoke NAME",
-        risk="Programs and browser sessions that use the token lose access at once.",
+        risk="Programs and browser sessions that use the token lose access at once. "
+        "The tickets and tokens that it has created are revoked too.",
         route="DELETE /tokens/{name}",
         right="token_revoke",
         destructive=True,

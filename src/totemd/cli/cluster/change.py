@@ -47,7 +47,8 @@ def rollback(arguments: Namespace) -> int:
 
 def rotate_key(arguments: Namespace) -> int:
     """Run `totemctl cluster rotate-key`."""
-    return run_change(arguments, versions.rotate_key)
+    without = ",".join(arguments.without or ())
+    return run_change(arguments, lambda session: versions.rotate_key(session, arguments.node_keys, without))
 
 
 def renew_session(arguments: Namespace) -> int:

@@ -256,7 +256,7 @@ def _add_change_options(parser: argparse.ArgumentParser) -> None:
 
 
 def _add_keys(commands: Commands) -> None:
-    commands.add(
+    rotate = commands.add(
         "rotate-key",
         "cli.cluster.change:rotate_key",
         "replace the cluster key without downtime",
@@ -267,7 +267,21 @@ The command shows each node's progress. If a node cannot accept the new key, not
 new key when they return, provided they are still in the nodelist. Once all nodes have switched, the old key can no
 longer be used to read or send packets.
 
+A copy of a node's disk can fetch the new key like an absent node. To prevent that, use --node-keys. If nodes are
+absent, the command then names them and changes nothing.
+
 {CHANGE_EXIT_HELP}""",
+    )
+    rotate.add_argument(
+        "--node-keys",
+        action="store_true",
+        help="also renew the nodes' own keys, erase all old keys and revoke all tickets",
+    )
+    rotate.add_argument(
+        "--without",
+        action="append",
+        metavar="NODE,...",
+        help="with --node-keys: shut out these absent nodes, which must then join again",
     )
     keygen = commands.add(
         "keygen",

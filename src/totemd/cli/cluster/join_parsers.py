@@ -85,7 +85,7 @@ def _add_invite(commands: Commands) -> None:
         f"""\
 Keep the ticket secret: anyone who has it can become a node. It contains this node's address and certificate
 fingerprint. This node listens on TCP port 5406 (totem.join_port) while a ticket is valid. --list and --revoke apply
-only to tickets that this node issued.
+to the tickets of all nodes, or with --issuer to those of one.
 {CHANGE_EXIT_HELP}
 
 examples:
@@ -120,10 +120,10 @@ examples:
         default=1,
         help="let N nodes join with this ticket, even at the same time (default: 1)",
     )
-    about.add_argument(
-        "--list", action="store_true", help="list the join tickets that this node has issued, and who used them"
+    about.add_argument("--list", action="store_true", help="list the join tickets of all members, and who used them")
+    invite.add_argument(
+        "--issuer", metavar="NODE", help="the member that keeps the ticket (default for a new one: this node)"
     )
-    invite.add_argument("--issuer", metavar="NODE", help="the member that keeps the ticket (default: this node)")
     about.add_argument(
         "--revoke",
         metavar="ID",

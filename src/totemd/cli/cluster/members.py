@@ -26,7 +26,7 @@ def invite(arguments: Namespace) -> int:
             found = tickets.list_tickets(session, arguments.issuer)
             text = (
                 "\n".join(_ticket_text(session, ticket) for ticket in found)
-                or f"{arguments.issuer or 'This node'} has not issued any tickets recently."
+                or f"{arguments.issuer or 'The cluster'} has not issued any tickets recently."
             )
             print_result(arguments, text, tickets=found)
             return EXIT_OK
@@ -35,7 +35,7 @@ def invite(arguments: Namespace) -> int:
             text = "\n".join(f"Revoked ticket {ticket.id}." for ticket in found)
             text = (
                 text
-                or f"Nothing to revoke: {arguments.issuer or 'this node'} has issued no tickets that are still valid."
+                or f"Nothing to revoke: {arguments.issuer or 'the cluster'} has issued no tickets that are still valid."
             )
             return print_outcome(arguments, session, {"tickets": found, "changed": bool(found)}, text)
         if arguments.replace is None:
@@ -83,6 +83,7 @@ def _ticket_text(session: Session, ticket: tickets.TicketState) -> str:
         whom = f"for {ticket.max_uses} nodes ({ticket.uses_left} left)"
     until = f"{'until' if ticket.state == 'open' else 'was valid until'} {moment(ticket.expires)}"
     lines = [f"{ticket.id}  {ticket.state}, {until}, {whom}, {counted(ticket.votes, 'vote')}"]
+    lines[0] += f", issued by {session.label(str(ticket.issuer))}"
     lines += [f"          {moment(use.when)}  {use}" for use in ticket.uses]
     return "\n".join(lines)
 

@@ -101,6 +101,7 @@ class ClusterFront:
             log=self._log,
             enrol=lambda hello: self._enroller.answer(hello),
             cluster_id=node.configuration.cluster_id,
+            tokens=node.api.tokens,
         )
         self._enroller: WitnessEnroller = WitnessEnroller(
             node, self._invitations, proposer, self._check_quorum, self._name_of
@@ -146,6 +147,7 @@ class ClusterFront:
             self._trier.serve(nursery)
             nursery.start_soon(self._editor.commit_provisional, lambda: self._changed)
         nursery.start_soon(self._invitations.run)
+        nursery.start_soon(self._invitations.keep_saved)
         nursery.start_soon(self._replicas.keep_saved)
         await self._run_follow_up_changes()
 
@@ -159,21 +161,29 @@ class ClusterFront:
         self._changed.set()
         self._changed = trio.Event()
 
+    async def end_invitations(self) -> None:
+        """Revoke this node's tickets, and erase their TLS key. Raises MachineError."""
+        await self._invitations.end_all()
+
     # Client requests
 
-    def invite(self, ttl_s: int, node_name: str | None, votes: int, done: Done, uses: int = 1) -> None:
+    def invite(
+        self, ttl_s: int, node_name: str | None, votes: int, done: Done, uses: int = 1, parent: bytes = b""
+    ) -> None:
         async def invite() -> dict[str, object]:
             if node_name is not None:
                 check_node_name(node_name)
                 if uses > 1:
                     raise OperatorError(f"a ticket for {uses} nodes cannot be restricted to one node name")
             await self._check_quorum()
-            ticket = await self._invitations.invite(self.configuration.cluster_name, ttl_s, node_name, votes, uses=uses)
+            ticket = await self._invitations.invite(
+                self.configuration.cluster_name, ttl_s, node_name, votes, uses=uses, parent=parent
+            )
             return _invite_reply(ticket)
 
         self._answer(invite, done)
 
-    def invite_replacement(self, node: str, ttl_s: int, done: Done) -> None:
+    def invite_replacement(self, node: str, ttl_s: int, done: Done, parent: bytes = b"") -> None:
         async def invite() -> dict[str, object]:
             configuration = self.configuration
             dead = find_listed(configuration, node)
@@ -182,17 +192,19 @@ class ClusterFront:
                 await self._check_quorum()
             except ServiceError as error:
                 raise ServiceError(NO_QUORUM, f"{error}. {quorum_advice(configuration, self._members())}") from None
-            ticket = await self._invitations.invite(configuration.cluster_name, ttl_s, dead.name, votes, replaces=host)
+            ticket = await self._invitations.invite(
+                configuration.cluster_name, ttl_s, dead.name, votes, replaces=host, parent=parent
+            )
             return {**_invite_reply(ticket), "nodeid": dead.nodeid, "name": dead.name or dead.address}
 
         self._answer(invite, done)
 
-    def invite_witness(self, ttl_s: int, done: Done) -> None:
+    def invite_witness(self, ttl_s: int, done: Done, parent: bytes = b"") -> None:
         async def invite() -> dict[str, object]:
             await self._check_quorum()
             self._enroller.check_cluster()
             name = self.configuration.cluster_name
-            return _invite_reply(await self._invitations.invite(name, ttl_s, None, 1, witness=True))
+            return _invite_reply(await self._invitations.invite(name, ttl_s, None, 1, witness=True, parent=parent))
 
         self._answer(invite, done)
 

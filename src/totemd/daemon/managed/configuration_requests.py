@@ -8,6 +8,7 @@ import trio
 from totemd.config.reload import compare
 from totemd.daemon.managed.configuration_effects import ParseText
 from totemd.daemon.managed.configuration_files import FileState
+from totemd.daemon.managed.key_renewal import KeyRenewal
 from totemd.daemon.managed.proposals import Compose, Proposer
 from totemd.daemon.managed.slow_requests import answer
 from totemd.errors import Code, ConfigError, OperatorError, ServiceError, TotemdError
@@ -15,6 +16,7 @@ from totemd.host.shortage.threads import in_thread
 from totemd.ids import NodeId
 from totemd.ipc.native.cluster_requests import Done
 from totemd.managed.change import Change, HistoryEntry
+from totemd.managed.key_renewal import with_keys_of
 from totemd.managed.text import digest, dropped, dropped_tombstones, undone_replacements
 from totemd.node import Node
 from totemd.services.changes.api import Outcome
@@ -64,6 +66,7 @@ def _check(current: str, text: str, remedy: str) -> None:
         names = dropped_tombstones(current, text)
         gone = dropped(current, text)
         replaced = undone_replacements(current, text)
+        changes_keys = with_keys_of(current, text) != text
     except ConfigError as error:
         raise ServiceError(Code.INVALID_PARAM, str(error)) from None
     if names:
@@ -78,6 +81,12 @@ def _check(current: str, text: str, remedy: str) -> None:
             f"the proposed configuration would undo the replacement of {', '.join(replaced)} by a new host, "
             "so the retired host could rejoin the cluster. Edit the current version instead, and leave the nodelist "
             "keys uuid, public_key and replaced_in unchanged",
+        )
+    if changes_keys:
+        raise ServiceError(
+            Code.INVALID_PARAM,
+            "the proposed configuration changes a node's public_key, which would shut that node out. Copy the "
+            "public_key lines from the current version (totemctl cluster config show)",
         )
     if gone:
         raise ServiceError(
@@ -101,8 +110,10 @@ class ConfigurationFront:
         file_state: Callable[[], FileState],
         parse: ParseText,
         pump: Callable[[], None],
+        renewal: KeyRenewal,
     ) -> None:
         self._node = node
+        self._renewal = renewal
         self._changes = changes
         self._proposer = proposer
         self._file_state = file_state
@@ -170,17 +181,18 @@ class ConfigurationFront:
         self._answer(propose, done)
 
     def roll_back(self, version: int | None, who: str, done: Done) -> None:
-        base = self._changes.current().version
+        base = self._changes.current()
         entry = self._version(self._version_before() if version is None else version)
         if entry.text is None:
             raise ServiceError(
                 Code.NOT_EXIST, f"cannot roll back: the text of version {entry.version} is no longer kept"
             )
-        text = entry.text
-        # Pin the base: a change committed meanwhile, such as a removal, would bypass the check and be undone.
-        compose = _guarded_edit(base, text)
+        earlier = entry.text
 
         async def propose() -> dict[str, object]:
+            text = await in_thread(with_keys_of, base.text, earlier, abandon_on_cancel=True, limiter=self._parsers)
+            # Pin the base: a change committed meanwhile, such as a removal, would bypass the check and be undone.
+            compose = _guarded_edit(base.version, text)
             await self._check(
                 text,
                 f"Rolling back to version {entry.version} would erase the record of a node's removal: "
@@ -206,6 +218,12 @@ class ConfigurationFront:
             )
 
         self._answer(propose, done)
+
+    def renew_keys(self, without: Sequence[str], who: str, done: Done) -> None:
+        async def renew() -> dict[str, object]:
+            return self._outcome(await self._renewal.renew(without, who))
+
+        self._answer(renew, done)
 
     # Helpers
 

@@ -15,8 +15,9 @@ import trio
 
 from totemd.config.addresses import needs_zone
 from totemd.daemon.managed.join_server import EnrolWitness, JoinServer, ProposeJoinChange
+from totemd.daemon.managed.node_files import remove
 from totemd.errors import MachineError, OperatorError
-from totemd.host.certificates import open_certificate
+from totemd.host.certificates import CERTIFICATE_FILE, open_certificate
 from totemd.host.shortage.failures import SHORTAGES
 from totemd.host.shortage.threads import in_thread
 from totemd.host.state import read_file, replace_file
@@ -25,6 +26,7 @@ from totemd.managed.join.joiner import SponsorAction
 from totemd.managed.join.replacement import ReplacedHost
 from totemd.managed.join.sponsor import Sponsor
 from totemd.managed.join.ticket import SECRET_SIZE, Ticket
+from totemd.services.api_tokens import ApiTokens
 
 FILE_SIZE_MAX: Final = 4 * 1024 * 1024
 BACKLOG: Final = 16
@@ -53,6 +55,7 @@ class Invitations:
         unix_now: Callable[[], int] = lambda: int(time.time()),
         enrol: EnrolWitness | None = None,
         cluster_id: bytes | None = None,
+        tokens: ApiTokens | None = None,
     ) -> None:
         """Load this node's join tickets from `state_dir`. An unreadable ticket file is logged and treated as empty.
 
@@ -84,6 +87,48 @@ class Invitations:
         """
         self._tls: tuple[ssl.SSLContext, bytes] | None = None
         self.tickets = self._load()
+        self._tokens = tokens
+        self._unsaved = trio.Event()
+        """Set when tickets have been revoked without a request that stores them."""
+        if tokens is not None:
+            tokens.on_merged = self._follow_tokens
+            self._follow_tokens()
+
+    def _follow_tokens(self) -> None:
+        """Revoke the tickets whose API token has ended, or that were revoked while this node was away."""
+        tokens = self._tokens
+        assert tokens is not None
+
+        def has_ended(ticket: IssuedTicket) -> bool:
+            is_orphan = bool(ticket.parent) and tokens.is_revoked(ticket.parent)
+            is_recalled = ticket.used_by is None and tokens.derived.revokes_ticket(ticket.ident, ticket.serial)
+            return not ticket.revoked and (is_orphan or is_recalled)
+
+        for ticket in self.tickets.revoke_if(has_ended, self._unix_now()):
+            self._log("notice", f"ticket {ticket.ident} was revoked with its API token, or on another node")
+            self._unsaved.set()
+            self._notify()
+
+    async def keep_saved(self) -> None:
+        """Store such revocations, until cancelled. Release 0.4 would not derive them again at its start."""
+        while True:
+            await self._unsaved.wait()
+            self._unsaved = trio.Event()
+            try:
+                await self.store()
+            except Exception as error:
+                if not (SHORTAGES.explain(error) or isinstance(error, MachineError)):
+                    raise
+                self._log("err", f"cannot save the revocation of a ticket: {error}")
+
+    async def end_all(self) -> None:
+        """Revoke all tickets, and erase the TLS key that they pin. Raises MachineError."""
+        async with self._opening:
+            await in_thread(remove, self._state_dir / CERTIFICATE_FILE)
+            self._tls = None
+            self.tickets.revoke_if(lambda ticket: True, self._unix_now())
+        self._notify()
+        await self.store()
 
     async def invite(
         self,
@@ -95,9 +140,11 @@ class Invitations:
         witness: bool = False,
         uses: int = 1,
         replaces: ReplacedHost | None = None,
+        parent: bytes = b"",
     ) -> Ticket:
         """Create, store and return a ticket with which `uses` new nodes, or a witness, can join the cluster.
 
+        It ends with the API token whose hash is `parent`. Raises ServiceError if that is no longer valid.
         Raises OperatorError or MachineError, for example if the TCP port for joining nodes cannot be opened.
         """
         _, fingerprint = await self._certificate()
@@ -106,6 +153,12 @@ class Invitations:
                 # Test the port now, so that the requester learns if the ticket would be unusable.
                 (await self._listen()).socket.close()
         now = self._unix_now()
+        if not self._is_current(fingerprint):
+            raise OperatorError("the nodes' keys are being renewed; try again")
+        expires = now + ttl_s
+        if parent:
+            assert self._tokens is not None
+            expires = min(expires, self._tokens.verify(parent).expires or expires)
         # Prefer the open listener, as in earlier tickets, even if the configured port has changed since.
         where = self._listen_address() if self._open_at is None or self._has_moved else self._open_at
         ticket = Ticket(
@@ -113,7 +166,7 @@ class Invitations:
             fingerprint,
             os.urandom(SECRET_SIZE),
             cluster,
-            now + ttl_s,
+            expires,
             votes,
             witness=witness,
             cluster_id=self._cluster_id,
@@ -122,7 +175,15 @@ class Invitations:
         )
         try:
             issued = IssuedTicket(
-                ticket.digest, ticket.expires, node_name, votes=votes, witness=witness, max_uses=uses, replaces=replaces
+                ticket.digest,
+                ticket.expires,
+                node_name,
+                votes=votes,
+                witness=witness,
+                max_uses=uses,
+                replaces=replaces,
+                parent=parent,
+                serial=0 if self._tokens is None else self._tokens.derived.serial,
             )
             self.tickets.add(issued, now)
         except TooManyTickets:
@@ -158,6 +219,15 @@ class Invitations:
     @property
     def _has_moved(self) -> bool:
         return self._open_at is not None and self._open_at[0] != self._listen_address()[0]
+
+    def _is_current(self, fingerprint: bytes) -> bool:
+        return self._tls is not None and self._tls[1] == fingerprint
+
+    def _listens_until(self, fingerprint: bytes) -> int:
+        """Return the Unix time until which the open listener is needed; 0 if it is not, or must be replaced."""
+        if self._has_moved or not self._is_current(fingerprint):
+            return 0
+        return self.tickets.open_until(self._unix_now())
 
     def _notify(self) -> None:
         self._changed.set()
@@ -211,7 +281,7 @@ class Invitations:
         self._log("info", f"listening for joining nodes at {address} TCP port {port} while a ticket is valid")
         async with trio.open_nursery() as nursery:
             nursery.start_soon(server.serve, listener)
-            while (until := 0 if self._has_moved else self.tickets.open_until(self._unix_now())) or server.busy:
+            while (until := self._listens_until(fingerprint)) or server.busy:
                 changed = self._changed
                 with trio.move_on_after(max(1, min(EXPIRY_CHECK_S, until - self._unix_now()))):
                     await changed.wait()

@@ -2,7 +2,7 @@
 
 import os
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Mapping
 from dataclasses import replace
 from typing import Final
 
@@ -44,6 +44,10 @@ class Proposer:
         self._pump = pump
         self._identity = identity
 
+    def use_identity(self, identity: Identity) -> None:
+        """Seal new cluster keys with this key."""
+        self._identity = identity
+
     async def propose(
         self,
         kind: Kind,
@@ -53,6 +57,7 @@ class Proposer:
         what: str | Callable[[], str],
         new_key_without: NodeId | None = None,
         successor_key: bytes | None = None,
+        renewed_keys: Mapping[NodeId, bytes] | None = None,
         rollback_after_s: int = ROLLBACK_AFTER_DEFAULT_S,
     ) -> Outcome:
         """Propose a change to corosync.conf and return the outcome. Retry if another change is committed first.
@@ -63,6 +68,7 @@ class Proposer:
 
         To lock a node out, pass its id as `new_key_without`: all other nodes then get a new cluster key. If a new host
         replaces that node, pass the host's public key as `successor_key`, so that it gets the new key too.
+        If the text gives all nodes new public keys, pass them as `renewed_keys`: only they get the new cluster key.
         """
         for attempt in range(1, ATTEMPTS_MAX + 1):
             client = CLIENT.get()
@@ -82,8 +88,11 @@ class Proposer:
                 rollback_after_s=rollback_after_s,
                 proposer=self._node.nodeid,
             )
-            if new_key_without is not None:
-                change = await self._with_new_key(change, new_key_without, successor_key)
+            if renewed_keys is not None:
+                change = await self._with_new_key(change, renewed_keys, includes_current=False)
+            elif new_key_without is not None:
+                recipients = self._recipients(new_key_without, successor_key)
+                change = await self._with_new_key(change, recipients, includes_current=True)
             outcome = await self._propose_and_wait(change)
             superseded = self._changes.current().version != base.version
             if outcome.accepted or outcome.undecided or not outcome.quorate or not superseded:
@@ -111,7 +120,19 @@ class Proposer:
             note_effect()
         return outcomes[0]
 
-    async def _with_new_key(self, change: Change, without: NodeId, successor_key: bytes | None) -> Change:
+    def _recipients(self, without: NodeId, successor_key: bytes | None) -> dict[NodeId, bytes]:
+        recipients = {
+            node.nodeid: node.public_key
+            for node in self._node.configuration.nodes
+            if node.public_key is not None and node.nodeid != without
+        }
+        if successor_key is not None:
+            recipients[without] = successor_key
+        return recipients
+
+    async def _with_new_key(
+        self, change: Change, recipients: Mapping[NodeId, bytes], *, includes_current: bool
+    ) -> Change:
         envelope, configuration = self._node.encrypted_envelope, self._node.configuration
         if envelope is None or configuration.cluster_id is None:
             return change
@@ -119,13 +140,9 @@ class Proposer:
             raise OperatorError("this node has no identity (key pair), so it cannot distribute a new cluster key")
         # Leave out former keys: every listed node has the current key, but not all have had the earlier ones.
         keys = envelope.seal.keys.for_newcomer().sending_with(new_key(os.urandom))
-        recipients = {
-            node.nodeid: node.public_key
-            for node in configuration.nodes
-            if node.public_key is not None and node.nodeid != without
-        }
-        if successor_key is not None:
-            recipients[without] = successor_key
+        if not includes_current:
+            # The change stays on disk after the current key has been erased.
+            keys = keys.for_newcomer()
         context = box_context(configuration.cluster_id, change)
         # Encrypt in a thread: half a millisecond per node is too long for the token to wait.
         try:

@@ -22,7 +22,9 @@ from totemd.daemon.managed.configuration_files import (
     stored_ledger,
 )
 from totemd.daemon.managed.configuration_requests import ConfigurationFront
-from totemd.daemon.managed.node_files import JOINING_FILE, load_identity, remove
+from totemd.daemon.managed.key_renewal import KeyRenewal
+from totemd.daemon.managed.node_files import JOINING_FILE, remove
+from totemd.daemon.managed.own_identity import OwnIdentity
 from totemd.daemon.managed.proposals import Proposer
 from totemd.daemon.witness.client import WitnessClient, node_name_of
 from totemd.errors import BadPacket, MachineError, OperatorError
@@ -51,7 +53,7 @@ class Managed:
 
     def __init__(self, *, file: Path, state_dir: Path, committed: Change | None, parse: ParseText) -> None:
         """Load the node's uuid and key pair. Raises MachineError or OperatorError if they cannot be read."""
-        self.identity = load_identity(state_dir)
+        self._own = OwnIdentity(state_dir)
         self.on_versions: Callable[[list[Configuration]], None] = lambda configurations: None
         """A callback that receives all versions of the configuration that may currently be active on some member.
 
@@ -70,6 +72,11 @@ class Managed:
         The `attach` method creates the worker and passes them on.
         """
 
+    @property
+    def identity(self) -> Identity | None:
+        """This node's uuid and private keys."""
+        return self._own.current
+
     def open(self, configuration: Configuration) -> Mapping[str, bytes]:
         """Load the files that record corosync.conf changes, completing any writes that a crash interrupted.
 
@@ -77,6 +84,7 @@ class Managed:
         as a damaged file or a node uuid that is not this host's.
         """
         check_identity(configuration, self.identity)
+        self._own.follow(configuration.local.public_key)
         keyfile = None if configuration.seal is None else Path(configuration.seal.keyfile)
         self._files = ConfigurationFiles(
             file=self._file, state_dir=self._state_dir, keyfile=keyfile, committed=self._committed
@@ -142,6 +150,7 @@ class Managed:
 
         def take() -> None:
             self._configuration = node.configuration
+            self._renewal.configuration_changed()
             self._end_joining(logger)
             changed()
             self._warn_of_forbidden_log_file(logger)
@@ -149,16 +158,29 @@ class Managed:
 
         if self.identity is not None:
             self._witness = _witness_client(self.identity, node, pump)
+            self._own.observers.append(self._witness.use_identity)
         self._writer = writer = ConfigurationWriter(
             node, self._files, self._parse, logger, changed=take, pump=pump, witness=self._witness
         )
         proposer = Proposer(node, node.changes, pump, self.identity)
-        self._front = ConfigurationFront(node, node.changes, proposer, lambda: writer.state, self._parse, pump)
+        self._own.observers.append(proposer.use_identity)
         self._cluster = ClusterFront(node, node.changes, self._state_dir, proposer, pump, os.urandom)
+        self._renewal: KeyRenewal = KeyRenewal(
+            node,
+            self._own,
+            proposer,
+            pump,
+            is_writing=lambda: writer.busy,
+            end_invitations=self._cluster.end_invitations,
+        )
+        self._front = ConfigurationFront(
+            node, node.changes, proposer, lambda: writer.state, self._parse, pump, self._renewal
+        )
         node.api.replicated = self._front
         node.api.cluster = self._cluster
         if node.encrypted_envelope is not None:
-            CatchingUp(node, self.identity, os.urandom)
+            catching_up = CatchingUp(node, self.identity, os.urandom)
+            self._own.observers.append(catching_up.machine.use_identity)
         for effect in self._early:
             writer.perform(effect)
         self._early.clear()
@@ -219,6 +241,7 @@ class Managed:
         assert self._writer is not None, "attached"
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._writer.run)
+            nursery.start_soon(self._renewal.run)
             if self._witness is not None:
                 nursery.start_soon(self._witness.run)
             await self._front.run(nursery)
@@ -239,7 +262,7 @@ class Managed:
         """Yield the damaged state files that would fail the next start. Blocks on the disk."""
         file = self._state_dir / IDENTITY_FILE
         try:
-            if load_identity(self._state_dir) != self.identity:
+            if not self._own.is_on_disk():
                 yield fault("identity", file, f"{file} is missing or has been replaced")
         except (OperatorError, MachineError) as error:
             yield fault("identity", file, error)

@@ -143,6 +143,10 @@ class WitnessClient:
         self._connection: _Connection | None = None
         self._wanted = trio.Event()
 
+    def use_identity(self, identity: Identity) -> None:
+        """Authenticate new connections with this key."""
+        self._identity = identity
+
     def send(self, settings: WitnessSettings, node_name: str, request: Request) -> None:
         """Send a request to the witness without waiting for the reply. The request is lost if the connection fails."""
         if self._connection is None or self._connection.settings != settings:

@@ -113,6 +113,9 @@ class WitnessEnroller:
     async def _propose(self, hello: WitnessHello, ticket: IssuedTicket) -> Message:
         def compose(base: Change) -> str:
             self.check_cluster()
+            latest = self._invitations.tickets.find(ticket.digest)
+            if latest is None or latest.revoked:
+                raise OperatorError(f"this ticket was revoked; {_NEW_TICKET}")
             settings = WitnessSettings(hello.witness_id, hello.address, hello.port, hello.fingerprint)
             return add_witness(base.text, settings)
 

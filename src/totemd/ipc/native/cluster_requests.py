@@ -74,16 +74,18 @@ def _cluster(services: Services) -> ClusterPort:
 
 
 def _invite(services: Services, caller: Listener, given: Arguments, done: Done) -> None:
-    _cluster(services).invite(given["ttl_s"], given["node_name"], given["votes"], done, given["uses"])
+    _cluster(services).invite(given["ttl_s"], given["node_name"], given["votes"], done, given["uses"], given["parent"])
 
 
 def _invite_replacement(services: Services, client: Client, ident: int, given: Arguments) -> object:
-    _cluster(services).invite_replacement(given["node"], given["ttl_s"], deferred_answer(client, ident))
+    _cluster(services).invite_replacement(
+        given["node"], given["ttl_s"], deferred_answer(client, ident), client.token_digest
+    )
     return LATER
 
 
 def _invite_witness(services: Services, caller: Listener, given: Arguments, done: Done) -> None:
-    _cluster(services).invite_witness(given["ttl_s"], done)
+    _cluster(services).invite_witness(given["ttl_s"], done, given["parent"])
 
 
 def _remove_witness(services: Services, client: Client, ident: int, given: Arguments) -> object:

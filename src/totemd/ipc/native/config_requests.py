@@ -59,6 +59,12 @@ def _rotate_key(services: Services, client: Client, ident: int, given: Arguments
     return LATER
 
 
+def _renew_keys(services: Services, client: Client, ident: int, given: Arguments) -> object:
+    without = given["without"].replace(",", " ").split()
+    _replicated(services).renew_keys(without, describe_caller(services, client), deferred_answer(client, ident))
+    return LATER
+
+
 _TEXT: Final = Argument("text", text(TEXT_MAX_BYTES))
 _VERSION: Final = integer(0, VERSION_MAX)
 
@@ -79,4 +85,10 @@ CONFIG_REQUESTS = (
     ),
     Request("config_rollback", (Argument("version", _VERSION, False, None),), _rollback, administrative=True),
     Request("config_rotate_key", (), _rotate_key, administrative=True),
+    Request(
+        "config_renew_keys",
+        (Argument("without", text(WHAT_MAX, empty=True), False, ""),),
+        _renew_keys,
+        administrative=True,
+    ),
 )

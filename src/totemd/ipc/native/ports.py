@@ -190,16 +190,19 @@ class ClusterPort(Protocol):
     raised or passed to `done`. `who` names the requesting user, for the configuration history.
     """
 
-    def invite(self, ttl_s: int, node_name: str | None, votes: int, done: Done, uses: int = 1) -> None:
+    def invite(
+        self, ttl_s: int, node_name: str | None, votes: int, done: Done, uses: int = 1, parent: bytes = b""
+    ) -> None:
         """Create a ticket, a secret that lets `uses` new nodes join the cluster within `ttl_s` seconds.
 
         Each node may have at most `votes` votes. The callback `done` receives {ticket, id, expires, contacts}.
+        A ticket of any kind ends with the API token whose hash is `parent`, if that is given.
         """
 
-    def invite_replacement(self, node: str, ttl_s: int, done: Done) -> None:
+    def invite_replacement(self, node: str, ttl_s: int, done: Done, parent: bytes = b"") -> None:
         """Create a join ticket that lets a new host replace a dead node. `node` is that node's name or id."""
 
-    def invite_witness(self, ttl_s: int, done: Done) -> None:
+    def invite_witness(self, ttl_s: int, done: Done, parent: bytes = b"") -> None:
         """Create a one-time secret (ticket) that lets a host become the cluster's witness within `ttl_s` seconds.
 
         The witness is the tie-breaker of a two-node cluster. The callback `done` receives {ticket, id, expires,
@@ -293,3 +296,6 @@ class ConfigurationPort(Protocol):
 
     def rotate_key(self, who: str, done: Done) -> None:
         """Switch the ring's encryption to a new key."""
+
+    def renew_keys(self, without: list[str], who: str, done: Done) -> None:
+        """Also renew the members' own keys, and erase all old keys. `without` must name the absent nodes."""

@@ -1,5 +1,6 @@
 """The requests that manage API tokens, and the access rules for a connection that has authenticated with one."""
 
+import re
 from collections.abc import Callable
 from typing import Final
 
@@ -123,6 +124,7 @@ def _reply_later(client: Client, ident: int) -> Callable[[ServiceError | None], 
 
 def _create(services: Services, client: Client, ident: int, given: Arguments) -> object:
     name, role, tokens, not_after = given["name"], given["role"], _tokens(services), 0
+    parent = b""
     if client.token_digest:
         creator = tokens.verify(client.token_digest)
         if denial := role_denial(creator.name, creator.role, role):
@@ -131,9 +133,13 @@ def _create(services: Services, client: Client, ident: int, given: Arguments) ->
         if given["session"]:
             raise ServiceError(Code.ACCESS, "an API token cannot create a session token; use totemctl web login")
         # A session token stands for a user of this host, whose rights do not expire.
-        not_after = 0 if creator.session else creator.expires
+        if not creator.session:
+            not_after = creator.expires
+            parent = creator.digest
     done = _reply_later(client, ident)
-    tokens.create(given["digest"], name, role, given["ttl_s"], done, session=given["session"], not_after=not_after)
+    tokens.create(
+        given["digest"], name, role, given["ttl_s"], done, session=given["session"], not_after=not_after, parent=parent
+    )
     _note_result(services, client, name, f"API token {name} was created with the role {role}", "token_create")
     return LATER
 
@@ -142,6 +148,17 @@ def _revoke(services: Services, client: Client, ident: int, given: Arguments) ->
     _tokens(services).revoke(given["name"], _reply_later(client, ident))
     _note_result(services, client, given["name"], f"API token {given['name']} was revoked", "token_revoke")
     return LATER
+
+
+def _revoke_ticket(services: Services, client: Client, ident: int, given: Arguments) -> object:
+    _tokens(services).revoke_ticket(given["ticket"], _reply_later(client, ident))
+    return LATER
+
+
+def _ticket(value: object) -> str:
+    if type(value) is not str or not re.fullmatch("all|[0-9a-f]{8}", value):
+        raise ValueError
+    return value
 
 
 def _list(services: Services, client: Client, ident: int, given: Arguments) -> object:
@@ -183,6 +200,12 @@ TOKEN_REQUESTS = (
     ),
     Request("token_announce", (Argument("operation", text(64)), Argument("text", text(800))), _announce),
     Request("token_revoke", (_NAME,), _revoke, administrative=True),
+    Request(
+        "cluster_revoke_later",
+        (Argument("ticket", Kind('an id of 8 hexadecimal digits, or "all"', _ticket)),),
+        _revoke_ticket,
+        administrative=True,
+    ),
     Request("token_list", (), _list, administrative=True),
     Request("token_export", (), _export, administrative=True),
 )

@@ -7,6 +7,7 @@ Older totemd versions do not know about revocation, so the file marks a revoked 
 """
 
 import json
+from collections.abc import Callable
 from dataclasses import replace
 from typing import Any, Final
 
@@ -82,6 +83,10 @@ class IssuedTicket:
     earlier_users: tuple[bytes, ...] = ()
     """The uuids of the nodes that have joined with this ticket, except the node that used it up (`used_by`)."""
     replaces: ReplacedHost | None = None
+    parent: bytes = b""
+    """The hash of the API token that asked for the ticket; empty if a user of a node did."""
+    serial: int = 0
+    """The number of the cluster's latest revocation of tickets when this one was issued."""
 
     @property
     def users(self) -> tuple[bytes, ...]:
@@ -175,12 +180,14 @@ class Tickets:
     def revoke(self, ident: str, now: int) -> list[IssuedTicket]:
         """Revoke the ticket with the short id `ident`, or every usable ticket if `ident` is ALL.
         Return the revoked tickets."""
-        found = [
-            ticket
-            for ticket in self._tickets.values()
-            if ticket.ident == ident or (ident == ALL and ticket.state(now) == "open")
-        ]
-        revoked = [replace(ticket, revoked=True, expires=min(ticket.expires, now)) for ticket in found]
+        if ident == ALL:
+            return self.revoke_if(lambda ticket: ticket.state(now) == "open", now)
+        return self.revoke_if(lambda ticket: ticket.ident == ident, now)
+
+    def revoke_if(self, has_ended: Callable[[IssuedTicket], bool], now: int) -> list[IssuedTicket]:
+        """Revoke and return the tickets for which `has_ended` is true."""
+        ended = filter(has_ended, self._tickets.values())
+        revoked = [replace(ticket, revoked=True, expires=min(ticket.expires, now)) for ticket in ended]
         self._tickets |= {ticket.digest: ticket for ticket in revoked}
         return revoked
 
@@ -217,6 +224,8 @@ class Tickets:
                 "revoked": ticket.revoked,
                 "witness": ticket.witness,
                 "replaces": ticket.replaces and [ticket.replaces.nodeid, ticket.replaces.uuid.hex()],
+                "parent": ticket.parent.hex(),
+                "serial": ticket.serial,
                 "max_uses": ticket.max_uses,
                 "earlier_users": [user.hex() for user in ticket.earlier_users],
                 "uses": [[use.when, use.who, use.what, use.nodeid] for use in ticket.uses],
@@ -249,6 +258,9 @@ def _read(row: dict[str, Any]) -> IssuedTicket:
     max_uses, earlier_users = row.get("max_uses", 1), tuple(map(_read_uuid, row.get("earlier_users", [])))
     if type(max_uses) is not int or not len(earlier_users) < max_uses <= TICKET_USES_MAX:
         raise ValueError("a stored join ticket has an invalid number of uses")
+    serial = row.get("serial", 0)
+    if type(serial) is not int:
+        raise ValueError("the field 'serial' of a stored join ticket is not an integer")
     return IssuedTicket(
         digest=bytes.fromhex(row["digest"]),
         expires=row["expires"],
@@ -262,6 +274,8 @@ def _read(row: dict[str, Any]) -> IssuedTicket:
         max_uses=max_uses,
         earlier_users=earlier_users,
         replaces=_read_replaced(row.get("replaces")),
+        parent=bytes.fromhex(row.get("parent", "")),
+        serial=serial,
     )
 
 

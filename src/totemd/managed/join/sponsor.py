@@ -6,7 +6,7 @@ does no IO. See protocol/, chapter "Joining".
 
 from collections.abc import Callable
 from enum import Enum
-from typing import Protocol
+from typing import Final, Protocol
 
 from totemd.config.model import Configuration, NodeEntry
 from totemd.errors import BadPacket, OperatorError
@@ -42,6 +42,8 @@ from totemd.managed.join.replacement import ReplacedHost, full_votes
 from totemd.managed.join.ticket import secret_digest, ticket_ident
 from totemd.managed.node_status import joining_votes
 from totemd.naming import node_name
+
+_REVOKED: Final = "this ticket was revoked; ask for a new one (totemctl cluster invite)"
 
 
 class ClusterView(Protocol):
@@ -199,6 +201,8 @@ class Sponsor:
         if self._state is _SponsorState.DONE:
             return drop_node(self._cluster.text, self._nodeid)
         assert self._hello is not None
+        if self._is_revoked():
+            raise OperatorError(_REVOKED)
         hello, configuration = self._hello, self._cluster.configuration
         found = self._objections(self._links)
         if found:
@@ -216,6 +220,11 @@ class Sponsor:
         if self._state is _SponsorState.WITHHOLDING:
             return withhold_votes(text, dead.nodeid, max(1, dead.quorum_votes - 1), full_votes(configuration, dead))
         return replace_host(text, node, configuration.config_version + 1)
+
+    def _is_revoked(self) -> bool:
+        assert self._hello is not None
+        ticket = self._tickets.find(secret_digest(self._hello.secret))
+        return ticket is not None and ticket.revoked
 
     def _node_to_replace(self) -> NodeEntry | None:
         """Return the nodelist entry of the dead node that the joining host replaces, or None if it replaces none.
@@ -352,7 +361,7 @@ class Sponsor:
                 ("the inviting node has no record of this ticket; ask for a new one (totemctl cluster invite)",),
             )
         if ticket.revoked:
-            return Refused("revoked", ("this ticket was revoked; ask for a new one (totemctl cluster invite)",))
+            return Refused("revoked", (_REVOKED,))
         if ticket.expires <= self._unix_now():
             return Refused("expired", ("this ticket has expired; ask for a new one (totemctl cluster invite)",))
         if ticket.used_by is not None and hello.uuid not in ticket.users:
@@ -496,6 +505,9 @@ class Sponsor:
         return node if node is not None and joining_votes(self._cluster.configuration, node) is not None else None
 
     def _reserve(self) -> list[SponsorAction]:
+        # A member that has just returned may learn of a revocation while the cluster decides.
+        if self._is_revoked():
+            return self._refuse("revoked", _REVOKED)
         node = self._listed()
         if node is None:
             return self._refuse(

@@ -2,6 +2,7 @@
 nothing.
 """
 
+from dataclasses import replace
 from typing import TYPE_CHECKING
 
 if TYPE_CHECKING:
@@ -56,6 +57,10 @@ class ClusterKeys:
         """Stop accepting ring packets with old keys, and return the new content of the key file."""
         return b""
 
+    def erase_retired(self) -> bytes:
+        """Forget the keys under which an absent node can catch up, and return the new content of the key file."""
+        return b""
+
 
 class EncryptionKeys(ClusterKeys):
     """Reads and rotates the cluster's keys on an encrypted udp or udpu ring."""
@@ -91,3 +96,7 @@ class EncryptionKeys(ClusterKeys):
         keys = self._seal.keys.settled()
         self._seal.set_keys(keys)
         return keys.to_bytes()
+
+    def erase_retired(self) -> bytes:
+        self._seal.set_keys(replace(self._seal.keys, retired=()))
+        return self._seal.keys.to_bytes()

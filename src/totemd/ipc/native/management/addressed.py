@@ -18,12 +18,15 @@ from totemd.services.api_roles import request_denial
 from totemd.services.base import Listener
 from totemd.services.questions.messages import unpack_or_none
 from totemd.services.questions.service import Answers, Question, Questions
-from totemd.services.questions.topics import Answer, Failure
+from totemd.services.questions.topics import Answer, Caller, Failure
 
 ANSWER_S: Final = 25.0
 
 Action: TypeAlias = Callable[[Services, Listener, Arguments, Done], None]
-"""Carries out a request here. The listener stands for the caller."""
+"""Carries out a request here. The listener stands for the caller.
+
+One that issues a secret finds the hash of the caller's API token, or b"", in the argument `parent`.
+"""
 
 _CODES: Final[dict[str, Code]] = {
     **{code.name.lower(): code for code in Code},
@@ -53,7 +56,7 @@ class Addressed:
         target = given["on"] or services.node.nodeid
         client.begin_later(ident)
         if target == services.node.nodeid:
-            self.act(services, client.shutdown_caller, given | {"on": None}, done)
+            self.act(services, client.shutdown_caller, given | {"on": None, "parent": client.token_digest}, done)
         elif services.questions is None:
             raise ServiceError(Code.NOT_SUPPORTED, "this daemon cannot ask other nodes")
         else:
@@ -83,6 +86,18 @@ def _result(answer: Answer) -> Mapping[str, object] | ServiceError:
     return ServiceError(code, f"the other node {verdict}: {answer.text}")
 
 
+def _token_of(services: Services, caller: Caller) -> bytes:
+    """Return the hash of the API token with which another member's client asks; b"" if it uses none."""
+    if not caller.name:
+        return b""
+    digests = services.tokens.named(caller.name) if services.tokens else []
+    if len(digests) != 1:
+        raise ServiceError(
+            Code.NOT_SUPPORTED, f"it would not notice when the login or token {caller.name} ends, so ask it directly"
+        )
+    return digests[0]
+
+
 def serve(
     services: Services, questions: Questions, requests: Iterable[Request], is_encrypted: Callable[[], bool]
 ) -> None:
@@ -105,6 +120,8 @@ def serve(
             raise ServiceError(Code.INVALID_PARAM, str(error)) from None
         if given["on"] != services.node.nodeid:
             raise ServiceError(Code.INVALID_PARAM, "the request does not name it")
+        if handler.has_secret:
+            given["parent"] = _token_of(services, question.caller)
         handler.act(services, ShutdownCaller(), given, done)
 
     for request in requests:

@@ -1,0 +1,127 @@
+"""Tickets end with their token, and old disks with a renewal of the keys: real daemons on loopback."""
+
+import shutil
+import time
+
+import pytest
+
+from totemd.admin.nodes import tickets, tokens
+from totemd.admin.session import Session
+from totemd.daemon.managed.node_files import load_identity
+from totemd.seal.keys import KeyRing
+from totemd_lab.loopback import Witness, settled, ticket, wait_for_state
+from totemd_lab.waiting import wait_for
+
+pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.forked]
+
+RENEW = ("rotate-key", "--node-keys")
+
+
+def start(lab, count):
+    lab.provision(count, token_ms=1000)
+    lab.start()
+    lab.wait_quorate()
+    return list(lab.nodes)
+
+
+def states(node):
+    return {listed["id"]: listed["state"] for listed in node.ask("invite", "--list")["tickets"]}
+
+
+def secrets(nodes):
+    """Return all cluster keys and private keys in the nodes' files."""
+    cluster_keys = {key.secret for node in nodes for key in KeyRing.parse(node.key.read_bytes()).all()}
+    return cluster_keys.union(*(load_identity(node.state).private_keys for node in nodes))
+
+
+def test_tickets_end_with_their_token_and_any_node_revokes_them(lab):
+    """[JOIN-21]"""
+    first, second, third = start(lab, 3)
+    with first.client() as client:
+        secret = client.token_create("visitor", "admin", 900)
+    with Session(str(first.socket), token=secret) as session:
+        child = tokens.create_token(session, "helper", "admin")
+        derived = [tickets.invite(session, ttl_s=86400, node=node.name) for node in (first, third)]
+    assert all(made.expires <= time.time() + 900 for made in derived)
+    by_id, by_all = (third.ask("invite")["id"] for _ in range(2))
+    third.kill()
+    lab.wait_quorate([first, second])
+    with Session(str(second.socket), token=child.token) as session:
+        derived.append(tickets.replace_node(session, third.name))
+
+    second.ctl("token", "revoke", "visitor")
+    assert "on returning" in first.run("invite", "--revoke", by_id, status=1)
+    third.start()
+    lab.wait_quorate()
+    assert states(second) == {made.id: "revoked" for made in derived} | {by_id: "revoked", by_all: "open"}
+    assert "was revoked" in lab.add("stranger", 9).join(derived[1].ticket, status=1)
+
+    present = second.ask("invite")["id"]
+    third.kill()
+    lab.wait_quorate([first, second])
+    assert f"Revoked ticket {present}" in first.run("invite", "--revoke", "all")
+    third.start()
+    lab.wait_quorate([first, second, third])
+    assert set(states(first).values()) == {"revoked"}
+
+
+def test_a_renewal_shuts_out_old_disks_and_the_named_absent_nodes(lab, tmp_path):
+    """[CHG-27] [CHG-29]"""
+    nodes = first, second, third = lab.form("hake", "ling", "tope")
+    old_version = first.ask("rotate-key")["version"]
+    shutil.copy(first.config, tmp_path / "old.conf")
+    ticket(second)
+    old_secrets = secrets(nodes)
+    third.stop()
+    lab.wait_quorate([first, second])
+    assert "--without tope" in first.run(*RENEW, status=1)
+    assert (secrets(nodes), "open" in states(first).values()) == (old_secrets, True)
+
+    assert "invite --replace tope" in first.run(*RENEW, "--without", "tope")
+    assert not secrets([first, second]) & old_secrets
+    assert set(states(first).values()) == {"revoked"}
+    assert "public_key" in first.run("config", "apply", "--force", str(tmp_path / "old.conf"), status=1)
+    second.run("config", "rollback", str(old_version))
+    second.run("rotate-key")
+
+    # Even with the cluster's present key, the old private key gets nothing.
+    shutil.copy(first.key, third.key)
+    third.start()
+    third.wait_logged("cannot use the configuration received")
+    lab.wait_quorate([first, second])
+    third.stop()
+    third.join(ticket(second, "--replace", "tope"), "--replace")
+    settled(nodes)
+
+
+@pytest.mark.parametrize("leader", [0, 2], ids=["participant", "leader"])
+@pytest.mark.parametrize("step", ["spare key", "check", "stored state", "stored committed", "keys", "erase"])
+def test_a_crash_at_any_step_of_a_renewal_shuts_nobody_out(lab, step, leader):
+    """[CHG-28]"""
+    lab.provision(3, token_ms=1000)
+    *others, victim = nodes = lab.nodes
+    for node in nodes:
+        node.start(crash_at=step if node is victim else "")
+    lab.wait_quorate()
+    old_secrets = secrets(nodes)
+    assert nodes[leader].ctl("cluster", *RENEW, check=None).returncode != 0
+    wait_for("the crash", lambda: not victim.running(), 20)
+    lab.wait_quorate(others)
+    # The victim also misses a later key.
+    others[0].run("rotate-key")
+    victim.start()
+    lab.wait_quorate()
+    victim.run(*RENEW)
+    assert len(secrets(nodes) - old_secrets) == len(secrets(nodes)) == 4
+
+
+def test_a_witness_is_removed_for_a_renewal_and_then_votes_for_the_new_keys(lab):
+    hake, ling = lab.form("hake", "ling")
+    with Witness(lab.directory) as witness:
+        witness.enrol(hake.socket, ling.socket)
+        assert "totemctl cluster witness remove" in hake.run(*RENEW, status=1)
+        hake.run("witness", "remove")
+        hake.run(*RENEW)
+        witness.enrol(hake.socket, ling.socket)
+        ling.kill()
+        wait_for_state("holding", hake.socket)
