@@ -46,6 +46,10 @@ CORES = {
     "changes": Core(
         "services/changes node/replication.py managed/departure.py managed/recovery.py", "services managed node sim"
     ),
+    "credentials": Core(
+        "managed/key_renewal.py daemon/managed/key_renewal.py services/derived_credentials.py",
+        "daemon/managed/test_daemon_key_renewal.py services/test_derived_credentials.py",
+    ),
     "tasks": Core("services/tasks.py admin/tasks.py ipc/native/management/tasks.py", "services admin node"),
     "stops": Core("ipc/native/management/stops.py", "ipc/native/test_ipc_stops.py node/test_node_stops.py"),
     "fence-agents": Core("ha/fencing/agent.py", "ha/test_ha_fence_verdicts.py"),

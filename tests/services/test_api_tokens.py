@@ -176,7 +176,7 @@ def test_each_role_may_send_exactly_its_requests(world):
         "admin": "kill shutdown cluster_invite cluster_tickets cluster_revoke cluster_remove config_propose "
         "cluster_invite_witness cluster_invite_replacement cluster_set_node token_create token_list token_revoke "
         "config_rollback config_rotate_key cluster_add_link cluster_remove_link cluster_remove_witness token_export "
-        "cmap_list cluster_shutdown stop_intent",
+        "cmap_list cluster_shutdown stop_intent config_renew_keys cluster_revoke_later",
     }
     expected = set()
     for role, names in added.items():

@@ -68,7 +68,8 @@ def test_tickets_end_with_their_token_and_any_node_revokes_them(lab):
 def test_a_renewal_shuts_out_old_disks_and_the_named_absent_nodes(lab, tmp_path):
     """[CHG-27] [CHG-29]"""
     nodes = first, second, third = lab.form("hake", "ling", "tope")
-    old_version = first.ask("rotate-key")["version"]
+    first.run("rotate-key")
+    old_version = first.ask("config", "set", "totem.token", "1100")["version"]
     shutil.copy(first.config, tmp_path / "old.conf")
     ticket(second)
     old_secrets = secrets(nodes)
