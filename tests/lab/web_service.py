@@ -37,10 +37,10 @@ class WebService:
 
 
 @contextmanager
-def web_service(directory, daemon_socket, store_socket=None, python=PYTHON, options=()):
+def web_service(directory, daemon_socket, store_socket=None, python=PYTHON, options=(), more=()):
     command = [python, "-m", "totemd.cli.ctl", f"--socket={daemon_socket}", "web", "serve", "--port=0"]
     command += [f"--run-dir={directory}", f"--state-dir={directory}", *options]
-    environment = {**os.environ, "TOTEMD_FILES_SOCKET": str(store_socket or "")}
+    environment = {**os.environ, **dict(more), "TOTEMD_FILES_SOCKET": str(store_socket or "")}
     log = directory / "web.log"
     with log.open("w") as output, subprocess.Popen(command, stderr=output, env=environment) as process:
         try:

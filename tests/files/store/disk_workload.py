@@ -8,6 +8,7 @@ import os
 import sys
 from pathlib import Path
 from random import Random
+from unittest.mock import patch
 from zlib import crc32
 
 import trio
@@ -136,7 +137,8 @@ class Workload:
         await self.write()
 
     async def checkpoint(self):
-        await self.disk.ask(Database.tidy, 2**62)
+        with patch("totemd.files.store.database.OLD_S", 0):
+            await self.disk.ask(Database.tidy, 2**62)
 
     def commit(self):
         say("committed", self.stored)

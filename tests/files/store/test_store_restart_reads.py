@@ -23,6 +23,12 @@ from worlds.file_steps import draw_operation, shown
 pytestmark = pytest.mark.realtime
 
 
+@pytest.fixture(autouse=True)
+def no_retention(monkeypatch):
+    """Older versions would keep the contents that a restart needs anyway."""
+    monkeypatch.setattr("totemd.files.store.database.OLD_S", 0)
+
+
 def save(disk, changes, cause=None):
     disk.view.applied(changes)
     disk.put(Store(changes, cause))

@@ -1,18 +1,22 @@
 /* An LD_PRELOAD library that imitates an NTP slew: the monotonic clocks and the timeouts of a process run at
- * $SLEW_RATE times their real speed. CLOCK_MONOTONIC_RAW and the time of day stay as they are.
+ * $SLEW_RATE times their real speed. CLOCK_MONOTONIC_RAW stays as it is.
+ * The time of day is ahead by the seconds in $CLOCK_ERROR_FILE, if that is set: a 64-bit integer, which may change.
  *
  * The slew seems to have lasted since boot, so a program that mixes slewed and raw times is wrong by a lot.
  */
 #define _GNU_SOURCE
 #include <dlfcn.h>
+#include <fcntl.h>
 #include <poll.h>
 #include <pthread.h>
 #include <semaphore.h>
 #include <signal.h>
 #include <stdlib.h>
 #include <sys/epoll.h>
+#include <sys/mman.h>
 #include <sys/select.h>
 #include <time.h>
+#include <unistd.h>
 
 #define REAL(name) \
     static __typeof__(name) *real; \
@@ -21,6 +25,17 @@
 static double rate = 1;
 
 __attribute__((constructor)) static void read_rate(void) { rate = atof(getenv("SLEW_RATE")); }
+
+static const volatile long long *error_s;
+
+__attribute__((constructor)) static void map_error(void) {
+    const char *path = getenv("CLOCK_ERROR_FILE");
+    if (!path) return;
+    int file = open(path, O_RDONLY);
+    error_s = mmap(NULL, sizeof *error_s, PROT_READ, MAP_SHARED, file, 0);
+    if (error_s == MAP_FAILED) abort();
+    close(file);
+}
 
 static int is_slewed(clockid_t clock) {
     return clock == CLOCK_MONOTONIC || clock == CLOCK_MONOTONIC_COARSE || clock == CLOCK_BOOTTIME;
@@ -37,6 +52,7 @@ int clock_gettime(clockid_t clock, struct timespec *now) {
     REAL(clock_gettime);
     int result = real(clock, now);
     if (result == 0 && is_slewed(clock)) *now = scaled(now, rate);
+    if (result == 0 && clock == CLOCK_REALTIME && error_s) now->tv_sec += *error_s;
     return result;
 }
 

@@ -75,13 +75,16 @@ class Histories:
         for nodeid in nodes:
             self.start(nodeid)
 
+    def unix_time(self, nodeid):
+        return self.now
+
     def start(self, nodeid):
         """Start a new incarnation, losing everything not yet written to disk."""
         self.disks[nodeid].writing = {}
         self.queues[nodeid] = []
         self.components = [[other for other in members if other != nodeid] for members in self.components]
         host = Host(self, nodeid)
-        self.nodes[nodeid] = History(host, lambda: self.now, lambda other: other not in self.old)
+        self.nodes[nodeid] = History(host, lambda: self.unix_time(nodeid), lambda other: other not in self.old)
         self.nodes[nodeid].host = host
 
     def form(self, *components):

@@ -50,6 +50,8 @@ class LoopbackNode(Node):
         self.nodeid, self.name, self.address, self.place = nodeid, directory.name, address, Machine()
         self.python = python
         """The interpreter whose environment provides totemctl, and the daemon from its next start on."""
+        self.environment: dict[str, str] = {}
+        """Further variables for the daemon."""
         self.directory = directory
         self.config = directory / "corosync.conf"
         self.state = directory / "state"
@@ -82,6 +84,7 @@ class LoopbackNode(Node):
             self.daemon.environment = {"CRASH_AT": crash_at, "PYTHONPATH": str(Path(__file__).parents[2])}
         else:
             self.daemon = Program(self.name, self._arguments(), self.log, self.python)
+        self.daemon.environment |= self.environment
         self.daemon.start()
 
     def stop(self) -> int | None:

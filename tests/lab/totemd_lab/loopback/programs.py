@@ -33,7 +33,8 @@ class Program(Process):
     def _launch(self, log: IO[bytes]) -> Running:
         command, environment = [self.python, "-m", *self._arguments], {**os.environ, **self.environment}
         with open(os.devnull) as nothing:
-            forked = fork_server.fork(command, (nothing, log, log), environment) if self.may_fork else None
+            may_fork = self.may_fork and "LD_PRELOAD" not in self.environment
+            forked = fork_server.fork(command, (nothing, log, log), environment) if may_fork else None
             return forked or subprocess.Popen(
                 [*BOUND_TO_US, *command], stdin=nothing, stdout=log, stderr=log, env=environment
             )

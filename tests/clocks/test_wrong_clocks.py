@@ -1,0 +1,311 @@
+"""After a wrong clock has been corrected, the cores behave as if it had been right ([IRR-3], [HIS-7])."""
+
+from contextlib import closing
+from hashlib import sha256
+
+import pytest
+
+from markers import slow
+from totemd.alerts.policy import AlertPolicy
+from totemd.client.records import decode_events
+from totemd.elapsed import ClockSteps
+from totemd.files.core.effects import Store
+from totemd.files.core.operations import Change
+from totemd.files.core.state import State
+from totemd.files.core.steps import Put
+from totemd.files.store.database import OLD_S, Database
+from totemd.files.store.unwritten import Unwritten
+from totemd.ipc.native.events import history_map
+from totemd.services import api_tokens
+from totemd.sim.incarnation import Incarnation
+from totemd.wire.epochs import BLOCK
+from totemd_lab.slew import DAY_S, HOUR_S, KINDS, NODES, YEAR_S, WrongClocks
+from worlds.histories import Histories, Host
+from worlds.noting import HistoryWorld
+
+TODAY = 1_800_000_000
+each_kind = pytest.mark.parametrize("seed", [*range(KINDS), *slow(*range(KINDS, 5 * KINDS))])
+
+
+class Services(Histories):
+    """The history services, on clocks that are off by `errors_s`."""
+
+    def __init__(self, errors_s):
+        self.errors_s = errors_s
+        super().__init__(NODES)
+        self.form(NODES)
+
+    def unix_time(self, nodeid):
+        return TODAY + self.now + self.errors_s.get(nodeid, 0)
+
+    def wait(self, seconds):
+        self.settle()
+        self.now += seconds
+        for service in self.nodes.values():
+            for name in list(service.host.timers):
+                service.host.timers.pop(name)()
+        self.settle()
+
+
+@each_kind
+def test_events_have_their_true_dates_on_every_node(seed):
+    clocks = WrongClocks.draw(seed)
+    cluster = Services(clocks.at_boot)
+    expected = []
+    # Node 3 learns of the others' events late.
+    cluster.form([1, 2], [3])
+    for errors_s in (clocks.at_boot, clocks.errors_s, {}):
+        cluster.errors_s = errors_s
+        for nodeid in NODES:
+            cluster.nodes[nodeid].note("warning", "text")
+            expected.append((nodeid, TODAY + cluster.now))
+            cluster.wait(clocks.lasts_s)
+    cluster.form(NODES)
+    cluster.wait(60)
+    for history in cluster.nodes.values():
+        assert [(event.node, event.time) for event in history.find(limit=100)] == expected
+    cluster.start(1)
+    assert max(event.time for event in cluster.nodes[1].find(limit=100)) <= cluster.unix_time(1)
+
+
+def test_a_suspend_leaves_the_dates_of_old_events():
+    cluster = Services({})
+    cluster.nodes[1].note("warning", "text")
+    cluster.wait(2 * HOUR_S)
+    cluster.errors_s = {1: DAY_S}
+    assert cluster.nodes[1].find(limit=1)[0].time == TODAY
+    assert cluster.nodes[1].host.logs == [f"this host's clock was set forward by {DAY_S} s"]
+
+
+@pytest.mark.parametrize(("change_s", "step_s"), [(10, 0), (-10, 0), (20, 20), (-20, -20)])
+def test_a_slew_is_no_step(change_s, step_s):
+    steps = ClockSteps()
+    assert steps.observe(TODAY, 7) == 0
+    assert steps.observe(TODAY + 100 + change_s, 107) == step_s == steps.total_s
+
+
+class Tokens(Services):
+    def start(self, nodeid):
+        super().start(nodeid)
+        host = Host(self, nodeid)
+        tokens = self.nodes[nodeid] = api_tokens.ApiTokens(host, b"sea", lambda: self.unix_time(nodeid))
+        tokens.host = host
+        tokens.synchronized = tokens.retry_pending
+
+    def create(self, name, ttl_s):
+        self.nodes[1].create(sha256(name.encode()).digest(), name, "admin", ttl_s, print, session=False)
+        self.settle()
+
+    def states(self):
+        return [{token.name: tokens.state(token) for token in tokens.all()} for tokens in self.nodes.values()]
+
+
+@each_kind
+def test_tokens_work_again_unless_they_were_revoked_or_have_had_their_time(seed):
+    clocks = WrongClocks.draw(seed)
+    cluster = Tokens({})
+    cluster.create("kept", 5 * DAY_S)
+    cluster.create("revoked", 5 * DAY_S)
+    cluster.form([1, 2], [3])
+    cluster.nodes[1].revoke("revoked", print)
+    cluster.settle()
+    cluster.errors_s = clocks.errors_s
+    for nodeid in clocks.at_boot:
+        cluster.start(nodeid)
+    cluster.form([1, 2], [3])
+    cluster.create("brief", 600)
+    cluster.wait(2 * DAY_S)
+    cluster.errors_s = {}
+    cluster.form(NODES)
+    cluster.wait(60)
+    for states in cluster.states():
+        assert states.pop("brief", "deleted") != "valid"
+        assert states == {"kept": "valid", "revoked": "revoked"}
+
+
+def test_a_token_from_the_future_lasts_its_lifetime():
+    cluster = Tokens({1: YEAR_S})
+    cluster.create("brief", HOUR_S)
+    cluster.errors_s = {}
+    cluster.wait(HOUR_S)
+    assert cluster.states() == [{"brief": "valid"}] * 3
+    cluster.wait(100)
+    assert cluster.states() == [{"brief": "revoked"}] * 3
+
+
+def test_a_horizon_in_the_future_shortens_no_lifetime(monkeypatch):
+    monkeypatch.setattr(api_tokens, "REVOKED_KEPT", 2)
+    cluster = Tokens({1: YEAR_S})
+    for name in "abc":
+        cluster.create(name, None)
+        cluster.nodes[1].revoke(name, print)
+        cluster.wait(10)
+    cluster.errors_s = {}
+    cluster.create("kept", DAY_S)
+    cluster.wait(HOUR_S)
+    assert [states["kept"] for states in cluster.states()] == ["valid"] * 3
+
+
+def test_an_expired_token_goes_after_a_day_that_was_seen_or_for_lack_of_room(monkeypatch):
+    cluster = Tokens({})
+    cluster.create("brief", 60)
+    cluster.wait(DAY_S)
+    assert cluster.states() == [{"brief": "expired"}] * 3
+    cluster.start(3)
+    cluster.wait(100)
+    cluster.form(NODES)
+    cluster.wait(1)
+    assert cluster.states() == [{}, {}, {"brief": "expired"}]
+    monkeypatch.setattr(api_tokens, "API_TOKENS_MAX", 2)
+    cluster.create("new", None)
+    assert cluster.states() == [{"new": "valid"}] * 3
+
+
+def test_only_the_expiry_of_valid_long_lived_tokens_is_announced():
+    cluster = Tokens({})
+    for days in (29, 30, 31, 32):
+        cluster.create(f"t{days}", days * DAY_S)
+    assert cluster.nodes[2].next_expiry_s() == 30 * DAY_S
+    cluster.nodes[1].revoke("t30", print)
+    cluster.wait(DAY_S / 2)
+    assert cluster.nodes[2].next_expiry_s() == 30.5 * DAY_S
+
+
+class Replica:
+    def __init__(self, path):
+        self.now = 0
+        self.booted = 0
+        self.error_s = 0
+        self.state = State()
+        self.open(path)
+        self.store(self.state.found({}))
+        self.store(self.state.begin_epoch(BLOCK, ()))
+
+    def open(self, path):
+        self.database = Database(path)
+        self.database._connection.execute("PRAGMA synchronous = OFF")
+        self.database.load(bytes(16))
+
+    def close(self):
+        self.database.close()
+
+    @property
+    def date_ns(self):
+        return (TODAY + self.now + self.error_s) * 10**9
+
+    def store(self, changes):
+        batch = Unwritten()
+        batch.add(Store(changes), self.date_ns)
+        self.database.write(batch, self.date_ns)
+
+    def put(self, *contents):
+        for data in contents:
+            self.store(self.state.apply(b"12345678", self.state.count + 1, 0, Change((Put("a", data),)))[1])
+            self.wait(1)
+
+    def wait(self, seconds):
+        self.now += seconds
+        self.database.tidy(self.date_ns)
+
+    def reboot(self):
+        self.close()
+        self.booted = self.now
+        self.open(self.database.path)
+        self.wait(0)
+
+    def older(self):
+        return [self.database.old_content("/a", old.version) for old in self.database.old_versions("/a", 100)]
+
+    def past(self, time_ns):
+        return self.database.history(time_ns, 0, 100, self.date_ns)
+
+
+@pytest.fixture
+def replica(tmp_path, monkeypatch):
+    with closing(Replica(tmp_path / "files.sqlite")) as replica:
+        monkeypatch.setattr("totemd.files.store.database.clock", lambda: replica.now - replica.booted, raising=False)
+        yield replica
+
+
+@each_kind
+def test_older_versions_last_their_time_and_keep_their_order(replica, seed):
+    clocks = WrongClocks.draw(seed)
+    replica.put(b"1", b"2")
+    moments = {replica.date_ns: replica.state.version}
+    replica.wait(1)
+    replica.put(b"3")
+    replica.wait(DAY_S)
+    replica.error_s = clocks.errors_s[1]
+    if clocks.at_boot:
+        replica.reboot()
+        replica.database._history._add_gap("away", replica.date_ns, replica.state.version)
+    replica.put(b"4")
+    replica.wait(clocks.lasts_s)
+    replica.error_s = 0
+    replica.put(b"5")
+    moments[replica.date_ns] = replica.state.version
+    replica.wait(60)
+    assert replica.older() == [b"4", b"3", b"2", b"1"]
+    for time_ns, version in moments.items():
+        page = replica.past(time_ns)
+        assert (page.version, page.gaps) == (version, [])
+    replica.reboot()
+    replica.wait(OLD_S - HOUR_S)
+    assert replica.older() == [b"4", b"3"]
+    assert replica.past(0).entries
+    replica.wait(DAY_S)
+    assert replica.older() == replica.past(0).entries == []
+
+
+def test_a_new_version_does_not_inherit_the_age_of_deleted_ones(replica):
+    replica.put(b"1", b"2", b"3")
+    replica.wait(OLD_S + 1)
+    replica.put(b"4")
+    replica.error_s = YEAR_S
+    replica.wait(1)
+    assert replica.older() == [b"3"]
+    assert replica.past(0).entries
+
+
+@pytest.mark.parametrize("seed", [0, KINDS - 1, *slow(*range(1, KINDS - 1))])
+def test_a_failure_is_alerted_and_resolved_on_time(seed, monkeypatch):
+    clocks = WrongClocks.draw(seed)
+    errors_s = clocks.at_boot
+    start = Incarnation.start
+
+    def start_with_date(life):
+        life.node.clock_ahead_s = lambda: TODAY + errors_s.get(life.nodeid, 0)
+        start(life)
+
+    monkeypatch.setattr(Incarnation, "start", start_with_date)
+    monkeypatch.setattr("totemd.alerts.policy.START_S", 3.0)
+    monkeypatch.setattr("totemd.alerts.policy.HOLD_DOWN_S", 5.0)
+    cluster = HistoryWorld()
+    policy = AlertPolicy(1)
+    policy.set_monitors([1], 0.0)
+    steps = ClockSteps()
+
+    def watch(seconds):
+        alerts = []
+        for _ in range(seconds // 2):
+            cluster.run(2.0)
+            now = cluster.reporter(1).history.unix_time()
+            if step_s := steps.observe(now, cluster.now):
+                policy.clock_stepped(step_s)
+            events = decode_events({"events": [history_map(event) for event in cluster.events(1)]})
+            alerts += policy.evaluate(*cluster.seen(1), events, now)
+        return [(alert.state, alert.found[0].nodes) for alert in alerts]
+
+    assert watch(2) == []
+    errors_s = clocks.errors_s
+    cluster.crash(3)
+    assert watch(4) == []
+    errors_s = {}
+    assert watch(2) == []
+    assert watch(6) == [("firing", (3,))]
+    cluster.start(3)
+    assert watch(4) == []
+    errors_s = clocks.errors_s
+    assert watch(2) == []
+    errors_s = {}
+    assert watch(14) == [("resolved", (3,))]
