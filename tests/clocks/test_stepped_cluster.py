@@ -77,7 +77,7 @@ def test_a_minute_after_the_correction_nothing_is_amiss(tmp_path, seed):
         assert 'totemd_check_failed{check="clock_skew",severity="warning"} 0' in metrics
         for node in cluster.nodes:
             with node.client() as client, open_files(node.store.socket) as files:
-                assert [old.version for old in files.old("/a")] == versions[::-1]
+                assert [old.version for old in files.old_versions("/a")] == versions[::-1]
                 assert all(event.time < time.time() for event in client.history())
                 assert began < client.history(kinds=["token_action"])[-1].time
         cluster.node(3).kill()

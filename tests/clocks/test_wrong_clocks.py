@@ -2,10 +2,13 @@
 
 from contextlib import closing
 from hashlib import sha256
+from types import SimpleNamespace
 
 import pytest
+import trio
 
 from markers import slow
+from totemd.alerts import monitor
 from totemd.alerts.policy import AlertPolicy
 from totemd.client.records import decode_events
 from totemd.elapsed import ClockSteps
@@ -18,6 +21,8 @@ from totemd.files.store.unwritten import Unwritten
 from totemd.ipc.native.events import history_map
 from totemd.services import api_tokens
 from totemd.sim.incarnation import Incarnation
+from totemd.web.logins import SESSION_S
+from totemd.web.remote.sessions import Sessions
 from totemd.wire.epochs import BLOCK
 from totemd_lab.slew import DAY_S, HOUR_S, KINDS, NODES, YEAR_S, WrongClocks
 from worlds.histories import Histories, Host
@@ -244,6 +249,7 @@ def test_older_versions_last_their_time_and_keep_their_order(replica, seed):
     replica.error_s = 0
     replica.put(b"5")
     moments[replica.date_ns] = replica.state.version
+    assert [gap.reason for gap in replica.past(replica.date_ns - 3 * 10**9).gaps] or -DAY_S < clocks.errors_s[1] < 0
     replica.wait(60)
     assert replica.older() == [b"4", b"3", b"2", b"1"]
     for time_ns, version in moments.items():
@@ -267,7 +273,7 @@ def test_a_new_version_does_not_inherit_the_age_of_deleted_ones(replica):
     assert replica.past(0).entries
 
 
-@pytest.mark.parametrize("seed", [0, KINDS - 1, *slow(*range(1, KINDS - 1))])
+@pytest.mark.parametrize("seed", [0, *slow(*range(1, KINDS))])
 def test_a_failure_is_alerted_and_resolved_on_time(seed, monkeypatch):
     clocks = WrongClocks.draw(seed)
     errors_s = clocks.at_boot
@@ -309,3 +315,31 @@ def test_a_failure_is_alerted_and_resolved_on_time(seed, monkeypatch):
     assert watch(2) == []
     errors_s = {}
     assert watch(14) == [("resolved", (3,))]
+
+
+@pytest.mark.parametrize("error_s", [YEAR_S, 0, -YEAR_S])
+@pytest.mark.parametrize(("boot", "passed_s", "is_kept"), [("a", 9, True), ("b", 9, True), ("a", 2 * HOUR_S, False)])
+def test_unsent_alerts_outlast_a_restart_with_any_date(tmp_path, monkeypatch, error_s, boot, passed_s, is_kept):
+    def start(unix_time, uptime_s, boot_id):
+        monkeypatch.setattr(monitor, "time", SimpleNamespace(time=lambda: unix_time))
+        monkeypatch.setattr(monitor, "boot_time", lambda: uptime_s)
+        monkeypatch.setattr(monitor, "read_boot_id", lambda: boot_id)
+        started = monitor.AlertMonitor(tmp_path / "state", None, pytest.fail)
+        started._policy = AlertPolicy(1)
+        started._restore(started._policy)
+        return started
+
+    first = start(TODAY, 20, "a")
+    first._waiting.append({"id": "unsent"})
+    first._save()
+    assert bool(start(TODAY + passed_s + error_s, 20 + passed_s, boot)._waiting) == is_kept
+
+
+@pytest.mark.trio
+@pytest.mark.parametrize("date", [0, TODAY + 50 * YEAR_S])
+async def test_the_file_of_a_web_session_goes_when_its_time_has_passed(autojump_clock, date):
+    sessions = Sessions(None)
+    entries = (SimpleNamespace(path="/session", mtime_ns=date * 10**9),)
+    assert await sessions._displaced("group", entries) == []
+    await trio.sleep(SESSION_S)
+    assert await sessions._displaced("group", entries) == list(entries)

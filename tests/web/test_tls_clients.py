@@ -133,3 +133,20 @@ def test_the_self_signed_certificate_is_replaced_only_near_its_end(tmp_path, mon
     trio.run(access.refresh)
     assert (access.certificate().fingerprint != before) == (days < 20)
     assert self_signed(tmp_path).certificate().fingerprint == access.certificate().fingerprint
+
+
+@pytest.mark.parametrize("years", [-30, -1, 3, 30])
+@pytest.mark.parametrize("is_first_start", [False, True])
+def test_a_wrong_clock_leaves_valid_certificates_and_the_pinned_one(tmp_path, monkeypatch, years, is_first_start):
+    now = datetime.now(UTC)
+    wrong = now + timedelta(365 * years)
+    pinned = None if is_first_start else self_signed(tmp_path).certificate().fingerprint
+    with monkeypatch.context() as patch:
+        for module in ("host.certificates", "web.remote.cluster", "web.remote.access"):
+            patch.setattr(f"totemd.{module}.datetime", Mock(now=lambda _: wrong))
+        access = self_signed(tmp_path)
+        trio.run(access.refresh)
+    trio.run(access.refresh)
+    assert pinned in (None, access.certificate().fingerprint)
+    for certificate in (access.certificate().leaf, Authority.create("sea", ["localhost"], wrong).first):
+        assert certificate.not_valid_before_utc < now < certificate.not_valid_after_utc

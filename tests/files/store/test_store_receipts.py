@@ -63,3 +63,22 @@ def test_a_file_of_the_wrong_size_is_begun_anew(tmp_path, clock, excess):
         file.truncate(size_bytes + excess)
     assert not Receipts(tmp_path).is_complete_for(write)
     assert (path.stat().st_size, path.stat().st_mode & 0o777) == (size_bytes, 0o600)
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_dates_in_the_future_leave_later_connections_their_proof(tmp_path, clock, restarts):
+    receipts = Receipts(tmp_path)
+    true_ms = clock.now_ms
+    clock.now_ms += 10**9
+    forgotten = named(receipts, 1, 0, clock.now_ms)
+    for request in range(RECEIPTS_MAX + 1):
+        receipts.add(1, request, LIFE, request, 0)
+    clock.now_ms = true_ms
+    if restarts:
+        receipts = Receipts(tmp_path)
+    receipts.add(2, 0, LIFE, 0, 0)
+    unsent = named(receipts, 2, 1, true_ms)
+    for reader in (receipts, Receipts(tmp_path)):
+        assert reader.is_complete_for(unsent)
+        assert not reader.is_complete_for(forgotten)
+        assert reader.find(replace(forgotten, request=9)) == Receipt(LIFE, 9, 0)

@@ -101,7 +101,7 @@ def _with_authority(state: Measured, socket: str | None, timeout_s: float) -> Me
     except ValueError:
         return replace(state, authority_error=f"{AUTHORITY} is damaged: run totemctl web enable")
     except TotemdClientError as error:
-        is_disabled = isinstance(error, Refused) and error.code == "not_found"
+        is_disabled = isinstance(error, Refused) and error.code in ("not_found", "not_a_directory")
         return state if is_disabled else replace(state, authority_error=f"cannot read {AUTHORITY}: {error}")
     dates = Validity(certificate.not_valid_before_utc.timestamp(), certificate.not_valid_after_utc.timestamp())
     return replace(state, authority=dates)

@@ -14,7 +14,7 @@ from itertools import groupby
 from operator import attrgetter
 from typing import Final
 
-from totemd.files.core.retention import AWAY, PRUNED, UNRECORDED
+from totemd.files.core.retention import AWAY, PRUNED, RETENTION_S, UNRECORDED
 from totemd.files.store.change_times import ChangeTimes
 from totemd.files.store.tables.slices import run_for
 from totemd.files.store.unwritten import Unwritten
@@ -210,13 +210,16 @@ class History:
         gaps = [Gap(*row) for row in run(f"{query} LIMIT {GAPS_MAX}", (time_ns, AWAY))]
         version = 0
         if not after:
+            period = self._earliest_credible_ns(time_ns), time_ns
             after = self._query_int(
-                "SELECT number FROM history WHERE until_ns <= ? ORDER BY number DESC LIMIT 1", time_ns
+                "SELECT number FROM history WHERE until_ns BETWEEN ? AND ? ORDER BY number DESC LIMIT 1", *period
             )
             version = max(
                 self._query_int("SELECT until_version FROM history WHERE number = ?", after),
-                self._query_int("SELECT max(version) FROM history_gaps WHERE until_ns <= ?", time_ns),
+                self._query_int("SELECT max(version) FROM history_gaps WHERE until_ns BETWEEN ? AND ?", *period),
             )
+            # A gap that a wrong clock has dated in the future was over by the next change.
+            gaps = [gap for gap in gaps if gap.until_ns <= now_ns or gap.version >= version]
             if self._is_ambiguous(time_ns, after, now_ns):
                 gaps.append(Gap(CLOCK, time_ns, now_ns, version))
         rows = run(
@@ -231,13 +234,19 @@ class History:
             [PastEntry(*row) for row in first.values()], version, gaps, rows[-1][0] if len(rows) == limit else 0
         )
 
+    def _earliest_credible_ns(self, time_ns: int) -> int:
+        """Return the date before which a record must stem from a wrong clock, because the log begins much later."""
+        first_ns = self._query_int("SELECT until_ns FROM history ORDER BY number LIMIT 1")
+        return first_ns - RETENTION_S * 10**9 if first_ns <= time_ns else 0
+
     def _is_ambiguous(self, time_ns: int, number: int, now_ns: int) -> bool:
         """Return whether a backward clock jump makes it unclear which file changes happened before `time_ns`."""
         # `number` is the last record with a timestamp up to `time_ns`. Timestamps that are out of order or in the
         # future reveal the clock change.
         next_ns = self._query_int("SELECT until_ns FROM history WHERE number = ?", number + 1)
         later = "SELECT 1 FROM history WHERE number < ? AND until_ns > ? AND until_ns <= ? LIMIT 1"
-        return next_ns > now_ns or self._query_int(later, number, time_ns, now_ns) > 0
+        is_next_wrong = next_ns > now_ns or 0 < next_ns <= time_ns
+        return is_next_wrong or self._query_int(later, number, time_ns, now_ns) > 0
 
     def contents(self, records: Sequence[tuple[int, int]], bytes_max: int) -> list[bytes | None]:
         """Return the contents of old file versions, with None for each one that is no longer kept.

@@ -20,6 +20,7 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from totemd.client import AsyncFiles
 from totemd.client.errors import Refused, TotemdClientError
 from totemd.client.files import FileEntry
+from totemd.elapsed import Ages
 from totemd.host.web.settings import SESSIONS
 from totemd.web.callers import UNAUTHENTICATED, Caller, identify
 from totemd.web.logins import PER_USER_MAX, SESSION_S, IssuedSecret, Logins
@@ -44,6 +45,8 @@ class Sessions:
         self._ended: dict[str, float] = {}
         """The files of sessions whose logout is not stored yet, with the time at which they expire at the latest."""
         self._next_login: dict[str, float] = {}
+        self._ages = Ages[str]()
+        """The ages of the sessions' files, whose dates may stem from a wrong clock."""
 
     async def begin(self, name: str, token: str) -> str:
         """Start a session with the rights of an API token, and return its secret."""
@@ -74,8 +77,12 @@ class Sessions:
             turn = self._next_login.get(group, now)
             self._next_login[group] = min(turn + LOGIN_INTERVAL_S, now + 2 * TIMEOUT_S)
             await trio.sleep_until(turn)
-        expired = [one for one in entries if one.mtime_ns < (time.time() - SESSION_S) * 1e9]
+        self._ages.keep_only(entry.path for entry in entries)
+        expired = [entry for entry in entries if self._has_lasted(entry.path)]
         return own[: 1 - PER_USER_MAX] + expired
+
+    def _has_lasted(self, path: str) -> bool:
+        return self._ages.see(path, trio.current_time()) >= SESSION_S
 
     async def find(self, session: str) -> IssuedSecret | None:
         """Return a valid session, which may have begun on another node."""
@@ -100,6 +107,10 @@ class Sessions:
         with trio.move_on_after(TIMEOUT_S), suppress(TotemdClientError):
             async with open_store() as store:
                 found = await _read(store, secret[1], secret[2], int(secret[3]))
+                path = _path(secret[1], secret[2])
+                if found is not None and self._has_lasted(path):
+                    self._ended[path] = trio.current_time() + SESSION_S
+                    found = None
             if found is None:
                 self.logins.end(secret[0])
             else:
