@@ -117,18 +117,21 @@ def test_other_users_must_neither_read_a_secret_nor_replace_it(directory, file):
         definitions.read_from(SimpleNamespace(stat=entry, get=entry), "/agents/a.ocf", is_secret=True)
 
 
-def store(monkeypatch, data, author="root on hake"):
+def store(monkeypatch, data, author="root on hake", release="0.4"):
     def entry(path):
         kind = "file" if path.endswith((".ocf", ".qemu")) else "directory"
-        return SimpleNamespace(path=path, kind=kind, mode=0o700, owner="root", data=data, version=1)
+        return SimpleNamespace(path=path, kind=kind, mode=0o700, owner="root", data=data, version=1, secret=True)
 
     files = SimpleNamespace(stat=entry, get=entry, call=lambda _: author, change=lambda *_, **__: 0)
+    files.status = lambda: {"release": release}
     monkeypatch.setattr(definitions, "files_at", lambda *_: nullcontext(files))
 
 
 @pytest.mark.parametrize("start", [b"", b"\xef\xbb\xbf" + SECRET_LABEL, SECRET_LABEL.replace(b"\n", b"\r\n")])
-def test_a_secret_needs_the_label_that_the_error_prints(agent, monkeypatch, start):
+def test_a_secret_needs_the_label_only_beside_an_older_store(agent, monkeypatch, start):
     text = b"lab:A\nstatus=0\npassword=hush"
+    store(monkeypatch, start + text, release="0.5")
+    assert resource.read("a").secrets == ["hush"]
     store(monkeypatch, start + text)
     with pytest.raises(OperatorError, match="API tokens can read") as raised:
         resource.read("a")

@@ -47,7 +47,7 @@ class LonelyFiles:
         self.daemon.version = __version__
         self.daemon.features = ["quiet"]
         configuration = sealed_by("chacha20poly1305") if sealed else None
-        self.daemon.on("status", {**STATUS, "configuration": configuration})
+        self.daemon.on("status", {**STATUS, "version": __version__, "configuration": configuration})
         self.daemon.on("nodes", {"nodes": NODES["nodes"][:1]})
         for request in ("cpg_leave", "cmap_track", "member_entry_set", "presence_watch", "replicas_report"):
             self.daemon.on(request, {})

@@ -28,6 +28,7 @@ AREAS: Final[dict[str, tuple[str, ...]]] = {
     ),
     "files": (
         "files.changes",
+        "files.secrecy",
         "files.versions",
         "files.restoring",
         "files.archives",

@@ -19,6 +19,7 @@ GUESTS: Final = "/guests"
 AGENTS: Final = "/agents"
 APPROVALS: Final = f"{GUESTS}/.approved"
 """The digests of root's files in AGENTS and FENCE_SECRETS. Stores of 0.3.0 keep tokens out of GUESTS, but not those."""
+ERASURES: Final = "/totemd-erasures"
 FIREWALL: Final = "/totemd-firewall"
 WEB: Final = "/totemd-web"
 WEB_KEY: Final = "/private/totemd-web-authority.pem"
@@ -26,10 +27,7 @@ WEB_FEATURE: Final = "web_certificates"
 """The store's feature of signing certificates with WEB_KEY, and guarding it."""
 
 SECRET_LABEL: Final = b"# The web authority of a totemd cluster. Not for API tokens.\n"
-"""No API token may read content that begins with this. A rule by path would miss copies and renamed files.
-
-Other secrets have the same text, since released stores know no other.
-"""
+"""The only sign of a secret that a store of 0.4.0 knows. So totemd begins its own secrets with it."""
 
 # The roles that a client can declare in its hello. They prevent accidents, and are no credentials.
 RUNNER_ROLE: Final = "runner"
@@ -65,6 +63,7 @@ RESERVED: Final = (
     Subtree(INQUIRIES, Writers.REVIEWED, "totemctl service"),
     Subtree(GUESTS, Writers.LOCAL, "totemctl files"),
     Subtree(AGENTS, Writers.LOCAL, "totemctl files"),
+    Subtree(ERASURES, Writers.LOCAL, "totemctl files erase"),
     Subtree(FIREWALL, Writers.LOCAL, "totemctl firewall"),
     Subtree(WEB, Writers.LOCAL, "totemctl web enable"),
     Subtree(WEB_KEY, Writers.LOCAL, "totemctl web enable"),

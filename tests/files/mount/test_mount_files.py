@@ -690,3 +690,21 @@ def test_a_stopping_mount_acknowledges_no_write(tmp_path, stops_first):
         threads._serve(mount_wire.REQUEST.pack(mount_wire.WRITE, 7, TOP, 0, 0, 1))
     assert mount_wire.ANSWER.unpack_from((tmp_path / "device").read_bytes())[1:] == (-errno.ENOTCONN, 7)
     assert served == ([] if stops_first else [mount_wire.WRITE])
+
+
+def test_what_a_process_creates_beside_a_secret_that_it_has_opened_is_secret(lonely, files):
+    def create(path):
+        with editor.open(os.O_WRONLY, path) as number:
+            editor.pwrite(number, path.encode(), 0)
+        return files.stat(path).secret
+
+    files.change([{"do": "put", "path": "/f", "data": b"hush", "group": "root:secret"}])
+    files.make_directory("/elsewhere")
+    editor = Program(lonely)
+    assert not create("/before")
+    editor.read()
+    assert create("/.f.swp")
+    assert not create("/before")
+    assert not create("/elsewhere/log")
+    editor.pid = os.getpid()
+    assert not create("/of-another-process")

@@ -25,6 +25,7 @@ from totemd.client import FileEntry
 from totemd.errors import BadPacket, OperatorError, printable
 from totemd.files.core.entry import MODE_MAX
 from totemd.files.core.operations import NUMBER_MAX
+from totemd.files.core.secrecy import stored_group
 from totemd.files.core.state import LIMITS_MAX
 from totemd.files.core.tree import Limits
 from totemd.ha.core.documents import InvalidDocument, decode, encode
@@ -111,7 +112,8 @@ def write_backup(out: IO[bytes], manifest: Manifest, entries: Iterable[FileEntry
     write(b"%s%d\n%s%s" % (MAGIC, FORMAT, _LENGTH.pack(len(document)), document))
     for entry in entries:
         content = entry.data or (entry.to or "").encode()
-        parts = entry.path.encode(), entry.owner.encode(), entry.group.encode(), content
+        group = stored_group(entry.group, entry.secret)
+        parts = entry.path.encode(), entry.owner.encode(), group.encode(), content
         write(b"".join((_ENTRY.pack(KINDS[entry.kind], entry.mode, entry.mtime_ns, *map(len, parts)), *parts)))
     out.write(checksum.digest())
 

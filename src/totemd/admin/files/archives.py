@@ -29,6 +29,7 @@ from totemd.client.errors import CannotConnect, Refused
 from totemd.client.files import SOCKET_VARIABLE
 from totemd.client.protocol import TOTEMD
 from totemd.files.core.entry import PRIVATE
+from totemd.files.core.secrecy import stored_group
 from totemd.ha.core.model import ROOT as SERVICES
 from totemd.ha.core.model import is_transient
 from totemd.record import record
@@ -161,7 +162,8 @@ def _member(entry: FileEntry) -> tarfile.TarInfo:
     member.mode, member.mtime = entry.mode, seconds
     # A float would lose the nanoseconds.
     member.pax_headers = {"mtime": f"{seconds}.{nanoseconds:09}"}
-    member.uname, member.gname = entry.owner, entry.group
+    member.uname = entry.owner
+    member.gname = stored_group(entry.group, entry.secret)
     member.uid, member.gid = _numeric_ids(entry.owner, entry.group)
     member.size = len(entry.data or b"")
     member.linkname = entry.to or ""

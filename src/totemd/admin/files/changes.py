@@ -46,9 +46,12 @@ def put_file(
     mode: int | None = None,
     if_version: int | None = None,
     default_mode: Annotated[int | None, Field("Mode of a new file", local=True)] = None,
+    secret: Annotated[bool, Field("Secret", local=True)] = False,
 ) -> Written:
     """Create or replace a file on all nodes."""
     put = {"do": "put", "path": path, "data": data, "if_version": if_version}
+    if secret:
+        put["secret"] = True
     if mode is None:
         return _apply(session, [{**put, "mode": default_mode}], path)
     try:

@@ -22,6 +22,7 @@ from totemd.client.errors import Refused
 from totemd.client.files import HistoryGap, PastEntry
 from totemd.files.core.entry import ROOT
 from totemd.files.core.retention import AWAY, UNRECORDED
+from totemd.files.core.secrecy import stored_group
 from totemd.ha.core.model import is_runtime_state
 from totemd.host.web.settings import is_web_access
 from totemd.record import record
@@ -162,7 +163,8 @@ class PastTree:
             read = partial(self._old_content, image)
             is_same = image.ident in self._current and self._current[image.ident][0].version == image.same_as
             content_in = image.ident if is_same else 0
-        return Past(image.kind, image.mode, image.owner, image.group, image.mtime_ns, read, content_in)
+        group = stored_group(image.group, image.secret)
+        return Past(image.kind, image.mode, image.owner, group, image.mtime_ns, read, content_in)
 
     def _old_content(self, entry: PastEntry) -> bytes:
         """Fetch the content of an old version of a file from this node's history of file changes.
@@ -192,7 +194,8 @@ class PastTree:
             if gap is None or _is_skipped(old.path) or (old.path in self.then and old.path not in self.uncertain):
                 continue
             read = partial(self._files.old_content, old.path, old.version)
-            self.then[old.path] = Past(old.kind, old.mode, old.owner, old.group, old.mtime_ns, read)
+            group = stored_group(old.group, old.secret)
+            self.then[old.path] = Past(old.kind, old.mode, old.owner, group, old.mtime_ns, read)
             self.uncertain[old.path] = gap
 
     def _repair(self) -> None:

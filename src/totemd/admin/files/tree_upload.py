@@ -19,7 +19,9 @@ from totemd.client.errors import TotemdClientError
 from totemd.errors import printable
 from totemd.files.core.entry import DEPTH_MAX, DIRECTORY, FILE, PATH_BYTES_MAX
 from totemd.files.core.rights import RECURSIVE_ENTRIES_MAX
+from totemd.files.core.secrecy import stored_group
 from totemd.ha.core.model import is_runtime_state
+from totemd.record import replace
 
 
 def path_of(directory: str, names: Sequence[str]) -> str:
@@ -125,6 +127,10 @@ class _TreeUpload:
         self._listing = _by_path(entry for one in existing for entry in files.list(one))
         self._conflicts = sorted(self._listing.keys() & set(self._top_level))
         self._present = _by_path(map(files.stat, existing)) | self._trees(self._conflicts)
+        for place, entry in self._present.items():
+            # The store cannot know what a staged entry is going to replace.
+            if entry.secret and place in wanted:
+                wanted[place] = replace(wanted[place], group=stored_group(wanted[place].group, True))
         # A lease's holder would not create its file again, so the upload leaves these paths alone.
         self._leased = _leased_paths(self._present)
         self._prefix = staging.prefix_for(self._top_level)

@@ -9,6 +9,7 @@ from totemd.client import FileEntry, Files
 from totemd.client.errors import Refused
 from totemd.files.core.entry import DIRECTORY, FILE, LINK, PRIVATE
 from totemd.files.core.operations import STEPS_MAX
+from totemd.files.core.secrecy import is_marked
 from totemd.record import record
 
 BATCH_BYTES: Final = 512 * 1024
@@ -108,7 +109,11 @@ class Uploader:
         return Group([*steps, *metadata.steps], metadata.optional)
 
     def _rights(self, item: Item) -> Step:
-        return {"mode": item.mode, "owner": item.owner, "group": item.group} if self.is_root else {"mode": item.mode}
+        if self.is_root:
+            return {"mode": item.mode, "owner": item.owner, "group": item.group}
+        if is_marked(item.group):
+            return {"mode": item.mode, "secret": True}
+        return {"mode": item.mode}
 
     def metadata(self, path: str, item: Item, *, is_new: bool) -> Group:
         """Return the file operations that copy the mode and mtime of the source `item` to `path`.

@@ -15,6 +15,7 @@ from totemd.client import FileEntry, Files, OldVersion
 from totemd.client import files as requests
 from totemd.client.errors import Refused
 from totemd.errors import printable
+from totemd.files.core.secrecy import stored_group
 from totemd.record import record
 
 DIFF_LINES_MAX: Final = 2000
@@ -55,7 +56,9 @@ def file_at(files: Files, path: str, version: int | None, *, consistent: bool = 
     old = _old(files, path, version)
     rights = old.mode, old.owner, old.group
     data = files.old_content(old.path, old.version)
-    return FileEntry(old.path, old.kind, old.version, old.size, *rights, old.mtime_ns, ident=0, data=data)
+    return FileEntry(
+        old.path, old.kind, old.version, old.size, *rights, old.mtime_ns, ident=0, data=data, secret=old.secret
+    )
 
 
 def _old(files: Files, path: str, version: int | None) -> OldVersion:
@@ -161,4 +164,4 @@ def restore_file(session: Session, path: FilePath, version: Version, if_version:
 
 
 def _rights(old: OldVersion) -> dict[str, object]:
-    return {"path": old.path, "mode": old.mode, "owner": old.owner, "group": old.group}
+    return {"path": old.path, "mode": old.mode, "owner": old.owner, "group": stored_group(old.group, old.secret)}

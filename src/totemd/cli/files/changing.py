@@ -1,4 +1,4 @@
-"""The `totemctl files` commands that make changes: put, rm, mv, mkdir, chmod, ln, limits and forget."""
+"""The `totemctl files` commands that make changes."""
 
 import os
 import sys
@@ -6,9 +6,9 @@ from argparse import Namespace
 from pathlib import Path
 from typing import BinaryIO
 
-from totemd.admin.files import changes, replicas
+from totemd.admin.files import changes, replicas, secrecy
 from totemd.admin.operation import Operation
-from totemd.cli.files.command import store_session
+from totemd.cli.files.command import UndecidedError, store_session
 from totemd.errors import printable
 from totemd.files.core.tree import Limits
 from totemd.presentation.terminal.command import CommandError, print_result
@@ -28,9 +28,10 @@ def put(arguments: Namespace) -> int:
         source = Path(arguments.file)
         with source.open("rb") as given:
             data = _read_file(given)
-        local_mode = source.stat().st_mode & 0o777
+        local_mode = source.stat().st_mode & (0o700 if arguments.secret else 0o777)
     with store_session(arguments) as session:
-        version = changes.put_file(session, path, data, arguments.mode, arguments.if_version, local_mode).version
+        done = changes.put_file(session, path, data, arguments.mode, arguments.if_version, local_mode, arguments.secret)
+    version = done.version
     text = f"Wrote {printable(path)}: {len(data)} bytes, version {version}."
     print_result(arguments, text, path=path, size=len(data), version=version, changed=True)
     return 0
@@ -51,6 +52,8 @@ def _put_directory(arguments: Namespace) -> int:
 
     if arguments.file in (None, "-") or not Path(arguments.file).is_dir():
         raise CommandError("with -r, the FILE argument must name a local directory to upload")
+    if arguments.secret:
+        raise WrongUsage("--secret applies to one file: create the directory, and run `totemctl files secret` on it")
     if arguments.if_version is not None:
         raise WrongUsage("--if-version applies only to files: a directory has no version of its own")
     with store_session(arguments) as session:
@@ -82,6 +85,22 @@ def mkdir(arguments: Namespace) -> int:
 def chmod(arguments: Namespace) -> int:
     """Run `totemctl files chmod`."""
     return _change(arguments, changes.set_file_rights, "changed")
+
+
+def secret(arguments: Namespace) -> int:
+    """Run `totemctl files secret`."""
+    return _change(arguments, secrecy.set_file_secret, "not secret" if arguments.off else "secret")
+
+
+def erase(arguments: Namespace) -> int:
+    """Run `totemctl files erase`."""
+    with store_session(arguments) as session:
+        done = secrecy.erase_file_versions(session, arguments.path)
+    text = f"Erased the older versions of {done.path} on {', '.join(done.erased_on) or 'no node'}."
+    if done.pending_on:
+        text += f" Not yet on {', '.join(done.pending_on)}: each erases them once it is online, upgraded and healthy."
+    status = print_outcome(arguments, session, done, printable(text))
+    return UndecidedError.exit_status if done.pending_on else status
 
 
 def ln(arguments: Namespace) -> int:

@@ -220,6 +220,7 @@ examples:
   totemctl files put -r /web /srv/web""",
     )
     put.add_argument("-r", "--recursive", action="store_true", help="upload a local directory's contents recursively")
+    put.add_argument("--secret", action="store_true", help="withhold the file from API tokens")
     _add_if_version(put, "write only if the file's current version is V; with 0, only if the file does not exist")
     put.add_argument(
         "--mode",
@@ -267,6 +268,29 @@ example:
     )
     ln.add_argument("to", metavar="TO", help="the link's target")
     add_path(ln)
+    _add_secrets(commands)
+
+
+def _add_secrets(commands: Commands) -> None:
+    secret = commands.add(
+        "secret",
+        "cli.files.changing:secret",
+        "withhold a file or directory from API tokens",
+        "Make a file, or a directory with everything below it, secret. No API token can then read it or its older\n"
+        "versions. For local users, the mode still decides. `totemctl files ls -l` shows what is secret.",
+        EXIT,
+    )
+    secret.add_argument("--off", action="store_true", help="let API tokens read it again")
+    add_path(secret)
+    erase = commands.add(
+        "erase",
+        "cli.files.changing:erase",
+        "erase the older versions of a secret",
+        "Erase the older versions of a secret or removed file or directory from the disks of all nodes, for good.\n"
+        "The current content stays. This requires root.",
+        "The exit status is 4 if a node has yet to erase them. It does so by itself when it is back.",
+    )
+    add_path(erase)
 
 
 def _add_administration(commands: Commands) -> None:

@@ -104,7 +104,8 @@ def ls(arguments: Namespace) -> int:
         name = printable(entry.path.removeprefix(above))
         name += "/" if entry.kind == "directory" else f" -> {printable(entry.to or '')}" if entry.kind == "link" else ""
         lease = f" (lease {entry.lease})" if entry.lease else ""
-        print(f"{_long_listing(entry)} {name}{lease}" if arguments.long else name)
+        secret = " (secret)" if entry.secret else ""
+        print(f"{_long_listing(entry)} {name}{lease}{secret}" if arguments.long else name)
     return 0
 
 

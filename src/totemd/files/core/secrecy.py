@@ -5,18 +5,29 @@ replica of 0.4.0 keeps it and has the same digest. Clients see the plain group a
 """
 
 from codecs import BOM_UTF8
-from collections.abc import Sequence
 from typing import Final
 
-from totemd.files.core.entry import DIRECTORY, LINK, PRIVATE, Entry
+from totemd.files.core.entry import DIRECTORY, LINK, PRIVATE, ROOT, Entry
 from totemd.files.core.tree import TreeQueries
 from totemd.files.reserved import AGENTS, FENCE_SECRETS, SECRET_LABEL
-from totemd.releases import Feature, Release
+from totemd.releases import ClusterVersion, Feature, Part, Release
 
 MARKING: Final = Feature("marking files as secret", Release(0, 5))
 MARK: Final = ":secret"
 
-_LABELS: Final = SECRET_LABEL.rstrip(), BOM_UTF8 + SECRET_LABEL.rstrip()
+_LABEL: Final = SECRET_LABEL.rstrip()
+_LABEL_AFTER_BOM: Final = BOM_UTF8 + _LABEL
+
+
+def marking_refusal(version: ClusterVersion) -> str:
+    """Return why nothing may be made secret yet, or "". The witness and the runners serve no files."""
+    # An absent node is known only by its oldest program.
+    relevant = [
+        program
+        for program in version.programs
+        if program.part != Part.WITNESS and not (program.part == Part.RUNNER and program.is_present)
+    ]
+    return ClusterVersion.of(relevant).refusal(MARKING)
 
 
 def is_marked(group: str) -> bool:
@@ -36,7 +47,7 @@ def stored_group(group: str, secret: bool) -> str:
 
 def has_label(data: bytes) -> bool:
     """Return whether `data` has the first line of older releases' secrets, however an editor has saved it."""
-    return data.startswith(_LABELS)
+    return data.startswith((_LABEL, _LABEL_AFTER_BOM))
 
 
 def is_secret_at(top: str, kind: int, mode: int, owner: str, group: str) -> bool:
@@ -50,28 +61,36 @@ def is_secret_at(top: str, kind: int, mode: int, owner: str, group: str) -> bool
     return not mode & access & strangers
 
 
+class Secrecy:
+    """Judges the entries of a tree that does not change meanwhile. It looks at each directory only once."""
+
+    def __init__(self, tree: TreeQueries) -> None:
+        self._tree = tree
+        self._directories: dict[int, tuple[str, bool]] = {}
+
+    def of(self, entry: Entry) -> bool:
+        """Return whether a file or directory is secret. A link never is: its target is a name."""
+        if entry.kind == LINK or entry.ident == ROOT:
+            return False
+        _, secret = self._judge(entry)
+        return secret or has_label(entry.data)
+
+    def _judge(self, entry: Entry) -> tuple[str, bool]:
+        """Return the entry's top-level path, and whether it is secret whatever its content."""
+        if entry.parent == ROOT:
+            top = "/" + entry.name
+            inherits = False
+        else:
+            if entry.parent not in self._directories:
+                directory = self._tree.get(entry.parent)
+                self._directories[entry.parent] = ("", True) if directory is None else self._judge(directory)
+            top, inherits = self._directories[entry.parent]
+        return top, inherits or is_secret_at(top, entry.kind, entry.mode, entry.owner, entry.group)
+
+
 def is_secret(tree: TreeQueries, entry: Entry) -> bool:
-    """Return whether a file or directory of `tree` is secret. A link never is: its target is a name."""
-    if entry.kind == LINK:
-        return False
-    if has_label(entry.data):
-        return True
-    way = _way_up(tree, entry)
-    top = "/" + way[-1].name
-    for place in way:  # noqa: SIM110 - this runs for each entry that is read or written
-        if is_secret_at(top, place.kind, place.mode, place.owner, place.group):
-            return True
-    return False
-
-
-def _way_up(tree: TreeQueries, entry: Entry) -> Sequence[Entry]:
-    """Return `entry` and the directories above it, without the root."""
-    way = [entry]
-    directory = tree.get(entry.parent)
-    while directory is not None and directory.parent:
-        way.append(directory)
-        directory = tree.get(directory.parent)
-    return way
+    """Return whether an entry of `tree` is secret."""
+    return Secrecy(tree).of(entry)
 
 
 def is_confidential(path: str, secret: bool) -> bool:

@@ -44,11 +44,25 @@ class Stat:
     mtime_ns: int
     ctime_ns: int
     to: str = ""
+    secret: bool = False
 
     def with_content(self, version: int, size: int, mtime_ns: int, ctime_ns: int) -> "Stat":
         """Return a copy of this metadata that reflects a write to the file's content."""
         mode, owner, group = self.mode, self.owner, self.group
-        return Stat(self.ident, self.path, self.kind, version, size, mode, owner, group, mtime_ns, ctime_ns, self.to)
+        return Stat(
+            self.ident,
+            self.path,
+            self.kind,
+            version,
+            size,
+            mode,
+            owner,
+            group,
+            mtime_ns,
+            ctime_ns,
+            self.to,
+            self.secret,
+        )
 
     def with_mtime(self, mtime_ns: int) -> "Stat":
         """Return a copy of this metadata with the given modification time."""
@@ -57,7 +71,20 @@ class Stat:
     def with_rights(self, mode: int, owner: str, group: str) -> "Stat":
         """Return a copy of this metadata with the given mode, owner and group."""
         version, size, mtime_ns, ctime_ns = self.version, self.size, self.mtime_ns, self.ctime_ns
-        return Stat(self.ident, self.path, self.kind, version, size, mode, owner, group, mtime_ns, ctime_ns, self.to)
+        return Stat(
+            self.ident,
+            self.path,
+            self.kind,
+            version,
+            size,
+            mode,
+            owner,
+            group,
+            mtime_ns,
+            ctime_ns,
+            self.to,
+            self.secret,
+        )
 
 
 @record
@@ -82,6 +109,7 @@ def _stat(fields: Mapping[str, Any]) -> Stat:
         mtime_ns,
         fields.get("ctime_ns") or mtime_ns,
         fields["to"] or "",
+        fields.get("secret", False),
     )
 
 

@@ -97,6 +97,7 @@ class Handle:
         self.snapshot: Snapshot | None = None
         self.is_pinning = False
         self.has_read = False
+        self.has_created = False
         # Set when the handle creates the file with O_TRUNC. Cleared when this node next commits the file.
         self.replaces = False
         """Whether the data written through this open file replaces the whole file, whatever other nodes write
@@ -170,6 +171,7 @@ class SharedFile:
         """
         self.draft: Draft | None = None
         self.commits = 0
+        self.becomes_secret = False
         self._write_lock = Lock()
         """The lock held while the file's uncommitted content is changed or committed. Readers do not wait for it."""
 
@@ -452,6 +454,8 @@ class SharedFile:
         put: dict[str, object] = {"do": "put", "path": ident, "data": data}
         if draft.base is not None:
             put["if_version"] = draft.version
+        if self.becomes_secret:
+            put["secret"] = True
         steps = [put]
         if draft.mtime_ns is not None:
             steps.append({"do": "rights", "path": ident, "mtime_ns": draft.mtime_ns})

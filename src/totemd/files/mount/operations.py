@@ -24,6 +24,7 @@ from totemd.files.mount.entries import Stat
 from totemd.files.mount.files import FMODE_EXEC, Backend, Handle, SharedFile
 from totemd.files.mount.inodes import Inode, Inodes
 from totemd.files.mount.owners import TYPES, Attributes, attributes, group_name, user_name
+from totemd.files.mount.readers import SecretReaders
 from totemd.files.mount.rescue import Rescue
 from totemd.files.mount.snapshots import Snapshot
 from totemd.record import record
@@ -69,6 +70,7 @@ class Operations:
         """The files that are open through this mount, keyed by their permanent id in the replicated file system."""
         self._handles: dict[int, Handle] = {}
         self._numbers = count(1)
+        self._readers = SecretReaders()
         # ESTALE is returned if a file changes between lookup and open, and the kernel retries only once. The second
         # lookup therefore also fetches the content, so that the second open can use it even if the file changes again.
         self._retrying: dict[int, float] = {}
@@ -209,6 +211,9 @@ class Operations:
             self._calls.confirm_writable()
         exists = self._update(inode)
         self._process().check(inode.entry, _required_permissions(flags))
+        if inode.entry.secret:
+            with suppress(FileNotFoundError):
+                self._readers.add(process_of(self._requester()[2]), self._entries.fetch(inode.ident).path)
         number, handle = self._attach(inode, flags, changes=changes)
         try:
             if changes and any(other.executes for other in list(handle.file.handles)):
@@ -313,6 +318,7 @@ class Operations:
                     snapshot = handle.file.adopt(inode.entry, b"")
                     with self._lock:
                         handle.move_to(snapshot)
+                handle.has_created = True
                 handle.replaces = bool(flags & os.O_TRUNC) and not handle.appends
                 return inode, number
         raise OSError(errno.EAGAIN, f"cannot open {name!r}: other nodes keep creating and removing it")
@@ -346,6 +352,8 @@ class Operations:
     def write(self, file: int, data: bytes, offset: int, flags: int) -> None:
         """Write all of `data` to an open file. `flags` are the descriptor's current open flags, such as O_APPEND."""
         handle = self._handles[file]
+        if handle.has_created and not handle.file.becomes_secret:
+            handle.file.becomes_secret = self._readers.has_read_beside(handle.process, handle.inode.entry.path)
         handle.file.write(handle, data, None if flags & os.O_APPEND else offset)
         if flags & os.O_DSYNC:
             handle.file.sync(handle)

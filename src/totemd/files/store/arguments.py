@@ -102,6 +102,7 @@ _NEW: Final = Argument("path", TEXT)
 _TO: Final = Argument("to", TEXT)
 _IF_VERSION: Final = Argument("if_version", NUMBER, required=False)
 _LOCK: Final = Argument("lock", TEXT, required=False), Argument("token", NUMBER, required=False)
+_SECRET: Final = Argument("secret", BOOLEAN, required=False)
 
 
 def _optional(name: str, default: bool) -> Argument:
@@ -109,12 +110,12 @@ def _optional(name: str, default: bool) -> Argument:
 
 
 STEP_ARGUMENTS: Final[Mapping[str, tuple[Argument, ...]]] = {
-    "put": (_AT, Argument("data", BYTES), _IF_VERSION, *_RIGHTS, *_LOCK),
-    "directory": (_NEW, _optional("may_exist", False), *_RIGHTS),
+    "put": (_AT, Argument("data", BYTES), _IF_VERSION, *_RIGHTS, *_LOCK, _SECRET),
+    "directory": (_NEW, _optional("may_exist", False), *_RIGHTS, _SECRET),
     "link": (_NEW, _TO),
     "remove": (_AT, _optional("whole", False), _IF_VERSION),
     "rename": (_AT, _TO, _optional("replaces", True)),
-    "rights": (_AT, *_RIGHTS, Argument("mtime_ns", NUMBER, required=False)),
+    "rights": (_AT, *_RIGHTS, Argument("mtime_ns", NUMBER, required=False), _SECRET),
     "check": (Argument("path", TARGET, required=False), _IF_VERSION, *_LOCK),
 }
 """The arguments that clients may give for each kind of file operation ("put", "rename", ...)."""
@@ -144,7 +145,8 @@ def step_from(given: object, number: int) -> Step:
 def _build_step(what: str, given: Arguments) -> Step:
     match what:
         case "put":
-            return Put(given["path"], given["data"], given["if_version"], _rights(given, 0o644), *_lock(given))
+            rights = _rights(given, 0o600 if given["secret"] else 0o644)
+            return Put(given["path"], given["data"], given["if_version"], rights, *_lock(given))
         case "check":
             present = {name for name in ("path", "if_version", "lock", "token") if given[name] is not None}
             if present == {"path", "if_version"}:
@@ -153,7 +155,7 @@ def _build_step(what: str, given: Arguments) -> Step:
                 return CheckLock(*_lock(given))
             raise BadRequest("a check needs either 'path' and 'if_version', or 'lock' and 'token'")
         case "directory":
-            return MakeDirectory(given["path"], given["may_exist"], _rights(given, 0o755))
+            return MakeDirectory(given["path"], given["may_exist"], _rights(given, 0o700 if given["secret"] else 0o755))
         case "link":
             return MakeLink(given["path"], given["to"])
         case "remove":

@@ -2,6 +2,7 @@
 
 import errno
 import os
+import re
 import threading
 import time
 from collections import deque
@@ -54,6 +55,18 @@ class ConflictCopies:
                     # Health shows this text, so it must not have the name of a private file.
                     raise OSError(f"cannot save a conflict copy in {directory}: {error.strerror}") from error
                 self._unsaved.popleft()
+
+    def erase(self, paths: re.Pattern[str]) -> None:
+        """Overwrite and remove the copies of the files whose paths match. Raise OSError if that fails."""
+        self.flush()
+        for directory in self._top.glob("aside/*/"):
+            for copy in list(directory.rglob("*")):
+                is_file = copy.is_file() and not copy.is_symlink()
+                if is_file and paths.fullmatch(f"/{copy.relative_to(directory)}"):
+                    with copy.open("r+b", buffering=0) as file:
+                        file.write(bytes(copy.stat().st_size))
+                        os.fsync(file.fileno())
+                    copy.unlink()
 
     def _unused_directory(self) -> Path:
         stamp = time.strftime("%Y-%m-%dT%H%M%S")

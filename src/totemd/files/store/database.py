@@ -23,11 +23,14 @@ from totemd.files.core.reads.committed import Overlay
 from totemd.files.core.retention import RETENTION_S
 from totemd.files.core.state import State
 from totemd.files.core.tree import LARGE_BYTES, bucket_of
+from totemd.files.erasures import Erasure
 from totemd.files.store.change_times import ChangeTimes
 from totemd.files.store.conflict_copies import ConflictCopies
 from totemd.files.store.history import History, Page
 from totemd.files.store.reads.restart import create_overlay_tables, read_overlay, write_overlay
+from totemd.files.store.secrets.past import SecretPaths
 from totemd.files.store.tables.aging import MARKS_TABLE, AgeMarks
+from totemd.files.store.tables.erasing import delete_versions, rewrite
 from totemd.files.store.tables.shares import MOVED_TABLE, shrink, used_bytes
 from totemd.files.store.tables.slices import insert_contents, run_for, slices
 from totemd.files.store.unwritten import OLD_COST_BYTES, Unwritten
@@ -175,6 +178,7 @@ class Database:
             self._old_bytes = used_bytes(self._connection)
         except (OSError, *_CORRUPTION_ERRORS) as error:
             raise self.failure(error) from error
+        self.secret_paths = SecretPaths(self._connection)
         self.has_digests = found == str(FORMAT).encode()
         """Whether the checksums saved in the database can be used to detect corruption.
 
@@ -243,6 +247,9 @@ class Database:
             digest = self._fact("digest")
             if self.has_digests and digest is not None and digest != state.digest():
                 raise BadPacket("digest", text="the database is corrupt: its data does not match its checksum")
+            self.secret_paths.load()
+            # An older release has not noted its secrets.
+            self.secret_paths.note_entries(state.tree, state.tree.entries(), state.version)
             self._history = History(self._connection, time.time_ns())
             promised = max(int(self._fact("promised") or b"0") * BLOCK, int(self._fact("promised_epoch") or b"0"))
             ctimes, overlay = self._history.change_times(), read_overlay(self._connection, state.version)
@@ -266,7 +273,9 @@ class Database:
                 run(_AUTHORS)
                 run(MOVED_TABLE)
                 yield
+                noted = self.secret_paths.save()
                 run("COMMIT")
+                self.secret_paths.saved(noted)
                 self._history.is_prepared = True
             except BaseException:
                 self._expired, self._displaced = pruned_before
@@ -338,6 +347,8 @@ class Database:
     def _write_older_versions(self, new: Unwritten) -> None:
         connection = self._connection
         for some in slices((*pair, change.time_ns) for change in new.changes for pair in change.older_versions()):
+            for path, entry, _ in some:
+                self.secret_paths.note_replaced(path, entry)
             # Contents that were replaced within this batch have not been written yet.
             pairs = zip(some, self._store_contents([one for _, one, _ in some]), strict=True)
             rows = [(path, *_FACTS(one), until_ns, len(one.data), digest) for (path, one, until_ns), digest in pairs]
@@ -392,6 +403,11 @@ class Database:
         self._expired += run("DELETE FROM old WHERE number <= ? AND until_ns NOT BETWEEN ? AND ?", bounds).rowcount
         self._old_bytes, displaced = shrink(self._connection, self._old_bytes_max * 3 // 4)
         self._displaced += displaced
+        self.secret_paths.prune()
+        self._delete_unused()
+
+    def _delete_unused(self) -> None:
+        run = self._connection.execute
         run(
             "DELETE FROM contents WHERE digest NOT IN (SELECT content FROM entries)"
             " AND digest NOT IN (SELECT content FROM old)"
@@ -399,6 +415,36 @@ class Database:
         )
         run("DELETE FROM authors WHERE version NOT IN (SELECT version FROM entries UNION SELECT version FROM old)")
         self._unkept_bytes = 0
+
+    def secrets_among(self, contents: Iterable[bytes | None]) -> set[bytes]:
+        """Return those contents of older versions that are secret. Raise OSError if the disk fails."""
+        is_secret = self.secret_paths.is_secret_content
+        with self._disk_errors():
+            return {data for data in set(contents) if data and is_secret(data, self._digest_of(data))}
+
+    @contextmanager
+    def _disk_errors(self) -> Iterator[None]:
+        try:
+            yield
+        except sqlite3.Error as error:
+            raise OSError(f"{self.path}: {error}") from error
+
+    def erased_version(self) -> int:
+        """Return the `version` of the last `erase` that was completed."""
+        with self._disk_errors():
+            return int(self._fact("erased") or b"0")
+
+    def erase(self, orders: Mapping[Erasure, set[int]], version: int) -> None:
+        """Carry out the orders up to `version`, each with the idents at its path. Raise OSError if the disk fails."""
+        with self._transaction():
+            for erasure, idents in orders.items():
+                self.conflict_copies.erase(erasure.pattern())
+                delete_versions(self._connection, erasure, idents)
+            self._delete_unused()
+            self._old_bytes = used_bytes(self._connection)
+        with self._disk_errors():
+            rewrite(self._connection, self.path.parent)
+            self._set_fact("erased", str(version).encode())
 
     def authors(self, versions: Sequence[int]) -> dict[int, str]:
         """Return who made each of these versions of files and links, as far as this node has seen it."""

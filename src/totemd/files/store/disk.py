@@ -46,6 +46,8 @@ AGAIN_S: Final = 0.5
 SYNC_EVERY_S: Final = 2.0
 """Bounds how far a crash can set back what a store shows before its next round."""
 
+WIPE_POLL_S: Final = 0.02
+
 UNDONE_MAX: Final = 100
 
 PRUNE_INTERVAL_S: Final = 3600.0
@@ -90,6 +92,9 @@ class Disk:
         self._is_io_error = False
         self._database = Database(path)
         self.conflict_copies = self._database.conflict_copies
+        self.secret_paths = self._database.secret_paths
+        self._is_wiping = False
+        """While set, changes bypass the journal."""
         self.loaded = _run_at_low_priority(self._database.load, new_copy)
         self.view: Final = CommittedView(self.loaded.state, self.loaded.overlay)
         """The committed part of the loaded state. The replica advances it."""
@@ -169,6 +174,7 @@ class Disk:
                 for cause in batch.causes:
                     effect = _repeat(state, cause)
                     changes = effect.changes
+                    self.secret_paths.follow(state.tree, changes)
                     replayed.add(effect, batch.time_ns, loaded.ctimes)
                     self.view.applied(changes)
                     self.view.restore(state.version if loaded.overlay is None else self._commit_point.version)
@@ -264,6 +270,8 @@ class Disk:
 
     def put(self, effect: Store | Promise) -> None:
         """Queue a change of the replica's persistent state for the next disk write, which `begin` starts."""
+        if isinstance(effect, Store) and effect.changes.entries:
+            self.secret_paths.follow(self.loaded.state.tree, effect.changes)
         if not self._announced:
             if isinstance(effect, Store) and effect.changes.is_transfer:
                 self._begin_transfer(effect.changes)
@@ -343,6 +351,25 @@ class Disk:
             await self._checkpoint()
             return await self._use_database(partial(question, self._database, *arguments), essential=False)
 
+    async def wipe_journal(self, version: int) -> None:
+        """Move all changes up to at least `version` to the database, and overwrite the journal. May raise OSError."""
+        # A gap in the journal is the evidence of lost writes.
+        while self._version < max(version, self.lost_up_to):
+            await trio.sleep(WIPE_POLL_S)
+        self._is_wiping = True
+        try:
+            last_batch = self._in_flight
+            while last_batch is not None and self._in_flight is last_batch:
+                await trio.sleep(WIPE_POLL_S)
+            async with self._database_lock:
+                if self._journaled.version is None:
+                    # The saved overlay can hold older contents too.
+                    self._journaled.version = self._checkpointed
+                await self._checkpoint()
+                await self._use_database(self._journal.wipe, essential=False)
+        finally:
+            self._is_wiping = False
+
     async def _use_database(self, work: Callable[[], T], *, essential: bool) -> T:
         self._is_database_busy = True
         try:
@@ -383,6 +410,8 @@ class Disk:
     def _append(self, causes: Sequence[OperationRecord | EpochStart], promise: Promise | None = None) -> bool:
         """Start appending a batch to the journal. Return False if it has to go to the database instead."""
         batch = Batch(self._version, time.time_ns(), self._digest, tuple(causes), promise)
+        if self._is_wiping:
+            return False
         # A replay would stop at the gap.
         if self._version < self.lost_up_to:
             return False

@@ -9,6 +9,7 @@ import trio
 from totemd.errors import printable
 from totemd.files.core.entry import DIRECTORY, split
 from totemd.files.core.errors import FileError
+from totemd.files.core.secrecy import is_marked, plain_group
 from totemd.files.store.arguments import (
     NUMBER,
     TEXT,
@@ -16,6 +17,7 @@ from totemd.files.store.arguments import (
 )
 from totemd.files.store.database import Database, OldVersion
 from totemd.files.store.requests import AFTER, KINDS, PART_BYTES, Answer, Handler, Request, optional
+from totemd.files.store.secrets.past import SecretPaths
 from totemd.ipc.native.arguments import Argument, Arguments, Kind
 
 T = TypeVar("T")
@@ -44,7 +46,7 @@ class HistoryRequests(Handler):
         authors = await self._store.disk.ask(Database.authors, [current, *(one.version for one in found)])
         versions = [
             {**fields, "author": "" if one.kind == DIRECTORY else authors.get(one.version, "")}
-            for one, fields in zip(found, _versions_for_reply(found), strict=False)
+            for one, fields in zip(found, _versions_for_reply(found, self._store.disk.secret_paths), strict=False)
         ]
         return {"versions": versions, "version": current, "author": authors.get(current, "")}
 
@@ -57,7 +59,7 @@ class HistoryRequests(Handler):
         path = "/" + "/".join(split(given["path"]))
         found, after = await self._store.disk.ask(Database.old_at, path, given["time_ns"], given["after"], OLD_PATHS)
         found = [one for one in found if self._store.disk.was_committed(one.version)]
-        versions = _versions_for_reply(found)
+        versions = _versions_for_reply(found, self._store.disk.secret_paths)
         if len(versions) < len(found):
             after = found[len(versions) - 1].path
         return {"versions": versions, "after": after, "more": after != ""}
@@ -68,7 +70,8 @@ class HistoryRequests(Handler):
         data = await self._store.disk.ask(Database.old_content, path, version)
         if data is None or not self._store.disk.was_committed(version):
             raise FileError("not_found", f"version {version} of {printable(path)} is not kept on this node")
-        self._check_content(data)
+        if await self._ask(Database.secrets_among, [data]):
+            self._hand_out_secret(data)
         return {"data": data}
 
     async def history(self, given: Arguments, ident: int) -> Answer:
@@ -81,7 +84,8 @@ class HistoryRequests(Handler):
         page = await self._ask(Database.history, given["time_ns"], given["after"], RECORDS_MAX, time.time_ns())
         return {
             "entries": [
-                _as_map(one) | {"kind": KINDS[one.kind]}
+                _as_map(one)
+                | {"kind": KINDS[one.kind], "group": plain_group(one.group), "secret": is_marked(one.group)}
                 for one in page.entries
                 if self._store.disk.was_committed(one.version)
             ],
@@ -96,7 +100,12 @@ class HistoryRequests(Handler):
         The list is cut short if it does not fit in one reply.
         """
         found = await self._ask(Database.history_contents, given["records"], PART_BYTES)
-        found = [None if self._is_withheld(data) else data for data in found]
+        secrets = await self._ask(Database.secrets_among, found)
+        if self._may_read_secrets:
+            for secret in secrets:
+                self._hand_out_secret(secret)
+        else:
+            found = [None if data in secrets else data for data in found]
         shown = (self._store.disk.was_committed(version) for _, version in given["records"])
         return {"contents": [data if is_shown else None for data, is_shown in zip(found, shown, strict=False)]}
 
@@ -126,7 +135,7 @@ def _as_map(one: object) -> dict[str, object]:
     return {name: getattr(one, name) for name in type(one).__slots__}  # type: ignore[attr-defined]
 
 
-def _versions_for_reply(found: list[OldVersion]) -> list[Answer]:
+def _versions_for_reply(found: list[OldVersion], secret_paths: SecretPaths) -> list[Answer]:
     """Convert old file versions to dicts, and return as many as fit in one reply to a client."""
     maps: list[Answer] = []
     size = 0
@@ -134,7 +143,8 @@ def _versions_for_reply(found: list[OldVersion]) -> list[Answer]:
         size += 4 * len(one.path) + 300
         if size > PART_BYTES:
             break
-        maps.append(_as_map(one) | {"kind": KINDS[one.kind]})
+        secret = secret_paths.was_secret(one.path, one.version, one.kind, one.mode, one.owner, one.group)
+        maps.append(_as_map(one) | {"kind": KINDS[one.kind], "group": plain_group(one.group), "secret": secret})
     return maps
 
 

@@ -28,6 +28,7 @@ from totemd.files.core.operations import (
 from totemd.files.core.pending import Writer
 from totemd.files.core.rights import AUTHOR_PREFIX, Caller, allowed, targets_of
 from totemd.files.core.round import REASONS
+from totemd.files.core.secrecy import MARKING
 from totemd.files.core.state import OUTCOMES_MAX, Outcome
 from totemd.files.core.steps import MakeDirectory, Put, SetRights, Step
 from totemd.files.core.survey import ERROR_CHARS_MAX, MOUNT_PATH_MAX, MOUNT_STATES, Mount
@@ -51,6 +52,7 @@ from totemd.files.store.reads.requests import READ_REQUESTS, ReadRequests, subtr
 from totemd.files.store.reads.requests import entry_map as entry_map
 from totemd.files.store.receipts import LostWrite, Receipts, lost_write
 from totemd.files.store.requests import PART_BYTES, Answer, Later, Request, optional
+from totemd.files.store.secrets.marking import Marking, Wishes, is_plain_write, with_marked_groups
 from totemd.files.store.store import FileStore
 from totemd.files.store.watching import RecentEvents, Watcher, event_map
 from totemd.files.store.web_access import WEB_CERTIFICATE, WebRequests
@@ -76,7 +78,7 @@ SUBSCRIPTIONS_MAX: Final = 20
 USER_SUBSCRIPTIONS_MAX: Final = 200
 """Maximum number of subscriptions to file change events for all clients of one non-root user together."""
 
-READ_FEATURES: Final = "consistent_reads", "read_tree", "leased_files", "conditions"
+READ_FEATURES: Final = "consistent_reads", "read_tree", "leased_files", "conditions", "secrets"
 """What the hello tells clients about the file requests that not all releases have."""
 
 CLOSING_S: Final = 1.0
@@ -84,6 +86,8 @@ CLOSING_S: Final = 1.0
 
 CHANGE: Final = "files_change"
 """The protocol name of the client request that writes, renames or removes files."""
+
+_ENCRYPTION_ADVICE: Final = "turn on totem.secauth (the knet transport also accepts totem.crypto_cipher)"
 
 Reply: TypeAlias = Callable[[Answer | FileError | BadRequest], None]
 
@@ -112,7 +116,7 @@ class Interface(LockRequests, HistoryRequests, ReadRequests, WebRequests):
         - `share` is a semaphore that limits how many writes are in flight.
         - `role` is the one in the client's hello.
         """
-        super().__init__(store, caller, session, later, share, waits)
+        super().__init__(store, with_marked_groups(caller), session, later, share, waits)
         self._hooks = hooks
         self._role = role
         self._writer = Writer(session, is_urgent=caller.is_root and role == RUNNER_ROLE)
@@ -210,7 +214,8 @@ class Interface(LockRequests, HistoryRequests, ReadRequests, WebRequests):
             follow_token, store.socket, store.readiness, given["secret"], tasks.cancel_scope.cancel
         )
         assert isinstance(token, ApiToken)
-        self._token, self._caller = token, token_caller(token)
+        self._token = token
+        self._caller = with_marked_groups(token_caller(token))
         self._writer = Writer(self._session)
         return asdict(token)
 
@@ -252,6 +257,7 @@ class Interface(LockRequests, HistoryRequests, ReadRequests, WebRequests):
             "disk_error": store.disk.error,
             "disk_write_s": round(store.disk.write_s, 6),
             "sealed": store.sealed,
+            "exposes_secrets": not store.sealed and store.disk.secret_paths.has_confidential_file(store.view.tree),
             "locks": len(state.locks),
             "witness": "" if replica is None else replica.witness.status,
             "release": "" if replica is None or reason else str(replica.release),
@@ -329,28 +335,52 @@ class Interface(LockRequests, HistoryRequests, ReadRequests, WebRequests):
         return {"version": outcome.version, "name": self._store.name_of(number)}
 
     def _parse_change(self, given: Arguments) -> Change:
-        caller = given["caller"] or self._caller
+        caller = with_marked_groups(given["caller"]) if given["caller"] else self._caller
         steps = tuple(step_from(step, number) for number, step in enumerate(given["steps"], 1))
         if caller is not self._caller and not self._caller.is_root and not (caller.is_root and self._may_steer(steps)):
             raise FileError("access", "only root can change files on behalf of another user")
-        steps = tuple(self._private_step(step) if self._is_private(step) else step for step in steps)
         for step in steps:
             if self._token is not None:
                 check_token_step(self._store.state.tree, step)
             if isinstance(step, Put) and step.lock and not self._may_use(step.lock):
                 raise FileError("access", f"{caller.user} may bind files only to locks that begin with {caller.user}/")
-        replica, count = self._store.replica, len(steps)
+        first = steps[0]
+        wishes = {index: step["secret"] for index, step in enumerate(given["steps"]) if step.get("secret") is not None}
+        steps = self._with_marks(steps, wishes, caller)
+        steps = tuple(self._private_step(step) if self._is_private(step) else step for step in steps)
+        replica = self._store.replica
         if self._token is not None or not (caller.is_root and self._role == RUNNER_ROLE):
-            may_add = count < STEPS_MAX
+            may_add = len(steps) < STEPS_MAX
             steps = self._hooks.admit(self._store.state, steps, is_token=self._token is not None, may_add_check=may_add)
         if replica is not None and not replica.behind:
             # Check locally first, so that a caller without permission cannot put load on the other replicas.
             try:
-                allowed(caller, self._store.state.tree, steps[-count])
+                allowed(caller, self._store.state.tree, first)
             except FileError:
                 # The refusal must not rest on an uncommitted change.
-                allowed(caller, self._store.view.tree, steps[-count])
+                allowed(caller, self._store.view.tree, first)
         return Change(steps, Caller(caller.user, (*caller.groups[: GROUPS_MAX - 1], self._author(caller))))
+
+    def _with_marks(self, steps: tuple[Step, ...], wishes: Wishes, caller: Caller) -> tuple[Step, ...]:
+        store = self._store
+        tree = store.state.tree
+        if not wishes and is_plain_write(tree, steps, store.copies):
+            return steps
+        # The mount only passes on the attribute of a secret that exists already.
+        obstacle = self._obstacle_to_secrets() if wishes and self._role != MOUNT_ROLE else ""
+        marking = Marking(tree, caller, store.copies, is_token=self._token is not None, obstacle=obstacle)
+        return marking.rewrite(steps, wishes)
+
+    def _obstacle_to_secrets(self) -> str:
+        store = self._store
+        replica = store.replica
+        if replica is None:
+            raise FileError("no_quorum", REASONS["apart"])
+        if not store.sealed:
+            return f"secrets need an encrypted ring: {_ENCRYPTION_ADVICE}"
+        if not store.marking_refusal and not replica.reason and replica.release < MARKING.since:
+            return f"totemd-files {replica.release} would show the secret to API tokens: first upgrade all nodes"
+        return store.marking_refusal
 
     def _may_steer(self, steps: tuple[Step, ...]) -> bool:
         if self._token is None or request_denial(self._token.name, self._token.role, "service_steer"):
@@ -373,11 +403,7 @@ class Interface(LockRequests, HistoryRequests, ReadRequests, WebRequests):
         Raise FileError if the ring is not encrypted, because /private exists only in encrypted rings.
         """
         if not self._store.sealed:
-            text = (
-                f"/{PRIVATE} exists only in encrypted rings: "
-                "turn on totem.secauth (the knet transport also accepts totem.crypto_cipher)"
-            )
-            raise FileError("not_supported", text)
+            raise FileError("not_supported", f"/{PRIVATE} exists only in encrypted rings: {_ENCRYPTION_ADVICE}")
         if isinstance(step, SetRights):
             return replace(step, in_private=True)
         if isinstance(step, MakeDirectory) and split(step.path) == (PRIVATE,):

@@ -228,6 +228,18 @@ class Journal:
                 os.ftruncate(self._files[number], PART_BYTES)
                 self._sizes[number] = PART_BYTES
 
+    def wipe(self) -> None:
+        """Overwrite all records, which the database must have. This blocks, and no write may be in progress."""
+        assert self._settled >= self.written
+        # Each write carries the buffer's stale bytes along.
+        self._memory[:] = bytes(_BUFFER_BYTES)
+        for file in self._files:
+            size = _round_up(os.fstat(file).st_size, BLOCK_BYTES)
+            offset = 0
+            while offset < size:
+                offset += os.pwrite(file, self._memory[: size - offset], offset)
+            os.fdatasync(file)
+
     def settle(self, written: int) -> None:
         """Note that the database has all records up to this earlier value of `written`."""
         self._settled = written

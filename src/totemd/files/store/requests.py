@@ -15,7 +15,6 @@ from totemd.files.core.reads.committed import Scope
 from totemd.files.core.rights import Caller, public_path, targets_of
 from totemd.files.core.state import Outcome
 from totemd.files.core.steps import CheckLock, CheckVersion, Put, Remove, Rename, SetRights
-from totemd.files.reserved import SECRET_LABEL
 from totemd.files.store.admission import Hooks
 from totemd.files.store.arguments import (
     TEXT,
@@ -110,14 +109,16 @@ class Handler:
         """Return whether the client may use the lock `name`."""
         return self._caller.is_root or self._token is not None or name.startswith(f"{self._caller.user}/")
 
-    def _is_withheld(self, data: bytes | None) -> bool:
-        """Return whether `data` is labelled as secret, and the client has an API token."""
-        return self._token is not None and data is not None and data.startswith(SECRET_LABEL)
+    @property
+    def _may_read_secrets(self) -> bool:
+        """Whether the modes alone decide. They do not for clients that act for someone on the network."""
+        return self._token is None and self._caller.user != WEB_USER
 
-    def _check_content(self, data: bytes) -> None:
-        """Raise FileError if `data` is withheld from the client."""
-        if self._is_withheld(data):
+    def _hand_out_secret(self, data: bytes, ident: int = 0, owner: str = "root") -> None:
+        """Call this before a reply gets a secret's content. Raise FileError if the client must not have it."""
+        if not self._may_read_secrets:
             raise FileError("access", "only root on a node may read this secret")
+        self._store.copies.served(data, ident, owner)
 
     async def _commit(
         self,

@@ -29,6 +29,7 @@ from totemd.files.store.outbox import Outbox
 from totemd.files.store.readiness import Readiness
 from totemd.files.store.receipts import Receipts
 from totemd.files.store.requests import Answer, Request
+from totemd.files.store.secrets.eraser import Eraser
 from totemd.files.store.store import FileStore
 from totemd.files.store.verification import Verification
 from totemd.files.store.watching import RecentEvents, follow_with_stamps
@@ -132,6 +133,7 @@ class Server:
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._verification.run)
+                nursery.start_soon(Eraser(self._store).run)
                 await self._store.wait_until_readable()
                 while True:
                     nursery.start_soon(self._serve, await accept(self._listener.socket), nursery.start_soon)

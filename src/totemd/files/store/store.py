@@ -16,6 +16,7 @@ from totemd import __version__
 from totemd.client import MembersChanged, Membership, QuorumStatus, requests
 from totemd.client.errors import Refused, TotemdClientError
 from totemd.client.records import CmapChanged, Event, MemberRecord
+from totemd.client.versions import version_in
 from totemd.config.model import HASH_ONLY_SUFFIX
 from totemd.errors import BadPacket
 from totemd.files.core import SLICES, VERSION_ENTRY
@@ -43,6 +44,7 @@ from totemd.files.core.pending import ANYONE, PENDING_BYTES_MAX, Writer
 from totemd.files.core.reads.committed import Scope
 from totemd.files.core.replica import Identity, Replica
 from totemd.files.core.round import REASONS
+from totemd.files.core.secrecy import marking_refusal
 from totemd.files.core.state import Outcome, State, Stored
 from totemd.files.core.survey import Flood, Mounts, Report, Survey
 from totemd.files.core.witness import WITNESS_KEYS
@@ -53,6 +55,7 @@ from totemd.files.store.locks.presence import Presence
 from totemd.files.store.marks_file import MarkItems, MarksFile
 from totemd.files.store.readiness import Readiness
 from totemd.files.store.reads.subtrees import Subtrees
+from totemd.files.store.secrets.copies import Copies
 from totemd.files.store.token_writes import TokenWrites
 from totemd.files.store.unwritten import Unwritten
 from totemd.host.shortage.memory import memory_bytes
@@ -101,6 +104,9 @@ class FileStore:
         self.view.queued_bytes_max = min(self.view.queued_bytes_max, self.buffer_bytes)
         self.subtrees = Subtrees(self.buffer_bytes)
         self.token_writes = TokenWrites(self.note_in_history, socket)
+        self.copies = Copies()
+        self.marking_refusal = ""
+        """Names the nodes, also absent ones, that would not withhold a secret. Empty if there are none."""
         self.sealed = False
         """Whether the ring is encrypted, not just authenticated. Writes to the root-only directory /private require
         this.
@@ -466,6 +472,7 @@ class FileStore:
         suite = None if status.configuration is None else status.configuration.sealed
         # A hash without a cipher authenticates, but does not encrypt.
         self.sealed = suite is not None and not suite.endswith(HASH_ONLY_SUFFIX)
+        self.marking_refusal = marking_refusal(version_in(status))
         self.nodes = {node.nodeid: node.name or f"node {node.nodeid}" for node in nodes}
         self.listed_names = {node.nodeid: node.name for node in nodes if node.name}
         if self.replica is None:
@@ -537,6 +544,7 @@ class FileStore:
                 self._survey.set_members(members)
             else:
                 self._writes.reset()
+                self._nodes_changed.set()
                 assert self._asked_daemon is not None
                 # The answer precedes the delivery of this store's next hello.
                 self._asked_daemon.tell(requests.member_records())

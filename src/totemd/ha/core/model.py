@@ -121,9 +121,10 @@ def is_runtime_state(path: str) -> bool:
 
     Such files record where services run or can run. Restoring them from a backup could start a service on two nodes.
     So could a fence device whose node id now stands for another host.
+    An old order to erase could destroy newer versions.
     """
     secrets = reserved.FENCE_SECRETS
-    tops = OWNERS, NODES, INQUIRIES, FENCE_DEVICES, secrets, reserved.APPROVALS + secrets
+    tops = OWNERS, NODES, INQUIRIES, FENCE_DEVICES, secrets, reserved.APPROVALS + secrets, reserved.ERASURES
     return f"{path}/".startswith(tuple(f"{top}/" for top in tops))
 
 

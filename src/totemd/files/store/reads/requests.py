@@ -10,7 +10,7 @@ from totemd.files.core.errors import FileError
 from totemd.files.core.locks import Lock
 from totemd.files.core.reads.committed import ANY_DEPTH, LOCKS, Scope, scope_of
 from totemd.files.core.rights import READ, SEARCH, Caller, check, may, reach
-from totemd.files.reserved import SECRET_LABEL
+from totemd.files.core.secrecy import Secrecy, is_secret, plain_group
 from totemd.files.store.arguments import NUMBER, TARGET, TEXT, TIMEOUT
 from totemd.files.store.reads.subtrees import subtree_rows
 from totemd.files.store.requests import AFTER, KINDS, PART_BYTES, PART_ENTRIES, Answer, Handler, Request, optional
@@ -20,8 +20,8 @@ from totemd.ipc.native.arguments import BOOLEAN, Argument, Arguments, BadRequest
 class ReadRequests(Handler):
     """Answers one client's reads."""
 
-    _snapshot: tuple[tuple[Entry, int], ...] = ()
-    """The entries that the client is fetching page by page for a backup, with their leases."""
+    _snapshot: tuple[tuple[Entry, int, bool], ...] = ()
+    """The entries that the client is fetching page by page for a backup, with their leases and secrecy."""
     _snapshot_index = 0
 
     def _requested_entry(self, given: Arguments) -> Entry:
@@ -39,7 +39,8 @@ class ReadRequests(Handler):
         return self._store.view.tree.path_of(entry)
 
     def _entry_map(self, entry: Entry, path: str) -> dict[str, object]:
-        found = entry_map(entry, path, self._store.view.lease_of(entry))
+        view = self._store.view
+        found = entry_map(entry, path, view.lease_of(entry), is_secret(view.tree, entry))
         found["ctime_ns"] = self._store.disk.loaded.ctimes.of(entry)
         return found
 
@@ -63,8 +64,9 @@ class ReadRequests(Handler):
         if entry.kind == LINK:
             raise _link_error(entry, path)
         check(self._caller, self._store.view.tree, entry, READ)
-        self._check_content(entry.data)
         found = self._entry_map(entry, path)
+        if "secret" in found:
+            self._hand_out_secret(entry.data, entry.ident, entry.owner)
         found["data"] = entry.data
         return found
 
@@ -143,8 +145,9 @@ class ReadRequests(Handler):
         if top.kind == LINK:
             raise _link_error(top, path)
         check(caller, view.tree, top, READ | SEARCH if top.kind == DIRECTORY else READ)
-        self._check_content(top.data)
-        rows = subtree_rows(view, ctimes, caller, top, path, None if self._token is None else SECRET_LABEL)
+        if top.kind == FILE and is_secret(view.tree, top):
+            self._hand_out_secret(top.data, top.ident, top.owner)
+        rows = subtree_rows(view, ctimes, caller, top, path, self._store.copies if self._may_read_secrets else None)
         return subtrees.first_page(owner, view.version, rows, is_limited=not caller.is_root)
 
     def copy(self, given: Arguments, ident: int) -> Answer:
@@ -155,18 +158,16 @@ class ReadRequests(Handler):
         if given["begin"]:
             self._snapshot_index = 0
             if not contents:
-                view = self._store.view
-                shown = (entry for entry in view.tree.entries() if not self._is_withheld(entry.data))
-                self._snapshot = tuple((entry, view.lease_of(entry)) for entry in shown)
+                self._snapshot = tuple(self._shown_entries())
         entries: list[Answer] = []
         size = 0
         for place in range(self._snapshot_index, len(self._snapshot)):
-            entry, lease = self._snapshot[place]
+            entry, lease, secret = self._snapshot[place]
             if entries and size + len(entry.data) > PART_BYTES:
                 break
             self._snapshot_index += 1
             if not contents:
-                entries.append({**entry_map(entry, entry.name, lease), "parent": entry.parent})
+                entries.append({**entry_map(entry, entry.name, lease, secret), "parent": entry.parent})
                 size += _map_bytes(entry, entry.name)
             elif entry.kind == FILE:
                 entries.append({"ident": entry.ident, "data": entry.data})
@@ -175,6 +176,14 @@ class ReadRequests(Handler):
         if contents and not more:
             self._snapshot = ()
         return {"entries": entries, "more": more}
+
+    def _shown_entries(self) -> Iterator[tuple[Entry, int, bool]]:
+        view = self._store.view
+        secrecy = Secrecy(view.tree)
+        for entry in view.tree.entries():
+            secret = secrecy.of(entry)
+            if not secret or entry.kind == DIRECTORY or self._may_read_secrets:
+                yield entry, view.lease_of(entry), secret
 
     def locks(self, given: Arguments, ident: int) -> Answer:
         """List the held locks that the caller may see."""
@@ -242,7 +251,7 @@ def _link_error(entry: Entry, path: str) -> FileError:
     return FileError("invalid", f"{path} is a link to {printable(entry.data.decode())}: use the target's path")
 
 
-def entry_map(entry: Entry, path: str, lease: int = 0) -> dict[str, object]:
+def entry_map(entry: Entry, path: str, lease: int = 0, secret: bool = False) -> dict[str, object]:
     """Return the metadata of a file, directory or link as the map that is sent to clients."""
     found: dict[str, object] = {
         "path": path,
@@ -252,12 +261,14 @@ def entry_map(entry: Entry, path: str, lease: int = 0) -> dict[str, object]:
         "mtime_ns": entry.mtime_ns,
         "mode": entry.mode,
         "owner": entry.owner,
-        "group": entry.group,
+        "group": plain_group(entry.group),
         "size": len(entry.data),
         "to": entry.data.decode() if entry.kind == LINK else None,
     }
     if lease:
         found["lease"] = lease
+    if secret:
+        found["secret"] = True
     return found
 
 

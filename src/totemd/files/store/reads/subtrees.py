@@ -7,7 +7,9 @@ from totemd.files.core.entry import DIRECTORY, FILE, LINK, Entry
 from totemd.files.core.errors import FileError
 from totemd.files.core.reads.committed import CommittedView
 from totemd.files.core.rights import READ, RECURSIVE_ENTRIES_MAX, SEARCH, Caller, may
+from totemd.files.core.secrecy import Secrecy, plain_group
 from totemd.files.store.change_times import ChangeTimes
+from totemd.files.store.secrets.copies import Copies
 
 PAGE_BYTES: Final = 512 * 1024
 
@@ -26,15 +28,19 @@ Owner: TypeAlias = tuple[str, int]
 
 
 def subtree_rows(
-    view: CommittedView, ctimes: ChangeTimes, caller: Caller, top: Entry, path: str, withheld: bytes | None = None
+    view: CommittedView, ctimes: ChangeTimes, caller: Caller, top: Entry, path: str, copies: Copies | None = None
 ) -> list[Row]:
-    """Return `top` and what the caller may see below it, parents first, except files that start with `withheld`."""
+    """Return `top` and what the caller may see below it, parents first. Without `copies`, omit secret files."""
     rows: list[Row] = []
     waiting, is_root = [(top, path)], caller.is_root
+    secrecy = Secrecy(view.tree)
     while waiting:
         entry, place = waiting.pop()
-        if withheld is not None and entry.data.startswith(withheld):
-            continue
+        secret = secrecy.of(entry)
+        if secret and entry.kind == FILE:
+            if copies is None:
+                continue
+            copies.served(entry.data, entry.ident, entry.owner)
         data = entry.data if entry.kind == FILE and (is_root or may(caller, entry, READ)) else None
         kind = "file" if entry.kind == FILE else "link" if entry.kind == LINK else "directory"
         fields: list[object] = [
@@ -44,13 +50,14 @@ def subtree_rows(
             len(entry.data),
             entry.mode,
             entry.owner,
-            entry.group,
+            plain_group(entry.group),
             entry.mtime_ns,
             entry.ident,
             entry.data.decode() if entry.kind == LINK else None,
             data,
             ctimes.of(entry),
             view.lease_of(entry),
+            secret,
         ]
         rows.append((4 * (len(place) + len(entry.owner) + len(entry.group)) + len(entry.data) + 100, fields))
         if entry.kind == DIRECTORY and may(caller, entry, READ | SEARCH):

@@ -1,0 +1,186 @@
+"""Adds the steps to a change that set the attribute "secret", and keep it ([FIL-40]).
+
+Only the store that admits the change does this. The replicas see ordinary changes of a group.
+"""
+
+from collections.abc import Mapping, Sequence
+from typing import Final
+
+from totemd.files.core.entry import DIRECTORY, LINK, ROOT, Entry, split
+from totemd.files.core.errors import FileError
+from totemd.files.core.operations import NAME_MAX
+from totemd.files.core.rights import Caller, check_path, targets_of
+from totemd.files.core.secrecy import MARK, has_label, is_marked, is_secret, stored_group
+from totemd.files.core.steps import CheckLock, CheckVersion, MakeDirectory, Put, Rename, SetRights, Step
+from totemd.files.core.tree import TreeQueries
+from totemd.files.reserved import AGENTS, FIREWALL, INQUIRIES, SERVICES, WEB
+from totemd.files.store.secrets.copies import Copies
+from totemd.files.store.secrets.preview import Preview
+from totemd.record import replace
+
+_READ_BY_THE_WEB_SERVICE: Final = tuple(f"{top}/" for top in (SERVICES, INQUIRIES, FIREWALL, WEB))
+
+Wishes = Mapping[int, bool]
+"""The argument `secret` of the steps that have one, by their index."""
+
+
+def with_marked_groups(caller: Caller) -> Caller:
+    """Return the caller with the marked form of each group added, so that the attribute changes no permission."""
+    if caller.is_root:
+        return caller
+    marked = [stored_group(group, True) for group in caller.groups if len(group + MARK) <= NAME_MAX]
+    return Caller(caller.user, tuple(dict.fromkeys([*caller.groups, *marked])))
+
+
+def is_plain_write(tree: TreeQueries, steps: Sequence[Step], copies: Copies) -> bool:
+    """Return True if the steps only write files, and need no `Marking`. Most changes are like that."""
+    for step in steps:
+        if isinstance(step, Put):
+            entry = tree.lookup(step.target)
+            if copies.may_be_copy(step.data) or (entry is not None and has_label(entry.data)):
+                return False
+        elif not isinstance(step, CheckVersion | CheckLock):
+            return False
+    return True
+
+
+class Marking:
+    """Rewrites one change. `obstacle` says why nothing can be made secret on request; it is empty if it can."""
+
+    def __init__(self, tree: TreeQueries, caller: Caller, copies: Copies, *, is_token: bool, obstacle: str) -> None:
+        self._tree = tree
+        self._preview = Preview(tree, caller)
+        self._caller = caller
+        self._copies = copies
+        self._is_token = is_token
+        self._obstacle = obstacle
+        self._steps: list[Step] = []
+        self._checks: dict[int, CheckVersion] = {}
+        self._created_by: dict[int, int] = {}
+        """The index in `_steps` for each new entry's ident."""
+
+    def rewrite(self, steps: Sequence[Step], wishes: Wishes) -> tuple[Step, ...]:
+        """Return the steps to replicate, or raise FileError."""
+        assert not self._steps
+        for index, step in enumerate(steps):
+            if isinstance(step, CheckVersion | CheckLock):
+                self._steps.append(step)
+            else:
+                self._add(step, wishes.get(index))
+        return (*self._checks.values(), *self._steps)
+
+    def _add(self, step: Step, wish: bool | None) -> None:
+        preview = self._preview
+        source = targets_of(step)[0]
+        target = targets_of(step)[-1]
+        before = preview.lookup(source)
+        if isinstance(step, SetRights) and step.group is not None:
+            step = self._keeping_mark(step, step.group, before)
+        if isinstance(step, Rename):
+            self._pin(source)
+            if before is not None and before.ident == ROOT:
+                raise FileError("access", "cannot move the root directory")
+            self._mark_below(before)
+        keeps_secret = self._carries_secret(step, before)
+        after = preview.apply(step, before)
+        if before is None and after is not None:
+            self._created_by[after.ident] = len(self._steps)
+        self._steps.append(step)
+        if wish is not None:
+            self._fulfil(step, target, wish)
+        elif after is not None and (keeps_secret or self._is_copy(step, after)) and self._lacks_mark(after):
+            self._set(target, after, True)
+
+    def _keeping_mark(self, step: SetRights, group: str, entry: Entry | None) -> SetRights:
+        if entry is not None and is_marked(entry.group):
+            group = _checked(stored_group(group, True))
+        if self._is_token and entry is not None and group == entry.group:
+            # This needs no check, for which a large upload has no room.
+            return replace(step, group=None)
+        self._pin(step.target)
+        return replace(step, group=group)
+
+    def _pin(self, target: str | int) -> None:
+        """Make a token's change fail if one that is still on its way puts something else at `target`."""
+        if not self._is_token:
+            return
+        ident = self._existing(target).ident
+        original = self._tree.get(ident)
+        if original is not None:
+            self._checks[ident] = CheckVersion(self._tree.path_of(original), original.version)
+            return
+        index = self._created_by[ident]
+        creation = self._steps[index]
+        if isinstance(creation, MakeDirectory):
+            self._steps[index] = replace(creation, may_exist=False)
+        elif isinstance(creation, Put) and creation.if_version is None:
+            self._steps[index] = replace(creation, if_version=0)
+
+    def _existing(self, target: str | int) -> Entry:
+        check_path(self._caller, self._preview, target)
+        return self._preview.at(target)
+
+    def _carries_secret(self, step: Step, entry: Entry | None) -> bool:
+        """Return whether the step moves or rewrites a secret, or puts something in the place of one."""
+        if not isinstance(step, Put | Rename | MakeDirectory):
+            return False
+        if entry is not None and is_secret(self._preview, entry):
+            return True
+        if entry is not None and not isinstance(step, Rename):
+            return False
+        replaced = self._tree.lookup(targets_of(step)[-1])
+        return replaced is not None and is_secret(self._tree, replaced)
+
+    def _mark_below(self, moved: Entry | None) -> None:
+        """Mark what is secret only because it is in AGENTS, before its directory moves."""
+        preview = self._preview
+        if moved is None or moved.kind != DIRECTORY or preview.names_of(moved)[:1] != split(AGENTS):
+            return
+        for original in self._tree.below(moved):
+            entry = preview.at(original.ident)
+            path = preview.path_of(entry)
+            if preview.find(path) is entry and is_secret(preview, entry) and not is_marked(entry.group):
+                self._set(path, entry, True)
+
+    def _is_copy(self, step: Step, entry: Entry) -> bool:
+        is_own_write = isinstance(step, Put) and self._caller.user in ("root", entry.owner)
+        if self._is_token or not is_own_write or not self._copies.is_copy(self._tree, entry):
+            return False
+        return not self._preview.path_of(entry).startswith(_READ_BY_THE_WEB_SERVICE)
+
+    def _lacks_mark(self, entry: Entry) -> bool:
+        return entry.kind != LINK and not is_secret(self._preview, entry)
+
+    def _fulfil(self, step: Step, target: str | int, wish: bool) -> None:
+        entry = self._existing(target)
+        path = self._preview.path_of(entry)
+        if not wish:
+            if self._is_token:
+                raise FileError("access", "only a user on a node may end the secrecy of a file")
+            if is_secret(self._preview, self._set(target, entry, False)):
+                reasons = f"its directory, its first line, or a mode in {AGENTS} that lets only root read it"
+                raise FileError("invalid", f"{path} would stay secret because of {reasons}")
+        elif entry.kind == LINK:
+            raise FileError("invalid", f"{path} is a link: make its target secret")
+        elif entry.ident == ROOT or f"{path}/".startswith(_READ_BY_THE_WEB_SERVICE):
+            raise FileError("invalid", f"{path} cannot be secret, because the web service needs it")
+        elif self._lacks_mark(entry):
+            if self._obstacle:
+                raise FileError("not_supported", self._obstacle)
+            self._set(target, entry, True)
+        elif isinstance(step, SetRights) and not self._obstacle and not is_marked(entry.group):
+            # The wish must outlast the other reason, such as a mode.
+            self._set(target, entry, True)
+
+    def _set(self, target: str | int, entry: Entry, secret: bool) -> Entry:
+        step = SetRights(target, group=_checked(stored_group(entry.group, secret)))
+        self._steps.append(step)
+        changed = self._preview.apply(step, entry)
+        assert changed is not None
+        return changed
+
+
+def _checked(group: str) -> str:
+    if len(group) > NAME_MAX:
+        raise FileError("invalid", f"the group of a secret has at most {NAME_MAX - len(MARK)} characters")
+    return group

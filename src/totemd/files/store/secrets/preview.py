@@ -1,0 +1,72 @@
+"""Shows the tree as the steps of a change will leave it, before the change is sent."""
+
+from totemd.files.core.entry import DIRECTORY, FILE, LINK, Entry, split
+from totemd.files.core.rights import Caller
+from totemd.files.core.steps import MakeDirectory, MakeLink, Put, Remove, Rename, SetRights, Step
+from totemd.files.core.tree import Rights, TreeQueries
+from totemd.record import replace
+
+
+class Preview(TreeQueries):
+    """Answers lookups, but lists no directories. New entries have negative idents.
+
+    It need not notice that a step will fail, because the whole change then fails.
+    """
+
+    def __init__(self, tree: TreeQueries, caller: Caller) -> None:
+        self._tree = tree
+        self._caller = caller
+        self._entries: dict[int, Entry] = {}
+        self._children: dict[tuple[int, str], int] = {}
+
+    def get(self, ident: int) -> Entry | None:
+        """Return the entry with this ident, or None."""
+        return self._entries.get(ident) or self._tree.get(ident)
+
+    def child(self, directory: int, name: str) -> int:
+        """Return the ident of a directory's entry; 0 if there is none."""
+        return self._children.get((directory, name), self._tree.child(directory, name))
+
+    def apply(self, step: Step, entry: Entry | None) -> Entry | None:
+        """Apply a step to `entry`, which is its target or None. Return the resulting entry."""
+        if entry is None:
+            match step:
+                case Put(str(path)):
+                    return self._create(path, FILE, step.rights, step.data)
+                case MakeDirectory():
+                    return self._create(step.path, DIRECTORY, step.rights, b"")
+                case MakeLink():
+                    return self._create(step.path, LINK, step.rights, b"")
+            return None
+        match step:
+            case Remove():
+                self._children[entry.parent, entry.name] = 0
+                return None
+            case Rename():
+                self._children[entry.parent, entry.name] = 0
+                return self._place(entry, step.to)
+            case Put():
+                entry = replace(entry, data=step.data)
+            case SetRights():
+                mode = entry.mode if step.mode is None else step.mode
+                entry = replace(entry, mode=mode, owner=step.owner or entry.owner, group=step.group or entry.group)
+        self._entries[entry.ident] = entry
+        return entry
+
+    def _create(self, path: str, kind: int, rights: Rights, data: bytes) -> Entry | None:
+        if not self._caller.is_root:
+            rights = Rights(rights.mode, self._caller.user, self._caller.groups[0])
+        ident = -1 - len(self._entries)
+        return self._place(Entry(ident, 0, "", kind, 0, 0, rights.mode, rights.owner, rights.group, data), path)
+
+    def _place(self, entry: Entry, path: str) -> Entry | None:
+        names = split(path)
+        way = list(self.way(names))
+        if not names or len(way) < len(names):
+            return None
+        entry = replace(entry, parent=way[-1].ident, name=names[-1])
+        # A moved entry has lost its name, so no way leads through it.
+        assert all(directory.ident != entry.ident for directory in way[1:])
+        self._entries[entry.ident] = entry
+        self._children[entry.parent, entry.name] = entry.ident
+        return entry
