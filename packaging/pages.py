@@ -246,7 +246,7 @@ LIMITS: Final[Sequence[tuple[str, str, str]]] = (
     ("Clients of corosync's libraries", "QB_CLIENTS_MAX", "each uses 3 MiB of shared memory"),
     ("Subscriptions and groups per connection", "SUBSCRIPTIONS_MAX", ""),
     ("Remembered change ids", "TASKS_KEPT_MAX", "for an hour; compressed results of 128 KiB each, and 2 MiB in all"),
-    ("API tokens", "API_TOKENS_MAX", "not counting revoked ones; an expired token is dropped after a day"),
+    ("API tokens", "API_TOKENS_MAX", "not counting revoked ones; an expired token is kept for at least a day"),
     (
         "Connections of read-only users",
         "READERS_MAX",

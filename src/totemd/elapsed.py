@@ -9,6 +9,8 @@ from typing import Final, Generic, TypeVar
 
 K = TypeVar("K", bound=Hashable)
 
+DRIFT: Final = 1.01
+"""How much faster than true time a monotonic clock may run."""
 STEP_MIN_S: Final = 5.0
 SLEW_MAX: Final = 0.11
 """The share by which NTP can change the rate of the wall clock."""

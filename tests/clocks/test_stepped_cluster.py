@@ -71,7 +71,7 @@ def test_a_minute_after_the_correction_nothing_is_amiss(tmp_path, seed):
 
         assert web.ask("GET", "/api/v1/status", tokens["kept"]).status == 200
         assert web.ask("GET", "/api/v1/status", tokens["revoked"]).status == 401
-        metrics = web.ask("GET", "/metrics", tokens["kept"]).body.decode().splitlines()
+        metrics = first.ctl("stats", "--prometheus").stdout.splitlines()
         left_s = [float(line.split()[-1]) for line in metrics if line.startswith("totemd_api_token_expiry_seconds")]
         assert {round(seconds / DAY_S, 1) for seconds in left_s} == {40}
         assert 'totemd_check_failed{check="clock_skew",severity="warning"} 0' in metrics

@@ -19,6 +19,7 @@ from totemd.files.core.steps import Put
 from totemd.files.store.database import OLD_S, Database
 from totemd.files.store.unwritten import Unwritten
 from totemd.ipc.native.events import history_map
+from totemd.managed.join.issued_tickets import ALL, IssuedTicket, Tickets
 from totemd.services import api_tokens
 from totemd.sim.incarnation import Incarnation
 from totemd.web.logins import SESSION_S
@@ -174,6 +175,21 @@ def test_only_the_expiry_of_valid_long_lived_tokens_is_announced():
     cluster.nodes[1].revoke("t30", print)
     cluster.wait(DAY_S / 2)
     assert cluster.nodes[2].next_expiry_s() == 30.5 * DAY_S
+
+
+@each_kind
+@pytest.mark.parametrize("revokes", [False, True])
+def test_tickets_work_again_unless_they_were_revoked_or_have_had_their_time(seed, revokes):
+    wrong = TODAY + WrongClocks.draw(seed).errors_s[1]
+    tickets = Tickets()
+    tickets.add(IssuedTicket(b"kept", TODAY + HOUR_S, lifetime_s=HOUR_S), TODAY)
+    if revokes:
+        tickets.revoke(ALL, wrong)
+    tickets.add(IssuedTicket(b"brief", wrong + 600, lifetime_s=600), wrong)
+    tickets = Tickets.parse(tickets.to_bytes())
+    tickets.forget_old(wrong, 0)
+    tickets.forget_old(TODAY + 700, 700)
+    assert [ticket.state(TODAY + 700) for ticket in tickets.all()] == ["revoked" if revokes else "open", "expired"]
 
 
 class Replica:

@@ -245,7 +245,9 @@ def test_tickets_are_bounded() -> None:
     for number in range(1000, 1000 + 3 * TICKETS_MAX):
         tickets.add(issued(number, 200 + number), number + 200)
     assert len(tickets.to_bytes()) < 2 * TICKETS_MAX * 400
-    tickets.forget_old(10_000 + KEPT_S)
+    tickets.forget_old(10_000 + KEPT_S, 0)
+    assert tickets.all()
+    tickets.forget_old(10_000 + KEPT_S, KEPT_S)
     assert tickets.to_bytes() == b"[]\n"
 
 

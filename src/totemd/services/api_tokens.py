@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable
 from struct import Struct
 from typing import Final
 
-from totemd.elapsed import SKEW_S, Ages
+from totemd.elapsed import DRIFT, SKEW_S, Ages
 from totemd.errors import BadPacket, Code, MachineError, ServiceError, printable
 from totemd.ids import NodeId
 from totemd.limits import API_ROLES, API_TOKENS_MAX
@@ -32,8 +32,6 @@ REVOKED_KEPT: Final = 500
 EXPIRED_KEPT_S: Final = 86400
 LONG_LIVED_S: Final = 30 * 86400
 """The lifetime from which the health checks announce a token's expiry."""
-DRIFT: Final = 1.01
-"""How much faster than true time a monotonic clock may run."""
 EXPIRY_CHECK_S: Final = 5.0
 REPLICATION_TIMEOUT_S: Final = 8.0
 

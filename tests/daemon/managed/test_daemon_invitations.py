@@ -68,6 +68,24 @@ def test_a_forward_clock_step_causes_no_error(tmp_path: Path) -> None:
     trio.run(main)
 
 
+def test_the_port_opens_again_when_the_clock_is_corrected(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("totemd.daemon.managed.invitations.EXPIRY_CHECK_S", 0.01)
+
+    async def main() -> None:
+        place = Place(tmp_path)
+        await place.invite()
+        place.now += 1000 * HOUR
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(place.invitations.run)
+            await trio.sleep(0.05)
+            assert not place.listens
+            place.now -= 1000 * HOUR
+            await place.wait(lambda: place.listens)
+            nursery.cancel_scope.cancel()
+
+    trio.run(main)
+
+
 def test_the_port_is_closed_when_the_last_ticket_is_revoked(tmp_path: Path) -> None:
     async def main() -> None:
         place = Place(tmp_path)

@@ -36,7 +36,7 @@ LISTEN_AGAIN_S: Final = 5.0
 """Delay before trying again to listen for joining nodes, after the address or TCP port was unavailable."""
 
 # Tickets expire by the wall clock, which may be stepped, so a timer set in advance could be wrong.
-EXPIRY_CHECK_S: Final = 60
+EXPIRY_CHECK_S: Final = 30
 """The longest interval between checks for expired join tickets."""
 
 
@@ -183,6 +183,7 @@ class Invitations:
                 max_uses=uses,
                 replaces=replaces,
                 parent=parent,
+                lifetime_s=ttl_s,
                 serial=0 if self._tokens is None else self._tokens.derived.serial,
             )
             self.tickets.add(issued, now)
@@ -227,6 +228,13 @@ class Invitations:
         """Return the Unix time until which the open listener is needed; 0 if it is not, or must be replaced."""
         if self._has_moved or not self._is_current(fingerprint):
             return 0
+        return self._open_until()
+
+    def _open_until(self) -> int:
+        before = self.tickets.all()
+        self.tickets.forget_old(self._unix_now(), trio.current_time())
+        if self.tickets.all() != before:
+            self._unsaved.set()
         return self.tickets.open_until(self._unix_now())
 
     def _notify(self) -> None:
@@ -244,8 +252,9 @@ class Invitations:
         last_error = ""
         while True:
             changed = self._changed
-            if not self.tickets.open_until(self._unix_now()):
-                await changed.wait()
+            if not self._open_until():
+                with trio.move_on_after(EXPIRY_CHECK_S if self.tickets.all() else inf):
+                    await changed.wait()
                 continue
             try:
                 await self._serve()

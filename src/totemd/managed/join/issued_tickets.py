@@ -11,6 +11,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Any, Final
 
+from totemd.elapsed import DRIFT, SKEW_S, Ages
 from totemd.ids import NodeId
 from totemd.limits import TICKET_USES_MAX
 from totemd.managed.change import clipped
@@ -87,6 +88,8 @@ class IssuedTicket:
     """The hash of the API token that asked for the ticket; empty if a user of a node did."""
     serial: int = 0
     """The number of the cluster's latest revocation of tickets when this one was issued."""
+    lifetime_s: int = 0
+    """0 if an older release has stored the ticket."""
 
     @property
     def users(self) -> tuple[bytes, ...]:
@@ -123,6 +126,7 @@ class Tickets:
 
     def __init__(self) -> None:
         self._tickets: dict[bytes, IssuedTicket] = {}
+        self._ages = Ages[bytes]()
         # Another join with the same key or ticket must wait.
         self.busy: set[bytes] = set()
         """The public keys and ticket hashes of the nodes that are being added to the cluster right now.
@@ -132,7 +136,6 @@ class Tickets:
 
     def add(self, ticket: IssuedTicket, now: int) -> None:
         """Record a newly issued join ticket. Raise TooManyTickets if too many are still unused and unexpired."""
-        self.forget_old(now)
         if sum(1 for known in self._tickets.values() if self.is_open(known, now)) >= TICKETS_MAX:
             raise TooManyTickets
         while len(self._tickets) >= 2 * TICKETS_MAX:
@@ -181,6 +184,8 @@ class Tickets:
         """Revoke the ticket with the short id `ident`, or every usable ticket if `ident` is ALL.
         Return the revoked tickets."""
         if ident == ALL:
+            # An expired ticket would work again if the clock turned out to be ahead.
+            self.revoke_if(lambda ticket: ticket.state(now) == "expired", now)
             return self.revoke_if(lambda ticket: ticket.state(now) == "open", now)
         return self.revoke_if(lambda ticket: ticket.ident == ident, now)
 
@@ -207,9 +212,15 @@ class Tickets:
         """Return whether a ticket is unused and unexpired."""
         return ticket.used_by is None and ticket.expires > now
 
-    def forget_old(self, now: int) -> None:
-        """Forget the join tickets that expired more than a day (KEPT_S) ago."""
-        self._tickets = {digest: kept for digest, kept in self._tickets.items() if kept.expires + KEPT_S > now}
+    def forget_old(self, now: int, monotonic_s: float) -> None:
+        """End the tickets that were seen to outlast their lifetime, whatever their date. Forget them a day later."""
+        self._ages.keep_only(self._tickets)
+        for ticket in self.all():
+            overdue_s = self._ages.see(ticket.digest, monotonic_s) - DRIFT * ticket.lifetime_s
+            if overdue_s >= KEPT_S and ticket.expires + KEPT_S <= now:
+                del self._tickets[ticket.digest]
+            elif ticket.lifetime_s and overdue_s >= SKEW_S and ticket.expires > now:
+                self._tickets[ticket.digest] = replace(ticket, expires=now)
 
     def to_bytes(self) -> bytes:
         """Return the content of the tickets file."""
@@ -225,6 +236,7 @@ class Tickets:
                 "witness": ticket.witness,
                 "replaces": ticket.replaces and [ticket.replaces.nodeid, ticket.replaces.uuid.hex()],
                 "parent": ticket.parent.hex(),
+                "lifetime_s": ticket.lifetime_s,
                 "serial": ticket.serial,
                 "max_uses": ticket.max_uses,
                 "earlier_users": [user.hex() for user in ticket.earlier_users],
@@ -261,6 +273,9 @@ def _read(row: dict[str, Any]) -> IssuedTicket:
     serial = row.get("serial", 0)
     if type(serial) is not int:
         raise ValueError("the field 'serial' of a stored join ticket is not an integer")
+    lifetime_s = row.get("lifetime_s", 0)
+    if type(lifetime_s) is not int or not 0 <= lifetime_s < 2**36:
+        raise ValueError("a stored join ticket has an invalid lifetime")
     return IssuedTicket(
         digest=bytes.fromhex(row["digest"]),
         expires=row["expires"],
@@ -276,6 +291,7 @@ def _read(row: dict[str, Any]) -> IssuedTicket:
         replaces=_read_replaced(row.get("replaces")),
         parent=bytes.fromhex(row.get("parent", "")),
         serial=serial,
+        lifetime_s=lifetime_s,
     )
 
 
