@@ -118,6 +118,9 @@ def test_a_refused_restore_changes_nothing(file, tmp_path, capsys, data, message
     file.write_bytes(data)
     assert restore(tmp_path, file) == 1
     assert message in capsys.readouterr().err
+    is_fault_of_host = message == "--tokens-above"
+    assert restore(tmp_path, file, "--check") == (0 if is_fault_of_host else 1)
+    assert message in "".join(capsys.readouterr())
     assert not list(tmp_path.iterdir())
 
 

@@ -84,10 +84,13 @@ def test_a_released_backup_is_restored(cluster: LoopbackCluster, released: Insta
     ask(hake, released, "web", "enable", f"--port={reserve_port()}", "--timeout=0")
     tokens = [ask(hake, released, "token", "create", name, "--role=operator")["token"] for name in "ab"]
     ask(hake, released, "token", "revoke", "b")
+    with hake.client() as daemon:
+        assert daemon.config_propose(daemon.config_show().text + "uidgid {\n    uid: daemon\n}\n").accepted
+    settled([hake, ling])
     ask(hake, released, "cluster", "backup", backup)
     assert backup.read_bytes().partition(b"\n")[0].endswith(b" 1"), "the format"
     saved, listed = tree(hake.store), ask(hake, released, "token", "list")
-    described = [ask(hake, by, "cluster", "restore", backup, "--check") for by in (released, PRESENT)]
+    described = [ask(hake, by, "cluster", "restore", backup, "--check", *hake.files) for by in (released, PRESENT)]
     assert Kept().missing(*described) == []
     stop_all(cluster)
 
@@ -107,6 +110,7 @@ def test_a_released_backup_is_restored(cluster: LoopbackCluster, released: Insta
 
     assert {member["name"]: member["nodeid"] for member in first.members()} == {"hake": 1, "ling": 2}
     assert "token: 1000\n" in second.config.read_text()
+    assert "uid: daemon\n" in second.config.read_text()
     assert tree(second.store) == saved
     assert second.store.status()["limits"]["entries"] == 5000
     with open_files(second.store.socket) as files, files.lock("web") as lock:

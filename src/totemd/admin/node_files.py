@@ -103,22 +103,13 @@ class NodeFiles:
             ) from error
 
     def check_text(self, text: str, node: str) -> Configuration:
-        """Parse and validate the corosync.conf `text`. Raise ConfigError if it is invalid.
+        """Load the corosync.conf `text` as this host's daemon would. Raise ConfigError if it is invalid.
 
         `node` says which entry of the nodelist is this host.
         """
-        from totemd.config import load
-        from totemd.host.addresses import machine_addresses
-        from totemd.host.configuration import resolve
+        from totemd.host.configuration import read_configuration
 
-        return load(
-            text,
-            file=str(self.config),
-            resolve=resolve,
-            local_addresses=machine_addresses(),
-            hostname=socket.gethostname(),
-            local_override=node,
-        )
+        return read_configuration(str(self.config), node, text=text)
 
     def write_new_cluster(self, text: str, identity: Identity) -> None:
         """Write this node's identity, key and corosync.conf for a new cluster.

@@ -392,6 +392,9 @@ SCHEMA = Schema(
 )
 """The table of all corosync.conf directives that totemd knows, with their types, ranges and defaults."""
 
+MULTICAST_KEYS = frozenset(("mcastaddr", "broadcast", "ttl"))
+"""The keys of totem.interface that a change to transport udpu removes."""
+
 IGNORED_SECTIONS = {
     "resources": "totemd does not support resource monitoring or a watchdog",
     "pload": "totemd does not include corosync's pload load generator",

@@ -68,7 +68,7 @@ def load(
         local_override = running_at
     removed = read_removed(document, nodes, local_override)
     local = find_local(document, nodes, local_addresses, hostname, local_override)
-    counted = _count_nodes(document)
+    counted = count_nodes(document)
     usual = _default_netmtu(kind, ipv6=":" in local.address)
     totem, times = _read_totem(document, counted, usual, is_guest=is_guest)
     transport = read_transport(document, kind, local, times)
@@ -108,7 +108,7 @@ def _no_lookup(name: str) -> int:
     raise KeyError(name)
 
 
-def _count_nodes(document: Document) -> int:
+def count_nodes(document: Document) -> int:
     """Return the number of nodes used to scale the token timeout by token_coefficient."""
     # To get the same timeout as corosync, copy its way of counting: only nodes on link 0 count, and a node whose
     # section has nothing but an address counts twice.

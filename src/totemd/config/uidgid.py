@@ -10,13 +10,15 @@ from collections.abc import Callable, Mapping
 from typing import Final, TypeAlias
 
 from totemd.config.document import Document, Table
-from totemd.config.model import AccessSettings, ConfigWarning
-from totemd.errors import ConfigError
+from totemd.config.model import AccessSettings, Configuration, ConfigWarning
+from totemd.errors import ConfigError, printable
 
 ResolveId: TypeAlias = Callable[[str], int]
 """A function from a user or group name to its id. It raises KeyError (LookupError) if there is none."""
 
 ENTRIES_MAX = 1000
+
+_NO_ACCESS: Final = "this entry grants no access"
 
 WEB_USER: Final = "totemd-web"
 """The user that runs this node's web UI."""
@@ -36,13 +38,21 @@ def read_access(
     tables = list(document.uidgid)
     for name in sorted(files):
         tables += _tables_of(name, files[name])
+    # A managed cluster's file is the same on all hosts, but their users differ, and a new host may have none yet.
+    is_managed = "cluster_id" in document.table("totem").values
     uids: dict[int, None] = {}
     gids: dict[int, None] = {}
     for table in tables:
         for key, resolve, numbers in (("uid", resolve_user, uids), ("gid", resolve_group, gids)):
             text = table.text(key)
-            if text is not None:
+            if text is None:
+                continue
+            try:
                 numbers[_number(table, key, text, resolve)] = None
+            except ConfigError as error:
+                if not is_managed or text.isdecimal():
+                    raise
+                _warn_of_no_access(document, error)
         if len(uids) + len(gids) > ENTRIES_MAX:
             raise table.error(
                 "",
@@ -78,10 +88,18 @@ def _readers(document: Document, key: str, resolve: ResolveId) -> tuple[int, ...
         try:
             numbers[_number(table, key, word, resolve)] = None
         except ConfigError as error:
-            document.warn(
-                ConfigWarning(error.file, error.line, error.key, f"this entry grants no access: {error.text}")
-            )
+            _warn_of_no_access(document, error)
     return tuple(numbers)
+
+
+def _warn_of_no_access(document: Document, error: ConfigError) -> None:
+    document.warn(ConfigWarning(error.file, error.line, error.key, f"{_NO_ACCESS}: {error.text}"))
+
+
+def access_warnings(configuration: Configuration) -> list[str]:
+    """Return the warnings about listed users and groups that this host lacks."""
+    missing = [warning for warning in configuration.warnings if warning.text.startswith(_NO_ACCESS)]
+    return [printable(f"{warning.key}: {warning.text}. Then run `totemctl reload`") for warning in missing]
 
 
 def _tables_of(name: str, text: str) -> list[Table]:

@@ -25,6 +25,11 @@ _REPEATED = ("nodelist.node", "removed.node", "totem.interface", "logging.logger
 """The names of the corosync.conf sections that may occur once per item, such as one `node` section per node."""
 
 
+def first_managed_version(previous: int) -> int:
+    """Return the config_version of an adopted or restored cluster. A number set by hand may leave no room to count."""
+    return previous + 1 if previous < 2**62 else 1
+
+
 def with_version(text: str, version: int) -> str:
     """Return `text` with totem.config_version set to `version` and everything else unchanged.
 

@@ -65,9 +65,9 @@ def restart(host: LoopbackNode) -> str:
     return f"kill {pid}; while {runs}; do sleep 0.02; done; {host.start_command}"
 
 
-def begin(host: LoopbackNode, *words: str, how: str = "", **stdio: Any) -> subprocess.Popen[str]:
+def begin(host: LoopbackNode, *words: str, how: str = "", timeout_s: int = 8, **stdio: Any) -> subprocess.Popen[str]:
     """Start `totemctl cluster adopt` on a host. `how` overrides the daemon's restart command."""
-    options = ["--restart", how or restart(host), "--timeout", "8", *host.files, "--json"]
+    options = ["--restart", how or restart(host), "--timeout", str(timeout_s), *host.files, "--json"]
     given = {"stdin": subprocess.DEVNULL, "stdout": subprocess.PIPE, "stderr": subprocess.PIPE} | stdio
     return subprocess.Popen(host.command("cluster", "adopt", *words, *options), text=True, **given)
 

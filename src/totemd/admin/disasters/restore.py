@@ -10,6 +10,7 @@ import time
 from collections.abc import Collection, Sequence
 from contextlib import suppress
 from itertools import count
+from pathlib import Path
 from typing import Final
 
 from totemd.admin import replica_setup
@@ -29,7 +30,9 @@ from totemd.client import Files
 from totemd.client.blocking import BlockingClient, connect
 from totemd.client.errors import CannotConnect, ConnectionLost
 from totemd.config.addresses import numeric
+from totemd.config.uidgid import access_warnings
 from totemd.daemon.managed.node_files import SECRET, load_identity, remove, write_file
+from totemd.daemon.managed.path_allowlist import LOG_DIRECTORY, is_below_log_directory, log_files
 from totemd.errors import OperatorError, printable
 from totemd.files.core.entry import DIRECTORY
 from totemd.files.core.tree import Limits
@@ -41,15 +44,19 @@ from totemd.ids import NodeId
 from totemd.limits import STATE_FILE_BYTES_MAX
 from totemd.managed.editing.editor import EditedText
 from totemd.managed.editing.nodelist import ListedNode
-from totemd.managed.editing.restored import restored_text
+from totemd.managed.editing.restored import restored_text, without_log_files
 from totemd.managed.identity import Identity, new_identity
 from totemd.managed.reserved_ids import is_node_name
+from totemd.managed.text import first_managed_version
 from totemd.record import record
 from totemd.services.api_tokens import state_file_content, state_file_name
 from totemd.wire.epochs import REQUESTED_MAX, beyond_lost
 
 MARKER: Final = "restoring"
 POLL_S: Final = 0.1
+
+_ANY_HOST: Final = NodeFiles(Path("(backup)/corosync.conf"), Path("(backup)"), None)
+"""A host without files of its own, to tell the faults of a backup from those of this host. It is never written."""
 
 
 @record
@@ -62,21 +69,21 @@ class Plan:
     configuration: str
     expected: tuple[SavedNode, ...]
     """The other hosts, whose ids are reserved until they join."""
+    warnings: tuple[str, ...] = ()
+    """The settings that have no effect on this host."""
 
 
 class Restore:
-    """One restore of `backup` on this host: `plan`, `write_node`, start the daemons, and `fill`."""
+    """One restore of `backup` on this host: `check_host`, `plan`, `write_node`, start the daemons, and `fill`."""
 
     def __init__(
         self, backup: Backup, node_files: NodeFiles, progress: Progress, *, with_firewall: bool = False
     ) -> None:
-        """Check the backup's files, and that this host is free. Raise CommandError if not; nothing is changed."""
+        """Raise CommandError if no host could restore the backup's files or configuration. Nothing is changed."""
         self._backup, self._node_files, self._progress = backup, node_files, progress
         self._marker = node_files.state_dir / MARKER
-        self._identity = self._interrupted_identity()
-        if self._identity is None:
-            node_files.check_unused("restore")
-        self.has_node = node_files.config.exists() and not describes_no_cluster(node_files.config)
+        self._identity: Identity | None = None
+        self.has_node = False
         """Whether an interrupted restore of this backup has already made this host a node."""
         self.node_name: str | None = None
         """This node's name, once `fill` has reached its daemon."""
@@ -86,6 +93,16 @@ class Restore:
         self.had_firewall = any(path == ENABLED for path, _ in items)
         self.items = [one for path, one in items if not is_activation(path) or (with_firewall and path == ENABLED)]
         _check_tree(self.items, self._limits())
+        self.warnings = self._plan_for(_ANY_HOST, "restored", ["127.0.0.1"], 0).warnings
+        """The settings that have no effect on this host."""
+
+    def check_host(self) -> None:
+        """Raise CommandError if this host is a node, unless an interrupted restore of this backup made it one."""
+        config = self._node_files.config
+        self._identity = self._interrupted_identity()
+        if self._identity is None:
+            self._node_files.check_unused("restore")
+        self.has_node = config.exists() and not describes_no_cluster(config)
 
     def _mark(self, identity: Identity) -> bytes:
         ids = self._backup.checksum.hex().encode(), identity.uuid.hex().encode()
@@ -114,11 +131,21 @@ class Restore:
 
         `ignored` are the addresses of old nodes that now belong to other hosts.
         """
-        manifest, name = self._backup.manifest, name or default_node_name()
-        former = next((node for node in manifest.nodes if node.name.lower() == name.lower()), None)
+        name = name or default_node_name()
+        former = self._former_node(name)
         if not addresses and former is not None and set(former.addresses) <= set(machine_addresses()):
             addresses = former.addresses
-        first, *further = own_addresses(addresses)
+        plan = self._plan_for(self._node_files, name, own_addresses(addresses), tokens_above)
+        self._check_old_nodes(ignored)
+        return plan
+
+    def _former_node(self, name: str) -> SavedNode | None:
+        return next((node for node in self._backup.manifest.nodes if node.name.lower() == name.lower()), None)
+
+    def _plan_for(self, files: NodeFiles, name: str, addresses: Sequence[str], tokens_above: int) -> Plan:
+        manifest = self._backup.manifest
+        former = self._former_node(name)
+        first, *further = addresses
         identity, cluster_id = self._identity or new_identity(os.urandom), os.urandom(16)
         nodeid = former.nodeid if former else _unused_id(manifest)
         node = ListedNode(nodeid, name, first, identity.uuid, identity.public_key, links=tuple(enumerate(further, 1)))
@@ -132,15 +159,22 @@ class Restore:
                 node,
                 reserved,
                 cluster_id=cluster_id,
-                version=manifest.config_version + 1,
-                keyfile=self._node_files.keyfile_setting,
+                version=first_managed_version(manifest.config_version),
+                keyfile=files.keyfile_setting,
                 files_above=min(floor, REQUESTED_MAX),
             )
-            self._node_files.check_paths(self._node_files.check_text(text, str(nodeid)), state_dir_given=True)
+            # The old hosts may have allowed these paths, but a backup must not choose where root writes on this one.
+            logs = log_files(files.check_text(text, str(nodeid)))
+            forbidden = sorted({path for path in logs if not is_below_log_directory(path)})
+            text = without_log_files(text, forbidden)
+            configuration = files.check_text(text, str(nodeid))
+            files.check_paths(configuration, state_dir_given=True)
         except OperatorError as error:
             raise CommandError(f"nothing was changed, because the configuration is unusable here: {error}") from None
-        self._check_old_nodes(ignored)
-        return Plan(node, identity, cluster_id, text, expected)
+        warnings = access_warnings(configuration)
+        for path in forbidden:
+            warnings.append(f"logging to {printable(path)} is turned off, because it is not below {LOG_DIRECTORY}")
+        return Plan(node, identity, cluster_id, text, expected, tuple(warnings))
 
     def _check_old_nodes(self, ignored: Collection[str]) -> None:
         manifest = self._backup.manifest

@@ -47,7 +47,8 @@ def _add_restore(commands: Commands) -> None:
         """\
 Nothing is changed if the backup is damaged, if this host is already a node, or if an old node answers. The cluster gets
 a new id and key, and has no witness. Each host that joins under its former name gets its former node id. If the restore
-is interrupted, run the same command again.
+is interrupted, run the same command again. --check fails only if no host could restore the backup; it also says what
+would prevent a restore on this one.
 
 Exit status: 0 restored, 1 refused or error, 3 a service, the web UI or the firewall does not work yet, or you must
 start the daemons and repeat the command (without systemd), 64 usage error, 130 interrupted.
@@ -62,7 +63,7 @@ examples:
     restore.set_defaults(reads="file")
     restore.add_argument("file", metavar="FILE", help="the backup, or - for standard input")
     restore.add_argument(
-        "--check", action="store_true", help="only verify the backup and describe it; works on any host"
+        "--check", action="store_true", help="run all checks of a restore, but write nothing; works on any host"
     )
     restore.add_argument("--node-name", metavar="N", help="this node's name (default: the host name)")
     add_address(restore)

@@ -15,7 +15,7 @@ from totemd.admin.disasters.backup import back_up_cluster
 from totemd.admin.disasters.backup_file import Manifest, open_backup
 from totemd.admin.disasters.outcome import Outcome
 from totemd.admin.disasters.recover import FORCED_S, Preview, Recovery
-from totemd.admin.disasters.restore import Restore
+from totemd.admin.disasters.restore import Plan, Restore
 from totemd.admin.files.times import format_time
 from totemd.admin.progress import Progress
 from totemd.cli.cluster.files import NodeFiles, given_addresses
@@ -23,10 +23,10 @@ from totemd.cli.files.backup import COMPRESSIONS, backup_output
 from totemd.cli.files.command import connected
 from totemd.client import Files
 from totemd.diagnosis.names import counted
-from totemd.errors import printable, printable_lines
+from totemd.errors import MachineError, OperatorError, printable, printable_lines
 from totemd.host.core_files import disable_core_dumps
 from totemd.naming import name_and_id
-from totemd.presentation.terminal.command import CommandError, connect, print_result, progress
+from totemd.presentation.terminal.command import CommandError, connect, print_result, print_warning, progress
 from totemd.presentation.terminal.interrupted import report_interrupt
 from totemd.presentation.terminal.operations import local_session
 from totemd.wire.epochs import clock_problem
@@ -111,16 +111,19 @@ def restore(arguments: Namespace) -> int:
     with open_backup(Path("/dev/stdin" if arguments.file == "-" else arguments.file)) as saved:
         manifest, facts = saved.manifest, _facts(saved.manifest)
         about = _about(manifest, len(saved.items) - 1)
-        if arguments.check:
-            print_result(arguments, f"The backup is intact. {about}", **facts, changed=False)
-            return 0
-        _check_clock(arguments, manifest.time_ns)
         operation = Restore(saved, node_files, steps, with_firewall=arguments.with_firewall)
+        facts["warnings"] = operation.warnings
+        if not arguments.json:
+            for warning in operation.warnings:
+                print_warning(warning)
+        if arguments.check:
+            obstacle = _obstacle(arguments, operation, manifest)
+            verdict = f"A restore on this host would end with: {obstacle}" if obstacle else "This host can restore it."
+            text = f"The backup is intact. {about}\n{printable(verdict)}"
+            print_result(arguments, text, **facts, obstacle=obstacle, changed=False)
+            return 0
         with report_interrupt(arguments, lambda: "run the same command again to complete the restore"):
-            if not operation.has_node:
-                plan = operation.plan(
-                    arguments.node_name, given_addresses(arguments), arguments.not_a_node, arguments.tokens_above
-                )
+            if plan := _prepare(arguments, operation, manifest):
                 operation.write_node(plan, with_tokens=not arguments.without_tokens)
             has_systemd = operation.start()
             if not has_systemd and not operation.has_node:
@@ -142,10 +145,28 @@ def restore(arguments: Namespace) -> int:
         outcome.check(had_firewall=operation.had_firewall)
     problems = [f"{one.text}\n  To mend it: {one.remedy}." for one in outcome.problems]
     facts |= {"services_not_running": outcome.services_not_running, "problems": outcome.problems}
-    facts |= {"notes": outcome.notes, "warnings": session.warnings}
+    facts |= {"notes": outcome.notes, "warnings": [*operation.warnings, *session.warnings]}
     text = printable_lines("\n".join([text, *outcome.notes, *problems]))
     print_result(arguments, text, **facts, nodeid=nodeid, done=True, changed=True)
     return NOT_STARTED if problems else 0
+
+
+def _prepare(arguments: Namespace, operation: Restore, manifest: Manifest) -> Plan | None:
+    """Do all that precedes a restore's first write. Return None if an interrupted one has written the node's files."""
+    _check_clock(arguments, manifest.time_ns)
+    operation.check_host()
+    if operation.has_node:
+        return None
+    return operation.plan(arguments.node_name, given_addresses(arguments), arguments.not_a_node, arguments.tokens_above)
+
+
+def _obstacle(arguments: Namespace, operation: Restore, manifest: Manifest) -> str | None:
+    """Return why this host would refuse the restore. That is no error, as backups are checked on running nodes."""
+    try:
+        _prepare(arguments, operation, manifest)
+    except (CommandError, OperatorError, MachineError, OSError) as error:
+        return str(error)
+    return None
 
 
 def _check_clock(arguments: Namespace, backup_ns: int) -> None:

@@ -23,6 +23,7 @@ from totemd.cli.cluster.unattended.existing_node import report_existing_node
 from totemd.cli.signals import Signals
 from totemd.client import blocking
 from totemd.client.errors import TotemdClientError
+from totemd.config.uidgid import access_warnings
 from totemd.daemon.managed.node_files import load_identity
 from totemd.errors import BadPacket, OperatorError
 from totemd.host.addresses import machine_subnets
@@ -335,6 +336,8 @@ class _Attempt:
                 raise JoinFailed(f"the inviting node sent invalid keys: {error}") from None
         configuration = self.files.check_text(text, str(reservation.nodeid))
         self.files.check_paths(configuration, state_dir_given=self._arguments.state_dir is not None)
+        for warning in access_warnings(configuration):
+            print_warning(warning)
         self.files.write_joined(reservation.record, text, keys)
 
 

@@ -7,7 +7,7 @@ identity and encryption are added, and settings that only the knet transport use
 import base64
 from collections.abc import Callable, Mapping
 
-from totemd.config.directives import SCHEMA
+from totemd.config.directives import MULTICAST_KEYS, SCHEMA
 from totemd.config.model import Configuration, TransportKind
 from totemd.config.schema import Status
 from totemd.config.sealing import DEFAULT_SUITE
@@ -15,7 +15,7 @@ from totemd.errors import OperatorError
 from totemd.ids import NodeId
 from totemd.managed.editing.editor import Block, EditedText
 from totemd.managed.editing.nodelist import check_node_name
-from totemd.managed.text import with_version
+from totemd.managed.text import first_managed_version, with_version
 from totemd.record import record
 
 
@@ -60,6 +60,9 @@ def adopted_text(
             file.set(block, key, value)
     if configuration.transport.kind is TransportKind.KNET:
         _drop_knet_settings(file, removed_keys)
+    if transport is TransportKind.UDPU and configuration.transport.kind is not transport:
+        for block in file.all("totem.interface"):
+            _drop(file, block, MULTICAST_KEYS.__contains__, removed_keys)
     for block in file.all("totem"):
         # A managed cluster is always encrypted, which crypto_cipher expresses.
         _drop(file, block, "secauth".__eq__, {})
@@ -73,7 +76,7 @@ def adopted_text(
     if transport is TransportKind.UDP and any(":" in address for _, address in configuration.local.links):
         # A multicast ring defaults to IPv4.
         file.set(totem, "ip_version", "ipv6-4")
-    return with_version(file.checked(), configuration.config_version + 1), list(removed_keys)
+    return with_version(file.checked(), first_managed_version(configuration.config_version)), list(removed_keys)
 
 
 def _drop_knet_settings(file: EditedText, removed_keys: dict[str, None]) -> None:

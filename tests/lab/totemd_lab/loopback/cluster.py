@@ -154,7 +154,7 @@ def settled(members: Sequence[LoopbackNode], timeout_s: float = 20) -> None:
 
     def done() -> bool:
         texts = {node.config.read_text() for node in members}
-        half_in = any(word in text for text in texts for word in ("joining_votes", "leaving"))
+        half_in = any(word in text for text in texts for word in ("joining_votes:", "leaving:"))
         return len(texts) == 1 and not half_in and all(node.is_settled(len(members)) for node in members)
 
     assert wait_until(done, timeout_s), "\n".join(["not settled:", *(node.log_tail() for node in members)])
