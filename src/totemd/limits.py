@@ -136,8 +136,11 @@ SUBSCRIPTIONS_MAX: Final = 1000
 READERS_MAX: Final = 100
 """Maximum read-only connections on all sockets together, so that read-only users cannot lock others out."""
 
+APPLICATIONS_MAX: Final = 200
+"""The same limit for the users in the section `applications`."""
+
 READER_SUBSCRIPTIONS_MAX: Final = 20
-"""Maximum subscriptions of one read-only connection."""
+"""Maximum subscriptions and joined groups of one connection of a reader or an application."""
 
 CPG_DATA_MAX: Final = MESSAGE_SIZE_MAX - 1024
 """Maximum payload of a cpg message in bytes, as in libcpg. With all headers it stays below MESSAGE_SIZE_MAX."""

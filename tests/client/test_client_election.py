@@ -23,6 +23,7 @@ from totemd.client import (
     blocking,
     open_files,
 )
+from totemd.files.reserved import RESERVED
 from totemd.limits import ELECTION_VALUE_MAX
 from totemd.testing import Cluster
 from totemd_lab.unprivileged import acting_as
@@ -40,7 +41,7 @@ backends = pytest.mark.parametrize("backend", ["asyncio", "trio"])
 
 @pytest.fixture(scope="module")
 def single():
-    with Cluster(1, configuration=f"uidgid {{\n uid: {NOBODY}\n}}\n") as cluster:
+    with Cluster(1, configuration=f"applications {{\n uid: {NOBODY}\n}}\n") as cluster:
         yield cluster
 
 
@@ -178,6 +179,24 @@ def test_an_ordinary_user_can_campaign_only_in_its_own_directory(single, node):
             assert chosen.leader().value == "me"
         with pytest.raises(Refused, match="access"):
             win(election(node, "/forbidden"))
+
+
+@pytest.mark.root
+def test_an_application_needs_only_one_file_and_cannot_touch_the_clusters_own(single, node):
+    single.directory.chmod(0o755)
+    with open_files(node.files_socket) as files:
+        files.put("/one.leader", b"")
+        files.set_rights("/one.leader", owner="nobody")
+    with acting_as(NOBODY), open_files(node.files_socket) as files:
+        chosen = election(node, "/one.leader")
+        assert win(chosen, timeout_s=10)[0] < win(chosen, timeout_s=10)[0]
+        with files.lock("nobody/job") as held:
+            assert held.token
+        with pytest.raises(Refused, match="access"), files.lock("job"):
+            pass
+        for top in {subtree.path.split("/")[1] for subtree in RESERVED}:
+            with pytest.raises(Refused, match="access"):
+                files.make_directory(f"/{top}")
 
 
 @pytest.mark.root

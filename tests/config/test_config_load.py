@@ -356,11 +356,22 @@ def test_read_only_users_and_groups(load_conf: Load, conf: Conf) -> None:
     assert loaded.entries["readers.uid"] == CmapEntry(CmapType.STRING, "hacluster 1001 prometheus")
 
 
+def test_applications_get_no_other_access(load_conf: Load, conf: Conf) -> None:
+    loaded = load_conf(conf(rest="applications {\nuid: hacluster gone 7\ngid: haclient\nprocess_groups: a b\n}"))
+    assert loaded.access == AccessSettings(
+        application_uids=(189, 7), application_gids=(190,), application_groups=(b"a", b"b")
+    )
+    assert [warning.key for warning in loaded.warnings] == ["applications.uid"]
+
+
 @pytest.mark.corosync
 def test_corosync_accepts_a_file_with_readers(conf: Conf, tmp_path: Path) -> None:
     """A node can therefore switch back to corosync, which would reject an unknown key in uidgid."""
     node = "node {\nring0_addr: 127.0.0.1\nnodeid: 1\n}\n"
-    for rest, status in (("readers {\nuid: a 7\ngid: b\n}", 0), ("uidgid {\nreader: 7\n}", 8)):
+    for rest, status in (
+        ("readers {\nuid: a 7\ngid: b\n}\napplications {\nuid: c\n}", 0),
+        ("uidgid {\nreader: 7\n}", 8),
+    ):
         file = tmp_path / "corosync.conf"
         file.write_text(conf(totem="transport: udpu\ncluster_name: c", nodes=node, rest=rest))
         ended = subprocess.run(["corosync", "-t", "-c", file], capture_output=True, timeout=60)

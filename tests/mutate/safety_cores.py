@@ -41,6 +41,7 @@ CORES = {
         "services/votequorum services/quorum.py node/nodelist/choice.py node/nodelist/in_force.py",
         "services node sim ipc",
     ),
+    "access": Core("ipc/native/access.py ipc/native/table.py config/uidgid.py", "ipc config"),
     "standing": Core("node/standing", "node seal sim"),
     "witness": Core("managed/witness*.py node/witness witness/storage.py", "node managed sim", "witness"),
     "changes": Core(

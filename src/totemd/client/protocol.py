@@ -85,7 +85,8 @@ TOTEMD: Final = ServerInfo(
     called="the daemon",
     socket="/run/totemd/totemd.sock",
     variable="TOTEMD_SOCKET",
-    for_whom="only root, the daemon's own user, and users listed under uidgid or readers in corosync.conf may connect",
+    for_whom="only root, the daemon's own user, and users listed under uidgid, applications or readers in "
+    "corosync.conf may connect",
     decode_event=decode_event,
 )
 

@@ -380,6 +380,9 @@ _REST = (
     _text("uidgid", "gid", "none", _EFFECTIVE),
     _text("readers", "uid", "none", _EFFECTIVE),
     _text("readers", "gid", "none", _EFFECTIVE),
+    _text("applications", "uid", "none", _EFFECTIVE),
+    _text("applications", "gid", "none", _EFFECTIVE),
+    _text("applications", "process_groups", "none", _EFFECTIVE),
     *(_ignored("nozzle", key, "none", _NOZZLE_NOTE) for key in ("name", "ipaddr", "ipprefix", "macaddr")),
     _ignored(
         "resources", "watchdog_device", "off", "the totemd daemon does not use a watchdog device", harmless=("", "off")

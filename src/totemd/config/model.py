@@ -370,6 +370,11 @@ class AccessSettings:
     """The uid of the user totemd-alerts, which runs the alert service with read-only access; None if this host has
     no such user.
     """
+    application_uids: tuple[int, ...] = ()
+    """The ids of the users that may also use process groups and elections."""
+    application_gids: tuple[int, ...] = ()
+    application_groups: tuple[bytes, ...] = ()
+    """The process groups that the configuration opens to applications."""
 
 
 @record

@@ -1,8 +1,9 @@
 """Reads which users and groups may connect to the daemon.
 
-The `uidgid` sections, including those in uidgid.d, grant full access. The section `readers` grants read-only access.
+The `uidgid` sections, including those in uidgid.d, grant full access. The section `readers` grants read-only access,
+and `applications` adds process groups and elections to that.
 """
-# Read-only users have their own section, because corosync and older totemd versions reject unknown keys in uidgid. All
+# These levels have their own sections, because corosync and older totemd versions reject unknown keys in uidgid. All
 # their names go on one line of a single section, because older totemd versions would not notice a second section when
 # comparing configurations.
 
@@ -64,9 +65,12 @@ def read_access(
     return AccessSettings(
         uids=tuple(uids),
         gids=tuple(gids),
-        reader_uids=tuple(dict.fromkeys([*_readers(document, "uid", resolve_user), *services])),
-        reader_gids=_readers(document, "gid", resolve_group),
+        reader_uids=tuple(dict.fromkeys([*_listed(document, "readers", "uid", resolve_user), *services])),
+        reader_gids=_listed(document, "readers", "gid", resolve_group),
         alerts_uid=own[ALERTS_USER],
+        application_uids=_listed(document, "applications", "uid", resolve_user),
+        application_gids=_listed(document, "applications", "gid", resolve_group),
+        application_groups=tuple((document.table("applications").octets("process_groups") or b"").split()),
     )
 
 
@@ -78,11 +82,10 @@ def _existing(user: str, resolve: ResolveId) -> int | None:
         return None
 
 
-def _readers(document: Document, key: str, resolve: ResolveId) -> tuple[int, ...]:
-    """Return the uids or gids to which the section `readers` gives read-only access."""
-    # An unknown name is only a warning. Readers are typically monitoring accounts, which may be removed along with
-    # their software.
-    table = document.table("readers")
+def _listed(document: Document, section: str, key: str, resolve: ResolveId) -> tuple[int, ...]:
+    """Return the uids or gids that a section lists on one line."""
+    # An unknown name is only a warning, because such accounts may be removed along with their software.
+    table = document.table(section)
     numbers: dict[int, None] = {}
     for word in (table.text(key) or "").split():
         try:

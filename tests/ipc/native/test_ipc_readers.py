@@ -3,7 +3,7 @@
 import pytest
 
 from totemd.config.model import AccessSettings
-from totemd.ipc.native.access import ALERTS, AccessPolicy
+from totemd.ipc.native.access import ALERTS, AccessPolicy, Level
 from totemd.ipc.native.arguments import Argument
 from totemd.ipc.native.frames import encode_frame
 from totemd.ipc.native.ports import Credentials
@@ -110,7 +110,7 @@ def test_full_access_overrides_read_only_access(world: World) -> None:
     for credentials in (ROOT, Credentials(8, DAEMON_UID, BY_GROUP.gid), Credentials(9, 1, BY_GROUP.gid)):
         world.client(credentials).joined(b"chat")
     let_in = AccessPolicy(DAEMON_UID, world.policy.settings, lambda key: key == f"uidgid.gid.{BY_GROUP.gid}")
-    assert [let_in.reads_only(reader) for reader in (READER, BY_GROUP)] == [True, False]
+    assert [let_in.level(reader) for reader in (READER, BY_GROUP)] == [Level.READER, Level.FULL]
 
 
 def test_a_reload_does_not_change_rights_of_open_connections(world: World) -> None:

@@ -18,7 +18,7 @@ class LibraryClient:
 
     def __init__(self, services: Services, service: QbService, credentials: Credentials = ROOT) -> None:
         self.credentials = credentials
-        self.reads_only = services.access.reads_only(credentials)
+        self.level = services.access.level(credentials)
         self.later: list[bytes] = []
         """Deferred responses, sent after the request handler returned."""
         self._events: list[bytes] = []

@@ -227,7 +227,7 @@ RULES: Final = {
     ),
     "connections.denied": Rule(
         "the daemon of {nodes} keeps refusing {client}",
-        "stop that program, or add its user to the configuration's section readers or uidgid",
+        "stop that program, or add its user to the configuration's section readers, applications or uidgid",
         manual="installation.md#client-access",
     ),
     "connections.full": Rule(

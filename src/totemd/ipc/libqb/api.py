@@ -8,6 +8,7 @@ and nothing of ring buffers, sockets or flow control.
 from collections.abc import Callable, Sequence
 from typing import Protocol, TypeAlias
 
+from totemd.ipc.native.access import Level
 from totemd.ipc.native.ports import Credentials
 from totemd.ipc.native.services import Services
 from totemd.record import record
@@ -21,8 +22,8 @@ class Port(Protocol):
         """The client's credentials, as the kernel reports them."""
 
     @property
-    def reads_only(self) -> bool:
-        """Whether the client has read-only access."""
+    def level(self) -> Level:
+        """The client's level of access."""
 
     def respond(self, message: bytes) -> None:
         """Send the delayed response to a request for which `Front.handle` returned None.
@@ -82,3 +83,5 @@ class QbService:
     make: Callable[[Services, Port], Front]
     for_readers: frozenset[int] = frozenset()
     """The ids of the request types that users with read-only access may send."""
+    for_applications: frozenset[int] = frozenset()
+    """The ids of the request types that applications may send, in addition to those for readers."""

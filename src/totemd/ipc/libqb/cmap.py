@@ -14,6 +14,7 @@ from totemd.ipc.libqb.api import Port, QbService
 from totemd.ipc.libqb.cmap_values import NAME, decode_name, decode_value, encode_name, encode_value, value_size
 from totemd.ipc.libqb.codec import REQUEST_HEADER, response
 from totemd.ipc.libqb.handling import demand_size
+from totemd.ipc.native.access import Level
 from totemd.ipc.native.services import Services
 from totemd.limits import QB_ITERATORS_MAX, QB_REPLY_VALUE_MAX, QB_TRACKERS_MAX, READER_SUBSCRIPTIONS_MAX
 from totemd.record import record
@@ -74,8 +75,8 @@ class _Tracker:
 
 
 def _may_read(port: Port, key: str) -> bool:
-    """Return whether the client may read a cmap key. Read-only clients may not read keys that could hold secrets."""
-    return not port.reads_only or is_public(key)
+    """Return whether the client may read a cmap key. Keys that could hold secrets need full access."""
+    return port.level is Level.FULL or is_public(key)
 
 
 def encode_notification(client_handle: int, change: CmapChanged) -> bytes:
@@ -172,7 +173,7 @@ class CmapFront:
         if len(self._iterators) >= QB_ITERATORS_MAX:
             raise ServiceError(Code.NO_SECTIONS, f"too many cmap iterators: the limit is {QB_ITERATORS_MAX}")
         iterator = self._map.walk(decode_name(message, _NAME_AT))
-        if self._port.reads_only:
+        if self._port.level is not Level.FULL:
             # Not a generator expression: when compiled, that would read all keys eagerly.
             iterator = filter(lambda pair: is_public(pair[0]), iterator)
         handle = self._new_handle()
@@ -200,7 +201,7 @@ class CmapFront:
         bits, client_handle = _TRACK.unpack_from(message, _FIELDS_AT)
         if bits & ~(TRACK_PREFIX | 7):
             raise ServiceError(Code.INVALID_PARAM, f"invalid cmap track type {bits:#x}: unknown flags are set")
-        limit = READER_SUBSCRIPTIONS_MAX if self._port.reads_only else QB_TRACKERS_MAX
+        limit = QB_TRACKERS_MAX if self._port.level is Level.FULL else READER_SUBSCRIPTIONS_MAX
         if len(self._trackers) >= limit:
             raise ServiceError(Code.NO_RESOURCES, f"too many cmap trackers: the limit is {limit}")
         key = decode_name(message, _NAME_AT)

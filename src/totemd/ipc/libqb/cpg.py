@@ -118,7 +118,7 @@ class CpgFront:
     def _join(self, answer: int, message: bytes) -> bytes:
         length, name, pid, flags = messages.JOIN.unpack_from(message)
         group = messages.group_name(length, name)
-        self._access.check_group(self._credentials, group)
+        self._access.check_group(self._credentials, group, self.port.level)
         wants_configuration = bool(flags & messages.FLAG_INITIAL_CONFIGURATION)
         self._cpg.join(self, group, pid, initial_configuration=wants_configuration)
         self._process = (group, pid)
@@ -292,4 +292,5 @@ SERVICE: Final[QbService] = QbService(
     ),
     unanswered=frozenset((CpgRequest.MULTICAST,)),
     make=CpgFront,
+    for_applications=frozenset(range(len(CpgRequest))),
 )

@@ -16,6 +16,7 @@ from totemd.errors import BadRing, Code, ServiceError
 from totemd.ipc.libqb.api import HandleBatch, QbService
 from totemd.ipc.libqb.codec import REQUEST_HEADER, response
 from totemd.ipc.libqb.handshake import DISCONNECT
+from totemd.ipc.native.access import Level, denial
 from totemd.ipc.native.backlog import Account
 from totemd.ipc.native.ports import Credentials
 from totemd.ipc.native.services import Services
@@ -121,7 +122,7 @@ class QbSession:
         room: FlowState,
         with_work: dict["QbSession", None],
         *,
-        reads_only: bool = False,
+        level: Level = Level.FULL,
         process_name: str = "",
     ) -> None:
         """Create the daemon's state for a newly accepted libqb client of `service`.
@@ -130,7 +131,7 @@ class QbSession:
         - `room` is the flow control state, which tells whether the ring accepts multicasts.
         - `with_work` is the daemon's set of sessions that need attention. The session adds itself when it has queued
           output, has postponed a request, or must be closed.
-        - `reads_only` restricts the client to read-only access.
+        - `level` is the client's level of access.
         """
         self.service = service
         self.counters = Counters()
@@ -147,7 +148,7 @@ class QbSession:
         self.goes_on = False
         """Whether `flush` should be called again right away, without waiting for the client to read."""
         self._credentials = credentials
-        self._reads_only = reads_only
+        self._level = level
         self.channel = channel
         self._node = room
         self._with_work = with_work
@@ -159,8 +160,12 @@ class QbSession:
         self._front = service.make(services, self)
         self._handle = self._front.handle
         self._handle_batch: HandleBatch | None = getattr(self._front, "handle_batch", None)
-        if reads_only:
-            self._handle = self._handle_reader
+        self._permitted = service.for_readers
+        """The ids of the request types that the client may send, unless it has full access."""
+        if level is Level.APPLICATION:
+            self._permitted |= service.for_applications
+        if level is not Level.FULL and len(self._permitted) < service.functions:
+            self._handle = self._handle_restricted
             self._handle_batch = None
 
     # -- the daemon's side -------------------------------------------------------------------------------------------
@@ -312,8 +317,8 @@ class QbSession:
         return self._credentials
 
     @property
-    def reads_only(self) -> bool:
-        return self._reads_only
+    def level(self) -> Level:
+        return self._level
 
     def respond(self, message: bytes) -> None:
         if self.closing is not None:
@@ -356,10 +361,10 @@ class QbSession:
 
     # -- internals ---------------------------------------------------------------------------------------------------
 
-    def _handle_reader(self, function: int, message: bytes) -> bytes | None:
-        """Handle a request from a read-only client. Raise ServiceError (ACCESS) if the request needs full access."""
-        if function not in self.service.for_readers:
-            raise ServiceError(Code.ACCESS, "request denied: this user has read-only access")
+    def _handle_restricted(self, function: int, message: bytes) -> bytes | None:
+        """Handle a request from a reader or an application. Raise ServiceError (ACCESS) if it is not permitted."""
+        if function not in self._permitted:
+            raise denial(self._credentials, self._level)
         return self._front.handle(function, message)
 
     def _throttle(self, sent_bytes: int) -> None:

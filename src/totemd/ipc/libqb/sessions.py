@@ -61,7 +61,7 @@ class QbSessions:
         access = self._services.access
         if access.refusal(credentials) is not None:
             return EACCES
-        return 0 if self._services.has_room_for(reader=access.reads_only(credentials)) else EMFILE
+        return 0 if self._services.has_room_for(access.level(credentials)) else EMFILE
 
     def open(
         self, service: QbService, credentials: Credentials, channel: Channel, *, process_name: str = ""
@@ -70,7 +70,6 @@ class QbSessions:
         # Unlike in corosync, a client that connects during synchronization is served at once. Synchronization may wait
         # a long time for a quorum device, and an operator may want to inspect the node meanwhile. Requests that need
         # the ring get TRY_AGAIN.
-        reads_only = self._services.access.reads_only(credentials)
         session = QbSession(
             service,
             self._services,
@@ -78,11 +77,10 @@ class QbSessions:
             channel,
             self._node,
             self.with_work,
-            reads_only=reads_only,
+            level=self._services.access.level(credentials),
             process_name=process_name,
         )
-        if reads_only:
-            self._services.readers[session] = None
+        self._services.connections[session.level].add(session)
         session.set_flow(synchronizing=False, critical=self._flow_state[1])
         self.sessions[session] = None
         self._statistics.opened(session, process_name)
@@ -91,7 +89,7 @@ class QbSessions:
     def close(self, session: QbSession) -> None:
         """Remove a session whose connection has closed."""
         if self.sessions.pop(session, self) is not self:
-            self._services.readers.pop(session, None)
+            self._services.connections[session.level].discard(session)
             session.closed()
             self._statistics.closing(session)
 

@@ -7,6 +7,7 @@ from collections.abc import Callable
 from typing import Final, Protocol
 
 from totemd.errors import BadFrame, Code, ServiceError
+from totemd.ipc.native.access import Level
 from totemd.ipc.native.arguments import BadRequest
 from totemd.ipc.native.backlog import Account, Backlog
 from totemd.ipc.native.frames import Frame, encode_frame
@@ -45,15 +46,15 @@ class Client:
     """A connected client, to which request handlers and subscriptions send replies and events."""
 
     def __init__(
-        self, credentials: Credentials, backlog: Backlog, with_output: dict["Client", None], reads_only: bool
+        self, credentials: Credentials, backlog: Backlog, with_output: dict["Client", None], level: Level
     ) -> None:
-        """Create the state of a newly connected client. If `reads_only` is true, it gets read-only access.
+        """Create the state of a newly connected client.
 
         `with_output` is the daemon's set of clients with unsent output. This client adds itself to the set when it
         queues a reply or an event.
         """
         self.credentials = credentials
-        self.reads_only = reads_only
+        self.level = level
         self.token_digest = b""
         """The hash of the API token with which the client has authenticated; empty if it has not.
 
@@ -164,7 +165,7 @@ class Client:
             raise BadRequest("a subscription request needs an id other than 0")
         if ident in self.subscriptions:
             raise ServiceError(Code.EXIST, f"request id {ident} is already in use by a subscription; use another id")
-        limit = READER_SUBSCRIPTIONS_MAX if self.reads_only else SUBSCRIPTIONS_MAX
+        limit = SUBSCRIPTIONS_MAX if self.level is Level.FULL else READER_SUBSCRIPTIONS_MAX
         if len(self.subscriptions) >= limit:
             raise ServiceError(
                 Code.NO_RESOURCES, f"too many groups and subscriptions on this connection: the limit is {limit}"

@@ -6,6 +6,7 @@ These are cpg_join, cpg_leave, cpg_multicast, cpg_members and cpg_groups.
 from collections.abc import Sequence
 
 from totemd.errors import Code, ServiceError
+from totemd.ipc.native.access import Level
 from totemd.ipc.native.arguments import BOOLEAN, BYTES, U32_MAX, Argument, Arguments, choice, integer
 from totemd.ipc.native.client import Client
 from totemd.ipc.native.events import member_map
@@ -22,7 +23,7 @@ _GROUP = Argument("group", BYTES)
 
 def _join(services: Services, client: Client, ident: int, given: Arguments) -> object:
     group: bytes = given["group"]
-    services.access.check_group(client.credentials, group, reads_only=client.reads_only)
+    services.access.check_group(client.credentials, group, client.level)
     pid = client.credentials.pid if given["pid"] is None else given["pid"]
     cpg = services.cpg
     present = client.groups.get(group)
@@ -32,7 +33,7 @@ def _join(services: Services, client: Client, ident: int, given: Arguments) -> o
     client.check_subscription(ident)
     cpg.join(endpoint, group, pid)
     client.subscriptions[ident] = endpoint
-    if not client.reads_only:
+    if client.level is not Level.READER:
         # A read-only client sees the group's membership but cannot send.
         client.groups[group] = endpoint
     return {}
@@ -150,7 +151,7 @@ def _endpoint(services: Services, client: Client, group: bytes) -> Listener:
 
 GROUP_REQUESTS = (
     Request("cpg_join", (_GROUP, Argument("pid", integer(0, U32_MAX), required=False)), _join, for_readers=True),
-    Request("cpg_leave", (_GROUP,), _leave),
+    Request("cpg_leave", (_GROUP,), _leave, for_applications=True),
     Request(
         "cpg_multicast",
         (
@@ -161,7 +162,8 @@ GROUP_REQUESTS = (
             Argument("only", integer(1, U32_MAX), required=False),
         ),
         _multicast,
+        for_applications=True,
     ),
-    Request("cpg_members", (_GROUP,), _members),
-    Request("cpg_groups", (), _groups),
+    Request("cpg_members", (_GROUP,), _members, for_applications=True),
+    Request("cpg_groups", (), _groups, for_applications=True),
 )

@@ -105,7 +105,12 @@ _REPORT: Final = (
 PRESENCE_REQUESTS = (
     Request("presence_watch", (_TIMEOUT,), _watch, administrative=True),
     Request("presence_confirm", (_TIMEOUT,), _confirm, administrative=True),
-    Request("lease_poll", (Argument("prefix", BYTES), Argument("instance", BYTES), _TIMEOUT, _MARKS), _poll),
+    Request(
+        "lease_poll",
+        (Argument("prefix", BYTES), Argument("instance", BYTES), _TIMEOUT, _MARKS),
+        _poll,
+        for_applications=True,
+    ),
     Request("witness_report", _REPORT, _report, administrative=True),
     Request("replicas_report", _REPLICAS, _report_replicas, administrative=True),
 )

@@ -4,10 +4,10 @@ This includes the services (cpg, cmap and others) and the list of clients waitin
 """
 
 from collections.abc import Callable
-from typing import Protocol
+from typing import Final, Protocol
 
 from totemd.errors import Code, ServiceError
-from totemd.ipc.native.access import AccessPolicy
+from totemd.ipc.native.access import AccessPolicy, Level
 from totemd.ipc.native.backlog import Backlog
 from totemd.ipc.native.client import Client
 from totemd.ipc.native.events import GroupEventEncoder
@@ -22,7 +22,7 @@ from totemd.ipc.native.ports import (
     SharedBuffers,
     WitnessPort,
 )
-from totemd.limits import READERS_MAX
+from totemd.limits import APPLICATIONS_MAX, READERS_MAX
 from totemd.services.api_tokens import ApiTokens
 from totemd.services.cfg import Cfg
 from totemd.services.client_entries import ClientEntries
@@ -37,6 +37,8 @@ from totemd.services.quorum import Quorum
 from totemd.services.readmissions import Readmissions
 from totemd.services.tasks import Tasks
 from totemd.services.votequorum.service import VoteQuorum
+
+CONNECTIONS_MAX: Final = {Level.READER: READERS_MAX, Level.APPLICATION: APPLICATIONS_MAX}
 
 
 class QueueWaiter(Protocol):
@@ -120,8 +122,8 @@ class Services:
         """
         self.backlog = Backlog(lambda: node.now)
         self.group_events = GroupEventEncoder()
-        self.readers: dict[object, None] = {}
-        """The connections of read-only users, on both the native and the libqb sockets."""
+        self.connections: dict[Level, set[object]] = {level: set() for level in Level}
+        """The connections of each level of access, on both the native and the libqb sockets."""
         self.waiting: dict[QueueWaiter, None] = {}
         """The clients to notify when the daemon's send queue has room again, in the order in which they began
         waiting.
@@ -133,9 +135,9 @@ class Services:
         self.with_output: dict[Client, None] = {}
         """The clients that have new output to be written to their sockets."""
 
-    def has_room_for(self, *, reader: bool) -> bool:
-        """Return False if a new client is read-only (`reader`) and the limit on such clients has been reached."""
-        return not reader or len(self.readers) < READERS_MAX
+    def has_room_for(self, level: Level) -> bool:
+        """Return whether the limit on the connections of this level allows another."""
+        return level is Level.FULL or len(self.connections[level]) < CONNECTIONS_MAX[level]
 
     def queue_became_ready(self) -> None:
         """Tell the clients that wait after a try_again error that they may retry, and clear the waiting list."""

@@ -25,16 +25,16 @@ from collections import deque
 from typing import Final
 
 from totemd.errors import BadFrame, Code, ServiceError
+from totemd.ipc.native.access import Level, denial
 from totemd.ipc.native.arguments import IDENT, BadRequest, check_arguments, shown
 from totemd.ipc.native.client import Client
 from totemd.ipc.native.frames import Frame, FrameDecoder
 from totemd.ipc.native.group_requests import is_quiet, multicast_batch, multicast_fast_path
 from totemd.ipc.native.ports import Credentials
 from totemd.ipc.native.requests import find_request
-from totemd.ipc.native.services import Services
+from totemd.ipc.native.services import CONNECTIONS_MAX, Services
 from totemd.ipc.native.table import LATER
 from totemd.ipc.native.token_requests import authorize
-from totemd.limits import READERS_MAX
 
 PROTOCOL_VERSION: Final = 1
 
@@ -72,7 +72,7 @@ class Session(Client):
     events."""
 
     def __init__(self, credentials: Credentials, services: Services) -> None:
-        super().__init__(credentials, services.backlog, services.with_output, services.access.reads_only(credentials))
+        super().__init__(credentials, services.backlog, services.with_output, services.access.level(credentials))
         self.services = services
         self.client_name = ""
         self._postponed: deque[Frame] = deque()
@@ -89,10 +89,11 @@ class Session(Client):
         refusal = services.access.refusal(credentials)
         if refusal is not None:
             self._fail("access", refusal)
-        elif not services.has_room_for(reader=self.reads_only):
-            self._fail("no_resources", f"too many connections from read-only users: the limit is {READERS_MAX}")
-        elif self.reads_only:
-            services.readers[self] = None
+        elif not services.has_room_for(self.level):
+            limit = CONNECTIONS_MAX[self.level]
+            self._fail("no_resources", f"too many connections from {self.level.value} users: the limit is {limit}")
+        else:
+            services.connections[self.level].add(self)
 
     # -- the daemon's side -------------------------------------------------------------------------------------------
 
@@ -125,10 +126,13 @@ class Session(Client):
         """Handle a limited number of buffered requests. The limit keeps one client from starving the others."""
         frames, self._postponed = self._postponed, deque()
         error: BadFrame | None = None
-        limit = READERS_FRAMES_PER_TURN_MAX if self.reads_only else FRAMES_PER_TURN_MAX
+        limit = READERS_FRAMES_PER_TURN_MAX if self.level is Level.READER else FRAMES_PER_TURN_MAX
+        is_application = self.level is Level.APPLICATION
         try:
             while len(frames) < limit and (frame := self._decoder.take()) is not None:
                 frames.append(frame)
+                if is_application and frame.get("do") != "cpg_multicast":
+                    limit = READERS_FRAMES_PER_TURN_MAX
         except BadFrame as broken:
             error = broken
         while frames and self.closing is None:
@@ -151,7 +155,7 @@ class Session(Client):
         self.services.waiting.pop(self, None)
         self.services.with_output.pop(self, None)
         self.services.resumable.pop(self, None)
-        self.services.readers.pop(self, None)
+        self.services.connections[self.level].discard(self)
         self._postponed.clear()
         self._account.close()
         # Groups go first: a store or runner that is in its group without its entries counts as too old (VER-2).
@@ -279,12 +283,8 @@ class Session(Client):
             return request.handle(self.services, self, ident, checked)
         if request.administrative:
             self.services.access.check_administers(self.credentials)
-        if self.reads_only and not request.for_readers:
-            raise ServiceError(
-                Code.ACCESS,
-                f"uid {self.credentials.uid} has read-only access: "
-                "for full access, list it in section uidgid of corosync.conf",
-            )
+        if not request.is_open_to(self.level):
+            raise denial(self.credentials, self.level, for_applications=request.for_applications)
         return request.handle(self.services, self, ident, checked)
 
     def _fail(self, code: str, message: str, **more: object) -> None:

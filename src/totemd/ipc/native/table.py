@@ -4,6 +4,7 @@ collected in `ipc.native.requests`."""
 from collections.abc import Callable
 from typing import Final, TypeAlias
 
+from totemd.ipc.native.access import Level
 from totemd.ipc.native.arguments import Argument, Arguments
 from totemd.ipc.native.client import Client
 from totemd.ipc.native.services import Services
@@ -29,6 +30,12 @@ class Request:
     """Whether only root and the daemon's own user may send this request."""
     for_readers: bool = False
     """Whether read-only users may send this request, because it changes nothing and its reply has no secrets."""
+    for_applications: bool = False
+    """Whether applications may send it although readers may not. It must affect only the client's own groups."""
+
+    def is_open_to(self, level: Level) -> bool:
+        """Return whether a client of this level may send the request, unless it is `administrative`."""
+        return level is Level.FULL or self.for_readers or (level is Level.APPLICATION and self.for_applications)
 
 
 class _Later:
