@@ -184,8 +184,8 @@ def test_an_ordinary_user_can_campaign_only_in_its_own_directory(single, node):
 @pytest.mark.root
 def test_an_application_needs_only_one_file_and_cannot_touch_the_clusters_own(single, node):
     single.directory.chmod(0o755)
+    win(election(node, "/one.leader"))
     with open_files(node.files_socket) as files:
-        files.put("/one.leader", b"")
         files.set_rights("/one.leader", owner="nobody")
     with acting_as(NOBODY), open_files(node.files_socket) as files:
         chosen = election(node, "/one.leader")

@@ -6,6 +6,7 @@ administrators may change votes.
 
 import pytest
 
+from totemd.config.model import AccessSettings
 from totemd.errors import Code
 from totemd.ipc.libqb import cmap, cpg, votequorum
 from totemd.ipc.native.ports import Credentials
@@ -32,7 +33,7 @@ DEVICE = range(5, 10)
 
 
 def a_world(*, managed: bool) -> World:
-    world = World(managed=managed)
+    world = World(managed=managed, access=AccessSettings(uids=(LISTED.uid,)))
     world.form(1)
     return world
 

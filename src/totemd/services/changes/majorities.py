@@ -119,7 +119,9 @@ def problem(old: Configuration, new: Configuration, members: Collection[NodeId])
         return objection
     before, after = voting_rights(old), voting_rights(new)
     total = after.total + sum(_pending_votes(new, node) for node in new.nodes)
-    if new.quorum.provider is not None and "quorum.expected_votes" in new.entries and new.quorum.expected_votes < total:
+    written = new.entries.get("quorum.expected_votes")
+    is_fixed = written is not None and written.value != 0
+    if new.quorum.provider is not None and is_fixed and new.quorum.expected_votes < total:
         return (
             f"quorum.expected_votes is {new.quorum.expected_votes}, fewer than the total of {total} votes, so two "
             "partitions could both have quorum; remove expected_votes to have the votes counted automatically"
