@@ -100,6 +100,7 @@ def test_every_way_to_become_a_node_takes_it(lab, tmp_path, seed):
     lab.close()
 
     fresh = lab.add("fresh", 5)
+    fresh.name = hake.name
     restore(fresh, backup)
     with open_files(fresh.store.socket) as files:
         assert files.get("/kept").data == b"content"
