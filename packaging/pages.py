@@ -53,6 +53,8 @@ SECTIONS: Final = {
     "system": "Settings of the daemon process.",
     "uidgid": "Users and groups that may use the daemon's sockets, in addition to root and the daemon's own user. "
     "Write one section for each, here or in a file in `uidgid.d` next to corosync.conf.",
+    "applications": "totemd only: users and groups that may use [process groups and elections]"
+    "(installation.md#client-access), but not stop nodes. corosync accepts and ignores this section.",
     "readers": "totemd only: users and groups with [read-only access](installation.md#client-access), for example "
     "for monitoring. corosync accepts and ignores this section.",
 }
@@ -202,6 +204,9 @@ MEANINGS: Final = {
     "system.state_dir": "directory for the node's persistent state",
     "uidgid.uid": "a user name or id",
     "uidgid.gid": "a group name or id",
+    "applications.uid": "user names or ids, separated by spaces",
+    "applications.gid": "group names or ids, separated by spaces",
+    "applications.process_groups": "the process groups that they may join besides `app/...`, separated by spaces",
     "readers.uid": "user names or ids, separated by spaces",
     "readers.gid": "group names or ids, separated by spaces",
 }
