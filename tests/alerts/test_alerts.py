@@ -18,6 +18,8 @@ import trio
 from fake_daemon import FakeDaemon
 from totemd.alerts import delivery, monitor, policy, programs
 from totemd.cli import ctl
+from totemd.client._decoding import decode
+from totemd.client.records import HistoryEvent
 from totemd.errors import MachineError, OperatorError
 
 pytestmark = pytest.mark.realtime
@@ -284,3 +286,13 @@ def test_webhook_example(tmp_path, server):
 
 def test_examples_are_executable():
     assert all(path.stat().st_mode & stat.S_IXUSR for path in EXAMPLES.iterdir())
+
+
+@pytest.mark.parametrize(("kind", "is_checked"), [("token_write", False), ("link_down", True)])
+def test_a_write_by_api_starts_no_health_check(tmp_path, kind, is_checked):
+    async def events():
+        yield decode(HistoryEvent, {**WENT, "kind": kind})
+
+    follower = monitor.AlertMonitor(tmp_path / "state", None, print)
+    trio.run(follower._collect_events, events())
+    assert follower._changed.is_set() == is_checked

@@ -29,6 +29,7 @@ from totemd.host.clock import boot_time
 from totemd.host.resources import read_boot_id
 from totemd.ipc.native.access import ALERTS
 from totemd.record import replace
+from totemd.services.history.event import EventKind
 
 EVENTS: Final = 1000
 """The number of recent history events that the monitor keeps to diagnose problems.
@@ -137,6 +138,9 @@ class AlertMonitor:
     async def _collect_events(self, events: Subscription[WatchEvent]) -> None:
         async for event in events:
             assert isinstance(event, HistoryEvent)
+            if event.kind == EventKind.TOKEN_WRITE:
+                # It says nothing about health, and would make every node run its checks.
+                continue
             # The clock may be right again by the next evaluation.
             self._now()
             if all((event.node, event.number) != (each.node, each.number) for each in self._events):

@@ -5,6 +5,7 @@ Otherwise a crash could make the node forget an event that others have, and reus
 """
 
 from collections.abc import Callable, Collection, Iterable, Mapping
+from math import inf
 from typing import ClassVar, Final
 
 import msgpack
@@ -16,12 +17,14 @@ from totemd.naming import mentions_of
 from totemd.record import replace
 from totemd.services.base import Host, Listener, ServiceId
 from totemd.services.history.dates import Dates
-from totemd.services.history.event import HistoryEvent, decode_event, encode_event
+from totemd.services.history.event import EventKind, HistoryEvent, decode_event, encode_event
 from totemd.services.history.exchange import Exchange, LatestNumbers
 from totemd.services.history.node_log import Entry, NodeLog, make_entry, pack, unpacked
 from totemd.totem.api import RingMembership
 
 STORE_OTHERS_DELAY_S: Final = 30.0
+STORE_WRITES_DELAY_S: Final = 900.0
+"""The same for the events of API writes, which may never cease. The file holds the events of all other nodes."""
 _OTHERS: Final = "others"
 
 UNSHARED_MAX: Final = 1000
@@ -70,8 +73,8 @@ class History:
         """The number of local history events since startup that have been either replicated or discarded."""
         self._waiting: dict[int, list[Callable[[], None]]] = {}
         """The callbacks of `when_shared`, by the value of `_settled` that they wait for."""
-        self._others_dirty = False
-        """Whether some events from other nodes are not on this disk yet."""
+        self._others_due = inf
+        """When the other nodes' events have to be written; infinite if all are on this disk."""
         self._listeners: list[Listener] = []
         self.on_stored: Callable[[str | None], None] = lambda error: None
         """Callback after each disk write of this node's history events. It gets None on success, or the error text."""
@@ -218,9 +221,10 @@ class History:
             # This may include this node's own events that its disk has lost.
             log.append(entry)
             self._notify(_redated(decode_event(node, entry.number, entry.data), time))
-            if not self._others_dirty:
-                self._others_dirty = True
-                self._host.set_timer(_OTHERS, STORE_OTHERS_DELAY_S, self.store_others)
+            delay_s = STORE_WRITES_DELAY_S if entry.kind == EventKind.TOKEN_WRITE else STORE_OTHERS_DELAY_S
+            if self._host.now + delay_s < self._others_due:
+                self._others_due = self._host.now + delay_s
+                self._host.set_timer(_OTHERS, delay_s, self.store_others)
 
     def settle(self) -> None:
         self.take(self._host.nodeid, list(self.after(self._host.nodeid, self.own.last)))
@@ -261,8 +265,8 @@ class History:
 
     def store_others(self) -> None:
         """Write the other nodes' events to disk. Call this at shutdown."""
-        if self._others_dirty:
-            self._others_dirty = False
+        if self._others_due < inf:
+            self._others_due = inf
             logs = {node: log.to_bytes() for node, log in self.logs.items() if log is not self.own}
             self._host.persist(others_file(self._host.nodeid), msgpack.packb(logs))
 

@@ -167,8 +167,9 @@ async def watch_settings(changed: Callable[[], None]) -> None:
             with suppress(TotemdClientError):
                 async with open_store() as store, store.watch(path) as changes:
                     changed()
-                    async for _ in changes:
-                        changed()
+                    async for change in changes:
+                        if change.ends_transaction:
+                            changed()
             await trio.sleep(TIMEOUT_S)
 
     async with trio.open_nursery() as nursery:
