@@ -10,7 +10,7 @@ from totemd_lab.waiting import wait_for
 pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.forked]
 
 
-def test_an_older_node_follows_revocations_blocks_a_renewal_and_runs_after_one(fourth_release, tmp_path_factory):
+def test_an_older_node_follows_revocations_blocks_a_renewal_and_runs_after_one(previous_release, tmp_path_factory):
     def restart(python):
         old.stop()
         old.python = python
@@ -24,7 +24,7 @@ def test_an_older_node_follows_revocations_blocks_a_renewal_and_runs_after_one(f
     with LoopbackCluster(tmp_path_factory.mktemp("c")) as lab:
         lab.provision(2, token_ms=1000)
         new, old = lab.nodes
-        old.python = fourth_release.python
+        old.python = previous_release.python
         lab.start()
         lab.wait_quorate()
         with new.client() as client, Session(str(new.socket), token=client.token_create("a", "admin")) as session:
@@ -37,5 +37,5 @@ def test_an_older_node_follows_revocations_blocks_a_renewal_and_runs_after_one(f
 
         restart(new.python)
         new.run("rotate-key", "--node-keys")
-        restart(fourth_release.python)
+        restart(previous_release.python)
         assert old.ask("rotate-key")["accepted"]

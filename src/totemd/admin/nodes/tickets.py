@@ -189,7 +189,7 @@ def _revoke_anywhere(session: Session, ident: str) -> tuple[TicketState, ...]:
 def _revoke_later(session: Session, ident: str, silent: str) -> str:
     """Leave a revocation with the members for the `silent` nodes, and say what becomes of it."""
     if not cluster_version(session.daemon).has(_REVOCATION_LATER):
-        return f"{silent} did not answer, and not all nodes run release 0.5: repeat this when all are present"
+        return f"{silent} did not answer, and not all nodes run release 0.5: repeat this command there"
     session.ask(requests.Request("cluster_revoke_later", {"ticket": ident}, as_map), TIMEOUT_S)
     return f"{silent} did not answer, and will apply the revocation on returning"
 
