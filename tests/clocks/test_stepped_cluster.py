@@ -74,7 +74,7 @@ def test_a_minute_after_the_correction_nothing_is_amiss(tmp_path, seed):
         metrics = first.ctl("stats", "--prometheus").stdout.splitlines()
         left_s = [float(line.split()[-1]) for line in metrics if line.startswith("totemd_api_token_expiry_seconds")]
         assert {round(seconds / DAY_S, 1) for seconds in left_s} == {40}
-        assert 'totemd_check_failed{check="clock_skew",severity="warning"} 0' in metrics
+        assert 'totemd_check_failed{check="clock_skew",severity="warning"} 0.0' in metrics
         for node in cluster.nodes:
             with node.client() as client, open_files(node.store.socket) as files:
                 assert [old.version for old in files.old_versions("/a")] == versions[::-1]
@@ -83,6 +83,6 @@ def test_a_minute_after_the_correction_nothing_is_amiss(tmp_path, seed):
         cluster.node(3).kill()
 
         def is_alerted():
-            return any("firing" in line and "crashed" in line for line in log.read_text().splitlines())
+            return any("firing" in line and cluster.node(3).name in line for line in log.read_text().splitlines())
 
         wait_for(f"the crash is alerted: see {log}", is_alerted, 20)
