@@ -171,7 +171,8 @@ def _invite(site: Site, random: Random, way: str) -> None:
     words = f"cluster invite --issuer {name} --node-name {guest}"
     Change(site, random, way, words, f"POST /nodes/{name}/tickets", {"node_name": guest}).make()
     for each in site.members:
-        if (count := site.ctl(each, "cluster invite --list --json").count(json.dumps(guest))) != (each == name):
+        issued = site.ctl(each, f"cluster invite --list --issuer {each} --json")
+        if (count := issued.count(json.dumps(guest))) != (each == name):
             raise Violation("acted twice" if count > 1 else "wrong node", f"{each} has {count} tickets of {name}")
 
 
