@@ -26,8 +26,14 @@ WRITE_INTERVAL_S = 1.0
 
 @contextmanager
 def _cluster(python: str, *names: str) -> Iterator[LoopbackCluster]:
-    with tempfile.TemporaryDirectory(prefix="costs") as directory, LoopbackCluster(Path(directory), python) as lab:
-        lab.form(*names, token_ms=10_000)
+    with (
+        tempfile.TemporaryDirectory(prefix="costs") as directory,
+        tempfile.TemporaryDirectory(prefix="costs", dir="/dev/shm") as memory,
+        LoopbackCluster(Path(directory), python) as lab,
+    ):
+        for node in lab.form(*names, token_ms=10_000):
+            # As in /run, the store's shared memory must not count as written to disk.
+            node.store.socket.parent.symlink_to(tempfile.mkdtemp(dir=memory))
         lab.start_stores()
         yield lab
 
@@ -79,12 +85,21 @@ def api_writes(python: str, count: int) -> None:
     with _cluster(python, "hake", "ling", "pike") as lab, open_files(lab.stores[0].socket) as files, _api(lab) as put:
         pids = [node.pid for node in lab.nodes] + [store.pid for store in lab.stores]
 
+        def written() -> list[int]:
+            # Each phase pays for its own checkpoint, wherever the store's timer falls.
+            for store in lab.stores:
+                with open_files(store.socket, timeout_s=PATIENCE_S) as replica:
+                    replica.old_at("/nothing", 0)
+            return [proc.written_bytes(pid) for pid in pids]
+
         def bytes_per_write(write: Callable[[bytes], object]) -> float:
-            before = sum(map(proc.written_bytes, pids))
+            before = written()
             for _ in range(count):
                 write(os.urandom(100))
                 time.sleep(WRITE_INTERVAL_S)
-            return (sum(map(proc.written_bytes, pids)) - before) / count
+            shares = [(end - start) // count for start, end in zip(before, written(), strict=True)]
+            print(f"bytes for a write: daemons {shares[:3]}, stores {shares[3:]}", flush=True)
+            return sum(shares)
 
         by_socket = bytes_per_write(lambda data: files.put("/busy", data))
         by_api = bytes_per_write(put)
