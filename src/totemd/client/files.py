@@ -237,6 +237,23 @@ class HistoryPart:
 
 
 @record
+class PastPart:
+    """One page of what concerns the past of a path, as returned by `past`.
+
+    - `version`, `gaps`, `entries`: as in `HistoryPart`, with one record for each changed entry.
+    - `current`: the entries as they are now, as from `copy_entries`.
+    - `cut`: the ids of the directories that a gap with the reason "thinned" concerns.
+    """
+
+    version: int
+    gaps: tuple[HistoryGap, ...]
+    entries: tuple[PastEntry, ...]
+    current: tuple[tuple[FileEntry, int], ...]
+    cut: tuple[int, ...]
+    more: bool
+
+
+@record
 class ChangeState:
     """What became of a write that timed out, as returned by `outcome`. `state` is one of:
 
@@ -655,6 +672,22 @@ def history(time_ns: int, after: int = 0, *, timeout_s: float = HISTORY_S) -> Re
         return HistoryPart(entries, _version(value), gaps, int(_field(value, "after")))
 
     return Request("files_history", {"time_ns": time_ns, "after": after, "timeout_s": timeout_s}, decode)
+
+
+def past(path: str, time_ns: int, *, begin: bool, timeout_s: float = HISTORY_S) -> Request[PastPart]:
+    """Return the first or the next page of what is needed to rebuild `path` as it was at `time_ns`."""
+
+    def decode(value: object) -> PastPart:
+        return PastPart(
+            _version(value),
+            _records(HistoryGap, value, "gaps"),
+            _records(PastEntry, value, "entries"),
+            tuple((_entry(fields), int(_field(fields, "parent"))) for fields in _field(value, "current")),
+            tuple(_field(value, "cut")),
+            bool(_field(value, "more")),
+        )
+
+    return Request("files_past", {"path": path, "time_ns": time_ns, "begin": begin, "timeout_s": timeout_s}, decode)
 
 
 def history_contents(wanted: Sequence[PastEntry]) -> Request[tuple[bytes | None, ...]]:

@@ -84,6 +84,7 @@ RIGHTS: Final = {
     "files_old_at": Right("admin"),
     "files_history": Right("admin"),
     "files_history_get": Right("admin"),
+    "files_past": Right("admin"),
     "files_log": Right("admin"),
     "files_limits": Right("admin"),
     "files_forget": Right("admin"),

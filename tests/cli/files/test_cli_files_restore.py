@@ -3,22 +3,25 @@
 import time
 from argparse import Namespace
 from contextlib import closing, suppress
+from random import Random
 
 import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from lonely_files import LonelyFiles
-from markers import examples
+from markers import examples, slow
 from totemd.cli.files import restoring
 from totemd.client import open_files
 from totemd.client.errors import Refused
+from totemd.client.files import past
 from totemd.files.core.effects import Store
 from totemd.files.core.operations import Change
 from totemd.files.core.state import State
 from totemd.files.store import database, history_requests
 from totemd.files.store.arguments import step_from
 from totemd.files.store.database import Database
+from totemd.files.store.reads import past_requests
 from totemd.files.store.requests import KINDS
 from totemd.files.store.unwritten import Unwritten
 from totemd.presentation.terminal.command import CommandError
@@ -149,7 +152,7 @@ def check_restore(lonely, path, time_ns, then):
 @given(periods, st.integers(0, 3), st.sampled_from(["/", "/", "/a", "/a/a", "/a/b"]), st.sampled_from([0, 1, -1]))
 def test_any_history_is_restored_exactly(running, periods_, when, path, hours_ahead):
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(history_requests, "RECORDS_MAX", 5)
+        patch.setattr(past_requests, "PAGE_ITEMS", 5)
         patch.setattr(history_requests, "PART_BYTES", 10)
         # Skew the writing node's clock.
         patch.setattr(running.store.replica, "_wall_ns", lambda: time.time_ns() + hours_ahead * HOUR_NS)
@@ -196,6 +199,65 @@ def test_history_that_was_pruned_is_named(lonely, monkeypatch):
     apply(lonely, [{"do": "rights", "path": "/a/b", "mode": 0o777}])
     assert check_restore(lonely, "/a", *later) == {}
     assert check_restore(lonely, "/a", time_ns, then)["/a/b"] == "pruned"
+
+
+def put(path, data=b""):
+    return {"do": "put", "path": path, "data": data}
+
+
+NOISES = {
+    "one file": lambda number: [put("/a/busy")],
+    "many files": lambda number: [put(f"/a/busy{number % 10}")],
+    "a spool": lambda number: [put(f"/a/{number}"), {"do": "remove", "path": f"/a/{number}"}],
+    "saves": lambda number: [put(f"/a/{number}"), {"do": "rename", "path": f"/a/{number}", "to": "/a/busy"}],
+}
+
+
+def limit_log(monkeypatch, records):
+    monkeypatch.setattr(database, "HISTORY_RECORD_BYTES", 2**20 // records)
+    monkeypatch.setattr(database, "OLD_BYTES_MAX", 2**20)
+
+
+def make_noise(lonely, noise, numbers):
+    with open_files(lonely.socket) as files:
+        for number in numbers:
+            for action in NOISES[noise](number):
+                with suppress(Refused):
+                    files.change([action])
+            if number % 5 == 0:
+                # This writes the database.
+                files.old_versions("/nothing")
+
+
+@pytest.mark.parametrize("noise", ["many files", "a spool", *slow("one file", "saves")])
+def test_busy_paths_do_not_displace_the_past_of_quiet_ones(lonely, monkeypatch, noise):
+    limit_log(monkeypatch, 100)
+    start(lonely)
+    time_ns, then = apply(lonely, [put("/a/quiet", b"right")])
+    apply(lonely, [put("/a/quiet", b"wrong"), {"do": "remove", "path": "/b", "whole": True}])
+    make_noise(lonely, noise, range(150))
+    with open_files(lonely.socket) as files:
+        part = files.call(past("/a/quiet", time_ns, begin=True))
+    assert {entry.name for entry in part.entries} == {entry.path for entry, _ in part.current} == {"", "a", "quiet"}
+    assert check_restore(lonely, "/a/quiet", time_ns, then) == {}
+    assert check_restore(lonely, "/b", time_ns, then) == {}
+    assert check_restore(lonely, "/a", time_ns, then) == {"/a": "pruned"}
+
+
+@pytest.mark.parametrize("seed", [0, *slow(*range(1, 20))])
+def test_a_thinned_log_restores_exactly_or_names_the_path(lonely, monkeypatch, seed):
+    limit_log(monkeypatch, 150)
+    random = Random(seed)
+    places = ["/a", "/b", "/c", "/a/a", "/a/b", "/b/a", "/a/busy", "/b/busy", "/c/b", "/a/a/a", "/a/a/b"]
+    moments = [start(lonely)]
+    for period in range(20):
+        source, target = random.sample(places, 2)
+        actions = [put(source, b"%d" % period), {"do": "rename", "path": source, "to": target}]
+        actions += [{"do": "remove", "path": source, "whole": True}, {"do": "directory", "path": source}]
+        moments.append(apply(lonely, [*random.sample(actions, 2), {"do": "directory", "path": "/a"}]))
+        make_noise(lonely, random.choice(list(NOISES)), range(10 * period, 10 * period + 10))
+    for path in random.choices(places, k=20):
+        check_restore(lonely, path, *random.choice(moments))
 
 
 def test_a_path_with_dots_is_refused_and_not_called_unchanged(tmp_path):

@@ -19,13 +19,13 @@ from totemd.admin.files.staging import is_staged
 from totemd.client import FileEntry, Files
 from totemd.client import files as requests
 from totemd.client.errors import Refused
-from totemd.client.files import HistoryGap, PastEntry
+from totemd.client.files import HistoryGap, PastEntry, PastPart
 from totemd.files.core.entry import ROOT
-from totemd.files.core.retention import AWAY, UNRECORDED
+from totemd.files.core.retention import AWAY, PRUNED, THINNED, UNRECORDED
 from totemd.files.core.secrecy import stored_group
 from totemd.ha.core.model import is_runtime_state
 from totemd.host.web.settings import is_web_access
-from totemd.record import record
+from totemd.record import record, replace
 
 CONTENTS_MAX: Final = 500
 """The maximum number of old file versions whose content is fetched in one request during a restore."""
@@ -82,11 +82,16 @@ class PastTree:
         It maps a version's sequence number in this node's history of file changes to its position in that list.
         """
         self._contents: dict[int, bytes | None] = {}
-        # Take the snapshot first, so that the log covers every change up to the snapshot.
-        self._current = _snapshot(files)
-        self._version, self._gaps, changed = _read_log(files, time_ns)
+        parts = _read_past(files, path, time_ns)
+        self._current = {entry.ident: (entry, above) for part in parts for entry, above in part.current}
+        self._version = max(ROOT, parts[0].version)
+        gaps = [gap for part in parts for gap in part.gaps]
+        self._gaps = [gap for gap in gaps if gap.reason != THINNED]
+        self._thinned = next((replace(gap, reason=PRUNED) for gap in gaps if gap.reason == THINNED), None)
+        """The period in which busy paths have lost records. Those lie in the directories `_cut`."""
+        self._cut = {directory for part in parts for directory in part.cut}
         self.now: Final = self._current_entries()
-        self._undo(changed)
+        self._undo({entry.ident: entry for part in parts for entry in part.entries})
         self._add_older_versions()
         self._repair()
         for gap in self._gaps:
@@ -141,8 +146,20 @@ class PastTree:
                 if isinstance(image, PastEntry) and image.kind != "directory":
                     self._record_index[image.number] = len(self._recorded)
                     self._recorded.append(image)
-            if gap := self._gap_affecting(image):
-                self.uncertain[path] = gap
+            self._note_doubts(path, image)
+
+    def _note_doubts(self, path: str, image: EntryState) -> None:
+        """Mark what is uncertain about an entry. The entries below it must be in `then` already."""
+        is_above = image.kind == "directory" and not self._is_inside(path)
+        gap = self._gap_affecting(image)
+        # Thinning keeps the moves of directories, and nothing else matters about those above the path.
+        if gap and not (is_above and gap is self._thinned):
+            self.uncertain[path] = gap
+        if self._thinned and image.ident in self._cut:
+            if not is_above:
+                self.uncertain.setdefault(path, self._thinned)
+            elif self._path not in self.then:
+                self.uncertain.setdefault(self._path, self._thinned)
 
     def _gap_affecting(self, image: EntryState) -> HistoryGap | None:
         """Return a gap in this node's file history that could make a restore pick the wrong version, or None.
@@ -154,7 +171,9 @@ class PastTree:
                 return gap
             if gap.reason == AWAY and isinstance(image, PastEntry) and image.until_version <= gap.version:
                 return gap
-        return self._gaps[-1] if self._gaps and image.version > self._version else None
+        if image.version <= self._version:
+            return None
+        return self._gaps[-1] if self._gaps else self._thinned
 
     def _past(self, image: EntryState) -> Past:
         if isinstance(image, FileEntry):
@@ -247,6 +266,22 @@ def current_content(files: Files, entry: FileEntry) -> bytes:
     return found.data or b""
 
 
+def _read_past(files: Files, path: str, time_ns: int) -> list[PastPart]:
+    """Return the current entries and the log's records that concern `path`."""
+    try:
+        parts = [files.call(requests.past(path, time_ns, begin=True))]
+    except Refused as refusal:
+        if refusal.code != "bad_request":
+            raise
+        # A store of release 0.4 cannot select. The snapshot comes first, so that the log covers every change up to it.
+        current = tuple(_snapshot(files).values())
+        version, gaps, changed = _read_log(files, time_ns)
+        return [PastPart(version, tuple(gaps), tuple(changed.values()), current, cut=(), more=False)]
+    while parts[-1].more:
+        parts.append(files.call(requests.past(path, time_ns, begin=False)))
+    return parts
+
+
 def _snapshot(files: Files) -> dict[int, tuple[FileEntry, int]]:
     """Return a consistent listing of all shared files, as a map from file id to (metadata, parent directory's id)."""
     found: dict[int, tuple[FileEntry, int]] = {}
@@ -273,4 +308,4 @@ def _read_log(files: Files, time_ns: int) -> tuple[int, Sequence[HistoryGap], di
         for entry in part.entries:
             changed.setdefault(entry.ident, entry)
     # The log may have been pruned while it was read.
-    return max(ROOT, first.version), list(dict.fromkeys((*first.gaps, *part.gaps))), changed
+    return first.version, list(dict.fromkeys((*first.gaps, *part.gaps))), changed

@@ -16,3 +16,6 @@ UNRECORDED: Final = "unrecorded"
 
 PRUNED: Final = "pruned"
 """The reason code for a gap in the file history whose records were deleted for their age or for lack of space."""
+
+THINNED: Final = "thinned"
+"""The reason code for a period in which only busy paths have lost records."""

@@ -26,7 +26,7 @@ from totemd.files.core.tree import LARGE_BYTES, bucket_of
 from totemd.files.erasures import Erasure
 from totemd.files.store.change_times import ChangeTimes
 from totemd.files.store.conflict_copies import ConflictCopies
-from totemd.files.store.history import History, Page
+from totemd.files.store.history import History, Page, PathPast
 from totemd.files.store.reads.restart import create_overlay_tables, read_overlay, write_overlay
 from totemd.files.store.secrets.past import SecretPaths
 from totemd.files.store.tables.aging import MARKS_TABLE, AgeMarks
@@ -484,6 +484,11 @@ class Database:
         """
         with self._transaction():
             return self._history.since(time_ns, after, limit, now_ns)
+
+    def past(self, names: Sequence[str], tree: Sequence[Entry], time_ns: int, now_ns: int) -> PathPast:
+        """Return what is needed to rebuild the path `names` as of `time_ns`. Raise OSError if the disk fails."""
+        with self._transaction():
+            return self._history.of_path(names, tree, time_ns, now_ns)
 
     def history_contents(self, records: Sequence[tuple[int, int]], bytes_max: int) -> list[bytes | None]:
         """Return the old file content for each undo log record, or None where it is no longer kept.

@@ -9,16 +9,19 @@ log's version (`history_version`) is therefore behind that of the files, which r
 """
 
 import sqlite3
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Collection, Sequence
 from itertools import groupby
 from operator import attrgetter
 from typing import Final
 
-from totemd.files.core.retention import AWAY, PRUNED, RETENTION_S, UNRECORDED
+from totemd.files.core.entry import ROOT, Entry
+from totemd.files.core.retention import AWAY, PRUNED, RETENTION_S, THINNED, UNRECORDED
 from totemd.files.store.change_times import ChangeTimes
+from totemd.files.store.reads.past_paths import LISTED, concerned, listed
 from totemd.files.store.tables.slices import run_for
+from totemd.files.store.tables.thinning import CUTS_TABLE, thin
 from totemd.files.store.unwritten import Unwritten
-from totemd.record import record
+from totemd.record import record, replace
 
 CLOCK: Final = "clock"
 """Reason code: files cannot be restored exactly to the requested time, because the system clock was set back."""
@@ -36,6 +39,11 @@ _TABLES: Final = (
     reason TEXT NOT NULL, since_ns INTEGER NOT NULL, until_ns INTEGER NOT NULL, version INTEGER NOT NULL)""",
     """CREATE TABLE IF NOT EXISTS change_times (
     ident INTEGER PRIMARY KEY, version INTEGER NOT NULL, ctime_ns INTEGER NOT NULL)""",
+)
+
+_RECORDS: Final = (
+    "SELECT number, until_version, h.ident, h.parent, h.name, h.kind, h.version, h.mtime_ns, h.mode, h.owner, h.grp,"
+    " CASE WHEN e.content = h.content THEN e.version ELSE 0 END FROM history h LEFT JOIN entries e USING (ident)"
 )
 
 _FIELDS: Final = attrgetter("ident", "parent", "name", "kind", "version", "mtime_ns", "mode", "owner", "group")
@@ -91,6 +99,20 @@ class Page:
     after: int
 
 
+@record
+class PathPast:
+    """What is needed to rebuild one path as it was at `version`."""
+
+    version: int
+    gaps: list[Gap]
+    idents: set[int]
+    """The entries that are or may have been above, at or below the path."""
+    entries: list[PastEntry]
+    """The first record of each entry that has changed."""
+    cut: list[int]
+    """The directories in which records have been thinned out since."""
+
+
 class History:
     """The undo log of file changes, kept in the replica's SQLite database. The caller manages the transactions."""
 
@@ -98,6 +120,8 @@ class History:
         """Open the log of past file changes. Nothing is written, so that totemd-files can start on a full disk."""
         self._connection = connection
         self._started_ns = now_ns
+        self._holes = 0
+        """How many numbers are known to be unused between the first record and the last. This saves counting."""
         recorded, self._version = self._fact("history_version"), self._fact("version") or 0
         self._exists = recorded is not None
         # Every change leaves an entry with its version. For a removal, that is the parent directory.
@@ -175,10 +199,29 @@ class History:
         self._set_fact("history_version", version)
 
     def limit(self, records_max: int) -> None:
-        """If the undo log has more than `records_max` records, delete the oldest until it is at 75 % of that limit."""
+        """If the undo log has more than `records_max` records, cut it to 75 % of that limit, busy paths first."""
         last = self._query_int("SELECT max(number) FROM history")
-        if last - self._query_int("SELECT min(number) FROM history") >= records_max:
-            self._drop(last - records_max * 3 // 4)
+        if last - self._query_int("SELECT min(number) FROM history") - self._holes < records_max:
+            return
+        count = self._query_int("SELECT count(*) FROM history")
+        if count > records_max:
+            wanted = records_max * 3 // 4
+            self._thin(count - wanted, last - records_max // 4)
+            self._drop(self._query_int("SELECT number FROM history ORDER BY number DESC LIMIT 1 OFFSET ?", wanted))
+            count = wanted
+        self._holes = last + 1 - self._query_int("SELECT min(number) FROM history") - count
+
+    def _thin(self, excess: int, last: int) -> None:
+        run = self._connection.execute
+        run(CUTS_TABLE)
+        latest = thin(self._connection, excess, last)
+        if latest is None:
+            return
+        # Older releases take a gap with an unknown reason to concern every path.
+        run("INSERT INTO history_gaps VALUES (?, 0, ?, ?)", (THINNED, *latest))
+        merged = run("SELECT max(until_ns), max(version) FROM history_gaps WHERE reason = ?", (THINNED,)).fetchone()
+        run("DELETE FROM history_gaps WHERE reason = ?", (THINNED,))
+        run("INSERT INTO history_gaps VALUES (?, 0, ?, ?)", (THINNED, *merged))
 
     def expire(self, last_aged: int, before_ns: int, now_ns: int) -> None:
         """Delete the leading records up to number `last_aged` that are dated before `before_ns`, or in the future."""
@@ -194,6 +237,7 @@ class History:
         run = self._connection.execute
         last = run("SELECT until_ns, until_version FROM history WHERE number = ?", (number,)).fetchone()
         if last is not None:
+            self._holes = 0
             run("DELETE FROM history WHERE number <= ?", (number,))
             run("DELETE FROM history_gaps WHERE version <= ?", (last[1],))
             run("INSERT INTO history_gaps VALUES (?, 0, ?, ?)", (PRUNED, *last))
@@ -204,29 +248,14 @@ class History:
         `after` is the cursor from the previous page, or 0. The page also lists the gaps in the log that would make a
         restore to `time_ns` inexact.
         """
-        run = self._connection.execute
-        # An absence that began later does not matter: the state before it is recorded.
-        query = "SELECT * FROM history_gaps WHERE until_ns > ?1 AND (reason != ?2 OR since_ns <= ?1) ORDER BY version"
-        gaps = [Gap(*row) for row in run(f"{query} LIMIT {GAPS_MAX}", (time_ns, AWAY))]
-        version = 0
-        if not after:
-            period = self._earliest_credible_ns(time_ns), time_ns
-            after = self._query_int(
-                "SELECT number FROM history WHERE until_ns BETWEEN ? AND ? ORDER BY number DESC LIMIT 1", *period
-            )
-            version = max(
-                self._query_int("SELECT until_version FROM history WHERE number = ?", after),
-                self._query_int("SELECT max(version) FROM history_gaps WHERE until_ns BETWEEN ? AND ?", *period),
-            )
-            # A gap that a wrong clock has dated in the future was over by the next change.
-            gaps = [gap for gap in gaps if gap.until_ns <= now_ns or gap.version >= version]
-            if self._is_ambiguous(time_ns, after, now_ns):
-                gaps.append(Gap(CLOCK, time_ns, now_ns, version))
-        rows = run(
-            "SELECT number, until_version, h.ident, h.parent, h.name, h.kind, h.version, h.mtime_ns, h.mode, h.owner,"
-            " h.grp, CASE WHEN e.content = h.content THEN e.version ELSE 0 END"
-            " FROM history h LEFT JOIN entries e USING (ident) WHERE number > ? ORDER BY number LIMIT ?",
-            (after, limit),
+        if after:
+            version = 0
+            gaps = self._gaps_since(time_ns)
+        else:
+            after, version, gaps = self._position(time_ns, now_ns)
+        gaps = [replace(gap, reason=PRUNED) if gap.reason == THINNED else gap for gap in gaps]
+        rows = self._connection.execute(
+            f"{_RECORDS} WHERE number > ? ORDER BY number LIMIT ?", (after, limit)
         ).fetchall()
         # Only the first record of an entry says how it was at that time.
         first = {row[2]: row for row in reversed(rows)}
@@ -239,11 +268,48 @@ class History:
         first_ns = self._query_int("SELECT until_ns FROM history ORDER BY number LIMIT 1")
         return first_ns - RETENTION_S * 10**9 if first_ns <= time_ns else 0
 
+    def of_path(self, names: Sequence[str], tree: Collection[Entry], time_ns: int, now_ns: int) -> PathPast:
+        """Return the part of the log since `time_ns`, and of the current `tree`, that concerns the path `names`."""
+        run = self._connection.execute
+        after, version, gaps = self._position(time_ns, now_ns)
+        last_ident = max(ROOT, version, *(gap.version for gap in gaps if gap.reason != THINNED))
+        idents = concerned(self._connection, after, names, tree, last_ident)
+        wanted = listed(idents)
+        firsts = f"SELECT min(number) FROM history WHERE number > ? AND ident IN {LISTED} GROUP BY ident"
+        entries = [PastEntry(*row) for row in run(f"{_RECORDS} WHERE number IN ({firsts})", (after, wanted))]
+        cut: list[int] = []
+        if any(gap.reason == THINNED for gap in gaps):
+            query = f"SELECT directory FROM history_cuts WHERE version > ? AND directory IN {LISTED}"
+            cut = [directory for (directory,) in run(query, (version, wanted))]
+        return PathPast(version, gaps, idents, entries, cut)
+
+    def _gaps_since(self, time_ns: int) -> list[Gap]:
+        # An absence that began later does not matter: the state before it is recorded.
+        query = "SELECT * FROM history_gaps WHERE until_ns > ?1 AND (reason != ?2 OR since_ns <= ?1) ORDER BY version"
+        return [Gap(*row) for row in self._connection.execute(f"{query} LIMIT {GAPS_MAX}", (time_ns, AWAY))]
+
+    def _position(self, time_ns: int, now_ns: int) -> tuple[int, int, list[Gap]]:
+        """Return the number of the last record up to `time_ns`, the version reached by then, and the later gaps."""
+        gaps = self._gaps_since(time_ns)
+        period = self._earliest_credible_ns(time_ns), time_ns
+        after = self._query_int(
+            "SELECT number FROM history WHERE until_ns BETWEEN ? AND ? ORDER BY number DESC LIMIT 1", *period
+        )
+        version = max(
+            self._query_int("SELECT until_version FROM history WHERE number = ?", after),
+            self._query_int("SELECT max(version) FROM history_gaps WHERE until_ns BETWEEN ? AND ?", *period),
+        )
+        # A gap that a wrong clock has dated in the future was over by the next change.
+        gaps = [gap for gap in gaps if gap.until_ns <= now_ns or gap.version >= version]
+        if self._is_ambiguous(time_ns, after, now_ns):
+            gaps.append(Gap(CLOCK, time_ns, now_ns, version))
+        return after, version, gaps
+
     def _is_ambiguous(self, time_ns: int, number: int, now_ns: int) -> bool:
         """Return whether a backward clock jump makes it unclear which file changes happened before `time_ns`."""
         # `number` is the last record with a timestamp up to `time_ns`. Timestamps that are out of order or in the
         # future reveal the clock change.
-        next_ns = self._query_int("SELECT until_ns FROM history WHERE number = ?", number + 1)
+        next_ns = self._query_int("SELECT until_ns FROM history WHERE number > ? ORDER BY number LIMIT 1", number)
         later = "SELECT 1 FROM history WHERE number < ? AND until_ns > ? AND until_ns <= ? LIMIT 1"
         is_next_wrong = next_ns > now_ns or 0 < next_ns <= time_ns
         return is_next_wrong or self._query_int(later, number, time_ns, now_ns) > 0

@@ -1,7 +1,7 @@
 """Handles client requests for older versions of files, as specified in protocol/, chapter "Files"."""
 
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Final, TypeVar
 
 import trio
@@ -16,6 +16,7 @@ from totemd.files.store.arguments import (
     TIMEOUT,
 )
 from totemd.files.store.database import Database, OldVersion
+from totemd.files.store.history import PastEntry
 from totemd.files.store.requests import AFTER, KINDS, PART_BYTES, Answer, Handler, Request, optional
 from totemd.files.store.secrets.past import SecretPaths
 from totemd.ipc.native.arguments import Argument, Arguments, Kind
@@ -83,16 +84,17 @@ class HistoryRequests(Handler):
             await self._wait_for_database(given["timeout_s"])
         page = await self._ask(Database.history, given["time_ns"], given["after"], RECORDS_MAX, time.time_ns())
         return {
-            "entries": [
-                _as_map(one)
-                | {"kind": KINDS[one.kind], "group": plain_group(one.group), "secret": is_marked(one.group)}
-                for one in page.entries
-                if self._store.disk.was_committed(one.version)
-            ],
+            "entries": list(self._shown_records(page.entries)),
             "version": page.version,
-            "gaps": [_as_map(gap) for gap in page.gaps],
+            "gaps": [as_map(gap) for gap in page.gaps],
             "after": page.after,
         }
+
+    def _shown_records(self, entries: list[PastEntry]) -> Iterator[Answer]:
+        for entry in entries:
+            if self._store.disk.was_committed(entry.version):
+                shown = {"kind": KINDS[entry.kind], "group": plain_group(entry.group), "secret": is_marked(entry.group)}
+                yield as_map(entry) | shown
 
     async def history_get(self, given: Arguments, ident: int) -> Answer:
         """Return the contents of the old file versions that the client requests, in the requested order.
@@ -131,7 +133,8 @@ class HistoryRequests(Handler):
             raise FileError("fault", f"cannot read this node's history: {error}; try another node") from None
 
 
-def _as_map(one: object) -> dict[str, object]:
+def as_map(one: object) -> dict[str, object]:
+    """Return the fields of a record."""
     return {name: getattr(one, name) for name in type(one).__slots__}  # type: ignore[attr-defined]
 
 
@@ -144,7 +147,7 @@ def _versions_for_reply(found: list[OldVersion], secret_paths: SecretPaths) -> l
         if size > PART_BYTES:
             break
         secret = secret_paths.was_secret(one.path, one.version, one.kind, one.mode, one.owner, one.group)
-        maps.append(_as_map(one) | {"kind": KINDS[one.kind], "group": plain_group(one.group), "secret": secret})
+        maps.append(as_map(one) | {"kind": KINDS[one.kind], "group": plain_group(one.group), "secret": secret})
     return maps
 
 

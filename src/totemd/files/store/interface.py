@@ -44,11 +44,12 @@ from totemd.files.store.arguments import (
     step_from,
 )
 from totemd.files.store.callers import check_role, follow_token, token_caller
-from totemd.files.store.history_requests import HISTORY_REQUESTS, HistoryRequests
+from totemd.files.store.history_requests import HISTORY_REQUESTS
 from totemd.files.store.locks.requests import CANDIDATE_PRESENT, LOCK_REQUESTS, LockRequests
 from totemd.files.store.locks.waits import LockWaits
 from totemd.files.store.outbox import Outbox, Subscription
-from totemd.files.store.reads.requests import READ_REQUESTS, ReadRequests, subtree_scope
+from totemd.files.store.reads.past_requests import PAST_REQUEST, PastRequests
+from totemd.files.store.reads.requests import READ_REQUESTS, subtree_scope
 from totemd.files.store.reads.requests import entry_map as entry_map
 from totemd.files.store.receipts import LostWrite, Receipts, lost_write
 from totemd.files.store.requests import PART_BYTES, Answer, Later, Request, optional
@@ -92,7 +93,7 @@ _ENCRYPTION_ADVICE: Final = "turn on totem.secauth (the knet transport also acce
 Reply: TypeAlias = Callable[[Answer | FileError | BadRequest], None]
 
 
-class Interface(LockRequests, HistoryRequests, ReadRequests, WebRequests):
+class Interface(LockRequests, PastRequests, WebRequests):
     """Answers the file, lock and administration requests of one client connection to totemd-files."""
 
     def __init__(
@@ -651,6 +652,7 @@ REQUESTS: Final = {
         ),
         Request("untrack", (Argument("id", NUMBER),), Interface.untrack),
         *HISTORY_REQUESTS,
+        PAST_REQUEST,
         Request(
             "files_limits",
             (*(optional(name, NUMBER) for name in ("file_bytes", "total_bytes", "entries")), TIMEOUT),
