@@ -101,6 +101,7 @@ def test_each_fault_fails_only_its_check(healthy):
         ("files_disk", store(disk_write_s=8.0)),
         ("files_replicas", store(copies=(ReplicaStatus(2, True, True),))),
         ("files_space", store(entries=1)),
+        ("files_secrets", store(exposes_secrets=True)),
     ]:
         results = evaluate(state)
         assert ([each.check for each in concerns(results)], verdict(results)) == ([check], Verdict.WARNING)

@@ -44,7 +44,7 @@ class Agent:
 
     def definition(self, path, check=None, **_):
         if check:
-            check(None, SimpleNamespace(version=self.version))
+            check(None, SimpleNamespace(version=self.version, secret=True))
         others = {
             "/agents/disk.ocf": "heartbeat:Filesystem\ndirectory=/srv/",
             "/agents/vip.ocf": "heartbeat:IPaddr2\nip=192.0.2.11\ncidr_netmask=24",

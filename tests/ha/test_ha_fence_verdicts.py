@@ -38,7 +38,7 @@ def call_stored(program, monkeypatch):
 def program(tmp_path, monkeypatch):
     """Stands in for fence_test. The runner's clock shows 100, and the monotonic one 30."""
 
-    def run(words, timeout_s, text_in="", **_):
+    def run(words, timeout_s, _environment=None, text_in="", **_):
         if words[-1] == "metadata":
             return Outcome(0, program.metadata, "")
         program.inputs.append(dict(line.split("=") for line in text_in.splitlines()))

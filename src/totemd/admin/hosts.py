@@ -2,6 +2,7 @@
 
 from typing import Annotated, Final
 
+from totemd.admin.configuration.versions import visible
 from totemd.admin.errors import CommandError
 from totemd.admin.operation import Declaration, Field, NodeName, operation
 from totemd.admin.session import Session, find_node
@@ -102,4 +103,4 @@ def read_unit_log(session: Session, node: NodeName, unit: Annotated[str, Field("
         raise CommandError(f"the answer of {label} is invalid ({error}): {there}", "failed") from None
     if answer.refusal:
         raise CommandError(printable(answer.refusal), "not_exist")
-    return UnitLog(found.nodeid, unit, bounded(answer.lines))
+    return UnitLog(found.nodeid, unit, bounded([visible(session, line) for line in answer.lines]))

@@ -5,6 +5,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from totemd.admin.files.secret_files import confidential_paths
 from totemd.admin.service_units import (
     FILES_UNIT,
     OWN_UNIT,
@@ -18,8 +19,7 @@ from totemd.admin.service_units import (
 )
 from totemd.admin.session import Session
 from totemd.client import Files, open_files
-from totemd.client.errors import Refused, TotemdClientError
-from totemd.files.core.entry import PRIVATE
+from totemd.client.errors import TotemdClientError
 from totemd.files.reserved import FENCE_DEVICES, FENCE_SECRETS
 from totemd.host.configuration import DEFAULT_FILE
 from totemd.host.web.settings import KEY as WEB_KEY
@@ -136,17 +136,14 @@ def forget_device(session: Session, nodeid: int) -> None:
 
 
 def secrets(session: Session) -> tuple[str, ...]:
-    """Return the paths of the secret shared files (those under /private), or () if totemd-files cannot list them."""
+    """Return the paths of the secret shared files and those in /private, or () if totemd-files cannot list them."""
     try:
-        store = session.connect_store(REPLY_TIMEOUT_S)
-        with suppress(Refused):
-            if store.list(FENCE_SECRETS):
-                session.warn("The node's disk has the passwords of the fence devices. Wipe the disk, or change them.")
-        entries = store.list(f"/{PRIVATE}", whole=True)
-        paths = tuple(entry.path for entry in entries if entry.kind == "file")
+        paths = tuple(confidential_paths(session.connect_store(REPLY_TIMEOUT_S)))
     except (TotemdClientError, TypeError, ValueError):
         # The node has already been removed, so no error here may fail the command.
         return ()
+    if any(path.startswith(f"{FENCE_SECRETS}/") for path in paths):
+        session.warn("The node's disk has the passwords of the fence devices. Wipe the disk, or change them.")
     if WEB_KEY in paths:
         session.warn(
             "The node's disk has the key of the web UI's certificate authority. Unless you wipe the disk, "
@@ -159,7 +156,7 @@ def warn_about_replacement(session: Session) -> None:
     """Say what the administrator must do about the shared files when replacing a node."""
     if secrets(session):
         session.warn(
-            f"The replaced node's disk may still hold the secrets from /{PRIVATE} in the shared files: "
+            "The replaced node's disk may still hold the secrets in the shared files: "
             "wipe the disk, or change the secrets."
         )
     with suppress(TotemdClientError):

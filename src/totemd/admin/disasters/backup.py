@@ -2,13 +2,14 @@
 
 import time
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, suppress
+from contextlib import AbstractContextManager
 from itertools import chain
 from pathlib import Path
 from typing import IO, Annotated, Any, Final
 
 from totemd.admin.disasters.backup_file import Manifest, SavedNode, write_backup
 from totemd.admin.errors import CommandError
+from totemd.admin.files.secret_files import about_withheld, holds_secret, withheld_paths
 from totemd.admin.files.staging import is_staged
 from totemd.admin.operation import Declaration, Field, operation
 from totemd.admin.progress import Progress
@@ -22,9 +23,8 @@ from totemd.client.requests import Request
 from totemd.config.encoding import decode
 from totemd.config.parser import FILE_SIZE_MAX, parse, value_of
 from totemd.errors import ConfigError, MachineError
-from totemd.files.core.entry import PRIVATE
 from totemd.files.core.tree import Limits
-from totemd.ha.core.model import DEFINITIONS, is_runtime_state
+from totemd.ha.core.model import DEFINITIONS, FENCE_DEVICES, is_runtime_state
 from totemd.host.state import read_file
 from totemd.host.web.settings import KEY
 from totemd.record import record, replace
@@ -59,9 +59,11 @@ class Saved:
     size_bytes: int
     services: int
     private_files: int
+    """The secret files, and those in /private."""
     api_tokens: int
     has_key: bool
     """Whether the configuration text has the ring's key in it (`totem.key`)."""
+    lacks_fence_devices: bool = False
 
 
 def why_not_current(files: Files) -> str:
@@ -121,28 +123,30 @@ class Snapshot:
     def write(self, out: IO[bytes], progress: Progress) -> Saved:
         """Write the backup to `out`. Call this only once."""
         count = size = services = private = 0
+        has_devices = False
 
         def saved() -> Iterator[FileEntry]:
-            nonlocal count, size, services, private
+            nonlocal count, size, services, private, has_devices
             for entry in progress.count("saved", self._entries, self._count):
+                has_devices |= entry.path.startswith(f"{FENCE_DEVICES}/")
                 if not (entry.lease or is_staged(entry.path) or is_runtime_state(entry.path)):
                     count, size = count + (entry.path != "/"), size + entry.size
                     services += entry.path.startswith(f"{DEFINITIONS}/")
-                    private += entry.kind == "file" and entry.path.startswith(f"/{PRIVATE}/")
+                    private += holds_secret(entry)
                     yield entry
 
         manifest = self.manifest
         write_backup(out, manifest, saved())
         tokens = sum(not token.revoked for token in decode_table(bytes.fromhex(manifest.api_tokens)))
         has_key = value_of(parse(manifest.configuration, "corosync.conf"), "totem", "key") is not None
-        return Saved(manifest, count, size, services, private, tokens, has_key)
+        return Saved(manifest, count, size, services, private, tokens, has_key, has_devices)
 
 
 @operation(
     Declaration(
         "Back up the cluster",
         "cluster backup FILE",
-        "Keep the backup secret: it holds all shared files unencrypted, /private too, and the API tokens' hashes.",
+        "Keep the backup secret: it holds the shared files unencrypted, /private too, and the API tokens' hashes.",
         route="GET /backup",
         right="token_export",
         audit="requested a backup of the cluster",
@@ -153,22 +157,28 @@ def back_up_cluster(
     output: Annotated[Callable[[Manifest], AbstractContextManager[IO[bytes]]], Field("Opens the output", local=True)],
 ) -> Saved:
     """Save the configuration, the shared files, the services and the API tokens, for `totemctl cluster restore`."""
+    withheld = []
+    if not session.is_local:
+        withheld = [path for path in withheld_paths(session.store) if not is_runtime_state(path)]
     try:
         snapshot = Snapshot(session.daemon, session.store)
     except (ConfigError, MachineError) as error:
         raise CommandError(f"no backup was written: {error}") from None
+    snapshot.manifest = replace(snapshot.manifest, left_out=about_withheld(withheld))
     with output(snapshot.manifest) as out:
         saved = snapshot.write(out, Progress(session.progress))
         out.flush()
     if saved.manifest.caveat:
         session.warn(f"the backup is marked as possibly lacking recent writes: {saved.manifest.caveat}")
-    if not session.is_local:
-        with suppress(Refused):
-            session.store.stat(KEY)
-            session.warn(
-                "the backup lacks the key of the web UI's certificate authority, which no API token may read: "
-                "a restore makes a new authority, which browsers must import"
-            )
+    if KEY in withheld:
+        session.warn(
+            "the backup lacks the key of the web UI's certificate authority, which no API token may read: "
+            "a restore makes a new authority, which browsers must import"
+        )
+    if withheld:
+        session.warn(f"the backup lacks {saved.manifest.left_out}")
+    if saved.lacks_fence_devices:
+        session.warn("no backup restores the fence devices: after a restore, run `totemctl fence set` for each node")
     return saved
 
 

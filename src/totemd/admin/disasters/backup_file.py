@@ -75,6 +75,8 @@ class Manifest:
     files_version: int
     """No file version or fencing token in the backup is higher."""
     limits: Limits
+    left_out: str = ""
+    """Names the secret files that the backup lacks, because an API token has made it."""
 
     def validate(self) -> None:
         """Raise InvalidDocument if a value is out of range."""

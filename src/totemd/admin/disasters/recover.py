@@ -8,6 +8,7 @@ from typing import Final
 from totemd.admin.disasters.backup import store_status
 from totemd.admin.disasters.old_hosts import Answers, probe
 from totemd.admin.errors import CommandError
+from totemd.admin.files.secret_files import confidential_paths
 from totemd.admin.service_units import FILES_UNIT, has_systemd, is_enabled
 from totemd.client import Files
 from totemd.client._plans import LEASE_S
@@ -15,7 +16,6 @@ from totemd.client.blocking import BlockingClient
 from totemd.client.errors import CannotConnect, Refused
 from totemd.client.records import Status
 from totemd.errors import printable
-from totemd.files.core.entry import PRIVATE
 from totemd.files.core.leases import GRACE, GRACE_S
 from totemd.files.reserved import WEB_KEY
 from totemd.ha.admin import Admin
@@ -255,7 +255,7 @@ class Recovery:
 
     def _secrets(self) -> list[str]:
         with suppress(Refused):
-            return [entry.path for entry in self._files.list(f"/{PRIVATE}", whole=True) if entry.kind == "file"]
+            return confidential_paths(self._files)
         return []
 
     def _longest_lease_s(self, situation: Situation) -> float:

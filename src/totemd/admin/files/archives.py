@@ -15,6 +15,7 @@ from totemd.admin.disasters.backup import why_not_current
 from totemd.admin.errors import CommandError
 from totemd.admin.files.origin import Origin
 from totemd.admin.files.paths import unreadable_directories
+from totemd.admin.files.secret_files import about_withheld, withheld_paths
 from totemd.admin.files.staging import is_staged
 from totemd.admin.operation import Declaration, Field, operation
 from totemd.admin.progress import Progress
@@ -88,6 +89,9 @@ def backup_files(session: Session, destination: Annotated[Destination, Field("Ar
         count, skipped = _write_members(entries, out, comments)
     if warning := _DAMAGED if is_damaged else outdated:
         session.warn(f"the backup may lack recent writes: {warning}")
+    if not session.is_local and (withheld := withheld_paths(files)):
+        session.warn(f"the backup lacks {about_withheld(withheld)}")
+        skipped += len(withheld)
     return FilesBackup(count, skipped, tuple(unreadable), not warning, is_damaged)
 
 

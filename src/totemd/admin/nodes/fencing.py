@@ -102,6 +102,7 @@ def set_device(
         ]
     )
     session.services.account_for_fence_devices()
+    _warn_about_exposure(session, agents)
     if view.ring.quorum_overlap:
         session.warn(f"no node will be fenced, because {view.ring.quorum_overlap}")
     summary = f"{view.label(nodeid)} is now fenced with {device.agent}."
@@ -125,6 +126,7 @@ def try_device(session: Session, node: NodeName) -> DeviceResult:
     nodeid = _with_device(view, node)
     deadline = clock() + view.snapshot.fence_devices[nodeid].timeout_s
     agents = stored_agents(session.store, nodeid, deadline)
+    _warn_about_exposure(session, agents)
     return DeviceResult(nodeid, _test(view, nodeid, agents, deadline))
 
 
@@ -151,6 +153,17 @@ def remove_device(session: Session, node: NodeName, force: bool = False) -> Devi
         elif definition.needs_fence_device:
             session.warn(f"{loss}, because {about_unfenced(name, definition)}")
     return DeviceResult(nodeid, f"{view.label(nodeid)} has no fence device now.")
+
+
+def _warn_about_exposure(session: Session, agents: Sequence[Agent]) -> None:
+    if not session.store.status()["sealed"]:
+        session.warn("the ring is unencrypted, so anyone on the network can read the device's parameters")
+    for agent in agents:
+        if agent.exposed:
+            session.warn(
+                f"while it runs, {agent.name} shows the secret of {' and '.join(agent.exposed)} to all local users "
+                "in the process list, unless /proc is mounted with hidepid"
+            )
 
 
 def _needing_devices(view: View, others: Sequence[NodeId], fenced: NodeId) -> list[str]:

@@ -22,7 +22,7 @@ def _add_backup(commands: Commands) -> None:
         "Write a consistent copy of the running cluster to one file: the configuration, the shared files, the "
         "services and the API tokens. Run it as root on any node.",
         """\
-The backup holds the secrets under /private, and only its owner can read it. FILE is replaced atomically.
+The backup holds secret files and /private, and only its owner can read it. FILE is replaced atomically.
 
 Without quorum, the command saves what this node has, marks the backup as possibly lacking recent writes, and warns.
 Such a backup never replaces an existing file.

@@ -55,7 +55,7 @@ def backup(arguments: Namespace) -> int:
     with local_session(arguments) as session:
         saved = back_up_cluster(session, partial(_output, target))
     secrets = [
-        f"{counted(saved.private_files, 'file')} under /private and all other shared files, unencrypted",
+        f"{counted(saved.private_files, 'file')} with secrets and all other shared files, unencrypted",
         f"the hashes of {counted(saved.api_tokens, 'API token')}",
         *(["the ring's key (totem.key)"] if saved.has_key else []),
     ]
@@ -100,6 +100,7 @@ def _facts(manifest: Manifest) -> dict[str, object]:
         "config_version": manifest.config_version,
         "nodes": [{"nodeid": node.nodeid, "name": node.name} for node in manifest.nodes],
         "current": not manifest.caveat,
+        "left_out": manifest.left_out,
     }
 
 
@@ -186,6 +187,8 @@ def _about(manifest: Manifest, entries: int) -> str:
         f"The backup of the cluster {manifest.cluster_name} was made on {manifest.made_on} at {when}, and has "
         f"{counted(entries, 'entry', 'entries')}."
     )
+    if manifest.left_out:
+        text += f" It lacks {manifest.left_out}."
     return printable(f"{text} It may lack recent writes: {manifest.caveat}." if manifest.caveat else text)
 
 
@@ -275,7 +278,7 @@ def _after_recovery(preview: Preview) -> Iterator[str]:
     if preview.lost:
         yield "To add a host, run `totemctl cluster invite`; then on the new host run `totemctl cluster join`."
     if others := preview.secrets - preview.has_web_key:
-        yield f"The lost disks may hold {counted(others, 'secret')} from /private: change each, or wipe the disks."
+        yield f"The lost disks may hold {counted(others, 'secret file')}: change each, or wipe the disks."
     if preview.has_web_key:
         yield (
             "The lost disks may hold the key of the web UI's certificate authority. If you cannot wipe the disks, run "

@@ -152,6 +152,13 @@ def _disk_fault(report: StoreReport) -> Finding | None:
     return found("files_disk.slow", who, seconds=report.disk_write_s) if is_slow else None
 
 
+def secrets(store: StoreStatus) -> Finding:
+    """Check that no secret file is replicated over an unencrypted ring."""
+    if store.exposes_secrets:
+        return found("files_secrets")
+    return passed("totemd-files reports no secret files on an unencrypted ring")
+
+
 def space(store: StoreStatus) -> Finding:
     """Check that the replicated file system is well below its limits on total size and number of entries."""
     limits = store.limits

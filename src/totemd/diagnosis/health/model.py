@@ -120,6 +120,8 @@ class StoreStatus:
     """
     applied: int = 0
     """The version including uncommitted changes. Older stores report that as `version`."""
+    exposes_secrets: bool = False
+    """Whether there are secret files although the ring is unencrypted."""
 
     @property
     def offline(self) -> tuple[NodeId, ...]:

@@ -85,6 +85,7 @@ CHECKS: Final = (
     Check("latency", Severity.WARNING, host_checks.latency),
     Check("files_space", Severity.WARNING, of_store(file_checks.space)),
     FAILOVER,
+    Check("files_secrets", Severity.WARNING, of_store(file_checks.secrets)),
     Check("firewall_rules", Severity.WARNING, firewall_checks.firewall),
     Check("web_certificate", Severity.WARNING, of_hosts(host_checks.certificate, "no certificate expires soon")),
     Check("web_authority", Severity.WARNING, host_checks.authority),

@@ -206,6 +206,11 @@ RULES: Final = {
         "delete unneeded files or raise the limit: {command}",
         "totemctl files limits",
     ),
+    "files_secrets": Rule(
+        "the ring is unencrypted, so anyone on the network can read the secret files, such as fence devices' passwords",
+        "give all nodes one key file (totemctl cluster keygen FILE), set totem.secauth to on, restart them together, "
+        "and then change those passwords",
+    ),
     # Services
     "services": Rule("service {summary}", *_DETAILS),
     "services.waiting": Rule(

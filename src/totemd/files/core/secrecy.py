@@ -4,7 +4,7 @@ The attribute is stored as a suffix of the entry's group, which no real group ha
 replica of 0.4.0 keeps it and has the same digest. Clients see the plain group and the field `secret`.
 """
 
-from codecs import BOM_UTF8
+from codecs import BOM_UTF8, BOM_UTF16_BE, BOM_UTF16_LE
 from typing import Final
 
 from totemd.files.core.entry import DIRECTORY, LINK, PRIVATE, ROOT, Entry
@@ -17,6 +17,8 @@ MARK: Final = ":secret"
 
 _LABEL: Final = SECRET_LABEL.rstrip()
 _LABEL_AFTER_BOM: Final = BOM_UTF8 + _LABEL
+_LABEL_UTF16_LE: Final = BOM_UTF16_LE + _LABEL.decode().encode("utf-16-le")
+_LABEL_UTF16_BE: Final = BOM_UTF16_BE + _LABEL.decode().encode("utf-16-be")
 
 
 def marking_refusal(version: ClusterVersion) -> str:
@@ -47,7 +49,7 @@ def stored_group(group: str, secret: bool) -> str:
 
 def has_label(data: bytes) -> bool:
     """Return whether `data` has the first line of older releases' secrets, however an editor has saved it."""
-    return data.startswith((_LABEL, _LABEL_AFTER_BOM))
+    return data.startswith((_LABEL, _LABEL_AFTER_BOM, _LABEL_UTF16_LE, _LABEL_UTF16_BE))
 
 
 def is_secret_at(top: str, kind: int, mode: int, owner: str, group: str) -> bool:

@@ -59,13 +59,17 @@ _RETRY_S: Final = 0.2
 
 def _recorded(name: str) -> Resource | None:
     with suppress(FileNotFoundError):
-        return Resource(*json.loads((RUN / name).read_bytes()))
+        resource = Resource(*json.loads((RUN / name).read_bytes()))
+        return resource._replace(is_secret=_note(name, "secret").exists())
     return None
 
 
 def _record(resource: Resource, phase: Phase) -> None:
     update(_note(resource.name, "phase"), phase)
-    update(RUN / resource.name, json.dumps(resource))
+    # Release 0.4.0 must be able to stop the resource, and reads exactly four fields.
+    if resource.is_secret:
+        update(_note(resource.name, "secret"), "yes")
+    update(RUN / resource.name, json.dumps([resource.name, resource.agent, resource.values, resource.times_s]))
 
 
 def _note(name: str, kind: str) -> Path:
@@ -83,7 +87,7 @@ def _is_debris(name: str, probed: Probed) -> bool:
 
 
 def _forget(name: str) -> None:
-    for kind in ("phase", "debris", "unstopped", "mount"):
+    for kind in ("phase", "debris", "unstopped", "mount", "secret"):
         _note(name, kind).unlink(missing_ok=True)
 
 

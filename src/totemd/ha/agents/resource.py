@@ -15,7 +15,7 @@ from totemd.durations import parse_duration
 from totemd.errors import OperatorError, printable
 from totemd.files.reserved import AGENTS
 from totemd.ha import definitions, programs
-from totemd.ha.agents import parameters
+from totemd.ha.agents import masking, parameters
 from totemd.ha.agents.traits import TRAITS, Traits
 from totemd.ha.agents.verdicts import MEANINGS, UNIMPLEMENTED
 
@@ -34,7 +34,6 @@ _UNDECLARED: Final = (_CHECK_LEVEL, "trace_ra", "trace_dir")
 """All agents take these, but their meta-data does not say so."""
 _EXIT_REASON: Final = re.compile(r"ocf-exit-reason:(.+)")
 _LOGGED_ERROR: Final = re.compile(r"ERROR: (.+)")
-_SECRET: Final = re.compile(r"passw|passphrase|secret|token|credential|(pass|pwd|key)$", re.IGNORECASE)
 
 
 class Resource(NamedTuple):
@@ -42,6 +41,8 @@ class Resource(NamedTuple):
     agent: str
     values: dict[str, str]
     times_s: dict[str, float]
+    is_secret: bool = False
+    """Whether the definition is a secret file."""
 
     @property
     def program(self) -> Path:
@@ -53,7 +54,7 @@ class Resource(NamedTuple):
 
     @property
     def secrets(self) -> list[str]:
-        return [value for name, value in self.values.items() if value and _SECRET.search(name)]
+        return [value for name, value in self.values.items() if value and masking.is_password(name)]
 
     def call(self, action: str, interval_s: float = 0, *, limit_s: float = TIME_MAX_S) -> programs.Outcome:
         """Run an action. Agents take a monitor without an interval for a probe."""
@@ -101,10 +102,17 @@ class Resource(NamedTuple):
         return self._replace(times_s=times_s)
 
     def _masked(self, done: programs.Outcome) -> str:
-        output = done.output + done.errors
-        for secret in sorted(self.secrets, key=len, reverse=True):
-            output = output.replace(secret, "***")
-        return output
+        passwords = self.secrets
+        others = {}
+        for name, value in self.values.items():
+            passwords += masking.embedded_passwords(value)
+            # Paths and addresses stay, because they tell whether a standby only lacks the service's earlier parts.
+            if self.is_secret and len(value) > masking.SHORT_LENGTH_MAX and not masking.is_location(value):
+                others[value] = f"<{name}>"
+        stars = dict.fromkeys(passwords, "***")
+        output = masking.masked(done.output + done.errors, stars)
+        remains = {masking.masked(value, stars): mask for value, mask in others.items() if value not in stars}
+        return masking.masked(output, remains, keeps_paths=True)
 
     def describe_failure(self, action: str, done: programs.Outcome) -> str:
         """Return a sentence with the agent's own reason, which all users may read."""
@@ -182,17 +190,19 @@ def read(name: str, wait_s: float = 0) -> Resource:
 def read_with_version(name: str, wait_s: float) -> tuple[Resource, int]:
     """Like `read`, but also return the file's version. Unlike a digest, that reveals nothing about a password."""
     version = 0
+    is_secret = False
 
     def check(files: Files, entry: FileEntry) -> None:
-        nonlocal version
+        nonlocal version, is_secret
         definitions.check_author(files, entry)
         version = entry.version
+        is_secret = entry.secret
 
     check_name(name)
     resource = parse(name, definitions.read(path_of(name), wait_s=wait_s, check=check))
     if resource.secrets:
         definitions.read(path_of(name), wait_s=wait_s, is_secret=True)
-    return resource, version
+    return resource._replace(is_secret=is_secret), version
 
 
 def check_name(name: str) -> None:

@@ -15,9 +15,11 @@ from totemd.client.errors import TotemdClientError
 from totemd.errors import OperatorError, printable
 from totemd.files.reserved import FENCE_SECRETS
 from totemd.ha import definitions, programs
+from totemd.ha.agents import masking
 from totemd.ha.agents.parameters import Metadata, parse
 from totemd.ha.core.ports import Power
 from totemd.ha.core.switching import joint_answer, why_no_switch
+from totemd.ha.fencing import passwords
 from totemd.ha.fencing.deadline import LATE
 from totemd.host.clock import clock
 from totemd.ids import NodeId
@@ -45,9 +47,6 @@ _TIMEOUTS: Final = ("power_timeout", "shell_timeout")
 """How long an agent waits for the power to change, and for the reply to a command."""
 _SLEEPER: Final = "fence_alom"
 """This agent sleeps for its whole power_timeout, and only then polls for as long."""
-_SHOWN_LENGTH_MAX: Final = 3
-"""Values this short, such as "1", occur in any message. They are hidden only if their name suggests a secret."""
-_SECRET: Final = re.compile("pass|secret|token|key|community", re.IGNORECASE)
 _LOG_PREFIX: Final = re.compile(r"^[\d\s:,-]*(ERROR|WARNING): ")
 
 
@@ -72,6 +71,8 @@ class Agent:
             raise OperatorError(f"{self.name} is not installed in /usr/sbin or /usr/local/sbin")
         self._timeouts: list[str] = []
         """The timeouts that the agent has, and the description leaves open."""
+        self.exposed: list[str] = []
+        """The parameters whose secrets the agent shows in the process list, as `examine` finds."""
 
     def is_same_device(self, other: "Agent") -> bool:
         return self.name == other.name and self._values == other._values
@@ -87,6 +88,7 @@ class Agent:
         if not metadata.actions.keys() >= {"off", "status", "reboot"}:
             raise OperatorError(f"{self.name} cannot switch a host's power and report its state")
         self._timeouts = [name for name in _TIMEOUTS if metadata.has_parameter(name) and name not in self._values]
+        self.exposed = passwords.exposed(self.name, self._values, metadata)
         return metadata
 
     def call(self, action: str, deadline: float, withdrawn: Event | None = None) -> tuple[Power, str]:
@@ -95,10 +97,11 @@ class Agent:
             return Power.UNKNOWN, "the call was withdrawn"
         kill_at = time.monotonic() + deadline - clock()
         words = [*_LAUNCHER, repr(kill_at), self._program]
-        parameters = {**self._values, **self._timeouts_until(deadline), "action": action}
+        values, environment = passwords.input_and_environment(self.name, self._values)
+        parameters = {**values, **self._timeouts_until(deadline), "action": action}
         lines = "".join(f"{name}={value}\n" for name, value in parameters.items())
         timeout_s = max(0, deadline - clock()) + _LAUNCHER_S
-        outcome = programs.run(words, timeout_s, text_in=lines, stop=withdrawn)
+        outcome = programs.run(words, timeout_s, environment, text_in=lines, stop=withdrawn)
         if (action, outcome.status) in _VERDICTS:
             return _VERDICTS[action, outcome.status], ""
         if outcome.status == LATE:
@@ -123,17 +126,11 @@ class Agent:
         return ""
 
     def _redacted(self, text: str) -> str:
-        # One value may contain another.
-        longest_first = sorted(self._values, key=lambda name: len(self._values[name]), reverse=True)
-        for name in longest_first:
-            value = self._values[name]
-            is_secret = bool(value and _SECRET.search(name))
-            if is_secret or len(value) > _SHOWN_LENGTH_MAX:
-                python_quoted = repr(value)[1:-1]
-                shell_quoted = value.replace("'", "'\"'\"'")
-                for form in (value, python_quoted, shell_quoted):
-                    text = text.replace(form, f"<{name}>")
-        return text
+        masks = {}
+        for name, value in self._values.items():
+            if len(value) > masking.SHORT_LENGTH_MAX or masking.is_password(name) or name in passwords.CREDENTIALS:
+                masks |= dict.fromkeys((value, *masking.embedded_passwords(value)), f"<{name}>")
+        return masking.masked(text, masks)
 
 
 def agents_in(path: str, text: str) -> list[Agent]:
