@@ -71,7 +71,7 @@ def fitting(argument: Argument) -> object:
     """Return a valid value for a request argument."""
     if not argument.required:
         return argument.default
-    words = "viewer", "settled", "stop", "file_rescued", "unit_log", "done"
+    words = "viewer", "settled", "stop", "file_rescued", "unit_log", "done", "all"
     for value in (1, True, "a", b"abc", bytes(32), *words, {"hake": "192.0.2.1"}):
         try:
             argument.kind.convert(value)
