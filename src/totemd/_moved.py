@@ -965,6 +965,7 @@ MOVED_NAMES = {
     "files.core.round": {"_retired": "LOST_EPOCHS"},
     "files.core.state": {"_retired": "EPOCH_BITS EPOCH_MAX first_version"},
     "files.mount.files": {"files.mount.snapshots": "HELD_BYTES_MAX"},
+    "files.store.requests": {"files.store.token_writes": "NOTE_MAX"},
     "files.store.web_access": {"files.store.admission": "check_token_step"},
     "ha.runner.inquiries": {"ha.runner.file_inquiries": "EXPIRY_S"},
     "ha.file_guard": {"files.store.admission": "RUNNER_CLIENTS"},

@@ -189,7 +189,8 @@ def test_writes_are_attributed_and_secrets_are_for_admins(cluster, api):
     for method, path in (("GET", "/files/private/hidden-name"), ("PUT", "/files/private/x"), ("PUT", "/files/x")):
         api(method, path, role="operator", status=403)
     with blocking.connect(cluster.nodes[1].socket) as other:
-        wait_for("the history is replicated", lambda: "/private" in str(other.history(kinds="token_write")), 30)
+        for path in ("/d/audited", "/private"):
+            wait_for("the write is recorded", lambda path=path: path in str(other.history(kinds="token_write")), 30)
         texts = "\n".join(event.text for event in other.history(kinds="token_write"))
     assert "token the-operator: write /d/audited" in texts
     assert "hidden-name" not in texts
