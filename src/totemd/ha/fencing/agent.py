@@ -126,7 +126,7 @@ class Agent:
         return ""
 
     def _redacted(self, text: str) -> str:
-        masks = {}
+        masks: dict[str, str] = {}
         for name, value in self._values.items():
             if len(value) > masking.SHORT_LENGTH_MAX or masking.is_password(name) or name in passwords.CREDENTIALS:
                 masks |= dict.fromkeys((value, *masking.embedded_passwords(value)), f"<{name}>")
