@@ -292,5 +292,21 @@ SERVICE: Final[QbService] = QbService(
     ),
     unanswered=frozenset((CpgRequest.MULTICAST,)),
     make=CpgFront,
-    for_applications=frozenset(range(len(CpgRequest))),
+    for_applications=frozenset(
+        (
+            CpgRequest.JOIN,
+            CpgRequest.LEAVE,
+            CpgRequest.MULTICAST,
+            CpgRequest.MEMBERSHIP,
+            CpgRequest.LOCAL_GET,
+            CpgRequest.ITERATION_INITIALIZE,
+            CpgRequest.ITERATION_NEXT,
+            CpgRequest.ITERATION_FINALIZE,
+            CpgRequest.FINALIZE,
+            CpgRequest.ZERO_COPY_ALLOCATE,
+            CpgRequest.ZERO_COPY_FREE,
+            CpgRequest.ZERO_COPY_EXECUTE,
+            CpgRequest.PARTIAL_MULTICAST,
+        )
+    ),
 )

@@ -135,7 +135,7 @@ class AccessPolicy:
         if not self.administers(peer):
             raise ServiceError(Code.ACCESS, "only root and the daemon's own user may send this request")
 
-    def check_group(self, peer: Credentials, group: bytes, level: Level = Level.FULL) -> None:
+    def check_group(self, peer: Credentials, group: bytes, level: Level) -> None:
         """Raise ServiceError (ACCESS) if the client `peer` may not join the cpg group `group`.
 
         A reader may join none, and an application only those that are open to applications. Only root and the daemon's

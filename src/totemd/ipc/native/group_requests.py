@@ -144,7 +144,7 @@ def _groups(services: Services, client: Client, ident: int, given: Arguments) ->
 def _endpoint(services: Services, client: Client, group: bytes) -> Listener:
     endpoint = client.groups.get(group)
     if endpoint is None:
-        services.access.check_group(client.credentials, group)
+        services.access.check_group(client.credentials, group, client.level)
         raise ServiceError(Code.NOT_EXIST, "this connection is not in the group; join it with cpg_join")
     return endpoint
 

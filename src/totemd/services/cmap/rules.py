@@ -39,6 +39,7 @@ _READ_ONLY_QUORUM: Final = (
 _READ_ONLY_KEYS: Final = frozenset(
     [f"totem.{name}" for name in _READ_ONLY_TOTEM.split()]
     + [f"quorum.{name}" for name in _READ_ONLY_QUORUM.split()]
+    + ["applications.uid", "applications.gid", "applications.process_groups"]
     + ["config.reload_in_progress", "config.totemconfig_reload_in_progress"]
 )
 
