@@ -9,7 +9,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from totemd.config import CmapEntry, CmapType, CmapValue, Configuration, TransportKind, load
+from totemd.config.document import Document
 from totemd.config.model import AccessSettings
+from totemd.config.uidgid import new_unknown_accounts, read_access
 from totemd.errors import ConfigError
 from totemd.limits import IP_UDP_HEADERS, MCAST_HEADER_SIZE
 
@@ -356,6 +358,18 @@ def test_read_only_users_and_groups(load_conf: Load, conf: Conf) -> None:
     assert loaded.entries["readers.uid"] == CmapEntry(CmapType.STRING, "hacluster 1001 prometheus")
 
 
+def test_a_deleted_user_or_a_local_file_does_not_prevent_changes() -> None:
+    text = f"totem {{\ncluster_id: {'a0' * 16}\n}}\nuidgid {{\nuid: shop\n}}\n"
+    accounts = {"shop": 7}
+    resolve = accounts.__getitem__
+    old = read_access(Document(text, "old"), {}, resolve, resolve)
+    assert new_unknown_accounts(AccessSettings(), old) == []
+    accounts.clear()
+    new = read_access(Document(text, "new"), {"uidgid.d/x": "uidgid {\nuid: gone\n}"}, resolve, resolve)
+    assert new_unknown_accounts(old, new) == []
+    assert len(new_unknown_accounts(AccessSettings(), new)) == 1
+
+
 def test_applications_get_no_other_access(load_conf: Load, conf: Conf) -> None:
     loaded = load_conf(conf(rest="applications {\nuid: hacluster gone 7\ngid: haclient\nprocess_groups: a b\n}"))
     assert loaded.access == AccessSettings(
@@ -369,7 +383,7 @@ def test_corosync_accepts_a_file_with_readers(conf: Conf, tmp_path: Path) -> Non
     """A node can therefore switch back to corosync, which would reject an unknown key in uidgid."""
     node = "node {\nring0_addr: 127.0.0.1\nnodeid: 1\n}\n"
     for rest, status in (
-        ("readers {\nuid: a 7\ngid: b\n}\napplications {\nuid: c\n}", 0),
+        ("readers {\nuid: a 7\ngid: b\n}\napplications {\nuid: c 8\ngid: d\nprocess_groups: e f\n}", 0),
         ("uidgid {\nreader: 7\n}", 8),
     ):
         file = tmp_path / "corosync.conf"

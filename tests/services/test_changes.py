@@ -54,6 +54,20 @@ def test_a_change_that_a_node_refuses_changes_nothing_and_its_reason_is_told() -
     assert [entry.outcome for entry in cluster.service(2).history()] == ["committed", "rejected"]
 
 
+@pytest.mark.parametrize(
+    ("line", "problem"), [("uid: typo", 'no user "typo"'), ("gid: gone", 'no group "gone"'), ("uid: 7", "")]
+)
+def test_only_a_newly_listed_name_must_exist(line: str, problem: str) -> None:
+    text = cluster_text({1: 1}) + "uidgid {\nuid: gone\n}\n"
+    cluster = ChangesCluster({1: 1}, text)
+    cluster.ring.form({1})
+    cluster.settle()
+    ident = cluster.propose(1, cluster.change(1, f"uidgid {{\n{line}\n}}\n{text}"))
+    cluster.settle()
+    assert cluster.outcomes[ident].accepted == (not problem)
+    assert problem in cluster.outcomes[ident].reasons.get(1, "")
+
+
 def test_a_confirmed_version_is_followed_by_the_next() -> None:
     cluster = three()
     cluster.propose(1, cluster.change(1, token="1500"))

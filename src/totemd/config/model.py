@@ -356,6 +356,17 @@ class SystemSettings:
 
 
 @record
+class NamedAccount:
+    """A user or group that a `uidgid` section of corosync.conf lists by name."""
+
+    key: str
+    """Either "uid" or "gid"."""
+    name: str
+    problem: str = ""
+    """The error message if this host lacks the account."""
+
+
+@record
 class AccessSettings:
     """The ids of the users and groups that may use the daemon's client sockets, besides root and
     the daemon's own user."""
@@ -375,6 +386,8 @@ class AccessSettings:
     application_gids: tuple[int, ...] = ()
     application_groups: tuple[bytes, ...] = ()
     """The process groups that the configuration opens to applications."""
+    named_accounts: tuple[NamedAccount, ...] = ()
+    """The names in a managed cluster's `uidgid` sections, without those of this host's uidgid.d."""
 
 
 @record

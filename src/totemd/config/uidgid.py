@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping
 from typing import Final, TypeAlias
 
 from totemd.config.document import Document, Table
-from totemd.config.model import AccessSettings, Configuration, ConfigWarning
+from totemd.config.model import AccessSettings, Configuration, ConfigWarning, NamedAccount
 from totemd.errors import ConfigError, printable
 
 ResolveId: TypeAlias = Callable[[str], int]
@@ -43,17 +43,23 @@ def read_access(
     is_managed = "cluster_id" in document.table("totem").values
     uids: dict[int, None] = {}
     gids: dict[int, None] = {}
-    for table in tables:
+    named_accounts: list[NamedAccount] = []
+    for position, table in enumerate(tables):
+        is_replicated = is_managed and position < len(document.uidgid)
         for key, resolve, numbers in (("uid", resolve_user, uids), ("gid", resolve_group, gids)):
             text = table.text(key)
             if text is None:
                 continue
+            problem = ""
             try:
                 numbers[_number(table, key, text, resolve)] = None
             except ConfigError as error:
                 if not is_managed or text.isdecimal():
                     raise
                 _warn_of_no_access(document, error)
+                problem = str(error)
+            if is_replicated and not text.isdecimal():
+                named_accounts.append(NamedAccount(key, text, problem))
         if len(uids) + len(gids) > ENTRIES_MAX:
             raise table.error(
                 "",
@@ -71,7 +77,18 @@ def read_access(
         application_uids=_listed(document, "applications", "uid", resolve_user),
         application_gids=_listed(document, "applications", "gid", resolve_group),
         application_groups=tuple((document.table("applications").octets("process_groups") or b"").split()),
+        named_accounts=tuple(named_accounts),
     )
+
+
+def new_unknown_accounts(old: AccessSettings, new: AccessSettings) -> list[str]:
+    """Return an error message for each name that a change adds to `uidgid` and that this host lacks.
+
+    Such a name is probably mistyped. One that was listed before must not prevent other changes.
+    """
+    listed = {(account.key, account.name) for account in old.named_accounts}
+    added = [account for account in new.named_accounts if (account.key, account.name) not in listed]
+    return [account.problem for account in added if account.problem]
 
 
 def _existing(user: str, resolve: ResolveId) -> int | None:

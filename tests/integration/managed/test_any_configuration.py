@@ -1,12 +1,17 @@
 """A generated configuration goes through adopt, join, replace, backup and restore, on real daemons."""
 
+import io
 import subprocess
+from hashlib import sha256
+from pathlib import Path
 
 import pytest
 from test_adoption import begin, changed_over, code_from, end, is_whole
 
 from generated_configurations import NAMES, generate, load_on_old_host
+from totemd.admin.disasters.backup_file import open_backup, write_backup
 from totemd.client import open_files
+from totemd.record import replace
 from totemd_lab.loopback import settled, ticket, wait_writable
 from totemd_lab.waiting import wait_for
 
@@ -36,6 +41,7 @@ REQUIRED_BY_COMMANDS = {
     "logging.logfile": "/var/log/nonexistent/ring.log",
     "logging.logger_subsys.logfile": "/var/log/nonexistent/part.log",
 }
+CHECKSUM_BYTES = sha256().digest_size
 MISSING_USERS = "uidgid {\n    uid: only-on-the-old-host\n    gid: only-on-the-old-host\n}\n"
 
 
@@ -63,6 +69,20 @@ def back_up(members, backup):
     members[0].run("backup", backup, "--files-socket", str(members[0].store.socket))
 
 
+def add_missing_users(backup):
+    """Make the backup look as if the old hosts had users that this machine lacks."""
+
+    def header(manifest):
+        write_backup(out := io.BytesIO(), manifest, [])
+        return out.getvalue()[:-CHECKSUM_BYTES]
+
+    with open_backup(backup) as saved:
+        manifest = saved.manifest
+    entries = backup.read_bytes()[len(header(manifest)) : -CHECKSUM_BYTES]
+    data = header(replace(manifest, configuration=manifest.configuration + MISSING_USERS)) + entries
+    backup.write_bytes(data + sha256(data).digest())
+
+
 def restore(host, backup):
     command = ["restore", backup, "--node-name", host.name, "--address", host.address, *host.files]
     command += ["--files-socket", str(host.store.socket)]
@@ -73,7 +93,7 @@ def restore(host, backup):
     host.run(*command)
 
 
-@pytest.mark.parametrize("seed", [pytest.param(0, marks=pytest.mark.gate), *range(1, 6)])
+@pytest.mark.parametrize("seed", range(6))
 def test_every_way_to_become_a_node_takes_it(lab, tmp_path, seed):
     ring = {
         "totem.transport": ("udpu", "knet", "udp")[seed % 3],
@@ -83,7 +103,9 @@ def test_every_way_to_become_a_node_takes_it(lab, tmp_path, seed):
     text = generate(seed, ON_ONE_MACHINE | REQUIRED_BY_COMMANDS | ring, with_extremes=False)
     hake, ling, tope = adopt(lab, text)
     with hake.client() as daemon:
-        assert daemon.config_propose(daemon.config_show().text + MISSING_USERS).accepted
+        refusal = daemon.config_propose(daemon.config_show().text + MISSING_USERS)
+    assert not refusal.accepted
+    assert 'no user "only-on-the-old-host"' in refusal.explained()
     settled([hake, ling, tope])
 
     tope.stop()
@@ -92,12 +114,13 @@ def test_every_way_to_become_a_node_takes_it(lab, tmp_path, seed):
     spare.name = tope.name
     spare.join(ticket(hake, "--replace", tope.name))
     settled([hake, ling, spare])
-    access = load_on_old_host(spare.config.read_text()).access
+    access = load_on_old_host(spare.config.read_text() + MISSING_USERS).access
 
     backup = str(tmp_path / "sea.backup")
     back_up([hake, ling, spare], backup)
     assert "already a node" in hake.ask("restore", backup, "--check", *hake.files)["obstacle"]
     lab.close()
+    add_missing_users(Path(backup))
 
     fresh = lab.add("fresh", 5)
     fresh.name = hake.name

@@ -6,6 +6,7 @@ from math import inf
 from typing import Final
 
 from totemd.config.model import Configuration
+from totemd.config.uidgid import new_unknown_accounts
 from totemd.errors import BadPacket, ConfigError
 from totemd.ids import NodeId, RingId
 from totemd.managed.change import Change, clipped
@@ -280,9 +281,11 @@ class Attempts:
         """Return why this node must vote against a proposed corosync.conf, or "" if it has no objection.
 
         `meaning` is the parsed file. Among other checks, the ring's `members` must still have quorum after the change.
-        The quorum check is skipped if `members` is empty.
+        The checks of quorum and of new user names are skipped if `members` is empty.
         """
         objections = [*self._environment.objections(meaning)]
+        if members:
+            objections += new_unknown_accounts(self._environment.configuration().access, meaning.access)
         if members and meaning.witness_objection:
             objections.append(meaning.witness_objection)
         if meaning.quorum.witness is not None:
