@@ -201,7 +201,10 @@ def test_a_local_user_finds_only_the_public_file(site, monkeypatch):
 
 
 def test_the_process_list_has_no_marker(site):
-    assert re.search("ipmitool .* chassis power status", site.planter.processes)
+    calls = re.findall(r"ipmitool .*-H 127\.0\.0\.1 .* chassis power status", site.planter.processes)
+    assert calls
+    # ipmitool overwrites this argument once it has started, but anyone can read it until then.
+    assert not any(" -P " in call for call in calls), calls
     assert not sightings(site, [("ps", site.planter.processes.encode())])
 
 
