@@ -617,3 +617,15 @@ def test_a_shared_ticket_admits_exactly_its_number_of_concurrent_hosts(uses: int
     assert isinstance(resumed, Send)
     assert isinstance(resumed.message, Reservation)
     assert world.tickets.all()[0].users == before[0].users
+
+
+def test_a_ticket_that_is_revoked_while_the_cluster_decides_gets_no_keys() -> None:
+    world = World()
+    ticket = world.issue()
+    sponsor = world.sponsor()
+    introduce(sponsor, hello_of(2, ticket), identity(2))
+    sponsor.receive(report_of(2))
+    world.commit("join", sponsor.compose())
+    world.tickets.revoke(ticket.ident, NOW)
+    sent = [action.message for action in sponsor.committed() if isinstance(action, Send)]
+    assert [type(message) for message in sent] == [Refused]

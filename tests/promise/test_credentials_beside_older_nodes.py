@@ -2,6 +2,7 @@
 
 import pytest
 
+from totemd.admin.errors import CommandError
 from totemd.admin.nodes import tokens
 from totemd.admin.session import Session
 from totemd_lab.loopback import LoopbackCluster
@@ -30,7 +31,12 @@ def test_an_older_node_follows_revocations_blocks_a_renewal_and_runs_after_one(p
         with new.client() as client, Session(str(new.socket), token=client.token_create("a", "admin")) as session:
             tokens.create_token(session, "b")
         wait_for("both tokens", lambda: states() == {"a": "valid", "b": "valid"}, 10)
-        old.ctl("token", "revoke", "a")
+        with Session(str(old.socket), token=None) as session:
+            with pytest.raises(CommandError, match="too old"):
+                tokens.revoke_token(session, "a", descendants=True)
+            tokens.revoke_token(session, "a")
+        assert new.json("token", "revoke", "a")["remaining"] == ["b"]
+        new.ctl("token", "revoke", "a", "--descendants")
         wait_for("both revocations", lambda: states() == {"a": "revoked", "b": "revoked"}, 10)
         assert "Revoked" in new.run("invite", "--revoke", old.ask("invite")["id"])
         assert "held at 0.4" in new.run("rotate-key", "--node-keys", status=1)

@@ -1,5 +1,8 @@
-"""Tokens and tickets end with the token that made them, through partitions and restarts."""
+"""Tickets, and on request tokens, end with the token that made them, through partitions and restarts."""
 
+from unittest.mock import Mock
+
+import msgpack
 import pytest
 import trio
 from hypothesis import example, given
@@ -7,21 +10,39 @@ from hypothesis import strategies as st
 from test_api_tokens import NODES, TokenTables, digest
 
 from totemd.daemon.managed.invitations import Invitations
-from totemd.services.derived_credentials import TICKET_REVOCATIONS_MAX, DerivedCredentials, ticket_revocation
+from totemd.errors import ServiceError
+from totemd.ipc.native.management.addressed import _token_of
+from totemd.services.derived_credentials import TICKET_REVOCATIONS_MAX, DerivedCredentials, creation, ticket_revocation
+from totemd.services.questions.topics import Answer, Caller
+from worlds.ipc_world import World
 
 STEPS = st.tuples(
-    st.sampled_from(["create", "revoke", "isolate", "restart", "merge"]), st.sampled_from(NODES), st.integers(0, 9)
+    st.sampled_from(["create", "revoke", "revoke all", "isolate", "restart", "merge"]),
+    st.sampled_from(NODES),
+    st.integers(0, 9),
 )
 
 
 @given(st.lists(STEPS, max_size=20))
-@example([("isolate", 3, 0), ("revoke", 1, 1), ("create", 3, 1), ("create", 3, 2), ("restart", 3, 0)])
-def test_exactly_the_descendants_of_a_revoked_token_end(steps):
+@example([("create", 1, 0), ("revoke", 2, 0)])
+@example(
+    [
+        ("isolate", 3, 0),
+        ("revoke all", 1, 1),
+        ("restart", 1, 0),
+        ("restart", 2, 0),
+        ("create", 3, 1),
+        ("create", 3, 2),
+        ("restart", 3, 0),
+    ]
+)
+def test_the_descendants_of_a_revoked_token_end_only_on_request(steps):
     """[SRV-9]"""
     cluster = TokenTables(NODES)
     cluster.form(NODES)
     lineage = {"a": {"a"}, "b": {"b"}}
     revoked = set()
+    with_descendants = set()
     for name in lineage:
         cluster.create(1, name)
     for number, (step, nodeid, choice) in enumerate([*steps, ("merge", 1, 0)]):
@@ -37,6 +58,9 @@ def test_exactly_the_descendants_of_a_revoked_token_end(steps):
         elif step == "revoke" and chosen:
             cluster.nodes[nodeid].revoke(chosen, lambda _: None)
             revoked.add(chosen)
+        elif step == "revoke all" and chosen:
+            cluster.nodes[nodeid].revoke(chosen, lambda _: None, descendants=True)
+            with_descendants.add(chosen)
         elif step == "merge":
             cluster.form(NODES)
         else:
@@ -44,7 +68,7 @@ def test_exactly_the_descendants_of_a_revoked_token_end(steps):
                 cluster.start(nodeid)
             cluster.form([nodeid], set(NODES) - {nodeid})
     cluster.settle()
-    expected = {name for name in lineage if not lineage[name] & revoked}
+    expected = {name for name in lineage if not lineage[name] & with_descendants} - revoked
     assert [cluster.valid(nodeid) for nodeid in NODES] == [expected] * 3
 
 
@@ -102,3 +126,58 @@ def test_the_bound_on_revocations_revives_no_ticket():
     assert len(derived.facts()) == TICKET_REVOCATIONS_MAX + 1
     assert all(derived.revokes_ticket(f"{serial:08x}", serial - 1) for serial in serials)
     assert not derived.revokes_ticket("ffffffff", derived.serial)
+
+
+def test_forgetting_a_token_does_not_hide_its_descendants():
+    derived = DerivedCredentials()
+    for child, creator in ("ba", "cb", "dc"):
+        derived.learn(creation(digest(child), digest(creator)))
+    derived.keep_only([digest("a"), digest("d")])
+    assert derived.descendants([digest("a")], map(digest, "abcd")) == [digest("d")]
+
+
+@pytest.fixture
+def world():
+    world = World()
+    world.ring = TokenTables((1,))
+    world.services.tokens = world.ring.nodes[1]
+    return world
+
+
+def logged_in(world, name):
+    client = world.client()
+    client.ok("authenticate", secret=name)
+    return client
+
+
+def test_connections_end_with_their_token_and_a_successor_stays_until_asked(world):
+    world.ring.create(1, "old")
+    old = logged_in(world, "old")
+    old.ask("token_create", name="new", role="admin", digest=digest("new"))
+    new = logged_in(world, "new")
+    world.client().ask("token_revoke", name="old")
+    assert "revoked" in old.session.closing
+    assert [token["name"] for token in new.ok("token_list", descendants_of="old")["tokens"]] == ["new"]
+    world.client().ask("token_revoke", name="old", descendants=True)
+    assert "revoked" in new.session.closing
+
+
+def test_the_ticket_that_another_node_issues_to_a_login_ends_with_it(world):
+    world.ring.create(1, "web-ann", ttl_s=300, session=True)
+    questions = world.services.questions = Mock()
+    logged_in(world, "web-ann").ask("cluster_invite", on=2, ttl_s=9000)
+    _, data, _, _, answered, _ = questions.ask.call_args.args
+    assert msgpack.unpackb(data)["ttl_s"] == 300
+    answered({2: Answer(2, msgpack.packb({"id": "0123abcd"}))})
+    assert not world.services.tokens.derived.revokes_ticket("0123abcd", 0)
+    world.client().ask("token_revoke", name="web-ann")
+    assert world.services.tokens.derived.revokes_ticket("0123abcd", 0)
+
+
+def test_an_issuer_tells_a_login_from_a_revoked_token(world):
+    world.ring.create(1, "deploy")
+    assert _token_of(world.services, Caller(2, "web-ann")) == b""
+    assert _token_of(world.services, Caller(2, "deploy")) == digest("deploy")
+    world.client().ask("token_revoke", name="deploy")
+    with pytest.raises(ServiceError, match="revoked"):
+        _token_of(world.services, Caller(2, "deploy"))

@@ -8,6 +8,7 @@ from operation_rows import Row
 from rows_nodes import ask, recover
 
 from totemd.admin.disasters.backup_file import open_backup
+from totemd.daemon.managed.node_files import load_identity
 from totemd.managed.text import digest
 from totemd_lab.loopback import Witness, settled
 from totemd_lab.waiting import wait_for
@@ -94,7 +95,12 @@ def witness(cluster):
 
 @contextmanager
 def key(cluster):
-    yield {"key": cluster.nodes[1].key.read_bytes()}
+    yield {"key": cluster.nodes[1].key.read_bytes(), "own_key": load_identity(cluster.nodes[1].state).private_key}
+
+
+def has_new_own_key(cluster, values, result):
+    assert values["own_key"] not in load_identity(cluster.nodes[1].state).private_keys
+    return has_new_key(cluster, values, result)
 
 
 def has_new_key(cluster, values, result):
@@ -148,6 +154,8 @@ ROWS = (
         configured("join: 62"), has("join: 62", present=False), slow=True),
     Row("roll_back_configuration", "admin", "cluster config rollback 9999",
         "POST /configuration/versions/9999/rollback", refusal=(1, 404, "there is no version 9999")),
+    Row("rotate_key", "admin", "cluster rotate-key --node-keys --forget-removed", "POST /rotate-key",
+        {"node_keys": True, "forget_removed": True}, key, has_new_own_key, warning="an old disk", slow=True),
     Row("rotate_key", "admin", "cluster rotate-key", "POST /rotate-key", None, key, has_new_key, slow=True),
     Row("get_setting", "viewer", "cluster config get totem.token", "GET /configuration/settings/totem.token",
         effect=field("key", "value", "default", "version")),

@@ -244,5 +244,8 @@ def test_a_token_does_not_outlive_its_creator_and_can_revoke_itself(cluster):
     assert not create("shorter", parent, ttl_s=60)["warnings"]
     expires = {each["name"]: each["expires"] for each in cluster.api("GET", "/tokens").body["tokens"]}
     assert expires["shorter"] < expires["parent"] == expires["endless"] == expires["longer"]
-    cluster.api("DELETE", "/tokens/parent", role=parent)
+    successor = create("successor", parent)["token"]
+    assert "successor" in cluster.api("DELETE", "/tokens/parent", role=parent).body["remaining"]
     cluster.api("GET", "/whoami", role=parent, status=401)
+    cluster.api("DELETE", "/tokens/parent?descendants=true", role=successor)
+    cluster.api("GET", "/whoami", role=successor, status=401)

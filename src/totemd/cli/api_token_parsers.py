@@ -48,3 +48,8 @@ example:
         "example:\n  # Revoke the API token named deploy.\n  totemctl token revoke deploy",
     )
     revoke.add_argument("name", metavar="NAME", help="the token's name")
+    revoke.add_argument(
+        "--descendants",
+        action="store_true",
+        help="also revoke the tokens that it has created, and theirs; creators are recorded since release 0.5",
+    )

@@ -7,11 +7,13 @@ from typing import Final
 from totemd.config.model import Configuration
 from totemd.errors import OperatorError
 from totemd.ids import NodeId
+from totemd.managed.change import HistoryEntry
 from totemd.managed.editing.editor import EditedText
 from totemd.managed.removal import find_listed
 from totemd.releases import Feature, Release
 
 KEY_RENEWAL: Final = Feature("renewing the nodes' keys", Release(0, 5))
+RENEWAL_TITLE: Final = "new keys for the cluster and its nodes"
 
 
 def names(configuration: Configuration, nodeids: Collection[NodeId]) -> str:
@@ -23,12 +25,6 @@ def participants(configuration: Configuration, members: Collection[NodeId], with
     """Return the nodes that get new keys. Raise OperatorError unless `without` names exactly the others."""
     if configuration.seal is None:
         raise OperatorError("this ring is unencrypted (crypto_cipher: none), so there are no keys to renew")
-    if configuration.quorum.witness is not None:
-        raise OperatorError(
-            "the witness knows the nodes by their old keys, and would still vote for an old disk. Run "
-            "`totemctl cluster witness remove`, repeat this command, and add the witness again with "
-            "`totemctl cluster invite --witness`"
-        )
     listed = {node.nodeid for node in configuration.nodes}
     present = listed.intersection(members)
     absent = listed - present
@@ -48,6 +44,38 @@ def participants(configuration: Configuration, members: Collection[NodeId], with
             f"Start them, or shut them out by adding --without {absent_names}"
         )
     return present
+
+
+def check_former_hosts(configuration: Configuration, history: Iterable[HistoryEntry]) -> None:
+    """Raise OperatorError if hosts were removed or replaced since the last renewal.
+
+    Such a host learns of its removal under a retired key. Its votes are not recorded, so even one may have a quorum.
+    """
+    renewed_in = max((entry.version for entry in history if _is_renewal(entry)), default=0)
+    hosts = [node.name or f"node {node.nodeid}" for node in configuration.removed if node.version > renewed_in]
+    for node in configuration.nodes:
+        if node.replaced_in > renewed_in:
+            hosts.append(f"the former host of {node.name or node.nodeid}")
+    if hosts:
+        raise OperatorError(
+            "without the old keys, the members cannot tell these hosts that they were removed, and they could start "
+            f"as a second cluster: {', '.join(hosts)}. Wipe their disks, or make sure that they never start totemd "
+            "on this network again. Then add --forget-removed"
+        )
+
+
+def _is_renewal(entry: HistoryEntry) -> bool:
+    return entry.outcome == "committed" and entry.kind == "rotate-key" and entry.what.startswith(RENEWAL_TITLE)
+
+
+def check_no_witness(configuration: Configuration) -> None:
+    """Raise OperatorError, with the steps to take, if the cluster has a witness."""
+    if configuration.quorum.witness is not None:
+        raise OperatorError(
+            "the witness knows the nodes by their old keys, and would still vote for an old disk. Here, run "
+            "`totemctl cluster witness remove`, repeat this command, and run `totemctl cluster invite --witness`. "
+            "Then give that ticket to `totemctl witness join` on the witness's host. Meanwhile, quorum needs both nodes"
+        )
 
 
 def with_public_keys(text: str, public_keys: Mapping[NodeId, bytes]) -> str:

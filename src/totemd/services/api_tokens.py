@@ -20,7 +20,13 @@ from totemd.ids import NodeId
 from totemd.limits import API_ROLES, API_TOKENS_MAX
 from totemd.record import record, replace
 from totemd.services.base import Host, ServiceId
-from totemd.services.derived_credentials import DerivedCredentials, Fact, creation, ticket_revocation
+from totemd.services.derived_credentials import (
+    DerivedCredentials,
+    Fact,
+    creation,
+    descendants_revocation,
+    ticket_revocation,
+)
 from totemd.totem.api import MembershipKind, RingMembership
 from totemd.wire.service import SERVICE_HEADER_SIZE, encode_service_header
 
@@ -68,6 +74,12 @@ class StoredToken:
     revoked: bool = False
     session: bool = False
     """Whether this is the token of a web login, which exists only in the memory of one daemon."""
+
+
+@record
+class _LoginTicket:
+    login: str
+    deadline: float
 
 
 def sha256(data: bytes) -> bytes:
@@ -149,6 +161,8 @@ class ApiTokens:
         self.on_merged: Callable[[], None] = lambda: None
         """Called whenever a token or ticket may have been revoked."""
         self._sessions: dict[bytes, StoredToken] = {}
+        self._login_tickets: dict[str, _LoginTicket] = {}
+        """By id, the tickets that other nodes have issued to this node's web logins, which they do not know."""
         self._ages = Ages[bytes]()
         self._deleted: deque[bytes] = deque(maxlen=API_TOKENS_MAX)
         """The digests of the expired tokens that this node has deleted. Members that started later still send them."""
@@ -197,9 +211,20 @@ class ApiTokens:
         token = self._tokens.get(digest) or self._sessions.get(digest)
         return token is None or token.revoked
 
-    def named(self, name: str) -> list[bytes]:
-        """Return the hashes of the valid replicated tokens with this name. Partitions may each have created one."""
-        return [token.digest for token in self._tokens.values() if token.name == name and self.state(token) == "valid"]
+    def named(self, name: str) -> list[StoredToken]:
+        """Return the replicated tokens with this name, in any state."""
+        return [token for token in self._tokens.values() if token.name == name]
+
+    def descendants(self, name: str) -> list[StoredToken]:
+        """Return the tokens that those with this name have created, directly or through other tokens."""
+        ancestors = [token.digest for token in self.named(name)]
+        return [self._tokens[digest] for digest in self.derived.descendants(ancestors, self._tokens)]
+
+    def limit_lifetime(self, token: StoredToken, ttl_s: int) -> int:
+        """Return `ttl_s`, or the time until the valid `token` expires if that is shorter."""
+        if not token.expires:
+            return ttl_s
+        return max(1, min(ttl_s, int(token.expires - self._unix_time())))
 
     def check_quorum(self, token: StoredToken) -> None:
         """Refuse the API `token` with ServiceError (BUSY) if this node has no quorum.
@@ -229,7 +254,7 @@ class ApiTokens:
         """Create an API token, and call `done` once all members accept it. May raise ServiceError.
 
         `digest` is the hash of the token's secret. A `session` token is kept only in this node's memory. Unless
-        `not_after` is 0, the token expires at that time at the latest. It is revoked with the token `parent`.
+        `not_after` is 0, the token expires at that time at the latest. `parent` is the hash of its creator.
         """
         if digest.endswith(_ONCALL_MARK):
             raise ServiceError(Code.INVALID_PARAM, "the digest is not the SHA-256 hash of a secret")
@@ -261,11 +286,20 @@ class ApiTokens:
 
     def revoke_ticket(self, ident: str, done: Done) -> None:
         """Record the revocation of a join ticket, or of "all", for issuers that are absent."""
+        self._change([self._ticket_revocation(ident)], done)
+
+    def _ticket_revocation(self, ident: str) -> StoredToken:
         # The time keeps the number ahead of revocations that this node has missed.
         serial = max(self.derived.serial + 1, int(self._unix_time()))
-        self._change([_entry_of(ticket_revocation(ident, serial))], done)
+        return _entry_of(ticket_revocation(ident, serial))
 
-    def revoke(self, name: str, done: Done) -> None:
+    def note_login_ticket(self, login: str, ident: str, ttl_s: int) -> None:
+        """Remember a ticket that another node has issued to a web login, so that it is revoked with the login."""
+        now = self._host.now
+        self._login_tickets = {key: ticket for key, ticket in self._login_tickets.items() if now < ticket.deadline}
+        self._login_tickets[ident] = _LoginTicket(login, now + DRIFT * ttl_s + SKEW_S)
+
+    def revoke(self, name: str, done: Done, *, descendants: bool = False) -> None:
         """Revoke the API token `name`, and call `done` once all members have received the revocation.
 
         Raise ServiceError if no token has that name.
@@ -275,7 +309,14 @@ class ApiTokens:
         if not revoked:
             raise ServiceError(Code.NOT_EXIST, f"there is no API token named {name}: see totemctl token list")
         self._sessions = {digest: each for digest, each in self._sessions.items() if each.name != name}
-        self._change([each for each in revoked if not each.session], done)
+        entries = [token for token in revoked if not token.session]
+        if descendants:
+            entries += [_entry_of(descendants_revocation(token.digest)) for token in self.named(name)]
+        for ident, ticket in list(self._login_tickets.items()):
+            if ticket.login == name:
+                entries.append(self._ticket_revocation(ident))
+                del self._login_tickets[ident]
+        self._change(entries, done)
 
     def log_use(self, text: str) -> None:
         """Write the audit line `text` to the daemon's log. It describes a change made to, or with, an API token."""
@@ -381,15 +422,14 @@ class ApiTokens:
         return others
 
     def _revoke_descendants(self) -> None:
-        revoked = {token.digest for token in self._revoked()}
-        unrevoked = [digest for digest in self._tokens if digest not in revoked]
-        for digest in self.derived.descendants(revoked, unrevoked):
+        unrevoked = [token.digest for token in self._tokens.values() if not token.revoked]
+        for digest in self.derived.revoked_descendants(unrevoked):
             token = self._tokens.pop(digest)
             self._tokens[digest] = replace(token, revoked=True)
             # Older daemons do not know a token's creator.
             self._unsent = True
             self._host.log("notice", f"API token {token.name} is revoked with the token that created it")
-        self.derived.keep_creators_of(self._tokens)
+        self.derived.keep_only(self._tokens)
 
     def _expiring(self) -> list[StoredToken]:
         return [token for token in self._tokens.values() if token.expires and not token.revoked]

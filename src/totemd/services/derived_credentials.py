@@ -3,14 +3,17 @@
 These facts travel in the table of API tokens (protocol/, chapter "Services", section "API tokens").
 """
 
+import re
 from collections.abc import Iterable
 from typing import Final, NamedTuple
 
 ALL_TICKETS: Final = "all"
+TICKET_ID: Final = re.compile("[0-9a-f]{8}")
 TICKET_REVOCATIONS_MAX: Final = 256
 
 _HALF: Final = 16
 _CREATED_BY: Final = "created-by"
+_WITH_DESCENDANTS: Final = "with-descendants"
 _TICKET: Final = "ticket-"
 
 
@@ -27,6 +30,11 @@ def creation(child: bytes, creator: bytes) -> Fact:
     return Fact(child[:_HALF] + creator[:_HALF], _CREATED_BY)
 
 
+def descendants_revocation(ancestor: bytes) -> Fact:
+    """Return the fact that a token's descendants are revoked, including those that only absent nodes know."""
+    return Fact(ancestor[:_HALF] + bytes(_HALF), _WITH_DESCENDANTS)
+
+
 def ticket_revocation(ident: str, serial: int) -> Fact:
     """Return the fact that the ticket `ident`, or ALL_TICKETS, is revoked if it was issued before `serial`."""
     name = _TICKET + ident
@@ -39,6 +47,8 @@ class DerivedCredentials:
     def __init__(self) -> None:
         self._creators: dict[bytes, bytes] = {}
         """For each token that has a creator: the first halves of both hashes."""
+        self._revoked_ancestors: set[bytes] = set()
+        """The first half of the hash of each token that was revoked together with its descendants."""
         self._revoked_tickets: dict[str, int] = {}
         """The serial number of each revocation, by the ticket's id."""
 
@@ -46,12 +56,15 @@ class DerivedCredentials:
         """Return all facts, in a fixed order."""
         facts = [creation(child, creator) for child, creator in self._creators.items()]
         facts += [ticket_revocation(ident, serial) for ident, serial in self._revoked_tickets.items()]
+        facts += map(descendants_revocation, self._revoked_ancestors)
         return sorted(facts)
 
     def learn(self, fact: Fact) -> None:
         """Add a fact. One of an unknown kind is ignored."""
         if fact.name == _CREATED_BY:
             self._creators.setdefault(fact.digest[:_HALF], fact.digest[_HALF:])
+        elif fact.name == _WITH_DESCENDANTS:
+            self._revoked_ancestors.add(fact.digest[:_HALF])
         elif fact.name.startswith(_TICKET):
             self._revoke_ticket(fact.name.removeprefix(_TICKET), fact.serial)
 
@@ -86,7 +99,16 @@ class DerivedCredentials:
             pending += generation
         return [digest for digest in candidates if digest[:_HALF] in reached]
 
-    def keep_creators_of(self, tokens: Iterable[bytes]) -> None:
-        """Forget the creators of all other tokens."""
+    def revoked_descendants(self, candidates: Iterable[bytes]) -> list[bytes]:
+        """Return the `candidates` that are revoked with one of their ancestors."""
+        return self.descendants(self._revoked_ancestors, candidates)
+
+    def keep_only(self, tokens: Iterable[bytes]) -> None:
+        """Forget all other tokens. Their children pass to their creators, so that no line of descent is cut."""
         kept = {digest[:_HALF] for digest in tokens}
-        self._creators = {child: creator for child, creator in self._creators.items() if child in kept}
+        self._revoked_ancestors &= kept
+        for forgotten in self._creators.keys() - kept:
+            ancestor = self._creators.pop(forgotten)
+            for child, creator in self._creators.items():
+                if creator == forgotten:
+                    self._creators[child] = ancestor

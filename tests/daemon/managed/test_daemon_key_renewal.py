@@ -1,5 +1,6 @@
 """The order of a renewal's steps, and the conditions under which a node erases keys."""
 
+import dataclasses
 import os
 from types import SimpleNamespace
 from unittest.mock import AsyncMock, Mock
@@ -8,13 +9,16 @@ import pytest
 import trio
 from trio.testing import MockClock
 
+from totemd.daemon.managed.configuration_requests import _check
 from totemd.daemon.managed.key_renewal import KeyRenewal, Step
 from totemd.daemon.managed.node_files import load_identity, store_identity
 from totemd.daemon.managed.own_identity import OwnIdentity
 from totemd.errors import OperatorError, ServiceError
 from totemd.host.configuration import read_configuration
+from totemd.managed.change import HistoryEntry
+from totemd.managed.editing.nodelist import remove_node
 from totemd.managed.identity import new_identity
-from totemd.managed.key_renewal import participants, with_keys_of, with_public_keys
+from totemd.managed.key_renewal import RENEWAL_TITLE, check_former_hosts, participants, with_keys_of, with_public_keys
 from totemd.record import replace
 from totemd.releases import ClusterVersion, ProgramVersion
 from totemd.services.changes.api import Outcome
@@ -46,6 +50,7 @@ class Member:
         node.quorum.membership.members = (1, 2, 3)
         node.cluster_version = lambda: ClusterVersion.of([ProgramVersion(2, "n2", "totemd", version, True)])
         node.changes = Mock(obstacle=str, current=lambda: SimpleNamespace(version=7, text=text), stored_version=7)
+        node.changes.history.return_value = []
         node.envelope.keys.accepts_several.return_value = False
         node.questions.ask = self.ask
         self.renewal = KeyRenewal(
@@ -136,10 +141,36 @@ def test_absent_nodes_must_be_a_named_minority(text, members, without, refusal):
         participants(parsed(text), members, without)
 
 
-def test_refused_with_a_witness(text):
+def test_refused_with_a_witness(text, tmp_path):
+    member = Member(text, tmp_path)
     configuration = parsed(text)
+    member.node.configuration = replace(configuration, quorum=replace(configuration.quorum, witness=Mock()))
     with pytest.raises(OperatorError, match="witness remove"):
-        participants(replace(configuration, quorum=replace(configuration.quorum, witness=Mock())), (1, 2, 3, 4), [])
+        trio.run(member.renewal.renew, ["4"], "root")
+    assert not member.steps
+
+
+def test_a_removed_host_is_forgotten_only_on_request(text, tmp_path):
+    member = Member(remove_node(text, 4, 5), tmp_path)
+    with pytest.raises(OperatorError, match=f"second cluster: {parsed(text).node(4).name}"):
+        trio.run(member.renewal.renew, [], "root")
+    assert not member.steps
+    assert trio.run(member.renewal.renew, [], "root", True).accepted
+
+
+@pytest.mark.parametrize("other", [{"version": 4}, {"outcome": "rejected"}, {"what": "a new key"}, {"kind": "edit"}])
+def test_a_former_host_counts_until_the_next_renewal(text, other):
+    renewal = HistoryEntry(bytes(16), "rotate-key", 5, 6, "root", 0, RENEWAL_TITLE, "committed")
+    for changed in (remove_node(text, 4, 5), text.replace("nodeid: 4", "nodeid: 4\nreplaced_in: 5")):
+        check_former_hosts(parsed(changed), [renewal])
+        with pytest.raises(OperatorError, match="--forget-removed"):
+            check_former_hosts(parsed(changed), [dataclasses.replace(renewal, **other)])
+
+
+def test_only_an_edit_that_changes_a_public_key_is_refused(text):
+    _check(text, text.replace("\n", " \r\n").rstrip(), "")
+    with pytest.raises(ServiceError, match="public_key"):
+        _check(with_public_keys(text, {2: bytes([2]) * 32}), text, "")
 
 
 def test_an_earlier_text_gets_the_present_keys(text):

@@ -1,7 +1,9 @@
 """Tickets end with their token, and old disks with a renewal of the keys: real daemons on loopback."""
 
+import re
 import shutil
 import time
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
@@ -9,6 +11,7 @@ from totemd.admin.nodes import tickets, tokens
 from totemd.admin.session import Session
 from totemd.daemon.managed.node_files import load_identity
 from totemd.seal.keys import KeyRing
+from totemd_lab.configuration import RingSettings
 from totemd_lab.loopback import Witness, settled, ticket, wait_for_state
 from totemd_lab.waiting import wait_for
 
@@ -49,7 +52,14 @@ def test_tickets_end_with_their_token_and_any_node_revokes_them(lab):
     with Session(str(second.socket), token=child.token) as session:
         derived.append(tickets.replace_node(session, third.name))
 
-    second.ctl("token", "revoke", "visitor")
+    with first.client() as client:
+        login = client.token_create("web-ann", "admin", 900, session=True)
+    with Session(str(first.socket), token=login) as session:
+        derived.append(tickets.invite(session, node=second.name))
+    first.ctl("token", "revoke", "web-ann")
+
+    assert "remain valid: helper" in second.ctl("token", "revoke", "visitor").stderr
+    assert "Revoked token helper" in second.ctl("token", "revoke", "visitor", "--descendants").stdout
     assert "on returning" in first.run("invite", "--revoke", by_id, status=1)
     third.start()
     lab.wait_quorate()
@@ -93,6 +103,9 @@ def test_a_renewal_shuts_out_old_disks_and_the_named_absent_nodes(lab, tmp_path)
     third.stop()
     third.join(ticket(second, "--replace", "tope"), "--replace")
     settled(nodes)
+    assert "the former host of tope" in first.run(*RENEW, status=1)
+    first.run(*RENEW, "--forget-removed")
+    third.run(*RENEW)
 
 
 @pytest.mark.parametrize("leader", [0, 2], ids=["participant", "leader"])
@@ -120,9 +133,39 @@ def test_a_witness_is_removed_for_a_renewal_and_then_votes_for_the_new_keys(lab)
     hake, ling = lab.form("hake", "ling")
     with Witness(lab.directory) as witness:
         witness.enrol(hake.socket, ling.socket)
-        assert "totemctl cluster witness remove" in hake.run(*RENEW, status=1)
-        hake.run("witness", "remove")
+        remove, invite, join = map(str.split, re.findall("`totemctl (.*?)`", hake.run(*RENEW, status=1)))
+        hake.ctl(*remove)
         hake.run(*RENEW)
-        witness.enrol(hake.socket, ling.socket)
+        witness.ctl(*join[1:], text=hake.json(*invite)["ticket"])
+        wait_for_state("ready", hake.socket, ling.socket)
         ling.kill()
         wait_for_state("holding", hake.socket)
+
+
+@pytest.mark.parametrize("leader", [0, 2], ids=["participant", "leader"])
+@pytest.mark.parametrize("step", ["spare key", "new key in use"])
+@pytest.mark.root
+def test_a_partition_during_a_renewal_shuts_nobody_out(make_lab, step, leader):
+    """[CHG-28]"""
+    lab = make_lab("TTT", RingSettings(token_ms=1000, token_coefficient_ms=0), managed=True)
+    *others, victim = nodes = lab.nodes
+    lab.start()
+    lab.wait_formed(quorate=True)
+    old_key = load_identity(victim.state).private_key
+
+    def has_reached_step():
+        identity = load_identity(victim.state)
+        return identity.spare_keys if step == "spare key" else identity.private_key != old_key
+
+    with ThreadPoolExecutor() as pool:
+        renewal = pool.submit(nodes[leader].ctl, "cluster", *RENEW, check=None)
+        wait_for(step, has_reached_step, 30)
+        lab.partition(others, [victim])
+        lab.wait_formed(others, quorate=True)
+        assert all(load_identity(node.state).spare_keys for node in nodes), "nobody has erased a key"
+        others[0].ctl("cluster", "rotate-key")
+        lab.partition()
+        assert renewal.result().returncode != 0
+    lab.wait_formed(quorate=True)
+    victim.ctl("cluster", *RENEW)
+    assert not any(load_identity(node.state).spare_keys for node in nodes)

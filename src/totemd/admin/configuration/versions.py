@@ -216,15 +216,17 @@ def rotate_key(
     session: Session,
     node_keys: Annotated[bool, Field("Also renew the nodes' own keys, and erase all old keys")] = False,
     without: Annotated[str, Field("Absent nodes to shut out, separated by commas (optional)", 0, WHAT_MAX)] = "",
+    forget_removed: Annotated[bool, Field("Removed and replaced hosts will never start again")] = False,
 ) -> Change:
     """Replace the cluster's encryption key, without downtime."""
     if not node_keys:
-        if without:
-            raise CommandError("--without needs --node-keys", "usage")
+        if without or forget_removed:
+            raise CommandError("--without and --forget-removed need --node-keys", "usage")
         return proposals.propose(session, requests.config_rotate_key())
     if refusal := cluster_version(session.daemon).refusal(KEY_RENEWAL):
         raise CommandError(refusal, "not_supported")
-    change = proposals.propose(session, requests.Request("config_renew_keys", {"without": without}, decode_outcome))
+    arguments = {"without": without, "forget_removed": forget_removed}
+    change = proposals.propose(session, requests.Request("config_renew_keys", arguments, decode_outcome))
     session.progress("The members have new keys, and have erased the old ones. All tickets are revoked.")
     for name in without.replace(",", " ").split():
         session.warn(

@@ -2,15 +2,17 @@
 
 from typing import Annotated, Final, Literal
 
+from totemd.admin.errors import CommandError
 from totemd.admin.operation import Declaration, Field, Name, operation
 from totemd.admin.session import Session
-from totemd.client.api_tokens import ApiToken, check_support
+from totemd.client.api_tokens import ApiToken, check_support, token_list, token_revoke
 from totemd.client.errors import ConnectionLost
+from totemd.client.requests import Request
 from totemd.client.versions import cluster_version
 from totemd.ids import NodeId
 from totemd.limits import API_TOKEN_TTL_MAX_S
 from totemd.record import record
-from totemd.releases import Feature, Release
+from totemd.releases import Feature, Release, release_of
 
 LOCAL: Final = (
     Declaration("Log in to the web UI", "web login", local="It derives a browser's rights from the user of this host."),
@@ -41,9 +43,12 @@ class Revocation:
 
     name: str
     absent: tuple[NodeId, ...]
+    remaining: tuple[str, ...] = ()
+    """The tokens that it has created, directly or not, and that are still valid."""
+    also_revoked: tuple[str, ...] = ()
 
     def __str__(self) -> str:
-        return f"Revoked token {self.name}."
+        return "\n".join(f"Revoked token {name}." for name in (self.name, *self.also_revoked))
 
 
 @operation(
@@ -85,26 +90,57 @@ def list_tokens(session: Session) -> Tokens:
     Declaration(
         "Revoke the token",
         "token revoke NAME",
-        risk="Programs and browser sessions that use the token lose access at once. "
-        "The tickets and tokens that it has created are revoked too.",
+        risk="Programs and browser sessions that use the token lose access at once. Its join tickets are revoked too.",
         route="DELETE /tokens/{name}",
         right="token_revoke",
         destructive=True,
     )
 )
-def revoke_token(session: Session, name: Name) -> Revocation:
+def revoke_token(
+    session: Session,
+    name: Name,
+    descendants: Annotated[bool, Field("Also revoke the tokens that it has created, and theirs")] = False,
+) -> Revocation:
     """Revoke an API token on all members."""
     check_support(session.daemon.welcome)
     absent = tuple(node.nodeid for node in session.daemon.nodes() if node.state != "member")
+    # Asked first, because the revocation may close this connection.
+    created = _valid_descendants(session, name)
+    request = token_revoke(name)
+    revocation = Revocation(name, absent, remaining=created)
+    if descendants:
+        if not _records_creators(session):
+            raise CommandError(
+                "the running daemon is too old for --descendants: upgrade and restart it", "not_supported"
+            )
+        request = Request("token_revoke", {"name": name, "descendants": True}, request.decode)
+        revocation = Revocation(name, absent, also_revoked=created)
     try:
-        session.daemon.token_revoke(name)
+        session.daemon.call(request)
     except ConnectionLost as error:
         # A token that revokes itself is disconnected before the reply.
-        if not (session.identity and session.identity.name == name and "API token" in error.reason):
+        revokes_itself = session.identity and session.identity.name in (name, *revocation.also_revoked)
+        if not (revokes_itself and "API token" in error.reason):
             raise
+    if revocation.remaining:
+        session.warn(
+            f"these tokens descend from {name}, and remain valid: {', '.join(created)}. "
+            f"To revoke them too: totemctl token revoke {name} --descendants"
+        )
     if absent:
         session.warn(
             f"the token still works on absent nodes ({', '.join(map(str, absent))}) until they rejoin or you run "
             "`totemctl token revoke` on them"
         )
-    return Revocation(name, absent)
+    return revocation
+
+
+def _records_creators(session: Session) -> bool:
+    return release_of(session.daemon.welcome.version) >= Release(0, 5)
+
+
+def _valid_descendants(session: Session, name: str) -> tuple[str, ...]:
+    if not _records_creators(session):
+        return ()
+    tokens = session.daemon.call(Request("token_list", {"descendants_of": name}, token_list().decode))
+    return tuple(token.name for token in tokens if token.state == "valid" and token.name != name)

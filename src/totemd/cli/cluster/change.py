@@ -48,7 +48,9 @@ def rollback(arguments: Namespace) -> int:
 def rotate_key(arguments: Namespace) -> int:
     """Run `totemctl cluster rotate-key`."""
     without = ",".join(arguments.without or ())
-    return run_change(arguments, lambda session: versions.rotate_key(session, arguments.node_keys, without))
+    return run_change(
+        arguments, lambda session: versions.rotate_key(session, arguments.node_keys, without, arguments.forget_removed)
+    )
 
 
 def renew_session(arguments: Namespace) -> int:

@@ -283,6 +283,11 @@ absent, the command then names them and changes nothing.
         metavar="NODE,...",
         help="with --node-keys: shut out these absent nodes, which must then join again",
     )
+    rotate.add_argument(
+        "--forget-removed",
+        action="store_true",
+        help="with --node-keys: confirm that removed and replaced hosts will never start again",
+    )
     keygen = commands.add(
         "keygen",
         "cli.cluster.config:keygen",

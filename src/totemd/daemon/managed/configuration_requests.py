@@ -219,9 +219,9 @@ class ConfigurationFront:
 
         self._answer(propose, done)
 
-    def renew_keys(self, without: Sequence[str], who: str, done: Done) -> None:
+    def renew_keys(self, without: Sequence[str], forget_removed: bool, who: str, done: Done) -> None:
         async def renew() -> dict[str, object]:
-            return self._outcome(await self._renewal.renew(without, who))
+            return self._outcome(await self._renewal.renew(without, who, forget_removed))
 
         self._answer(renew, done)
 

@@ -18,7 +18,15 @@ from totemd.host.shortage.failures import SHORTAGES
 from totemd.ids import NodeId
 from totemd.managed.change import Change
 from totemd.managed.identity import new_identity
-from totemd.managed.key_renewal import KEY_RENEWAL, names, participants, with_public_keys
+from totemd.managed.key_renewal import (
+    KEY_RENEWAL,
+    RENEWAL_TITLE,
+    check_former_hosts,
+    check_no_witness,
+    names,
+    participants,
+    with_public_keys,
+)
 from totemd.node import Node
 from totemd.node.effects import WriteConfiguration
 from totemd.node.replication import OVERLAP_TOKEN_TIMEOUTS
@@ -87,11 +95,15 @@ class KeyRenewal:
 
     # The leader
 
-    async def renew(self, without: Sequence[str], who: str) -> Outcome:
+    async def renew(self, without: Sequence[str], who: str, forget_removed: bool = False) -> Outcome:
         """Renew the keys of all members, and shut out the absent nodes `without`."""
         if obstacle := self._changes.obstacle():
             return Outcome(False, why=obstacle, quorate=False)
         nodes = self._participants(without)
+        if not forget_removed:
+            check_former_hosts(self._node.configuration, self._changes.history())
+        # Last, so that nobody removes the witness only to meet another refusal.
+        check_no_witness(self._node.configuration)
         version = self._changes.current().version
         # Nobody keeps the private halves of these, which stay only for the absent nodes.
         public_keys = {node.nodeid: new_identity(os.urandom).public_key for node in self._node.configuration.nodes}
@@ -105,7 +117,7 @@ class KeyRenewal:
                 raise OperatorError(f"no key was replaced, because {_OVERTAKEN}; repeat this command")
             return with_public_keys(base.text, public_keys)
 
-        what = "new keys for the cluster and its nodes"
+        what = RENEWAL_TITLE
         if without:
             what += f", without {', '.join(without)}"
         outcome = await self._proposer.propose("rotate-key", compose, who=who, what=what, renewed_keys=public_keys)

@@ -5,7 +5,7 @@ The daemon carries them out through `ConfigurationPort`.
 
 from typing import Final
 
-from totemd.ipc.native.arguments import Argument, Arguments, integer, text
+from totemd.ipc.native.arguments import BOOLEAN, Argument, Arguments, integer, text
 from totemd.ipc.native.client import Client
 from totemd.ipc.native.cluster_requests import deferred_answer, describe_caller, not_managed
 from totemd.ipc.native.ports import ConfigurationPort
@@ -61,7 +61,8 @@ def _rotate_key(services: Services, client: Client, ident: int, given: Arguments
 
 def _renew_keys(services: Services, client: Client, ident: int, given: Arguments) -> object:
     without = given["without"].replace(",", " ").split()
-    _replicated(services).renew_keys(without, describe_caller(services, client), deferred_answer(client, ident))
+    who = describe_caller(services, client)
+    _replicated(services).renew_keys(without, given["forget_removed"], who, deferred_answer(client, ident))
     return LATER
 
 
@@ -87,7 +88,7 @@ CONFIG_REQUESTS = (
     Request("config_rotate_key", (), _rotate_key, administrative=True),
     Request(
         "config_renew_keys",
-        (Argument("without", text(WHAT_MAX, empty=True), False, ""),),
+        (Argument("without", text(WHAT_MAX, empty=True), False, ""), Argument("forget_removed", BOOLEAN, False, False)),
         _renew_keys,
         administrative=True,
     ),

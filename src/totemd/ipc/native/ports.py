@@ -297,5 +297,5 @@ class ConfigurationPort(Protocol):
     def rotate_key(self, who: str, done: Done) -> None:
         """Switch the ring's encryption to a new key."""
 
-    def renew_keys(self, without: list[str], who: str, done: Done) -> None:
+    def renew_keys(self, without: list[str], forget_removed: bool, who: str, done: Done) -> None:
         """Also renew the members' own keys, and erase all old keys. `without` must name the absent nodes."""

@@ -1,6 +1,5 @@
 """The requests that manage API tokens, and the access rules for a connection that has authenticated with one."""
 
-import re
 from collections.abc import Callable
 from typing import Final
 
@@ -12,6 +11,7 @@ from totemd.ipc.native.table import LATER, Request
 from totemd.limits import API_ROLES, API_TOKEN_TTL_MAX_S
 from totemd.services.api_roles import RIGHTS, request_denial, role_denial
 from totemd.services.api_tokens import NAME, ApiTokens, StoredToken, released_role, sha256
+from totemd.services.derived_credentials import ALL_TICKETS, TICKET_ID
 from totemd.services.history.event import EventKind
 
 _LOGIN: Final = -1
@@ -145,8 +145,11 @@ def _create(services: Services, client: Client, ident: int, given: Arguments) ->
 
 
 def _revoke(services: Services, client: Client, ident: int, given: Arguments) -> object:
-    _tokens(services).revoke(given["name"], _reply_later(client, ident))
-    _note_result(services, client, given["name"], f"API token {given['name']} was revoked", "token_revoke")
+    _tokens(services).revoke(given["name"], _reply_later(client, ident), descendants=given["descendants"])
+    what = f"API token {given['name']} was revoked"
+    if given["descendants"]:
+        what += " with its descendants"
+    _note_result(services, client, given["name"], what, "token_revoke")
     return LATER
 
 
@@ -156,14 +159,16 @@ def _revoke_ticket(services: Services, client: Client, ident: int, given: Argume
 
 
 def _ticket(value: object) -> str:
-    if type(value) is not str or not re.fullmatch("all|[0-9a-f]{8}", value):
+    if type(value) is not str or not (value == ALL_TICKETS or TICKET_ID.fullmatch(value)):
         raise ValueError
     return value
 
 
 def _list(services: Services, client: Client, ident: int, given: Arguments) -> object:
     tokens = _tokens(services)
-    return {"tokens": [_describe(tokens, each) for each in sorted(tokens.all(), key=lambda each: each.created)]}
+    ancestor = given["descendants_of"]
+    listed = tokens.descendants(ancestor) if ancestor else tokens.all()
+    return {"tokens": [_describe(tokens, each) for each in sorted(listed, key=lambda each: each.created)]}
 
 
 def _export(services: Services, client: Client, ident: int, given: Arguments) -> object:
@@ -199,13 +204,13 @@ TOKEN_REQUESTS = (
         administrative=True,
     ),
     Request("token_announce", (Argument("operation", text(64)), Argument("text", text(800))), _announce),
-    Request("token_revoke", (_NAME,), _revoke, administrative=True),
+    Request("token_revoke", (_NAME, Argument("descendants", BOOLEAN, False, False)), _revoke, administrative=True),
     Request(
         "cluster_revoke_later",
         (Argument("ticket", Kind('an id of 8 hexadecimal digits, or "all"', _ticket)),),
         _revoke_ticket,
         administrative=True,
     ),
-    Request("token_list", (), _list, administrative=True),
+    Request("token_list", (Argument("descendants_of", text(255), False, None),), _list, administrative=True),
     Request("token_export", (), _export, administrative=True),
 )

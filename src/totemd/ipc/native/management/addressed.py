@@ -16,6 +16,7 @@ from totemd.ipc.native.table import LATER, Request
 from totemd.record import record
 from totemd.services.api_roles import request_denial
 from totemd.services.base import Listener
+from totemd.services.derived_credentials import TICKET_ID
 from totemd.services.questions.messages import unpack_or_none
 from totemd.services.questions.service import Answers, Question, Questions
 from totemd.services.questions.topics import Answer, Caller, Failure
@@ -50,19 +51,39 @@ class Addressed:
             else:
                 client.answer_later(ident, result)
 
-        def answered(answers: Answers) -> None:
-            done(_result(answers[target]))
-
         target = given["on"] or services.node.nodeid
         client.begin_later(ident)
         if target == services.node.nodeid:
             self.act(services, client.shutdown_caller, given | {"on": None, "parent": client.token_digest}, done)
-        elif services.questions is None:
-            raise ServiceError(Code.NOT_SUPPORTED, "this daemon cannot ask other nodes")
         else:
-            data, caller = msgpack.packb(given, unicode_errors="replace"), caller_of(services, client)
-            services.questions.ask(f"do_{self.name}", data, [target], ANSWER_S, answered, caller)
+            self._forward(services, client, given, done)
         return LATER
+
+    def _forward(self, services: Services, client: Client, given: Arguments, done: Done) -> None:
+        if services.questions is None:
+            raise ServiceError(Code.NOT_SUPPORTED, "this daemon cannot ask other nodes")
+        target = given["on"]
+        caller = caller_of(services, client)
+        tokens = services.tokens
+        login = ""
+        if self.has_secret and tokens and client.token_digest:
+            token = tokens.verify(client.token_digest)
+            given = given | {"ttl_s": tokens.limit_lifetime(token, given["ttl_s"])}
+            if token.session:
+                # The issuer does not know this node's logins, and could take the name for a token's.
+                login = token.name
+                caller = Caller(caller.nodeid, role=caller.role)
+
+        def answered(answers: Answers) -> None:
+            result = _result(answers[target])
+            if tokens and login and not isinstance(result, ServiceError):
+                ticket = str(result.get("id"))
+                if TICKET_ID.fullmatch(ticket):
+                    tokens.note_login_ticket(login, ticket, given["ttl_s"])
+            done(result)
+
+        data = msgpack.packb(given, unicode_errors="replace")
+        services.questions.ask(f"do_{self.name}", data, [target], ANSWER_S, answered, caller)
 
 
 def addressed(
@@ -87,15 +108,15 @@ def _result(answer: Answer) -> Mapping[str, object] | ServiceError:
 
 
 def _token_of(services: Services, caller: Caller) -> bytes:
-    """Return the hash of the API token with which another member's client asks; b"" if it uses none."""
-    if not caller.name:
+    """Return the hash of the API token with which another member's client asks; b"" for a user or a web login."""
+    tokens = services.tokens
+    if tokens is None or not tokens.named(caller.name):
         return b""
-    digests = services.tokens.named(caller.name) if services.tokens else []
-    if len(digests) != 1:
-        raise ServiceError(
-            Code.NOT_SUPPORTED, f"it would not notice when the login or token {caller.name} ends, so ask it directly"
-        )
-    return digests[0]
+    # Partitions may each have created a token of this name. A revocation ends them all.
+    for token in tokens.named(caller.name):
+        if tokens.state(token) == "valid":
+            return token.digest
+    raise ServiceError(Code.ACCESS, f"the API token {caller.name} is revoked or expired there")
 
 
 def serve(
