@@ -33,6 +33,17 @@ class Ages(Generic[K]):
         self._first_seen = {key: self._first_seen[key] for key in keys if key in self._first_seen}
 
 
+def storing_interval_s(lifetime_s: float) -> float:
+    """Return how often the age of a credential is stored while its date is ahead."""
+    return max(SKEW_S / 2, lifetime_s / 100)
+
+
+def must_store_age(age_s: float, stored_s: float, by_date_s: float, lifetime_s: float) -> bool:
+    """Return whether a restart would lengthen a credential's life, because it is older than its date says."""
+    is_date_ahead = age_s / DRIFT > by_date_s + SKEW_S
+    return is_date_ahead and age_s - stored_s >= storing_interval_s(lifetime_s)
+
+
 class ClockSteps:
     """Tells the steps of a wall clock from the passing of time."""
 

@@ -1,7 +1,10 @@
 """After a wrong clock has been corrected, the cores behave as if it had been right ([IRR-3], [HIS-7])."""
 
+import os
+import time
 from contextlib import closing
 from hashlib import sha256
+from itertools import product
 from types import SimpleNamespace
 
 import pytest
@@ -9,7 +12,7 @@ import trio
 
 from markers import slow
 from totemd.alerts import monitor
-from totemd.alerts.policy import AlertPolicy
+from totemd.alerts.policy import JOIN_S, AlertPolicy
 from totemd.client.records import decode_events
 from totemd.elapsed import ClockSteps
 from totemd.files.core.effects import Store
@@ -18,6 +21,8 @@ from totemd.files.core.state import State
 from totemd.files.core.steps import Put
 from totemd.files.store.database import OLD_S, Database
 from totemd.files.store.unwritten import Unwritten
+from totemd.ha.agents import ocf
+from totemd.ha.runner.supervisors import commands
 from totemd.ipc.native.events import history_map
 from totemd.managed.join.issued_tickets import ALL, IssuedTicket, Tickets
 from totemd.services import api_tokens
@@ -70,8 +75,35 @@ def test_events_have_their_true_dates_on_every_node(seed):
     cluster.wait(60)
     for history in cluster.nodes.values():
         assert [(event.node, event.time) for event in history.find(limit=100)] == expected
+    # The dates are stored once the clock has been right for longer than it was wrong.
+    cluster.wait(2 * len(NODES) * clocks.lasts_s)
+    for nodeid in NODES:
+        cluster.nodes[nodeid].watch_clock()
+        cluster.wait(0)
+        cluster.start(nodeid)
+        assert [(event.node, event.time) for event in cluster.nodes[nodeid].find(limit=100)] == expected
+
+
+@pytest.mark.parametrize(("wrong_s", "lag_s"), [(100, 0), (1000, DAY_S)])
+def test_no_dates_are_stored_by_a_clock_that_is_briefly_wrong_or_alone(wrong_s, lag_s):
+    cluster = Services({})
+    history = cluster.nodes[1]
+    history.clock_lag_s = lambda: lag_s
+    history.note("warning", "text")
+    for error_s, seconds in ((0, 600), (-DAY_S, 1), (-DAY_S, wrong_s)):
+        cluster.errors_s = {1: error_s}
+        cluster.wait(seconds)
+        history.watch_clock()
+        assert not cluster.disks[1].writing
+
+
+def test_an_uncorrected_date_from_the_disk_is_not_in_the_future():
+    cluster = Services({1: YEAR_S})
+    cluster.nodes[1].note("warning", "text")
+    cluster.wait(1)
+    cluster.errors_s = {}
     cluster.start(1)
-    assert max(event.time for event in cluster.nodes[1].find(limit=100)) <= cluster.unix_time(1)
+    assert cluster.nodes[1].find(limit=1)[0].time <= TODAY
 
 
 def test_a_suspend_leaves_the_dates_of_old_events():
@@ -190,6 +222,20 @@ def test_tickets_work_again_unless_they_were_revoked_or_have_had_their_time(seed
     tickets.forget_old(wrong, 0)
     tickets.forget_old(TODAY + 700, 700)
     assert [ticket.state(TODAY + 700) for ticket in tickets.all()] == ["revoked" if revokes else "open", "expired"]
+
+
+@pytest.mark.parametrize("error_s", [0, HOUR_S, YEAR_S])
+def test_restarts_do_not_lengthen_a_ticket(error_s):
+    tickets = Tickets()
+    tickets.add(IssuedTicket(b"brief", TODAY + error_s + 600, lifetime_s=600), TODAY)
+    states = []
+    for started in range(TODAY, TODAY + 750, 250):
+        tickets = Tickets.parse(tickets.to_bytes())
+        tickets.forget_old(started, 0)
+        tickets.forget_old(started + 250, 250)
+        states.append(tickets.find(b"brief").state(started + 250))
+    assert states == ["open", "open", "expired"]
+    assert bool(tickets.find(b"brief").seen_s) == bool(error_s)
 
 
 class Replica:
@@ -333,22 +379,59 @@ def test_a_failure_is_alerted_and_resolved_on_time(seed, monkeypatch):
     assert watch(14) == [("resolved", (3,))]
 
 
-@pytest.mark.parametrize("error_s", [YEAR_S, 0, -YEAR_S])
-@pytest.mark.parametrize(("boot", "passed_s", "is_kept"), [("a", 9, True), ("b", 9, True), ("a", 2 * HOUR_S, False)])
-def test_unsent_alerts_outlast_a_restart_with_any_date(tmp_path, monkeypatch, error_s, boot, passed_s, is_kept):
-    def start(unix_time, uptime_s, boot_id):
-        monkeypatch.setattr(monitor, "time", SimpleNamespace(time=lambda: unix_time))
+@pytest.mark.parametrize("step_s", [YEAR_S, -YEAR_S])
+def test_the_warm_up_of_alerts_keeps_its_length(step_s):
+    policy = AlertPolicy(1)
+    policy._watching_since = TODAY
+    policy.clock_stepped(step_s)
+    assert not policy.may_send_alerts(TODAY + step_s + JOIN_S - 1)
+    assert policy.may_send_alerts(TODAY + step_s + JOIN_S)
+
+
+@pytest.mark.parametrize(
+    ("boot", "passed_s", "error_s"),
+    [*product("ab", [9, 2 * HOUR_S], [YEAR_S, 0]), ("a", 9, -YEAR_S), ("b", 9, -YEAR_S), ("a", 2 * HOUR_S, -YEAR_S)],
+)
+def test_only_recent_unsent_alerts_outlast_a_restart(tmp_path, monkeypatch, boot, passed_s, error_s):
+    def start(uptime_s, boot_id):
         monkeypatch.setattr(monitor, "boot_time", lambda: uptime_s)
         monkeypatch.setattr(monitor, "read_boot_id", lambda: boot_id)
         started = monitor.AlertMonitor(tmp_path / "state", None, pytest.fail)
         started._policy = AlertPolicy(1)
-        started._restore(started._policy)
+        started._restore(started._policy, started._now())
         return started
 
-    first = start(TODAY, 20, "a")
+    date = TODAY
+    monkeypatch.setattr(monitor, "time", SimpleNamespace(time=lambda: date))
+    first = start(20, "a")
     first._waiting.append({"id": "unsent"})
     first._save()
-    assert bool(start(TODAY + passed_s + error_s, 20 + passed_s, boot)._waiting) == is_kept
+    date += passed_s + error_s
+    second = start(20 + passed_s if boot == "a" else 5, boot)
+    second._save()
+    date -= error_s
+    second._now()
+    assert len(second._waiting) == (passed_s < HOUR_S)
+
+
+def test_resources_keep_the_order_of_their_starts_when_the_clock_goes_back(tmp_path, monkeypatch):
+    waited_for = []
+    monkeypatch.setattr(ocf, "RUN", tmp_path)
+    monkeypatch.setattr(ocf, "_recorded", waited_for.append)
+    ocf._note_service("disk", "shop")
+    os.utime(tmp_path / ".disk.service", (0, time.time() + YEAR_S))
+    ocf._note_service("database", "shop")
+    ocf.wait_for_users("database")
+    assert waited_for == []
+    ocf.wait_for_users("disk")
+    assert waited_for == ["database"]
+
+
+@pytest.mark.parametrize("age_s", [-YEAR_S, 0, YEAR_S])
+def test_only_a_file_that_has_just_changed_is_read_again(tmp_path, monkeypatch, age_s):
+    monkeypatch.setattr(commands, "time", SimpleNamespace(time=lambda: tmp_path.stat().st_ctime + age_s))
+    before = commands.stamp(tmp_path)
+    assert (commands.stamp(tmp_path) == before) == bool(age_s)
 
 
 @pytest.mark.trio

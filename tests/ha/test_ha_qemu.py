@@ -383,7 +383,19 @@ def test_a_state_expires_if_its_disk_does_not_show_changes(world, monkeypatch, d
     world.save()
     world.define(f"StateTimeout={limit_s} kvm" if limit_s else "kvm")
     monkeypatch.setattr(state, "time", Patched(time, time=lambda: time.time() + age_s))
+    monkeypatch.setattr(state, "read_boot_id", lambda: "another")
     assert world.start() == (disk == "file" or 0 < age_s < (limit_s or 600))
+
+
+@pytest.mark.parametrize(("age_s", "by_date_s"), [(500, 10**8), (500, -(10**8)), (700, 0)])
+def test_a_state_of_this_boot_expires_whatever_the_date(world, monkeypatch, age_s, by_date_s):
+    world.disk_name = "nbd://storage/vm"
+    monkeypatch.setattr(state, "read_boot_id", lambda: "this")
+    monkeypatch.setattr(state, "boot_time", lambda: 1000)
+    world.save()
+    monkeypatch.setattr(state, "boot_time", lambda: 1000 + age_s)
+    monkeypatch.setattr(state, "time", Patched(time, time=lambda: time.time() + by_date_s))
+    assert world.start() == (age_s < 600)
 
 
 @pytest.mark.parametrize("disk", ["", "nbd://storage/vm"])

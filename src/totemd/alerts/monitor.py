@@ -48,7 +48,7 @@ WAITING_MAX: Final = 100
 """The maximum number of alerts queued for the handlers."""
 
 STATE_AGE_MAX_S: Final = 3600.0
-"""The maximum age of the monitor's state file. One that was seen to get older is ignored at startup."""
+"""The maximum age of the monitor's state file. An older one is ignored, unless a corrected clock makes it young."""
 
 SAVED_S: Final = 600.0
 
@@ -73,6 +73,8 @@ class AlertMonitor:
         """Whether the clock has stepped since the daemon dated `_events`."""
         self._waiting: deque[Mapping[str, Any]] = deque()
         self._changed, self._work = trio.Event(), trio.Event()
+        self._set_aside: Mapping[str, Any] | None = None
+        """The state file's content, if it seemed too old at startup."""
         self._saved = ""
         self._saved_at = 0.0
         self._sent = self._failed = 0
@@ -113,12 +115,14 @@ class AlertMonitor:
         if step_s and self._policy is not None:
             self._policy.clock_stepped(step_s)
             self._are_dates_stale = True
+            if self._set_aside is not None:
+                self._restore(self._policy, now)
         return now
 
     async def _follow(self, client: Client, socket: str | None) -> None:
         if self._policy is None:
             self._policy = AlertPolicy(client.welcome.nodeid)
-            self._restore(self._policy)
+            self._restore(self._policy, self._now())
         policy = self._policy
         policy.set_monitors((), self._now())
         self._connected = True
@@ -229,16 +233,22 @@ class AlertMonitor:
 
     # Persistent state
 
-    def _restore(self, policy: AlertPolicy) -> None:
+    def _restore(self, policy: AlertPolicy, now: float) -> None:
         try:
-            state = json.loads(self._file.read_text())
-            age_s, step_s = _since_saved(state, self._now())
-            if age_s < STATE_AGE_MAX_S:
-                policy.restore(state)
-                policy.clock_stepped(step_s)
-                if not self._waiting:
-                    self._waiting.extend(state["waiting"])
-                    self._work.set()
+            state = self._set_aside or json.loads(self._file.read_text())
+            self._set_aside = None
+            age_s, step_s = _since_saved(state, now)
+            if age_s >= STATE_AGE_MAX_S:
+                self._set_aside = state
+                return
+            earlier = AlertPolicy(0)
+            earlier.restore(state)
+            earlier.clock_stepped(step_s)
+            present = policy.state()
+            policy.restore({part: rows + present[part] for part, rows in earlier.state().items()})
+            unsent = [alert for alert in state["waiting"] if alert not in self._waiting]
+            self._waiting.extendleft(reversed(unsent))
+            self._work.set()
         except FileNotFoundError:
             pass
         except (OSError, ValueError, LookupError, TypeError) as error:
@@ -263,13 +273,15 @@ class AlertMonitor:
 
 
 def _since_saved(state: Mapping[str, Any], now: float) -> tuple[float, float]:
-    """Return the time that has been seen to pass since a state was saved, and the step that the clock has made."""
+    """Return the age of a saved state, and the step that the clock has made since."""
     if state.get("boot") == read_boot_id():
         steps = ClockSteps()
         steps.observe(state["saved"], state["uptime_s"])
         return boot_time() - state["uptime_s"], steps.observe(now, boot_time())
+    # Only the date tells for how long the host was off. Older releases do not record the boot.
     by_date_s = now - state["saved"]
-    return min(by_date_s, boot_time()), min(by_date_s, 0.0)
+    at_least_s = boot_time() if "boot" in state else 0.0
+    return max(by_date_s, at_least_s), min(by_date_s, 0.0)
 
 
 async def _ask(client: Client) -> tuple[Status, tuple[Node, ...]]:

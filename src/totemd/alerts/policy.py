@@ -216,7 +216,7 @@ class AlertPolicy:
         self._schedule((*found, *passed), now)
         # Without the daemon, there are no events, and `status` is its last one.
         has_started = any(event.kind == "started" and event.node == self._me for event in events)
-        starts = has_started and status.uptime_s < START_S
+        starts = has_started and status.uptime_s is not None and status.uptime_s < START_S
         if starts or not self._watching_since:
             self._watching_since = now
         if not starts:

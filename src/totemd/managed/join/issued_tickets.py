@@ -11,7 +11,7 @@ from collections.abc import Callable
 from dataclasses import replace
 from typing import Any, Final
 
-from totemd.elapsed import DRIFT, SKEW_S, Ages
+from totemd.elapsed import DRIFT, SKEW_S, Ages, must_store_age
 from totemd.ids import NodeId
 from totemd.limits import TICKET_USES_MAX
 from totemd.managed.change import clipped
@@ -90,6 +90,8 @@ class IssuedTicket:
     """The number of the cluster's latest revocation of tickets when this one was issued."""
     lifetime_s: int = 0
     """0 if an older release has stored the ticket."""
+    seen_s: int = 0
+    """The age that the ticket has at least. Updated only while its date is ahead."""
 
     @property
     def users(self) -> tuple[bytes, ...]:
@@ -216,11 +218,17 @@ class Tickets:
         """End the tickets that were seen to outlast their lifetime, whatever their date. Forget them a day later."""
         self._ages.keep_only(self._tickets)
         for ticket in self.all():
-            overdue_s = self._ages.see(ticket.digest, monotonic_s) - DRIFT * ticket.lifetime_s
+            age_s = self._ages.see(ticket.digest, monotonic_s, ticket.seen_s)
+            by_date_s = now - (ticket.expires - ticket.lifetime_s)
+            overdue_s = age_s - DRIFT * ticket.lifetime_s
             if overdue_s >= KEPT_S and ticket.expires + KEPT_S <= now:
                 del self._tickets[ticket.digest]
-            elif ticket.lifetime_s and overdue_s >= SKEW_S and ticket.expires > now:
-                self._tickets[ticket.digest] = replace(ticket, expires=now)
+            elif not ticket.lifetime_s or ticket.expires <= now:
+                continue
+            elif overdue_s >= SKEW_S:
+                self._tickets[ticket.digest] = replace(ticket, expires=now, seen_s=int(age_s))
+            elif must_store_age(age_s, ticket.seen_s, by_date_s, ticket.lifetime_s):
+                self._tickets[ticket.digest] = replace(ticket, seen_s=int(age_s))
 
     def to_bytes(self) -> bytes:
         """Return the content of the tickets file."""
@@ -237,6 +245,7 @@ class Tickets:
                 "replaces": ticket.replaces and [ticket.replaces.nodeid, ticket.replaces.uuid.hex()],
                 "parent": ticket.parent.hex(),
                 "lifetime_s": ticket.lifetime_s,
+                "seen_s": ticket.seen_s,
                 "serial": ticket.serial,
                 "max_uses": ticket.max_uses,
                 "earlier_users": [user.hex() for user in ticket.earlier_users],
@@ -273,9 +282,6 @@ def _read(row: dict[str, Any]) -> IssuedTicket:
     serial = row.get("serial", 0)
     if type(serial) is not int:
         raise ValueError("the field 'serial' of a stored join ticket is not an integer")
-    lifetime_s = row.get("lifetime_s", 0)
-    if type(lifetime_s) is not int or not 0 <= lifetime_s < 2**36:
-        raise ValueError("a stored join ticket has an invalid lifetime")
     return IssuedTicket(
         digest=bytes.fromhex(row["digest"]),
         expires=row["expires"],
@@ -291,8 +297,16 @@ def _read(row: dict[str, Any]) -> IssuedTicket:
         replaces=_read_replaced(row.get("replaces")),
         parent=bytes.fromhex(row.get("parent", "")),
         serial=serial,
-        lifetime_s=lifetime_s,
+        lifetime_s=_read_seconds(row, "lifetime_s"),
+        seen_s=_read_seconds(row, "seen_s"),
     )
+
+
+def _read_seconds(row: dict[str, Any], field: str) -> int:
+    seconds = row.get(field, 0)
+    if type(seconds) is not int or not 0 <= seconds < 2**36:
+        raise ValueError(f"the field '{field}' of a stored join ticket is not a number of seconds")
+    return seconds
 
 
 def _read_replaced(value: Any) -> ReplacedHost | None:

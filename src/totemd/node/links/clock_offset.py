@@ -3,6 +3,9 @@
 from collections import deque
 from typing import Final
 
+DATE_MAX: Final = 2**34
+"""A Unix time beyond what a kernel's clock can show, which still fits the table of API tokens."""
+
 SAMPLES: Final = 2
 """The number of measurements that are combined into one estimate of a peer's clock offset.
 

@@ -11,11 +11,12 @@ from itertools import permutations
 from math import inf
 from typing import Final
 
+from totemd.elapsed import SKEW_S
 from totemd.ids import NodeId
 from totemd.limits import IP_UDP_HEADERS
 from totemd.measures import Latencies, Losses
 from totemd.node.context import NodeContext
-from totemd.node.links.clock_offset import ClockOffset
+from totemd.node.links.clock_offset import DATE_MAX, ClockOffset
 from totemd.node.links.envelope import Envelope
 from totemd.node.nodelist.report import RingWarning
 from totemd.node.reporting.loss_report import Way, loss_warnings
@@ -78,6 +79,8 @@ class _Peer:
         """The seconds since this peer last received a link quality probe from each member, as it reported them."""
         self.latencies = Latencies()
         self.clock = ClockOffset()
+        self.clock_ahead_s: float | None = None
+        """The peer's wall clock minus this node's monotonic one, so a local step does not change it."""
         self.losses = Losses(WINDOW)
         """The moving average of packet loss from this peer to the local node, measured with link quality probes."""
         self.reported_loss: dict[NodeId, float] = {}
@@ -152,6 +155,7 @@ class LinkQuality:
                     # Beats that the node sent in another ring do not count as lost.
                     peer.number = 0
                     peer.clock = ClockOffset()
+                    peer.clock_ahead_s = None
         # Stagger the members' beats.
         place = members.index(context.nodeid) / len(members)
         context.timers.set("beat", context.now + self._every_s * (1 + place), self._beat)
@@ -244,6 +248,15 @@ class LinkQuality:
                 peer.latencies.add(round_trip_s, WINDOW)
                 if beat.wall_clock_us and (received := self._wall_clock()):
                     peer.clock.add(beat.wall_clock_us / 1e6, received, round_trip_s)
+                    peer.clock_ahead_s = min(beat.wall_clock_us / 1e6, DATE_MAX) - now
+
+    def clock_lag_s(self) -> float:
+        """Return by how much this node's wall clock is behind the members' median; 0 within a minute of it."""
+        own_s = self._context.clock_ahead_s()
+        others_s = [peer.clock_ahead_s for _, peer in self._member_peers() if peer.clock_ahead_s is not None]
+        clocks_s = sorted([own_s, *others_s])
+        lag_s = clocks_s[len(clocks_s) // 2] - own_s
+        return lag_s if abs(lag_s) > SKEW_S else 0.0
 
     def _wall_clock(self) -> float:
         """Return the current Unix time, or 0 if no real-time clock was supplied, as in a simulation."""

@@ -389,7 +389,7 @@ class Reporter:
     def _check_warnings(self) -> None:
         """Record in the cluster history which status warnings have appeared or been resolved since the last check."""
         context = self._context
-        self.history.read_clock()
+        self.history.watch_clock()
         if self._ring.state is State.OPERATIONAL and not context.synchronizing:
             found = {_key(warning.kind, warning.nodes, warning.text): warning for warning in self._warnings()}
             for key in [key for key in self._warned if key not in found]:

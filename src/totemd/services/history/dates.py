@@ -4,13 +4,19 @@ from collections.abc import Callable, Iterable, Iterator
 from math import inf
 from typing import Final
 
+import msgpack
+
 from totemd.elapsed import SKEW_S, ClockSteps
+from totemd.errors import BadPacket
 from totemd.services.base import Host
 from totemd.services.history.event import TIME_MAX
-from totemd.services.history.node_log import Entry
+from totemd.services.history.node_log import Entry, unpacked
 
 LONG_AGO_S: Final = 3600.0
 """An age at which no diagnosis takes an event for recent."""
+
+SETTLE_S: Final = 30.0
+"""For how long the clock must have been steady before dates are stored by it."""
 
 
 class Dates:
@@ -23,6 +29,15 @@ class Dates:
         self._started_at = inf
         self._settled_before = -inf
         """Earlier events get no later date. A step forwards may only make up for a suspend of the host."""
+        self._stepped_at = inf
+        self._longest_s = 0.0
+        """The longest time that the clock has run between two steps."""
+        self._longest_total_s = 0.0
+        """The sum of the steps before that time."""
+        self._stored: dict[tuple[int, float], float] = {}
+        """The corrected times on disk, by an event's number and recorded time."""
+        self.may_have_changed = False
+        """Whether the corrections may differ from those on disk."""
 
     def read_clock(self) -> float:
         """Return the steady time, and log a step of the wall clock."""
@@ -30,12 +45,50 @@ class Dates:
         step_s = self._steps.observe(unix_time, self._host.now)
         steady = unix_time - self._steps.total_s
         self._started_at = min(self._started_at, steady)
+        self._stepped_at = min(self._stepped_at, steady)
         if step_s > SKEW_S:
             self._settled_before = steady - LONG_AGO_S
         if abs(step_s) > SKEW_S:
             direction = "forward" if step_s > 0 else "back"
             self._host.log("notice", f"this host's clock was set {direction} by {abs(step_s):.0f} s")
+            self._stepped_at = steady
+            self.may_have_changed = True
+        if steady - self._stepped_at > self._longest_s:
+            self._longest_s = steady - self._stepped_at
+            self._longest_total_s = self._steps.total_s
         return steady
+
+    def is_clock_settled(self) -> bool:
+        """Return whether the clock has the setting that it has kept longest. Any other may be a brief mistake."""
+        steady_s = self.read_clock() - self._stepped_at
+        return steady_s >= SETTLE_S and abs(self._steps.total_s - self._longest_total_s) <= SKEW_S
+
+    def store(self, name: str, entries: Iterable[Entry]) -> None:
+        """Write the corrected times of `entries` to a state file, if they have changed."""
+        self.may_have_changed = False
+        corrections = {}
+        for entry in entries:
+            time = self._date(entry, None) if entry.is_age_known else self._stored_time(entry)
+            if time != entry.time:
+                corrections[entry.number, entry.time] = time
+        if corrections != self._stored:
+            self._stored = corrections
+            self._host.persist(name, msgpack.packb([[*key, float(time)] for key, time in corrections.items()]))
+
+    def read(self, data: bytes) -> None:
+        """Load what `store` has written. Raise BadPacket if it is invalid."""
+        rows = unpacked(data)
+        if type(rows) is not list:
+            raise BadPacket("bad history", "the corrected dates are not a list")
+        for row in rows:
+            match row:
+                case [int() as number, float() as recorded, float() as time] if 0 <= time <= TIME_MAX:
+                    self._stored[number, recorded] = time
+                case _:
+                    raise BadPacket("bad history", "a corrected date is invalid")
+
+    def _stored_time(self, entry: Entry) -> float:
+        return self._stored.get((entry.number, entry.time), entry.time)
 
     def dated(self, entries: Iterable[Entry]) -> Iterator[tuple[float, Entry]]:
         """Yield consecutive entries of one node's log, each with its Unix time as of the last `read_clock`."""
@@ -51,6 +104,8 @@ class Dates:
         if entry.is_age_known:
             is_too_early = entry.time < latest - SKEW_S and seen_at >= self._settled_before
             return latest if is_too_late or is_too_early else entry.time
+        if (stored := self._stored_time(entry)) <= latest + SKEW_S:
+            return stored
         if not is_too_late:
             return entry.time
         return max(0.0, latest - LONG_AGO_S) if previous is None else previous

@@ -45,6 +45,11 @@ def others_file(nodeid: NodeId) -> str:
     return f"history_{nodeid}_others"
 
 
+def dates_file(nodeid: NodeId) -> str:
+    """Return the name of the state file with the true times of the events that a wrong clock has dated."""
+    return f"history_{nodeid}_dates"
+
+
 class History:
     """The service that records this node's cluster events, replicates them, and answers queries about all nodes'
     events.
@@ -57,6 +62,8 @@ class History:
         self._host = host
         self.unix_time = unix_time
         self._dates = Dates(host, unix_time)
+        self.clock_lag_s: Callable[[], float] = float
+        """Returns by how much this node's clock is behind that of most members."""
         self.logs: dict[NodeId, NodeLog] = {}
         # Their sequence numbers are provisional. A node that has lost its disk starts counting from the beginning,
         # while other nodes still hold its older events. When those arrive, these events are renumbered to follow them.
@@ -178,6 +185,12 @@ class History:
 
     # Callbacks from the node
 
+    def watch_clock(self) -> None:
+        """Store the dates that were corrected. Call this every few seconds, so that no slew is taken for a step."""
+        if self._dates.is_clock_settled() and self._dates.may_have_changed and not self.clock_lag_s():
+            entries = [entry for log in self.logs.values() for entry in self._entries(log)]
+            self._dates.store(dates_file(self._host.nodeid), entries)
+
     def membership_changed(self, change: RingMembership) -> None:
         self.exchange.membership_changed(change)
 
@@ -195,7 +208,7 @@ class History:
     # Interface for the exchange
 
     def read_clock(self) -> float:
-        """Return the steady time. Call this every few seconds, so that no slew is taken for a step."""
+        """Return the steady time."""
         return self._dates.read_clock()
 
     def lasts(self) -> LatestNumbers:
@@ -213,6 +226,7 @@ class History:
     def take(self, node: NodeId, entries: Iterable[Entry]) -> None:
         log = self.logs.get(node) or self._new_log(node)
         for time, entry in self._dates.dated(entries):
+            self._dates.may_have_changed |= time != entry.time
             if log is self.own and self._unreplicated and self._unreplicated[0].data == entry.data:
                 log.append(replace(self._unreplicated.pop(0), number=entry.number))
                 self._settled += 1
@@ -272,7 +286,7 @@ class History:
 
     def _read(self) -> None:
         """Load the stored history. Errors are only logged, because they must not prevent startup."""
-        for name in (own_file(self._host.nodeid), others_file(self._host.nodeid)):
+        for name in (own_file(self._host.nodeid), others_file(self._host.nodeid), dates_file(self._host.nodeid)):
             try:
                 data = self._host.load(name)
                 if data is not None:
@@ -286,6 +300,9 @@ class History:
     def _take_stored(self, name: str, data: bytes) -> None:
         if name == own_file(self._host.nodeid):
             self.own.read(data)
+            return
+        if name == dates_file(self._host.nodeid):
+            self._dates.read(data)
             return
         logs = unpacked(data)
         if type(logs) is not dict or len(logs) > PROCESSOR_COUNT_MAX:

@@ -20,6 +20,8 @@ from totemd.ha.runner.guests.qemu.drives import Drive, differences, is_url, mark
 from totemd.ha.runner.guests.qemu.process import CHUNK_BYTES, Qemu
 from totemd.ha.runner.guests.qemu.runs import IDENT, Run
 from totemd.ha.runner.guests.qemu.settings import Settings
+from totemd.host.clock import boot_time
+from totemd.host.resources import read_boot_id
 from totemd.record import record, replace
 
 HEADER_BYTES: Final = 65536
@@ -58,6 +60,15 @@ class Header:
     """Release 0.3.0 records only `disks`."""
     paused: bool = False
     """Whether a person had paused the guest."""
+    boot: str = ""
+    """The id of the boot in which the state was saved; empty if unknown."""
+    uptime_s: int = 0
+
+    def age_s(self) -> float:
+        """Return the time since the save. Only the date spans two hosts or a reboot."""
+        if self.boot and self.boot == read_boot_id():
+            return boot_time() - self.uptime_s
+        return abs(time.time() - self.saved_at)
 
 
 def examine_disk(path: str) -> Disk:
@@ -113,7 +124,8 @@ class StateFile:
     ) -> Header:
         """Return the header for what is written, with the disks as they are now."""
         stamped, now, stream = tuple(map(examine_disk, disks)), int(time.time()), (self.size, self._checksum)
-        return Header(self._run, digest, version, stamped, now, request, *stream, marked(drives), paused)
+        header = Header(self._run, digest, version, stamped, now, request, *stream, marked(drives), paused)
+        return replace(header, boot=read_boot_id(), uptime_s=int(boot_time()))
 
     def seal(self, header: Header) -> None:
         """Complete the temporary file, and make it durable."""
@@ -208,7 +220,7 @@ def check(header: Header, wanted: Settings, service: Definition) -> None:
     for disk in header.disks:
         if examine_disk(disk.path) != disk:
             raise Unusable(f"{disk.path} has changed since its state was saved")
-        if not disk.stamp and abs(time.time() - header.saved_at) > wanted.state_timeout_s:
+        if not disk.stamp and header.age_s() > wanted.state_timeout_s:
             raise Obsolete(f"its state is over {wanted.state_timeout_s} s old, and {disk.path} may have changed since")
         if not (disk.stamp or stayed_started):
             raise Obsolete(f"its service may have been stopped since the save, and {disk.path} changed")
