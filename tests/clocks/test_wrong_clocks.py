@@ -171,6 +171,55 @@ def test_a_token_from_the_future_lasts_its_lifetime():
     assert cluster.states() == [{"brief": "revoked"}] * 3
 
 
+@pytest.mark.parametrize("error_s", [0, DAY_S, YEAR_S])
+def test_restarts_and_a_revoked_neighbour_do_not_lengthen_a_token(error_s):
+    cluster = Tokens(dict.fromkeys(NODES, error_s))
+    cluster.create("other", None)
+    cluster.nodes[1].revoke("other", print)
+    cluster.wait(1)
+    cluster.create("brief", HOUR_S)
+    cluster.errors_s = {}
+    files = dict(cluster.disks[1].files)
+    for is_valid in (True, True, False):
+        for nodeid in NODES:
+            cluster.start(nodeid)
+        cluster.form(NODES)
+        cluster.wait(1300)
+        assert [states["brief"] == "valid" for states in cluster.states()] == [is_valid] * 3
+    assert (cluster.disks[1].files != files) == bool(error_s)
+
+
+def test_the_end_of_a_token_from_the_future_is_announced():
+    cluster = Tokens({1: YEAR_S})
+    cluster.create("long", 30 * DAY_S)
+    cluster.errors_s = {}
+    cluster.wait(25 * DAY_S)
+    assert 5 * DAY_S <= cluster.nodes[1].next_expiry_s() < 6 * DAY_S
+
+
+def test_a_node_whose_clock_is_behind_dates_tokens_by_the_other_members(monkeypatch):
+    nodes = {}
+    start = Incarnation.start
+
+    def start_with_date(life):
+        nodes[life.nodeid] = life.node
+        life.node.clock_ahead_s = lambda: TODAY + {1: -YEAR_S, 2: 0, 3: YEAR_S}[life.nodeid]
+        start(life)
+
+    monkeypatch.setattr(Incarnation, "start", start_with_date)
+    HistoryWorld().run(10.0)
+    assert [round(nodes[nodeid].api.tokens.postdating_s() / YEAR_S, 6) for nodeid in NODES] == [1, 0, 0]
+
+    cluster = Tokens({1: -YEAR_S})
+    cluster.nodes[1].clock_lag_s = nodes[1].api.tokens.clock_lag_s
+    cluster.create("brief", HOUR_S)
+    cluster.errors_s = {}
+    cluster.wait(HOUR_S - 5)
+    assert cluster.states() == [{"brief": "valid"}] * 3
+    cluster.wait(10)
+    assert cluster.states() == [{"brief": "expired"}] * 3
+
+
 def test_a_horizon_in_the_future_shortens_no_lifetime(monkeypatch):
     monkeypatch.setattr(api_tokens, "REVOKED_KEPT", 2)
     cluster = Tokens({1: YEAR_S})

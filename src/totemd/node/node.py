@@ -449,6 +449,8 @@ class Node:
         if self.api.history is not None:
             cluster = configuration.cluster_id or configuration.cluster_name.encode(errors="replace")
             self.api.tokens = ApiTokens(self.service_host("TOKENS"), cluster, self.api.history.unix_time)
+            self.api.tokens.clock_lag_s = self.beats.clock_lag_s
+            self.api.history.clock_lag_s = self.beats.clock_lag_s
             self._registry.add_internal(ServiceId.API_TOKENS, self.api.tokens)
         self.api.tasks = Tasks(self.service_host("ASK"), self.questions)
         addressed.serve(self.api, self.questions, REQUESTS.values(), lambda: self.configuration.seal is not None)

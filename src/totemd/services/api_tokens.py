@@ -14,7 +14,7 @@ from collections.abc import Callable, Iterable
 from struct import Struct
 from typing import Final
 
-from totemd.elapsed import DRIFT, SKEW_S, Ages
+from totemd.elapsed import DRIFT, SKEW_S, Ages, must_store_age, storing_interval_s
 from totemd.errors import BadPacket, Code, MachineError, ServiceError, printable
 from totemd.ids import NodeId
 from totemd.limits import API_ROLES, API_TOKENS_MAX
@@ -25,6 +25,7 @@ from totemd.services.derived_credentials import (
     Fact,
     creation,
     descendants_revocation,
+    seen_age,
     ticket_revocation,
 )
 from totemd.totem.api import MembershipKind, RingMembership
@@ -154,6 +155,8 @@ class ApiTokens:
         self._host = host
         self._cluster = cluster
         self._unix_time = unix_time
+        self.clock_lag_s: Callable[[], float] = float
+        """Returns by how much this node's clock is behind that of most members."""
         self._file = state_file_name(host.nodeid)
         self._tokens: dict[bytes, StoredToken] = {}
         self._horizon = 0
@@ -192,11 +195,16 @@ class ApiTokens:
         """Return "valid", "revoked" or "expired"."""
         return "revoked" if token.revoked else "expired" if 0 < token.expires <= self._unix_time() else "valid"
 
+    def postdating_s(self) -> int:
+        """Return what to add to the date of a new credential, so that correcting this node's clock does not end it."""
+        return max(0, int(self.clock_lag_s()))
+
     def next_expiry_s(self) -> float | None:
         """Return the time until the first valid, long-lived token expires, or None if there is none."""
         valid = [token for token in self._tokens.values() if self.state(token) == "valid"]
-        ends = [token.expires for token in valid if token.expires - token.created >= LONG_LIVED_S]
-        return min(ends) - self._unix_time() if ends else None
+        long_lived = [token for token in valid if token.expires - token.created >= LONG_LIVED_S]
+        by_date_s = [token.expires - self._unix_time() for token in long_lived]
+        return min([*by_date_s, *map(self._lifetime_left_s, long_lived)], default=None)
 
     def verify(self, digest: bytes) -> StoredToken:
         """Look up an API token by the hash of its secret. Raise ServiceError (SECURITY) unless the token is valid."""
@@ -261,6 +269,8 @@ class ApiTokens:
         if role == "oncall" and not session:
             digest = _marked(digest)
         now = int(self._unix_time())
+        if not session:
+            now += self.postdating_s()
         expires = min(filter(None, (ttl_s and now + ttl_s, not_after)), default=0)
         # The token must be after the horizon when it arrives, even if that moves meanwhile, or clocks differ.
         horizon = max([self._horizon, *(each.created for each in self._revoked()[: -(REVOKED_KEPT // 2)])])
@@ -436,19 +446,30 @@ class ApiTokens:
 
     def _lifetime_left_s(self, token: StoredToken) -> float:
         """Return the time until this daemon has seen a token's whole lifetime pass; negative once it has."""
-        return DRIFT * max(0, token.expires - token.created) - self._ages.see(token.digest, self._host.now)
+        return DRIFT * max(0, token.expires - token.created) - self._age_s(token)
+
+    def _age_s(self, token: StoredToken) -> float:
+        return self._ages.see(token.digest, self._host.now, self.derived.seen_s(token.digest))
+
+    def _store_age(self, token: StoredToken) -> None:
+        age_s = self._age_s(token)
+        by_date_s = self._unix_time() - token.created
+        if must_store_age(age_s, self.derived.seen_s(token.digest), by_date_s, token.expires - token.created):
+            self.derived.learn(seen_age(token.digest, int(age_s)))
 
     def _revoke_outlived(self) -> None:
         """End the tokens that outlive their lifetime, because the clock was ahead at their creation."""
         # `create` may have moved `created` to just after one of these, which hides the lifetime.
-        moved_to = {token.created + 1 for token in self._revoked()}
+        revoked = self._revoked()
+        moved_to = {token.created + 1 for token in revoked} if len(revoked) > REVOKED_KEPT // 2 else set()
         waits_s = []
         for token in self._expiring():
             left_s = self._lifetime_left_s(token) + SKEW_S
             if token.created in moved_to or token.created <= self._horizon + 1:
                 continue
             if left_s > 0:
-                waits_s.append(left_s)
+                self._store_age(token)
+                waits_s.append(min(left_s, storing_interval_s(token.expires - token.created)))
             elif self.state(token) == "valid":
                 self._tokens[token.digest] = replace(self._tokens.pop(token.digest), revoked=True)
                 self._unsent = True

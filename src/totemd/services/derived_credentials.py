@@ -14,6 +14,7 @@ TICKET_REVOCATIONS_MAX: Final = 256
 _HALF: Final = 16
 _CREATED_BY: Final = "created-by"
 _WITH_DESCENDANTS: Final = "with-descendants"
+_SEEN_FOR: Final = "seen-for"
 _TICKET: Final = "ticket-"
 
 
@@ -35,6 +36,11 @@ def descendants_revocation(ancestor: bytes) -> Fact:
     return Fact(ancestor[:_HALF] + bytes(_HALF), _WITH_DESCENDANTS)
 
 
+def seen_age(token: bytes, age_s: int) -> Fact:
+    """Return the fact that a token has at least this age, whatever its date."""
+    return Fact(token[:_HALF] + b"\xff" * _HALF, _SEEN_FOR, age_s)
+
+
 def ticket_revocation(ident: str, serial: int) -> Fact:
     """Return the fact that the ticket `ident`, or ALL_TICKETS, is revoked if it was issued before `serial`."""
     name = _TICKET + ident
@@ -49,6 +55,8 @@ class DerivedCredentials:
         """For each token that has a creator: the first halves of both hashes."""
         self._revoked_ancestors: set[bytes] = set()
         """The first half of the hash of each token that was revoked together with its descendants."""
+        self._seen_s: dict[bytes, int] = {}
+        """The ages of the tokens whose dates are ahead, by the first half of the hash."""
         self._revoked_tickets: dict[str, int] = {}
         """The serial number of each revocation, by the ticket's id."""
 
@@ -57,6 +65,7 @@ class DerivedCredentials:
         facts = [creation(child, creator) for child, creator in self._creators.items()]
         facts += [ticket_revocation(ident, serial) for ident, serial in self._revoked_tickets.items()]
         facts += map(descendants_revocation, self._revoked_ancestors)
+        facts += [seen_age(token, age_s) for token, age_s in self._seen_s.items()]
         return sorted(facts)
 
     def learn(self, fact: Fact) -> None:
@@ -65,8 +74,14 @@ class DerivedCredentials:
             self._creators.setdefault(fact.digest[:_HALF], fact.digest[_HALF:])
         elif fact.name == _WITH_DESCENDANTS:
             self._revoked_ancestors.add(fact.digest[:_HALF])
+        elif fact.name == _SEEN_FOR:
+            self._seen_s[fact.digest[:_HALF]] = max(fact.serial, self.seen_s(fact.digest))
         elif fact.name.startswith(_TICKET):
             self._revoke_ticket(fact.name.removeprefix(_TICKET), fact.serial)
+
+    def seen_s(self, token: bytes) -> int:
+        """Return the stored age of the token with this hash, or 0."""
+        return self._seen_s.get(token[:_HALF], 0)
 
     def _revoke_ticket(self, ident: str, serial: int) -> None:
         revoked = self._revoked_tickets
@@ -107,6 +122,7 @@ class DerivedCredentials:
         """Forget all other tokens. Their children pass to their creators, so that no line of descent is cut."""
         kept = {digest[:_HALF] for digest in tokens}
         self._revoked_ancestors &= kept
+        self._seen_s = {token: age_s for token, age_s in self._seen_s.items() if token in kept}
         for forgotten in self._creators.keys() - kept:
             ancestor = self._creators.pop(forgotten)
             for child, creator in self._creators.items():

@@ -156,6 +156,8 @@ class Invitations:
         if not self._is_current(fingerprint):
             raise OperatorError("the nodes' keys are being renewed; try again")
         expires = now + ttl_s
+        if self._tokens is not None:
+            expires += self._tokens.postdating_s()
         if parent:
             assert self._tokens is not None
             expires = min(expires, self._tokens.verify(parent).expires or expires)
