@@ -50,6 +50,7 @@ def test_replicas_stay_equal_and_a_returning_node_erases(released, tmp_path_fact
         assert files_with_password(directory) == []
         check_equal(cluster.stores)
         files.put("/new", b"1", secret=True)
+        files.rename("/new", "/newer")
 
         # The release opens a database that was erased from.
         ling.kill()

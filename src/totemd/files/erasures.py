@@ -1,7 +1,9 @@
 """The order to erase older versions. It is a shared file, so that it also reaches nodes that are absent ([FIL-41])."""
 
+import os
 import re
 from hashlib import sha256
+from pathlib import Path
 from typing import Final
 
 from totemd.files.reserved import APPROVALS, ERASURES
@@ -34,6 +36,15 @@ class Erasure:
         directory, _, name = self.path.rpartition("/")
         subtree = f"({re.escape(APPROVALS)})?{re.escape(self.path)}(/.*)?"
         return re.compile(f"{subtree}|{re.escape(directory)}/[.#]?{re.escape(name)}{_EDITORS_SUFFIX}", re.DOTALL)
+
+
+def shred(path: Path) -> None:
+    """Overwrite and remove a local file. Raise OSError if that fails, or if it is a link."""
+    with open(os.open(path, os.O_WRONLY | os.O_NOFOLLOW), "wb") as file:
+        file.write(bytes(os.fstat(file.fileno()).st_size))
+        file.flush()
+        os.fsync(file.fileno())
+    path.unlink()
 
 
 def erasure_from(data: bytes) -> Erasure | None:

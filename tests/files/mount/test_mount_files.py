@@ -16,6 +16,8 @@ from hypothesis import strategies as st
 
 from lonely_files import LonelyFiles
 from markers import examples
+from totemd.admin.files.secrecy import erase_file_versions
+from totemd.admin.session import Session
 from totemd.client import open_files
 from totemd.files.core.tree import Limits
 from totemd.files.mount import calls as mount_calls
@@ -618,6 +620,16 @@ def test_content_that_cannot_be_committed_is_saved_and_reported(closer, program,
     ((severity, logged),), (note,) = program.said, notes
     assert (severity, note["kind"]) == ("error", "file_rescued")
     assert all("commit /f " in text and str(place) in text for text in (logged, note["text"]))
+
+
+def test_erasing_a_path_removes_only_its_rescued_files(program, lonely, rescued):
+    rescue = program.mount.backend.rescue
+    rescue.prepare()
+    for path in ("/a/key", "/a/.key.swp", "/b/key"):
+        rescue.save(path, path.encode(), "no quorum")
+    with Session(None, str(lonely.socket), token=None) as session:
+        assert not erase_file_versions(session, "/a/key").pending_on
+    assert [copy.read_bytes() for copy in rescued[0].iterdir()] == [b"/b/key"]
 
 
 def test_rescued_files_are_bounded_and_reported_when_the_store_is_back(program, lonely, rescued, monkeypatch):

@@ -2,6 +2,8 @@
 
 import pytest
 
+from totemd.files.core.kept_marks import KEEPS_GROUPS, as_delivered, with_flag
+from totemd.files.core.operation_bytes import checked_operation, decode_operation
 from totemd.files.core.operations import Change
 from totemd.files.core.rights import ROOT_CALLER
 from totemd.files.core.state import State
@@ -9,6 +11,7 @@ from totemd.files.core.steps import MakeDirectory, Put, Rename, SetRights
 from totemd.files.core.tree import Rights
 from totemd.files.store.secrets.copies import REMEMBERED_MAX, Copies
 from totemd.files.store.secrets.marking import Marking
+from totemd.releases import Release
 
 
 @pytest.mark.parametrize(
@@ -40,3 +43,23 @@ def test_only_the_last_secrets_are_remembered():
         copies.served(b"%d" % number)
     assert not copies.may_be_copy(b"0")
     assert copies.may_be_copy(b"1")
+
+
+@pytest.mark.parametrize(
+    ("change", "oldest", "group"),
+    [
+        (Change((SetRights("/f", group="adm"),)), Release(0, 5), "adm:secret"),
+        (Change((SetRights("/f", group="adm"),)), Release(0, 4), "adm"),
+        (with_flag(Change((SetRights("/f", group="stale:secret"),)), KEEPS_GROUPS), Release(0, 5), "staff:secret"),
+        (with_flag(Change((SetRights("/f", group="stale"),)), KEEPS_GROUPS), Release(0, 5), "staff"),
+        (with_flag(Change((SetRights("/f", group="stale"),)), KEEPS_GROUPS), Release(0, 4), "stale"),
+    ],
+)
+def test_marks_are_kept_only_if_all_replicas_do_so_and_a_replay_agrees(change, oldest, group):
+    journaled, applied = as_delivered(*checked_operation(change), oldest)
+    assert decode_operation(journaled) == applied
+    state = State()
+    state.version = 1
+    state.apply(b"life", 1, 0, Change((Put("/f", b"", rights=Rights(0o640, "root", "staff:secret")),)))
+    state.apply(b"life", 2, 0, applied)
+    assert state.tree.at("/f").group == group

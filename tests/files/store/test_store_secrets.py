@@ -1,6 +1,7 @@
 """No sequence of changes lets an API token read a secret, and erased versions leave no byte on the disk."""
 
 import sqlite3
+import tarfile
 from codecs import BOM_UTF8
 from contextlib import closing, suppress
 from random import Random
@@ -14,8 +15,13 @@ from totemd.client import files as requests
 from totemd.client import open_files
 from totemd.client.api_tokens import authenticate
 from totemd.client.errors import Refused
+from totemd.config.uidgid import WEB_USER
 from totemd.files.core.entry import FILE, Entry
-from totemd.files.reserved import SECRET_LABEL
+from totemd.files.core.rights import Caller
+from totemd.files.erasures import Erasure
+from totemd.files.reserved import ERASURES, SECRET_LABEL
+from totemd.files.store import interface
+from totemd.files.store.secrets.eraser import Eraser
 
 pytestmark = pytest.mark.realtime
 
@@ -157,6 +163,8 @@ def test_backups_and_restores_keep_the_attribute(lonely, files, tmp_path):
     version = files.put("/app/key", MARKER, secret=True)
     archive = str(tmp_path / "files.tar")
     assert main(["files", "backup", archive]) == 0
+    with tarfile.open(archive) as members:
+        assert {member.gname for member in members} == {"root"}
     files.remove("/app", whole=True)
     assert main(["files", "import", "--replace", archive]) == 0
     assert files.stat("/app/key").secret
@@ -199,3 +207,96 @@ def test_erased_versions_leave_the_disk_and_others_stay(lonely, files):
     restart(lonely)
     assert files.old_content("/key2", kept) == b"kept"
     assert [files.old_content("/key", old.version) for old in files.old_versions("/key")] == [b"current"]
+
+
+def test_erasing_spares_other_files_with_the_same_content(files):
+    paths = {files.put("/draft", b"same"): "/draft", files.rename("/draft", "/other"): "/other"}
+    files.remove("/other")
+    files.put("/temporary", b"same")
+    files.rename("/temporary", "/key")
+    files.remove("/key")
+    assert main(["files", "erase", "/key"]) == 0
+    assert {old.version: old.path for old in files.old_versions("/")} == paths
+
+
+def test_an_order_counts_only_in_a_directory_that_is_closed_to_others(lonely, files):
+    files.make_directory(ERASURES, mode=0o777)
+    order = Erasure("/key", files.barrier())
+    files.put(order.file, order.encode())
+    assert Eraser(lonely.store)._new_orders() == []
+
+
+def test_a_token_cannot_confirm_a_guess(lonely, files):
+    files.put("/key", b"right", secret=True)
+    with as_token(lonely) as token:
+        for guess in (b"wrong", b"right"):
+            version = token.put("/guess", guess)
+            token.rename("/guess", "/moved")
+            token.remove("/moved")
+            assert token.old_content("/guess", version) == guess
+            token.put("/key", guess)
+            records = token.call(requests.history(0)).entries
+            assert token.call(requests.history_contents(records)).count(guess) == 1
+            assert [record.same_as for record in records if record.name == "key"] == [0]
+
+
+@pytest.mark.parametrize(
+    "pruned", ["old WHERE 0", "history", "history WHERE name = 'key'", "old WHERE path = '/key'", "old"]
+)
+def test_a_temporary_file_stays_secret_whatever_is_pruned(lonely, files, pruned):
+    for content in (MARKER, b"second"):
+        files.put("/temporary", content)
+        files.rename("/temporary", "/key")
+    files.set_secret("/key")
+    lonely.stop()
+    with closing(sqlite3.connect(lonely.directory / "state/files.sqlite")) as database, database:
+        database.execute(f"DELETE FROM {pruned}")
+    lonely.start()
+    assert seen_by_token(lonely) == b""
+
+
+def test_a_store_that_has_not_seen_the_mark_does_not_drop_it(files, monkeypatch):
+    files.make_directory("/vault")
+    for path in ("/a", "/b", "/vault/c", "/temporary"):
+        files.put(path, path.encode())
+    for path in ("/a", "/b", "/vault"):
+        files.set_secret(path)
+    monkeypatch.setattr(interface, "is_plain_write", lambda *_: True)
+    files.change([{"do": "rights", "path": "/a", "group": "staff"}])
+    files.rename("/temporary", "/b")
+    files.rename("/vault/c", "/c")
+    assert [files.stat(path).secret for path in ("/a", "/b", "/c")] == [True] * 3
+    assert files.stat("/a").group == "staff"
+
+
+@pytest.mark.parametrize("how", [{"secret": True}, {"group": "totemd-operator:secret"}])
+def test_tokens_cannot_mark_beyond_their_role(lonely, files, how):
+    files.change([{"do": "put", "path": "/own", "data": b"", "owner": "totemd-operator", "group": "totemd-operator"}])
+    with as_token(lonely) as token, pytest.raises(Refused, match="web service needs it"):
+        token.change([{"do": "rights", "path": "/", **how}])
+    lonely.daemon.on("authenticate", ADMIN | {"role": "operator"})
+    with as_token(lonely) as token, pytest.raises(Refused, match="whether a file is secret"):
+        token.change([{"do": "rights", "path": "/own", **how}])
+
+
+def test_a_restored_secret_in_private_is_secret(files):
+    files.make_directory("/private", may_exist=True)
+    version = files.put("/private/key", MARKER, secret=True)
+    files.remove("/private/key")
+    assert main(["files", "restore", "/private/key", "--version", str(version)]) == 0
+    assert files.stat("/private/key").secret
+
+
+def test_the_web_service_reads_no_secret(lonely, files, monkeypatch):
+    files.put("/key", MARKER, mode=0o644, secret=True)
+    monkeypatch.setattr(interface, "with_marked_groups", lambda _: Caller(WEB_USER, (WEB_USER,)))
+    with open_files(lonely.socket) as web, pytest.raises(Refused, match="may read this secret"):
+        web.get("/key")
+
+
+def test_what_other_users_have_is_not_secret_by_itself(files):
+    files.put("/key", MARKER, secret=True)
+    files.change([{"do": "put", "path": "/guess", "data": files.get("/key").data, "owner": "alice"}])
+    files.change([{"do": "put", "path": "/agents/shared", "data": b"1", "mode": 0o640, "group": "staff"}])
+    assert not files.stat("/guess").secret
+    assert not files.stat("/agents/shared").secret

@@ -16,6 +16,7 @@ from totemd.admin.errors import CommandError
 from totemd.admin.files.origin import Origin
 from totemd.admin.files.paths import unreadable_directories
 from totemd.admin.files.secret_files import about_withheld, withheld_paths
+from totemd.admin.files.sources import SECRET_COMMENT
 from totemd.admin.files.staging import is_staged
 from totemd.admin.operation import Declaration, Field, operation
 from totemd.admin.progress import Progress
@@ -30,7 +31,6 @@ from totemd.client.errors import CannotConnect, Refused
 from totemd.client.files import SOCKET_VARIABLE
 from totemd.client.protocol import TOTEMD
 from totemd.files.core.entry import PRIVATE
-from totemd.files.core.secrecy import stored_group
 from totemd.ha.core.model import ROOT as SERVICES
 from totemd.ha.core.model import is_transient
 from totemd.record import record
@@ -167,7 +167,9 @@ def _member(entry: FileEntry) -> tarfile.TarInfo:
     # A float would lose the nanoseconds.
     member.pax_headers = {"mtime": f"{seconds}.{nanoseconds:09}"}
     member.uname = entry.owner
-    member.gname = stored_group(entry.group, entry.secret)
+    member.gname = entry.group
+    if entry.secret:
+        member.pax_headers = {**member.pax_headers, "comment": SECRET_COMMENT}
     member.uid, member.gid = _numeric_ids(entry.owner, entry.group)
     member.size = len(entry.data or b"")
     member.linkname = entry.to or ""

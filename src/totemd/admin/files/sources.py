@@ -21,8 +21,12 @@ from totemd.admin.errors import CommandError
 from totemd.errors import printable
 from totemd.files.core.entry import DEPTH_MAX, DIRECTORY, FILE, LINK, MODE_MAX, PRIVATE
 from totemd.files.core.operations import NUMBER_MAX
+from totemd.files.core.secrecy import stored_group
 from totemd.host.portability import anonymous_file
 from totemd.record import record
+
+SECRET_COMMENT: Final = "totemd secret"
+"""The PAX comment of a secret in an archive. Other programs ignore it."""
 
 OTHER: Final = 0
 """The file type code for devices, pipes and sockets, which cannot be uploaded to the shared files."""
@@ -200,13 +204,16 @@ def _read_archive(archive: tarfile.TarFile) -> Iterator[Item]:
         elif member.isreg():
             kind, size = FILE, member.size
         sizes[names] = size
-        rights = member.mode & MODE_MAX, member.uname or "root", member.gname or "root"
+        comment = member.pax_headers.get("comment", "")
+        group = member.gname or "root"
+        if comment == SECRET_COMMENT:
+            group = stored_group(group, True)
+        rights = member.mode & MODE_MAX, member.uname or "root", group
         # An owner that the archive names is kept, whatever its number is.
         unnamed = [
             (number, "root") for number, name in ((member.uid, member.uname), (member.gid, member.gname)) if not name
         ]
         unsupported = _unsupported(member.mode & 0o7777, member.mtime, *unnamed)
-        comment = member.pax_headers.get("comment", "")
         yield Item(names, kind, *rights, _mtime_ns(member), size, _reader(archive, member), unsupported, comment)
 
 

@@ -99,6 +99,7 @@ def erase(arguments: Namespace) -> int:
     text = f"Erased the older versions of {done.path} on {', '.join(done.erased_on) or 'no node'}."
     if done.pending_on:
         text += f" Not yet on {', '.join(done.pending_on)}: each erases them once it is online, upgraded and healthy."
+    text += " A copy under another path keeps its own older versions."
     status = print_outcome(arguments, session, done, printable(text))
     return UndecidedError.exit_status if done.pending_on else status
 

@@ -31,6 +31,7 @@ from totemd.files.core.effects import (
 from totemd.files.core.entry import PRIVATE
 from totemd.files.core.errors import FileError
 from totemd.files.core.fragments import Reassembler, only_part, split
+from totemd.files.core.kept_marks import as_delivered
 from totemd.files.core.leased_files import FILES_PER_LEASE_MAX
 from totemd.files.core.leases import Leases
 from totemd.files.core.marks import Marks, damaged_among
@@ -942,6 +943,7 @@ class Replica:
         for number, sent in message.operations:
             encoded = self._portions.complete(sender, sent)
             operation = self.pending.decode(number, encoded) if sender == self._me else decode_operation(encoded)
+            encoded, operation = as_delivered(encoded, operation, self.release)
             found.append(
                 DeliveredOperation(OperationRecord(peer.hello.life, number, message.time_ns, encoded), operation)
             )

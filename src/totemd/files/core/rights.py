@@ -7,6 +7,7 @@ from typing import Final
 
 from totemd.files.core.entry import DIRECTORY, PRIVATE, ROOT, Entry, split
 from totemd.files.core.errors import FileError
+from totemd.files.core.secrecy import plain_group
 from totemd.files.core.steps import (
     CheckLock,
     CheckVersion,
@@ -165,9 +166,8 @@ def allowed(caller: Caller, tree: TreeQueries, step: Step) -> Step:
             if step.owner is not None and step.owner != found.owner:
                 raise FileError("access", "only root can change the owner of a file")
             if step.group is not None and step.group not in (*caller.groups, found.group):
-                raise FileError(
-                    "access", f"cannot change the file's group: user {caller.user} is not in group {step.group}"
-                )
+                group = plain_group(step.group)
+                raise FileError("access", f"cannot change the file's group: user {caller.user} is not in group {group}")
             if caller.user != found.owner:
                 raise FileError(
                     "access",

@@ -13,6 +13,7 @@ import msgpack
 from totemd.errors import BadPacket
 from totemd.files.core.entry import Entry
 from totemd.files.core.errors import FileError
+from totemd.files.core.kept_marks import group_after, rename
 from totemd.files.core.leased_files import LEASED, LeasedFiles, encode_token, token_from
 from totemd.files.core.locks import STORED, Locks, lock_from
 from totemd.files.core.operation_bytes import unpack
@@ -29,7 +30,7 @@ from totemd.files.core.operations import (
     SetLimits,
     Withdraw,
 )
-from totemd.files.core.rights import RECURSIVE_ENTRIES_MAX, allowed
+from totemd.files.core.rights import RECURSIVE_ENTRIES_MAX, ROOT_CALLER, Caller, allowed
 from totemd.files.core.steps import (
     CheckLock,
     CheckVersion,
@@ -232,7 +233,7 @@ class State:
             if isinstance(operation, Change):
                 self.tree.entry_budget = inf if operation.caller.is_root else RECURSIVE_ENTRIES_MAX
                 for version, step in enumerate(steps, before + 1):
-                    self._apply_step(allowed(operation.caller, self.tree, step), version, time_ns)
+                    self._apply_step(allowed(operation.caller, self.tree, step), operation.caller, version, time_ns)
             elif isinstance(operation, Release | Expire):
                 self._end_lock(operation, time_ns)
             else:
@@ -254,7 +255,7 @@ class State:
         author = operation.caller.author if isinstance(operation, Change) else ""
         return outcome, self._collect_changes(life, number, outcome, common=common, author=author)
 
-    def _apply_step(self, step: Step, version: int, time_ns: int) -> None:
+    def _apply_step(self, step: Step, caller: Caller, version: int, time_ns: int) -> None:
         tree = self.tree
         what, path, to = "", "", ""
         match step:
@@ -284,14 +285,14 @@ class State:
                 tree.remove(step.target, version, time_ns, whole=step.whole, if_version=step.if_version)
             case Rename():
                 what, path = "renamed", tree.path_of(tree.at(step.target))
-                to = tree.path_of(tree.rename(step.target, step.to, version, time_ns, replaces=step.replaces))
+                to = tree.path_of(rename(tree, step, caller, version, time_ns))
             case SetRights():
                 entry = tree.set_rights(
                     step.target,
                     version,
                     mode=step.mode,
                     owner=step.owner,
-                    group=step.group,
+                    group=group_after(tree, step, caller),
                     mtime_ns=step.mtime_ns,
                     in_private=step.in_private,
                 )
@@ -310,7 +311,7 @@ class State:
             self.tree.entry_budget = inf
             for ident in self.leased.bound_to(lock.token):
                 self.version += 1
-                self._apply_step(Remove(ident), self.version, time_ns)
+                self._apply_step(Remove(ident), ROOT_CALLER, self.version, time_ns)
 
     def _apply_control_operation(self, operation: Operation, incarnation: bytes) -> int:
         """Apply an operation that changes a lock, the list of replicas or the size limits.

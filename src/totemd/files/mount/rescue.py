@@ -17,6 +17,7 @@ from totemd.client.requests import Request
 from totemd.errors import printable
 from totemd.files.core.entry import PRIVATE
 from totemd.files.mount.calls import StoreCalls
+from totemd.files.rescued import note_path
 
 BYTES_MAX: Final = 128 * 1024 * 1024
 """Maximum total size of the files that are saved locally after failed commits. Beyond it, the oldest are deleted."""
@@ -77,6 +78,8 @@ class Rescue:
                 outcome = f"the unwritten data is saved in {printable(str(target))}"
             except OSError as error:
                 outcome = f"the file's new content is lost: cannot save a copy in {self._directory}: {error.strerror}"
+            else:
+                self._note(target, path)
             self._log("error", f"cannot commit {printable(path)} ({printable(reason)}); {outcome}")
             if not self._unreported:
                 what = f"{printable(path)[-_SHOWN_MAX:]} ({printable(reason)[:_SHOWN_MAX]})"
@@ -86,6 +89,12 @@ class Rescue:
             if not self._is_reporting:
                 self._is_reporting = True
                 Thread(target=self._keep_reporting, daemon=True).start()
+
+    def _note(self, target: Path, path: str) -> None:
+        try:
+            note_path(target, path)
+        except OSError as error:
+            self._log("warning", f"`totemctl files erase` will not find {printable(str(target))}: {error.strerror}")
 
     def _write(self, name: str, data: bytes) -> Path:
         directory = self._directory

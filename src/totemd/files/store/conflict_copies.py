@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Final
 
 from totemd.files.core.entry import Entry
+from totemd.files.erasures import shred
 from totemd.host.state import sync_directory
 
 NAMED_MAX: Final = 10
@@ -63,10 +64,7 @@ class ConflictCopies:
             for copy in list(directory.rglob("*")):
                 is_file = copy.is_file() and not copy.is_symlink()
                 if is_file and paths.fullmatch(f"/{copy.relative_to(directory)}"):
-                    with copy.open("r+b", buffering=0) as file:
-                        file.write(bytes(copy.stat().st_size))
-                        os.fsync(file.fileno())
-                    copy.unlink()
+                    shred(copy)
 
     def _unused_directory(self) -> Path:
         stamp = time.strftime("%Y-%m-%dT%H%M%S")

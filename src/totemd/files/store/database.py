@@ -24,11 +24,13 @@ from totemd.files.core.retention import RETENTION_S
 from totemd.files.core.state import State
 from totemd.files.core.tree import LARGE_BYTES, bucket_of
 from totemd.files.erasures import Erasure
+from totemd.files.rescued import erase_rescued
 from totemd.files.store.change_times import ChangeTimes
 from totemd.files.store.conflict_copies import ConflictCopies
 from totemd.files.store.history import History, Page, PathPast
 from totemd.files.store.reads.restart import create_overlay_tables, read_overlay, write_overlay
 from totemd.files.store.secrets.past import SecretPaths
+from totemd.files.store.secrets.trails import withheld_versions
 from totemd.files.store.tables.aging import MARKS_TABLE, AgeMarks
 from totemd.files.store.tables.erasing import delete_versions, rewrite
 from totemd.files.store.tables.shares import MOVED_TABLE, shrink, used_bytes
@@ -422,6 +424,11 @@ class Database:
         with self._disk_errors():
             return {data for data in set(contents) if data and is_secret(data, self._digest_of(data))}
 
+    def withheld_among(self, versions: Sequence[int]) -> set[int]:
+        """Return those older versions that no API token may read. Raise OSError if the disk fails."""
+        with self._transaction():
+            return withheld_versions(self._connection, self.secret_paths, versions)
+
     @contextmanager
     def _disk_errors(self) -> Iterator[None]:
         try:
@@ -439,6 +446,7 @@ class Database:
         with self._transaction():
             for erasure, idents in orders.items():
                 self.conflict_copies.erase(erasure.pattern())
+                erase_rescued(self.path.parent, erasure.pattern())
                 delete_versions(self._connection, erasure, idents)
             self._delete_unused()
             self._old_bytes = used_bytes(self._connection)

@@ -9,7 +9,7 @@ import trio
 from totemd.errors import printable
 from totemd.files.core.entry import DIRECTORY, split
 from totemd.files.core.errors import FileError
-from totemd.files.core.secrecy import is_marked, plain_group
+from totemd.files.core.secrecy import has_label, is_marked, is_secret, plain_group
 from totemd.files.store.arguments import (
     NUMBER,
     TEXT,
@@ -17,7 +17,7 @@ from totemd.files.store.arguments import (
 )
 from totemd.files.store.database import Database, OldVersion
 from totemd.files.store.history import PastEntry
-from totemd.files.store.requests import AFTER, KINDS, PART_BYTES, Answer, Handler, Request, optional
+from totemd.files.store.requests import AFTER, KINDS, PART_BYTES, SECRET_REFUSAL, Answer, Handler, Request, optional
 from totemd.files.store.secrets.past import SecretPaths
 from totemd.ipc.native.arguments import Argument, Arguments, Kind
 
@@ -68,11 +68,12 @@ class HistoryRequests(Handler):
     async def old_get(self, given: Arguments, ident: int) -> Answer:
         """Return the content that a file had at the requested older version."""
         path, version = given["path"], given["version"]
-        data = await self._store.disk.ask(Database.old_content, path, version)
+        query = Database.old_content if self._may_read_secrets else _public_old_content
+        data = await self._ask(query, path, version)
         if data is None or not self._store.disk.was_committed(version):
             raise FileError("not_found", f"version {version} of {printable(path)} is not kept on this node")
-        if await self._ask(Database.secrets_among, [data]):
-            self._hand_out_secret(data)
+        if self._may_read_secrets:
+            await self._note_secrets([data])
         return {"data": data}
 
     async def history(self, given: Arguments, ident: int) -> Answer:
@@ -94,20 +95,31 @@ class HistoryRequests(Handler):
         for entry in entries:
             if self._store.disk.was_committed(entry.version):
                 shown = {"kind": KINDS[entry.kind], "group": plain_group(entry.group), "secret": is_marked(entry.group)}
+                if entry.same_as and not self._may_compare(entry.ident):
+                    shown["same_as"] = 0
                 yield as_map(entry) | shown
+
+    def _may_compare(self, ident: int) -> bool:
+        """Return whether the client may learn that a file has an older content again, which would confirm a guess."""
+        if self._may_read_secrets:
+            return True
+        tree = self._store.view.tree
+        entry = tree.get(ident)
+        return entry is not None and not is_secret(tree, entry)
+
+    async def _note_secrets(self, contents: list[bytes | None]) -> None:
+        for secret in await self._ask(Database.secrets_among, contents):
+            self._hand_out_secret(secret)
 
     async def history_get(self, given: Arguments, ident: int) -> Answer:
         """Return the contents of the old file versions that the client requests, in the requested order.
 
         The list is cut short if it does not fit in one reply.
         """
-        found = await self._ask(Database.history_contents, given["records"], PART_BYTES)
-        secrets = await self._ask(Database.secrets_among, found)
+        query = Database.history_contents if self._may_read_secrets else _public_history_contents
+        found = await self._ask(query, given["records"], PART_BYTES)
         if self._may_read_secrets:
-            for secret in secrets:
-                self._hand_out_secret(secret)
-        else:
-            found = [None if data in secrets else data for data in found]
+            await self._note_secrets(found)
         shown = (self._store.disk.was_committed(version) for _, version in given["records"])
         return {"contents": [data if is_shown else None for data, is_shown in zip(found, shown, strict=False)]}
 
@@ -131,6 +143,21 @@ class HistoryRequests(Handler):
             return await self._store.disk.ask(question, *arguments)
         except OSError as error:
             raise FileError("fault", f"cannot read this node's history: {error}; try another node") from None
+
+
+def _public_old_content(database: Database, path: str, version: int) -> bytes | None:
+    data = database.old_content(path, version)
+    if data and (has_label(data) or database.withheld_among([version])):
+        raise FileError("access", SECRET_REFUSAL)
+    return data
+
+
+def _public_history_contents(database: Database, records: list[tuple[int, int]], bytes_max: int) -> list[bytes | None]:
+    records = records[:RECORDS_MAX]
+    withheld = database.withheld_among([version for _, version in records])
+    # No record has the number 0. A withheld content must not even decide where the list ends.
+    public = [(0 if version in withheld else number, version) for number, version in records]
+    return [None if data and has_label(data) else data for data in database.history_contents(public, bytes_max)]
 
 
 def as_map(one: object) -> dict[str, object]:

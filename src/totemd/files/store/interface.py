@@ -15,6 +15,7 @@ import trio
 from totemd.client.api_tokens import ApiToken
 from totemd.files.core.entry import PRIVATE, split
 from totemd.files.core.errors import FileError
+from totemd.files.core.kept_marks import KEEPS_GROUPS, with_flag
 from totemd.files.core.messages import INCARNATION_BYTES
 from totemd.files.core.operations import (
     GROUPS_MAX,
@@ -32,6 +33,7 @@ from totemd.files.core.secrecy import MARKING
 from totemd.files.core.state import OUTCOMES_MAX, Outcome
 from totemd.files.core.steps import MakeDirectory, Put, SetRights, Step
 from totemd.files.core.survey import ERROR_CHARS_MAX, MOUNT_PATH_MAX, MOUNT_STATES, Mount
+from totemd.files.rescued import RESCUED
 from totemd.files.reserved import MOUNT_ROLE, RUNNER_ROLE
 from totemd.files.store import verification
 from totemd.files.store.admission import Hooks, check_token_step
@@ -53,7 +55,14 @@ from totemd.files.store.reads.requests import READ_REQUESTS, subtree_scope
 from totemd.files.store.reads.requests import entry_map as entry_map
 from totemd.files.store.receipts import LostWrite, Receipts, lost_write
 from totemd.files.store.requests import PART_BYTES, Answer, Later, Request, optional
-from totemd.files.store.secrets.marking import Marking, Wishes, is_plain_write, with_marked_groups
+from totemd.files.store.secrets.marking import (
+    Marking,
+    Wishes,
+    is_plain_write,
+    names_mark,
+    sets_group,
+    with_marked_groups,
+)
 from totemd.files.store.store import FileStore
 from totemd.files.store.watching import RecentEvents, Watcher, event_map
 from totemd.files.store.web_access import WEB_CERTIFICATE, WebRequests
@@ -347,7 +356,13 @@ class Interface(LockRequests, PastRequests, WebRequests):
                 raise FileError("access", f"{caller.user} may bind files only to locks that begin with {caller.user}/")
         first = steps[0]
         wishes = {index: step["secret"] for index, step in enumerate(given["steps"]) if step.get("secret") is not None}
-        steps = self._with_marks(steps, wishes, caller)
+        only_marks = False
+        if wishes or not is_plain_write(self._store.state.tree, steps, self._store.copies):
+            changes_group = any(map(sets_group, steps))
+            if changes_group and not all(wishes.values()):
+                raise FileError("invalid", "end the secrecy of a file and change a group in separate changes")
+            steps = self._with_marks(steps, wishes, caller)
+            only_marks = not changes_group and any(map(sets_group, steps))
         steps = tuple(self._private_step(step) if self._is_private(step) else step for step in steps)
         replica = self._store.replica
         if self._token is not None or not (caller.is_root and self._role == RUNNER_ROLE):
@@ -360,13 +375,15 @@ class Interface(LockRequests, PastRequests, WebRequests):
             except FileError:
                 # The refusal must not rest on an uncommitted change.
                 allowed(caller, self._store.view.tree, first)
-        return Change(steps, Caller(caller.user, (*caller.groups[: GROUPS_MAX - 1], self._author(caller))))
+        change = Change(steps, Caller(caller.user, (*caller.groups[: GROUPS_MAX - 1], self._author(caller))))
+        return with_flag(change, KEEPS_GROUPS) if only_marks else change
 
     def _with_marks(self, steps: tuple[Step, ...], wishes: Wishes, caller: Caller) -> tuple[Step, ...]:
         store = self._store
         tree = store.state.tree
-        if not wishes and is_plain_write(tree, steps, store.copies):
-            return steps
+        may_mark = self._caller.is_root or self._may_read_secrets
+        if not may_mark and (wishes or any(map(names_mark, steps))):
+            raise FileError("access", f"{self._caller.user} may not change whether a file is secret")
         # The mount only passes on the attribute of a secret that exists already.
         obstacle = self._obstacle_to_secrets() if wishes and self._role != MOUNT_ROLE else ""
         marking = Marking(tree, caller, store.copies, is_token=self._token is not None, obstacle=obstacle)
@@ -602,7 +619,7 @@ class Interface(LockRequests, PastRequests, WebRequests):
 
     def rescue_directory(self, given: Arguments, ident: int) -> Answer:
         """Return the local directory in which the FUSE mount saves files that it could not commit to the cluster."""
-        return {"directory": str(self._store.disk.path.absolute().parent / "rescued")}
+        return {"directory": str(self._store.disk.path.absolute().parent / RESCUED)}
 
     async def rescued(self, given: Arguments, ident: int) -> Answer:
         """Handle the FUSE mount's report that it could not write a file to the cluster.

@@ -32,6 +32,8 @@ PART_BYTES: Final = 512 * 1024
 PART_ENTRIES: Final = 1000
 """Maximum number of files or locks in one page of a listing. It limits how long building a page blocks other work."""
 
+SECRET_REFUSAL: Final = "only root on a node may read this secret"
+
 Answer: TypeAlias = Mapping[str, object]
 Later: TypeAlias = Callable[[Callable[[], Awaitable[None]]], None]
 
@@ -117,7 +119,7 @@ class Handler:
     def _hand_out_secret(self, data: bytes, ident: int = 0, owner: str = "root") -> None:
         """Call this before a reply gets a secret's content. Raise FileError if the client must not have it."""
         if not self._may_read_secrets:
-            raise FileError("access", "only root on a node may read this secret")
+            raise FileError("access", SECRET_REFUSAL)
         self._store.copies.served(data, ident, owner)
 
     async def _commit(

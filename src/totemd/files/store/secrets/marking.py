@@ -1,6 +1,6 @@
 """Adds the steps to a change that set the attribute "secret", and keep it ([FIL-40]).
 
-Only the store that admits the change does this. The replicas see ordinary changes of a group.
+The store that admits the change does this. For marks that it has not seen yet, see core/kept_marks.py.
 """
 
 from collections.abc import Mapping, Sequence
@@ -8,6 +8,7 @@ from typing import Final
 
 from totemd.files.core.entry import DIRECTORY, LINK, ROOT, Entry, split
 from totemd.files.core.errors import FileError
+from totemd.files.core.kept_marks import fitting_group
 from totemd.files.core.operations import NAME_MAX
 from totemd.files.core.rights import Caller, check_path, targets_of
 from totemd.files.core.secrecy import MARK, has_label, is_marked, is_secret, stored_group
@@ -37,7 +38,8 @@ def is_plain_write(tree: TreeQueries, steps: Sequence[Step], copies: Copies) -> 
     for step in steps:
         if isinstance(step, Put):
             entry = tree.lookup(step.target)
-            if copies.may_be_copy(step.data) or (entry is not None and has_label(entry.data)):
+            had_label = entry is not None and has_label(entry.data)
+            if had_label or is_marked(step.rights.group) or copies.may_be_copy(step.data):
                 return False
         elif not isinstance(step, CheckVersion | CheckLock):
             return False
@@ -74,6 +76,7 @@ class Marking:
         source = targets_of(step)[0]
         target = targets_of(step)[-1]
         before = preview.lookup(source)
+        is_restored_secret = names_mark(step)
         if isinstance(step, SetRights) and step.group is not None:
             step = self._keeping_mark(step, step.group, before)
         if isinstance(step, Rename):
@@ -81,11 +84,13 @@ class Marking:
             if before is not None and before.ident == ROOT:
                 raise FileError("access", "cannot move the root directory")
             self._mark_below(before)
-        keeps_secret = self._carries_secret(step, before)
+        keeps_secret = is_restored_secret or self._carries_secret(step, before)
         after = preview.apply(step, before)
         if before is None and after is not None:
             self._created_by[after.ident] = len(self._steps)
         self._steps.append(step)
+        if is_restored_secret and self._is_token and after is not None:
+            self._check_not_needed(after)
         if wish is not None:
             self._fulfil(step, target, wish)
         elif after is not None and (keeps_secret or self._is_copy(step, after)) and self._lacks_mark(after):
@@ -93,7 +98,7 @@ class Marking:
 
     def _keeping_mark(self, step: SetRights, group: str, entry: Entry | None) -> SetRights:
         if entry is not None and is_marked(entry.group):
-            group = _checked(stored_group(group, True))
+            group = fitting_group(group, True)
         if self._is_token and entry is not None and group == entry.group:
             # This needs no check, for which a large upload has no room.
             return replace(step, group=None)
@@ -160,11 +165,11 @@ class Marking:
             if is_secret(self._preview, self._set(target, entry, False)):
                 reasons = f"its directory, its first line, or a mode in {AGENTS} that lets only root read it"
                 raise FileError("invalid", f"{path} would stay secret because of {reasons}")
-        elif entry.kind == LINK:
+            return
+        if entry.kind == LINK:
             raise FileError("invalid", f"{path} is a link: make its target secret")
-        elif entry.ident == ROOT or f"{path}/".startswith(_READ_BY_THE_WEB_SERVICE):
-            raise FileError("invalid", f"{path} cannot be secret, because the web service needs it")
-        elif self._lacks_mark(entry):
+        self._check_not_needed(entry)
+        if self._lacks_mark(entry):
             if self._obstacle:
                 raise FileError("not_supported", self._obstacle)
             self._set(target, entry, True)
@@ -172,15 +177,26 @@ class Marking:
             # The wish must outlast the other reason, such as a mode.
             self._set(target, entry, True)
 
+    def _check_not_needed(self, entry: Entry) -> None:
+        path = self._preview.path_of(entry)
+        if entry.ident == ROOT or f"{path}/".startswith(_READ_BY_THE_WEB_SERVICE):
+            raise FileError("invalid", f"{path} cannot be secret, because the web service needs it")
+
     def _set(self, target: str | int, entry: Entry, secret: bool) -> Entry:
-        step = SetRights(target, group=_checked(stored_group(entry.group, secret)))
+        step = SetRights(target, group=fitting_group(entry.group, secret))
         self._steps.append(step)
         changed = self._preview.apply(step, entry)
         assert changed is not None
         return changed
 
 
-def _checked(group: str) -> str:
-    if len(group) > NAME_MAX:
-        raise FileError("invalid", f"the group of a secret has at most {NAME_MAX - len(MARK)} characters")
-    return group
+def names_mark(step: Step) -> bool:
+    """Return whether a step has a group in its stored form, with the mark, as a restore sends it."""
+    if isinstance(step, Put | MakeDirectory):
+        return is_marked(step.rights.group)
+    return isinstance(step, SetRights) and is_marked(step.group or "")
+
+
+def sets_group(step: Step) -> bool:
+    """Return whether a step sets the group of an existing entry."""
+    return isinstance(step, SetRights) and step.group is not None

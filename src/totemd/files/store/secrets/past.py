@@ -17,8 +17,8 @@ _TABLE: Final = "CREATE TABLE IF NOT EXISTS secret_paths (path TEXT PRIMARY KEY,
 _UNUSED: Final = """SELECT path FROM secret_paths AS s WHERE NOT EXISTS (SELECT 1 FROM old WHERE path = s.path)
     AND NOT EXISTS (SELECT 1 FROM old WHERE path > s.path || '/' AND path < s.path || '0')"""
 
-_CURRENT_PATHS: Final = """WITH RECURSIVE up (parent, path, version) AS (
-    SELECT parent, '/' || name, version FROM entries WHERE content = ?
+_CURRENT_PATH: Final = """WITH RECURSIVE up (parent, path, version) AS (
+    SELECT parent, '/' || name, version FROM entries WHERE ident = ?
     UNION ALL SELECT e.parent, '/' || e.name || up.path, up.version FROM up JOIN entries e ON e.ident = up.parent
     WHERE up.parent != 1 AND length(up.path) < 4096) SELECT path, version FROM up WHERE parent = 1"""
 
@@ -135,14 +135,17 @@ class SecretPaths:
         return False
 
     def is_secret_content(self, data: bytes, digest: bytes) -> bool:
-        """Return whether a secret has or had this content, which may also be kept under a temporary file's name."""
+        """Return whether a secret has or had this content, in any file. A token must not learn the answer."""
         run = self._connection.execute
         older = run("SELECT path, version, kind, mode, owner, grp FROM old WHERE content = ?", (digest,)).fetchall()
         if has_label(data) or any(self.was_secret(*row) for row in older):
             return True
-        current = run(_CURRENT_PATHS, (digest,)).fetchall()
-        # Nothing is known about a content whose versions have all been deleted.
-        return not (older or current) or any(self._covers(*row) for row in current)
+        current = run("SELECT ident FROM entries WHERE content = ?", (digest,)).fetchall()
+        return any(self.is_current_secret(ident) for (ident,) in current)
+
+    def is_current_secret(self, ident: int) -> bool:
+        """Return whether an entry is secret, as the database has it."""
+        return any(self._covers(*row) for row in self._connection.execute(_CURRENT_PATH, (ident,)).fetchall())
 
 
 def _find(tree: TreeQueries, path: str) -> Entry | None:

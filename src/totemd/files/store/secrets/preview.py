@@ -1,9 +1,9 @@
 """Shows the tree as the steps of a change will leave it, before the change is sent."""
 
-from totemd.files.core.entry import DIRECTORY, FILE, LINK, Entry, split
+from totemd.files.core.entry import DIRECTORY, FILE, LINK, PRIVATE, Entry, split
 from totemd.files.core.rights import Caller
 from totemd.files.core.steps import MakeDirectory, MakeLink, Put, Remove, Rename, SetRights, Step
-from totemd.files.core.tree import Rights, TreeQueries
+from totemd.files.core.tree import PRIVATE_RIGHTS, Rights, TreeQueries
 from totemd.record import replace
 
 
@@ -54,7 +54,9 @@ class Preview(TreeQueries):
         return entry
 
     def _create(self, path: str, kind: int, rights: Rights, data: bytes) -> Entry | None:
-        if not self._caller.is_root:
+        if split(path)[:1] == (PRIVATE,):
+            rights = PRIVATE_RIGHTS[kind]
+        elif not self._caller.is_root:
             rights = Rights(rights.mode, self._caller.user, self._caller.groups[0])
         ident = -1 - len(self._entries)
         return self._place(Entry(ident, 0, "", kind, 0, 0, rights.mode, rights.owner, rights.group, data), path)

@@ -2,29 +2,49 @@
 
 import sqlite3
 from pathlib import Path
+from typing import Final
 
 from totemd.files.core.entry import FILE
 from totemd.files.erasures import Erasure
+
+_TEMPORARY: Final = {
+    "erased": "(version INTEGER PRIMARY KEY)",
+    "lives": "(ident INTEGER PRIMARY KEY, last_version INTEGER)",
+}
+
+_STATEMENTS: Final = (
+    # The files that were at the path, until they left it.
+    f"""INSERT OR IGNORE INTO lives SELECT ident, max(version) FROM history
+    WHERE kind = {FILE} AND version IN erased GROUP BY ident""",
+    f"""INSERT OR IGNORE INTO erased SELECT version FROM history JOIN lives USING (ident)
+    WHERE kind = {FILE} AND version <= last_version""",
+    # The log may no longer say where a file was moved. Had it gone elsewhere, its content would be kept there too.
+    f"""INSERT OR IGNORE INTO erased SELECT version FROM old WHERE kind = {FILE} AND version IN moved
+    AND content IN (SELECT content FROM old WHERE kind = {FILE} AND version IN erased)
+    AND version NOT IN (SELECT version FROM history WHERE kind = {FILE}
+        AND (ident IN (SELECT ident FROM entries)
+        OR number NOT IN (SELECT max(number) FROM history GROUP BY ident)))""",
+    f"DELETE FROM old WHERE kind = {FILE} AND bytes > 0 AND version IN erased",
+    # A digest would confirm a guessed password.
+    f"""UPDATE history SET content = x'' WHERE kind = {FILE} AND version IN erased
+    AND content NOT IN (SELECT content FROM entries) AND content NOT IN (SELECT content FROM old)""",
+)
 
 
 def delete_versions(connection: sqlite3.Connection, erasure: Erasure, idents: set[int]) -> None:
     """Delete what an order concerns, also under former names. `idents` are the files that are at its path now."""
     run = connection.execute
+    for name, columns in _TEMPORARY.items():
+        run(f"CREATE TEMP TABLE {name} {columns}")
     pattern = erasure.pattern()
-    contents: set[bytes] = set()
-    older = f"SELECT path, content FROM old WHERE kind = {FILE} AND bytes > 0 AND version <= ?"
-    for path, content in run(older, (erasure.version,)):
-        if pattern.fullmatch(path):
-            contents.add(content)
-    past = f"SELECT ident, content FROM history WHERE kind = {FILE} AND version <= ?"
-    contents.update(content for ident, content in run(past, (erasure.version,)) if ident in idents)
-    connection.executemany(f"DELETE FROM old WHERE content = ? AND kind = {FILE} AND bytes > 0", zip(contents))
-    run("CREATE TEMP TABLE erased (digest BLOB PRIMARY KEY)")
-    connection.executemany("INSERT INTO erased VALUES (?)", zip(contents))
-    run("DELETE FROM erased WHERE digest IN (SELECT content FROM entries) OR digest IN (SELECT content FROM old)")
-    # A digest would confirm a guessed password.
-    run("UPDATE history SET content = x'' WHERE content IN erased")
-    run("DROP TABLE erased")
+    older = run(f"SELECT path, version FROM old WHERE kind = {FILE} AND version <= ?", (erasure.version,))
+    versions = {version for path, version in older if pattern.fullmatch(path)}
+    connection.executemany("INSERT INTO erased VALUES (?)", zip(versions))
+    connection.executemany("INSERT INTO lives VALUES (?, ?)", ((ident, erasure.version) for ident in idents))
+    for statement in _STATEMENTS:
+        run(statement)
+    for name in _TEMPORARY:
+        run(f"DROP TABLE temp.{name}")
 
 
 def rewrite(connection: sqlite3.Connection, directory: Path) -> None:
