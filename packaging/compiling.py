@@ -54,12 +54,14 @@ HOT: Final = (
     "files/core/writes/{commits,portions,progress,removal,turns}.py",
     "files/store/{stamps,unwritten,watching}.py",
     "files/store/reads/subtrees.py",
+    "files/store/secrets/preview.py",
     "files/mount/{callers,calls,entries,files,inodes,operations,owners,requests,rescue,snapshots,threads,wire}.py",
     "client/protocol.py",
 )
 """The modules to compile: those that handle each message, token or replicated file write. Others would gain nothing.
 
 None may define an exception: compiled ones lack `__dict__` and weak references, and so do their plain subclasses.
+A module that subclasses a compiled class must be compiled too.
 """
 
 IN_C: Final = ("daemon/_syscalls.c",)

@@ -1,6 +1,7 @@
 """The source that mypyc gets has the line numbers of the shipped source. tests/compiled checks the result."""
 
 import ast
+import re
 from itertools import product
 from pathlib import Path
 
@@ -64,3 +65,17 @@ def test_records_of_all_shapes_keep_the_line_numbers(name):
 def test_unsupported_records_are_refused(source):
     with pytest.raises(CannotExpand, match=" A "):
         expand_records(source)
+
+
+def test_no_interpreted_class_inherits_from_a_compiled_one():
+    """Creating an instance would raise TypeError, but only in a compiled build."""
+    hot = set(hot_modules(PACKAGE))
+    modules = {".".join(path.relative_to(PACKAGE.parent).with_suffix("").parts) for path in hot}
+    heirs = []
+    for path in set(PACKAGE.rglob("*.py")) - hot:
+        source = path.read_text()
+        bases = set(re.findall(r"\w+", " ".join(re.findall(r"\nclass \w+\((.*)\):", source))))
+        for module, names in re.findall(r"\nfrom (\S+) import (\([^)]*|.*)", source):
+            if module in modules:
+                heirs += [(path.name, base) for base in bases.intersection(re.findall(r"\w+", names))]
+    assert heirs == []

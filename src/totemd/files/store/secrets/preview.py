@@ -31,8 +31,9 @@ class Preview(TreeQueries):
         """Apply a step to `entry`, which is its target or None. Return the resulting entry."""
         if entry is None:
             match step:
-                case Put(str(path)):
-                    return self._create(path, FILE, step.rights, step.data)
+                case Put():
+                    if isinstance(step.target, str):
+                        return self._create(step.target, FILE, step.rights, step.data)
                 case MakeDirectory():
                     return self._create(step.path, DIRECTORY, step.rights, b"")
                 case MakeLink():
