@@ -74,7 +74,7 @@ def test_no_interpreted_class_inherits_from_a_compiled_one():
     heirs = []
     for path in set(PACKAGE.rglob("*.py")) - hot:
         source = path.read_text()
-        bases = set(re.findall(r"\w+", " ".join(re.findall(r"\nclass \w+\((.*)\):", source))))
+        bases = set(re.findall(r"\w+", " ".join(re.findall(r"\nclass \w+\(([\w, ]*)", source))))
         for module, names in re.findall(r"\nfrom (\S+) import (\([^)]*|.*)", source):
             if module in modules:
                 heirs += [(path.name, base) for base in bases.intersection(re.findall(r"\w+", names))]
