@@ -82,7 +82,7 @@ class KeyRenewal:
         """Answer the members' questions, until cancelled."""
         async with trio.open_nursery() as nursery:
             for step in Step:
-                self._node.questions.serve(step.value, partial(nursery.start_soon, self._answer))
+                self._node.questions.serve(step.value, lambda question: nursery.start_soon(self._answer, question))
             while True:
                 self._changed = trio.Event()
                 try:
