@@ -374,6 +374,20 @@ def test_older_versions_last_their_time_and_keep_their_order(replica, seed):
     assert replica.older() == replica.past(0).entries == []
 
 
+def test_an_idle_store_writes_ages_only_when_it_stops(replica, tmp_path):
+    def on_disk():
+        return {path: path.read_bytes() for path in tmp_path.iterdir()}
+
+    replica.put(b"1", b"2")
+    before = on_disk()
+    replica.wait(OLD_S - HOUR_S)
+    assert on_disk() == before
+    replica.reboot()
+    assert replica.older() == [b"1"]
+    replica.wait(2 * HOUR_S)
+    assert replica.older() == []
+
+
 def test_a_new_version_does_not_inherit_the_age_of_deleted_ones(replica):
     replica.put(b"1", b"2", b"3")
     replica.wait(OLD_S + 1)

@@ -219,6 +219,9 @@ class Database:
 
     def close(self) -> None:
         """Close the database. Closing is optional: commits are already durable."""
+        if self._marks.unsaved:
+            with suppress(OSError), self._transaction():
+                self._marks.save()
         with suppress(sqlite3.Error):
             self._connection.close()
 

@@ -23,18 +23,26 @@ class AgeMarks:
     def __init__(self, connection: sqlite3.Connection) -> None:
         self._run = connection.execute
         self._ages = Ages[int]()
+        self.unsaved: dict[int, float] = {}
+        """The ages that are not on disk, by version. An idle store writes nothing, and a crash only delays deletion."""
 
     def advance(self, version: int, now: float, retention_s: float) -> None:
-        """Mark the rows that exist at `version`, and store the ages of all marks. `now` is monotonic."""
+        """Mark the rows that exist at `version`, and update the ages of all marks. `now` is monotonic."""
         numbers = f"{_last_number('old')}, {_last_number('history')}"
-        self._run(f"INSERT OR IGNORE INTO age_marks VALUES (?, {numbers}, 0)", (version,))
+        is_new = self._run(f"INSERT OR IGNORE INTO age_marks VALUES (?, {numbers}, 0)", (version,)).rowcount > 0
         young = dict(self._run("SELECT version, age_s FROM age_marks WHERE age_s < ?", (retention_s,)))
         self._ages.keep_only(young)
-        for marked, stored_s in young.items():
-            age_s = self._ages.see(marked, now, stored_s)
-            self._run("UPDATE age_marks SET age_s = ? WHERE version = ?", (age_s, marked))
+        self.unsaved = {marked: self._ages.see(marked, now, stored_s) for marked, stored_s in young.items()}
+        if is_new or any(age_s >= retention_s for age_s in self.unsaved.values()):
+            self.save()
         newest_aged = "SELECT max(version) FROM age_marks WHERE age_s >= ?"
         self._run(f"DELETE FROM age_marks WHERE version < ({newest_aged})", (retention_s,))
+
+    def save(self) -> None:
+        """Store the ages as of the last `advance`."""
+        for marked, age_s in self.unsaved.items():
+            self._run("UPDATE age_marks SET age_s = ? WHERE version = ?", (age_s, marked))
+        self.unsaved = {}
 
     def last_aged(self, table: Literal["old", "history"], retention_s: float) -> int:
         """Return the number up to which the rows of `table` have been seen for `retention_s`."""
