@@ -284,6 +284,12 @@ def test_webhook_example(tmp_path, server):
     assert b"Traceback" not in done.stderr
 
 
+@pytest.mark.parametrize("url", ["hooks.example/T0/sesame", "hooks.example?key=sesame", "me:se@same@hooks.example/"])
+def test_a_failed_handlers_url_stays_out_of_the_log(url):
+    (line,) = programs.outcome_lines([programs.Outcome("webhook", "failed", 0.1, f"https://{url}: timed out\n")])
+    assert line == "webhook failed (0.1 s): https://hooks.example/*** timed out"
+
+
 def test_examples_are_executable():
     assert all(path.stat().st_mode & stat.S_IXUSR for path in EXAMPLES.iterdir())
 

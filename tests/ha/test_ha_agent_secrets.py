@@ -48,12 +48,18 @@ def test_the_record_keeps_the_attribute_and_the_released_fields(tmp_path, monkey
     assert json.loads((tmp_path / "a").read_text()) == ["a", "lab:A", {}, {}]
 
 
-@pytest.mark.parametrize("name", ["password", "passwd"])
-def test_ipmitool_gets_the_password_from_its_environment(tmp_path, name):
+@pytest.fixture
+def ipmitool(tmp_path, monkeypatch):
     tool = tmp_path / "tool"
     tool.write_text('#!/bin/sh\nprintf "[%s]" "$@" "$IPMI_PASSWORD"')
     tool.chmod(0o755)
-    values, environment = passwords.input_and_environment("fence_idrac", {name: "a' $b", "ipmitool_path": str(tool)})
+    monkeypatch.setattr(passwords, "_IPMITOOL", str(tool))
+    return tool
+
+
+@pytest.mark.parametrize("given", [{"password": "a' $b"}, {"passwd": '"a\' $b" '}])
+def test_ipmitool_gets_the_password_from_its_environment(ipmitool, given):
+    values, environment = passwords.input_and_environment("/usr/sbin/fence_idrac", given)
     output = subprocess.check_output([values.pop("ipmitool_path"), "-U", "a b", "-P", "", "chassis"], env=environment)
     assert output == b"[-E][-U][a b][chassis][a' $b]"
     assert not values
@@ -66,18 +72,27 @@ def test_ipmitool_gets_the_password_from_its_environment(tmp_path, name):
         ("fence_ipmilan", "ipmitool_path", "password hexadecimal_kg", "hexadecimal_kg"),
         ("fence_ipmilan", "ipmitool_path", "password use_sudo", "password"),
         ("fence_ipmilan", "ipmitool_path", "password password_script", "password password_script"),
+        ("fence_ipmilan", "ipmitool_path", "password ipmitool_path", "password"),
         ("fence_own", "ipmitool_path", "password", "password"),
         ("fence_apc_snmp", "snmp_version", "community", "community"),
         ("fence_vmware", "ip", "passwd", "passwd"),
         ("fence_redfish", "ip", "password", ""),
     ],
 )
-def test_a_secret_that_stays_in_the_arguments_is_named(agent, declared, names, exposed):
+def test_a_secret_that_stays_in_the_arguments_is_named(ipmitool, agent, declared, names, exposed):
     metadata = Metadata(agent, f'<a><parameters><parameter name="{declared}"/></parameters></a>')
-    assert passwords.exposed(agent, dict.fromkeys(names.split(), "1"), metadata) == exposed.split()
+    assert passwords.exposed(f"/usr/sbin/{agent}", dict.fromkeys(names.split(), "1"), metadata) == exposed.split()
 
 
-def test_fencing_works_without_the_wrapper(tmp_path, monkeypatch):
-    monkeypatch.setattr(passwords, "_WRAPPER", str(tmp_path / "missing"))
-    values = {"password": "sesame", "ipmitool_path": "/bin/true"}
-    assert passwords.input_and_environment("fence_ipmilan", values) == (values, {})
+@pytest.mark.parametrize(("name", "mode"), [("wrapper", 0o644), ("a wrapper", 0o755)])
+def test_fencing_works_without_a_usable_wrapper(ipmitool, tmp_path, monkeypatch, name, mode):
+    (tmp_path / name).touch(mode)
+    monkeypatch.setattr(passwords, "_WRAPPER", str(tmp_path / name))
+    values = {"password": "sesame"}
+    assert passwords.input_and_environment("/usr/sbin/fence_ipmilan", values) == (values, {})
+
+
+@pytest.mark.parametrize(("directory", "more"), [("/usr/local/sbin", {}), ("/usr/sbin", {"ipmitool_path": "/bin/sh"})])
+def test_a_users_own_program_still_gets_the_password(ipmitool, directory, more):
+    values = {"password": "sesame", **more}
+    assert passwords.input_and_environment(f"{directory}/fence_ipmilan", values) == (values, {})

@@ -5,9 +5,14 @@ import os
 import re
 import subprocess
 import unicodedata
+from base64 import b64decode, b64encode
 from contextlib import contextmanager
 from pathlib import Path
 
+import trio
+
+from totemd.alerts.delivery import run_here
+from totemd.alerts.programs import outcome_lines
 from totemd.client import open_files
 from totemd_lab.loopback.programs import Program
 from totemd_lab.network.reservations import reserve_port
@@ -35,6 +40,8 @@ FORMS = {
 STARTED = ("crlf", "bom", "old")
 """The resources that get a real start, which costs a process each."""
 NAMES = ("db (copy 2).ocf", "é-茨.ocf", "db.OCF")
+LISTED_USERS = {"readers": 65531, "applications": 65532, "uidgid": 65533}
+"""The uid that each section of the configuration lets use the daemon's socket."""
 
 PACKAGES = re.compile(r"fence-agents|ipmitool|libfreeipmi|(lib)?openipmi|python3-(pexpect|ptyprocess|pycurl)")
 CHATTY_AGENT = """\
@@ -144,7 +151,32 @@ class Planter:
         value = self.marker("setting")
         with self.node.client() as client:
             text = f"{client.config_show().text}\nbackup {{\n    password: {value}\n}}\n"
+            text += "".join(f"{section} {{\n    uid: {uid}\n}}\n" for section, uid in LISTED_USERS.items())
             assert client.config_propose(text, what=f"backup.password set to {value}").accepted
+
+    def note_keys(self):
+        """Take the start of each key as its marker, in each form that a program might print."""
+        identity = json.loads((self.node.state / "identity").read_text())
+        sending = re.search(r"sending (\S+)", self.node.key.read_text())
+        keys = {"cluster key": sending[1], "node key": identity["private_key"]}
+        for name, key in keys.items():
+            start = b64decode(key)[:18]
+            raw = start.replace(b"\0", b"").decode("latin-1")
+            escaped = repr(start)[2:-1].replace("\\x00", "")
+            self.markers |= dict.fromkeys((raw, escaped, start.hex(), b64encode(start).decode()), name)
+
+    def plant_webhook(self):
+        """Let the example handler fail. The alert service logs the outcome."""
+        handler = self.directory / "alerts.d/webhook"
+        handler.parent.mkdir(mode=0o755)
+        url = f"http://127.0.0.1:{reserve_port()}/{self.marker('webhook')}"
+        example = (ROOT / "packaging/alerts/webhook").read_text()
+        text, count = re.subn(r"(?m)^URL = .*", f"URL = {url!r}", example)
+        assert count == 1
+        handler.write_text(text)
+        handler.chmod(0o750)
+        outcomes = trio.run(run_here, {}, None, handler.parent)
+        self.journal["totemd-alerts.service"] = "\n".join(outcome_lines(outcomes))
 
     def start_agents(self):
         results = self.run("totemd-services", *(f"ocf start {name}" for name in STARTED))

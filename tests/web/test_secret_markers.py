@@ -14,13 +14,13 @@ from urllib.parse import quote, urlencode
 
 import pytest
 from anyio.from_thread import start_blocking_portal
-from planted_secrets import FORMS, STARTED, Planter
+from planted_secrets import FORMS, LISTED_USERS, STARTED, Planter
 
 from service_site import FakeHost
 from totemd.admin.disasters.backup_file import open_backup
 from totemd.admin.replica_setup import secrets
 from totemd.admin.session import Session
-from totemd.client import open_files
+from totemd.client import blocking, open_files
 from totemd.client.api_tokens import authenticate
 from totemd.client.errors import Refused
 from totemd.files.core.secrecy import is_marked
@@ -70,6 +70,8 @@ def site(tmp_path_factory):
         commands += planter.plant_fence_devices()
         planter.start_agents()
         planter.plant_setting()
+        planter.plant_webhook()
+        planter.note_keys()
         planter.journal["totemd.service"] = node.log.read_text()
         planter.journal["totemd-files.service"] = node.store.log.read_text()
         planter.journal["totemd-mount.service"] = (directory / "mount.log").read_text()
@@ -167,10 +169,30 @@ def from_store(site, files):
             yield "a snapshot", repr(read()).encode()
 
 
+def from_daemon(client):
+    state = (client.status, client.nodes, client.hosts, client.member_records, client.stats, client.metrics)
+    past = (client.history, client.config_history, client.flight_record)
+    for read in (*state, *past, client.config_show, client.cmap_list, client.token_list, client.cluster_tickets):
+        with suppress(Refused):
+            yield repr(read), repr(read()).encode()
+
+
 def test_root_finds_every_marker_in_the_files(site):
     with open_files(site.node.store.socket) as files:
         missing = set(site.planter.markers.values()) - sightings(site, from_store(site, files)).keys()
-    assert missing == {"setting", "ticket", *(f"{role} token" for role in API_ROLES)}
+    assert missing == {
+        "setting",
+        "ticket",
+        "webhook",
+        "cluster key",
+        "node key",
+        *(f"{role} token" for role in API_ROLES),
+    }
+
+
+def test_root_finds_the_keys_on_the_disk(site):
+    sources = [(path.name, path.read_bytes()) for path in (site.node.key, site.node.state / "identity")]
+    assert sightings(site, sources) == {"cluster key": "authkey", "node key": "identity"}
 
 
 @pytest.mark.parametrize("role", API_ROLES)
@@ -185,6 +207,7 @@ def test_a_token_finds_only_what_its_role_may_read(site, role):
 
 
 def test_the_logs_that_were_searched_are_there(site):
+    assert "Connection refused" in site.planter.journal["totemd-alerts.service"]
     for unit, text in (("totemd", b"backup.password set to"), ("totemd-services", b"fence_chatty ended")):
         assert text in download(site, f"/api/v1/nodes/1/log?unit={unit}.service", site.tokens["oncall"])[0]
 
@@ -198,6 +221,14 @@ def test_a_local_user_finds_only_the_public_file(site, monkeypatch):
     words = ["setpriv", f"--reuid={NOBODY}", f"--regid={NOBODY}", "--clear-groups", "grep", "-ra", ""]
     searched = subprocess.run(words, cwd=site.planter.mount, capture_output=True, check=False, timeout=120)
     assert set(sightings(site, [("mount", searched.stdout)])) == {"public"}
+
+
+@pytest.mark.parametrize("section", LISTED_USERS)
+def test_a_listed_user_finds_only_the_setting_that_corosync_conf_shows_to_all(site, monkeypatch, section):
+    site.node.socket.parent.chmod(0o755)
+    monkeypatch.chdir(site.node.socket.parent)
+    with acting_as(LISTED_USERS[section]), blocking.connect(site.node.socket.name) as client:
+        assert set(sightings(site, from_daemon(client))) == {"setting"}
 
 
 def test_the_process_list_has_no_marker(site):

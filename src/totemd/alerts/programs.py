@@ -39,6 +39,7 @@ ENVIRONMENT: Final = {
 }
 
 _NAME: Final = re.compile(r"[A-Za-z0-9_-]+")
+_URL: Final = re.compile(r"://(?:[^\s/]*@)?(?P<host>[^\s/?]*)\S*")
 
 
 @record
@@ -204,5 +205,7 @@ def outcome_lines(outcomes: Collection[Outcome]) -> Iterator[str]:
     """Yield one line of text per alert handler, saying whether it succeeded and how long it ran."""
     for outcome in outcomes:
         last = next((line for line in reversed(outcome.output.splitlines()) if line.strip()), "")
+        # A webhook's URL is its password, and this line is logged.
+        last = _URL.sub(r"://\g<host>/***", last)
         detail = f": {printable(last.strip())[:200]}" if last and outcome.problem else ""
         yield f"{outcome.program} {outcome.problem or 'succeeded'} ({outcome.seconds:.1f} s){detail}"

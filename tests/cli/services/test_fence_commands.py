@@ -101,6 +101,13 @@ def test_an_admin_token_can_neither_read_nor_change_a_device(site):
                 attempt()
 
 
+def test_a_password_in_the_process_list_gets_a_warning(site, tmp_path):
+    assert not site.ctl("fence test ling").err
+    (tmp_path / "fence_test").write_text(AGENT.replace("<parameters>", '<parameters><parameter name="snmp_version"/>'))
+    for command in ("fence test ling", f"fence set ling {tmp_path}/device"):
+        assert "fence_test shows the secret of password to all local users" in site.ctl(command).err
+
+
 def test_a_removed_node_loses_its_device(site, monkeypatch):
     monkeypatch.setenv("TOTEMD_FILES_SOCKET", str(site.tope.store.socket))
     assert agent.call_stored(2, "off", clock() + 30) == (Power.OFF, "")

@@ -88,7 +88,7 @@ class Agent:
         if not metadata.actions.keys() >= {"off", "status", "reboot"}:
             raise OperatorError(f"{self.name} cannot switch a host's power and report its state")
         self._timeouts = [name for name in _TIMEOUTS if metadata.has_parameter(name) and name not in self._values]
-        self.exposed = passwords.exposed(self.name, self._values, metadata)
+        self.exposed = passwords.exposed(self._program, self._values, metadata)
         return metadata
 
     def call(self, action: str, deadline: float, withdrawn: Event | None = None) -> tuple[Power, str]:
@@ -97,7 +97,7 @@ class Agent:
             return Power.UNKNOWN, "the call was withdrawn"
         kill_at = time.monotonic() + deadline - clock()
         words = [*_LAUNCHER, repr(kill_at), self._program]
-        values, environment = passwords.input_and_environment(self.name, self._values)
+        values, environment = passwords.input_and_environment(self._program, self._values)
         parameters = {**values, **self._timeouts_until(deadline), "action": action}
         lines = "".join(f"{name}={value}\n" for name, value in parameters.items())
         timeout_s = max(0, deadline - clock()) + _LAUNCHER_S

@@ -3,7 +3,6 @@
 import os
 import re
 import shlex
-import shutil
 from collections.abc import Mapping
 from pathlib import Path
 from typing import Final
@@ -22,41 +21,44 @@ CREDENTIALS: Final = (
 )
 """The standard parameters that give an agent a secret."""
 
-_IPMI_AGENT: Final = re.compile(r"fence_(ipmilan(plus)?|idrac|ilo[345]|imm)")
-"""The names of fence_ipmilan. Another agent might need the password itself."""
+_IPMI_AGENT: Final = re.compile(r"/usr/sbin/fence_(ipmilan(plus)?|idrac|ilo[345]|imm)")
+"""The packaged fence_ipmilan. Another agent might need the password itself."""
 _IPMITOOL: Final = "/usr/bin/ipmitool"
 _WRAPPER: Final = str(Path(__file__).with_name("ipmitool.sh"))
 
 
-def _can_hide(agent: str, values: Mapping[str, str]) -> bool:
+def _can_hide(program: str, values: Mapping[str, str]) -> bool:
     has_password = any(map(values.get, _PASSWORDS))
     # sudo clears the environment, and a script's password replaces the given one.
     is_direct = values.keys().isdisjoint(("sudo", "use_sudo", *_SCRIPTS))
+    # Another tool may be a script that runs ssh or a container. For a missing one, the agent has a clear message.
+    has_tool = values.get("ipmitool_path", _IPMITOOL) == _IPMITOOL and os.access(_IPMITOOL, os.X_OK)
     # The agent does not quote the path.
     has_wrapper = os.access(_WRAPPER, os.X_OK) and shlex.quote(_WRAPPER) == _WRAPPER
-    return bool(_IPMI_AGENT.fullmatch(agent)) and has_password and is_direct and has_wrapper
+    return bool(_IPMI_AGENT.fullmatch(program)) and has_password and is_direct and has_tool and has_wrapper
 
 
-def input_and_environment(agent: str, values: Mapping[str, str]) -> tuple[dict[str, str], dict[str, str]]:
+def input_and_environment(program: str, values: Mapping[str, str]) -> tuple[dict[str, str], dict[str, str]]:
     """Return the parameters and the environment for a call of the agent."""
     parameters = dict(values)
-    # The agent has a clear message for a missing tool.
-    tool = shutil.which(values.get("ipmitool_path", _IPMITOOL))
-    if not tool or not _can_hide(agent, values):
+    if not _can_hide(program, values):
         return parameters, {}
     parameters["ipmitool_path"] = _WRAPPER
-    environment = {"TOTEMD_IPMITOOL": tool}
+    environment = {"TOTEMD_IPMITOOL": _IPMITOOL}
     for name in values:
         if name in _PASSWORDS:
             # This is how the agent reads a value.
-            environment["IPMI_PASSWORD"] = re.sub(r'^"(.*)"$', r"\1", parameters.pop(name).rstrip())
+            password = re.sub(r'^"(.*)"$', r"\1", parameters.pop(name).rstrip())
+            # The board gets UTF-8, whatever our locale is.
+            environment["IPMI_PASSWORD"] = os.fsdecode(password.encode())
     return parameters, environment
 
 
-def exposed(agent: str, values: Mapping[str, str], metadata: Metadata) -> list[str]:
+def exposed(program: str, values: Mapping[str, str], metadata: Metadata) -> list[str]:
     """Return the parameters whose secrets the agent is known to show in the process list."""
-    runs_tool = agent == "fence_vmware" or any(map(metadata.has_parameter, ("ipmitool_path", "snmp_version")))
+    is_vmware = Path(program).name == "fence_vmware"
+    runs_tool = is_vmware or any(map(metadata.has_parameter, ("ipmitool_path", "snmp_version")))
     if not runs_tool:
         return []
-    hidden = _PASSWORDS if _can_hide(agent, values) else ()
+    hidden = _PASSWORDS if _can_hide(program, values) else ()
     return [name for name in CREDENTIALS if values.get(name) and name not in hidden]
