@@ -286,6 +286,7 @@ class Database:
                 self._expired, self._displaced = pruned_before
                 if self._connection.in_transaction:
                     run("ROLLBACK")
+                self._history.abandon_cut()
                 self._old_bytes = used_bytes(self._connection)
                 raise
         except sqlite3.Error as error:
@@ -313,6 +314,16 @@ class Database:
             self._unkept_bytes += new.unkept_bytes + sum(len(change.author) for change in new.changes)
             if self._old_bytes > self._old_bytes_max or self._unkept_bytes > self._old_bytes_max // 8:
                 self._prune(now_ns)
+            self._history.limit(self._old_bytes_max // HISTORY_RECORD_BYTES)
+
+    @property
+    def is_cutting_history(self) -> bool:
+        """Whether a write has begun to cut the undo log, and has left the rest to `cut_history`."""
+        return self._history.is_cutting
+
+    def cut_history(self) -> None:
+        """Do the next portion. Raise OSError if the disk fails."""
+        with self._transaction():
             self._history.limit(self._old_bytes_max // HISTORY_RECORD_BYTES)
 
     def _digest_of(self, content: bytes) -> bytes:
@@ -380,6 +391,7 @@ class Database:
         if new.undone:
             connection.executemany("DELETE FROM old WHERE version > ? AND version <= ?", new.undone)
             connection.executemany("DELETE FROM history WHERE version > ? AND version <= ?", new.undone)
+            self._history.abandon_cut()
             self._old_bytes = used_bytes(connection)
 
     def release_memory(self) -> None:
@@ -454,6 +466,8 @@ class Database:
             self._delete_unused()
             self._old_bytes = used_bytes(self._connection)
         with self._disk_errors():
+            # Rewriting drops all temporary tables.
+            self._history.abandon_cut()
             rewrite(self._connection, self.path.parent)
             self._set_fact("erased", str(version).encode())
 

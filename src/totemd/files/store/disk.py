@@ -53,6 +53,9 @@ UNDONE_MAX: Final = 100
 PRUNE_INTERVAL_S: Final = 3600.0
 """Seconds between runs that delete older file versions whose retention period has ended."""
 
+CUT_TURN_S: Final = 0.5
+"""The longest that cutting the undo log goes on with further portions while others wait for the database."""
+
 WRITE_REPORTED_S: Final = 60.0
 """Seconds after which a finished disk write no longer counts towards the reported disk latency."""
 
@@ -135,6 +138,7 @@ class Disk:
         because the journal is full or its write has failed.
         """
         self._checkpoint_wanted = trio.Event()
+        self._database_written = trio.Event()
         self._database_lock = trio.Lock()
         """Serializes access to the database."""
         self._is_database_busy = False
@@ -396,6 +400,7 @@ class Disk:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._checkpoint_in_background)
                 nursery.start_soon(self._prune_periodically, log)
+                nursery.start_soon(self._cut_history)
                 nursery.start_soon(self._keep_commit_point)
                 nursery.start_soon(self._release_memory)
                 while True:
@@ -500,6 +505,7 @@ class Disk:
             self._journaled = journaled
             raise
         self._journal.settle(written)
+        self._database_written.set()
         if journaled.version is not None:
             assert journaled.overlay is not None
             self._has_overlay = True
@@ -524,6 +530,26 @@ class Disk:
                 # The error is logged only when it blocks changes.
                 await trio.sleep(AGAIN_S)
                 self._checkpoint_wanted.set()
+
+    async def _cut_history(self) -> None:
+        """Shorten a full undo log in portions, between which checkpoints, queries and a stop get their turn."""
+        while True:
+            self._database_written = trio.Event()
+            with suppress(OSError):
+                while self._database.is_cutting_history:
+                    await self._cut_for_a_turn()
+            await self._database_written.wait()
+
+    async def _cut_for_a_turn(self) -> None:
+        asked_at = trio.current_time()
+        async with self._database_lock:
+            # To keep up with ceaseless checkpoints, a turn is as long as the wait for it.
+            waited_s = trio.current_time() - asked_at
+            deadline = trio.current_time() + min(waited_s, CUT_TURN_S)
+            while self._database.is_cutting_history:
+                await self._use_database(self._database.cut_history, essential=True)
+                if trio.current_time() >= deadline:
+                    break
 
     async def _release_memory(self) -> None:
         """Free what large changes have left in memory."""

@@ -9,7 +9,8 @@ log's version (`history_version`) is therefore behind that of the files, which r
 """
 
 import sqlite3
-from collections.abc import Callable, Collection, Sequence
+from collections.abc import Callable, Collection, Iterator, Sequence
+from contextlib import suppress
 from itertools import groupby
 from operator import attrgetter
 from typing import Final
@@ -19,7 +20,7 @@ from totemd.files.core.retention import AWAY, PRUNED, RETENTION_S, THINNED, UNRE
 from totemd.files.store.change_times import ChangeTimes
 from totemd.files.store.reads.past_paths import LISTED, concerned, listed
 from totemd.files.store.tables.slices import run_for
-from totemd.files.store.tables.thinning import CUTS_TABLE, thin
+from totemd.files.store.tables.thinning import SLICE_ROWS, Thinning, drop_notes
 from totemd.files.store.unwritten import Unwritten
 from totemd.record import record, replace
 
@@ -29,6 +30,9 @@ CLOCK: Final = "clock"
 # Omitting further gaps is harmless: one is enough to show that a restore would be inexact.
 GAPS_MAX: Final = 100
 """A reply to a history query lists at most this many gaps, which are periods whose changes were not logged."""
+
+PORTION_ROWS: Final = 16_384
+"""How many rows one call of `History.limit` examines."""
 
 _TABLES: Final = (
     """CREATE TABLE IF NOT EXISTS history (
@@ -122,6 +126,8 @@ class History:
         self._started_ns = now_ns
         self._holes = 0
         """How many numbers are known to be unused between the first record and the last. This saves counting."""
+        self._cutting: Iterator[int] | None = None
+        """The remaining steps of a cut. Each yields the number of rows that it has examined."""
         recorded, self._version = self._fact("history_version"), self._fact("version") or 0
         self._exists = recorded is not None
         # Every change leaves an entry with its version. For a removal, that is the parent directory.
@@ -198,36 +204,53 @@ class History:
             run_for(self._connection, "INSERT INTO history {}", rows)
         self._set_fact("history_version", version)
 
-    def limit(self, records_max: int) -> None:
-        """If the undo log has more than `records_max` records, cut it to 75 % of that limit, busy paths first."""
-        last = self._query_int("SELECT max(number) FROM history")
-        if last - self._query_int("SELECT min(number) FROM history") - self._holes < records_max:
-            return
-        count = self._query_int("SELECT count(*) FROM history")
-        if count > records_max:
-            wanted = records_max * 3 // 4
-            self._thin(count - wanted, last - records_max // 4)
-            self._drop(self._query_int("SELECT number FROM history ORDER BY number DESC LIMIT 1 OFFSET ?", wanted))
-            count = wanted
-        self._holes = last + 1 - self._query_int("SELECT min(number) FROM history") - count
+    @property
+    def is_cutting(self) -> bool:
+        """Whether `limit` has more to do."""
+        return self._cutting is not None
 
-    def _thin(self, excess: int, last: int) -> None:
-        run = self._connection.execute
-        run(CUTS_TABLE)
-        latest = thin(self._connection, excess, last)
-        if latest is None:
+    def limit(self, records_max: int) -> None:
+        """Do a portion of cutting a log of more than `records_max` records to 75 % of that, busy paths first."""
+        last = self._query_int("SELECT max(number) FROM history")
+        span = last + 1 - self._query_int("SELECT min(number) FROM history")
+        if self._cutting is None and span - self._holes > records_max:
+            count = self._query_int("SELECT count(*) FROM history")
+            self._holes = span - count
+            if count > records_max:
+                self._cutting = self._cut(count - records_max * 3 // 4, last - records_max // 4)
+        if self._cutting is None:
             return
-        # Older releases take a gap with an unknown reason to concern every path.
-        run("INSERT INTO history_gaps VALUES (?, 0, ?, ?)", (THINNED, *latest))
-        merged = run("SELECT max(until_ns), max(version) FROM history_gaps WHERE reason = ?", (THINNED,)).fetchone()
-        run("DELETE FROM history_gaps WHERE reason = ?", (THINNED,))
-        run("INSERT INTO history_gaps VALUES (?, 0, ?, ?)", (THINNED, *merged))
+        # Writes that outrun the portions have to wait, or the log would fill the disk.
+        is_outrun = span - self._holes > 2 * records_max
+        examined = 0
+        for rows in self._cutting:
+            examined += rows
+            if examined >= PORTION_ROWS and not is_outrun:
+                return
+        self.abandon_cut()
+
+    def _cut(self, excess: int, last: int) -> Iterator[int]:
+        thinning = Thinning(self._connection, excess, last)
+        yield from thinning.steps()
+        for left in range(thinning.excess, 0, -SLICE_ROWS):
+            rows = min(left, SLICE_ROWS)
+            self._drop(self._query_int("SELECT number FROM history ORDER BY number LIMIT 1 OFFSET ?", rows - 1))
+            yield rows
+
+    def abandon_cut(self) -> None:
+        """Make `limit` start anew. Call this after a rollback, and after anything else has deleted records."""
+        self._holes = 0
+        if self._cutting is not None:
+            self._cutting = None
+            with suppress(sqlite3.Error):
+                drop_notes(self._connection)
 
     def expire(self, last_aged: int, before_ns: int, now_ns: int) -> None:
         """Delete the leading records up to number `last_aged` that are dated before `before_ns`, or in the future."""
         kept = self._query_int("SELECT min(number) FROM history WHERE until_ns BETWEEN ? AND ?", before_ns, now_ns)
         last = min(last_aged, kept - 1) if kept else last_aged
         self._drop(self._query_int("SELECT max(number) FROM history WHERE number <= ?", last))
+        self.abandon_cut()
 
     def _drop(self, number: int) -> None:
         """Delete the oldest records from the log of past file changes, up to and including the record `number`.
@@ -237,7 +260,6 @@ class History:
         run = self._connection.execute
         last = run("SELECT until_ns, until_version FROM history WHERE number = ?", (number,)).fetchone()
         if last is not None:
-            self._holes = 0
             run("DELETE FROM history WHERE number <= ?", (number,))
             run("DELETE FROM history_gaps WHERE version <= ?", (last[1],))
             run("INSERT INTO history_gaps VALUES (?, 0, ?, ?)", (PRUNED, *last))
