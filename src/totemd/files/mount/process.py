@@ -30,7 +30,7 @@ from totemd.host.portability import system_call
 STOP_S: Final = 5
 """Seconds that the FUSE server gets at shutdown to finish its requests, before it is killed."""
 
-_SIGNALS: Final = (*STOP_SIGNALS, signal.SIGCHLD, signal.SIGIO)
+_SIGNALS: Final = (*STOP_SIGNALS, signal.SIGCHLD)
 
 # From mount(2) and prctl(2).
 _MS_NOSUID, _MS_NODEV, _MS_NOATIME = 2, 4, 1024
@@ -76,11 +76,9 @@ def _supervise(
             raise MachineError(f"the FUSE server for {directory} failed to start: see the error above")
         log("notice", f"the shared files are mounted at {directory}")
         probe.start()
+        reclaimer.start()
         ready()
-        while (received := signal.sigwait(_SIGNALS)) not in STOP_SIGNALS:
-            if received == signal.SIGIO:
-                reclaimer.serve()
-                continue
+        while signal.sigwait(_SIGNALS) == signal.SIGCHLD:
             ended, status = os.waitpid(server, os.WNOHANG)
             if ended:
                 server = 0

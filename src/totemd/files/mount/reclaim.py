@@ -8,8 +8,8 @@ FUSE_NOTIFY_INVAL_ENTRY would wait for the directory's lock, which a request can
 moment would never exit.
 """
 
-import fcntl
 import os
+import threading
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
@@ -28,7 +28,7 @@ _PIPE_BYTES: Final = 65536
 
 
 class Reclaimer:
-    """Create this in the supervisor, before the fork. The supervisor gets SIGIO for each request."""
+    """Create this in the supervisor, before the fork."""
 
     def __init__(self, directory: Path, log: Log) -> None:
         self._directory = directory
@@ -36,18 +36,24 @@ class Reclaimer:
         self._has_warned = False
         self._reader, self._writer = os.pipe()
         os.set_blocking(self._writer, False)
-        fcntl.fcntl(self._reader, fcntl.F_SETOWN, os.getpid())
-        fcntl.fcntl(self._reader, fcntl.F_SETFL, os.O_ASYNC | os.O_NONBLOCK)
+        self._thread = threading.Thread(target=self._serve, daemon=True)
 
     def request(self) -> None:
         """In the FUSE server: ask the supervisor, without waiting."""
         with suppress(BlockingIOError):
             os.write(self._writer, b"1")
 
-    def serve(self) -> None:
-        """In the supervisor: answer all requests so far."""
-        with suppress(BlockingIOError):
-            os.read(self._reader, _PIPE_BYTES)
+    def start(self) -> None:
+        """In the supervisor, after the fork: begin to answer requests."""
+        # Reconfiguring waits for the server to write dirty pages, and the main thread must stay able to kill it.
+        self._thread.start()
+
+    def _serve(self) -> None:
+        while os.read(self._reader, _PIPE_BYTES):
+            self._reclaim()
+        os.close(self._reader)
+
+    def _reclaim(self) -> None:
         try:
             if mounted_source(self._directory) == FILES:
                 self._reconfigure()
@@ -64,6 +70,7 @@ class Reclaimer:
             os.close(context)
 
     def close(self) -> None:
-        """Close the pipe."""
-        os.close(self._reader)
+        """Close the pipe, which ends the thread."""
+        if self._thread.ident is None:
+            os.close(self._reader)
         os.close(self._writer)
