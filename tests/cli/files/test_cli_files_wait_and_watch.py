@@ -205,3 +205,11 @@ def test_a_filtered_watch_marks_the_end_of_each_transaction(store, request, caps
         True,
         True,
     ]
+
+
+def test_an_overflow_ends_the_transaction(store, monkeypatch):
+    monkeypatch.setattr("totemd.files.store.outbox.EVENTS_BYTES_MAX", 500)
+    with open_files(store.socket) as files, files.watch("/flood") as live:
+        files.change([{"do": "put", "path": "/flood", "data": b""}] * 10)
+        change = live.next_change(30)
+    assert (change.what, change.ends_transaction) == ("all", True)

@@ -16,6 +16,7 @@ from totemd.files.store import database, history
 from totemd.files.store.arguments import step_from
 from totemd.files.store.tables import thinning
 from totemd.files.store.unwritten import Unwritten
+from totemd.wire.epochs import BLOCK
 from totemd_lab.waiting import wait_for
 from worlds.file_trees import restore_at
 
@@ -46,6 +47,7 @@ class Log:
         self.state = State()
         disk.load(bytes(16))
         self._save([self.state.found({})])
+        self._save([self.state.begin_epoch(BLOCK, ())])
 
     def _save(self, changes):
         batch = Unwritten()
@@ -113,7 +115,7 @@ def test_an_interrupted_cut_begins_again(log, trouble):
 def test_writes_cannot_outrun_the_portions(log):
     for _ in range(8):
         log.write(*[put("/busy")] * (LIMIT // 2))
-        assert len(log.records()) <= 2 * LIMIT
+        assert 0 < len(log.records()) <= 2 * LIMIT
 
 
 def test_an_idle_store_finishes_the_cut_and_names_the_paths_in_doubt(tmp_path):

@@ -47,3 +47,9 @@ def test_a_busy_token_delays_no_other_and_recovers(tmp_path):
         "committed a change by token ci: write /d",
         "committed a change by token ci: write /e",
     ]
+
+
+def test_one_doubtful_change_makes_its_summary_doubtful(tmp_path):
+    burst = [(0, "ci", "write /a", True)] * BURST_EVENTS
+    texts = events_for(tmp_path, [*burst, (0, "ci", "write /a", False), (0, "ci", "write /a", True)])
+    assert texts[-1].startswith("may have committed 2 changes")
