@@ -159,6 +159,17 @@ def test_a_service_that_has_cost_a_host_says_so_and_its_advice_works(site):
     assert site.active() == ["ling"]
 
 
+def test_a_takeover_does_not_forget_that_the_service_has_run(site):
+    site.changes("service add web --unit nginx.service --prefer hake --takeover manual")
+    for host in (site.ling, site.tope):
+        host.faults.update(("crashes", "hangs"))
+    site.hake.halt()
+    site.wait_for("service takeover")
+    site.ctl("service takeover web --yes --no-wait")
+    site.wait_for("did not stop on")
+    assert "never run" not in site.services()["web"]["reason"]
+
+
 def test_a_suspended_service_says_why_and_its_advice_works(site):
     site.hake.faults.update(("crashes", "hangs"))
     site.ctl(f"{ADD} --watchdog 2 --no-wait")

@@ -205,6 +205,32 @@ def test_only_a_setup_that_has_run_costs_a_host(settings, versions, changes, is_
     assert (is_fed(site) and not site.calls) == is_spared
 
 
+def test_an_agent_that_the_previous_release_has_started_does_not_count_as_edited():
+    site = Site(**WATCHDOG)
+    site.owner.started_versions = (0,)
+    site.owner.condition = State.RUNNING
+    site.run()
+    block_next_start(site, (5,))
+    site.run(2)
+    assert not is_fed(site)
+
+
+@pytest.mark.parametrize("changes", [{}, {"revision": 2, "resources": Resources(("typo.service",))}])
+def test_a_mistaken_edit_shows_without_fencing_too(changes):
+    site = Site(devices=())
+    block_next_start(site, (), **changes)
+    site.run(2)
+    assert site.nodes[2].runner.services["web"].placement.has_never_run == bool(changes)
+
+
+def test_the_setup_that_has_run_outlasts_a_release():
+    site = Site()
+    site.change(started=False)
+    assert site.run(2) == []
+    assert not site.record.owner.instance
+    assert site.record.ran_with != Setup()
+
+
 def test_a_service_that_ran_under_the_previous_release_is_fenced():
     site = never_run(**WATCHDOG)
     path = f"{OWNERS}/web"

@@ -26,6 +26,7 @@ _OMITTED_IF_DEFAULT: Final = (
     "escapes",
     "fencing",
     "fixed_startup",
+    "is_unproven",
     "needs_stop_command",
     "ran_with",
     "unfenced_disk",

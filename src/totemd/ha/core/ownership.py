@@ -181,6 +181,8 @@ class OwnerRecord:
     """The units that have such a payload there."""
     ran_with: Setup = Setup()
     """What last ran on `ran_on`. Release 0.4.0 does not record it."""
+    is_unproven: bool = False
+    """Whether the service is blocked with a setup that has never run. Without fencing, no blame says so."""
 
     def followed_by(self, owner: Contender, terms: Terms, reason: str) -> "OwnerRecord":
         """Return the next record, with what outlasts an owner."""

@@ -127,7 +127,10 @@ class Placement:
         """The failed stop that has cost a host, or is about to (OWN-30)."""
         self.has_cost_host = self.blame is not None and self.blame.is_final
         self.is_suspended = self.blame is not None and self.blame.suspends
-        self.has_never_run = self.is_suspended or found is None or not found.ran_on
+        is_unproven = found is None or not found.ran_on or found.is_unproven
+        # A pending blame prevails, because a restarted runner does not know which units were started.
+        has_pending_blame = self.blame is not None and not self.has_cost_host
+        self.has_never_run = self.is_suspended or (is_unproven and not has_pending_blame)
         """Whether the record shows that a blocked service has not run as it is now defined."""
         self.spares_host = self.has_cost_host or self.has_never_run
         """Whether a failed stop is no cause for fencing."""

@@ -820,6 +820,7 @@ class Service:
             power_fenced=risks.needs_power_off and not self.ownership.may_overlap,
             ran_on=self._me.nodeid if self.state is State.RUNNING else last.ran_on,
             ran_with=setup_of(self.workload) if self.state is State.RUNNING else last.ran_with,
+            is_unproven=state is State.BLOCKED and not self._has_run(),
         )
 
     # Without a store (OWN-10)

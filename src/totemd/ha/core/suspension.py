@@ -31,9 +31,9 @@ def has_run(stored: OwnerRecord | None, setup: Setup) -> bool:
         return False
     if stored.ran_with == Setup():
         return True
-    # An agent that the failed start has not reached shows an older version.
+    # An agent that the failed start has not reached shows an older version. One that 0.4.0 has started shows 0.
     versions = zip(setup.versions, stored.ran_with.versions, strict=False)
-    is_edited = any(started > proven for started, proven in versions)
+    is_edited = any(0 < proven < started for started, proven in versions)
     return setup.parts == stored.ran_with.parts and not is_edited
 
 

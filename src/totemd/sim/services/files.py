@@ -159,6 +159,7 @@ class Administrator:
             if found is None or not found.owner.instance or self._sim.hosts[found.owner.nodeid].is_on:
                 return []
             released = OwnerRecord(replace(found.owner, instance=""), found.terms, snapshot.versions[path])
+            released = replace(released, ran_on=found.ran_on, ran_with=found.ran_with)
             return _put(snapshot, path, replace(released, fencer=found.fencer, fencer_s=found.fencer_s))
 
         self._change(plan)
