@@ -2,6 +2,7 @@
 
 from itertools import product
 from types import SimpleNamespace
+from unittest.mock import Mock
 
 import pytest
 
@@ -16,6 +17,7 @@ from totemd.ha.core.model import (
     NODES,
     OWNERS,
     Assessment,
+    Caveat,
     Definition,
     FenceDevice,
     Fitness,
@@ -124,3 +126,10 @@ def test_a_pin_is_acknowledged_only_by_name_and_needs_no_report(monkeypatch):
     assert not written
     Admin(None, None).acknowledge("db", ["unguarded:a.service"])
     assert written[f"{DEFINITIONS}/db"].acknowledged == ("unguarded:a.service",)
+
+    written.clear()
+    reporting_node = Mock(warnings=[Caveat("unguarded:a.service", "text")])
+    service = Mock(nodes=[reporting_node], definition=view.service("db").definition)
+    monkeypatch.setattr(type(view), "service", lambda *_: service)
+    Admin(None, None).acknowledge("db")
+    assert not written

@@ -12,13 +12,16 @@ import trio
 from unit_models import make_unit
 
 from totemd.ha import host_files
+from totemd.ha.core.model import Definition, Resources
 from totemd.ha.core.observation import CLEAR, Activity
+from totemd.ha.core.states import State
 from totemd.ha.host_files import ServiceFiles
 from totemd.ha.runner import escapes
 from totemd.ha.runner.scope import Member, Role, Scope
 from totemd.ha.runner.supervisors import commands, engines, guards, watch
 from totemd.ha.runner.supervisors.claims import analyse
 from totemd.ha.runner.unit_group import UnitGroup
+from totemd.ha.runner.workload import SystemdWorkload
 
 UNIT = "app.service"
 SCRIPT = guards.script()
@@ -165,10 +168,40 @@ def test_what_is_not_certain_is_a_warning_and_no_claim(host, command, properties
     unit = unit_of(command, **properties)
     supervised = host.manage(unit)
     assert advice in warnings_of(supervised)
-    assert supervised.may_return(UNIT) == ("always" in command)
+    may_return = "always" in command or " start " in command
+    assert supervised.may_return(UNIT) == may_return
     assert not watch.Preview([unit]).through_helpers
     assert all(claim.is_mark for claim in guards.read_claims().get(UNIT, ()))
-    assert bool(watch.Preview([unit]).returning) == ("always" in command)
+    assert bool(watch.Preview([unit]).returning) == may_return
+
+
+@pytest.mark.parametrize(
+    ("command", "files", "may_return"),
+    [
+        ("podman-compose up", {"compose.yaml": "  restart: always"}, True),
+        ("podman compose up", {"compose.yaml": "", "compose.override.yml": "  restart: $POLICY"}, True),
+        ("podman-compose up", {"compose.yaml": "include:"}, True),
+        ("podman-compose up", {"compose.yaml": "  restart: 'no'\n  # restart: always"}, False),
+        ("docker compose -f $UNSET up", {}, True),
+        ("docker compose up", {"compose.yaml": "  restart: always"}, False),
+        ("docker compose up web", {"compose.yaml": "  restart: always\n  depends_on: [db]"}, True),
+        ("podman kube play pod.yaml", {}, True),
+        ("virsh start web", {}, True),
+        ("docker run image start", {}, False),
+        ("sh -c '. unmounted/names; docker start $NAME'", {}, False),
+    ],
+)
+def test_a_restart_policy_need_not_be_on_the_command_line(host, command, files, may_return):
+    for name, text in files.items():
+        host.write(name, text)
+    unit = unit_of(command, User="1000", WorkingDirectory=str(host.root))
+    assert bool(analyse(unit).why_returning) == may_return
+
+
+def test_what_a_unit_starts_early_may_return_unless_it_may_be_the_hosts():
+    assert analyse(unit_of("server", ExecStartPre="docker run -d --restart always app")).why_returning
+    assert analyse(unit_of("server", ExecStartPre="docker start $X", ExecStop="docker stop $X")).why_returning
+    assert not analyse(unit_of("server", ExecStartPre="docker start $X")).why_returning
 
 
 def test_what_a_unit_starts_early_and_stops_is_its_payload(host):
@@ -359,7 +392,8 @@ def unnamed_container(host, name, old="", new=""):
 def test_an_unnamed_container_is_unknown_and_is_left_alone(host, words):
     supervised = host.manage(unit_of(f"docker run -d --restart always {words}"))
     unnamed_container(host, "calm_bohr")
-    seen = trio.run(supervised.observe)
+    assert trio.run(supervised.observe).is_absent, "the stop of a stray unit would fail"
+    seen = supervised.suspicion()
     assert seen.activity is Activity.UNKNOWN
     assert "docker rm -f calm_bohr" in seen.evidence
     ServiceFiles("app").environment.touch()
@@ -412,7 +446,7 @@ def test_an_unnamed_container_may_return_after_an_edit_until_it_is_removed(host,
     supervised = host.manage(unit_of("docker start web"))
     assert "docker rm -f calm_bohr" in warnings_of(supervised)
     assert supervised.may_return(UNIT)
-    assert trio.run(supervised.observe).is_absent == (running == "false")
+    assert supervised.suspicion().is_absent == (running == "false")
     config.unlink()
     trio.run(supervised.guard)
     unnamed_container(host, "later_bystander")
@@ -432,7 +466,8 @@ def test_an_unnamed_podman_container_is_suspected_by_its_command_line(host, oper
     esac"""
     host.program("podman", answers)
     host.program("systemctl", "echo ExecStart=podman start --all --filter restart-policy=always")
-    assert trio.run(supervised.observe).activity is activity
+    trio.run(supervised.observe)
+    assert supervised.suspicion().activity is activity
     assert host.start_unit("podman-restart.service") == 0
     assert "start a1b2c3" in host.calls("podman")
 
@@ -505,3 +540,14 @@ def test_a_container_that_stops_cleanly_is_not_killed(host):
     host.container("web2")
     trio.run(host.manage(unit_of("docker start web")).stop, UNIT, 60)
     assert host.calls("docker") == ["--host=unix:///run/docker.sock stop -- web"]
+
+
+@pytest.mark.parametrize("condition", [State.STOPPING, State.STOPPED])
+def test_a_lookalike_is_reported_from_the_moment_that_the_service_has_stopped(host, condition):
+    supervised = host.manage(unit_of("docker run -d --restart always app:1"))
+    unnamed_container(host, "calm_bohr")
+    workload = SystemdWorkload("app", Definition(Resources()), Mock(), None)
+    workload._group.supervised = supervised
+    workload._seen = trio.run(supervised.observe)
+    workload.condition = condition
+    assert workload.observation.suggests_copy == (condition is State.STOPPED)

@@ -62,7 +62,7 @@ EXPOSED: Final = f"users other than root can write the file: run `chown -R root`
 
 
 ESCAPING: Final = "the service's payload runs outside its units, where totemd cannot be sure to stop it"
-RETURNING: Final = "an unidentified container would start again when its former node boots"
+RETURNING: Final = "an unidentified container or guest may start again when its former node boots"
 UNFENCED_CAUSE: Final = "the service has a disk without fencing"
 
 

@@ -150,6 +150,14 @@ def test_a_payload_that_returns_at_boot_pins_its_service_beyond_a_release_until_
     assert site.run(5) == [2]
 
 
+def test_a_pin_outlasts_the_unmount_of_the_files_that_tell_of_the_payload():
+    site = Site(warning="unguarded:a", terms=Terms(1, 1, 2))
+    site.change(started=False)
+    site.owner.workloads["web"].units = (UNITS["escapes"],)
+    assert site.run(5) == []
+    assert site.placement.candidates == [1]
+
+
 def test_a_pin_follows_the_payload_while_the_mode_stays_manual():
     site = Site(warning="escapes:a")
     for kind, candidates in (("unguarded", [1]), ("escapes", [1, 2, 3])):

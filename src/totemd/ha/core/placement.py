@@ -242,7 +242,7 @@ class Placement:
         if self.pins and nodeid != self._pinned_to:
             command = shlex.join(["totemctl", "service", "acknowledge", self._name, *self.pins])
             return (
-                f"a container with a restart policy may return on node {self._pinned_to}: "
+                f"an unidentified container or guest may return on node {self._pinned_to}: "
                 f"do what the service's warning says, or accept a second copy with `{command}`"
             )
         return (fitness.problem or self._doubts.get(nodeid, "")) if fitness else NOT_EXAMINED

@@ -805,6 +805,9 @@ class Service:
         # These fields say why the mode is manual.
         risks = self._risks() if terms.mode == MANUAL else Risks()
         returning = returning_units(self.definition, self.workload.units)
+        if self.state is not State.RUNNING and last.pinned_to == self._me.nodeid:
+            # The files that tell of the payload may be on a disk that is not mounted now.
+            returning = tuple(dict.fromkeys((*last.pinned_by, *returning)))
         return replace(
             last.followed_by(self._me, terms, reason[:REASON_LENGTH_MAX]),
             state=state.value,

@@ -196,8 +196,9 @@ class SystemdWorkload:
         payloads = self._group.payloads
         parts = unseen(self._blindness, self._seen) if self._blindness else self._seen
         probed = payloads.probed.observation if self.condition is State.STOPPED else CLEAR
+        suspected = self._group.supervised.suspicion() if self.condition is State.STOPPED else CLEAR
         age = Observation(max_age_s=PROBE_VALID_S if payloads.units else AUDIT_VALID_S)
-        return combine(self._of_host, parts, probed, self._audit.observation, age)
+        return combine(self._of_host, parts, probed, suspected, self._audit.observation, age)
 
     @property
     def lacks_mount(self) -> bool:

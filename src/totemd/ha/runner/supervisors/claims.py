@@ -32,6 +32,8 @@ _SWITCHES: Final = re.compile(
 
 GENERATED_NAME: Final = '"Name":"/[a-z]+_[a-z]+[0-9]?"'
 _RESTART_POLICY: Final = r'"RestartPolicy":\{"Name":"(always|unless-stopped|on-failure)"|"--restart(=|",")(?!no")'
+_COMPOSE_POLICY: Final = re.compile(r"""(?m)^[^#\n]*\b(restart(_policy)?|extends|include)["']? *:(?! *["']?no\b)""")
+"""A restart policy, or a reference to another file that may have one."""
 _MARK: Final = ("^unnamed$",)
 
 
@@ -92,7 +94,9 @@ class Analysis:
         self.doubts: list[str] = []
         """Why a part of the payload is not claimed, and what to change."""
         self.why_returning = ""
-        """The doubt about a container that is known to have a restart policy."""
+        """The doubt about a container or guest that a boot may start again."""
+        self.why_suspected = ""
+        """The doubt about one that may have a restart policy or autostart from elsewhere than the command line."""
         self.lookalikes: set[Claim] = set()
         """What its unnamed containers look like. Never installed: they fit others' too, and may quote a password."""
         self.files = Files()
@@ -178,9 +182,13 @@ def analyse(unit: Unit) -> Analysis:
     analysis.lookalikes |= helpers.lookalikes
     if not analysis.claims and escapes.stops_through_supervisor(unit):
         analysis.claims = helpers.claims
+        analysis.why_suspected = analysis.why_suspected or helpers.why_suspected
         analysis.files.missing += helpers.files.missing
     elif helpers.claims - analysis.claims:
         analysis.doubts.append("what ExecStartPre= or ExecStartPost= starts may be the host's: start it in ExecStart=")
+    # A file on the service's disk may resolve the doubt once that is mounted.
+    if not any(map(_is_known, analysis.files.missing)):
+        analysis.why_returning = analysis.why_returning or analysis.why_suspected
     is_unexplained = not (analysis.claims or analysis.doubts or analysis.files.missing)
     if is_unexplained and (unit.handover or (unit.remains and _needs_supervisor(unit))):
         analysis.doubts.append(_unknown_tool(unit.handover or "it depends on docker or libvirt"))
@@ -223,12 +231,15 @@ def _agent_commands(unit: Unit, files: Files) -> list[Command]:
 def _add_commands(analysis: Analysis, unit: Unit, commands: Iterable[Command]) -> None:
     for command in commands:
         if command.program in _PROGRAMS:
+            doubts_before = len(analysis.doubts)
             try:
                 analysis.claims.update(_claims_of(command, analysis, is_root=unit.is_root))
             except _Doubt as doubt:
                 analysis.doubts.append(str(doubt))
                 if _has_restart_policy(command.words):
                     analysis.why_returning = str(doubt)
+            if len(analysis.doubts) > doubts_before and _may_have_stored_policy(command, analysis.files):
+                analysis.why_suspected = analysis.doubts[-1]
         else:
             analysis.does_more = True
             if cause := escapes.predict(unit, [" ".join(command.words)]):
@@ -240,14 +251,29 @@ def _has_restart_policy(words: Sequence[str]) -> bool:
     return bool(re.search(r"\0--restart[=\0](?!no\0)", "\0".join(words)))
 
 
+def _may_have_stored_policy(command: Command, files: Files) -> bool:
+    """Return whether a file, or the supervisor's own state, may have a boot start what this command starts."""
+    compose = _compose_options(command)
+    if compose is None:
+        operands = _Options(command.words[1:]).operands
+        verb = next((word for word in operands if word not in ("container", "pod", "kube")), "")
+        return verb in ("start", "play")
+    location = _locate(compose, command, files)
+    if not all(map(_is_known, location.paths)):
+        return True
+    texts = [files.read(path) for path in location.paths]
+    if not location.is_listed:
+        overrides = (name.replace(".", ".override.") for name in _COMPOSE_FILES)
+        texts += (files.read(f"{location.directory}/{name}", optional=True) for name in overrides)
+    return any(map(_COMPOSE_POLICY.search, texts))
+
+
 def _claims_of(command: Command, analysis: Analysis, *, is_root: bool) -> list[Claim]:
     supervisor = _PROGRAMS[command.program]
     options = _Options(command.words[1:])
     is_system_wide = _is_system_wide(supervisor, options, command.environment, is_root=is_root)
-    if command.program.endswith("-compose"):
-        selections = _project(options, command, analysis)
-    elif options.operands[:1] == ["compose"]:
-        selections = _project(_Options(options.operands[1:]), command, analysis)
+    if compose := _compose_options(command):
+        selections = _project(compose, command, analysis)
     elif supervisor is Supervisor.LIBVIRT:
         selections = _named(_guests(options.operands, command, analysis.files))
     else:
@@ -325,11 +351,22 @@ def _guests(words: Sequence[str], command: Command, files: Files) -> list[str]:
     return [subject]
 
 
-def _project(options: _Options, command: Command, analysis: Analysis) -> list[tuple[str, ...]]:
-    """Select by compose's labels. Unrelated projects often share a name, a directory or the name of their file."""
-    if options.operands[:1] not in (["up"], ["start"]):
-        return []
-    files = analysis.files
+class _Location(NamedTuple):
+    directory: str
+    variables: dict[str, str]
+    paths: list[str]
+    is_listed: bool
+    """Whether the command or a variable names the files."""
+
+
+def _compose_options(command: Command) -> _Options | None:
+    options = _Options(command.words[1:])
+    if command.program.endswith("-compose"):
+        return options
+    return _Options(options.operands[1:]) if options.operands[:1] == ["compose"] else None
+
+
+def _locate(options: _Options, command: Command, files: Files) -> _Location:
     listed = options.all("-f", "--file")
     given_directory = options.last("--project-directory")
     directory = command.path(given_directory or os.path.dirname(next(iter(listed), "")))
@@ -343,9 +380,17 @@ def _project(options: _Options, command: Command, analysis: Analysis) -> list[tu
     files.depend_on(directory)
     defaults = [f"{directory}/{name}" for name in _COMPOSE_FILES]
     paths = list(map(command.path, listed)) or list(filter(os.path.isfile, defaults)) or defaults[:1]
-    text = "\n".join(map(files.read, paths))
+    return _Location(directory, variables, paths, bool(listed))
 
-    file_names = _any_of([os.path.basename(paths[0])] if listed else _COMPOSE_FILES)
+
+def _project(options: _Options, command: Command, analysis: Analysis) -> list[tuple[str, ...]]:
+    """Select by compose's labels. Unrelated projects often share a name, a directory or the name of their file."""
+    if options.operands[:1] not in (["up"], ["start"]):
+        return []
+    directory, variables, paths, is_listed = _locate(options, command, analysis.files)
+    text = "\n".join(map(analysis.files.read, paths))
+
+    file_names = _any_of([os.path.basename(paths[0])] if is_listed else _COMPOSE_FILES)
     patterns = [_label("project.config_files", f'([^"]*[/,])?{file_names}(,[^"]*)?')]
     if name := options.last("-p", "--project-name") or variables.get("COMPOSE_PROJECT_NAME"):
         patterns.append(_label("project", _project_names([name])))

@@ -200,7 +200,7 @@ class Supervised:
                 with suppress(OSError, MemoryError):
                     seen = await self.observe()
                 self.warnings = tuple(self._review())
-                report = seen, self.warnings, set(filter(self.may_return, self._units))
+                report = seen, self.suspicion(), self.warnings, set(filter(self.may_return, self._units))
                 if report != reported:
                     reported = report
                     self._changed()
@@ -312,15 +312,19 @@ class Supervised:
             return maybe_present(printable(f"cannot list the service's containers or guests: {error}"))
         active = (guest for guest, unit in listing.active().items() if unit not in kept)
         parts = [present(printable(f"{guest} is still running")) for guest in active]
-        # A failed stop would reset the host, perhaps for somebody else's container. The service is pinned here instead.
-        if not listing.is_started:
-            parts += map(maybe_present, self._possible_copies(self._units))
         if listing.may_resume:
             parts.append(present("docker is starting, and may restart the service's containers"))
         # It would hit what the next start creates.
         if self._commands.borrowed_tokens or self._must_kill.is_set():
             parts.append(present("a command that stops a container or guest has not finished"))
         return combine(*parts, unable(self._failure), *map(unable, self._stale_saves(listing)))
+
+    def suspicion(self) -> Observation:
+        """Return the doubt that unnamed containers, as last observed, cast on a stopped service.
+
+        `observe` leaves it out, because a failed stop could reset the host for somebody else's container.
+        """
+        return combine(*map(maybe_present, self._possible_copies(self._units)))
 
     def _stale_saves(self, listing: _Listing) -> Iterator[str]:
         for guest, name in listing.guests.items():
