@@ -7,13 +7,15 @@ from types import SimpleNamespace
 import pytest
 from test_ha_drbd import CUT_OFF, DRBDADM, GENERATIONS, ME, STANDBY, Store, install_tools, peer_records
 
-from totemd.admin.disasters import lost_disk, outcome
+from totemd.admin.disasters import lost_disk, outcome, restore
 from totemd.admin.files.tree_upload import without_runtime_state
 from totemd.diagnosis.health import measure, service_checks
 from totemd.errors import OperatorError
+from totemd.files.core.entry import FILE
 from totemd.ha import programs
 from totemd.ha.admin.settings import applied
-from totemd.ha.core.model import Listener, Mirror, Policy
+from totemd.ha.core.documents import encode
+from totemd.ha.core.model import DEFINITIONS, Listener, Mirror, Policy
 from totemd.ha.core.states import State
 from totemd.ha.definitions import Unsafe
 from totemd.ha.runner.lifecycle import drivers
@@ -176,58 +178,43 @@ def test_a_secondary_need_not_see_the_group(monkeypatch, order, active, is_unsaf
     assert bool(drivers.reviewable_faults(scope, active)) == counts
 
 
-STEP = 1 << 48
 COPYING = "SyncSource Secondary/Secondary UpToDate/Inconsistent r"
 COPIED = "Connected Secondary/Secondary UpToDate/UpToDate r"
 
 
-def set_uuids(tools, *uuids):
-    tools.outputs["get-gi"] = "".join(f"{uuid:016X}:" for uuid in (0xA0, *uuids))
+def restore_service(tools):
+    definition = encode(applied({"units": (f"ha-drbd@{tools.name}.service",)}, None))
+    item = SimpleNamespace(names=(*DEFINITIONS.split("/")[1:], "data"), kind=FILE, read=lambda: definition)
+    restore._bar_drbd_disks([item], None)
 
 
-@pytest.mark.parametrize(
-    ("state", "uuids"),
-    [
-        (COPYING.replace("SyncSource", "WFBitMapS"), (0, 0xB0 + STEP, 0xB0)),
-        (COPYING, (0x70, 0xB0 + STEP, 0xB0)),
-        (COPYING.replace("SyncSource", "PausedSyncS"), (0x70, 0xB0, 4)),
-        (COPIED, (0, 0x70, 0xB0)),
-    ],
-)
-def test_without_a_record_a_disk_that_fills_a_blank_one_waits_for_the_administrator(tools, state, uuids):
+@pytest.mark.parametrize("state", [COPYING, COPIED])
+def test_after_a_restore_compared_disks_wait_for_the_administrator(tools, monkeypatch, state):
     """[DRBD-12]"""
-    tools.become(state)
-    set_uuids(tools, *uuids)
-    with pytest.raises(OperatorError, match="no record says that it was current"):
-        commands.main("start", tools.name)
+    restore_service(tools)
+    tools.become(CUT_OFF)
     watching = watch.ResourceWatch(tools.name, print)
-    assert "accept-data-loss" in watching.poll(0).warnings[0].text
-
-    # A second resync hides the first.
-    tools.become(COPIED)
-    set_uuids(tools, 0, 0x70 + STEP, 0x70)
-    assert "no record says that it was current" in watching.poll(1).problem
+    assert "waits to be compared" in watching.poll(0).problem
+    tools.become(state)
+    with monkeypatch.context() as patch:
+        patch.setattr("totemd.ha.storage.drbd.ledger.may_span_recovery", lambda *_: True)
+        with pytest.raises(OperatorError, match="the cluster was restored"):
+            commands.main("start", tools.name)
+    assert ("loses nothing" in watching.poll(1).warnings[0].text) == (state == COPIED)
     assert not tools.changes
+
+    tools.become(COPIED)
     assert "unknown whether there are any" in str(lost_disk._loss(tools.name))
     commands.accept_loss(Resource(tools.name), watching.ledger)
+    restore_service(tools)
     assert watching.poll(2) == ("", [])
 
 
-@pytest.mark.parametrize(
-    ("state", "uuids"),
-    [
-        (COPYING, (0x70, 4, 0)),
-        (COPIED, (0, 0x70, 4)),
-        (COPIED, (0, 4, 0)),
-        (COPYING.replace("SyncSource", "WFBitMapS"), (0x90, 0x70, 0xB0)),
-        (COPYING, (0xB0 + STEP, 0xB1, 0x70)),
-        (COPIED, (0, 0xB1 + STEP, 0xB0)),
-        (COPIED, (0, 0xB0, 0xB0 + 0xFFFF * STEP)),
-    ],
-)
-def test_without_a_record_a_new_resource_or_a_source_that_was_ahead_starts(tools, state, uuids):
+@pytest.mark.parametrize("state", [COPYING, COPIED])
+def test_a_first_service_starts_on_disks_with_earlier_resyncs(tools, state):
     tools.become(state)
-    set_uuids(tools, *uuids)
+    bitmap = 0x50 if state == COPYING else 0
+    tools.outputs["get-gi"] = "".join(f"{uuid:016X}:" for uuid in (0xA0, bitmap, 0x70, 0xB0))
     assert not watch.ResourceWatch(tools.name, print).poll(0).problem
 
 

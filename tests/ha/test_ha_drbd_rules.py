@@ -65,19 +65,8 @@ def is_in_sync(volume):
     return are_up_to_date(volume) and not volume.out_of_sync
 
 
-def is_unproven(stored, look):
-    """[DRBD-12] None of GENERATIONS has a resync that is named after a bitmap UUID."""
-    if stored or "Primary" in roles(look) | peer_roles(look):
-        return False
-    usable = [volume for volume in look.volumes if volume.disk in DISKS[:2] and not volume.generation.bitmap]
-    is_filling = any(volume.peer_disk == "Inconsistent" for volume in usable)
-    return is_filling or any(are_up_to_date(volume) and volume.generation.older != "4" for volume in usable)
-
-
 def is_current(stored, look):
     """[DRBD-2]"""
-    if is_unproven(stored, look):
-        return False
     if stored and stored.alone and stored.host != "me":
         return False
     if not {volume.disk for volume in look.volumes} <= {"UpToDate", "Consistent"}:
@@ -153,11 +142,8 @@ def test_each_rule_writes_what_the_specification_says(stored):
 
         marked = stored and any(map(is_marked, look.volumes, stored.generations))
         may_renew = is_primary or (is_recorded_host and (in_sync or says_alone or marked))
-        renewed = claim if may_renew else None
-        if is_unproven(stored, look):
-            renewed = replace(expected(stored, look, alone=True), host=core.UNKNOWN_HOST)
-        assert core.renew(stored, look) == renewed, look
-        assert core.refresh(stored, look) == (renewed if renewed != stored else None), look
+        assert core.renew(stored, look) == (claim if may_renew else None), look
+        assert core.refresh(stored, look) == (claim if may_renew and claim != stored else None), look
 
         accepted = None
         if not peer_is_primary and all(volume.disk in DISKS[:3] for volume in look.volumes):

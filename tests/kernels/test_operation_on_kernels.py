@@ -511,7 +511,11 @@ def test_a_backup_from_when_the_outdated_disk_was_the_only_current_one(cluster, 
         cluster.shell(current.name, "totemctl cluster join", outdated.ctl("cluster", "invite").stdout)
         current.ctl("files", "wait", "--no-mount")
         cluster.add_witness("tope", outdated.name)
-    cluster.set_replication(up=True)
+        began = time.monotonic()
+        cluster.set_replication(up=True)
+        cluster.wait_logged(current, "Resync done", began)
+        data.wait_for_status(outdated, "no record says that this disk is current")
+    current.ctl("service", "accept-data-loss", "data", "--yes")
     data.settle()
 
 
@@ -527,7 +531,7 @@ def test_after_a_restore_an_outdated_disk_beside_a_blank_one_waits_for_the_admin
         cluster.set_replication(up=True)
         cluster.wait_logged(outdated, "Resync done", began)
         time.sleep(REPAIR_S)
-        data.wait_for_status(outdated, r"\A.*no record says that it was current")
+        data.wait_for_status(outdated, r"\A.*no record says that this disk is current")
     data.given_up |= set(data.acknowledged(began))
     outdated.ctl("service", "accept-data-loss", "data", "--yes")
     data.check(data.wait_for_writes(outdated))

@@ -114,6 +114,6 @@ def _loss(name: str) -> Loss | None:
         return None
     # This raises now what the change would raise.
     core.accept_loss(found, look)
-    names_host = found and found.alone and found.host != core.UNKNOWN_HOST
+    names_host = found and found.alone and found != core.RESTORED
     is_known = found and names_host and (found.host != look.host or look.is_in_sync)
     return Loss(name, printable(found.host), found.since) if found and is_known else Loss(name, None, None)

@@ -178,8 +178,8 @@ def _steps(view: View, service: ServiceStatus) -> Iterator[str]:
     fitness = view.placement(name).fitness.get(me)
     if fitness and any(warning.id.startswith(f"{OUTDATED_DISK}:") for warning in fitness.warnings):
         yield (
-            "let DRBD connect to the other server's disk and finish its resync; "
-            f"if that disk is lost, or the service still waits, see `totemctl service accept-data-loss {name}`"
+            "let DRBD connect to the other server's disk and finish its resync, unless that disk is lost; "
+            f"if the service still waits, confirm the data with `totemctl service accept-data-loss {name}`"
         )
     if definition.started and fitness and fitness.check_fails:
         yield f"make the followed check {definition.followed_url or 'command'} pass on this host"

@@ -8,7 +8,7 @@ an interruption.
 import os
 import time
 from collections.abc import Collection, Sequence
-from contextlib import suppress
+from contextlib import closing, suppress
 from itertools import count
 from typing import Final
 
@@ -31,10 +31,14 @@ from totemd.client.errors import CannotConnect, ConnectionLost
 from totemd.config.addresses import numeric
 from totemd.daemon.managed.node_files import SECRET, load_identity, remove, write_file
 from totemd.errors import OperatorError, printable
-from totemd.files.core.entry import DIRECTORY
+from totemd.files.core.entry import DIRECTORY, FILE
 from totemd.files.core.tree import Limits
 from totemd.firewall.shared import ENABLED, is_activation
+from totemd.ha.core.documents import InvalidDocument, decode
+from totemd.ha.core.model import DEFINITIONS, Definition
 from totemd.ha.core.model import ROOT as SERVICES
+from totemd.ha.storage.drbd.core import resources_of
+from totemd.ha.storage.drbd.ledger import Ledger
 from totemd.host.addresses import machine_addresses
 from totemd.host.state import read_file
 from totemd.ids import NodeId
@@ -176,13 +180,22 @@ class Restore:
             raise CommandError(f"cannot start the daemons: {done.stderr.strip()}; fix that, and repeat this command")
         return True
 
-    def fill(self, socket: str | None, files: Files, *, timeout_s: float, tokens_above: int = 0) -> NodeId:
+    def fill(
+        self,
+        socket: str | None,
+        files: Files,
+        *,
+        timeout_s: float,
+        tokens_above: int = 0,
+        files_socket: str | None = None,
+    ) -> NodeId:
         """Write the shared files into the running new cluster, complete the restore, and return the node's id."""
         manifest, limits = self._backup.manifest, self._limits()
         nodeid = self._wait_until_writable(socket, files, timeout_s)
         # The store began above the old tokens, but the old cluster may have run on since an interrupted restore.
         files.continue_above(max(manifest.files_version, tokens_above), manifest.time_ns)
         files.set_limits(file_bytes=limits.file_bytes, total_bytes=limits.total_bytes, entries=limits.entries)
+        _bar_drbd_disks(self.items, files_socket)
         uploader = Uploader(files, self._progress)
         present = {entry.path: entry for entry in (files.stat("/"), *files.list("/", whole=True))}
         wanted = {path_of("/", item.names): item for item in self.items}
@@ -220,6 +233,18 @@ class Restore:
         identity = load_identity(self._node_files.state_dir)
         if identity is None or identity.uuid.hex() not in {entry.value for entry in daemon.cmap_list("nodelist.node.")}:
             raise CommandError("the running daemon is not the restored node: stop it, and repeat this command")
+
+
+def _bar_drbd_disks(items: Sequence[Item], files_socket: str | None) -> None:
+    """Apply DRBD-12 to the services among `items`, which must not be defined yet."""
+    units: list[str] = []
+    for item in items:
+        if item.kind == FILE and path_of("/", item.names[:-1]) == DEFINITIONS:
+            with suppress(InvalidDocument):
+                units += decode(Definition, item.read()).resources.units
+    for name in resources_of(units):
+        with closing(Ledger(name, files_socket)) as ledger:
+            ledger.mark_restored()
 
 
 def _unused_id(manifest: Manifest) -> NodeId:

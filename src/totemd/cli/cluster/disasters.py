@@ -132,7 +132,11 @@ def restore(arguments: Namespace) -> int:
                 return NOT_STARTED
             with _store(arguments) as files:
                 nodeid = operation.fill(
-                    arguments.socket, files, timeout_s=arguments.timeout, tokens_above=arguments.tokens_above
+                    arguments.socket,
+                    files,
+                    timeout_s=arguments.timeout,
+                    tokens_above=arguments.tokens_above,
+                    files_socket=arguments.files_socket,
                 )
     advice = _after_restore(manifest, nodeid, operation.node_name, with_tokens=not arguments.without_tokens)
     text = "\n".join([about, *advice])

@@ -14,12 +14,6 @@ from totemd.record import record
 
 HANDSHAKE_S: Final = 30.0
 """How long DRBD may take to notice a dead connection. With its defaults, it takes 10.5 s."""
-UNKNOWN_HOST: Final = "an unknown host"
-"""Recorded as `alone`, this bars both disks, also for release 0.4 (DRBD-12)."""
-
-_BLANK_UUID: Final = "4"
-_SYNC_OFFSET: Final = 1 << 48
-"""A source that is ahead adds this to its bitmap UUID to name a resync. Any other source draws a random name."""
 
 
 class Role(StrEnum):
@@ -55,8 +49,6 @@ class Connection(StrEnum):
     """It is about to be STANDALONE."""
     CONNECTED = "Connected"
     """The link works, and no resync is under way."""
-    SYNC_SOURCE = "SyncSource"
-    PAUSED_SYNC_SOURCE = "PausedSyncS"
 
 
 _PROMOTABLE: Final = (Disk.UP_TO_DATE, Disk.CONSISTENT)
@@ -192,13 +184,17 @@ class Record:
     """What the host that was promoted last has recorded in the shared files."""
 
     host: str
-    """That host's name, or UNKNOWN_HOST."""
+    """That host's name."""
     alone: bool
     """Whether only that host's disk is current."""
     generations: tuple[Generation, ...]
     """The UUIDs that each of its volumes had then."""
     since: float = 0.0
     """When `host` or `alone` last changed."""
+
+
+RESTORED: Final = Record("an unknown host", alone=True, generations=())
+"""What the restore of a cluster records. It bars both disks, also for release 0.4 (DRBD-12)."""
 
 
 def resources_of(units: Iterable[str]) -> list[str]:
@@ -229,8 +225,8 @@ def is_unbroken(was_unbroken: bool, volumes: tuple[Volume, ...], in_sync_s: floa
 def obstacle(stored: Record | None, look: Look) -> str:
     """Return why this host's disk may lack acknowledged writes, now or if the Primary were lost; or "" (DRBD-2)."""
     assert look.volumes
-    if _is_unproven_copy(stored, look) or (stored and stored.host == UNKNOWN_HOST):
-        return "one disk was copied to the other, and no record says that it was current"
+    if stored == RESTORED:
+        return obstacle(None, look) or "the cluster was restored, and no record says that this disk is current"
     if stored and stored.alone and stored.host != look.host:
         return f"only the disk of {stored.host} is current"
     for volume in look.volumes:
@@ -247,33 +243,6 @@ def obstacle(stored: Record | None, look: Look) -> str:
     if is_recorded_alone(stored, look) and look.is_in_sync:
         return "the only current disk was replaced or overwritten"
     return "the disk may be outdated, and waits to be compared with its peer"
-
-
-def _is_unproven_copy(stored: Record | None, look: Look) -> bool:
-    """Return whether DRBD may have filled a blank disk from an outdated one, with no record to tell (DRBD-12)."""
-    if stored or look.is_primary or look.peer_is_primary:
-        return False
-    return any(map(_has_source_without_lead, look.volumes))
-
-
-def _has_source_without_lead(volume: Volume) -> bool:
-    """Return whether the source of the present or last resync is a disk that had not gone on alone."""
-    uuids = volume.generation
-    if uuids.is_ahead:
-        # The resync has replaced the bitmap UUID with its own name.
-        is_source = volume.connection in (Connection.SYNC_SOURCE, Connection.PAUSED_SYNC_SOURCE)
-        return is_source and _is_random_name(uuids.bitmap, uuids.history)
-    if volume.are_both_up_to_date:
-        return _is_random_name(uuids.history, uuids.older)
-    # The resync is about to begin.
-    return volume.disk in _PROMOTABLE and volume.is_connected and volume.peer_disk == Disk.INCONSISTENT
-
-
-def _is_random_name(resync: str, previous: str) -> bool:
-    """Return whether a resync, other than a new resource's first, is not named after the UUID before it."""
-    if not resync or previous in ("", _BLANK_UUID):
-        return False
-    return (int(resync, 16) - int(previous, 16)) % (1 << 64) != _SYNC_OFFSET
 
 
 def is_recorded_alone(stored: Record | None, look: Look) -> bool:
@@ -394,9 +363,6 @@ def refresh(stored: Record | None, look: Look) -> Record | None:
 
 def renew(stored: Record | None, look: Look) -> Record | None:
     """Like `refresh`, but also return an unchanged record (DRBD-8)."""
-    if _is_unproven_copy(stored, look):
-        # If the resync is interrupted and resumed, the UUIDs no longer show this.
-        return Record(UNKNOWN_HOST, True, tuple(volume.generation for volume in look.volumes), look.time)
     if not _maintains_record(stored, look) or obstacle(stored, look):
         return None
     return claim(stored, look)

@@ -8,7 +8,7 @@ from totemd.client._files import Files, connector
 from totemd.client.errors import Refused
 from totemd.files.reserved import NODES, RUNNER_ROLE
 from totemd.ha.core.documents import InvalidDocument, decode, encode
-from totemd.ha.storage.drbd.core import Look, Record
+from totemd.ha.storage.drbd.core import RESTORED, Look, Record
 from totemd.ha.storage.drbd.repairs import Differences
 from totemd.wire.epochs import epoch_of, may_span_recovery
 
@@ -20,11 +20,11 @@ ANSWER_S: Final = 10.0
 class Ledger:
     """The record of one resource. The methods block, and raise TotemdClientError."""
 
-    def __init__(self, name: str) -> None:
+    def __init__(self, name: str, socket: str | None = None) -> None:
         self._path = f"{DIRECTORY}/{name}"
         # Not a field of the record, which release 0.4 would drop at its next write.
         self._differences_path = f"{self._path}@differences"
-        self._files = Files(connector(None, "contender", ANSWER_S, RUNNER_ROLE), ANSWER_S)
+        self._files = Files(connector(socket, "contender", ANSWER_S, RUNNER_ROLE), ANSWER_S)
         self.is_aging = False
         """Whether the record that was read last is from an earlier epoch of the store."""
 
@@ -46,7 +46,7 @@ class Ledger:
         except InvalidDocument:
             return None, entry.version
         was_ahead = any(generation.is_ahead for generation in stored.generations)
-        if may_span_recovery(entry.version, latest) and not was_ahead:
+        if may_span_recovery(entry.version, latest) and not was_ahead and stored != RESTORED:
             return None, entry.version
         return stored, entry.version
 
@@ -59,6 +59,12 @@ class Ledger:
             return stored
         self._write(self._path, new, version)
         return new
+
+    def mark_restored(self) -> None:
+        """Apply DRBD-12. A repeated restore keeps what has been recorded since."""
+        _, version = self.read(consistent=True)
+        if not version:
+            self._write(self._path, RESTORED, version)
 
     def read_differences(self, *, consistent: bool = False) -> tuple[Differences | None, int]:
         """Return the finding and its version. It counts as missing if it is invalid."""

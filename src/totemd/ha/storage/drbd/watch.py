@@ -276,6 +276,8 @@ def _warnings(name: str, stored: core.Record | None, look: core.Look, obstacle: 
         yield Caveat(f"{FROZEN_DISK}:{name}", f"DRBD resource {name} is frozen {text}")
     if obstacle and not look.peer_is_primary:
         text = "if the current disk is lost for good, see `totemctl service accept-data-loss`"
+        if stored == core.RESTORED and look.is_in_sync:
+            text = "confirm it with `totemctl service accept-data-loss`, which loses nothing if no disk was replaced"
         yield Caveat(f"{OUTDATED_DISK}:{name}", f"DRBD resource {name} cannot be promoted; {text}")
     for volume in look.volumes:
         if not volume.is_in_sync and not core.have_same_writes(stored, look):
