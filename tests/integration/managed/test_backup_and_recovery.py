@@ -12,6 +12,8 @@ from totemd.client import CannotConnect, Refused, open_files
 from totemd.client.blocking import connect
 from totemd.ha.core.documents import decode, encode
 from totemd.ha.core.model import DEFINITIONS, ROOT, Definition, Resources
+from totemd.ha.storage.drbd.core import RESTORED, Record
+from totemd.ha.storage.drbd.ledger import DIRECTORY
 from totemd_lab.loopback import settled, ticket, wait_writable
 from totemd_lab.waiting import wait_for
 
@@ -176,3 +178,27 @@ def test_empty_stores_give_up_the_only_replica_only_in_a_recovery(site, names):
         assert files.put(f"/{host.name}", b"x") > old_version
         assert "/before" not in tree_of(files)
     wait_for("each survivor has a replica", lambda: len(files.status()["copies"]) == len(survivors), 30)
+
+
+@pytest.mark.root
+def test_a_restore_bars_the_drbd_disks_before_it_defines_their_service(site, tmp_path):
+    """[DRBD-12]"""
+    (hake,) = site.create("hake")
+    files = site.files(hake)
+    for directory in (ROOT, DEFINITIONS):
+        files.make_directory(directory, may_exist=True)
+    files.put(f"{DEFINITIONS}/data", encode(Definition(resources=Resources(units=("ha-drbd@r0.service",)))))
+    backup = str(tmp_path / "sea.backup")
+    hake.run("backup", backup, *store_option(hake))
+    site.power_off(hake)
+
+    new = site.lab.add("new", 5)
+    restore = "restore", backup, "--node-name", "new", "--address", new.address, *new.files, *store_option(new)
+    new.run(*restore, status=3)
+    new.start()
+    new.store.start()
+    files = site.files(new)
+    assert "This host is new (id 2)." in new.run(*restore, status=3)
+    stored = files.get(f"{DIRECTORY}/r0")
+    assert decode(Record, stored.data) == RESTORED
+    assert stored.version < files.stat(f"{DEFINITIONS}/data").version
