@@ -160,12 +160,15 @@ def test_a_service_that_has_cost_a_host_says_so_and_its_advice_works(site):
 
 
 def test_a_takeover_does_not_forget_that_the_service_has_run(site):
-    site.changes("service add web --unit nginx.service --prefer hake --takeover manual")
+    site.changes("service add web --unit nginx.service --prefer hake")
+    site.hake.faults.add("hangs")
+    site.ctl("service move web ling --no-wait")
+    site.wait_for("did not stop on hake")
     for host in (site.ling, site.tope):
         host.faults.update(("crashes", "hangs"))
     site.hake.halt()
-    site.wait_for("service takeover")
-    site.ctl("service takeover web --yes --no-wait")
+    site.wait_for("has disconnected")
+    site.ctl("service takeover web --yes --timeout 1", None)
     site.wait_for("did not stop on")
     assert "never run" not in site.services()["web"]["reason"]
 
