@@ -382,6 +382,36 @@ def test_differences_stay_through_a_move_until_the_owner_is_told_to_keep_its_dis
     assert tools.changes == ["disconnect", "connect"]
 
 
+@pytest.mark.parametrize("handler_s", [25, 400])
+def test_keep_waits_for_the_new_uuid_if_its_disconnect_freezes_drbd(tools, poll, monkeypatch, handler_s):
+    verify(tools)
+    poll(0)
+    thaws_at = tools.now + handler_s
+    connected_from = []
+
+    def drbdadm(_program, subcommand, _name):
+        if subcommand == "connect":
+            connected_from.append(tools.state)
+        else:
+            tools.become(FROZEN, marked=4)
+
+    def sleep(seconds):
+        Tools.sleep(tools, seconds)
+        if tools.now >= thaws_at:
+            tools.become(APART, marked=4)
+
+    monkeypatch.setattr(commands, "run", drbdadm)
+    monkeypatch.setattr(commands.time, "sleep", sleep)
+    if handler_s < commands.THAW_S:
+        commands.main("keep", tools.name)
+        assert connected_from == [APART]
+    else:
+        with pytest.raises(OperatorError, match="frozen"):
+            commands.main("keep", tools.name)
+        assert connected_from == [FROZEN]
+        assert "differences" in kinds(poll(1))
+
+
 @pytest.mark.parametrize("has_store", [True, False])
 def test_nothing_reconnects_over_differences_even_after_a_reboot(tools, store, poll, has_store):
     verify(tools, APART)

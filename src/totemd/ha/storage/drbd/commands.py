@@ -21,6 +21,8 @@ START_S: Final = 45.0
 """How long a start waits for the store, and for DRBD to notice that the old Primary is gone."""
 FROZEN_S: Final = 500.0
 """drbdadm abandons a handler after 600 s. The runner has it called again (DRBD-6)."""
+THAW_S: Final = 60.0
+"""How long `keep` waits for that handler."""
 BRIEFLY_S: Final = 10.0
 """How long any other step is retried."""
 RETRY_S: Final = 0.5
@@ -136,6 +138,10 @@ def _choose(resource: Resource, ledger: Ledger) -> str:
         _, version = ledger.read_differences(consistent=True)
         ledger.write_differences(chosen, version)
 
+    def require_thawed() -> None:
+        if any(volume.frozen for volume in resource.volumes().values()):
+            raise OperatorError("DRBD is frozen until `fence-peer` has recorded the disconnect")
+
     name = resource.name
     known, _ = ledger.read_differences(consistent=True)
     stored, _ = ledger.read(consistent=True)
@@ -152,6 +158,8 @@ def _choose(resource: Resource, ledger: Ledger) -> str:
     if look.is_connected:
         run("drbdadm", "disconnect", name)
     try:
+        # A disconnect can end as a broken link. DRBD then skips the new UUID if the peer returns before the thaw.
+        _persist(require_thawed, THAW_S)
         _persist(write, BRIEFLY_S)
     finally:
         if look.is_connected or look.volumes[0].connection == Connection.STANDALONE:
