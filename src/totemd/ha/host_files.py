@@ -150,8 +150,8 @@ def _stop_order_path(unit: str) -> Path:
     return UNITS / "totemd-services-shutdown.service.d" / f"{unit}.totemd.conf"
 
 
-def install_guard(unit: str, text: str) -> None:
-    """Install a drop-in from `guard_text`. systemd must reload afterwards."""
+def install_guard(unit: str, text: str) -> bool:
+    """Install a drop-in from `guard_text`. Return whether systemd must reload even if it has not loaded the unit."""
     # At a shutdown the runner stops the unit with ignore-dependencies, which voids the unit's own After=.
     outlasting = text.partition(_OUTLASTING)[2].partition("\n")[0]
     if outlasting:
@@ -161,6 +161,7 @@ def install_guard(unit: str, text: str) -> None:
     # After a power cut, a lost guard would let an enabled unit start at boot.
     update(guard_path(unit), text, durably=True)
     remove_holds(unit)
+    return bool(outlasting)
 
 
 def drop_ins() -> list[Path]:

@@ -327,7 +327,8 @@ class Inventory:
         for unit, (name, text) in wanted.items():
             if installed.get(unit) != text:
                 try:
-                    await in_thread(host_files.install_guard, unit, text, essential=True)
+                    if await in_thread(host_files.install_guard, unit, text, essential=True):
+                        self._must_reload = True
                     changed.append(unit)
                 except OSError as error:
                     scopes[name].problems.append(f"cannot install the systemd drop-in of {unit}: {error}")
