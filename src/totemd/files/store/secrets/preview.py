@@ -4,7 +4,26 @@ from totemd.files.core.entry import DIRECTORY, FILE, LINK, PRIVATE, Entry, split
 from totemd.files.core.rights import Caller
 from totemd.files.core.steps import MakeDirectory, MakeLink, Put, Remove, Rename, SetRights, Step
 from totemd.files.core.tree import PRIVATE_RIGHTS, Rights, TreeQueries
-from totemd.record import replace
+
+
+def _changed(entry: Entry, parent: int, name: str, rights: Rights, data: bytes) -> Entry:
+    # mypyc does not accept `replace` for a compiled record.
+    return Entry(
+        entry.ident,
+        parent,
+        name,
+        entry.kind,
+        entry.version,
+        entry.mtime_ns,
+        rights.mode,
+        rights.owner,
+        rights.group,
+        data,
+    )
+
+
+def _rights(entry: Entry) -> Rights:
+    return Rights(entry.mode, entry.owner, entry.group)
 
 
 class Preview(TreeQueries):
@@ -47,10 +66,11 @@ class Preview(TreeQueries):
                 self._children[entry.parent, entry.name] = 0
                 return self._place(entry, step.to)
             case Put():
-                entry = replace(entry, data=step.data)
+                entry = _changed(entry, entry.parent, entry.name, _rights(entry), step.data)
             case SetRights():
                 mode = entry.mode if step.mode is None else step.mode
-                entry = replace(entry, mode=mode, owner=step.owner or entry.owner, group=step.group or entry.group)
+                rights = Rights(mode, step.owner or entry.owner, step.group or entry.group)
+                entry = _changed(entry, entry.parent, entry.name, rights, entry.data)
         self._entries[entry.ident] = entry
         return entry
 
@@ -67,7 +87,7 @@ class Preview(TreeQueries):
         way = list(self.way(names))
         if not names or len(way) < len(names):
             return None
-        entry = replace(entry, parent=way[-1].ident, name=names[-1])
+        entry = _changed(entry, way[-1].ident, names[-1], _rights(entry), entry.data)
         # A moved entry has lost its name, so no way leads through it.
         assert all(directory.ident != entry.ident for directory in way[1:])
         self._entries[entry.ident] = entry
