@@ -40,6 +40,8 @@ NO_METHOD = {
     "authenticate": "it holds for one connection only, and clients may reconnect",
     "cpg_leave": "the end of a group's `with`",
     "cpg_multicast": "Group.multicast and Group.post",
+    "cluster_revoke_later": "only the operation that revokes tickets sends it",
+    "config_renew_keys": "only the operation that rotates keys sends it, after its checks",
     "cluster_shutdown": "only `totemctl cluster shutdown` sends it",
     "lease_poll": "only the service runner and leader elections send it",
     "presence_watch": "only the file store sends it",
