@@ -86,7 +86,9 @@ def test_only_the_reply_to_the_notice_ends_a_retirement(serial):
 @pytest.mark.parametrize(("holder", "reserved", "told"), [(B, DAEMON, (2, DAEMON)), (B, b"", None), (A, DAEMON, None)])
 def test_a_node_learns_which_daemon_has_the_vote_outside_its_ring(holder, reserved, told):
     context, standing = Mock(now=0.0, nodeid=1), Mock()
-    context.configuration = Mock(voter_keys={1: A, 2: B}, local=Mock(public_key=A), quorum=Mock(witness=None))
+    context.configuration = Mock(
+        voter_keys={1: A, 2: B}, local=Mock(public_key=A, quorum_votes=1), quorum=Mock(witness=None)
+    )
     service = WitnessService(context, Mock(), Mock(), Mock(), Mock(), standing)
     request = service.exchange.begin(Request(ID, 0, Action.POLL, 0), 0.0)
     service.answered(Reply(request.serial, Result.HELD, WitnessRecord((A, B), holder=holder, daemon=DAEMON), reserved))

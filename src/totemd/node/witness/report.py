@@ -29,7 +29,13 @@ _IF_LOST: Final = "If the other node is lost for good, `totemctl cluster recover
 
 
 def describe(
-    context: NodeContext, exchange: Exchange, peer: NodeId, config_version: int, *, suspended: bool, is_new_voter: bool
+    context: NodeContext,
+    exchange: Exchange,
+    peer: NodeId,
+    config_version: int,
+    *,
+    suspended: bool,
+    is_new_voter: bool = False,
 ) -> tuple[str, str]:
     """Return the witness status as a keyword, such as "ready" or "stale", and a sentence that explains it.
 
