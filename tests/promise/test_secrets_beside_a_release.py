@@ -35,6 +35,8 @@ def test_replicas_stay_equal_and_a_returning_node_erases(released, tmp_path_fact
         check_equal(cluster.stores)
         with pytest.raises(Refused, match=r"0\.4"):
             files.put("/new", b"1", secret=True)
+        with Session(None, str(tope.socket), token=None) as old, pytest.raises(Refused, match="secret"):
+            old.store.put("/new", b"1", secret=True)
         files.change([{"do": "put", "path": "/vault/key", "data": PASSWORD}], caller=("alice", "staff"))
         files.rename("/vault/key", "/key")
         assert files.stat("/key").secret

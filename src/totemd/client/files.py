@@ -518,8 +518,6 @@ def change(
         )
     sent = [dict(step) for step in steps]
     needs = {"conditions" if one.get("do") == "check" else "leased_files" for one in sent if _is_extended(one)}
-    if any("secret" in step for step in sent):
-        needs.add("secrets")
     wanted = {"steps": sent, "timeout_s": timeout_s, "caller": list(caller) or None}
     return Request("files_change", wanted, _version, tuple(needs))
 

@@ -88,7 +88,7 @@ SUBSCRIPTIONS_MAX: Final = 20
 USER_SUBSCRIPTIONS_MAX: Final = 200
 """Maximum number of subscriptions to file change events for all clients of one non-root user together."""
 
-READ_FEATURES: Final = "consistent_reads", "read_tree", "leased_files", "conditions", "secrets"
+READ_FEATURES: Final = "consistent_reads", "read_tree", "leased_files", "conditions"
 """What the hello tells clients about the file requests that not all releases have."""
 
 CLOSING_S: Final = 1.0
