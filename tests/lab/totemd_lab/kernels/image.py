@@ -17,8 +17,6 @@ QEMU = [
     f"QEMU_MODULE_DIR={TOOLS}/usr/lib/x86_64-linux-gnu/qemu",
     *(f"{TOOLS}/usr/bin/qemu-system-x86_64", "-L", f"{TOOLS}/usr/share/qemu", "-L", f"{TOOLS}/usr/share/seabios"),
     *("-nodefaults", "-display", "none", "-device", "i6300esb", "-no-reboot", "-kernel", f"{DEBIAN}/vmlinux"),
-    # On a busy host, a calibration against the PIT can make the guest's clock many times too fast. The HPET is safe.
-    *("-machine", "pit=off"),
 ]
 """A machine with a watchdog, and neither disks nor a network. QEMU exits when it is reset."""
 # With fixed addresses, QEMU can use its translation of a library for all processes.

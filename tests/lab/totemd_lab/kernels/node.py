@@ -31,6 +31,12 @@ _CALL = (
 )
 
 
+def _tsc_khz() -> int:
+    """Return the rate of this host's time stamp counter, which guests share. On x86, BogoMIPS are twice its MHz."""
+    bogomips = Path("/proc/cpuinfo").read_text().partition("bogomips")[2].split()[1]
+    return round(float(bogomips) * 500)
+
+
 class KernelNode(Host):
     """A QEMU process in the switch's namespace. It has `directory`/shared as /lab/shared."""
 
@@ -108,6 +114,8 @@ class KernelNode(Host):
         second = f"{REPLICATION.format(self.nodeid)}/24" if with_replication_address else OTHER_ADDRESS
         addresses = f"eth0={self.address}/24 eth1={second}"
         options = f"{KERNEL_OPTIONS} loglevel=1 printk.devkmsg=on log_buf_len=4M {identity} {addresses}"
+        # On a busy host, the guest's own calibration can make its clock many times too fast.
+        options += f" tsc_early_khz={_tsc_khz()}"
         return [*QEMU, *words, "-device", "virtio-rng", "-append", options]
 
     def _record(self, source: str) -> None:
