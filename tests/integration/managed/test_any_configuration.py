@@ -21,6 +21,8 @@ ON_ONE_MACHINE = {
     "totem.interface.broadcast": None,
     "totem.interface.linknumber": 0,
     "totem.interface.knet_transport": None,
+    # The other models need packages that the compiled build lacks.
+    "totem.knet_compression_model": "zlib",
     "totem.keyfile": None,
     "totem.key": None,
     "totem.secauth": None,
