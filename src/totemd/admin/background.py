@@ -1,15 +1,15 @@
 """Runs a call in another thread, such that Ctrl-C may interrupt the caller at any point.
 
 A KeyboardInterrupt inside `threading` or `concurrent.futures` can leave one of their locks in the wrong state. The
-command then ends with a traceback, or hangs at exit. `SimpleQueue` and `_thread` are written in C, and are safe.
+command then ends with a traceback, or hangs at exit. `_thread` is written in C, and is safe.
 """
 
 from _thread import start_new_thread
 from collections.abc import Callable
-from contextlib import suppress
 from contextvars import copy_context
-from queue import Empty, SimpleQueue
 from typing import Generic, TypeVar
+
+from totemd.host.wakeup import Wakeup
 
 T = TypeVar("T")
 
@@ -22,7 +22,7 @@ class BackgroundCall(Generic[T]):
     def __init__(self, call: Callable[[], T]) -> None:
         self.is_done = False
         self._error: BaseException | None = None
-        self._ended: SimpleQueue[None] = SimpleQueue()
+        self._ended = Wakeup()
         start_new_thread(copy_context().run, (self._run, call))
 
     def _run(self, call: Callable[[], T]) -> None:
@@ -31,13 +31,12 @@ class BackgroundCall(Generic[T]):
         except BaseException as error:
             self._error = error
         self.is_done = True
-        self._ended.put(None)
+        self._ended.send()
 
     def wait(self, timeout_s: float | None = None) -> None:
         """Block until the call has ended, or the time is up."""
         if not self.is_done:
-            with suppress(Empty):
-                self._ended.get(timeout=timeout_s)
+            self._ended.wait(timeout_s)
 
     def result(self) -> T:
         """Wait for the call, and return its value or raise its exception."""

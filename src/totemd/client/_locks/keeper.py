@@ -12,7 +12,6 @@ from collections.abc import Callable, Generator
 from contextlib import suppress
 from copy import copy
 from math import inf
-from queue import Empty, SimpleQueue
 from typing import Any, Final, TypeAlias
 from weakref import WeakSet
 
@@ -21,6 +20,7 @@ from totemd.client.errors import ConnectionLost, TotemdClientError
 from totemd.client.requests import Request
 from totemd.client.sockets import reset_after_fork, this_process
 from totemd.host.clock import clock
+from totemd.host.wakeup import Wakeup
 from totemd.record import record
 
 IDLE_S: Final = 2.0
@@ -83,20 +83,14 @@ class Job:
 
     def wait(self, until: Callable[[], bool] = lambda: False, timeout_s: float = inf) -> None:
         """Block until the job is done, or `until()` is true, or the time is up."""
-        # A KeyboardInterrupt inside `threading.Event.wait` can leave the event locked, which would hang the keeper.
-        woken: SimpleQueue[None] = SimpleQueue()
+        wakeup = Wakeup()
         deadline = clock() + timeout_s
-
-        def wake() -> None:
-            woken.put(None)
-
-        self.listeners.append(wake)
+        self.listeners.append(wakeup.send)
         try:
             while not (self.is_done or until()) and (left_s := deadline - clock()) > 0:
-                with suppress(Empty):
-                    woken.get(timeout=min(left_s, POLL_MAX_S))
+                wakeup.wait(min(left_s, POLL_MAX_S))
         finally:
-            self.listeners.remove(wake)
+            self.listeners.remove(wakeup.send)
 
 
 class Keeper:

@@ -20,7 +20,6 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from queue import Empty, SimpleQueue
 from typing import Final
 
 from totemd.errors import OperatorError
@@ -44,6 +43,7 @@ from totemd.ha.host_files import ServiceFiles, update
 from totemd.ha.mounts import table
 from totemd.host.clock import clock
 from totemd.host.service_manager import notify_service_manager
+from totemd.host.wakeup import Wakeup
 
 RUN: Final = Path("/run/ha-ocf")
 GLANCE_S: Final = 5.0
@@ -280,14 +280,14 @@ def run(name: str, daemons: Callable[[], set[int]]) -> None:
     After a failure, the stop is left to the runner, which first stops the units that use the resource.
     """
     definitions.require_service("ocf", name)
-    signals = SimpleQueue[int]()
-    signal.signal(signal.SIGTERM, lambda number, _: signals.put(number))
+    sigterm = Wakeup()
+    signal.signal(signal.SIGTERM, lambda *_: sigterm.send())
     with _locked(name), _noting_failure(name, "failure"):
         _note(name, "failure").unlink(missing_ok=True)
         resource, version = read_with_version(name, definitions.STORE_WAIT_S)
         _wait_for_mount(resource)
         phase = _prepare(resource)
-        if signals.empty():
+        if not sigterm.was_sent:
             update(_note(name, "version"), str(version))
             _record(resource, phase)
             _note_service(name, os.environ["TOTEMD_SERVICE"])
@@ -299,7 +299,7 @@ def run(name: str, daemons: Callable[[], set[int]]) -> None:
                 _record(resource, Phase.STARTING)
             if phase is not Phase.STARTING and _rejects_what_works(resource):
                 _record(resource.without_validation(), _phase(name))
-            _monitor(resource, signals, daemons)
+            _monitor(resource, sigterm, daemons)
             _wait_for_mount(resource)
         _stop(name)
 
@@ -350,14 +350,14 @@ def _prepare(resource: Resource) -> Phase:
     return Phase.REJECTED
 
 
-def _monitor(resource: Resource, signals: SimpleQueue[int], daemons: Callable[[], set[int]]) -> None:
+def _monitor(resource: Resource, sigterm: Wakeup, daemons: Callable[[], set[int]]) -> None:
     """Return at SIGTERM. Raise OperatorError when the resource has failed."""
     interval_s = resource.times_s["monitor-interval"]
     files = ServiceFiles(os.environ["TOTEMD_SERVICE"])
     maintenance = files.frozen
     has_worked = False
     has_daemon = False
-    while signals.empty():
+    while not sigterm.was_sent:
         if has_worked and maintenance.exists():
             notify_service_manager("STATUS=not monitored during maintenance")
         else:
@@ -378,8 +378,7 @@ def _monitor(resource: Resource, signals: SimpleQueue[int], daemons: Callable[[]
                 is_held_up = _was_held_up(files, began) and not has_lost_daemon
                 if not (is_excused or is_held_up):
                     resource.conclude("monitor", outcome)
-        with suppress(Empty):
-            signals.put(signals.get(timeout=interval_s))
+        sigterm.wait(interval_s)
 
 
 def _was_held_up(files: ServiceFiles, began: float) -> bool:
