@@ -33,7 +33,7 @@ help:
 	@echo "make test    run lint and the basic tests of every package, with real daemons on loopback (no root, about 6 minutes on two CPUs)"
 	@echo "make test-system  run the system tests: booted hosts, packages, real corosync, chaos, long simulations (root)"
 	@echo "make test-gate    run the part of test-system that CI runs for every change (root)"
-	@echo "make test-kernels run the storage recipes on emulated hosts with their own kernels (root, Debian on x86-64, two idle CPUs, 80 minutes)"
+	@echo "make test-kernels run the storage recipes on emulated hosts with their own kernels (root, Debian on x86-64, two idle CPUs, 100 minutes)"
 	@echo "make test-all     run all suites together, for example PYTEST_ARGS=tests/witness (root)"
 	@echo "make quick   run lint and the fast tests that start no daemon (about a minute)"
 	@echo "make lint    run ruff, mypy and import-linter"
