@@ -177,9 +177,13 @@ def test_a_guest_resumes_from_the_state_that_the_other_version_saved(
             pid.unlink()
             memory.unlink()
 
+        def read_memory() -> bytes:
+            wait_for("the guest shows its memory", memory.exists, 10)
+            return memory.read_bytes()
+
         def resume(by: Installed) -> None:
             assert "vm has resumed" in unit(by, "start")
-            assert memory.read_bytes() == booted
+            assert read_memory() == booted
 
         def switch(old: Installed, new: Installed) -> None:
             site.ask(old, "service stop vm")
@@ -196,7 +200,7 @@ def test_a_guest_resumes_from_the_state_that_the_other_version_saved(
             files.put("/guests/vm.qemu", f"StateDirectory={directory}\n{qemu} {disk} {memory}\n".encode())
         site.ask(released, "service add vm --unit ha-qemu@vm.service --allow hake --grace 60")
         assert "vm boots cold" in unit(released, "start")
-        booted = memory.read_bytes()
+        booted = read_memory()
         for old, new, _ in switches(released):
             save(old)
             switch(old, new)

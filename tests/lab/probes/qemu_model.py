@@ -48,7 +48,9 @@ class Model:
         match command:
             case "cont":
                 self.status = "running"
-                self.shown.write_bytes(self.memory)
+                partial = self.shown.with_suffix(".new")
+                partial.write_bytes(self.memory)
+                partial.replace(self.shown)
             case "stop":
                 self.status = "paused"
             case "migrate":
