@@ -48,13 +48,13 @@ def accepts(request, tmp_path):
     return connect
 
 
-def enable(files, host, capabilities=("record",)):
+def enable(files, host, *, sends_chains=True):
     """Update the authority's files as `web enable --name host` does, and return the one to trust."""
     session = Mock()
     session.daemon.status().cluster_name = "sea"
-    session.daemon.nodes.return_value = [Mock(state="member")]
-    session.daemon.call.return_value = [Mock(capabilities=capabilities)]
-    authority, certificate, _ = web_access._authority(session, files, [host], ())
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr(web_access, "cluster_version", lambda _: Mock(has=lambda _: sends_chains))
+        authority, certificate, _ = web_access._authority(session, files, [host], ())
     files.update({KEY: authority.encode(), AUTHORITY: certificate.public_bytes(Encoding.PEM)})
     return files[AUTHORITY]
 
@@ -100,7 +100,7 @@ def test_a_chain_does_not_escape_the_name_constraints(accepts, tmp_path):
 def test_an_authority_that_was_widened_beside_release_0_3_0_keeps_working(accepts, tmp_path):
     enable(files := {}, "hake.test")
     # That release knows only the first certificate of the key file.
-    key_file, old = files[KEY], enable(files, "ling.test", capabilities=())
+    key_file, old = files[KEY], enable(files, "ling.test", sends_chains=False)
     files[KEY] = key_file
     assert accepts(issued(files, "ling.test", tmp_path), "ling.test", [old])
     new = enable(files, "perch.test")
