@@ -10,6 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from totemd.config.model import AccessSettings
 from totemd.daemon.clients import shared_buffers
 from totemd.daemon.clients.shared_buffers import FileBuffers
 from totemd.errors import Code, ServiceError
@@ -502,7 +503,8 @@ def test_short_requests_are_refused(world: World, function: int) -> None:
 
 @pytest.fixture
 def memory(world: World, tmp_path: Path) -> FileBuffers:
-    """Use a temporary directory in place of /dev/shm."""
+    """Use a temporary directory in place of /dev/shm, and admit the user who owns it."""
+    world.policy.settings = AccessSettings(uids=(os.geteuid(),))
     buffers = FileBuffers(str(tmp_path))
     world.services.shared_buffers = buffers
     return buffers
