@@ -114,3 +114,17 @@ class Mount:
     is_unit: bool
     """Whether systemd runs it."""
     error: str = ""
+
+
+ROUTINE_AGE_MAX_S: Final = 14.0
+"""Less than the 15 s for which a fault must last to raise an alert, so that one report alone raises none."""
+
+
+def reuse_s(least_s: float, members: int, *, routine: bool) -> float:
+    """Return how long the members' health reports are reused.
+
+    Every member receives every report. So for periodic checks the interval grows with the group, as in RTCP (RFC 3550).
+    """
+    if not routine:
+        return least_s
+    return max(least_s, min(members / 2, ROUTINE_AGE_MAX_S))

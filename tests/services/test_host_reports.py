@@ -1,5 +1,6 @@
 """The members' reports on their hosts, and the timing of slow operations."""
 
+from functools import partial
 from types import SimpleNamespace
 
 import msgpack
@@ -24,22 +25,30 @@ from worlds.service_cluster import FakeHost
 
 
 class Ring:
-    """Nodes 1 and 2 make reports. Node 3 knows only versions."""
+    """The first `count` nodes make reports. The last node knows only versions."""
 
-    def __init__(self):
+    def __init__(self, count=2):
+        last = count + 1
+        self.safe = 0
         self.sent, self.inspections, self.hung = [], [], set()
-        self.hosts, self.nodes, self.services = {n: FakeHost(n) for n in (1, 2, 3)}, {}, {}
+        self.hosts, self.nodes, self.services = {n: FakeHost(n) for n in range(1, last + 1)}, {}, {}
         records = MemberRecords()
-        records.install({n: MemberRecord(frozenset([QUESTIONS] * (n < 3)), {}) for n in self.hosts})
+        records.install({n: MemberRecord(frozenset([QUESTIONS] * (n < last)), {}) for n in self.hosts})
         for n, host in self.hosts.items():
-            host.syncing, host.multicast = False, lambda message, safe=False, n=n: not self.sent.append((n, message))
+            host.syncing = False
+            host.multicast = partial(self.multicast, n)
             questions = Questions(host, records)
             self.nodes[n] = HostReports(host, questions)
             self.nodes[n].inspect = lambda n=n: self.inspections.append(n)
             versions = Versions(host, "1", records)
             self.services[n] = {ServiceId.QUESTIONS: questions, ServiceId.VERSIONS: versions}
-        self.services[3] = {ServiceId.VERSIONS: Versions(self.hosts[3], "1", records)}
-        self.change((1, 2, 3))
+        self.services[last] = {ServiceId.VERSIONS: Versions(self.hosts[last], "1", records)}
+        self.change(tuple(self.hosts))
+
+    def multicast(self, sender, message, safe=False):
+        self.sent.append((sender, message))
+        self.safe += safe
+        return True
 
     def change(self, members):
         self.members = members
@@ -132,3 +141,26 @@ def test_operations_are_slow_only_repeatedly_and_recently(durations):
         operations.end(now := now + duration_s)
     assert (operations.slow_s(now) >= SLOW_S) == (sum(each >= SLOW_S for each in durations) >= SLOW_COUNT)
     assert operations.slow_s(now + SLOW_WINDOW_S + 1) == 0
+
+
+def test_32_members_that_ask_at_once_report_once_and_few_ask_for_confirmations():
+    ring = Ring(32)
+    ring.safe = 0
+    for nodeid in range(1, 33):
+        ring.nodes[nodeid].results()
+    assert ring.deliver() == 32 + 32
+    assert ring.safe == 32 + 5
+    assert set(ring.seen("silent_s").values()) == {None}
+    assert not ring.services[1][ServiceId.QUESTIONS].waiting(HOST_REPORT)
+
+
+def test_periodic_checks_on_32_members_share_few_reports_and_a_command_gets_new_ones():
+    ring = Ring(32)
+    sent = 0
+    for second in range(28):
+        ring.nodes[second + 1].results(routine=True)
+        sent += ring.deliver()
+        ring.wait(0.9)
+    assert sent == 2 * 33
+    ring.nodes[1].results()
+    assert ring.deliver() == 33

@@ -52,6 +52,12 @@ STATE_AGE_MAX_S: Final = 3600.0
 
 SAVED_S: Final = 600.0
 
+STAGGER_S: Final = 0.02
+"""An event wakes all monitors. Each waits this long per member before it, so that only the first one asks."""
+REST_FACTOR: Final = 4
+REST_MAX_S: Final = 3.0
+"""A run of the checks is followed by a rest in proportion to its CPU time: a failover brings hundreds of events."""
+
 HandOver: TypeAlias = Callable[[Mapping[str, Any]], Awaitable[tuple[Outcome, ...]]]
 
 
@@ -131,13 +137,23 @@ class AlertMonitor:
             nursery.start_soon(self._collect_events, events)
             joined = False
             while True:
+                used_s = time.process_time()
                 await self._evaluate(client, policy, socket)
+                rest_s = min(REST_MAX_S, REST_FACTOR * (time.process_time() - used_s))
                 if not joined and policy.may_send_alerts(self._now()):
                     joined = True
                     nursery.start_soon(self._track_monitors, client, policy)
                 with trio.move_on_after(policy.next_check_s(self._now())):
+                    await trio.sleep(rest_s)
                     await self._changed.wait()
+                await trio.sleep(self._stagger_s())
                 self._changed = trio.Event()
+
+    def _stagger_s(self) -> float:
+        if self._snapshot is None:
+            return 0.0
+        status, _ = self._snapshot
+        return STAGGER_S * sum(member.nodeid < status.nodeid for member in status.members)
 
     async def _collect_events(self, events: Subscription[WatchEvent]) -> None:
         async for event in events:
@@ -168,7 +184,14 @@ class AlertMonitor:
     async def _evaluate(self, client: Client, policy: AlertPolicy, socket: str | None) -> None:
         status, nodes = await _ask(client)
         measuring = partial(
-            measure, status, nodes, (), daemon_socket=socket, store_socket=store_socket(socket), probe=False
+            measure,
+            status,
+            nodes,
+            (),
+            daemon_socket=socket,
+            store_socket=store_socket(socket),
+            probe=False,
+            routine=True,
         )
         state = await trio.to_thread.run_sync(measuring, abandon_on_cancel=True)
         # Measuring a stalled ring takes seconds, in which the membership may have changed.

@@ -383,9 +383,12 @@ def status() -> Request[dict[str, Any]]:
     return Request("files_status", {}, records.as_map)
 
 
-def survey() -> Request[dict[str, Any]]:
-    """Ask all nodes for the health of their file replicas and disks, and return the reports received so far."""
-    return Request("files_survey", {}, records.as_map)
+def survey(*, routine: bool = False) -> Request[dict[str, Any]]:
+    """Ask all nodes for the health of their file replicas and disks, and return the reports received so far.
+
+    With `routine`, a large cluster reuses its reports for up to 14 s. A store of release 0.4 refuses that.
+    """
+    return Request("files_survey", {"routine": True} if routine else {}, records.as_map)
 
 
 def _read(

@@ -114,9 +114,12 @@ def question_answer(ident: int, data: bytes) -> Request[None]:
     return Request("question_answer", {"ident": ident, "data": data}, records.nothing)
 
 
-def hosts() -> Request[tuple[records.HostReport, ...]]:
-    """Return the members' latest reports on their hosts, and ask for new ones, which a later call returns."""
-    return Request("hosts", {}, records.decode_hosts)
+def hosts(*, routine: bool = False) -> Request[tuple[records.HostReport, ...]]:
+    """Return the members' latest reports on their hosts, and ask for new ones, which a later call returns.
+
+    With `routine`, a large cluster reuses its reports for up to 14 s. A daemon of release 0.4 refuses that.
+    """
+    return Request("hosts", {"routine": True} if routine else {}, records.decode_hosts)
 
 
 def flight_record() -> Request[dict[str, Any]]:

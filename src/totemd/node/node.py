@@ -973,8 +973,8 @@ class Node:
     def metrics(self) -> list[dict[str, object]]:
         return metrics.described(self)
 
-    def hosts(self) -> list[dict[str, object]]:
-        return self.host_reports.results()
+    def hosts(self, *, routine: bool = False) -> list[dict[str, object]]:
+        return self.host_reports.results(routine=routine)
 
     def host_inspected(self, facts: Mapping[str, object], now: float) -> None:
         """Report the facts about this node's host, for which `HostReports.inspect` has asked."""

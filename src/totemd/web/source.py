@@ -214,6 +214,7 @@ class Source:
                 daemon_socket=self.socket,
                 store_socket=store_socket(self.socket),
                 probe=False,
+                routine=True,
                 timeout_s=CHECK_TIMEOUT_S,
             ),
             abandon_on_cancel=True,

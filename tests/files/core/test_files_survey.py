@@ -23,11 +23,11 @@ from totemd.measures import ConnectionUsage
 
 
 class Group:
-    """Three stores that receive all messages in one order, each at its own pace."""
+    """Stores that receive all messages in one order, each at its own pace."""
 
-    def __init__(self):
+    def __init__(self, count=3):
         self.sent = 0
-        self.inboxes = {nodeid: deque() for nodeid in (1, 2, 3)}
+        self.inboxes = {nodeid: deque() for nodeid in range(1, count + 1)}
         self.stores = {nodeid: self.join(nodeid) for nodeid in self.inboxes}
 
     def join(self, nodeid):
@@ -110,3 +110,11 @@ def test_mounts_fall_silent_and_only_the_unit_is_missed():
     for number in range(2 * MOUNTS_MAX):
         mounts.heard(Mount(f"/{number}", "stopped", number < 2), 0.0)
     assert mounts.current(1000.0) == (Mount("/1", "stopped", True),)
+
+
+def test_periodic_checks_on_32_nodes_share_a_survey_for_14_seconds():
+    group = Group(32)
+    for now in range(28):
+        group.stores[now + 1].start(now, routine=True)
+        group.deliver(now, group.stores)
+    assert group.sent == 2 * 32

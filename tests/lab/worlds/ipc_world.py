@@ -65,7 +65,7 @@ class FakeNode:
     def metrics(self) -> Sequence[Mapping[str, object]]:
         return [{"name": "ring.tokens", "value": 7}]
 
-    def hosts(self) -> Sequence[Mapping[str, object]]:
+    def hosts(self, *, routine: bool = False) -> Sequence[Mapping[str, object]]:
         return []
 
     def link_matrix(self) -> Sequence[Mapping[str, object]]:

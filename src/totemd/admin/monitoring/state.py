@@ -43,9 +43,11 @@ def measured(client: BlockingClient, socket: str | None, timeout_s: float = TIME
     return _measure(client, client.status(), socket, timeout_s, probe=True)
 
 
-def observed(client: BlockingClient, status: Status, socket: str | None, timeout_s: float = TIMEOUT_S) -> Measured:
+def observed(
+    client: BlockingClient, status: Status, socket: str | None, timeout_s: float = TIMEOUT_S, *, routine: bool = False
+) -> Measured:
     """Collect the input for the health checks without sending a test message or write. Read-only access suffices."""
-    return _measure(client, status, socket, timeout_s, probe=False)
+    return _measure(client, status, socket, timeout_s, probe=False, routine=routine)
 
 
 def diagnosed(
@@ -68,15 +70,19 @@ def diagnosed(
         return (why_not_running(error, config, state_dir),), {}
 
 
-def quick_results(client: BlockingClient, status: Status, socket: str | None) -> tuple[Finding, ...]:
+def quick_results(
+    client: BlockingClient, status: Status, socket: str | None, *, routine: bool = False
+) -> tuple[Finding, ...]:
     """Run the health checks with short timeouts. If querying the daemon fails, report every result as unknown."""
     try:
-        return evaluate(observed(client, status, socket, QUICK_S))
+        return evaluate(observed(client, status, socket, QUICK_S, routine=routine))
     except TotemdClientError as error:
         return without_daemon(unknown(str(error)))
 
 
-def _measure(client: BlockingClient, status: Status, socket: str | None, timeout_s: float, *, probe: bool) -> Measured:
+def _measure(
+    client: BlockingClient, status: Status, socket: str | None, timeout_s: float, *, probe: bool, routine: bool = False
+) -> Measured:
     try:
         events: tuple[HistoryEvent, ...] = tuple(map(masked_event, client.history(limit=EVENTS)))
     except Refused:
@@ -84,5 +90,12 @@ def _measure(client: BlockingClient, status: Status, socket: str | None, timeout
         events = ()
     store = store_socket(socket)
     return measure(
-        status, client.nodes(), events, daemon_socket=socket, store_socket=store, probe=probe, timeout_s=timeout_s
+        status,
+        client.nodes(),
+        events,
+        daemon_socket=socket,
+        store_socket=store,
+        probe=probe,
+        timeout_s=timeout_s,
+        routine=routine,
     )

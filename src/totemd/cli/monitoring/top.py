@@ -36,7 +36,7 @@ def top(arguments: Namespace) -> int:
 
 def _sample(client: BlockingClient, socket: str | None) -> Sample:
     status = client.status()
-    results = quick_results(client, status, socket)
+    results = quick_results(client, status, socket, routine=True)
     return Sample(time.time(), time.monotonic(), status, client.nodes(), client.stats(), results)
 
 

@@ -50,6 +50,7 @@ def measure(
     store_socket: str | None,
     probe: bool,
     timeout_s: float = TIMEOUT_S,
+    routine: bool = False,
 ) -> Measured:
     """Test message delivery in the ring and writes in totemd-files, and return the input for the health checks.
 
@@ -58,17 +59,17 @@ def measure(
 
     With `probe`, send a test message and an empty test write. Without `probe`, or if the user lacks permission, only
     observe the token and the pending messages and writes. The state of all replicas is always queried, which needs no
-    privileges.
+    privileges. A `routine` run is one of a series, and accepts older reports from the other members.
     """
     now = time.time()
     # Ask first, so that the hosts are inspected during the other waits.
-    _read_hosts(daemon_socket, timeout_s, 0.0)
+    _read_hosts(daemon_socket, timeout_s, 0.0, routine=routine)
     try:
         delivery = _timed(lambda: _probe_ring(daemon_socket, timeout_s)) if probe else None
         delivery = delivery or _watch_ring(status, daemon_socket, timeout_s)
     except TotemdClientError as error:
         delivery = unknown(f"cannot test message delivery: {error}")
-    reply, store, commit = _measure_store(store_socket, probe, timeout_s)
+    reply, store, commit = _measure_store(store_socket, probe, timeout_s, routine=routine)
     if reply.failed:
         reply = replace(reply, nodes=(status.nodeid,))
     if store and store.survey and store.survey.is_stalled and not delivery.failed:
@@ -77,7 +78,7 @@ def measure(
         )
         delivery = found("symptom", text=text)
     view, failure = _read_services(daemon_socket, store_socket, timeout_s) if store and store.entries else (None, "")
-    hosts = _read_hosts(daemon_socket, timeout_s, 0.0 if delivery.failed else timeout_s)
+    hosts = _read_hosts(daemon_socket, timeout_s, 0.0 if delivery.failed else timeout_s, routine=True)
     firewall = _read_firewall(store_socket, nodes, view, timeout_s) if store and store.entries else (UNUSED, ())
     services = view.overview() if view else None
     state = Measured(now, status, nodes, events, delivery, reply, store, commit, services, failure, hosts, *firewall)
@@ -131,9 +132,9 @@ def _read_firewall(
     return None, ()
 
 
-def _read_hosts(socket: str | None, timeout_s: float, wait_s: float) -> tuple[HostReport, ...] | None:
+def _read_hosts(socket: str | None, timeout_s: float, wait_s: float, *, routine: bool) -> tuple[HostReport, ...] | None:
     with suppress(TotemdClientError), blocking.connect(socket, name=CLIENT_NAME, timeout_s=timeout_s) as client:
-        return current_hosts(client, wait_s)
+        return current_hosts(client, wait_s, routine=routine)
     return None
 
 
@@ -219,7 +220,7 @@ def _has_progressed(before: Status, now: Status) -> bool:
 
 
 def _measure_store(
-    socket: str | None, probe: bool, timeout_s: float
+    socket: str | None, probe: bool, timeout_s: float, *, routine: bool
 ) -> tuple[Finding, StoreStatus | None, Finding | None]:
     if socket is None:
         text = (
@@ -231,14 +232,14 @@ def _measure_store(
     try:
         with open_files(socket, name=CLIENT_NAME, timeout_s=timeout_s) as files:
             # Start the survey first, so that its timeout runs during the other waits.
-            _survey(files, 0.0)
+            _survey(files, 0.0, routine=routine)
             status = _settled_status(files, timeout_s)
             commit = None
             if status.writable:
                 commit = _timed(lambda: _probe_store(files, timeout_s)) if probe else None
                 commit = commit or _watch_store(files, status, timeout_s)
                 status = _settled_status(files, timeout_s)
-            status = replace(status, survey=_survey(files, timeout_s))
+            status = replace(status, survey=_survey(files, timeout_s, routine=True))
     except TotemdClientError as error:
         # Other users have lower limits, so only a refusal of root shows that the store takes no clients.
         if isinstance(error, Refused) and error.code == "no_resources" and os.geteuid() == 0:
@@ -255,17 +256,18 @@ def _measure_store(
     return passed("totemd-files answers"), status, commit
 
 
-def _survey(files: Files, timeout_s: float) -> SurveyResults | None:
+def _survey(files: Files, timeout_s: float, *, routine: bool) -> SurveyResults | None:
     """Query the state of every node's replica. Return None if the local totemd-files is too old for this."""
     try:
         for _ in _polls(timeout_s):
-            results = decode(SurveyResults, files.survey())
+            results = decode(SurveyResults, files.survey(routine=routine))
             if results.is_final:
                 break
     except Refused as refusal:
         if refusal.code != "bad_request":
             raise
-        return None
+        # A store of release 0.4 knows the request, but not the argument.
+        return _survey(files, timeout_s, routine=False) if routine else None
     return results
 
 

@@ -14,7 +14,7 @@ import msgpack
 from totemd.errors import BadPacket
 from totemd.files.core.messages import Member
 from totemd.files.core.operation_bytes import unpack
-from totemd.measures import ConnectionUsage
+from totemd.measures import ConnectionUsage, reuse_s
 from totemd.measures import Flood as Flood
 from totemd.measures import Mount as Mount
 from totemd.record import record, replace
@@ -170,9 +170,9 @@ class Survey:
         self._owed_since.clear()
         self._started_at, self._sent_at = -inf, None
 
-    def start(self, now: float) -> None:
-        """Ask totemd-files on all nodes for a health report, unless some node has asked in the last REUSE_S seconds."""
-        if now >= self._started_at + REUSE_S:
+    def start(self, now: float, *, routine: bool = False) -> None:
+        """Ask totemd-files on all nodes for a health report, unless some node has asked recently."""
+        if now >= self._started_at + reuse_s(REUSE_S, len(self._reports), routine=routine):
             self._report(now, asks=True)
 
     def received(self, sender: Member, data: bytes, now: float) -> None:

@@ -279,7 +279,7 @@ class Interface(LockRequests, PastRequests, WebRequests):
 
         Also ask the nodes for fresh reports, without waiting for them. A later call returns those.
         """
-        return self._store.survey()
+        return self._store.survey(routine=given["routine"])
 
     def mounted(self, given: Arguments, ident: int) -> Answer:
         """Record what the supervisor of a local mount has found, for the health reports."""
@@ -650,7 +650,7 @@ REQUESTS: Final = {
         Request("authenticate", (Argument("secret", TEXT),), Interface.authenticate, waits=True),
         Request("files_announced", (), Interface.announced),
         Request("files_status", (), Interface.status),
-        Request("files_survey", (), Interface.survey),
+        Request("files_survey", (optional("routine", BOOLEAN, False),), Interface.survey),
         Request(
             "files_mounted",
             (Argument("path", TEXT), Argument("state", TEXT), Argument("unit", BOOLEAN), optional("error", TEXT, "")),

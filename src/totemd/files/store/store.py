@@ -170,14 +170,14 @@ class FileStore:
             with trio.move_on_after(JOIN_WAIT_S):
                 await self._has_tried_to_join.wait()
 
-    def survey(self) -> dict[str, object]:
+    def survey(self, *, routine: bool = False) -> dict[str, object]:
         """Ask all nodes for the health of their file replicas and disks, and return the reports received so far.
 
         The request is skipped if any node has made the same request very recently.
         """
         if self._survey is None:
             return {"undelivered_s": None, "stores": []}
-        self._survey.start(self._clock())
+        self._survey.start(self._clock(), routine=routine)
         return self._survey.results(self._clock())
 
     def _own_report(self) -> Report:

@@ -39,7 +39,7 @@ def _link_matrix(services: Services, client: Client, ident: int, given: Argument
 
 
 def _hosts(services: Services, client: Client, ident: int, given: Arguments) -> object:
-    return {"hosts": services.node.hosts()}
+    return {"hosts": services.node.hosts(routine=given["routine"])}
 
 
 def _renew_session(services: Services, client: Client, ident: int, given: Arguments) -> object:
@@ -85,7 +85,7 @@ NODE_REQUESTS = (
     Request("metrics", (), _metrics, for_readers=True),
     Request("flight_record", (), _flight_record, for_readers=True),
     Request("link_matrix", (), _link_matrix, for_readers=True),
-    Request("hosts", (), _hosts, for_readers=True),
+    Request("hosts", (Argument("routine", BOOLEAN, required=False, default=False),), _hosts, for_readers=True),
     Request("renew_session", (), _renew_session, administrative=True),
     Request(
         "track",

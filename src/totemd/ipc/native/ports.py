@@ -147,7 +147,7 @@ class NodePort(Protocol):
     def metrics(self) -> Sequence[Mapping[str, object]]:
         """Return the node's statistics as a list of metrics, each with its description."""
 
-    def hosts(self) -> Sequence[Mapping[str, object]]:
+    def hosts(self, *, routine: bool = False) -> Sequence[Mapping[str, object]]:
         """Return the members' latest reports on their hosts, and ask for new ones."""
 
     def link_matrix(self) -> Sequence[Mapping[str, object]]:

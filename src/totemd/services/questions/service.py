@@ -29,7 +29,8 @@ Done: TypeAlias = Callable[[Answers], None]
 class Question:
     """A question that this node is to answer. Only the first answer counts."""
 
-    def __init__(self, asked: Ask, caller: Caller, deadline: float, send: Callable[[Reply], None]) -> None:
+    def __init__(self, asked: Ask, caller: Caller, deadline: float, send: Callable[[Reply, bool], None]) -> None:
+        self.ident = asked.ident
         self.topic = asked.topic
         self.data = asked.data
         self.caller = caller
@@ -40,17 +41,17 @@ class Question:
         self._reply = partial(Reply, asked.ident, asked.topic, caller.nodeid)
         self._send = send
 
-    def reply(self, data: bytes = b"") -> None:
-        """Send the answer."""
+    def reply(self, data: bytes = b"", *, safe: bool = False) -> None:
+        """Send the answer. Safe delivery costs a confirmation from every member."""
         if len(data) > DATA_BYTES_MAX:
             self.refuse(Code.TOO_BIG, f"its answer has {len(data)} bytes, and the limit is {DATA_BYTES_MAX}")
         elif self.is_open:
-            self._send(self._reply(data, "", ""))
+            self._send(self._reply(data, "", ""), safe)
 
     def refuse(self, code: Code | Failure, text: str) -> None:
         """Tell the asker why there is no answer."""
         if self.is_open:
-            self._send(self._reply(b"", code.name.lower(), text[:TEXT_MAX]))
+            self._send(self._reply(b"", code.name.lower(), text[:TEXT_MAX]), False)
 
 
 @record
@@ -59,6 +60,13 @@ class _Round:
     awaited: set[NodeId]
     answers: Answers
     done: Done
+
+
+@record
+class _Unsent:
+    deadline: float
+    message: bytes
+    safe: bool
 
 
 class Questions:
@@ -77,8 +85,8 @@ class Questions:
         """For each member, the first ring of its present time with this node."""
         self._rounds: dict[Ident, _Round] = {}
         self._open: dict[tuple[NodeId, Ident], Question] = {}
-        self._unsent: list[tuple[float, bytes]] = []
-        """The messages that wait for room in the send queue, each with its deadline."""
+        self._unsent: list[_Unsent] = []
+        """The messages that wait for room in the send queue."""
         records.declare(QUESTIONS)
 
     @property
@@ -114,7 +122,7 @@ class Questions:
         awaited = set(filter(self.can_answer, members))
         asked = Ask(ident, topic, tuple(sorted(awaited)), round(timeout_s * 1000), caller.name, caller.role, data)
         if asked.nodes:
-            self._multicast(encode(asked), timeout_s)
+            self._multicast(encode(asked), timeout_s, safe=True)
         answers = _failed(wanted - members, Failure.ABSENT, "it is not in the ring")
         answers |= _failed(members - awaited, Failure.UNSUPPORTED, "it runs corosync, or a release too old to be asked")
         self._rounds[ident] = _Round(topic, awaited, answers, done)
@@ -170,9 +178,13 @@ class Questions:
             except ServiceError as error:
                 question.refuse(error.code, str(error))
 
-    def _answer(self, reply: Reply) -> None:
+    def dismiss(self, question: Question) -> None:
+        """Close a question without an answer."""
+        self._close((question.caller.nodeid, question.ident))
+
+    def _answer(self, reply: Reply, safe: bool) -> None:
         key = reply.asker, reply.ident
-        self._multicast(encode(reply), self._open[key].deadline - self._host.now)
+        self._multicast(encode(reply), self._open[key].deadline - self._host.now, safe=safe)
         self._close(key)
 
     def _close(self, key: tuple[NodeId, Ident]) -> None:
@@ -183,16 +195,19 @@ class Questions:
 
     # The ring
 
-    def _multicast(self, message: bytes, within_s: float) -> None:
+    def _multicast(self, message: bytes, within_s: float, *, safe: bool) -> None:
         """Multicast a message as soon as the send queue has room, or drop it after `within_s`."""
         # Beyond the limit, the asker's timeout reports the loss.
-        if sum(len(data) for _, data in self._unsent) < UNSENT_BYTES_MAX:
-            self._unsent.append((self._host.now + within_s, message))
+        if sum(len(unsent.message) for unsent in self._unsent) < UNSENT_BYTES_MAX:
+            self._unsent.append(_Unsent(self._host.now + within_s, message, safe))
         self.retry_pending()
 
     def retry_pending(self) -> None:
-        self._unsent = [(deadline, data) for deadline, data in self._unsent if self._host.now < deadline]
-        while self._unsent and not self._host.sync_in_progress and self._host.multicast(self._unsent[0][1], safe=True):
+        self._unsent = [unsent for unsent in self._unsent if self._host.now < unsent.deadline]
+        while self._unsent and not self._host.sync_in_progress:
+            first = self._unsent[0]
+            if not self._host.multicast(first.message, safe=first.safe):
+                break
             del self._unsent[0]
 
     def receive(self, function: int, sender: NodeId, message: bytes) -> None:

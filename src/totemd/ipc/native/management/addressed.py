@@ -129,7 +129,7 @@ def serve(
             if isinstance(result, ServiceError):
                 question.refuse(result.code, str(result))
             else:
-                question.reply(msgpack.packb(result, unicode_errors="replace"))
+                question.reply(msgpack.packb(result, unicode_errors="replace"), safe=True)
 
         if denial := request_denial(question.caller.name, question.caller.role, request.name):
             raise ServiceError(Code.ACCESS, denial)
