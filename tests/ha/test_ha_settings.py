@@ -22,7 +22,15 @@ from totemd.ha.status import ServiceStatus
 from totemd.web.api import services as api
 from totemd.web.fields import service_fields
 
-SAMPLES = {Kind.TEXT: "77", Kind.FLAG: True, Kind.TIME: 77.0, Kind.COUNT: 77, Kind.NODES: (77,), Kind.RANKING: (77,)}
+SAMPLES = {
+    Kind.TEXT: "77",
+    Kind.FLAG: True,
+    Kind.TIME: 77.0,
+    Kind.COUNT: 77,
+    Kind.MEMORY: 77,
+    Kind.NODES: (77,),
+    Kind.RANKING: (77,),
+}
 BASE = with_values(BLANK, {"units": ("a.service",), "check": "tcp://a:1"})
 
 

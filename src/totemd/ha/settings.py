@@ -8,6 +8,7 @@ from dataclasses import fields
 from enum import Enum
 from typing import Any, Final, TypeAlias
 
+from totemd.ha.core.memory import format_mib
 from totemd.ha.core.model import Definition, Fencing, Resources
 from totemd.record import record, replace
 from totemd.releases import Release
@@ -22,7 +23,7 @@ Settings: TypeAlias = Mapping[str, Any]
 class Kind(Enum):
     """How a value is typed and spelled out. A RANKING of nodes has an order, and NODES have none."""
 
-    TEXT, FLAG, TIME, COUNT, LIST, UNITS, SERVICES, NODES, RANKING = range(9)
+    TEXT, FLAG, TIME, COUNT, LIST, UNITS, SERVICES, NODES, RANKING, MEMORY = range(10)
 
 
 @record
@@ -81,6 +82,9 @@ SETTINGS: Final = (
     Setting("apart_from", "apart-from", Kind.SERVICES, "Apart from",
             "services that should run on other nodes than this one, even against the preferred nodes",
             _PLACEMENT, Release(0, 3)),
+    Setting("memory_mib", "memory", Kind.MEMORY, "Memory",
+            "the memory that the service needs, in MiB; it prefers a node with that much room, but is not limited "
+            "to it (default: 0, for the memory of its guests)", _PLACEMENT, Release(0, 5)),
     Setting("after", "after", Kind.SERVICES, "Starts after",
             "services that must run, on any node, before this one starts", _ORDER, Release(0, 4)),
     Setting("address_last", "address-last", Kind.FLAG, "Address last",
@@ -176,6 +180,8 @@ def status_rows(
                 text = "yes"
             case Kind.TIME:
                 text = f"{value:g} s"
+            case Kind.MEMORY:
+                text = format_mib(value)
             case Kind.NODES | Kind.RANKING:
                 text = ", ".join(map(node_name, value))
             case Kind.SERVICES:

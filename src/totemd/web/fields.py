@@ -67,6 +67,8 @@ def service_fields(definition: Definition | None, names: Mapping[int, str]) -> l
         key, text = setting.key, explained(setting)
         kind = "duration" if unit_of(key) else _NODE_CONTROLS.get(setting.kind) or _KINDS[type(DEFAULTS[key])]
         label = setting.label + (" (s)" if key.endswith("_s") else "")
+        if setting.kind is Kind.MEMORY:
+            label += " (MiB)"
         field = Field(name=key, kind=kind, label=label, help=f"{text[0].upper()}{text[1:]}.", group=setting.group)
         # Which default applies is known only once the nodes have been asked.
         field["value"] = None if definition is None and setting.stateful else values[key]

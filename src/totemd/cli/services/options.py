@@ -4,6 +4,7 @@ from argparse import ArgumentParser, ArgumentTypeError
 from typing import Any, Final
 
 from totemd.durations import Duration, unit_of
+from totemd.ha.core.memory import parse_mib
 from totemd.ha.core.model import UNFENCED_DISK
 from totemd.ha.settings import SETTINGS, Kind, explained
 from totemd.presentation.terminal.command_line import number, seconds
@@ -13,12 +14,20 @@ def _words(text: str) -> list[str]:
     return [word.strip() for word in text.split(",")]
 
 
+def _memory(text: str) -> int:
+    size_mib = parse_mib(text)
+    if size_mib is None:
+        raise ArgumentTypeError(f"invalid memory {text!r}: expected a size such as 512M or 4G, up to 1024T")
+    return size_mib
+
+
 _NODES: Final = {"action": "extend", "metavar": "NODES", "type": _words}
 _ARGUMENTS: Final[dict[Kind, dict[str, Any]]] = {
     Kind.TEXT: {},
     Kind.FLAG: {"action": "store_true"},
     Kind.TIME: {"metavar": "TIME", "type": seconds},
     Kind.COUNT: {"metavar": "N"},
+    Kind.MEMORY: {"metavar": "SIZE", "type": _memory},
     Kind.LIST: {"action": "append"},
     Kind.UNITS: {"action": "append", "metavar": "UNIT"},
     Kind.SERVICES: {"action": "extend", "metavar": "SERVICE", "type": _words},
@@ -39,6 +48,8 @@ def add_settings(parser: ArgumentParser) -> None:
         if setting.choices:
             details["choices"] = setting.choices
         text = explained(setting) + _HINTS.get(details.get("action", ""), "")
+        if setting.kind is Kind.MEMORY:
+            text += "; a size such as 4G works too"
         parser.add_argument(f"--{setting.option}", dest=setting.key, default=None, help=text, **details)
     parser.add_argument(
         "--acknowledge",

@@ -27,8 +27,11 @@ _OMITTED_IF_DEFAULT: Final = (
     "fencing",
     "fixed_startup",
     "is_unproven",
+    "left_for_shutdown",
+    "memory_mib",
     "needs_stop_command",
     "ran_with",
+    "stall_timeout_s",
     "unfenced_disk",
     "was_present",
 )

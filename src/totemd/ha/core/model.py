@@ -32,6 +32,7 @@ from urllib.parse import urlsplit
 from totemd.files import reserved
 from totemd.ha.core import RUNNERS as RUNNERS
 from totemd.ha.core.documents import InvalidDocument
+from totemd.ha.core.memory import MEMORY_MAX_MIB
 from totemd.ha.core.observation import UNEXAMINED, Observation
 from totemd.ha.core.ownership import Terms
 from totemd.ha.core.templates import payload_of
@@ -331,6 +332,8 @@ class Definition:
     """The units whose disk prevents a takeover without fencing (OWN-28). Releases up to 0.4.0 listed none."""
     fencing: str = Fencing.AUTO.value
     """A value of `Fencing`."""
+    memory_mib: int = 0
+    """The memory that placement counts for the service; 0 for that of its guests."""
 
     def fenceable_among(self, devices: Collection[NodeId]) -> Collection[NodeId]:
         """Return those of the nodes with `devices` that may be powered off for this service."""
@@ -350,6 +353,8 @@ class Definition:
         """Raise InvalidDocument if a limit is exceeded, or if settings are malformed or contradict each other."""
         if len(self.acknowledged) > SERVICE_ACKNOWLEDGED_MAX:
             raise InvalidDocument(f"a service can have at most {SERVICE_ACKNOWLEDGED_MAX} acknowledged warnings")
+        if not 0 <= self.memory_mib <= MEMORY_MAX_MIB:
+            raise InvalidDocument(f"invalid memory {self.memory_mib} MiB: expected 0 to {MEMORY_MAX_MIB} MiB")
         if self.fencing not in tuple(Fencing):
             raise InvalidDocument(f"invalid fencing {self.fencing!r}: expected one of {', '.join(Fencing)}")
         if len(self.apart_from) > SERVICES_MAX:
@@ -570,6 +575,8 @@ class Exposure:
     exceeded_startup_s: float = 0.0
     """A time that was too short for what may have been a recovery from a crash. The next node waits longer."""
     mirrors: tuple[Mirror, ...] = ()
+    memory_mib: int = 0
+    """The memory that the definitions of the service's guests ask for."""
 
 
 @record
@@ -616,6 +623,8 @@ class NodeReport:
     devices: tuple[DeviceReport, ...] = ()
     version: str = ""
     """The writer's version. Unlike the member record, the report outlasts the runner."""
+    memory_mib: int = 0
+    """The memory that the host has for services; 0 if unknown, as with release 0.4.0."""
 
     @property
     def release(self) -> Release:

@@ -44,7 +44,8 @@ def _shortened(fitness: Fitness, bytes_max: int) -> Fitness:
 class Reporter:
     """Keeps this node's report in the shared files up to date, with one write at a time."""
 
-    def __init__(self, me: Contender, host: Host) -> None:
+    def __init__(self, me: Contender, host: Host, memory_mib: int = 0) -> None:
+        self._memory_mib = memory_mib
         self._me = me
         self._host = host
         self._path = f"{NODES}/{me.nodeid}"
@@ -109,6 +110,7 @@ class Reporter:
             heeds_fencing=True,
             devices=self._devices,
             version=__version__,
+            memory_mib=self._memory_mib,
         )
         if len(data := encode(report)) <= REPORT_BYTES_MAX:
             return report, data

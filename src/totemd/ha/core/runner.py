@@ -34,10 +34,10 @@ class Runner:
     A step visits only the services for which something has changed, so idle ones cost almost nothing.
     """
 
-    def __init__(self, me: Contender, host: Host, boot_id: str = "") -> None:
+    def __init__(self, me: Contender, host: Host, boot_id: str = "", memory_mib: int = 0) -> None:
         self._process = Process(me, boot_id, host, count(1).__next__)
         self._host = host
-        self._reporter = Reporter(me, host)
+        self._reporter = Reporter(me, host, memory_mib)
         self.services: dict[str, Service] = {}
         self._fencer = Fencer(me, host, self.services)
         self.poll_s = POLL_MAX_S

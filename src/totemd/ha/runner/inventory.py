@@ -12,11 +12,11 @@ import trio
 
 from totemd.files import MOUNT_UNIT
 from totemd.ha import host_files
-from totemd.ha.core.model import Caveat, Resources
+from totemd.ha.core.model import Resources
 from totemd.ha.mounts import holds
 from totemd.ha.runner import escapes
 from totemd.ha.runner.bus import SILENCE_MAX_S, Silent
-from totemd.ha.runner.latent.audit import audit
+from totemd.ha.runner.latent.audit import Audit, audit
 from totemd.ha.runner.lifecycle.shared_mount import SharedMount
 from totemd.ha.runner.scope import Request, Role, Scope, resolve
 from totemd.ha.runner.systemd import Systemd
@@ -67,7 +67,7 @@ class Subscriber(Protocol):
     def mount_changed(self) -> None:
         """Take note that the mount of the shared files has gone, is still away, or has returned."""
 
-    def audited(self, caveats: tuple[Caveat, ...]) -> None:
+    def audited(self, result: Audit) -> None:
         """Take the result of the latest audit: what is frozen, and what a start would lack."""
 
 

@@ -23,6 +23,7 @@ from totemd.errors import printable
 from totemd.files.reserved import RUNNER_ROLE
 from totemd.ha import host_files
 from totemd.ha.core.check_times import Standbys, standbys_of
+from totemd.ha.core.memory import capacity_mib
 from totemd.ha.core.model import DEFINITIONS, ROOT, RUNNERS, SURVEY_S, Assessment, Definition, LogAnswer, LogInquiry
 from totemd.ha.core.ownership import Contender, Done, LeaseState
 from totemd.ha.core.placement import SHUTTING_DOWN
@@ -48,6 +49,7 @@ from totemd.ha.runner.units import template_of
 from totemd.ha.runner.watchdog import Watchdog
 from totemd.ha.runner.workload import Facilities, SystemdWorkload
 from totemd.ha.trust import root_only
+from totemd.host import usage
 from totemd.host.clock import clock, sleep_s
 from totemd.host.service_manager import notify_service_manager, one_line
 from totemd.host.shortage.preparation import prepare_for_shortage
@@ -139,7 +141,8 @@ class RunnerProcess:
         self._note_order = trio.Lock()
         self._deadman = deadman
         self._names = NodeNames()
-        self._runner = Runner(me, self, _boot_id())
+        total_bytes, _ = usage.memory()
+        self._runner = Runner(me, self, _boot_id(), capacity_mib(total_bytes))
         self._inventory = Inventory(self._wake, self._log_rate_limited)
         self._network = Network(deadman.pulse.acting)
         self._inquiries = Inquiries(

@@ -35,6 +35,7 @@ from totemd.ha.runner.deadman import Deadman
 from totemd.ha.runner.footprint import Footprint
 from totemd.ha.runner.guests.qemu.attendant import Attendant
 from totemd.ha.runner.inventory import Inventory
+from totemd.ha.runner.latent.audit import Audit
 from totemd.ha.runner.lifecycle import drivers
 from totemd.ha.runner.lifecycle.mount_watch import MountWatch
 from totemd.ha.runner.lifecycle.payloads import PROBE_VALID_S
@@ -320,6 +321,7 @@ class SystemdWorkload:
             qemu_version=self.guests.qemu_version,
             exceeded_startup_s=self._starts.exceeded_s,
             mirrors=self._drbd.mirrors,
+            memory_mib=self.exposure.memory_mib,
         )
         if (exposure, caveats) != (self.exposure, self._surveyed):
             self.exposure, self._surveyed = exposure, caveats
@@ -355,9 +357,12 @@ class SystemdWorkload:
         self._mount_need.update(is_active=self.condition not in (State.UNKNOWN, State.STOPPED))
         self._group.wake()
 
-    def audited(self, caveats: tuple[Caveat, ...]) -> None:
-        if caveats != self._audited:
-            self._audited = caveats
+    def audited(self, result: Audit) -> None:
+        if result.memory_mib is not None and result.memory_mib != self.exposure.memory_mib:
+            self.exposure = replace(self.exposure, memory_mib=result.memory_mib)
+            self._host.changed(self._name)
+        if result.caveats != self._audited:
+            self._audited = result.caveats
             # The warnings must not lag behind the news that the audit is done.
             self._update_attributes(self._error)
             self._host.changed(self._name)

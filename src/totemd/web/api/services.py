@@ -56,6 +56,7 @@ _TYPES: Final[dict[Kind, Any]] = {
     Kind.FLAG: bool,
     Kind.TIME: float,
     Kind.COUNT: Number,
+    Kind.MEMORY: Number,
     **dict.fromkeys((Kind.LIST, Kind.UNITS, Kind.SERVICES), tuple[str, ...]),
     **dict.fromkeys((Kind.NODES, Kind.RANKING), _NODES),
 }

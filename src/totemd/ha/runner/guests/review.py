@@ -6,6 +6,7 @@ from typing import Final
 from totemd.errors import OperatorError
 from totemd.ha.core.templates import instance_of
 from totemd.ha.runner.guests import containers, definition
+from totemd.ha.runner.guests.memory import memory_mib
 from totemd.ha.runner.guests.qemu import settings
 
 PARSERS: Final[Mapping[str, Callable[[str, str], object]]] = {
@@ -16,9 +17,11 @@ PARSERS: Final[Mapping[str, Callable[[str, str], object]]] = {
 """By kind of guest. Each takes a guest's name and the text of its definition, and raises OperatorError."""
 
 
-def review(kind: str, name: str) -> None:
-    """Raise OperatorError if a guest's definition is unusable. Blocks on the local store."""
-    PARSERS[kind](name, definition.read(kind, name, wait_s=0))
+def review(kind: str, name: str) -> int:
+    """Return a guest's memory in MiB, or raise OperatorError if its definition is unusable. Blocks on the store."""
+    text = definition.read(kind, name, wait_s=0)
+    PARSERS[kind](name, text)
+    return memory_mib(kind, definition.words(kind, name, text))
 
 
 def faults(units: Iterable[str]) -> Iterator[tuple[str, str]]:

@@ -12,25 +12,37 @@ from totemd.ha.core.templates import Payload
 from totemd.ha.mounts.table import mount_point
 from totemd.ha.runner import cgroups
 from totemd.ha.runner.latent.paths import remote_mounts, resolve_until
-from totemd.ha.runner.lifecycle.drivers import faults
+from totemd.ha.runner.lifecycle.drivers import faults, memory_mib
 from totemd.ha.runner.scope import Role, Scope
 from totemd.ha.runner.units import INSTALLED, Unit
 from totemd.host.processes import is_frozen
+from totemd.record import record
 
 _VOLATILE: Final = ("/run/", "/tmp/", "/dev/", "/sys/", "/proc/", f"{MOUNTPOINT}/")
 """What is below these may appear with the service."""
 _PACKAGED: Final = ("/usr/bin/", "/usr/sbin/", "/usr/lib/", "/bin/", "/sbin/")
 
 
-def audit(scopes: Mapping[str, Scope]) -> dict[str, tuple[Caveat, ...]]:
-    """Return the warnings for each service. Blocks on local disks, the store and the lookup of users."""
+@record
+class Audit:
+    """The result for one service."""
+
+    caveats: tuple[Caveat, ...]
+    memory_mib: int | None
+    """The memory of its guests; None if that cannot be told now."""
+
+
+def audit(scopes: Mapping[str, Scope]) -> dict[str, Audit]:
+    """Examine each service. Blocks on local disks, the store and the lookup of users."""
     frozen: set[str] = set()
     exempt: tuple[str, ...] = _VOLATILE
     if names := {name for scope in scopes.values() for name in scope.members}:
         with suppress(OSError):
             exempt += tuple(remote_mounts())
             frozen = {name for cgroup, name in cgroups.find(names).items() if is_frozen(cgroup)}
-    return {name: tuple(_caveats(scope, frozen, exempt)) for name, scope in scopes.items()}
+    return {
+        name: Audit(tuple(_caveats(scope, frozen, exempt)), memory_mib(scope.members)) for name, scope in scopes.items()
+    }
 
 
 def _caveats(scope: Scope, frozen: set[str], exempt: tuple[str, ...]) -> Iterator[Caveat]:

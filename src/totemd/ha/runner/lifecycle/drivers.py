@@ -28,7 +28,10 @@ class Driver:
     """The code for one template. Each function takes the name of an instance."""
 
     review: Callable[[str], object]
-    """Raises OperatorError if a start would fail on this host, or Unsafe if it could do harm. Runs in a thread."""
+    """Raises OperatorError if a start would fail on this host, or Unsafe if it could do harm. Runs in a thread.
+
+    For a guest, it returns the memory in MiB.
+    """
     look: Callable[[str], Observation] | None = None
     """Observes the payload, whatever the unit's state. A stop has worked once it is absent. Must not block.
 
@@ -88,10 +91,26 @@ def faults(units: Iterable[str], *, afresh: bool = True) -> Iterator[tuple[str, 
     """Yield the instances that cannot start, with the reason. Blocks on the local store and on other programs."""
     for unit, instance, driver in _instances(units):
         try:
-            if fault := _review(instance, clock() if afresh else clock() // driver.review_s):
-                yield unit, fault
+            result = _review(instance, clock() if afresh else clock() // driver.review_s)
         except StoreUnavailable:
             continue
+        if isinstance(result, Fault):
+            yield unit, result
+
+
+def memory_mib(units: Iterable[str]) -> int | None:
+    """Return the memory of these units' guests, or None if a definition is unusable now. Blocks on the local store."""
+    total_mib = 0
+    guest_units = (unit for unit in units if payload_of(unit) is Payload.GUEST)
+    for _, instance, driver in _instances(guest_units):
+        try:
+            result = _review(instance, clock() // driver.review_s)
+        except StoreUnavailable:
+            return None
+        if isinstance(result, Fault):
+            return None
+        total_mib += result
+    return total_mib
 
 
 def reviewable_faults(scope: Scope, active: Collection[str]) -> list[Fault]:
@@ -106,15 +125,16 @@ def reviewable_faults(scope: Scope, active: Collection[str]) -> list[Fault]:
 
 
 @lru_cache(4 * SERVICES_MAX)
-def _review(instance: Instance, _period: float) -> Fault | None:
+def _review(instance: Instance, _period: float) -> Fault | int:
+    """Return why an instance cannot start, or else the memory that it asks for."""
     driver = DRIVERS[instance.kind]
     try:
-        driver.review(instance.name)
+        result = driver.review(instance.name)
     except StoreUnavailable:
         raise
     except OperatorError as error:
         return Fault(driver.subject(instance.name), str(error), isinstance(error, Unsafe))
-    return None
+    return result if isinstance(result, int) else 0
 
 
 def identities(units: Iterable[str]) -> tuple[str, ...]:
