@@ -70,4 +70,5 @@ def test_nothing_is_sent_without_peers():
     alone.set("a", b"1")
     assert sent == []
     alone.view((1, 1), {(1, 1), (2, 1)})
+    alone.synchronize()
     assert Values({"a": b"1"}, whole=True) in sent

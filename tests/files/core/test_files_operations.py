@@ -28,9 +28,12 @@ from totemd.files.core.messages import (
     Position,
     Progress,
     Promised,
+    Promises,
     RoundRequest,
     Slow,
+    Standing,
     Submitted,
+    Summary,
     TransferChunk,
     TransferEnd,
     Values,
@@ -64,6 +67,10 @@ messages = st.one_of(
     st.builds(Promised, rounds),
     st.builds(Submitted, rounds, numbers, st.lists(st.tuples(numbers, st.binary()), max_size=2).map(tuple)),
     st.builds(Progress, rounds, numbers, numbers),
+    st.builds(
+        Summary, rounds, members, numbers, numbers, st.tuples(st.builds(Standing, numbers, numbers)), st.tuples(members)
+    ),
+    st.builds(Promises, rounds, st.lists(members, max_size=2).map(tuple)),
     st.builds(Slow, rounds, members),
     st.builds(CommitPoint, rounds, numbers),
     st.builds(Poll, rounds, numbers),

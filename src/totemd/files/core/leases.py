@@ -127,11 +127,13 @@ class Leases:
         self._countdowns = {}
         self._member_by_incarnation = {incarnation: member for member, incarnation in self._incarnations.items()}
 
-    def begin(self, round_: bytes, locks: Mapping[str, Lock], later_s: float, now: float) -> None:
+    def begin(
+        self, round_: bytes, locks: Mapping[str, Lock], later_s: float, now: float, *, shares: bool = True
+    ) -> None:
         """Resume releasing timed-out locks, once the local replica is up to date in the round `round_`.
 
         For locks held on other nodes, this node waits `later_s` extra seconds, so that the nodes do not all request the
-        same release at once.
+        same release at once. With `shares`, it tells the others its countdowns.
         """
         self._round, self._stagger_s = round_, later_s
         self._countdowns = {name: one for name, one in self._countdowns.items() if name in locks}
@@ -141,7 +143,8 @@ class Leases:
             for incarnation, member in self._member_by_incarnation.items()
             if incarnation in relevant
         }
-        self._share(now)
+        if shares:
+            self._share(now)
         for countdown in list(self._countdowns.values()):
             self._set(countdown)
         for name, lock in locks.items():

@@ -154,6 +154,38 @@ class Progress:
 
 
 @record
+class Standing:
+    """The newest versions that a store is known to have applied and stored."""
+
+    applied: int
+    stored: int
+
+
+@record
+class Summary:
+    """The progress of all stores of the round, as far as the sender knows it."""
+
+    round: bytes
+    collector: Member
+    """Who collected when this was sent. If that is not the sender, the sender offers to replace it."""
+    batches: int
+    """The number of `Submitted` messages that the sender has received in this round."""
+    committed: int
+    standings: tuple[Standing, ...]
+    """One for each member of the round, in ascending order of the members."""
+    slow: tuple[Member, ...]
+    """The members for which this message counts as a `Slow`."""
+
+
+@record
+class Promises:
+    """Counts as a `Promised` of each of `members`, which have whispered theirs to the sender."""
+
+    round: bytes
+    members: tuple[Member, ...]
+
+
+@record
 class CommitPoint:
     """Announces that `version` is committed, so that the other stores may show it."""
 
@@ -356,6 +388,8 @@ _KINDS: Final[tuple[type[Any], ...]] = (
     NewerEntries,
     BucketIdents,
     Portion,
+    Summary,
+    Promises,
 )
 
 Note = LogEntries | LogDigest | Values
@@ -366,6 +400,8 @@ Message = (
     | Submitted
     | Portion
     | Progress
+    | Summary
+    | Promises
     | CommitPoint
     | Poll
     | Position
@@ -390,6 +426,9 @@ def encode_message(message: Message) -> bytes:
         fields = [message.round, [[bucket, [one.encode() for one in entries]] for bucket, entries in message.buckets]]
     elif isinstance(message, LogEntries):
         fields = [encode_log(message.entries)]
+    elif isinstance(message, Summary):
+        standings = [[standing.applied, standing.stored] for standing in message.standings]
+        fields = [message.round, message.collector, message.batches, message.committed, standings, message.slow]
     elif isinstance(message, Hello):
         named = {name: getattr(message, name) for name in Hello.__match_args__}
         # Stores skip anything in this list that is not a replica id, so new fields can go here.
@@ -520,6 +559,19 @@ def decode_message(data: bytes) -> Message:
             return BucketIdents(_check_round_id(round_), tuple(map(_decode_idents, buckets)))
         case [21, bytes(round_), int(offset), bytes(portion)] if _are_numbers(offset):
             return Portion(_check_round_id(round_), offset, portion)
+        case [22, bytes(round_), list(member), int(batches), int(version), list(standings), list(members)] if (
+            _are_numbers(batches, version) and max(len(standings), len(members)) <= MEMBERS_MAX
+        ):
+            return Summary(
+                _check_round_id(round_),
+                _decode_member(member),
+                batches,
+                version,
+                tuple(map(_decode_standing, standings)),
+                tuple(map(_decode_member, members)),
+            )
+        case [23, bytes(round_), list(members)] if len(members) <= MEMBERS_MAX:
+            return Promises(_check_round_id(round_), tuple(map(_decode_member, members)))
         case [10, bytes(round_)]:
             return CaughtUp(_check_round_id(round_))
         case [11]:
@@ -605,6 +657,13 @@ def _decode_member(value: object) -> Member:
             raise BadPacket(
                 "files message", text="malformed CPG member in a file replication message: expected a node id and a pid"
             )
+
+
+def _decode_standing(value: object) -> Standing:
+    match value:
+        case [int(applied), int(stored)] if _are_numbers(applied, stored):
+            return Standing(applied, stored)
+    raise BadPacket("files message", text="malformed progress of a replica: expected two versions")
 
 
 def _decode_numbered_operation(value: object) -> tuple[int, bytes]:

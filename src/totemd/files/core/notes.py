@@ -47,6 +47,8 @@ class Notes:
         self._members: frozenset[Member] = frozenset()
         self._digests: dict[Member, bytes] = {}
         """The checksum of each member's copy of the cluster log, as received since the last membership change."""
+        self._owes_digest = False
+        self._owes_values = False
 
     # Queries
 
@@ -100,20 +102,23 @@ class Notes:
     # Events from the group
 
     def view(self, me: Member, members: Collection[Member]) -> None:
-        """Handle a membership change in the cpg group of the totemd-files processes. `me` is this process.
-
-        Start synchronizing the log messages that the nodes share. If a member has joined, also resend this node's
-        status values.
-        """
+        """Handle a membership change in the cpg group of the totemd-files processes. `me` is this process."""
         joined = frozenset(members) - self._members
         self._members = frozenset(members)
         self._me = me if me in self._members else None
         self._others = {member: values for member, values in self._others.items() if member in self._members}
         self._digests = {}
-        if self._me is not None:
-            self._send(LogDigest(self._digest()))
-            if joined and self._own:
-                self._send(Values(dict(self._own), whole=True))
+        self._owes_digest = True
+        if joined:
+            self._owes_values = True
+
+    def synchronize(self) -> None:
+        """Send what the membership changes since the last call require: the log's digest, and values for newcomers."""
+        if self._owes_digest:
+            self._send_if_member(LogDigest(self._digest()))
+        if self._owes_values and self._own:
+            self._send_if_member(Values(dict(self._own), whole=True))
+        self._owes_digest = self._owes_values = False
 
     def received(self, sender: Member, note: Note) -> None:
         """Update this node's copy of the cluster log, or of the nodes' status values, from the multicast `note`.

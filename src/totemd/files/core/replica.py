@@ -53,9 +53,11 @@ from totemd.files.core.messages import (
     Position,
     Progress,
     Promised,
+    Promises,
     RoundRequest,
     Slow,
     Submitted,
+    Summary,
     Values,
     decode_message,
     encode_message,
@@ -69,11 +71,23 @@ from totemd.files.core.pending import ANYONE, WINDOW_BYTES, PendingOperations, W
 from totemd.files.core.reads.committed import CommittedView, Scope
 from totemd.files.core.reads.waiting import Reads
 from totemd.files.core.replica_set import counted_nodes, describe, next_change, nodes_of
-from totemd.files.core.round import OVERRIDABLE, REASONS, WITNESSED_REPLICAS, Decision, Peer, decide, explain
+from totemd.files.core.round import (
+    FEW_STORES,
+    OVERRIDABLE,
+    REASONS,
+    WITNESSED_REPLICAS,
+    Decision,
+    Peer,
+    combines_answers,
+    decide,
+    explain,
+)
+from totemd.files.core.round_starts import JoinWave, PromiseRelay
 from totemd.files.core.state import Outcome, State, Stored
 from totemd.files.core.state_transfer import DeliveredOperation, Transfers
 from totemd.files.core.steps import MakeDirectory
 from totemd.files.core.witness import VOTE_WAIT_S, WitnessVote
+from totemd.files.core.writes.collecting import CombinedProgress
 from totemd.files.core.writes.commits import Commits
 from totemd.files.core.writes.phases import (
     APART,
@@ -206,6 +220,15 @@ class Replica:
         self.reads = Reads(state, committed_view or CommittedView(state), emit, self._may_use_vote)
         self._commits = Commits(identity.copy, state, self.reads, self.pending, self._may_use_vote)
         self._progress = ProgressReports(state, self.reads, emit)
+        self._combined: CombinedProgress | None = None
+        """Reports in place of `_progress`, in an open round that combines the answers."""
+        self._relay = PromiseRelay(b"", emit)
+        self._wave = JoinWave()
+        self._begin_at = inf
+        """When this store begins the round that it has put off."""
+        self._begin_without: frozenset[Member] = frozenset()
+        self._former_lives: frozenset[bytes] = frozenset()
+        """The stores that were up to date in the last round in which this one was."""
         self._round_deadline = inf
         self._transfer_deadline = inf
         self._sweep_at = -inf
@@ -309,6 +332,8 @@ class Replica:
         """Handle a membership change of the replicas' group, which ends the round. `me` is this process."""
         self.now = now
         self._reassembler.keep(self._members, members)
+        self._wave.members_changed(frozenset(self._members), frozenset(members), now)
+        self._begin_at = inf
         self._me, self._members = me, tuple(sorted(members))
         self.leases.set_members(members)
         self.outdated = {member: name for member, name in self.outdated.items() if member in members}
@@ -318,10 +343,12 @@ class Replica:
         if me not in members:
             self._become(APART, "apart")
         elif me == self._members[0]:
-            self._start_round(frozenset())
+            self._start_round_soon(frozenset())
         else:
             self._arm_round_timer()
         self.notes.view(me, members)
+        if len(members) <= FEW_STORES:
+            self.notes.synchronize()
 
     def handle_transitional(self, left: Collection[int], now: float) -> None:
         """Handle a transitional configuration: suspend replication if any departed node (in `left`) ran a replica."""
@@ -423,7 +450,7 @@ class Replica:
             self._on_begin(message)
         elif isinstance(message, RoundRequest):
             if self._me == self._coordinator():
-                self._start_round(self._excluded - {sender})
+                self._start_round_soon(self._excluded - {sender})
         elif message.round == self._round and sender in self._awaited:
             self._on_round_message(sender, message)
 
@@ -435,6 +462,8 @@ class Replica:
         """
         self.now = now
         message = decode_message(only_part(data))
+        if isinstance(message, Promised) and message.round == self._round and sender in self._awaited:
+            self._relay.heard(sender, self._decision, self._peers)
         peer = self._peers.get(sender)
         if peer is None or not self._is_replicating:
             return
@@ -544,6 +573,9 @@ class Replica:
         """Record that this replica's disk now has all file changes up to the file system version `version`."""
         self.now = now
         self._progress.saved(version, now)
+        if self._combined is not None and self.phase is CURRENT:
+            self._peers[self._me].stored = self._progress.stored
+            self._combined.saved(now)
         self._commit()
 
     def send_waiting(self, now: float) -> None:
@@ -554,8 +586,12 @@ class Replica:
     def promised(self, epoch: int, now: float) -> None:
         """Tell the other replicas that this one has promised `epoch`. Call this once the promise is on disk."""
         self.now = now
-        if self._decision is not None and epoch == self._decision.epoch:
+        if self._decision is None or epoch != self._decision.epoch:
+            return
+        if not combines_answers(self._peers):
             self._send(Promised(self._round))
+        elif self.phase is PROMISING:
+            self._relay.promise(self._me, self._decision, self._peers, now)
 
     # Time
 
@@ -567,7 +603,9 @@ class Replica:
         return min(
             self.pending.deadline,
             self._round_deadline,
-            self._progress.deadline,
+            self._begin_at,
+            self._relay.deadline,
+            self._progress.deadline if self._combined is None else self._combined.deadline,
             self._transfer_deadline,
             self.witness.deadline,
             self.reads.deadline,
@@ -591,6 +629,13 @@ class Replica:
             with suppress(BadPacket):
                 self._continue_transfer(None)
         self._progress.handle_timer(now)
+        if self._combined is not None and self._combined.deadline <= now:
+            self._combined.handle_timer(now)
+        if self._relay.deadline <= now:
+            self._relay.deadline = inf
+            self._send(Promised(self._round))
+        if self._begin_at <= now:
+            self._start_round(self._begin_without)
         if self._round_deadline <= now:
             self._on_round_timeout()
         if self._transfer_deadline <= now:
@@ -603,10 +648,14 @@ class Replica:
             self._submit_internal(expired)
         if self.pending.deadline <= now:
             late = self.pending.check_timeouts(now)
-            for member, peer in self._peers.items():
-                if self.awaits(member) and peer.applied < late and member != self._me:
-                    self._send(Slow(self._round, member))
+            if self._combined is None:
+                self._report_slow_members(late)
             self._send_operations()
+
+    def _report_slow_members(self, version: int) -> None:
+        for member, peer in self._peers.items():
+            if peer.is_awaited and peer.applied < version and member != self._me:
+                self._send(Slow(self._round, member))
 
     # Rounds
 
@@ -631,6 +680,8 @@ class Replica:
         self._become(WAITING, "no_quorum" if reason == "comparing" and not self.quorate else reason)
         self._round_deadline = self._transfer_deadline = inf
         self._progress.round_ended()
+        self._combined = None
+        self._relay.deadline = inf
         self._commits.round_ended()
         self.leases.round_ended()
         self.witness.round_ended()
@@ -652,7 +703,17 @@ class Replica:
         self._send(RoundRequest())
         self._arm_round_timer()
 
+    def _start_round_soon(self, without: frozenset[Member]) -> None:
+        if self._begin_at != inf:
+            self._begin_without &= without
+        elif self.now < self._wave.next_round_at:
+            self._begin_at = self._wave.next_round_at
+            self._begin_without = without
+        else:
+            self._start_round(without)
+
     def _start_round(self, without: frozenset[Member]) -> None:
+        self._begin_at = inf
         if not self._begin_in_flight:
             self._begin_in_flight = True
             self._send(Begin(self._randbytes(ROUND_BYTES), tuple(sorted(without))))
@@ -678,6 +739,9 @@ class Replica:
     def _on_begin(self, message: Begin) -> None:
         self._end_round("comparing")
         self._begin_in_flight = False
+        self._begin_at = inf
+        self._wave.began_at = self.now
+        self.notes.synchronize()
         self._excluded = frozenset(message.without).intersection(self._members)
         if self._me in self._excluded:
             # The others consider this member unresponsive or without quorum.
@@ -685,6 +749,7 @@ class Replica:
                 self._request_round()
             return
         self._round = message.round
+        self._relay = PromiseRelay(message.round, self._emit)
         self._awaited = frozenset(self._members) - self._excluded
         self._become(COMPARING, self.reason)
         self._arm_round_timer()
@@ -726,12 +791,19 @@ class Replica:
         elif peer is None or isinstance(message, Hello):
             return
         elif isinstance(message, Promised):
-            assert self._decision is not None
-            peer.promised = True
-            if self.phase is PROMISING and self._decision.is_promised(self._peers):
-                self._resume_replication(self._decision)
+            self._on_promises((sender,))
+        elif isinstance(message, Promises):
+            self._on_promises(message.members)
         elif self.phase is not PROMISING:
             self._on_replication_message(sender, peer, message)
+
+    def _on_promises(self, members: tuple[Member, ...]) -> None:
+        assert self._decision is not None
+        for member in members:
+            if member in self._peers:
+                self._peers[member].promised = True
+        if self.phase is PROMISING and self._decision.is_promised(self._peers):
+            self._resume_replication(self._decision)
 
     def _on_hello(self, sender: Member, hello: Hello) -> None:
         if sender == self._me:
@@ -749,6 +821,8 @@ class Replica:
                 peer.slow, self._replica_set_checked = False, -1
             peer.lags = message.stored < message.applied and message.stored <= peer.stored
             self._on_progress(sender, peer, message)
+        elif isinstance(message, Summary):
+            self._on_summary(sender, message)
         elif isinstance(message, CommitPoint):
             self._adopt_commit_point(message.version, is_announced=True)
         elif isinstance(message, Poll):
@@ -761,11 +835,8 @@ class Replica:
                 self.pending.pace.delivered(self.now)
                 self._send_operations()
         elif isinstance(message, Slow):
-            if message.member in self._peers:
-                self._peers[message.member].slow = True
-                self._acknowledge()
-            if message.member == self._me and self.phase is CURRENT:
-                self._progress.multicast()
+            self._mark_slow(message.member)
+            self._acknowledge()
         elif isinstance(message, CaughtUp):
             self._on_caught_up(sender, peer)
         elif self._decision is not None and sender == self._decision.source:
@@ -774,11 +845,42 @@ class Replica:
             self.transfers.receive(message, is_from_source=False)
 
     def _on_progress(self, sender: Member, peer: Peer, message: Progress) -> None:
-        if sender != self._me:
-            # A member's own report is older than what it already knows about itself.
-            peer.applied, peer.stored = max(peer.applied, message.applied), max(peer.stored, message.stored)
-            self.marks.raise_to(peer.hello.copy, message.stored)
+        if self._combined is not None and message.applied:
+            self._combined.heard()
+        self._note_progress(sender, peer, message.applied, message.stored)
         self._commit()
+
+    def _note_progress(self, member: Member, peer: Peer, applied: int, stored: int) -> None:
+        # A member's own report is older than what it already knows about itself.
+        if member != self._me:
+            peer.applied = max(peer.applied, applied)
+            peer.stored = max(peer.stored, stored)
+            self.marks.raise_to(peer.hello.copy, stored)
+
+    def _on_summary(self, sender: Member, summary: Summary) -> None:
+        if self._combined is None or len(summary.standings) != len(self._peers):
+            raise BadPacket("files message", text="a summary of the replicas' progress does not match the round")
+        for member, standing in zip(self._peers, summary.standings, strict=True):
+            self._note_progress(member, self._peers[member], standing.applied, standing.stored)
+        for member in summary.slow:
+            self._mark_slow(member)
+        self._combined.summarized(sender, summary, self.now)
+        self._adopt_commit_point(summary.committed, is_announced=True)
+        self._commit()
+
+    def _mark_slow(self, member: Member) -> None:
+        peer = self._peers.get(member)
+        if peer is None:
+            return
+        peer.slow = True
+        if member == self._me and self.phase is CURRENT:
+            self._multicast_progress()
+
+    def _multicast_progress(self) -> None:
+        if self._combined is None:
+            self._progress.multicast()
+        else:
+            self._combined.multicast()
 
     def _on_position(self, sender: Member, peer: Peer, position: Position) -> None:
         self._on_progress(sender, peer, Progress(position.round, 0, position.stored))
@@ -822,7 +924,7 @@ class Replica:
             self._end_round("other_store")
             self._fail(REASONS["other_store"])
             return
-        self._peers = {member: peer for member, peer in self._peers.items() if member in decision.members}
+        self._peers = {member: self._peers[member] for member in sorted(decision.members)}
         self.release = min(release_of_store(peer.hello, self.recorded_lives) for peer in self._peers.values())
         assert decision.epoch > self._promised
         if decision.founded is not None:
@@ -865,6 +967,11 @@ class Replica:
         """
         self.founds = False
         self._replica_set_checked = -1
+        self._relay.deadline = inf
+        if combines_answers(self._peers):
+            self._combined = CombinedProgress(
+                self._round, self._me, decision.source, self._peers, self.state, self.reads, self._commits, self._emit
+            )
         self.pending.allowance_bytes = float(WINDOW_BYTES) if len(decision.synced) < len(self._peers) else inf
         for member, peer in self._peers.items():
             peer.synced = member in decision.synced
@@ -900,16 +1007,23 @@ class Replica:
 
     def _begin_leases(self) -> None:
         later_s = ROUND_TIMEOUT_S * sorted(self._peers).index(self._me)
-        self.leases.begin(self._round, self.state.locks.all(), later_s, self.now)
+        lives = frozenset([peer.hello.life for peer in self._peers.values() if peer.synced])
+        has_newcomer = len(lives & self._former_lives) < len(self._peers)
+        self._former_lives = lives
+        shares = has_newcomer or self._combined is None
+        self.leases.begin(self._round, self.state.locks.all(), later_s, self.now, shares=shares)
 
     def _become_current(self) -> None:
         assert self._decision is not None
         has_caught_up = self.phase is REJOINING
         self._become(CURRENT, "")
         self._commits.begin(self._peers, self._decision.epoch)
-        self._progress.begin(self._round, self._me, self._peers)
+        if self._combined is None:
+            self._progress.begin(self._round, self._me, self._peers)
+        else:
+            self._combined.begin(self.now)
         if has_caught_up:
-            self._progress.multicast()
+            self._multicast_progress()
         self._send_pending()
         self.reads.begin(self._round, self._me, self._peers, self._decision.epoch, self.now)
 
@@ -947,6 +1061,8 @@ class Replica:
             found.append(
                 DeliveredOperation(OperationRecord(peer.hello.life, number, message.time_ns, encoded), operation)
             )
+        if self._combined is not None:
+            self._combined.delivered(sender, self.now)
         receiver = self.transfers.receiver
         if receiver is not None:
             fit = [receiver.keep(one, self.transfers.buffered_bytes_max) for one in found]
@@ -971,10 +1087,12 @@ class Replica:
             if sender == self._me:
                 self.pending.done(one.cause.number, outcome)
         self._peers[self._me].applied = self.state.version
+        if self._combined is not None and self.phase is CURRENT:
+            self._combined.applied(sender, self.now)
         if sender == self._me:
             self.pending.pace.delivered(self.now)
             self._send_operations()
-        elif self.phase is CURRENT:
+        elif self._combined is None and self.phase is CURRENT:
             self._progress.applied(sender, self.now)
         self._acknowledge()
         self.reads.advance(self.now)
@@ -1062,6 +1180,8 @@ class Replica:
 
     def _acknowledge(self) -> None:
         if self.phase is CURRENT:
+            if self._combined is not None:
+                self._combined.advance(self.now)
             self._commits.acknowledge()
             self._send_operations()
 

@@ -14,6 +14,7 @@ from totemd.files.core.messages import PROTOCOL, PROTOCOL_EXCLUSIVE, Hello, Memb
 from totemd.files.core.peer_releases import stopped_among
 from totemd.files.core.state import REPLICAS_MAX, VotingReplica
 from totemd.record import record
+from totemd.releases import Release
 from totemd.wire.epochs import EPOCH_MAX, is_takeover, next_epoch
 
 _OTHERWISE: Final = "If you cannot, see `totemctl why`"
@@ -51,6 +52,11 @@ OVERRIDABLE: Final = "no_majority", "damaged", "no_witness_vote", "stale"
 
 WITNESSED_REPLICAS: Final = 2
 """The number of replicas in a cluster with a witness."""
+
+FEW_STORES: Final = 4
+"""Up to this many stores answer each other directly, which takes the fewest hops."""
+
+_FIRST_WITH_SUMMARIES: Final = Release(0, 5)
 
 
 def explain(reason: str, *, all_present: bool) -> str:
@@ -118,7 +124,19 @@ class Decision:
         Each plan has an epoch number, like a ballot number in Paxos. A replica accepts the plan by promising to reject
         all lower epochs.
         """
-        return _is_majority({peer.hello.copy for peer in peers.values() if peer.promised}, self.copies)
+        return self.is_majority({peer.hello.copy for peer in peers.values() if peer.promised})
+
+    def is_majority(self, copies: set[bytes]) -> bool:
+        """Return whether the promises of these replicas are enough."""
+        return _is_majority(copies, self.copies)
+
+
+def combines_answers(peers: Mapping[Member, Peer]) -> bool:
+    """Return whether a round of these stores combines their answers ([FIL-42]). Only the hellos decide that."""
+    # With a witness, each of the two replicas times the other's own reports.
+    return len(peers) > FEW_STORES and all(
+        peer.hello.release >= _FIRST_WITH_SUMMARIES and not peer.hello.witness.ident for peer in peers.values()
+    )
 
 
 def _is_majority(present: set[bytes], replicas: frozenset[bytes]) -> bool:

@@ -13,7 +13,7 @@ from totemd.files.core.effects import Committed, Effect, ReadReady, Send, SendUn
 from totemd.files.core.fragments import split
 from totemd.files.core.messages import CommitPoint, Member, Poll, Position, encode_message
 from totemd.files.core.reads.committed import CommittedView, Scope
-from totemd.files.core.round import Peer
+from totemd.files.core.round import FEW_STORES, Peer
 from totemd.files.core.state import State, Stored
 
 PLAIN_WAIT_S: Final = 5.0
@@ -23,6 +23,9 @@ POLL_AGAIN_S: Final = 0.02
 """The time until an unanswered poll is repeated, to all stores. It doubles up to `POLL_AGAIN_MAX_S`."""
 POLL_AGAIN_MAX_S: Final = 0.16
 """At this interval polls are also multicast, because whispers may not get through."""
+
+PLAIN_POLL_MAX_S: Final = 2.0
+"""The longest that a plain read waits for the commit before it polls."""
 
 
 class _Read:
@@ -65,11 +68,16 @@ class Reads:
         self._has_listeners = False
         self._positions: dict[Member, Position] = {}
         self._serial = 0
+        self._open_serial = 0
+        """The poll that the last one repeats, or the last one itself. Answers to either count."""
         self._is_polling = False
         """Whether the last poll still lacks the answers of a majority."""
         self._multicast_in_flight = False
         self._poll_at = inf
         self._poll_interval_s = POLL_AGAIN_S
+        self._stretch = 1.0
+        """Lengthens the intervals in a round of many stores, so that all their polls together stay few."""
+        self._is_answer_in_flight = False
 
     # Rounds
 
@@ -77,6 +85,7 @@ class Reads:
         """Take part in a round, in which this store is up to date."""
         self._round, self._me, self._peers, self._first_version = round_, me, peers, first_version
         self._has_listeners = len(peers) > 1
+        self._stretch = max(1.0, len(peers) / FEW_STORES)
         self.reported = self._state.version
         self._poll_interval_s = POLL_AGAIN_S
         self.advance(now)
@@ -86,7 +95,7 @@ class Reads:
         self._round, self._peers, self._positions = b"", {}, {}
         # The next `Hello` reports it, and the others may resume before this store does.
         self.reported = self._state.version
-        self._is_polling = self._multicast_in_flight = False
+        self._is_polling = self._multicast_in_flight = self._is_answer_in_flight = False
         self._poll_at = inf
 
     def fail(self, text: str) -> None:
@@ -139,7 +148,7 @@ class Reads:
         """Answer the reads that need not wait any longer."""
         if not self._reads or not self._round:
             return
-        if self._is_polling and self._confirmed(self._serial) >= 0:
+        if self._is_polling and self._confirmed(self._open_serial) >= 0:
             self._is_polling = False
         needs_poll = False
         for number, read in list(self._reads.items()):
@@ -204,8 +213,9 @@ class Reads:
             self._poll_at, self._is_polling = inf, False
         elif self._poll_at <= now:
             self._poll_interval_s = min(2 * self._poll_interval_s, POLL_AGAIN_MAX_S)
-            self._poll(self._pollable(), now)
-            if self._poll_interval_s == POLL_AGAIN_MAX_S and self._has_listeners and not self._multicast_in_flight:
+            members = self._pollable() if self._stretch == 1 else self._missing_members()
+            self._poll(members, now)
+            if self._poll_interval_s == POLL_AGAIN_MAX_S and members and not self._multicast_in_flight:
                 self._multicast_in_flight = True
                 self._multicast(Poll(self._round, self._serial))
         self.deadline = min([self._poll_at, *[read.deadline for read in self._reads.values()]])
@@ -222,15 +232,25 @@ class Reads:
             self._poll(others[: len(replicas) // 2 + (self._peers[self._me].hello.copy not in replicas)], now)
         elif self._poll_at == inf:
             self._poll_interval_s = POLL_AGAIN_S
-            self._poll_at = now + POLL_AGAIN_S
+            # A late commit holds up the readers on all nodes, and each of them would poll all the others.
+            self._poll_at = now + min(POLL_AGAIN_S * self._stretch * self._stretch, PLAIN_POLL_MAX_S)
         self.deadline = min(self.deadline, self._poll_at)
 
     def _pollable(self) -> list[Member]:
         return sorted(member for member, peer in self._peers.items() if member != self._me and peer.synced)
 
+    def _missing_members(self) -> list[Member]:
+        """Return the members whose answer a waiting read lacks."""
+        serials = [read.serial for read in self._reads.values() if read.version < 0 or not read.is_consistent]
+        if not serials:
+            return []
+        newest = max(serials)
+        return [member for member in self._pollable() if not self._has_answered(member, newest)]
+
     def _poll(self, members: list[Member], now: float) -> None:
         self._serial += 1
-        self._is_polling, self._poll_at = True, now + self._poll_interval_s
+        self._open_serial = max([read.serial for read in self._reads.values()], default=self._serial)
+        self._is_polling, self._poll_at = bool(members), now + self._poll_interval_s * self._stretch
         for member in members:
             self._whisper(member, Poll(self._round, self._serial))
 
@@ -241,13 +261,16 @@ class Reads:
         elif self._round:
             stored = self._peers[self._me].stored
             position = Position(self._round, sender, poll.serial, stored, committed, self._has_vote())
-            if by_multicast:
+            if by_multicast and not self._is_answer_in_flight:
+                self._is_answer_in_flight = self._stretch > 1
                 self._multicast(position)
             else:
                 self._whisper(sender, position)
 
     def answered(self, sender: Member, position: Position, now: float) -> None:
         """Handle an answer to a poll of the current round. Its commit point must have been adopted."""
+        if sender == self._me:
+            self._is_answer_in_flight = False
         is_new = position.asker == self._me and not self._has_answered(sender, position.serial)
         if self._round and is_new and position.serial <= self._serial:
             self._positions[sender] = position

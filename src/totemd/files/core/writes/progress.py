@@ -1,6 +1,7 @@
 """Tells the other stores how far this one has applied and stored their writes.
 
 Most reports are unicasts to the writers. On the ring they would outnumber the writes themselves.
+Rounds of many stores use `collecting` instead.
 """
 
 from collections.abc import Callable, Mapping, Sequence
