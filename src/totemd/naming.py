@@ -5,7 +5,7 @@ it marks the nodes, so nobody has to search for them in a text that may quote a 
 """
 
 from collections.abc import Collection, Iterable, Mapping
-from string import Formatter
+from string import Formatter, digits
 from typing import Any, Final, TypeAlias
 
 Mentions: TypeAlias = tuple[tuple[int, ...], ...]
@@ -13,6 +13,9 @@ Mentions: TypeAlias = tuple[tuple[int, ...], ...]
 
 SHOWN_MAX: Final = 40
 """Maximum number of nodes that a text lists; the rest appear as "and N more" at the end."""
+
+NAMES_MAX: Final = 8
+"""A longer list of names is abbreviated for people."""
 
 
 class Phrase(str):
@@ -102,10 +105,41 @@ def name_and_id(nodeid: int, name: str | None) -> str:
     return f"{name} (id {nodeid})" if name else node_name(nodeid, name)
 
 
+def abbreviated(names: Iterable[str]) -> str:
+    """List names for people. A long list becomes `n1 to n30, n32`, or else ends with `and 24 more`."""
+    complete = list(names)
+    if len(complete) <= NAMES_MAX:
+        return ", ".join(complete)
+    runs: list[list[str]] = []
+    for name in complete:
+        if runs and name == _next_name(runs[-1][-1]):
+            runs[-1].append(name)
+        else:
+            runs.append([name])
+    text = ", ".join(map(_run_text, runs[:NAMES_MAX]))
+    omitted = sum(map(len, runs[NAMES_MAX:]))
+    return f"{text} and {omitted} more" if omitted else text
+
+
+def _next_name(name: str) -> str | None:
+    stem = name.rstrip(digits)
+    number = name[len(stem) :]
+    if not 0 < len(number) <= 10:
+        return None
+    return stem + str(int(number) + 1).zfill(len(number))
+
+
+def _run_text(run: list[str]) -> str:
+    return f"{run[0]} to {run[-1]}" if len(run) > 2 else ", ".join(run)
+
+
 def named(text: str, names: Mapping[int, str]) -> str:
     """Put names at the marked places of `text`. The rest stays as it is."""
     parts, position = [], 0
     for start, end, *nodeids in mentions_of(text):
-        parts += [text[position:start], ", ".join(node_name(nodeid, names.get(nodeid)) for nodeid in nodeids)]
+        labels = [node_name(nodeid, names.get(nodeid)) for nodeid in nodeids]
+        # After such a list, `listed` has already counted the rest.
+        may_be_cut = len(nodeids) == SHOWN_MAX
+        parts += [text[position:start], ", ".join(labels) if may_be_cut else abbreviated(labels)]
         position = end
     return "".join([*parts, text[position:]])

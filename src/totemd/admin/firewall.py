@@ -17,6 +17,7 @@ from totemd.firewall.ruleset import FirewallError, compile_ruleset
 from totemd.firewall.shared import ENABLED, ROOT, RULESET
 from totemd.firewall.status import NodeFirewall, Shared, read_shared
 from totemd.ha.core.model import OWNERS, SURVEY_S
+from totemd.naming import abbreviated
 from totemd.record import record
 from totemd.written import decode_text, plain_spaces
 
@@ -202,7 +203,7 @@ def _change(session: Session, steps: list[dict[str, object]], timeout_s: float) 
     while _in_state(status := firewall_status(session), "behind") and time.monotonic() < deadline:
         time.sleep(POLL_S)
     if timeout_s and (names := _in_state(status, "behind", "failed")):
-        raise CommandError(f"the change is stored, but not in force on {', '.join(names)}. {status}", "open")
+        raise CommandError(f"the change is stored, but not in force on {abbreviated(names)}. {status}", "open")
     if timeout_s and status.enabled and node.is_unwrapped():
         session.warn(
             "systemd cannot run totemd's wrapper for nft on this host, so a reload or stop of nftables.service can "

@@ -9,6 +9,7 @@ from typing import Any, Final
 
 from totemd.alerts.policy import Alert
 from totemd.client.records import Status
+from totemd.diagnosis.explanation import grouped
 from totemd.presentation.findings import Explanation, explanation_lines, explanations
 
 OTHERS_MAX: Final = 20
@@ -16,8 +17,8 @@ OTHERS_MAX: Final = 20
 
 def document(alert: Alert, status: Status, names: Mapping[int, str]) -> dict[str, Any]:
     """Build the JSON object that describes an alert to the handlers, using the local daemon's status and node names."""
-    found = alert.found[: OTHERS_MAX + 1]
-    first, *others = explanations(found, names)
+    first, *others = explanations(alert.found[: OTHERS_MAX + 1], names)
+    told = grouped(alert.found)[: OTHERS_MAX + 1]
     return {
         "id": alert.ident,
         "state": alert.state,
@@ -29,7 +30,7 @@ def document(alert: Alert, status: Status, names: Mapping[int, str]) -> dict[str
         "quorate": status.quorate,
         **_finding(first, names),
         "others": [_finding(other, names) for other in others],
-        "text": "\n".join(explanation_lines(found, names)),
+        "text": "\n".join(explanation_lines(told, names)),
     }
 
 

@@ -32,6 +32,7 @@ from totemd.alerts.problems import (
 )
 from totemd.client.records import HistoryEvent, Node, Status
 from totemd.diagnosis.absences import absent_nodes
+from totemd.diagnosis.explanation import Positions
 from totemd.diagnosis.finding import Finding, Outcome
 from totemd.diagnosis.finding import found as make_finding
 from totemd.diagnosis.health.registry import without_probes
@@ -202,7 +203,8 @@ class AlertPolicy:
             results = [each for each in results if each.check in ("daemon", "ring_progress")]
         muted = inhibited(results, is_paused=bool(paused_nodes))
         skipped = {each.check for each in muted}
-        found = problems(status, nodes, [each for each in results if each not in muted], paused_nodes)
+        muted_places = Positions(muted)
+        found = problems(status, nodes, [each for each in results if each not in muted_places], paused_nodes)
         passed, alerts = list[Problem](), list[_AlertAndSender]()
         if not is_blind:
             passed = self._incidents(events, absent, now, quorate=status.quorate)

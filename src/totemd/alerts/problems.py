@@ -5,7 +5,7 @@ from typing import Final, TypeAlias
 
 from totemd.client.records import Node, Status
 from totemd.diagnosis.absences import absent_nodes
-from totemd.diagnosis.explanation import is_consequence
+from totemd.diagnosis.explanation import Positions, is_consequence
 from totemd.diagnosis.finding import Finding, Severity
 from totemd.diagnosis.health.registry import concerns
 from totemd.ids import NodeId
@@ -79,14 +79,17 @@ def inhibited(results: Sequence[Finding], *, is_paused: bool) -> list[Finding]:
     expected = {"files_writable", "files_replicas"} if is_paused else set()
     if is_paused or any(each.check == "quorum" for each in failed):
         expected |= {"ring_progress", "quorum_device", "witness"}
-    return [each for each in failed if each.check in expected or (each.caused_by in failed and _is_covered(each))]
+    places = Positions(failed)
+    return [each for each in failed if each.check in expected or _is_covered(each, places)]
 
 
-def _is_covered(finding: Finding) -> bool:
+def _is_covered(finding: Finding, failed: Positions) -> bool:
     # The alert for a mere warning may come late, and must not stand in for a critical consequence.
     cause = finding.caused_by
+    if cause is None or cause not in failed:
+        return False
     is_minor = finding.severity is Severity.WARNING
-    return cause is not None and is_consequence(finding) and (is_minor or cause.severity is Severity.CRITICAL)
+    return is_consequence(finding) and (is_minor or cause.severity is Severity.CRITICAL)
 
 
 def problems(

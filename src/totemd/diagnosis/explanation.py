@@ -1,6 +1,7 @@
 """Puts findings in order: current root causes first, then their consequences, and healed faults last."""
 
-from collections.abc import Collection, Sequence
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Sequence
 from typing import Final
 
 from totemd.client.records import HistoryEvent, Node, Status
@@ -9,20 +10,84 @@ from totemd.diagnosis.incidents import host_stalls, recent_past
 from totemd.diagnosis.ring import is_measured, ring_problems
 from totemd.diagnosis.rules.ring import BUSY
 from totemd.ids import NodeId
+from totemd.naming import abbreviated
 from totemd.record import replace
 
 _CLUSTER_WIDE: Final = ("quorum", "ring_progress")
 """The checks whose failure can affect any node."""
+
+ALIKE_MAX: Final = 5
+"""If more services have one kind of problem, people are told the details of only the first."""
+
+
+class Positions:
+    """Looks up findings among thousands. They cannot be the keys of a dict, because their facts are not hashable."""
+
+    def __init__(self, findings: Iterable[Finding] = ()) -> None:
+        self._buckets: defaultdict[object, list[tuple[Finding, int]]] = defaultdict(list)
+        for place, finding in enumerate(findings):
+            self.setdefault(finding, place)
+
+    def setdefault(self, finding: Finding, place: int) -> int:
+        """Return the position of an equal finding. If there is none, give this one `place`."""
+        bucket = self._bucket(finding)
+        for known, known_place in bucket:
+            if known == finding:
+                return known_place
+        bucket.append((finding, place))
+        return place
+
+    def __contains__(self, finding: Finding) -> bool:
+        return any(known == finding for known, _ in self._bucket(finding))
+
+    def _bucket(self, finding: Finding) -> list[tuple[Finding, int]]:
+        return self._buckets[finding.code, finding.service, tuple(finding.nodes), str(finding.facts.get("path"))]
+
+
+def grouped(findings: Sequence[Finding]) -> list[Finding]:
+    """Shorten `findings` for people: of many services with one kind of problem, only name those after the first."""
+    groups: dict[object, list[Finding]] = {}
+    for finding in findings:
+        if finding.service:
+            groups.setdefault(_kind(finding), []).append(finding)
+    large = {kind: group for kind, group in groups.items() if len({alike.service for alike in group}) > ALIKE_MAX}
+    shown = []
+    for finding in findings:
+        group = large.get(_kind(finding)) if finding.service else None
+        if group is None:
+            shown.append(finding)
+        elif finding is group[0]:
+            shown += [finding, _rest_of(group)]
+    return shown
+
+
+def _kind(finding: Finding) -> object:
+    cause = finding.caused_by
+    return finding.code, finding.facts.get("state"), cause and (cause.code, tuple(cause.nodes))
+
+
+def _rest_of(group: Sequence[Finding]) -> Finding:
+    first = group[0]
+    others = sorted({finding.service for finding in group} - {first.service})
+    nodes = tuple(sorted({nodeid for finding in group for nodeid in finding.nodes}))
+    code = "services.alike_earlier" if first.rule.healed else "services.alike"
+    facts = {"count": len(others), "first": first.service, "others": abbreviated(others)}
+    return replace(first, code=code, nodes=nodes, service="", facts=facts, evidence=())
 
 
 def with_causes(findings: Sequence[Finding], absent: Collection[NodeId]) -> list[Finding]:
     """Fill in `caused_by` where a finding's rule allows it, and other findings account for all of its nodes."""
     failed = [each for each in findings if each.failed and not each.rule.healed]
 
+    by_name: dict[str, list[Finding]] = {}
+    for finding in failed:
+        for name in {finding.check, finding.root_cause or finding.cause}:
+            by_name.setdefault(name, []).append(finding)
+
     def cause_of(finding: Finding) -> Finding | None:
         involved = set(finding.facts.get("involves", finding.nodes))
         for name in finding.rule.follows:
-            causes = [each for each in failed if name in (each.check, each.root_cause or each.cause)]
+            causes = by_name.get(name, [])
             covered = {nodeid for each in causes for nodeid in (absent if each.check == "members" else each.nodes)}
             if causes and (name in _CLUSTER_WIDE or involved <= covered):
                 return min(causes, key=lambda each: involved.isdisjoint(each.nodes))
@@ -41,17 +106,19 @@ def by_root_cause(findings: Sequence[Finding]) -> list[list[Finding]]:
     A finding whose sentence includes others takes their place, as lost quorum does with the absence that caused it.
     """
     failed = [each for each in findings if each.failed]
-    included = [(part.code, part.nodes, part.facts) for each in failed for part in [*each.parts()][1:]]
-    roots: list[Finding] = []
+    included: dict[object, list[object]] = {}
+    for finding in failed:
+        for part in [*finding.parts()][1:]:
+            included.setdefault((part.code, part.nodes), []).append(part.facts)
+    roots = Positions()
     problems: list[list[Finding]] = []
     for finding in failed:
-        if (finding.code, finding.nodes, finding.facts) in included:
+        if finding.facts in included.get((finding.code, finding.nodes), ()):
             continue
-        root = root_of(finding)
-        if root not in roots:
-            roots.append(root)
+        place = roots.setdefault(root_of(finding), len(problems))
+        if place == len(problems):
             problems.append([])
-        problems[roots.index(root)].append(finding)
+        problems[place].append(finding)
     for problem in problems:
         problem.sort(key=is_consequence)
     return sorted(problems, key=_rank)

@@ -5,7 +5,7 @@ from typing import Any
 
 from totemd.admin.service_units import advised_unit
 from totemd.client.records import HistoryEvent
-from totemd.diagnosis.explanation import is_consequence, root_of
+from totemd.diagnosis.explanation import Positions, grouped, is_consequence, root_of
 from totemd.diagnosis.finding import Finding, Names, Outcome, Remedy
 from totemd.diagnosis.health.registry import concerns, verdict
 from totemd.diagnosis.names import capitalized, with_names
@@ -74,9 +74,10 @@ class HealthReport:
 def explanations(found: Sequence[Finding], names: Names = None) -> tuple[Explanation, ...]:
     """Put ordered findings into words. With `names`, the sentences are finished, as people read them."""
     told: list[Explanation] = []
-    roots, unit = [*map(root_of, found)], advised_unit()
+    roots = Positions()
+    unit = advised_unit()
     for place, each in enumerate(found):
-        root = roots.index(roots[place])
+        root = roots.setdefault(root_of(each), place)
         is_folded = root != place and is_consequence(each)
         text, action = each.text(names), each.advice(names, unit)
         is_name = each.begins_with_name and each.outcome is not Outcome.UNKNOWN
@@ -125,7 +126,7 @@ def sentence(text: str, names: Mapping[int, str]) -> str:
 
 def explanation_lines(found: Sequence[Finding], names: Mapping[int, str]) -> Iterator[str]:
     """Yield the lines of `totemctl why`: the main problem in full, the other problems, their results, and the past."""
-    first, *others = explanations(found, names)
+    first, *others = explanations(grouped(found), names)
     yield first.sentence
     if first.evidence:
         yield "\nEvidence:"
@@ -148,12 +149,22 @@ def explanation_lines(found: Sequence[Finding], names: Mapping[int, str]) -> Ite
 
 def health_report(results: Sequence[Finding]) -> HealthReport:
     """Summarize the results of the health checks for `--json` and the HTTP API."""
-    found = concerns(results)
-    summary = found[0].sentence if found else "all applicable checks passed"
-    return HealthReport(verdict(results).name.lower(), summary, tuple(map(_check_report, results)))
+    return HealthReport(verdict(results).name.lower(), health_summary(results), check_reports(results))
 
 
-def _check_report(result: Finding) -> CheckReport:
+def health_summary(results: Sequence[Finding]) -> str:
+    """Return the sentence of the most important result."""
+    problems = concerns(results)
+    return problems[0].sentence if problems else "all applicable checks passed"
+
+
+def check_reports(results: Sequence[Finding]) -> tuple[CheckReport, ...]:
+    """Put each result into words."""
+    unit = advised_unit()
+    return tuple(_check_report(result, unit) for result in results)
+
+
+def _check_report(result: Finding, unit: str) -> CheckReport:
     cause, source = result.root_cause or result.cause, result.caused_by
     return CheckReport(
         id=result.check,
@@ -162,7 +173,7 @@ def _check_report(result: Finding) -> CheckReport:
         subject=result.subject,
         nodes=result.nodes,
         evidence=result.sentence,
-        advice=result.advice(None, advised_unit()).text,
+        advice=result.advice(None, unit).text,
         cause=cause if result.failed and cause != result.check else None,
         manual=f"health.md#{result.check}",
         code=result.code,

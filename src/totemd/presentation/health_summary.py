@@ -5,7 +5,7 @@ from typing import Final
 
 from totemd.client.records import Status
 from totemd.diagnosis.detector_messages import warning_texts
-from totemd.diagnosis.explanation import is_consequence
+from totemd.diagnosis.explanation import Positions, grouped, is_consequence
 from totemd.diagnosis.finding import Finding, Outcome
 from totemd.diagnosis.health.registry import SERVICES, Verdict, concerns, further_failures, verdict
 from totemd.diagnosis.rules.ring import BUSY
@@ -16,7 +16,8 @@ _ADVICE: Final = "see totemctl health"
 def _all_concerns(results: Sequence[Finding]) -> list[Finding]:
     # `concerns` leaves out a failure that another one's sentence includes.
     found = concerns(results)
-    return [*found, *(each for each in results if each.failed and each not in found)]
+    places = Positions(found)
+    return [*found, *(each for each in results if each.failed and each not in places)]
 
 
 def verdict_text(results: Sequence[Finding]) -> str:
@@ -51,5 +52,5 @@ def problem_texts(status: Status, results: Sequence[Finding]) -> list[str]:
 
     If a warning and a check report the same problem, the warning is used, because scripts may search for its text.
     """
-    texts = [*warning_texts(status), *(each.sentence for each in further_failures(results))]
+    texts = [*warning_texts(status), *(each.sentence for each in grouped(further_failures(results)))]
     return sorted(texts, key={each.text for each in status.warnings if each.kind in BUSY}.__contains__)

@@ -27,10 +27,10 @@ from totemd.client.errors import Refused, TotemdClientError
 from totemd.diagnosis.finding import Finding, found
 from totemd.diagnosis.health.metrics import metrics_text
 from totemd.diagnosis.health.registry import Verdict, is_ready, verdict, without_daemon
-from totemd.diagnosis.names import event_text, node_label, with_names
+from totemd.diagnosis.names import event_text, node_label, node_list, with_names
 from totemd.diagnosis.older import author
 from totemd.errors import printable
-from totemd.naming import Phrase
+from totemd.naming import Phrase, abbreviated
 from totemd.presentation.findings import sentence
 from totemd.presentation.render import latency_text, loss_text
 from totemd.presentation.times import ago, moment
@@ -44,6 +44,7 @@ from totemd.web.guard import Guard
 from totemd.web.http.semantics import Semantics
 from totemd.web.logins import Logins
 from totemd.web.manual import manual_url
+from totemd.web.service_table import service_table
 from totemd.web.source import Source
 from totemd.web.views import Views, colour
 
@@ -266,6 +267,9 @@ def _templates() -> Environment:
         "local_commands": local_commands,
         "quorum_effect": quorum_effect,
         "service_fields": service_fields,
+        "service_table": service_table,
+        "abbreviated": abbreviated,
+        "node_list": node_list,
         "service_rows": service_rows,
         "manual_url": manual_url,
         "upload_bytes_max": limits.FILE_BYTES_MAX,

@@ -4,6 +4,7 @@ from collections.abc import Mapping
 
 from totemd.client.records import HistoryEvent, Node, Status
 from totemd.diagnosis.doctor.checks import may_fail
+from totemd.diagnosis.explanation import grouped
 from totemd.diagnosis.health.model import StoreStatus
 from totemd.diagnosis.names import names_of
 from totemd.diagnosis.witness import spare_votes
@@ -38,9 +39,10 @@ class NodeRow:
     is_lossy: bool
 
 
-def problem_cards(seen: ClusterSnapshot) -> list[Card]:
-    """Return a card for each problem, in the order of `totemctl why`."""
-    cards, told = [], explanations(seen.found, names_of(seen.nodes))
+def problem_cards(seen: ClusterSnapshot, service: str = "") -> list[Card]:
+    """Return a card per problem, in the order of `totemctl why`. With `service`, omit those of other services."""
+    findings = [finding for finding in seen.found if not service or finding.service in ("", service)]
+    cards, told = [], explanations(grouped(findings), names_of(seen.nodes))
     for place, problem in enumerate(told):
         if problem.check and problem.caused_by is None:
             consequences = tuple(each for each in told if each.caused_by == place)

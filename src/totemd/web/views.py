@@ -4,6 +4,7 @@ All information on these pages is also available from `totemctl`.
 """
 
 import time
+from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
 from functools import partial
@@ -19,10 +20,11 @@ from totemd.client.errors import TotemdClientError
 from totemd.client.records import HistoryEvent, Node, as_map
 from totemd.client.requests import Request
 from totemd.diagnosis.doctor.report import PROBLEM, ReportLine, line_of, summary
+from totemd.diagnosis.explanation import grouped
 from totemd.diagnosis.health.registry import FAILOVER, SERVICES
 from totemd.diagnosis.names import names_of
 from totemd.host.configuration import DEFAULT_FILE
-from totemd.presentation.findings import health_report
+from totemd.presentation.findings import check_reports
 from totemd.presentation.status import LOSS_PERCENT, change_lines, cluster_lines, detector_lines, quorum_lines
 from totemd.web.callers import ANONYMOUS, Caller, daemon_as
 from totemd.web.charts import draw_charts
@@ -34,6 +36,7 @@ from totemd.web.incidents import colour as colour
 from totemd.web.incidents import group_by_incident
 from totemd.web.manual import manual
 from totemd.web.picture import draw
+from totemd.web.service_table import service_table
 from totemd.web.source import REPLY_TIMEOUT_S, ClusterSnapshot, QueryCache, Source
 from totemd.web.view import Query, ViewResult, message_page, number
 
@@ -82,7 +85,8 @@ class Views:
             "problem": problem,
             "verdict": "unknown" if problem else seen.verdict.name.lower(),
             "cards": problem_cards(seen),
-            "checks": health_report(seen.results).checks,
+            "checks": check_reports(grouped(seen.results)),
+            "gauges": _gauges(seen),
             "margin": quorum_margin(status),
             "charts": draw_charts(self._source.samples.latest(), time.monotonic()),
             "names": names,
@@ -152,13 +156,21 @@ class Views:
         seen, problem = await self._latest_snapshot()
         if seen is None or (measured := seen.measured) is None:
             return "away.html", {"problem": problem}
+        services = seen.services.services
+        chosen = [service for service in services if service.name == query.get("name")]
+        table = service_table(chosen or services, query.get("q", ""), number(query.get("from")))
+        detailed = table.rows if table.matches == 1 else []
+        cards = problem_cards(seen, detailed[0].name if detailed else "")
         return "services.html", {
+            "table": table,
+            "detailed": detailed,
+            "states": Counter(service.state for service in services),
             "seen": seen,
             "problem": problem,
             "names": names_of(seen.nodes),
             "overview": seen.services,
             "unavailable": measured.services_error if measured.store else measured.store_reply.evidence,
-            "cards": [card for card in problem_cards(seen) if card.check in (SERVICES.id, FAILOVER.id)],
+            "cards": [card for card in cards if card.check in (SERVICES.id, FAILOVER.id)],
         }
 
     async def history(self, query: Query, caller: Caller = ANONYMOUS) -> ViewResult:

@@ -24,6 +24,7 @@ from totemd.host.configuration import read_configuration
 from totemd.managed.change import ROLLBACK_AFTER_DEFAULT_S, ROLLBACK_AFTER_MAX_S, WHAT_MAX
 from totemd.managed.text import difference
 from totemd.managed.vote_warnings import about_change
+from totemd.naming import abbreviated
 from totemd.record import record
 
 T = TypeVar("T")
@@ -190,7 +191,7 @@ def _progress_line(progress: ChangeProgress, names: dict[int, str]) -> str:
     words = [f"Version {progress.version}"]
     for verb, nodes in (("prepared by", progress.prepared), ("waiting for", progress.waiting)):
         if nodes:
-            words.append(f"{verb} {', '.join(names.get(nodeid, str(nodeid)) for nodeid in nodes)}")
+            words.append(f"{verb} {abbreviated(names.get(nodeid, str(nodeid)) for nodeid in nodes)}")
     if progress.withdrawn:
         words.append("being withdrawn")
     return printable(f"{', '.join(words)}.")

@@ -26,6 +26,7 @@ from totemd.ha.core.states import State
 from totemd.ha.status import ServiceStatus, View
 from totemd.host.addresses import machine_subnets
 from totemd.host.web.settings import AUTHORITY, KEY, SETTINGS, Settings, in_scope
+from totemd.naming import abbreviated
 from totemd.record import record
 
 POLL_S: Final = 0.3
@@ -113,7 +114,7 @@ class Outcome:
             idle = [one for one in view.overview().services if one.state != State.RUNNING and should_run(view, one)]
             due = [one for one in idle if not is_stranded(view, one) and not view.awaits_check(one.name)]
             # A service that waits for another is settled when that one is.
-            names = ", ".join(one.name for one in due if one.state != State.FAILED and not one.waits_for)
+            names = abbreviated(one.name for one in due if one.state != State.FAILED and not one.waits_for)
             if not names or time.monotonic() >= deadline:
                 return view
             if names != reported:

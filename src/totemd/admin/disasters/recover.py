@@ -34,6 +34,7 @@ from totemd.managed.recovery import (
     Step,
     next_step,
 )
+from totemd.naming import abbreviated
 from totemd.record import record, replace
 
 POLL_S: Final = 0.2
@@ -322,7 +323,7 @@ class Recovery:
                 if one.state == "lost" and one.nodeid is not None and one.nodeid not in view.members:
                     with suppress(Refused):
                         self._services.takeover(one.name, one.nodeid)
-            names = ", ".join(one.name for one in waiting if not is_stranded(view, one))
+            names = abbreviated(one.name for one in waiting if not is_stranded(view, one))
             if not names or time.monotonic() >= deadline:
                 return {one.name: one.reason or one.state for one in waiting}
             if names != reported:

@@ -18,6 +18,7 @@ from totemd.ha.core.shutdown import STAY_S
 from totemd.ha.core.states import State
 from totemd.ha.status import View
 from totemd.ids import NodeId
+from totemd.naming import abbreviated
 from totemd.record import record
 
 ANSWER_S: Final = 30.0
@@ -39,7 +40,7 @@ class ClusterShutdown:
 
     def __str__(self) -> str:
         return (
-            f"Powering off {', '.join(self.nodes)}. The services start again once the hosts are back and have quorum."
+            f"Powering off {abbreviated(self.nodes)}. The services start again once the hosts are back and have quorum."
         )
 
 

@@ -29,6 +29,7 @@ from totemd.errors import ConfigError, printable
 from totemd.host.configuration import read_configuration, read_text
 from totemd.host.core_files import disable_core_dumps
 from totemd.managed.adoption import GROUP, parse_code
+from totemd.naming import abbreviated
 from totemd.presentation.terminal.command import (
     CommandError,
     NoQuorumError,
@@ -128,7 +129,7 @@ def _switch_over(arguments: Namespace, files: AdoptionFiles) -> int:
     facts = {"cluster_name": found.cluster_name, "members": len(here), "absent": absent}
     if absent:
         text += (
-            f"\nThese nodes still have to be converted: {printable(', '.join(absent))}. The cluster continues without "
+            f"\nThese nodes still have to be converted: {printable(abbreviated(absent))}. The cluster continues without "
             "them; on each, "
             "run totemctl cluster adopt --finish"
         )

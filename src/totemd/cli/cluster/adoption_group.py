@@ -36,6 +36,7 @@ from totemd.managed.adoption import (
     encode,
 )
 from totemd.managed.editing.conversion import AdoptedNode, adopted_text
+from totemd.naming import abbreviated
 from totemd.presentation.terminal.command import CommandError, ask_yes_no, print_result, progress
 from totemd.seal.keys import KeyRing, new_key
 
@@ -247,7 +248,7 @@ class AdoptionLeader(_Participant):
         """
         missing = self._leader.missing
         if missing and missing != self._waits_for:
-            names = ", ".join(self.machine.name_of(nodeid) for nodeid in sorted(missing))
+            names = abbreviated(self.machine.name_of(nodeid) for nodeid in sorted(missing))
             progress(self.arguments, f"waiting for {names}")
         self._waits_for = missing
         offer = self._leader.next_offer()
@@ -315,7 +316,7 @@ class AdoptionLeader(_Participant):
         code = code_of(self.secret)
         others = [self.machine.name_of(nodeid) for nodeid in self.machine.names if nodeid != self.machine.nodeid]
         text = (
-            f"Leave this running. On each other node ({', '.join(others)}), run:\n  totemctl cluster adopt {code}\n"
+            f"Leave this running. On each other node ({abbreviated(others)}), run:\n  totemctl cluster adopt {code}\n"
             "Nothing changes until all of them are ready and you confirm here."
         )
         print_result(self.arguments, text, code=code, nodes=others)

@@ -23,6 +23,7 @@ from totemd.ids import NodeId
 from totemd.managed.adoption import Offer, Registration, keys_in
 from totemd.managed.identity import new_identity
 from totemd.managed.text import digest
+from totemd.naming import abbreviated
 from totemd.presentation.terminal.command import CommandError
 from totemd.seal.keys import KeyRing
 
@@ -123,7 +124,7 @@ def _check_nodes(client: BlockingClient, *, prepared: bool) -> None:
     if not absent:
         return
     text = (
-        f"not all nodes are in the ring: {printable(', '.join(absent))} missing. Start the missing nodes, or remove "
+        f"not all nodes are in the ring: {printable(abbreviated(absent))} missing. Start the missing nodes, or remove "
         "them from the nodelist on all nodes and run totemctl reload"
     )
     if prepared:

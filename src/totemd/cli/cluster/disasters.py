@@ -25,7 +25,7 @@ from totemd.client import Files
 from totemd.diagnosis.names import counted
 from totemd.errors import MachineError, OperatorError, printable, printable_lines
 from totemd.host.core_files import disable_core_dumps
-from totemd.naming import name_and_id
+from totemd.naming import abbreviated, name_and_id
 from totemd.presentation.terminal.command import CommandError, connect, print_result, print_warning, progress
 from totemd.presentation.terminal.interrupted import report_interrupt
 from totemd.presentation.terminal.operations import local_session
@@ -254,7 +254,7 @@ def _describe(preview: Preview) -> Iterator[str]:
     yield "It gives up:" if losses else "It gives up nothing, and only raises the fencing tokens."
     yield from (f"  {loss}" for loss in losses)
     if preview.moved_services:
-        yield f"These services move from the lost nodes: {', '.join(preview.moved_services)}."
+        yield f"These services move from the lost nodes: {abbreviated(preview.moved_services)}."
     if preview.lost:
         yield "RISK: a lost node that is only cut off may go on as a second cluster. Make sure that it is powered off."
 

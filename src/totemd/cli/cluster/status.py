@@ -17,7 +17,7 @@ from totemd.diagnosis.finding import Finding
 from totemd.diagnosis.health.registry import further_failures
 from totemd.diagnosis.names import counted, names_of, node_label, node_list, with_names
 from totemd.errors import printable, refusal_sentence
-from totemd.naming import node_name
+from totemd.naming import abbreviated, node_name
 from totemd.presentation import render
 from totemd.presentation.events import reason_text
 from totemd.presentation.health_summary import service_texts, verdict_facts, verdict_text
@@ -104,7 +104,7 @@ def status_text(
     absent = [node for node in known if node.state != "member"]
     if absent:
         names, remarks = names_of(absent), {"never": " never seen", "leaving": " leaving"}
-        listed = ", ".join(node_label(node.nodeid, names) + remarks.get(node.state, "") for node in absent)
+        listed = abbreviated(node_label(node.nodeid, names) + remarks.get(node.state, "") for node in absent)
         lines.append(("Absent", listed))
     lines += [("Services", text) for text in service_texts(results)]
     if results:
@@ -121,7 +121,7 @@ def _version_lines(status: Status) -> Iterable[tuple[str, str]]:
         words = f"totemd {version}" if version else "unknown (corosync or an older totemd)"
         by_version[words].append(node_label(member.nodeid, names))
     for number, (words, labels) in enumerate(sorted(by_version.items())):
-        yield "" if number else "Versions", f"{words}: {', '.join(labels) if len(by_version) > 1 else 'all members'}"
+        yield "" if number else "Versions", f"{words}: {abbreviated(labels) if len(by_version) > 1 else 'all members'}"
     if cluster := status.cluster_version:
         text = f"cluster version {cluster.version}"
         if behind := cluster.older_than(cluster.newest):

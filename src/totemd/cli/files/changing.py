@@ -11,6 +11,7 @@ from totemd.admin.operation import Operation
 from totemd.cli.files.command import UndecidedError, store_session
 from totemd.errors import printable
 from totemd.files.core.tree import Limits
+from totemd.naming import abbreviated
 from totemd.presentation.terminal.command import CommandError, print_result
 from totemd.presentation.terminal.command_line import WrongUsage
 from totemd.presentation.terminal.operations import call, print_outcome
@@ -96,7 +97,7 @@ def erase(arguments: Namespace) -> int:
     """Run `totemctl files erase`."""
     with store_session(arguments) as session:
         done = secrecy.erase_file_versions(session, arguments.path)
-    text = f"Erased the older versions of {done.path} on {', '.join(done.erased_on) or 'no node'}."
+    text = f"Erased the older versions of {done.path} on {abbreviated(done.erased_on) or 'no node'}."
     if done.pending_on:
         text += f" Not yet on {', '.join(done.pending_on)}: each erases them once it is online, upgraded and healthy."
     text += " A copy under another path keeps its own older versions."

@@ -18,6 +18,7 @@ from totemd.diagnosis.names import counted
 from totemd.errors import printable, printable_lines
 from totemd.files.core.peer_releases import upgrade_advice
 from totemd.files.mount.mountpoint import about_local_files
+from totemd.naming import abbreviated
 from totemd.presentation.render import jsonable
 from totemd.presentation.terminal.command import CommandError, print_json
 
@@ -236,7 +237,7 @@ def verify(arguments: Namespace) -> int:
         result = printable(replica.problem or _comparison_text(replica, *majority))
         print(f"{replica.name}: {result}{repaired}")
     if absent:
-        print(f"Absent, so not checked: {', '.join(map(printable, absent))}")
+        print(f"Absent, so not checked: {abbreviated(map(printable, absent))}")
     if any(replica.mended for replica in replicas):
         print("Corruption tends to recur: test the memory and disks of the hosts where shared files were repaired.")
     if not equal:

@@ -5,28 +5,29 @@ from argparse import Namespace
 from totemd.admin.monitoring.state import measured
 from totemd.client import blocking
 from totemd.client.errors import CannotConnect, ConnectionLost, TotemdClientError
-from totemd.diagnosis.explanation import is_consequence
+from totemd.diagnosis.explanation import grouped, is_consequence
 from totemd.diagnosis.finding import Finding, found
 from totemd.diagnosis.health.measure import CLIENT_NAME
 from totemd.diagnosis.health.registry import evaluate, in_order, verdict, without_daemon
 from totemd.diagnosis.names import names_of
 from totemd.errors import printable
 from totemd.naming import named
-from totemd.presentation.findings import health_report
-from totemd.presentation.render import jsonable
+from totemd.presentation.findings import check_reports, health_report, health_summary
 from totemd.presentation.terminal.command import print_json
 
 
 def health(arguments: Namespace) -> int:
     """Run `totemctl health`."""
     results, names = _results(arguments)
-    overall, report = verdict(results), health_report(results)
+    overall = verdict(results)
     if arguments.json:
-        print_json(jsonable(report))
+        print_json(health_report(results))
         return overall.value
-    lines = [f"{overall.name}: {named(report.summary, names)}"]
-    for result in in_order(results):
-        check = report.checks[results.index(result)]
+    shown = in_order(results)
+    if not arguments.all:
+        shown = grouped(shown)
+    lines = [f"{overall.name}: {named(health_summary(results), names)}"]
+    for result, check in zip(shown, check_reports(shown), strict=True):
         word = check.severity.upper() if result.failed else check.result.replace("_", " ")
         lines.append(f"{word:<15} {check.id:<19} {named(check.evidence, names)}")
         if is_consequence(result):

@@ -11,6 +11,7 @@ from totemd.client.errors import CannotConnect, ConnectionLost, Refused
 from totemd.client.records import ExpectedVotes, Membership, QuorumStatus, Synchronized
 from totemd.diagnosis.names import names_of, node_label
 from totemd.errors import printable
+from totemd.naming import abbreviated
 from totemd.presentation import render
 from totemd.presentation.events import reason_text
 from totemd.presentation.terminal.colours import Colour, Painter
@@ -117,7 +118,7 @@ def describe(event: TrackedEvent, names: Mapping[int, str], was_quorate: bool | 
 
 def _describe_membership(event: Membership, names: Mapping[int, str]) -> tuple[str, str, Colour]:
     def listed(nodeids: Iterable[int]) -> str:
-        return ", ".join(node_label(nodeid, names) for nodeid in nodeids)
+        return abbreviated(node_label(nodeid, names) for nodeid in nodeids)
 
     if event.kind == "transitional":
         how = "continues alone" if len(event.members) == 1 else "continue together"

@@ -5,6 +5,7 @@ from collections.abc import Collection
 from contextlib import suppress
 
 from totemd.admin.monitoring.state import diagnosed
+from totemd.diagnosis.explanation import grouped
 from totemd.errors import TotemdError
 from totemd.presentation.findings import explanation_lines, explanations
 from totemd.presentation.render import jsonable
@@ -20,7 +21,7 @@ def why(arguments: Namespace) -> int:
         print_json({**first, "others": others})
     else:
         print("\n".join(explanation_lines(findings, names)))
-        if services := {finding.service for finding in findings if finding.service}:
+        if services := {finding.service for finding in grouped(findings) if finding.service}:
             with suppress(TotemdError):
                 _print_failure_logs(arguments, services)
     return EXIT_OK if names else EXIT_ERROR
@@ -33,7 +34,7 @@ def _print_failure_logs(arguments: Namespace, names: Collection[str]) -> None:
     from totemd.presentation.terminal.operations import local_session
 
     with local_session(arguments) as session:
-        services = session.services.view().overview().services
-    for service in services:
-        if service.name in names and (lines := failure_logs(service.nodes)):
-            print("\n  ".join([f"\nService {service.name}:", *lines]))
+        view = session.services.view()
+    for name in view.names:
+        if name in names and (lines := failure_logs(view.service(name).nodes)):
+            print("\n  ".join([f"\nService {name}:", *lines]))

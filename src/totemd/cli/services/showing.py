@@ -13,10 +13,12 @@ from totemd.ha.admin.preview import NodePreview, warning_lines
 from totemd.ha.core.states import State
 from totemd.ha.settings import status_rows
 from totemd.ha.status import NodeFitness, Overview, ServiceStatus, View, by_text, failure_logs
+from totemd.naming import NAMES_MAX, abbreviated
 from totemd.presentation.table import Table
-from totemd.presentation.terminal.command import NOT_QUORATE, Reminder, print_json, print_warning
+from totemd.presentation.terminal.command import NOT_QUORATE, print_json, print_warning
 from totemd.presentation.terminal.command_line import EXIT_OK
 from totemd.presentation.terminal.operations import local_session
+from totemd.presentation.terminal.progress_line import progress_line
 from totemd.record import replace
 
 NOT_RUNNING: Final = 3
@@ -28,9 +30,9 @@ _TABLE: Final = Table({"Service": "<16", "State": "<9", "Node": "<12", "Reason":
 @contextmanager
 def open_session(arguments: Namespace) -> Iterator[Session]:
     """Yield the session of a service command. Requests rejected inside the `with` block raise CommandError."""
-    with local_session(arguments) as session, reporting_refusals():
+    with local_session(arguments) as session, reporting_refusals(), progress_line() as show:
         if not arguments.json:
-            session.on_progress = Reminder()
+            session.on_progress = show
         yield session
 
 
@@ -73,9 +75,12 @@ def _print(arguments: Namespace, view: View, overview: Overview, text: str) -> N
     print(text if overview.services else "No services are defined. See `totemctl service add --help`.")
     if overview.maintenance:
         print("\nMaintenance is on: nothing is started, stopped or moved until `totemctl service maintenance off`.")
-    for one in overview.services:
-        if one.definition and one.definition.maintenance:
-            print(f"\nMaintenance is on for {one.name} until `totemctl service maintenance off {one.name}`.")
+    frozen = [service.name for service in overview.services if service.definition and service.definition.maintenance]
+    if len(frozen) > NAMES_MAX:
+        print(f"\nMaintenance is on for {abbreviated(frozen)} until `totemctl service maintenance off NAME`.")
+    else:
+        for name in frozen:
+            print(f"\nMaintenance is on for {name} until `totemctl service maintenance off {name}`.")
     if overview.drained:
         print(f"\nDrained nodes: {view.label(*overview.drained)}")
     for path, error in overview.invalid.items():
@@ -103,7 +108,10 @@ def _details(view: View, service: ServiceStatus) -> str:
             *(("Manages", f"on {line}") for line in unit_lines(service.nodes)),
             ("Checked", checking if definition.follow or parts.check or times.check_command else ""),
             ("Planned stops", waits if parts.units else ""),
-            ("Preferred", view.label(*definition.prefer) + (" (with failback)" if definition.failback else "")),
+            (
+                "Preferred",
+                ", ".join(map(view.label, definition.prefer)) + (" (with failback)" if definition.failback else ""),
+            ),
             ("Not apart", f"shares {service.node} with {beside}" if beside else ""),
             (
                 "Without quorum",
@@ -111,13 +119,18 @@ def _details(view: View, service: ServiceStatus) -> str:
             ),
             ("Takeover", f"not automatic, because {service.no_takeover}" if service.no_takeover else automatic),
         ]
+    roles = []
     for node in service.nodes:
         notes = ["owner"] if node.nodeid == service.nodeid else ["ready"] if node.ready else []
         if node.problem:
             notes.append(f"{'not eligible' if node.check_fails else 'unavailable'}: {node.problem}")
         elif node.failures:
             notes.append(f"{counted(node.failures, 'recent failure')}: {node.last_failure}")
-        rows.append((f"On {node.name}", "; ".join(notes) or "stopping"))
+        roles.append((node.name, "; ".join(notes) or "stopping"))
+    if len(roles) > NAMES_MAX:
+        rows += [("Nodes", line) for line in by_text(roles)]
+    else:
+        rows += [(f"On {name}", role) for name, role in roles]
     rows += [
         ("Observed", f"on {line}") for line in by_text((node.name, str(node.observation)) for node in service.nodes)
     ]

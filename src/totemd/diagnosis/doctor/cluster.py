@@ -9,6 +9,7 @@ from totemd.diagnosis.health import file_checks
 from totemd.diagnosis.health.model import Measured, StoreStatus
 from totemd.diagnosis.health.registry import Verdict, evaluate, further_failures, verdict
 from totemd.diagnosis.names import counted
+from totemd.naming import abbreviated
 from totemd.record import replace
 
 
@@ -53,5 +54,5 @@ def check_redundancy(store: StoreStatus, *, witness_is_ready: bool = False) -> F
         text = f"the shared files are writable with {replicas} online"
         return ok("files", f"{text}, and would stay writable after losing {spare} of them")
     code = "absent" if absent else "witness" if store.witness else "two" if count == 2 else "one"
-    names = ", ".join(copy.name for copy in store.copies if not copy.here)
+    names = abbreviated(copy.name for copy in store.copies if not copy.here)
     return found(f"files.{code}", store.offline, replicas=replicas, names=names)

@@ -6,7 +6,7 @@ from typing import Final
 
 from totemd.client.records import HistoryEvent, Node, Status
 from totemd.diagnosis.absences import absent_nodes
-from totemd.diagnosis.explanation import causes_first, is_consequence, with_causes
+from totemd.diagnosis.explanation import Positions, causes_first, is_consequence, with_causes
 from totemd.diagnosis.finding import Finding, Outcome, Severity, passed, unknown
 from totemd.diagnosis.health import checks, file_checks, firewall_checks, host_checks, service_checks
 from totemd.diagnosis.health.file_checks import of_store
@@ -131,8 +131,9 @@ def concerns(results: Sequence[Finding]) -> list[Finding]:
 def in_order(results: Sequence[Finding]) -> list[Finding]:
     """Return all results: the failures in the order of `concerns`, and then the rest."""
     ranked = causes_first(results)
+    places = Positions(ranked)
     # A failure is unranked if the sentence of a root cause includes it.
-    failed = sorted([*ranked, *(each for each in results if each.failed and each not in ranked)], key=is_consequence)
+    failed = sorted([*ranked, *(each for each in results if each.failed and each not in places)], key=is_consequence)
     return [*failed, *(each for each in results if not each.failed)]
 
 

@@ -14,6 +14,7 @@ _STORE_LOG: Final = "check the log with `journalctl -u totemd-files`, then run: 
 _UNAVAILABLE: Final = "the shared files are unavailable on this node: "
 _REPLICA: Final = "the replica of the shared files on {nodes} is "
 _WHY_THERE: Final = "run `{command}` there", "totemctl why"
+_ALL: Final = "`{command}` has the details and the advice for each", "totemctl health --all"
 _DETAILS: Final = "run `{command}` for the details", "totemctl service status {service}"
 _NO_TAKEOVER: Final = "service {service} has no automatic takeover because {reason}"
 
@@ -219,6 +220,10 @@ RULES: Final = {
         "totemctl service status {needed}",
     ),
     "services.stranded": Rule("service {summary}", *_DETAILS, follows=("quorum", "members")),
+    "services.alike": Rule("{count} more services have the same kind of problem as {first}: {others}", *_ALL),
+    "services.alike_earlier": Rule(
+        "{count} more services had the same kind of problem as {first}: {others}", *_ALL, healed=True
+    ),
     "services.copy": Rule(
         "service {service} is active on {nodes}, which does not own it: {text}",
         "stop that copy if it stays, and find what has started it; `{command}` has the details",

@@ -47,6 +47,7 @@ from totemd.ha.status import (
 )
 from totemd.ids import NodeId
 from totemd.limits import SERVICE_ACKNOWLEDGED_MAX
+from totemd.naming import abbreviated
 from totemd.record import record, replace
 from totemd.releases import Feature, Release
 
@@ -342,7 +343,7 @@ class Admin:
         def pending(view: View) -> str:
             left = view.owned_by(nodeid)
             texts = [why_pending(name, 0, view) for name in view.names if name in (*moved, *left)]
-            return next(filter(None, texts), f"waiting for {', '.join(left)} to move" if left else "")
+            return next(filter(None, texts), f"waiting for {abbreviated(left)} to move" if left else "")
 
         return Operation(bool(version), pending)
 

@@ -15,6 +15,7 @@ from totemd.ha.core.model import (
 from totemd.ha.core.states import State
 from totemd.ha.status import ServiceStatus, View, failure_logs, problems
 from totemd.ids import NodeId
+from totemd.naming import abbreviated
 from totemd.releases import Feature
 
 _STATES_NEEDING_REPAIR: Final = (State.BLOCKED, State.LOST, State.INVALID)
@@ -24,7 +25,7 @@ _STATES_NEEDING_REPAIR: Final = (State.BLOCKED, State.LOST, State.INVALID)
 def find_service(view: View, name: str) -> ServiceStatus:
     """Return the state of a service. Raise Refused, listing all services, if there is none of that name."""
     if name not in view.names:
-        raise Refused("not_found", f"there is no service {name!r}; known services: {', '.join(view.names) or 'none'}")
+        raise Refused("not_found", f"there is no service {name!r}; known services: {abbreviated(view.names) or 'none'}")
     return view.service(name)
 
 

@@ -28,6 +28,7 @@ from totemd.ha.settings import (
     with_values,
 )
 from totemd.ha.status import View
+from totemd.naming import abbreviated
 from totemd.record import replace
 from totemd.releases import Feature, Release
 
@@ -98,7 +99,7 @@ def _check_named_services(view: View, name: str, new: Definition, setting: Setti
         raise Refused("invalid", f"{name} cannot run {relation} itself: name another service in --{setting.option}")
     # A service that was named earlier may have been removed since.
     if unknown := sorted(set(named) - {*view.names, *before}):
-        others = ", ".join(one for one in view.names if one != name) or "none"
+        others = abbreviated(one for one in view.names if one != name) or "none"
         raise Refused("invalid", f"there is no service {unknown[0]!r} for --{setting.option}; others: {others}")
 
 

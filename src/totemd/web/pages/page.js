@@ -7,6 +7,7 @@ import { patchChildren } from "/patch.js";
 import { dismissTasks, resumeTasks } from "/tasks.js";
 
 const RETRY_S = 3;
+const TYPING_MS = 150;
 const SESSION_RETRY_S = 60;
 const [main, banner, session, user] = ["main", "trouble", "session", "user"].map((id) => document.getElementById(id));
 let timer;
@@ -52,10 +53,13 @@ function askForLogin() {
 
 async function refresh() {
   const number = ++refreshes;
+  const query = location.search;
   let intervalS = RETRY_S;
   try {
-    const response = await request("GET", `/view${location.pathname}${location.search}`);
+    const response = await request("GET", `/view${location.pathname}${query}`);
     const view = new DOMParser().parseFromString(await response.text(), "text/html").body.firstElementChild;
+    // The user has typed on, and another request follows.
+    if (query !== location.search) return;
     const isFirst = session.hidden;
     patchChildren(main, view);
     // The browser looked for the fragment's target before the view was there.
@@ -110,6 +114,13 @@ document.addEventListener("click", async (event) => {
   } catch (error) {
     showError(error.message);
   }
+});
+
+document.addEventListener("input", ({ target }) => {
+  if (target.id !== "search") return;
+  history.replaceState(null, "", `?${new URLSearchParams({ q: target.value })}`);
+  clearTimeout(timer);
+  timer = setTimeout(refresh, TYPING_MS);
 });
 
 for (const link of document.querySelectorAll("nav a")) {
