@@ -440,6 +440,7 @@ nodes, evidence, advice and manual.
 
 Exit status: 0 OK, 1 warning, 2 critical, 3 unknown, 64 usage error, 130 interrupted.""",
     )
+    health.add_argument("--all", action="store_true", help="list each service, even if many have the same problem")
     health.add_argument(
         "--timeout",
         metavar="SECONDS",

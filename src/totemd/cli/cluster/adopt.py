@@ -129,7 +129,8 @@ def _switch_over(arguments: Namespace, files: AdoptionFiles) -> int:
     facts = {"cluster_name": found.cluster_name, "members": len(here), "absent": absent}
     if absent:
         text += (
-            f"\nThese nodes still have to be converted: {printable(abbreviated(absent))}. The cluster continues without "
+            f"\nThese nodes still have to be converted: {printable(abbreviated(absent))}. "
+            "The cluster continues without "
             "them; on each, "
             "run totemctl cluster adopt --finish"
         )

@@ -13,6 +13,7 @@ from totemd.client.config_records import ConfigurationVersion
 from totemd.client.errors import Refused
 from totemd.client.records import ConfigurationInForce, Node, Status
 from totemd.diagnosis.detector_messages import warning_texts
+from totemd.diagnosis.explanation import grouped
 from totemd.diagnosis.finding import Finding
 from totemd.diagnosis.health.registry import further_failures
 from totemd.diagnosis.names import counted, names_of, node_label, node_list, with_names
@@ -109,7 +110,7 @@ def status_text(
     lines += [("Services", text) for text in service_texts(results)]
     if results:
         lines.append(("Health", verdict_text(results)))
-        lines += [("", printable(each.text(names_of(known)))) for each in further_failures(results)]
+        lines += [("", printable(each.text(names_of(known)))) for each in grouped(further_failures(results))]
     return "".join(_FIELDS.row(f"{label}:" if label else "", value) + "\n" for label, value in lines)
 
 

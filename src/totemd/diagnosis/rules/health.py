@@ -14,7 +14,7 @@ _STORE_LOG: Final = "check the log with `journalctl -u totemd-files`, then run: 
 _UNAVAILABLE: Final = "the shared files are unavailable on this node: "
 _REPLICA: Final = "the replica of the shared files on {nodes} is "
 _WHY_THERE: Final = "run `{command}` there", "totemctl why"
-_ALL: Final = "`{command}` has the details and the advice for each", "totemctl health --all"
+_ALL: Final = "run `{command}` for the details of each", "totemctl health --all"
 _DETAILS: Final = "run `{command}` for the details", "totemctl service status {service}"
 _NO_TAKEOVER: Final = "service {service} has no automatic takeover because {reason}"
 
