@@ -6,6 +6,8 @@ Exits with 1 if a run fails, or if totemd misses a target or has two owners at o
 
 --against COMMIT compares the outages of that commit and of the work tree instead, both as plain Python.
 --many N measures N slow-stopping services instead: their adds, their idle cost, and a failover with all CPUs busy.
+--many N --hosts H spreads N sleeping processes over H hosts, and measures the idle runners, `service list`, `health`
+and the loss of a host. It counts as bench/cluster_sizes.py does.
 """
 
 import os
@@ -24,6 +26,7 @@ from statistics import median
 from subprocess import TimeoutExpired
 
 from bench_script import parser_for
+from totemd.limits import SERVICES_MAX
 from totemd_lab.builds import snapshot
 from totemd_lab.failover import scale
 from totemd_lab.failover.clusters import Keepalived, Pacemaker, Product, Totemd
@@ -33,6 +36,8 @@ from totemd_lab.failover.rounds import judged
 from totemd_lab.judges.outages import Outcome
 from totemd_lab.judges.services import Violation
 from totemd_lab.places import LabError
+from totemd_lab.sizes.cluster import GrowingCluster, Payload
+from totemd_lab.sizes.steps import Steps, table
 
 FASTEST = "--grace 0.5 --stop-timeout 0.5"
 SERIES = "series"
@@ -176,6 +181,22 @@ def measure_many(count: int, idle_s: float, release: str, journals: Path | None,
     return failures
 
 
+def measure_spread(count: int, hosts: int, idle_s: float, release: str, journals: Path | None) -> list[str]:
+    """Print what `count` services on several hosts cost. Return the failures."""
+    with ExitStack() as stack:
+        cluster = GrowingCluster(stack, Payload.PROCESS, release=release)
+        steps = Steps(cluster, journals, details=True)
+        if steps.attempt("joining", partial(cluster.grow, hosts)):
+            steps.measure("create all services", partial(cluster.spread_services, count))
+            steps.idle(idle_s)
+            steps.measure("service list", partial(steps.command, "service list"))
+            steps.measure("health", steps.health)
+            steps.lose_host()
+        steps.save_journals("end")
+    print(f"\n{table(steps.results)}")
+    return steps.failures
+
+
 def exit_status(failures: Sequence[str]) -> int:
     for failure in failures:
         print(f"FAILED: {failure}", file=sys.stderr)
@@ -193,19 +214,27 @@ def main() -> int:
     parser.add_argument("--journals", type=Path, metavar="DIRECTORY", help="save the hosts' latest journals there")
     instead = parser.add_mutually_exclusive_group()
     instead.add_argument("--against", metavar="COMMIT", help="compare the outages with those of this commit")
-    instead.add_argument("--many", type=int, choices=range(1, 101), metavar="N", help="measure 1 to 100 services")
+    instead.add_argument("--many", type=int, metavar="N", help="measure N services; over 100 need --hosts")
+    parser.add_argument("--hosts", type=int, choices=range(3, 33), metavar="H", help="spread --many over 3 to 32 hosts")
     parser.add_argument("--repeats", type=int, default=5, help="of each event of --against (default: %(default)s)")
     parser.add_argument("--idle", type=int, default=30, help="seconds per idle cost of --many (default: %(default)s)")
     parser.add_argument("--release", default="", metavar="COMMIT", help="run --many on this commit")
     arguments = parser.parse_args()
     if min(arguments.jobs, arguments.failovers, arguments.repeats, arguments.idle) < 1:
         parser.error("--jobs, --failovers, --repeats and --idle must be at least 1")
-    if arguments.release and not arguments.many:
-        parser.error("--release needs --many")
+    if (arguments.release or arguments.hosts) and not arguments.many:
+        parser.error("--release and --hosts need --many")
+    services_max = SERVICES_MAX if arguments.hosts else 100
+    if arguments.many is not None and not 1 <= arguments.many <= services_max:
+        parser.error(f"--many must be from 1 to {services_max}")
     if os.geteuid() != 0:
         parser.error("needs root")
     if arguments.against:
         return exit_status(compare(arguments.against, arguments.repeats, arguments.journals))
+    if arguments.hosts:
+        return exit_status(
+            measure_spread(arguments.many, arguments.hosts, arguments.idle, arguments.release, arguments.journals)
+        )
     if arguments.many:
         many = partial(measure_many, arguments.many, arguments.idle, arguments.release, arguments.journals)
         return exit_status(many(addresses=False) + many(addresses=True))

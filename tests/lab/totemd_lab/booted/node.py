@@ -104,6 +104,12 @@ class BootedNode(Host):
 
         The units `enabled` start in the background. `address` replaces the host's address from now on.
         """
+        self.power_on(enabled=enabled, with_address=with_address, address=address)
+        if not wait_until(lambda: self.systemctl("is-system-running")[1].strip() in SERVING, PATIENCE_S):
+            raise LabError(f"does not boot:\n{self.journal()}")
+
+    def power_on(self, *, enabled: Sequence[str] = (), with_address: bool = True, address: str = "") -> None:
+        """Begin `start`, and return once the host has its cable."""
         self.address = address or self.address
         self.cgroup.mkdir(exist_ok=True)
         if self.hardware:
@@ -138,8 +144,6 @@ class BootedNode(Host):
         mac = (b"\x02" + hashlib.sha256(str(self._directory).encode()).digest()[:5]).hex(":")
         self.port = self._bridge.attach(self, f"{self.address}/24" if with_address else OTHER_ADDRESS, mac)
         self._master = "br0"
-        if not wait_until(lambda: self.systemctl("is-system-running")[1].strip() in SERVING, PATIENCE_S):
-            raise LabError(f"does not boot:\n{self.journal()}")
 
     def _first_process(self) -> int:
         """Return the PID of the host's init process, as seen from outside its namespaces."""

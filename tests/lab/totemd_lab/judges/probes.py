@@ -19,6 +19,7 @@ IPV6 = "2001:db8::10"
 INTERVAL_S = 0.01
 REQUEST_TIMEOUT_S = 0.9
 """Shorter than TCP's first retransmission, so that a lost packet counts as a failed request."""
+_LOCAL_ADDRESS = re.compile(r"(\S+)\n(?: +/.*\n)*? +/32 host LOCAL")
 
 
 def _report(value: object) -> None:
@@ -53,12 +54,12 @@ def _read(path: str) -> bytes:
         return b""
 
 
-def _units(cgroup: str) -> Iterator[str]:
+def active_units(cgroup: str) -> Iterator[str]:
     """Yield the units below a slice that have processes."""
     with suppress(OSError):
         for name in os.listdir(cgroup):
             if name.endswith(".slice"):
-                yield from _units(f"{cgroup}/{name}")
+                yield from active_units(f"{cgroup}/{name}")
             elif name.endswith(".service") and b"populated 1" in _read(f"{cgroup}/{name}/cgroup.events"):
                 yield name
 
@@ -72,11 +73,16 @@ def _read_table(path: str) -> bytes:
     return table
 
 
+def ipv4_addresses(pid: int) -> list[str]:
+    """Return the addresses in a process's network namespace."""
+    return _LOCAL_ADDRESS.findall(_read_table(f"/proc/{pid}/net/fib_trie").decode())
+
+
 @lru_cache(maxsize=16)
 def _parse(mounts: bytes, ipv4: bytes, ipv6: bytes) -> frozenset[str]:
     return frozenset().union(
         (line.split()[1] for line in mounts.decode().splitlines()),
-        re.findall(r"(\S+)\n(?: +/.*\n)*? +/32 host LOCAL", ipv4.decode()),
+        _LOCAL_ADDRESS.findall(ipv4.decode()),
         map("".join, re.findall(r"(\S+)\n +(/\d+) \w+ UNICAST", ipv4.decode())),
         (socket.inet_ntop(socket.AF_INET6, bytes.fromhex(line[:32])) for line in ipv6.decode().splitlines()),
     )
@@ -96,7 +102,7 @@ def _parts(cgroup: str) -> frozenset[str]:
     if not (init := _read(f"{cgroup}/init.scope/cgroup.procs").split()):
         return frozenset()
     tables = (_read_table(f"/proc/{int(init[0])}/{name}") for name in ("mounts", "net/fib_trie", "net/if_inet6"))
-    return _parse(*tables).union(_units(f"{cgroup}/system.slice"), _shared_disk(int(init[0])))
+    return _parse(*tables).union(active_units(f"{cgroup}/system.slice"), _shared_disk(int(init[0])))
 
 
 def processes(programs: dict[str, str], cgroup: str) -> frozenset[str]:
