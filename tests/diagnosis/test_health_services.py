@@ -12,6 +12,7 @@ from totemd.diagnosis.health.model import Measured, StoreStatus
 from totemd.diagnosis.health.registry import Verdict, concerns, diagnose, evaluate, is_ready, verdict
 from totemd.firewall.endpoints import CutOff
 from totemd.ha.core.model import Definition, Resources
+from totemd.ha.core.plan import Shortage
 from totemd.ha.status import STATES, NodeFitness, Overview, ServiceStatus, ServiceWarning
 from worlds.noting import HistoryWorld
 
@@ -30,6 +31,14 @@ def service(state="running", name="web", no_takeover="", allow=(), **standby):
 def measured(*services, **policy):
     overview = replace(Overview(services, False, (), {}), **policy)
     return Measured(0.0, STATUS, NODES, (), PASSED, PASSED, STORE, PASSED, overview)
+
+
+def test_the_worst_shortage_of_memory_is_a_warning():
+    seen = measured(service(), memory_shortages=(Shortage(1, ("web",), 1), Shortage(2, tuple("abcdefg"), 2048)))
+    results = evaluate(seen)
+    (finding,) = diagnose(seen, results)
+    assert verdict(results).name == "WARNING"
+    assert "of 2 such nodes) would leave 2 GiB too little memory for a, b, c, d, e and 2 more" in finding.sentence
 
 
 @pytest.mark.parametrize("state", STATES)

@@ -30,7 +30,7 @@ from totemd.ha.core.observation import (
 )
 from totemd.ha.core.ownership import FROZEN, RESERVED, OwnerRecord
 from totemd.ha.core.placement import TOO_OLD, Placement
-from totemd.ha.core.plan import plan
+from totemd.ha.core.plan import Destination, Shortage, destinations, plan, shortages
 from totemd.ha.core.risks import risks_on
 from totemd.ha.core.signals import Signals
 from totemd.ha.core.snapshot import Snapshot
@@ -175,6 +175,8 @@ class Overview:
     drained: tuple[NodeId, ...]
     invalid: Mapping[str, str]
     fence_devices: tuple[DeviceStatus, ...] = ()
+    memory_shortages: tuple[Shortage, ...] = ()
+    """The nodes whose services would not fit on the others."""
 
 
 class View:
@@ -262,13 +264,22 @@ class View:
         plan(placements, {})
         return placements
 
+    def destinations(self, names: Collection[str], target: NodeId = 0) -> dict[str, Destination]:
+        """Return where these services would go if they left their nodes together, and whether they fit there."""
+        return destinations(self._placements, names, target)
+
     def overview(self) -> Overview:
         """Return the state of all services."""
         policy = self.snapshot.policy
         drained = tuple(node.nodeid for node in self.nodes if node.nodeid in policy.drained)
         invalid = {printable(path): printable(error) for path, error in self.snapshot.invalid.items()}
         return Overview(
-            tuple(map(self.service, self.names)), policy.maintenance, drained, invalid, self.fence_devices()
+            tuple(map(self.service, self.names)),
+            policy.maintenance,
+            drained,
+            invalid,
+            self.fence_devices(),
+            tuple(shortages(self._placements)),
         )
 
     def fence_devices(self) -> tuple[DeviceStatus, ...]:
@@ -554,7 +565,10 @@ class View:
         if (last := self.snapshot.owners.get(name)) and last.fencer.instance and placement.candidates:
             return State.WAITING, f"an attempt to fence {self.label(last.owner.nodeid)} has yet to end"
         if placement.candidates:
-            return State.WAITING, f"{self.label(placement.candidates[0])} is about to start the service"
+            return (
+                State.WAITING,
+                f"{self.label(placement.chosen or placement.candidates[0])} is about to start the service",
+            )
         if self.awaits_check(name):
             role = "runs the service" if placement.definition.resources.units else "holds the addresses"
             return State.WAITING, f"no node {role} until the followed check passes ({problems(nodes)})"

@@ -6,6 +6,7 @@ These processes, called contenders, poll the daemon. See protocol/, chapter "Ser
 from collections.abc import Callable
 from itertools import count
 
+from totemd.files.core import SLICES
 from totemd.ha.core import RUNNER_ENTRY, RUNNERS
 from totemd.ids import NodeId
 from totemd.node.context import NodeContext
@@ -74,8 +75,13 @@ class Contenders:
             "members": list(context.members),
             "paused": list(presence.paused()),
             "entries": list(self._core.records.values(RUNNER_ENTRY).values()) if prefix == RUNNERS else [],
-            **(self._going.report() if prefix == RUNNERS else {}),
+            **(self._for_runners() if prefix == RUNNERS else {}),
         }
+
+    def _for_runners(self) -> dict[str, object]:
+        stores = self._core.records.values(SLICES)
+        without_store = [nodeid for nodeid in self._context.members if nodeid not in stores]
+        return {**self._going.report(), "without_store": without_store}
 
     def present(self, prefix: bytes) -> dict[str, NodeId]:
         """Return {instance id: node id} for the connected processes that compete for one service or leader election.

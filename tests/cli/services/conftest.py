@@ -7,14 +7,14 @@ import pytest
 from service_site import running_site
 from totemd.client import open_files
 from totemd.client.errors import Refused
-from totemd.ha.core import service as core
+from totemd.ha.core import turns
 from totemd.ha.core.model import ROOT
 
 
 @pytest.fixture(autouse=True)
 def patient_candidates(monkeypatch):
     """Keep the second-best node from claiming a service only because the best one is slow."""
-    monkeypatch.setattr(core, "TURN_S", 20.0)
+    monkeypatch.setattr(turns, "PATIENCE_S", 20.0)
 
 
 @pytest.fixture(scope="module")

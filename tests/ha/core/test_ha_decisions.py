@@ -639,6 +639,7 @@ def test_a_silent_member_delays_new_resources_for_a_while_but_no_failover(lacks,
     cluster.change(resources=Resources(("b.service",)), revision=2, request=1)
     assert (cluster.run(wait_s - 1, 100), cluster.run(3)) == ([], [1])
     cluster.nodes[2].restart()
+    cluster.run(0.1, 1)
     del cluster.nodes[1]
     assert cluster.run(Terms().takeover_s + 0.3, 100) == [2]
 

@@ -10,7 +10,7 @@ from test_ha_plan import Crowd
 from totemd.ha.core.documents import InvalidDocument, decode, encode
 from totemd.ha.core.failback import FAILBACK_S
 from totemd.ha.core.following import FollowedCheck
-from totemd.ha.core.model import DEFINITIONS, NODES, Caveat, Definition, Resources, Supervision
+from totemd.ha.core.model import DEFINITIONS, NODES, POLICY, Caveat, Definition, Policy, Resources, Supervision
 from totemd.ha.core.ownership import RETRY_S, Contender
 from totemd.ha.core.plan import plan
 from totemd.ha.core.reporter import Reporter
@@ -77,7 +77,9 @@ def test_a_service_does_not_move_to_a_node_with_more_of_its_partners():
 
 def test_an_unchanged_plan_wakes_no_service():
     cluster, _ = running()
-    assert plan({"web": cluster.placement}, {}) == []
+    placements = {"web": cluster.placement}
+    assert plan(placements, {}) == ["web"]
+    assert plan(placements, {}) == []
 
 
 def test_a_removed_service_no_longer_counts_in_the_plan():
@@ -85,11 +87,14 @@ def test_a_removed_service_no_longer_counts_in_the_plan():
     standby = cluster.nodes[2].runner
     cluster.change(prefer=(), started=False)
     cluster.run()
-    assert standby.services["web"].placement.candidates == [2, 3, 1]
+    cluster.put(POLICY, encode(Policy(maintenance=True)))
+    cluster.change(started=True)
+    cluster.run()
+    assert standby.services["web"].placement.chosen == 2
     del cluster.files[f"{DEFINITIONS}/s1"]
     standby.observe(cluster.snapshot, cluster.now, cluster.now)
     standby.step(cluster.now)
-    assert standby.services["web"].placement.candidates == [1, 2, 3]
+    assert standby.services["web"].placement.chosen == 1
 
 
 def test_a_failed_report_is_repeated_after_one_read():

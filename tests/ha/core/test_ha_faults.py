@@ -11,8 +11,9 @@ from totemd.ha.core.documents import encode
 from totemd.ha.core.failback import FAILBACK_S
 from totemd.ha.core.model import POLICY, Policy, Resources
 from totemd.ha.core.ownership import FROZEN, Terms
-from totemd.ha.core.service import MOVE_TURNS, TURN_S, WARM_UP_S
+from totemd.ha.core.service import WARM_UP_S
 from totemd.ha.core.states import SUPERVISED, State
+from totemd.ha.core.turns import PATIENCE_S
 
 TERMS = (Terms(), Terms(1, 1), Terms(1, 1, 4), Terms(6, 1, 3))
 
@@ -160,7 +161,7 @@ def test_each_candidate_waits_for_the_turns_of_the_better_ones(mute, is_moved):
         cluster.nodes[nodeid].store_hangs = True
     cluster.change(started=True, request=1, target=int(is_moved))
     if mute:
-        assert cluster.run(TURN_S * (mute + MOVE_TURNS * is_moved)) == []
+        assert cluster.run(PATIENCE_S * mute, 50 * mute) == []
     assert cluster.run(0.6, 6) == [mute + 1]
 
 

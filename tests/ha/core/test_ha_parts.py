@@ -207,6 +207,7 @@ def test_an_oversized_report_is_shortened_and_then_left_alone():
 
 def test_a_failback_is_put_off_only_after_one_that_did_not_last(cluster):
     placement = place(cluster)
+    placement.chosen = 1
     for placement.reason_to_move, count, last_target in product(("", "failback"), (0, 1, 9), (1, 2)):
         timer = Timer()
         timer.begin(0)
@@ -220,6 +221,7 @@ def test_a_failback_is_put_off_only_after_one_that_did_not_last(cluster):
 
 def test_a_failback_outlasts_its_reason_only_once_the_owner_is_stopping(cluster):
     placement = place(cluster)
+    placement.chosen = 1
     for is_owner, is_running in product((False, True), repeat=2):
         timer = Timer()
         failback = Failback(2, timer)
@@ -352,12 +354,13 @@ def test_a_claim_gives_its_true_reason(cluster):
     released = OwnerRecord(Contender("", 1), Terms(), reason="a drain")
     for nodeid, stored, settings, ended, expected in [
         (1, None, {}, 0, "fewest services"),
-        (2, None, {}, 0, "first eligible"),
+        (2, None, {"memory_mib": 1}, 0, "by memory"),
+        (1, replace(released, left_for_shutdown=True), {}, 0, "before the shutdown"),
         (2, None, {"prefer": (2,)}, 0, "preference list"),
         (2, held, {}, 0, "1 was lost"),
         (2, held, {}, 2, "1 gave the service up"),
         (2, released, {}, 0, "a drain"),
-        (2, released, {"request": 1}, 0, "first eligible"),
+        (2, released, {"request": 1}, 0, "fewest services"),
         (2, released, {"request": 1, "target": 2}, 0, "administrator"),
     ]:
         assert expected in why_claimed(nodeid, stored, place(cluster, replace(WEB, **settings), ended=ended), str)

@@ -18,11 +18,16 @@ STEP_S = 0.05
 
 
 class SlowNode(Node):
+    delay_s = 0.0
+
     def write(self, path, data, if_version, done):
-        self.writes.append((self.cluster.now + self.cluster.random.uniform(0, 0.2), done, (path, data, if_version)))
+        due_at = self.cluster.now + self.delay_s + self.cluster.random.uniform(0, 0.2)
+        self.writes.append((due_at, done, (path, data, if_version)))
 
 
 class Crowd(RunnerWorld):
+    without_store = ()
+
     def __init__(self, seed, nodes):
         super().__init__()
         self.random, self.files = random.Random(seed), {}
@@ -41,7 +46,8 @@ class Crowd(RunnerWorld):
             done(self.put(*arguments), self.now)
         if self.random.random() < 0.7:
             node.runner.observe(self.snapshot, self.now, self.now)
-        node.runner.polled(LeaseState("term", True, "", self.present, tuple(self.nodes)), self.now, self.now)
+        lease = LeaseState("term", True, "", self.present, tuple(self.nodes), without_store=self.without_store)
+        node.runner.polled(lease, self.now, self.now)
         assert any(node.runner.step(self.now) > self.now for _ in range(10)), "the runner never rests"
 
     def settle(self, seconds=3.0):

@@ -34,8 +34,8 @@ class RecordingHost(FakeHost):
         return made
 
 
-# The long turn keeps the second-best node from claiming a service only because the best one is slow.
-with patch("totemd.ha.core.service.TURN_S", 20.0), start_blocking_portal() as portal:
+# Up to release 0.4.0, the second-best node claims a service if the best one is slow by one turn.
+with patch("totemd.ha.core.service.TURN_S", 20.0, create=True), start_blocking_portal() as portal:
     node = SimpleNamespace(nodeid=int(NODEID), name=NAME, socket=Path(DAEMON))
     host = RecordingHost(portal, node, SimpleNamespace(socket=Path(STORE)))
     host.boot()

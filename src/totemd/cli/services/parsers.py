@@ -20,6 +20,8 @@ With --json, the output has these keys:
   drained      the ids of the nodes that are drained of services
   invalid      an error message for each file that could not be parsed
   fence_devices  [{nodeid, name, agent, timeout_s, tested, problem}]
+  memory_shortages
+                 [{nodeid, services, missing_mib}], if that node were lost
   services     a list with one object per service
 
 Each service has these keys:

@@ -8,6 +8,7 @@ from totemd.diagnosis.health.file_checks import without_store
 from totemd.diagnosis.health.model import Measured
 from totemd.diagnosis.older import unreachable_ports
 from totemd.ha.admin.requests import summary
+from totemd.ha.core.memory import format_mib
 from totemd.ha.core.model import (
     ADDRESS_CONFLICT,
     CUT_OFF,
@@ -200,7 +201,22 @@ def failover(overview: Overview) -> list[Finding]:
     risks += [
         replace(each, service=service.name) for service in overview.services for each in _risks(service, overview)
     ]
+    risks += _memory(overview)
     return risks or [passed("nothing prevents the failover of a running service")]
+
+
+def _memory(overview: Overview) -> Iterator[Finding]:
+    """Yield the worst shortage. In a full cluster, every node has one."""
+    shortages = overview.memory_shortages
+    if not shortages:
+        return
+    worst = max(shortages, key=lambda shortage: shortage.missing_mib)
+    names = ", ".join(worst.services[:NAMED_MAX])
+    if len(worst.services) > NAMED_MAX:
+        names += f" and {len(worst.services) - NAMED_MAX} more"
+    others = f" (the worst of {len(shortages)} such nodes)" if len(shortages) > 1 else ""
+    missing = format_mib(worst.missing_mib)
+    yield found("service_failover.memory", (worst.nodeid,), missing=missing, what=names, others=others)
 
 
 def failover_and_disks(state: Measured) -> list[Finding]:

@@ -261,6 +261,10 @@ RULES: Final = {
         "run {command}",
         "totemctl service start {needed}",
     ),
+    "service_failover.memory": Rule(
+        "the loss of {nodes}{others} would leave {missing} too little memory for {what}",
+        "add memory or a node, stop services, or reduce the memory of services and guests",
+    ),
     "service_failover.no_takeover": Rule(_NO_TAKEOVER, *_DETAILS),
     "service_failover.voters": Rule(
         _NO_TAKEOVER,

@@ -78,9 +78,8 @@ def successor(view: View, name: str) -> NodeId:
     service = view.service(name)
     check_movable(view, name)
     # The last resorts count too, because a forecast may be wrong (OWN-32).
-    for nodeid in view.placement(name).candidates:
-        if nodeid != service.nodeid:
-            return nodeid
+    if destination := view.destinations([name]).get(name):
+        return destination.nodeid
     causes = problems(service.nodes) or "the cluster has only one node"
     if any(node.check_fails for node in service.nodes):
         causes += "; first make the followed check pass on another node"

@@ -34,7 +34,7 @@ class Failback:
         if self.due and is_owner and not is_running:
             return
         # Elsewhere it could not start before the services that it needs.
-        self._target = placement.candidates[0] if is_owner and placement.reason_to_move and not placement.awaited else 0
+        self._target = placement.chosen if is_owner and placement.reason_to_move and not placement.awaited else 0
         self._outranked.run_if(self._target)
         self._running.run_if(is_running)
         # Two bad nodes must not clear each other's count, so it holds for any target.

@@ -15,7 +15,7 @@ from totemd.ha.core.marks import NO_MARK, Mark
 from totemd.ha.core.model import OWNERS, DeviceReport
 from totemd.ha.core.ownership import AUTOMATIC, RESERVED, RETRY_S, SETTLE_S, Contender, LeaseState, OwnerRecord
 from totemd.ha.core.ports import Host, Power
-from totemd.ha.core.service import TURN_S, Service, Situation
+from totemd.ha.core.service import Service, Situation
 from totemd.ha.core.snapshot import Snapshot
 from totemd.ha.core.states import State
 from totemd.ha.core.suspension import after_loss, new_blame
@@ -24,6 +24,8 @@ from totemd.record import record, replace
 
 START_S: Final = 60.0
 """The extra wait for a runner or a host that may be starting."""
+TURN_S: Final = 1.0
+"""The delay between successive nodes' attempts to fence."""
 PAUSE_S: Final = 5.0
 """The time between two attempts on one node, in which it can take its services back."""
 BACKOFF_S: Final = 120.0

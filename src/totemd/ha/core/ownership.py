@@ -183,6 +183,8 @@ class OwnerRecord:
     """What last ran on `ran_on`. Release 0.4.0 does not record it."""
     is_unproven: bool = False
     """Whether the service is blocked with a setup that has never run. Without fencing, no blame says so."""
+    left_for_shutdown: bool = False
+    """Whether the last owner has released the service for a shutdown, so that a cold start brings it back."""
 
     def followed_by(self, owner: Contender, terms: Terms, reason: str) -> "OwnerRecord":
         """Return the next record, with what outlasts an owner."""
@@ -238,6 +240,8 @@ class LeaseState:
     """Those of them without which the rest would still have quorum."""
     paused: tuple[NodeId, ...] = ()
     """The nodes that have left the ring during an announced pause. They do not count as absent yet."""
+    without_store: tuple[NodeId, ...] = ()
+    """The members whose store is not connected, so that their runners can claim nothing."""
 
 
 Done: TypeAlias = Callable[[int, float], None]
@@ -501,7 +505,7 @@ class Ownership:
         self._tenure = self._tenure or self._next_tenure()
         self._submit(replace(wanted, token=token, tenure=self._tenure), now)
 
-    def release(self, reason: str, now: float, last: OwnerRecord | None = None) -> None:
+    def release(self, reason: str, now: float, last: OwnerRecord | None = None, *, for_shutdown: bool = False) -> None:
         """Mark the service or leader role as free. Call this only when its last owner is known to have stopped.
 
         `last` replaces the stored record as the source of what outlasts an owner.
@@ -512,7 +516,8 @@ class Ownership:
         if self._may_write(now):
             self.end_tenure(now)
             nobody = replace(self._me, instance="")
-            self._submit((last or self.record).followed_by(nobody, self.record.terms, reason), now)
+            released = (last or self.record).followed_by(nobody, self.record.terms, reason)
+            self._submit(replace(released, left_for_shutdown=for_shutdown), now)
 
     def end_tenure(self, now: float) -> None:
         """Give up whatever this process's writes so far have won, or may yet win. It must have stopped (OWN-10)."""

@@ -1,4 +1,4 @@
-"""Finds the nodes that can run a highly available service. `totemd.ha.core.plan` ranks them.
+"""Finds the nodes that can run a highly available service. `totemd.ha.core.plan` chooses among them.
 
 There is no central manager: every node computes the same result from the same shared files.
 """
@@ -79,7 +79,7 @@ class Placement:
             if fitness is not None and fitness.revision == definition.revision:
                 self.fitness[nodeid] = fitness
             instance = self._reports[nodeid].instance
-            signalled = signals.get(instance, Signal()).stray
+            signalled = signals[instance].stray if instance in signals else None
             # A runner of release 0.4 whose entry does not fit joins this process group instead.
             if f"{instance}/{name}/stray/1" in present:
                 signalled = True
@@ -108,8 +108,12 @@ class Placement:
         self.target = definition.target if requested and definition.target in able else 0
         """The node to which an administrator is moving the service; 0 if none."""
         self.candidates = able
-        """The nodes that can run the service; once planned, the best first."""
-        self.last_resorts = {nodeid for nodeid in able if self.forecast(nodeid).obstacle}
+        """The nodes that can run the service, by node id."""
+        self.chosen: NodeId = 0
+        """Once planned, the node that is to have the service; 0 if none."""
+        guests_mib = (fitness.exposure.memory_mib for fitness in self.fitness.values())
+        self.memory_mib = definition.memory_mib or max(guests_mib, default=0)
+        self.last_resorts = {nodeid for nodeid in able if self._has_forecast(nodeid)}
         """The candidates on which a start is not expected to work (OWN-32)."""
         self.least_likely = {nodeid for nodeid in self.last_resorts if self.forecast(nodeid).ability is Ability.UNABLE}
         """Those of them that are known to lack something, such as a program."""
@@ -120,6 +124,7 @@ class Placement:
         self.signalled_state = signals.get(found.owner.instance, Signal()).state if found else ""
         """The service's true state if its owner cannot record it; otherwise empty."""
         owner = found.owner if found and found.owner.instance and not self.released else None
+        self.owner = owner.nodeid if owner else 0
         self.host = owner.nodeid if owner and owner.nodeid in present.values() else 0
         """The node that has the service and a runner; 0 if none. A restarted runner keeps its node's services."""
         is_free = owner is None or (found is not None and found.terms.mode == AUTOMATIC)
@@ -137,8 +142,18 @@ class Placement:
         is_held_back = definition.maintenance or self.is_suspended
         self.needs_node = definition.started and is_free and not (self.host or is_held_back)
         is_homeless = found is not None and owner is None and not requested and found.owner.nodeid != found.ran_on
-        self.origin = found.ran_on if found and is_homeless else 0
-        """The node from which the service had come to one that could not start it; 0 if none."""
+        origin = found.ran_on if found and is_homeless else 0
+        self.first_choice = self.target or origin or self.host
+        """The target of a move, the node from which it came to one that could not start it, or else its host."""
+        is_expected_back = owner is not None or (found is not None and found.left_for_shutdown)
+        self.former_owner = found.owner.nodeid if found and is_expected_back and not requested else 0
+        """The node that has the service, or had it until a failure or a shutdown; 0 if none."""
+        host_report = self._reports.get(self.host)
+        is_evicted = self.host in self._drained or (host_report is not None and host_report.leaving)
+        awaits_fencing = found is not None and found.power_fenced and not self.host
+        will_be_free = definition.started and not is_held_back and (is_evicted or awaits_fencing)
+        self.is_unplaced = self.needs_node or will_be_free
+        """Whether it needs a node now or soon. The plan must not depend on the order in which services become free."""
         is_frozen = found is not None and found.terms.mode == FROZEN
         is_reported = owner is not None and owner.instance in present
         state = (self.signalled_state or found.state) if found and is_reported else None
@@ -149,6 +164,21 @@ class Placement:
         """Once planned, those of the services in `Definition.after` that do not run."""
         self.dependents: set[NodeId] = set()
         """Once planned, the nodes that would have to stop a service before this one."""
+
+    def capacity_mib(self, nodeid: NodeId) -> int:
+        """Return the memory that a candidate has for all services; 0 if unknown."""
+        return self._reports[nodeid].memory_mib
+
+    def with_room(self, nodes: list[NodeId], used_mib: Mapping[NodeId, int]) -> list[NodeId]:
+        """Return those of the candidates `nodes` that are not known to lack the memory for the service."""
+        if not self.memory_mib:
+            return nodes
+        return [nodeid for nodeid in nodes if not 0 < self.capacity_mib(nodeid) < used_mib[nodeid] + self.memory_mib]
+
+    def _has_forecast(self, nodeid: NodeId) -> bool:
+        fitness = self.fitness[nodeid]
+        may_have = fitness.warnings or fitness.observation.obstacle
+        return bool(may_have and self.forecast(nodeid).obstacle)
 
     def forecast(self, nodeid: NodeId) -> Observation:
         """Return what speaks against a start on a node that has reported, without ruling it out."""
@@ -177,6 +207,8 @@ class Placement:
     def _doubt(self, nodeid: NodeId, source: NodeId) -> str:
         """Return why a node would probably fail to resume a guest that comes from `source`, or ""."""
         fitness = self.fitness[nodeid]
+        if not (fitness.warnings or self.fitness.get(source, fitness).exposure.qemu_version):
+            return ""
         if failed := [one for one in fitness.warnings if one.id.partition(":")[0] == UNSTARTABLE]:
             return next((one.text for one in failed if one.id not in self.definition.acknowledged), "")
         own, needed = fitness.exposure.qemu_version, self.fitness.get(source, fitness).exposure.qemu_version

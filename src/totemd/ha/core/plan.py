@@ -1,111 +1,318 @@
-"""Places all services together: spreads them over the nodes, and keeps apart those that ask for it.
+"""Places all services together: by their settings, by memory, and evenly. Every node computes the same plan.
 
-Services that need a node at the same moment, as after a failover, are planned one after the other. Otherwise all of
-them would choose the same least loaded node.
+Only `plan` changes anything. `destinations` and `shortages` answer what would happen.
 """
 
-from collections import Counter, defaultdict
-from collections.abc import Mapping
+from collections import defaultdict
+from collections.abc import Callable, Collection, Iterable, Mapping
+from math import ceil
 from typing import Final
 
 from totemd.ha.core.placement import Placement
 from totemd.ids import NodeId
+from totemd.record import record
 
 FAILBACK: Final = "the service returned to a preferred node (failback)"
+
+
+@record
+class Destination:
+    """The node to which a service would go."""
+
+    nodeid: NodeId
+    fits: bool | None
+    """Whether the node would have enough memory for all its services; None if it does not report its memory."""
+
+
+@record
+class Shortage:
+    """What would lack memory after the loss of a node."""
+
+    nodeid: NodeId
+    services: tuple[str, ...]
+    """Those of its services that would go to a node with too little."""
+    missing_mib: int
+
+
+def _least(nodes: list[NodeId], cost: Callable[[NodeId], int]) -> list[NodeId]:
+    costs = list(map(cost, nodes))
+    lowest = min(costs)
+    return [nodeid for nodeid, own in zip(nodes, costs, strict=True) if own == lowest]
 
 
 class _Layout:
     """Where each service runs, or is planned to."""
 
-    def __init__(self, placements: Mapping[str, Placement]) -> None:
+    def __init__(self, placements: Mapping[str, Placement], passed_over: Collection[NodeId] = ()) -> None:
         self._placements = placements
-        self._nodes: dict[str, NodeId] = {}
-        self._load = Counter[NodeId]()
-        self._partners = defaultdict[str, set[str]](set)
-        self.movers = set[str]()
-        """The running services that have a reason to move."""
+        self._passed_over = passed_over
+        self.nodes: dict[str, NodeId] = {}
+        self._load = defaultdict[NodeId, int](int)
+        self._used_mib = defaultdict[NodeId, int](int)
+        self._partners: dict[str, set[str]] = {}
         for name, placement in placements.items():
             for other in placement.definition.apart_from:
                 if other != name and other in placements:
-                    self._partners[name].add(other)
-                    self._partners[other].add(name)
+                    self._partners.setdefault(name, set()).add(other)
+                    self._partners.setdefault(other, set()).add(name)
 
-    def put(self, name: str, nodeid: NodeId) -> None:
-        self._nodes[name] = nodeid
-        self._load[nodeid] += 1
+    def put(self, nodes: Mapping[str, NodeId]) -> None:
+        for name, nodeid in nodes.items():
+            assert name not in self.nodes
+            self.nodes[name] = nodeid
+            self._load[nodeid] += 1
+            self._used_mib[nodeid] += self._placements[name].memory_mib
 
-    def clashes(self, name: str, nodeid: NodeId) -> list[str]:
-        """Return the services on a node that `name` should be apart from."""
-        return sorted(other for other in self._partners[name] if self._nodes.get(other) == nodeid)
+    def take(self, names: Iterable[str]) -> dict[str, NodeId]:
+        """Remove services, and return where they were."""
+        taken = {name: self.nodes.pop(name) for name in names if name in self.nodes}
+        for name, nodeid in taken.items():
+            self._load[nodeid] -= 1
+            self._used_mib[nodeid] -= self._placements[name].memory_mib
+        return taken
 
-    def freedom(self, name: str) -> tuple[int, int, str]:
-        """Return a sort key that puts the services with the fewest choices first."""
+    def missing_mib(self, name: str, nodeid: NodeId) -> int:
+        """Return how much memory a candidate is known to lack if the service is on it."""
         placement = self._placements[name]
-        ranks = [placement.preference(nodeid) for nodeid in placement.candidates]
-        return ranks.count(min(ranks)), -len(self._partners[name]), name
+        capacity_mib = placement.capacity_mib(nodeid)
+        if not (placement.memory_mib and capacity_mib):
+            return 0
+        added_mib = 0 if self.nodes.get(name) == nodeid else placement.memory_mib
+        return max(0, self._used_mib[nodeid] + added_mib - capacity_mib)
 
-    def ranking(self, name: str) -> list[NodeId]:
-        """Return the nodes that can run a service, best first."""
+    def total_missing_mib(self, names: Iterable[str]) -> int:
+        """Return how much memory the nodes of these services lack."""
+        by_node = {}
+        for name in names:
+            if missing_mib := self.missing_mib(name, self.nodes[name]):
+                by_node[self.nodes[name]] = missing_mib
+        return sum(by_node.values())
+
+    def _clashes(self, name: str) -> defaultdict[NodeId, list[str]]:
+        """Return the services that `name` should be apart from, by node."""
+        clashes = defaultdict[NodeId, list[str]](list)
+        for other in self._partners.get(name, ()):
+            clashes[self.nodes.get(other, 0)].append(other)
+        return clashes
+
+    def _best(self, name: str, nodes: list[NodeId], first: NodeId) -> list[NodeId]:
+        """Return those of `nodes` between which only the load decides. Rules that do not apply cost nothing."""
         placement = self._placements[name]
-        clashes = Counter(self._nodes.get(other) for other in self._partners[name])
-        first = placement.target or placement.origin
+        if self._passed_over:
+            nodes = _least(nodes, self._passed_over.__contains__)
+        if first in nodes:
+            return [first]
+        if placement.last_resorts:
+            nodes = _least(nodes, placement.last_resorts.__contains__)
+            nodes = _least(nodes, placement.least_likely.__contains__)
+        roomy = placement.with_room(nodes, self._used_mib)
+        nodes = roomy or nodes
+        if name in self._partners:
+            clashes = self._clashes(name)
+            nodes = _least(nodes, lambda nodeid: len(clashes[nodeid]))
+        for nodeid in placement.definition.prefer:
+            if nodeid in nodes:
+                return [nodeid]
+        if not roomy:
+            nodes = _least(nodes, lambda nodeid: self.missing_mib(name, nodeid))
+        return nodes
 
-        def rank(node: NodeId) -> tuple[int, ...]:
-            doubts = (node in placement.last_resorts, node in placement.least_likely)
-            return node != first, *doubts, clashes[node], placement.preference(node), self._load[node], node
+    def _least_loaded(self, nodes: list[NodeId]) -> NodeId:
+        return min(nodes, key=self._load.__getitem__)
 
-        return sorted(placement.candidates, key=rank)
+    def _freedom(self, name: str, nodes: list[NodeId]) -> tuple[int, int, int, str]:
+        """Return a sort key that puts the services first that are hardest to place."""
+        placement = self._placements[name]
+        choices = len(nodes)
+        if placement.first_choice in nodes:
+            choices = 0
+        elif any(nodeid in nodes for nodeid in placement.definition.prefer):
+            choices = 1
+        return choices, -placement.memory_mib, -len(self._partners.get(name, ())), name
 
-    def reason_to_move(self, name: str, best: NodeId) -> str:
-        """Return why a running service should move to the node `best`, or "" if it should stay."""
-        placement, nodeid = self._placements[name], self._nodes[name]
-        # Partners move one at a time. One that counted on another's move could find its new node taken, and return.
-        if placement.definition.maintenance or not self.movers.isdisjoint(self._partners[name]):
+    def place(self, options: Mapping[str, list[NodeId]]) -> None:
+        """Put each service on one of its `options`, which are sorted by node id.
+
+        A first round finds each node's share, and a second fills the shares node by node. Unlike the first, that
+        leaves the other services' nodes as they are when some have been claimed. So runners agree, although each
+        has seen different claims.
+        """
+
+        def best(name: str) -> list[NodeId]:
+            return self._best(name, options[name], self._placements[name].first_choice)
+
+        names = [name for name in options if options[name]]
+        names.sort(key=lambda name: self._freedom(name, options[name]))
+        total = len(self.nodes) + len(names)
+        for name in names:
+            former = self._placements[name].former_owner
+            # A gradual shutdown gathers the services on the last nodes, which must not get them all back.
+            is_below_share = self._load[former] < ceil(total / len(options[name]))
+            if former in options[name] and is_below_share and former in best(name):
+                self.put({name: former})
+        names = [name for name in names if name not in self.nodes]
+
+        for name in names:
+            self.put({name: self._least_loaded(best(name))})
+        shares = self._load.copy()
+        missing_mib = self.total_missing_mib(names)
+        clashes = self._count_clashes(names)
+        first_round = self.take(names)
+
+        for name in names:
+            nodes = best(name)
+            below_share = (nodeid for nodeid in nodes if self._load[nodeid] < shares[nodeid])
+            self.put({name: next(below_share, 0) or self._least_loaded(nodes)})
+        is_worse = (self.total_missing_mib(names), self._count_clashes(names)) > (missing_mib, clashes)
+        if is_worse:
+            self.take(names)
+            self.put(first_round)
+
+    def _count_clashes(self, names: Iterable[str]) -> int:
+        return sum(len(self._clashes(name)[self.nodes[name]]) for name in names if name in self._partners)
+
+    def moves(self, names: Iterable[str]) -> dict[str, tuple[NodeId, str]]:
+        """Return a better node and the reason, for those of these running services that should move."""
+        moves: dict[str, tuple[NodeId, str]] = {}
+        for name in sorted(filter(self._is_misplaced, names)):
+            # Partners move one at a time. One that counted on another's move could find its node taken, and return.
+            if not moves.keys().isdisjoint(self._partners.get(name, ())):
+                continue
+            placement = self._placements[name]
+            present = self.take([name])
+            best = self._least_loaded(self._best(name, placement.candidates, placement.target))
+            self.put(present)
+            if reason := self._reason_to_move(name, best):
+                moves[name] = best, reason
+                self._used_mib[best] += placement.memory_mib
+        return moves
+
+    def _is_misplaced(self, name: str) -> bool:
+        placement = self._placements[name]
+        definition = placement.definition
+        if not (definition.failback or definition.apart_from) or definition.maintenance or not placement.candidates:
+            return False
+        nodeid = self.nodes[name]
+        if definition.failback and placement.preference(nodeid):
+            return True
+        return any(self.nodes.get(other) == nodeid for other in definition.apart_from)
+
+    def _reason_to_move(self, name: str, best: NodeId) -> str:
+        placement = self._placements[name]
+        if best in placement.last_resorts or self.missing_mib(name, best):
             return ""
-        if best in placement.last_resorts:
-            return ""
-        here, there = self.clashes(name, nodeid), self.clashes(name, best)
-        named = [other for other in here if other in placement.definition.apart_from]
+        clashes = self._clashes(name)
+        here = clashes[self.nodes[name]]
+        there = clashes[best]
+        named = sorted(set(here).intersection(placement.definition.apart_from))
         if named and len(there) < len(here):
             return f"the service moved to be apart from {', '.join(named)}"
-        is_preferred = placement.preference(best) < placement.preference(nodeid)
+        is_preferred = placement.preference(best) < placement.preference(self.nodes[name])
         return FAILBACK if placement.definition.failback and is_preferred and len(there) <= len(here) else ""
+
+    def fill(self, claims: Mapping[str, NodeId], claimable: Collection[str]) -> Collection[str]:
+        """Put all services where they are, or are to go. Return those that had a node already."""
+        settled = {}
+        options = {}
+        for name, placement in self._placements.items():
+            if name in claims:
+                settled[name] = claims[name]
+            elif placement.candidates and (placement.is_unplaced or name in claimable):
+                options[name] = placement.candidates
+            elif nodeid := placement.target or placement.host:
+                settled[name] = nodeid
+        self.put(settled)
+        self.place(options)
+        return settled.keys()
 
 
 def _link(placements: Mapping[str, Placement]) -> list[str]:
     """Set `awaited` and `dependents`, and return the services for which they have changed."""
-    dependents, changed = defaultdict[str, set[NodeId]](set), []
+    dependents = defaultdict[str, set[NodeId]](set)
+    changed = []
     for placement in placements.values():
         for other in placement.definition.after if placement.can_stop else ():
             dependents[other].add(placement.host)
     for name, placement in placements.items():
+        if not (placement.definition.after or placement.dependents or name in dependents):
+            continue
         awaited = [other for other in placement.definition.after if other in placements and not placements[other].runs]
         if (awaited, dependents[name]) != (placement.awaited, placement.dependents):
-            placement.awaited, placement.dependents = awaited, dependents[name]
+            placement.awaited = awaited
+            placement.dependents = dependents[name]
             changed.append(name)
     return changed
 
 
-def plan(placements: Mapping[str, Placement], claims: Mapping[str, NodeId]) -> list[str]:
-    """Set the order of `candidates` and the other planned attributes of all `placements`.
+def plan(
+    placements: Mapping[str, Placement],
+    claims: Mapping[str, NodeId],
+    passed_over: Collection[NodeId] = (),
+    claimable: Collection[str] = (),
+) -> list[str]:
+    """Set the planned attributes of all `placements`, and return the services for which they have changed.
 
-    `claims` are the caller's own, which the files may not show yet. Since each runner counts them, none takes more than
-    its share, in whatever order the writes arrive. Return the services whose runners may now have to act differently.
+    The other arguments are what only the caller knows: its `claims`, which the files may not show yet, the nodes that
+    it no longer waits for, and the services that it may claim whatever their owners' state.
     """
-    layout, changed = _Layout(placements), _link(placements)
-    settled = {name: claims.get(name) or one.target or one.host for name, one in placements.items()}
-    for name, nodeid in settled.items():
-        if nodeid:
-            layout.put(name, nodeid)
-    waiting = {name for name, one in placements.items() if one.needs_node and one.candidates and not settled[name]}
-    for name in [*sorted(waiting, key=layout.freedom), *sorted(placements.keys() - waiting)]:
-        placement = placements[name]
-        ranking, reason = layout.ranking(name), ""
-        if name in waiting:
-            layout.put(name, ranking[0])
-        elif ranking and settled[name] and (reason := layout.reason_to_move(name, ranking[0])):
-            layout.movers.add(name)
-        if reason != placement.reason_to_move or (placement.needs_node and ranking != placement.candidates):
+    changed = _link(placements)
+    layout = _Layout(placements, passed_over)
+    settled = layout.fill(claims, claimable)
+    moves = layout.moves(settled)
+    for name, placement in placements.items():
+        chosen, reason = moves.get(name) or (layout.nodes.get(name, 0), "")
+        if chosen != placement.chosen or reason != placement.reason_to_move:
+            placement.chosen = chosen
+            placement.reason_to_move = reason
             changed.append(name)
-        placement.candidates, placement.reason_to_move = ranking, reason
     return changed
+
+
+def _other_nodes(placement: Placement, nodeid: NodeId) -> list[NodeId]:
+    return [other for other in placement.candidates if other != nodeid]
+
+
+def destinations(
+    placements: Mapping[str, Placement], names: Collection[str], target: NodeId = 0
+) -> dict[str, Destination]:
+    """Return where services would go if they left their nodes together, as in a move or a drain.
+
+    A `target` is the only node to consider. A service that has nowhere to go is left out.
+    """
+    layout = _Layout(placements)
+    layout.fill({}, ())
+    options = {}
+    for name in names:
+        others = _other_nodes(placements[name], placements[name].owner)
+        if nodes := [nodeid for nodeid in others if target in (0, nodeid)]:
+            options[name] = nodes
+    layout.take(options)
+    layout.place(options)
+    result = {}
+    for name in options:
+        nodeid = layout.nodes[name]
+        is_unknown = placements[name].memory_mib and not placements[name].capacity_mib(nodeid)
+        result[name] = Destination(nodeid, None if is_unknown else not layout.missing_mib(name, nodeid))
+    return result
+
+
+def shortages(placements: Mapping[str, Placement]) -> list[Shortage]:
+    """Plan the loss of each node in turn, and return those after which memory would be short."""
+    if not any(placement.memory_mib for placement in placements.values()):
+        return []
+    layout = _Layout(placements)
+    layout.fill({}, ())
+    by_node = defaultdict[NodeId, list[str]](list)
+    for name, nodeid in layout.nodes.items():
+        if not placements[name].definition.maintenance:
+            by_node[nodeid].append(name)
+    result = []
+    for lost, names in sorted(by_node.items()):
+        before = layout.take(names)
+        layout.place({name: _other_nodes(placements[name], lost) for name in names})
+        cramped = [name for name in names if name in layout.nodes and layout.missing_mib(name, layout.nodes[name])]
+        if cramped:
+            result.append(Shortage(lost, tuple(sorted(cramped)), layout.total_missing_mib(cramped)))
+        layout.take(names)
+        layout.put(before)
+    return result

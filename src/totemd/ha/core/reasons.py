@@ -38,6 +38,8 @@ def why_claimed(
         return f"{last_owner} gave the service up while it could not write the shared files, and {choice}"
     if stored.owner.instance:
         return f"{last_owner} was lost, and {choice}"
+    if stored.left_for_shutdown and stored.owner.nodeid == nodeid:
+        return "the service returned to the node that had it before the shutdown"
     if stored.reason and stored.request == placement.definition.request:
         return stored.reason
     return choice
@@ -46,6 +48,6 @@ def why_claimed(
 def _why_chosen(nodeid: NodeId, placement: Placement) -> str:
     if nodeid in placement.definition.prefer:
         return "the service went to the first available node in its preference list"
-    if placement.candidates[0] == nodeid:
-        return "the service went to the eligible node with the fewest services"
-    return "the service went to the first eligible node that claimed it"
+    if placement.memory_mib:
+        return "the service went to the best eligible node by memory and number of services"
+    return "the service went to the eligible node with the fewest services"

@@ -17,6 +17,8 @@ from totemd.ha.core.shutdown import Phase, Shutdown
 from totemd.ha.core.signals import Signal, Signals, as_entry, lookalikes
 from totemd.ha.core.snapshot import Snapshot
 from totemd.ha.core.stake import stake_in
+from totemd.ha.core.starts import StartQueue
+from totemd.ha.core.turns import ColdStart, Turns
 from totemd.ids import NodeId
 from totemd.record import replace
 from totemd.wire.witness import Stake
@@ -35,7 +37,10 @@ class Runner:
     """
 
     def __init__(self, me: Contender, host: Host, boot_id: str = "", memory_mib: int = 0) -> None:
-        self._process = Process(me, boot_id, host, count(1).__next__)
+        self._turns = Turns(me.nodeid)
+        self._cold_start = ColdStart()
+        self._starts = StartQueue()
+        self._process = Process(me, boot_id, host, self._turns, self._cold_start, self._starts, count(1).__next__)
         self._host = host
         self._reporter = Reporter(me, host, memory_mib)
         self.services: dict[str, Service] = {}
@@ -92,7 +97,8 @@ class Runner:
 
     def _plan(self) -> None:
         self._planned_claims = self._claims()
-        for name in plan({name: one.placement for name, one in self.services.items()}, self._planned_claims):
+        placements = {name: service.placement for name, service in self.services.items()}
+        for name in plan(placements, self._planned_claims, self._turns.passed_over, self._turns.claimable):
             self.services[name].wake()
         nodeid = self._process.me.nodeid
         stakes = (stake_in(service.placement, service.ownership.record, nodeid) for service in self.services.values())
@@ -224,6 +230,7 @@ class Runner:
             lingers=self.shutdown.lingers(),
             starts_nothing=self.shutdown.phase is not Phase.SERVING or self._fencer.is_target(now),
         )
+        self._cold_start.step(self._lease, now)
         self._fencer.step(situation, now)
         self._reporter.update_devices(self._fencer.reports)
         situation = self._feed_watchdog(situation, now)
@@ -239,12 +246,26 @@ class Runner:
             service.step(situation, now)
             if service.removed and service.stopped and not service.ownership.may_inherit(now):
                 service.workload.close()
+                self._starts.leave(service.name)
                 self._reporter.update(service.name, None)
                 del self.services[service.name]
-        if not self.services.keys() >= {service.name for service in due}:
+        for name in self._starts.step(now):
+            self.services[name].wake()
+        needs_plan = self._turns.step(self._lease, now)
+        if needs_plan or not self.services.keys() >= {service.name for service in due}:
             self._plan()
         # Each poll causes a step anyway, so the idle timer fires only if a reply is late.
-        return max(now, min([now + 2 * self.poll_s, *[service.due_at for service in self.services.values()]]))
+        return max(
+            now,
+            min(
+                [
+                    now + 2 * self.poll_s,
+                    self._turns.due_at,
+                    self._starts.due_at,
+                    *[service.due_at for service in self.services.values()],
+                ]
+            ),
+        )
 
     def _feed_watchdog(self, situation: Situation, now: float) -> Situation:
         # OWN-4: an earlier runner may have left the watchdog running, and opening the device would feed it.

@@ -41,6 +41,7 @@ from totemd.ha.core.ports import Host, Purpose, Stop, Workload
 from totemd.ha.core.risks import Risks, is_lifted_by_fencing, returning_units, risks_on
 from totemd.ha.core.signals import SIGNAL_AFTER_S, Signal
 from totemd.ha.core.stalls import Partner
+from totemd.ha.core.starts import StartQueue
 from totemd.ha.core.states import FOREIGN, IDLE, INACTIVE, PUBLISHED, SUPERVISED, TRANSITIONS, State, parse_published
 from totemd.ha.core.suspension import (
     after_loss,
@@ -52,13 +53,12 @@ from totemd.ha.core.suspension import (
     why_suspended,
 )
 from totemd.ha.core.timer import Stopwatch, Timer
+from totemd.ha.core.turns import ColdStart, Turns
 from totemd.ids import NodeId
 from totemd.record import record, replace
 
-TURN_S: Final = 1.0
-"""The delay between successive nodes' attempts to take over a service. Nodes try in the planned order."""
-MOVE_TURNS: Final = 3
-"""The extra head start that the target node of `totemctl service move` gets over other nodes, in units of TURN_S."""
+RECENT_REQUEST_S: Final = 1.0
+"""How long an owner keeps a move open although its target seems absent."""
 WARM_UP_S: Final = 5.0
 """How long a new runner waits for the other members' reports, so that a cold start respects the preferred nodes."""
 KILL_LEAD_S: Final = 0.1
@@ -92,6 +92,9 @@ class Process:
     boot_id: str
     """Tells a reboot from a restart of the runner; empty if unknown."""
     host: Host
+    turns: Turns
+    cold_start: ColdStart
+    starts: StartQueue
     next_tenure: Callable[[], int]
     """Returns a number that this process has not used for a tenure of any service."""
 
@@ -135,6 +138,9 @@ class Service:
 
     def __init__(self, process: Process, name: str, definition: Definition, placement: Placement) -> None:
         self._me = process.me
+        self._turns = process.turns
+        self._cold_start = process.cold_start
+        self._starts = process.starts
         self._boot_id = process.boot_id
         self._host = process.host
         self._timer = Timer()
@@ -176,8 +182,9 @@ class Service:
 
         self._warm_up = Stopwatch(self._timer)
         """Runs from the first step with quorum."""
-        self._claimable = Stopwatch(self._timer)
-        """Runs while this node could claim the service, and times its turn."""
+        self._has_met_former_owner = False
+        self._is_queued = False
+        """Whether only the other starts on this node hold up this one."""
         self._idle = Stopwatch(self._timer)
         """Runs while this node may hold the service, but neither starts it nor gets a write acknowledged."""
         self._shutdown = Stopwatch(self._timer)
@@ -222,6 +229,7 @@ class Service:
     def place(self, placement: Placement) -> None:
         """Take note of what the nodes report and signal."""
         self.placement = placement
+        self._has_met_former_owner |= not placement.former_owner or placement.former_owner in placement.fitness
         self.ownership.ended_elsewhere = placement.ended
         self.wake()
 
@@ -591,6 +599,7 @@ class Service:
         assert self._timer.now == now
         ownership = self.ownership
         self._pass_deadline()
+        self._is_queued = False
         if now >= ownership.stop_at:
             self._begin_stop(_NO_QUORUM if self._is_owner else _UNASSIGNED)
         elif self._is_owner and not self._in_maintenance(situation):
@@ -598,13 +607,15 @@ class Service:
         is_overdue = now >= ownership.stop_at
         assert not (is_overdue and self.state in SUPERVISED), "the service runs beyond its grace period"
         self._track_forced_stop(situation, is_overdue=is_overdue)
+        if not (self._is_queued or self.workload.condition is State.STARTING):
+            self._starts.leave(self.name)
 
         self._end_idle_tenure(situation, now)
         if self._is_owner:
-            self._claimable.reset()
             self._publish(situation, now)
         elif self.state is not State.UNKNOWN:
             self._contend(situation, now)
+        self._take_turn(situation, now)
         self.signal = self._signal()
 
         for moment in ownership.moments():
@@ -638,7 +649,9 @@ class Service:
         is_own = self.ownership.record.owner == self._me
         blame = self._own_blame() if is_own else after_loss(self._standing_blame())
         last = replace(self._failback.counted(self.ownership.record), blame=blame)
-        self.ownership.release(stop.reason[:REASON_LENGTH_MAX], now, last)
+        self.ownership.release(
+            stop.reason[:REASON_LENGTH_MAX], now, last, for_shutdown=stop.purpose is Purpose.SHUTDOWN
+        )
 
     # As the owner
 
@@ -653,7 +666,11 @@ class Service:
         elif stop := self._reason_to_restart(situation):
             self._begin_stop(stop)
         elif self._may_start(situation):
-            self._start()
+            # An address costs nothing to start, nor does a copy that is adopted.
+            adds_load = self.state is State.ASSIGNED and bool(self.definition.resources.units)
+            self._is_queued = adds_load and not self._starts.admits(self.name, now)
+            if not self._is_queued:
+                self._start()
 
     def _reason_to_leave(self, situation: Situation) -> Stop | None:
         """Return a stop after which this node gives the service up."""
@@ -759,7 +776,7 @@ class Service:
     def _has_open_request(self) -> bool:
         """Return whether the administrator has asked for a move or a restart that has yet to happen."""
         # The list of runners is up to one poll old, so a target that seems absent may just have connected.
-        is_recent = self._requested_at is not None and not self._timer.reached(self._requested_at + TURN_S)
+        is_recent = self._requested_at is not None and not self._timer.reached(self._requested_at + RECENT_REQUEST_S)
         target = self.definition.target if is_recent else self.placement.target
         is_moving = self._is_other_node(target) and not self._incidents.refuses_move
         return is_moving or self._must_restart()
@@ -837,7 +854,7 @@ class Service:
         if not (is_idle and may_be_named and could_move):
             self._idle.reset()
             return
-        self._idle.run_if(self._examination.complete and not self._awaits_others())
+        self._idle.run_if(self._examination.complete and not (self._awaits_others() or self._is_queued))
         wants_release = self._is_owner and self._reason_to_leave(situation) is not None
         is_stuck = (ownership.write_failed or wants_release) and self._is_write_late()
         if not (is_stuck or self._idle.reached(IDLE_TENURE_S)):
@@ -865,7 +882,7 @@ class Service:
     # As a contender
 
     def _contend(self, situation: Situation, now: float) -> None:
-        """Stop what is active here, and claim the service if it is free and this node is next in order."""
+        """Stop what is active here, and deal with a record that a lost owner has left."""
         assert not self._is_owner
         if self.ownership.may_inherit(now):
             self._inherit(situation, now)
@@ -874,13 +891,10 @@ class Service:
             self._stop_copy(now)
             assert self.state not in SUPERVISED | FOREIGN, "only the owner may leave the service running"
         suspension = self._suspension()
-        if self._held_record and (suspension or not self.definition.started):
-            # No node will claim a stopped or suspended service, so the end of a lost owner is recorded here.
-            self._claimable.reset()
-            if self.state in INACTIVE and self.ownership.may_claim(now):
-                self._release(suspension or _STOPPED_BY_ADMINISTRATOR, now)
-        elif self._has_turn(situation, now):
-            self._claim(situation, now)
+        # No node will claim a stopped or suspended service, so the end of a lost owner is recorded here.
+        is_unwanted = suspension or not self.definition.started
+        if self._held_record and is_unwanted and self.state in INACTIVE and self.ownership.may_claim(now):
+            self._release(suspension or _STOPPED_BY_ADMINISTRATOR, now)
 
     def _stop_copy(self, now: float) -> None:
         """Stop what is active here although this host does not own the service."""
@@ -903,26 +917,37 @@ class Service:
             copy.kill_at(copy.stop.kill_at)
 
     def _could_claim(self, situation: Situation, now: float) -> bool:
-        """Return whether this node would claim the service if it were first in order."""
+        """Return whether this node would claim the service if the plan chose it."""
         placement = self.placement
         is_wanted = self.definition.started and not self.removed and not self._suspension()
         is_held_back = self._in_maintenance(situation) or situation.starts_nothing or placement.awaited
         has_problem = self._problem() or self._followed.problem
         is_able = self.state in INACTIVE and not has_problem and self._me.nodeid in placement.candidates
         is_informed = not placement.unexamined(situation.lease.members) or self._warm_up.reached(WARM_UP_S)
-        # Turns that passed during an intent to fence would let all nodes claim at once.
+        # The planned node must not seem late because of an intent to fence.
         is_free = self._is_stopped_elsewhere() and self.ownership.may_claim(now) and not self.ownership.is_locked(now)
-        return is_wanted and not is_held_back and is_able and is_informed and is_free
+        return (
+            is_wanted and not is_held_back and is_able and is_informed and is_free and not self._awaits_former_owner()
+        )
 
-    def _has_turn(self, situation: Situation, now: float) -> bool:
-        could_claim = self._could_claim(situation, now)
-        self._claimable.run_if(could_claim)
-        if not could_claim:
+    def _awaits_former_owner(self) -> bool:
+        """Return whether this is a cold start, and the node that had the service may yet return."""
+        former = self.placement.former_owner
+        if self._has_met_former_owner or self.definition.follow or self.placement.ban(former):
             return False
-        turns_before = self.placement.candidates.index(self._me.nodeid)
-        if turns_before and self.placement.target:
-            turns_before += MOVE_TURNS
-        return self._claimable.reached(TURN_S * turns_before)
+        return not self._timer.reached(self._cold_start.awaits_until(former))
+
+    def _take_turn(self, situation: Situation, now: float) -> None:
+        """Claim the service if it is free, and the plan has it on this node."""
+        placement = self.placement
+        is_contender = not (self._is_owner or self.ownership.may_inherit(now))
+        # After this node's own release, the plan is outdated until the next read.
+        if not (is_contender and self.ownership.reread and self._could_claim(situation, now)):
+            self._turns.withdraw(self.name)
+            return
+        self._turns.offer(self.name, placement.chosen, is_planned=placement.is_unplaced)
+        if placement.chosen == self._me.nodeid:
+            self._claim(situation, now)
 
     def _claim(self, situation: Situation, now: float) -> None:
         assert self.state in INACTIVE

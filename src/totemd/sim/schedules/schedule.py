@@ -205,6 +205,8 @@ SERVICE_VERBS: Final[dict[str, tuple[bool, int]]] = {
     "service_policy": (False, 2),
     "service_steady": (False, 1),
     "service_leaves": (True, 1),
+    "service_spread": (False, 1),
+    "runner_lag": (True, 1),
     "service_moves": (True, 2),
     "service_restart": (False, 1),
     "service_freeze": (False, 1),

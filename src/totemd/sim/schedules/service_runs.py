@@ -11,6 +11,7 @@ from totemd.ha.core.daemon_restart import RESTART_GRACE_S
 from totemd.ha.core.fencing import PAUSE_S
 from totemd.ha.core.ownership import SETTLE_S, Terms
 from totemd.ha.core.signals import SIGNAL_AFTER_S
+from totemd.ha.core.turns import PATIENCE_S, RETURN_S
 from totemd.ids import NodeId
 from totemd.sim.schedules.schedule import Action, NetworkPath, Schedule
 
@@ -24,6 +25,8 @@ The total is then 8 s with the default service timeouts, and 4 s with the shorte
 """
 HANDOVER_S: Final = 1.2
 """The time allowed for moving a simulated service to another node, including stopping and starting it."""
+LAG_MAX_S: Final = 0.3 * PATIENCE_S
+"""A claim can take two reads and a write."""
 POWEROFF_S: Final = 15.0
 """The time allowed for a host's shutdown, apart from stopping services."""
 
@@ -104,6 +107,31 @@ class ServiceRun:
             self._add("service_leaves", former, HANDOVER_S)
             self._now += seconds
         return replace(self._schedule(self._now + 0.2), locks=1)
+
+    def late_nodes(self) -> Schedule:
+        """Return a schedule in which services must spread evenly, although most runners or boots are late."""
+        random = self._random
+        within_s = 15.0
+        count = random.randint(len(self._nodes), 3 * len(self._nodes))
+        event = random.choice(("off", "drain", "power cut"))
+        for nodeid in random.sample(self._nodes, len(self._nodes) - 1):
+            self._add("runner_lag", nodeid, random.uniform(0.5, LAG_MAX_S))
+        for number in range(count):
+            self._add("service_add", 0, number, 3.0, 2.0, 0, 0, 0, after_s=2.0)
+        self._now = BEGIN_S
+        self._add("service_spread", 0, within_s)
+        self._now += within_s + 0.1
+        within_s += Terms().takeover_s
+        if event == "drain":
+            self._add("service_policy", 0, 0, self._owner)
+        elif event == "off":
+            self._fault("off", self._owner, within_s + 0.1)
+        else:
+            for nodeid in self._others:
+                self._fault("off", nodeid, random.uniform(1.0, 2.0))
+            self._fault("off", self._owner, RETURN_S)
+        self._add("service_spread", 0, within_s)
+        return replace(self._schedule(self._now + within_s + 0.2), locks=1)
 
     def poweroffs(self) -> Schedule:
         """Return a schedule in which some or all hosts shut down at random offsets, while stops are slow."""
@@ -399,4 +427,6 @@ def service_run(seed: int, nodes: tuple[int, int]) -> Schedule:
         return run.unfenced_disk()
     if seed % 9 == 8:
         return run.foreign_starts()
+    if is_timed and seed % 5 == 1 and not quorum:
+        return run.late_nodes()
     return run.timed() if is_timed else run.mixed(node_faults=True)

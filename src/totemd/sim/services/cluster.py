@@ -19,12 +19,14 @@ A simulation's schedule can contain the actions below. S is a service's number. 
     service_steady SECONDS         all services must be running, and none may stop for SECONDS
     service_leaves N SECONDS       after SECONDS, all services must be running on other nodes than N
     service_moves N S SECONDS      after SECONDS, S must be running on another node, and all other services still on N
+    service_spread SECONDS         after SECONDS, all services must be running, evenly on the usable nodes
     service_clean SECONDS          for SECONDS, no service may be forced to stop; all runners are of this release
     host_poweroff N SECONDS        the host shuts down cleanly, must be off within SECONDS, and then boots
     runner_expect N                the runner is told that its daemon is about to restart
     runner_kill N SECONDS          the runner is killed, and restarts after SECONDS
     runner_leave N SECONDS         the runner shuts down cleanly, and restarts after SECONDS
     runner_hang N SECONDS          the runner is not scheduled
+    runner_lag N SECONDS           from now on its reads and writes of the shared files take up to SECONDS longer
     check_fail N SECONDS           the followed checks fail on N
     unit_fail N SECONDS            the running services fail, and so do all starts for SECONDS
     unit_crash N S                 S fails once
@@ -195,6 +197,8 @@ class ServiceCluster:
         elif action.verb == "service_leaves":
             problem = f"some services did not fail over within {first:g} s after node {action.node} failed"
             sim.at(sim.now + first, self._expect_running, problem, action.node)
+        elif action.verb == "service_spread":
+            sim.at(sim.now + first, self._expect_spread)
         elif action.verb == "service_moves":
             sim.at(sim.now + rest[0], self._expect_moved, f"s{first:.0f}", action.node)
         elif action.verb in ("unit_runs", "unit_crash", "unit_foreign") and action.node in self._runners:
@@ -226,6 +230,8 @@ class ServiceCluster:
                 self._sim.at(until, self._boot, nodeid)
             case "runner_hang":
                 runner.hangs_until = until
+            case "runner_lag":
+                runner.lag_s = seconds
             case "runner_expect":
                 runner.expect_restart()
             case "check_fail":
@@ -279,6 +285,16 @@ class ServiceCluster:
     def _expect_running(self, problem: str, without: NodeId = 0) -> None:
         if missing := self._not_running(without):
             self._sim.violated("a service fails over", "OWN-5", f"{problem}: {', '.join(missing)}")
+
+    def _expect_spread(self) -> None:
+        self._expect_running("some services were not placed in time")
+        snapshot = self._admin.snapshot()
+        drained = snapshot.policy.drained if snapshot else ()
+        load = {}
+        for nodeid in sorted(self._runners.keys() - drained):
+            load[nodeid] = sum(bool(units.token) for units in self._hosts[nodeid].units.values())
+        if load and max(load.values()) > min(load.values()) + 1:
+            self._sim.violated("placement is computed", "OWN-35", f"the numbers of services by node are {load}")
 
     def _expect_moved(self, name: str, nodeid: NodeId) -> None:
         if name in self._not_running(nodeid):

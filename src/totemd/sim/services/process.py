@@ -70,6 +70,8 @@ class SimulatedRunner:
         self.workloads: dict[str, SimulatedWorkload] = {}
         self.alive = True
         self.hangs_until = self.restart_at = 0.0
+        self.lag_s = 0.0
+        """The longest extra delay of a read or write of the shared files."""
         self._has_watchdog = False
         self._exited: Callable[[], None] = lambda: None
         self._endpoint = Guest()
@@ -80,7 +82,7 @@ class SimulatedRunner:
         self._poll()
         self._watch()
 
-    def _later(self, seconds: float, action: Callable[[], None], *, steps: bool = True) -> None:
+    def _later(self, seconds: float, action: Callable[[], object], *, steps: bool = True) -> None:
         """Schedule `action` to run in `seconds`. If the simulated process hangs, `action` waits until it resumes.
 
         If `steps` is true, the failover logic (`Runner.step`) runs after `action`.
@@ -199,7 +201,13 @@ class SimulatedRunner:
             self._core.observe(snapshot, read_at, self._systemd.now)
             again()
 
-        self._soon(received)
+        self._lagging(partial(self._soon, received))
+
+    def _lagging(self, action: Callable[[], object]) -> None:
+        if self.lag_s and not self._sim.is_calm:
+            self._later(self._random.uniform(self.lag_s / 2, self.lag_s), action, steps=False)
+        else:
+            action()
 
     def write(self, path: str, data: bytes, if_version: int | None, done: Done) -> None:
         directory, _, name = path.rpartition("/")
@@ -218,7 +226,11 @@ class SimulatedRunner:
 
         change = Change((Put(path, data, if_version),))
         store = self._files.stores[self._me.nodeid]
-        store.change(change, lambda version: self._soon(partial(finish, 0 if is_lost else version)))
+
+        def answered(version: int) -> None:
+            self._soon(partial(finish, 0 if is_lost else version))
+
+        self._lagging(partial(store.change, change, answered))
         self._later(TIMEOUT_S if store.alive else 0.0, partial(finish, 0))
 
     # systemd
