@@ -25,6 +25,10 @@ _Target: TypeAlias = Annotated[str | None, Field("Name or id of the node", 1, 25
 _Show: TypeAlias = Annotated[Callable[[Preview], None], Field("Receives the preview before any change", local=True)]
 Risk: TypeAlias = Literal["unfenced-disk"] | None
 
+LISTED_MAX: Final = 100
+NODE_ROWS_MAX: Final = 32 * LISTED_MAX
+"""These bound the result of a change, which the daemons keep for a repeated request."""
+
 _OUTAGE: Final = "The service is interrupted until it has started again."
 
 
@@ -33,6 +37,8 @@ class ServiceChange:
     """Whether a request changed anything, and the state of all services afterwards.
 
     `affected` names the services that the request was about. `advice` says what follows from the change.
+    In a cluster with more than 100 services, `overview` has only the affected ones, and without their `nodes` if
+    those would be more than 3200 together.
     """
 
     changed: bool
@@ -71,7 +77,18 @@ def _finish(
     affected = tuple(affected)
     for text in (*warnings(view), *_waiting(view, affected)):
         session.warn(text)
-    return ServiceChange(change.changed, view.overview(), change.preview, affected, advice, tuple(session.warnings))
+    return ServiceChange(
+        change.changed, _overview(view, affected), change.preview, affected, advice, tuple(session.warnings)
+    )
+
+
+def _overview(view: View, affected: Iterable[str]) -> Overview:
+    if len(view.names) <= LISTED_MAX:
+        return view.overview()
+    overview = view.overview(sorted(set(affected).intersection(view.names)))
+    if len(overview.services) * len(view.nodes) <= NODE_ROWS_MAX:
+        return overview
+    return replace(overview, services=tuple(replace(service, nodes=()) for service in overview.services))
 
 
 def _waiting(view: View, names: Iterable[str]) -> Iterator[str]:

@@ -25,6 +25,7 @@ from totemd.diagnosis.health.registry import evaluate, without_daemon
 from totemd.diagnosis.names import counted, names_or_addresses
 from totemd.elapsed import ClockSteps
 from totemd.errors import MachineError, OperatorError, printable
+from totemd.ha.core.snapshot import Snapshot
 from totemd.host.clock import boot_time
 from totemd.host.resources import read_boot_id
 from totemd.ipc.native.access import ALERTS
@@ -74,6 +75,7 @@ class AlertMonitor:
         self._snapshot: tuple[Status, Mapping[int, str]] | None = None
         """The daemon's most recent status reply, and the node names by node id."""
         self._events: deque[HistoryEvent] = deque(maxlen=EVENTS)
+        self._service_files: Snapshot | None = None
         self._steps = ClockSteps()
         self._are_dates_stale = False
         """Whether the clock has stepped since the daemon dated `_events`."""
@@ -192,8 +194,10 @@ class AlertMonitor:
             store_socket=store_socket(socket),
             probe=False,
             routine=True,
+            service_files=self._service_files,
         )
         state = await trio.to_thread.run_sync(measuring, abandon_on_cancel=True)
+        self._service_files = state.service_files
         # Measuring a stalled ring takes seconds, in which the membership may have changed.
         status, nodes = await _ask(client)
         now = self._now()

@@ -7,6 +7,7 @@ scripts parse it. Labels are 18 columns wide. Table cells are 10 wide, right-ali
 import time
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import fields, is_dataclass
+from functools import cache
 from typing import Any, Final
 
 from totemd.client.records import (
@@ -236,15 +237,27 @@ def flattened(value: Mapping[str, Any], prefix: str = "") -> Iterable[tuple[str,
             yield f"{prefix}{key}", item
 
 
+_PLAIN_TYPES: Final = frozenset({str, int, float, bool, type(None)})
+
+
+@cache
+def _field_names(kind: Any) -> tuple[str, ...]:
+    return tuple(field.name for field in fields(kind))
+
+
 def jsonable(value: object) -> Any:
     """Convert a value to JSON-compatible types.
 
     Dataclasses become dicts, ring ids become {rep, seq, id}, and bytes become strings with backslash escapes.
     """
+    if type(value) in _PLAIN_TYPES:
+        return value
+    if type(value) is tuple:
+        return [jsonable(item) for item in value]
     if isinstance(value, RingId):
         return {"rep": value.rep, "seq": value.seq, "id": str(value)}
     if is_dataclass(value):
-        return {field.name: jsonable(getattr(value, field.name)) for field in fields(value)}
+        return {name: jsonable(getattr(value, name)) for name in _field_names(value.__class__)}
     if isinstance(value, bytes):
         return escape(value)
     if isinstance(value, Phrase):

@@ -205,6 +205,7 @@ class Source:
             self._are_dates_stale = self._steps.total_s != stepped_s
         now, status = time.time(), await self.ask(lambda client: client.status())
         nodes, events = await self.ask(lambda client: client.nodes()), self._latest()
+        before = self.last.measured if self.last else None
         # An open page refreshes continuously, so it sends no test messages or writes.
         state = await trio.to_thread.run_sync(
             lambda: measure(
@@ -215,6 +216,7 @@ class Source:
                 store_socket=store_socket(self.socket),
                 probe=False,
                 routine=True,
+                service_files=before.service_files if before else None,
                 timeout_s=CHECK_TIMEOUT_S,
             ),
             abandon_on_cancel=True,

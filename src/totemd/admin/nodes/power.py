@@ -3,6 +3,7 @@
 import time
 from collections.abc import Callable, Collection
 from contextlib import nullcontext, suppress
+from math import inf
 from typing import Annotated, Final
 
 from totemd.admin.errors import CommandError
@@ -11,20 +12,21 @@ from totemd.admin.operation import Declaration, Field, Timeout, operation
 from totemd.admin.session import Session
 from totemd.client import requests
 from totemd.client.errors import ConnectionLost, Refused
-from totemd.ha.admin.access import Access
+from totemd.ha.admin.access import Access, pause
 from totemd.ha.admin.inquiry import start_runners
 from totemd.ha.core.marks import Mark, marks_in
 from totemd.ha.core.shutdown import STAY_S
 from totemd.ha.core.states import State
 from totemd.ha.status import View
 from totemd.ids import NodeId
-from totemd.naming import abbreviated
+from totemd.naming import NAMES_MAX, abbreviated
 from totemd.record import record
 
 ANSWER_S: Final = 30.0
 """How long a runner may take to start, or to react to an order."""
 LEAVE_S: Final = 120.0
 """How long this host waits for the others to leave the ring."""
+COUNT_INTERVAL_S: Final = 5.0
 POLL_S: Final = 0.5
 
 _BY_HAND: Final = "run `systemctl poweroff` on each host"
@@ -90,8 +92,10 @@ def shut_down_cluster(
 def _remaining(find: Callable[[], Collection[NodeId]], timeout_s: float) -> list[NodeId]:
     """Wait until `find` returns no node. Return those that are left after `timeout_s`."""
     deadline = time.monotonic() + timeout_s
+    polled_at = time.monotonic()
     while True:
-        time.sleep(POLL_S)
+        pause(polled_at, POLL_S)
+        polled_at = time.monotonic()
         if not (found := find()) or time.monotonic() >= deadline:
             return sorted(found)
 
@@ -104,6 +108,7 @@ class _Order:
         self._access = Access(session.daemon, session.store)
         self.view = self._access.view()
         self._shown: dict[str, str] = {}
+        self._counted_at = -inf
 
     def _look(self) -> View:
         self.view = self._access.view()
@@ -113,9 +118,13 @@ class _Order:
         return {one.nodeid for one in self._session.daemon.member_records() if not marks_in(one.entries) & mark}
 
     def _without_runner(self) -> set[NodeId]:
+        idle = self.view.members
+        if self.view.names:
+            idle = idle.difference(self.view.present.values())
         # In a cluster without services, this starts the runners. The order then keeps them. An older daemon refuses.
         with suppress(Refused):
-            start_runners(self._access, self.view.members, POLL_S)
+            if idle:
+                start_runners(self._access, idle, POLL_S)
         view = self._look()
         return view.members.difference(view.present.values()) | (view.members & view.too_old)
 
@@ -155,12 +164,22 @@ class _Order:
 
     def _still_stopping(self) -> set[NodeId]:
         busy, view = self._lacking(Mark.DONE), self._look()
+        if len(view.names) <= NAMES_MAX:
+            self._report_services(view)
+        elif time.monotonic() >= self._counted_at + COUNT_INTERVAL_S:
+            self._counted_at = time.monotonic()
+            if left := [name for name in view.names if view.held(name)]:
+                self._session.progress(
+                    f"{len(left)} of {len(view.names)} services have yet to stop: {abbreviated(left)}"
+                )
+        return busy
+
+    def _report_services(self, view: View) -> None:
         for service in view.overview().services:
             text = f"{service.state} on {service.node}" if service.node else "stopped"
             if text != self._shown.get(service.name):
                 self._shown[service.name] = text
                 self._session.progress(f"service {service.name} is {text}")
-        return busy
 
     def power_off(self, others: Collection[NodeId]) -> None:
         session, view = self._session, self.view

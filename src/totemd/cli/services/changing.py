@@ -2,6 +2,7 @@
 
 import sys
 from argparse import Namespace
+from collections.abc import Sequence
 
 from totemd.admin import services
 from totemd.admin.operation import Operation
@@ -9,6 +10,9 @@ from totemd.admin.services import ServiceChange
 from totemd.cli.services.showing import open_session
 from totemd.ha.admin import find_service, summary
 from totemd.ha.admin.preview import warning_lines
+from totemd.ha.core.states import State
+from totemd.ha.status import ServiceStatus, by_text
+from totemd.naming import NAMES_MAX
 from totemd.presentation.render import jsonable
 from totemd.presentation.terminal.command import CommandError, ask_yes_no, print_result
 from totemd.presentation.terminal.command_line import EXIT_ERROR, EXIT_OK
@@ -74,10 +78,20 @@ def wait_of(arguments: Namespace) -> float:
     return 0.0 if arguments.no_wait else max(float(arguments.timeout), sys.float_info.min)
 
 
+def _summaries(statuses: Sequence[ServiceStatus]) -> list[str]:
+    """Return a line for each service. Many that run or are stopped share a line."""
+    if len(statuses) <= NAMES_MAX:
+        return [summary(service) for service in statuses]
+    settled = (State.RUNNING, State.STOPPED)
+    lines = by_text((service.name, service.state) for service in statuses if service.state in settled)
+    return lines + [summary(service) for service in statuses if service.state not in settled]
+
+
 def print_change(arguments: Namespace, done: ServiceChange, text: str = "") -> int:
     """Print the state of the services that a change affects, or `text`. With --no-wait, say that it was submitted."""
-    overview = replace(done.overview, services=tuple(s for s in done.overview.services if s.name in done.affected))
-    state = "\n".join(filter(None, [done.advice, *map(summary, overview.services)]))
+    affected = set(done.affected)
+    overview = replace(done.overview, services=tuple(s for s in done.overview.services if s.name in affected))
+    state = "\n".join(filter(None, [done.advice, *_summaries(overview.services)]))
     if not done.changed:
         state = f"Nothing changed. {state}"
     elif arguments.no_wait:

@@ -8,6 +8,7 @@ from typing import Final
 from totemd.admin.session import Session
 from totemd.cli.files.command import reporting_refusals
 from totemd.diagnosis.names import counted
+from totemd.errors import printable
 from totemd.ha.admin import find_service, summary
 from totemd.ha.admin.preview import NodePreview, warning_lines
 from totemd.ha.core.states import State
@@ -19,7 +20,6 @@ from totemd.presentation.terminal.command import NOT_QUORATE, print_json, print_
 from totemd.presentation.terminal.command_line import EXIT_OK
 from totemd.presentation.terminal.operations import local_session
 from totemd.presentation.terminal.progress_line import progress_line
-from totemd.record import replace
 
 NOT_RUNNING: Final = 3
 """The exit status of `totemctl service status` for a service that is not running, as with systemctl."""
@@ -49,9 +49,14 @@ def list_services(arguments: Namespace) -> int:
     """Run `totemctl service list`."""
     with open_session(arguments) as session:
         view = session.services.view()
-    overview = view.overview()
-    rows = [_TABLE.row(one.name, one.state, one.node or "-", one.reason) for one in overview.services]
-    _print(arguments, view, overview, "\n".join([_TABLE.header(), *rows]))
+    if arguments.json:
+        print_json(view.overview())
+        return EXIT_OK
+    rows = []
+    for name in view.names:
+        state, reason = view.state(name)
+        rows.append(_TABLE.row(name, state.value, view.owner_name(name) or "-", printable(reason)))
+    _print(view, view.overview(()), view.names, "\n".join([_TABLE.header(), *rows]))
     return EXIT_OK
 
 
@@ -59,23 +64,27 @@ def status(arguments: Namespace) -> int:
     """Run `totemctl service status`."""
     with open_session(arguments) as session:
         view = session.services.view()
-        overview, good = view.overview(), {State.RUNNING, State.STOPPED}
+        names = view.names
+        good = {State.RUNNING, State.STOPPED}
         if arguments.name is not None:
-            overview, good = replace(overview, services=(find_service(view, arguments.name),)), {State.RUNNING}
-    _print(arguments, view, overview, "\n\n".join(_details(view, service) for service in overview.services))
+            names = [find_service(view, arguments.name).name]
+            good = {State.RUNNING}
+    overview = view.overview(names)
+    if arguments.json:
+        print_json(overview)
+    else:
+        _print(view, overview, names, "\n\n".join(_details(view, service) for service in overview.services))
     if not view.ring.quorate:
         return NOT_QUORATE
     return EXIT_OK if all(service.state in good for service in overview.services) else NOT_RUNNING
 
 
-def _print(arguments: Namespace, view: View, overview: Overview, text: str) -> None:
-    if arguments.json:
-        print_json(overview)
-        return
-    print(text if overview.services else "No services are defined. See `totemctl service add --help`.")
+def _print(view: View, overview: Overview, names: list[str], text: str) -> None:
+    print(text if names else "No services are defined. See `totemctl service add --help`.")
     if overview.maintenance:
         print("\nMaintenance is on: nothing is started, stopped or moved until `totemctl service maintenance off`.")
-    frozen = [service.name for service in overview.services if service.definition and service.definition.maintenance]
+    definitions = view.snapshot.definitions
+    frozen = [name for name in names if name in definitions and definitions[name].maintenance]
     if len(frozen) > NAMES_MAX:
         print(f"\nMaintenance is on for {abbreviated(frozen)} until `totemctl service maintenance off NAME`.")
     else:

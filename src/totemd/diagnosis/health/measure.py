@@ -18,6 +18,7 @@ from totemd.diagnosis.health.model import Measured, StoreStatus, SurveyResults, 
 from totemd.firewall.status import UNUSED, Shared, read_shared
 from totemd.ha.admin.access import Access
 from totemd.ha.core.model import ROOT
+from totemd.ha.core.snapshot import Snapshot
 from totemd.ha.status import View
 from totemd.host.web.settings import AUTHORITY, SETTINGS
 from totemd.measures import SLOW_COUNT, SLOW_S
@@ -51,6 +52,7 @@ def measure(
     probe: bool,
     timeout_s: float = TIMEOUT_S,
     routine: bool = False,
+    service_files: Snapshot | None = None,
 ) -> Measured:
     """Test message delivery in the ring and writes in totemd-files, and return the input for the health checks.
 
@@ -60,6 +62,7 @@ def measure(
     With `probe`, send a test message and an empty test write. Without `probe`, or if the user lacks permission, only
     observe the token and the pending messages and writes. The state of all replicas is always queried, which needs no
     privileges. A `routine` run is one of a series, and accepts older reports from the other members.
+    `service_files` are those of the last result.
     """
     now = time.time()
     # Ask first, so that the hosts are inspected during the other waits.
@@ -77,11 +80,15 @@ def measure(
             f"a multicast from totemd-files has not reached all ring members after {store.survey.undelivered_s:.0f} s"
         )
         delivery = found("symptom", text=text)
-    view, failure = _read_services(daemon_socket, store_socket, timeout_s) if store and store.entries else (None, "")
+    view, failure = (
+        _read_services(daemon_socket, store_socket, timeout_s, service_files) if store and store.entries else (None, "")
+    )
     hosts = _read_hosts(daemon_socket, timeout_s, 0.0 if delivery.failed else timeout_s, routine=True)
     firewall = _read_firewall(store_socket, nodes, view, timeout_s) if store and store.entries else (UNUSED, ())
     services = view.overview() if view else None
     state = Measured(now, status, nodes, events, delivery, reply, store, commit, services, failure, hosts, *firewall)
+    if view is not None:
+        state = replace(state, service_files=view.snapshot)
     if store and store.entries:
         state = _with_authority(state, store_socket, timeout_s)
     # A server that has missed writes to its disk has also missed their record, and cannot report while it is alone.
@@ -150,7 +157,9 @@ def _timed(probe: Callable[[], Finding | None]) -> Finding | None:
             return replace(result, facts={**result.facts, "seconds": sorted(times)[len(times) // 2]})
 
 
-def _read_services(daemon_socket: str | None, store_socket: str | None, timeout_s: float) -> tuple[View | None, str]:
+def _read_services(
+    daemon_socket: str | None, store_socket: str | None, timeout_s: float, previous: Snapshot | None
+) -> tuple[View | None, str]:
     """Read the state of the highly available services, and return (state, error message).
 
     The state is None after an error, or if no service was ever defined. The message is "" if there was no error.
@@ -159,7 +168,7 @@ def _read_services(daemon_socket: str | None, store_socket: str | None, timeout_
         with open_files(store_socket, name=CLIENT_NAME, timeout_s=timeout_s) as files:
             files.stat(ROOT)
             with blocking.connect(daemon_socket, name=CLIENT_NAME, timeout_s=timeout_s) as daemon:
-                return Access(daemon, files).view(), ""
+                return Access(daemon, files, previous=previous).view(), ""
     except TotemdClientError as error:
         unused = isinstance(error, Refused) and error.code == "not_found"
         return None, "" if unused else f"cannot read the state of the highly available services: {error}"

@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING, Final
 from totemd.client.records import ConnectionUsage, HistoryEvent, HostFacts, HostReport, Node, Status
 from totemd.diagnosis.finding import Finding
 from totemd.firewall.status import UNUSED, Shared
+from totemd.ha.core.snapshot import Snapshot
 from totemd.ha.status import Overview
 from totemd.ids import NodeId
 from totemd.measures import Flood, Mount
@@ -176,6 +177,8 @@ class Measured:
     authority: Validity | None = None
     """The dates of the web UI's certificate authority. None without remote access, or without the store."""
     authority_error: str = ""
+    service_files: Snapshot | None = None
+    """The parsed files behind `services`, for the next measurement to reuse."""
 
     @property
     def host_facts(self) -> dict[NodeId, HostFacts]:

@@ -10,6 +10,7 @@ from totemd.client import Files
 from totemd.client._decoding import decode
 from totemd.client.blocking import BlockingClient
 from totemd.client.errors import Refused
+from totemd.client.files import FileEntry
 from totemd.client.records import WitnessStatus
 from totemd.ha.core import RUNNER_ENTRY
 from totemd.ha.core.documents import encode
@@ -56,7 +57,10 @@ def pause(polled_at: float, least_s: float) -> None:
 class Access:
     """A connection to the services' files. With `logs`, views include the failure logs that the user may read."""
 
-    def __init__(self, daemon: BlockingClient, files: Files, *, logs: bool = False) -> None:
+    def __init__(
+        self, daemon: BlockingClient, files: Files, *, logs: bool = False, previous: Snapshot | None = None
+    ) -> None:
+        """`previous` saves the parsing of the files that have not changed since."""
         self.precondition: Callable[[View], None] = lambda _: None
         """Sees each view on which a change is based, and may raise Refused."""
         self.review: Callable[[View, Writes], None] = lambda view, writes: None
@@ -67,12 +71,18 @@ class Access:
         self.files = files
         self._with_logs = logs
         self._contents: dict[str, tuple[int, bytes]] = {}
-        self._previous: Snapshot | None = None
+        self._previous = previous
+        self._read_version: int | None = None
+        """The version of the shared files that this connection has read last."""
         self._reports_due = inf
 
     def view(self) -> View:
         """Return a snapshot of the highly available services, together with the ring's membership and quorum."""
-        store, snapshot, ring = self.files.status(), self._snapshot(), self.daemon.status()
+        store = self.files.status()
+        snapshot = self._previous
+        if snapshot is None or store["version"] != self._read_version:
+            snapshot = self._snapshot()
+        ring = self.daemon.status()
         present = ring.service_runners or {}
         replicas = [decode(Replica, copy) for copy in store["copies"]]
         logs = {path: data for path, (_, data) in self._contents.items() if path.startswith(f"{LOGS}/")}
@@ -99,41 +109,49 @@ class Access:
             return []
 
     def _snapshot(self) -> Snapshot:
-        """Read the replicated files that define the highly available services and record their state.
-
-        Files that change during the read are read again, to get a consistent snapshot.
-        """
-        entries = []
-        for _ in range(ATTEMPTS_MAX):
-            listed: dict[str, int] = {}
-            try:
-                entries = [self.files.stat(ROOT), *self.files.list(ROOT, whole=True)]
-                listed = {one.path: one.version for one in entries if one.kind == "file"}
-                for path, version in listed.items():
-                    if path not in self._contents or self._contents[path][0] != version:
-                        self._contents[path] = self._read(path, version)
-            except Refused as error:
-                if error.code != "not_found":
-                    raise
-            self._contents = {path: content for path, content in self._contents.items() if path in listed}
-            if listed == {path: version for path, (version, _) in self._contents.items()}:
-                break
+        """Read the replicated files that define the highly available services and record their state."""
+        self._read_version = None
+        version = None
+        try:
+            tree = self.files.read_tree(ROOT)
+            entries = tree.entries
+            version = tree.version
+        except Refused:
+            # The tree is missing, or has more entries than this user may read at once.
+            entries = self._listing()
+        self._contents = {}
+        for entry in entries:
+            if entry.kind == "file" and (content := self._read(entry)):
+                self._contents[entry.path] = content
         exposed = self._contents.keys() - {one.path for one in root_only(entries)}
         snapshot = Snapshot(self._contents | {path: (self._contents[path][0], b"") for path in exposed}, self._previous)
         snapshot.invalid.update(dict.fromkeys(exposed & snapshot.invalid.keys(), EXPOSED))
         self._previous = snapshot
+        self._read_version = version
         return snapshot
 
-    def _read(self, path: str, version: int) -> tuple[int, bytes]:
-        is_log = path.startswith(f"{LOGS}/")
+    def _listing(self) -> tuple[FileEntry, ...]:
         try:
-            if self._with_logs or not is_log:
-                entry = self.files.get(path)
-                return entry.version, entry.data or b""
+            return self.files.stat(ROOT), *self.files.list(ROOT, whole=True)
         except Refused as error:
+            if error.code != "not_found":
+                raise
+        return ()
+
+    def _read(self, entry: FileEntry) -> tuple[int, bytes] | None:
+        """Return a file's version and content, or None if it is gone."""
+        is_log = entry.path.startswith(f"{LOGS}/")
+        if is_log and not self._with_logs:
+            return entry.version, b""
+        try:
+            if entry.data is None:
+                entry = self.files.get(entry.path)
+        except Refused as error:
+            if error.code == "not_found":
+                return None
             if not (is_log and error.code == "access"):
                 raise
-        return version, b""
+        return entry.version, entry.data or b""
 
     def check_daemon(self) -> None:
         """Raise Refused if an upgrade of this node has skipped a release, and left its daemon running."""

@@ -1,14 +1,14 @@
 """Asks the nodes what a proposed definition would do, or what a unit has logged. `ha.runner.inquiries` answers."""
 
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 from typing import Final
 
 from totemd.client import requests
 from totemd.client.blocking import ANSWER_TIMEOUT_S
 from totemd.client.errors import Refused
-from totemd.ha.admin.access import Access
+from totemd.ha.admin.access import Access, pause
 from totemd.ha.core.documents import InvalidDocument, decode, encode
 from totemd.ha.core.model import QEMU_UNIT, UNSTARTABLE, Assessment, Caveat, Inquiry, LogInquiry
 from totemd.ha.core.templates import time_for_agents_s
@@ -41,10 +41,17 @@ def start_runners(access: Access, nodes: Iterable[NodeId], timeout_s: float = AN
 
 
 def assessed(
-    access: Access, view: View, inquiry: Inquiry, report: Callable[[str], None], topic: str = ASSESS
+    access: Access,
+    view: View,
+    inquiry: Inquiry,
+    report: Callable[[str], None],
+    topic: str = ASSESS,
+    only: Collection[NodeId] = (),
 ) -> dict[NodeId, Assessment]:
     """Return the members' answers that arrive in time. Their runners stay for a few seconds more."""
     asked = view.members - view.too_old
+    if only:
+        asked.intersection_update(only)
     if starting := sorted(asked.difference(view.present.values())):
         report(f"waiting for {view.label(*starting)} to examine the service")
     data = encode(inquiry) if topic == ASSESS else inquiry.name.encode()
@@ -59,19 +66,23 @@ def assessed(
     }
 
 
-def try_guests(access: Access, view: View, names: Iterable[str]) -> None:
-    """Have the nodes try the QEMU guests of these services now, and wait until their reports have the results."""
+def try_guests(access: Access, view: View, names: Iterable[str], target: NodeId = 0) -> None:
+    """Have the nodes try the QEMU guests of these services now, and wait until their reports have the results.
+
+    With a `target`, only that node and the owner are asked.
+    """
     for name in sorted(view.snapshot.definitions.keys() & names) if view.ring.quorate else ():
         units = (unit.name for one in view.placement(name).fitness.values() for unit in one.units)
         if not any(map(QEMU_UNIT.fullmatch, units)):
             continue
         inquiry = Inquiry(name, view.snapshot.definitions[name])
+        only = (target, view.placement(name).host) if target else ()
         # After a refusal, the nodes' periodic trials have to do.
         with suppress(Refused):
-            answers = assessed(access, view, inquiry, lambda _: None, TRY_GUESTS)
+            answers = assessed(access, view, inquiry, lambda _: None, TRY_GUESTS, only)
             deadline = time.monotonic() + REPORTED_S
-            while not _are_reported(access.view(), name, answers) and time.monotonic() < deadline:
-                time.sleep(0.05)
+            while (polled_at := time.monotonic()) < deadline and not _are_reported(access.view(), name, answers):
+                pause(polled_at, 0.05)
 
 
 def _are_reported(view: View, name: str, answers: dict[NodeId, Assessment]) -> bool:

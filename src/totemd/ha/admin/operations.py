@@ -254,7 +254,7 @@ class Admin:
         """Move a service to a node, by default to the best other one. This does not pin the service to that node."""
         target = nodeid
         self._wait_for_report(name, nodeid)
-        try_guests(self._access, self.view(), [name])
+        try_guests(self._access, self.view(), [name], nodeid)
 
         def decide(view: View) -> Writes:
             nonlocal target
@@ -342,8 +342,11 @@ class Admin:
 
         def pending(view: View) -> str:
             left = view.owned_by(nodeid)
-            texts = [why_pending(name, 0, view) for name in view.names if name in (*moved, *left)]
-            return next(filter(None, texts), f"waiting for {abbreviated(left)} to move" if left else "")
+            names = sorted({*moved, *left}.intersection(view.names))
+            texts = [text for name in names if (text := why_pending(name, 0, view))]
+            if len(texts) > 1:
+                return f"{len(texts)} of {len(names)} services have yet to move; {texts[0]}"
+            return next(iter(texts), f"waiting for {abbreviated(left)} to move" if left else "")
 
         return Operation(bool(version), pending)
 
@@ -394,11 +397,12 @@ class Admin:
         """
         until = time.monotonic() + REPORTS_S
         while time.monotonic() < until:
+            polled_at = time.monotonic()
             view = self.view()
             expected = view.ring.quorate and nodeid in view.members and name in view.snapshot.definitions
             if not expected or nodeid in view.placement(name).fitness:
                 return
-            time.sleep(POLL_S)
+            pause(polled_at, POLL_S)
 
     def _settle(self, name: str, decide: Callable[[View], Writes]) -> Operation:
         """Submit a change to service `name`. The callback `decide` computes the files to write.

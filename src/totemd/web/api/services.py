@@ -7,6 +7,7 @@ from dataclasses import fields
 from typing import Annotated, Any, Final
 
 import msgspec
+import trio
 from msgspec import UNSET, Meta, UnsetType
 from msgspec.structs import asdict
 
@@ -161,7 +162,7 @@ async def _view(call: Call) -> View:
 
 async def list_services(call: Call) -> Overview:
     """Get the state of all highly available services, whether maintenance mode is on, and which nodes are drained."""
-    return (await _view(call)).overview()
+    return await trio.to_thread.run_sync((await _view(call)).overview)
 
 
 async def get_service(call: Call, name: Name) -> ServiceStatus:

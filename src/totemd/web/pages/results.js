@@ -2,13 +2,20 @@
 
 import { diffLines, element, notice, prose } from "/elements.js";
 
+const NAMES_MAX = 8;
+
+function abbreviated(names) {
+  const omitted = names.length - NAMES_MAX;
+  return names.slice(0, NAMES_MAX).join(", ") + (omitted > 0 ? ` and ${omitted} more` : "");
+}
+
 // Turns the texts of several nodes into one "NODES: TEXT" for each different text.
 function byText(nodes, textsOf) {
   const names = new Map();
   for (const node of nodes) {
     for (const text of [textsOf(node)].flat().filter(Boolean)) names.set(text, [...(names.get(text) ?? []), node.name]);
   }
-  return [...names].map(([text, those]) => `${those.join(", ")}: ${text}`);
+  return [...names].map(([text, those]) => `${abbreviated(those)}: ${text}`);
 }
 
 // What `totemctl service add --dry-run` prints.

@@ -1,0 +1,97 @@
+"""What the status and the health checks cost and print with many nodes and services."""
+
+import cProfile
+import pstats
+
+import pytest
+
+from totemd.alerts.policy import AlertPolicy
+from totemd.client._decoding import decode
+from totemd.client.records import Node, Status
+from totemd.diagnosis.explanation import grouped
+from totemd.diagnosis.finding import found, passed
+from totemd.diagnosis.health.model import Measured, StoreStatus
+from totemd.diagnosis.health.registry import concerns, evaluate, in_order
+from totemd.diagnosis.names import names_of
+from totemd.ha.core.model import Caveat
+from totemd.ha.core.snapshot import Snapshot
+from totemd.ha.status import Replica, View
+from totemd.naming import abbreviated
+from totemd.presentation.findings import explanation_lines, explanations, health_report
+from totemd.web.service_table import service_table
+from worlds.many_services import daemon_replies, service_files
+
+
+def view_of(nodes, services, lost=0, offline=(), **reported):
+    replies = daemon_replies(nodes, lost)
+    ring = decode(Status, replies["status"])
+    known = tuple(decode(Node, node) for node in replies["nodes"]["nodes"])
+    files = {path: (1, data) for path, data in service_files(nodes, services, **reported).items()}
+    replicas = [Replica(node.nodeid, node.state == "member" and node.nodeid not in offline) for node in known]
+    return View(Snapshot(files), ring, known, ring.service_runners, "", replicas)
+
+
+def checked(view):
+    works = passed("works")
+    store = StoreStatus(True, "", "", False, 1, 1, (), "", 0.001, 1)
+    return evaluate(Measured(0.0, view.ring, view.nodes, (), works, works, store, works, view.overview()))
+
+
+@pytest.mark.parametrize(
+    ("names", "text"),
+    [
+        (["n1", "n2", "n3"], "n1, n2, n3"),
+        ([f"n{n}" for n in range(1, 33) if n not in (3, 31)], "n1, n2, n4 to n30, n32"),
+        ([f"pve{n:02}" for n in range(1, 13)], "pve01 to pve12"),
+        ([*"abcdefghi", "n1", "n2", "n3"], "a, b, c, d, e, f, g, h and 4 more"),
+    ],
+)
+def test_long_lists_are_abbreviated(names, text):
+    assert abbreviated(names) == text
+
+
+def test_people_get_one_finding_for_many_services_and_json_gets_all():
+    view = view_of(12, 20, warnings=(Caveat("enabled:a", "it is enabled"),))
+    results = checked(view)
+    text = "\n".join(explanation_lines(concerns(results), names_of(view.nodes)))
+    assert text.count("has a warning on n1 to n12: it is enabled") == 1
+    assert "19 more services have the same kind of problem as app0000: app0001 to app0019" in text
+    everyone = ", ".join(node.name for node in view.nodes)
+    assert sum(everyone in check.evidence for check in health_report(results).checks) == 20
+
+
+def test_a_blocked_service_is_not_hidden_among_starting_ones():
+    states = ["starting"] * 9 + ["blocked"]
+    findings = [found("services", service=f"s{n}", state=state, summary="") for n, state in enumerate(states)]
+    assert [finding.service for finding in grouped(findings)] == ["s0", "", "s9"]
+
+
+def test_a_standby_that_cannot_report_is_not_ready_like_the_others():
+    nodes = view_of(7, 3, lost=1, offline=[5]).service("app0002").nodes
+    assert [node.name for node in nodes if node.ready] == ["n1", "n2", "n4", "n6"]
+
+
+def test_the_work_of_the_checks_grows_in_proportion_to_the_services():
+    def calls(services):
+        view = view_of(3, services, lost=1, warnings=(Caveat("enabled:a", "it is enabled"),))
+        with cProfile.Profile() as profile:
+            results = checked(view)
+            explanations(in_order(results))
+            AlertPolicy(1).evaluate(view.ring, view.nodes, (), 1.0, results)
+        return pstats.Stats(profile).total_calls
+
+    calls(3)
+    assert calls(96) < 4 * calls(24)
+
+
+def test_the_consoles_table_searches_and_puts_trouble_first():
+    services = view_of(12, 24, lost=1).overview().services
+
+    def shown(search, first=0):
+        return [int(row.name[3:]) for row in service_table(services, search, first, rows_max=3).rows]
+
+    assert shown("") == shown("", 99) == [11, 23, 0]
+    assert shown("", 3) == [1, 2, 3]
+    assert shown("node:n1") == [0, 12]
+    assert shown("WAITING 198.18.0.24") == [23]
+    assert shown("<b>") == []

@@ -1,0 +1,46 @@
+"""The shared files and the daemon's replies of a large cluster whose services all run."""
+
+from fake_daemon import NODES as NODES_REPLY
+from fake_daemon import STATUS
+from totemd import __version__
+from totemd.ha.core.documents import encode
+from totemd.ha.core.model import DEFINITIONS, NODES, OWNERS, Definition, Fitness, ManagedUnit, NodeReport, Resources
+from totemd.ha.core.observation import CLEAR, present
+from totemd.ha.core.ownership import Contender, OwnerRecord
+
+
+def service_files(nodes, services, **reported):
+    """Return the contents by path. `reported` are further fields of every entry in the nodes' reports."""
+    files = {}
+    entries = {nodeid: [] for nodeid in range(1, nodes + 1)}
+    for number in range(services):
+        name = f"app{number:04}"
+        unit = f"{name}.service"
+        owner = number % nodes + 1
+        definition = Definition(Resources((unit,), (f"198.18.{number // 250}.{number % 250 + 1}/16",)))
+        contender = Contender(f"runner{owner}", owner, f"host{owner}")
+        held = OwnerRecord(contender, definition.terms, state="running", reason="its node had the fewest services")
+        files[f"{DEFINITIONS}/{name}"] = encode(definition)
+        files[f"{OWNERS}/{name}"] = encode(held)
+        for nodeid, report in entries.items():
+            seen = present(f"{unit} is active") if nodeid == owner else CLEAR
+            report.append(Fitness(name, units=(ManagedUnit(unit),), observation=seen, **reported))
+    for nodeid, report in entries.items():
+        files[f"{NODES}/{nodeid}"] = encode(NodeReport(f"runner{nodeid}", services=tuple(report), version=__version__))
+    return files
+
+
+def daemon_replies(nodes, lost=0):
+    """Return the replies by request. The last `lost` nodes are down."""
+    alive = nodes - lost
+    known = [
+        NODES_REPLY["nodes"][0]
+        | {"nodeid": n, "name": f"n{n}", "local": n == 1, "state": "member" if n <= alive else "dead"}
+        for n in range(1, nodes + 1)
+    ]
+    votes = {"expected": nodes, "highest": nodes, "total": alive, "quorum": nodes // 2 + 1}
+    runners = {f"runner{n}": n for n in range(1, alive + 1)}
+    status = {**STATUS, "nodeid": 1, "members": known[:alive], "votes": votes, "service_runners": runners}
+    host = {"cpus": 16, "cpu_percent": 37.0, "memory_bytes": 64 << 30, "memory_available_bytes": 16 << 30}
+    hosts = [{"nodeid": n, "age_s": 0.0, "silent_s": None, "host": host} for n in runners.values()]
+    return {"status": status, "nodes": {"nodes": known}, "hosts": {"hosts": hosts}, "history": {"events": []}}
