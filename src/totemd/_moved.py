@@ -975,7 +975,7 @@ MOVED_NAMES = {
         "files.store.requests": "KINDS PART_ENTRIES",
     },
     "ha.admin": {
-        "ha.admin.access": "ATTEMPTS_MAX Writes",
+        "ha.admin.access": "Writes",
         "ha.admin.operations": "POLL_S REPORTS_S Admin Operation",
         "ha.admin.defining": "Proposal",
         "ha.admin.requests": "find_service summary",

@@ -35,8 +35,6 @@ from totemd.ha.trust import root_only
 from totemd.ids import NodeId
 from totemd.releases import is_too_old
 
-ATTEMPTS_MAX: Final = 20
-"""Maximum number of attempts for a read that conflicts with other clients' changes."""
 PAUSE_MAX_S: Final = 2.0
 REPORTS_WAIT_S: Final = 1.0
 REPORT_VALID_S: Final = 5.0
@@ -117,7 +115,7 @@ class Access:
             entries = tree.entries
             version = tree.version
         except Refused:
-            # The tree is missing, or has more entries than this user may read at once.
+            # The tree is missing, or the store is too old or too busy to read it at once.
             entries = self._listing()
         self._contents = {}
         for entry in entries:

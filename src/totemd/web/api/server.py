@@ -19,6 +19,7 @@ from totemd.admin.session import Observer
 from totemd.client import open_client
 from totemd.client._background import in_background
 from totemd.client.errors import ConnectionLost, Refused, TotemdClientError
+from totemd.ha.status import Overview
 from totemd.presentation.render import jsonable
 from totemd.web.api import configuration, derived, files, limits, monitoring, services, tasks
 from totemd.web.api.arguments import read_arguments
@@ -171,6 +172,9 @@ class Api:
                     elif isinstance(result, Download) and not isinstance(result.data, bytes):
                         timeout.deadline = float("inf")
                         await _send_file(result.data, _download_headers(call), send)
+                    elif isinstance(result, Overview):
+                        # This can be megabytes, which would hold up the other requests.
+                        return await trio.to_thread.run_sync(_encode, result, call)
                     else:
                         return _encode(result, call)
             return None
