@@ -15,6 +15,7 @@ from totemd.client import blocking
 from totemd_lab.requirements import refuse
 from totemd_lab.waiting import wait_for
 from web_service import web_service
+from worlds.many_services import large_cluster
 
 pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.forked]
 
@@ -406,6 +407,10 @@ def test_a_service_is_moved_stopped_and_removed(page, cluster):
         page.locator("#services", has_text="running").get_by_role("link", name="web").click()
         page.locator("#service-web", has_text="localhost/<b>").wait_for()
         check(page, "services")
+        press(page, "Log")
+        press(page, "Show")
+        page.locator("#action-output", has_text="nginx.service on node 1").wait_for()
+        page.keyboard.press("Escape")
         for button, owner in (
             ("Move to ling", "ling"),
             ("Drain ling", "hake"),
@@ -501,3 +506,24 @@ def test_32_nodes_in_a_split(page, tmp_path, capsys):
             page.goto(f"{web.url}/network")
             check(page, "network-32")
             assert page.locator("#loss_percent td.bad").count() == 15
+
+
+def test_one_of_1000_services_is_found(page, tmp_path, capsys):
+    with (
+        large_cluster(tmp_path, 32, 1000) as (daemon, node),
+        web_service(tmp_path, daemon.path, node.store.socket) as web,
+    ):
+        assert ctl.main(["web", "login", f"--socket={tmp_path}/login.sock"]) == 0
+        page.goto(capsys.readouterr().out.split()[0])
+        assert "37 %" in page.locator("#node-32").inner_text()
+        page.get_by_role("link", name="All 1000 services").click()
+        page.get_by_role("link", name="Next").click()
+        page.get_by_text("51 to 100 of 1000").wait_for()
+        check(page, "services-1000")
+        page.get_by_label("Search").press_sequentially("app077")
+        page.get_by_text("1 to 10 of 10", exact=True).wait_for()
+        page.keyboard.type("7")
+        page.locator("#service-app0777").wait_for()
+        page.goto(f"{web.url}/nodes")
+        page.locator("#node-1").get_by_role("link", name="32 services").click()
+        page.get_by_text("1 to 32 of 32").wait_for()

@@ -1,12 +1,26 @@
 """The shared files and the daemon's replies of a large cluster whose services all run."""
 
+from contextlib import contextmanager
+
 from fake_daemon import NODES as NODES_REPLY
-from fake_daemon import STATUS
+from fake_daemon import STATUS, FakeDaemon
 from totemd import __version__
+from totemd.client import open_files
 from totemd.ha.core.documents import encode
-from totemd.ha.core.model import DEFINITIONS, NODES, OWNERS, Definition, Fitness, ManagedUnit, NodeReport, Resources
+from totemd.ha.core.model import (
+    DEFINITIONS,
+    NODES,
+    OWNERS,
+    ROOT,
+    Definition,
+    Fitness,
+    ManagedUnit,
+    NodeReport,
+    Resources,
+)
 from totemd.ha.core.observation import CLEAR, present
 from totemd.ha.core.ownership import Contender, OwnerRecord
+from totemd_lab.loopback import LoopbackCluster
 
 
 def service_files(nodes, services, **reported):
@@ -44,3 +58,24 @@ def daemon_replies(nodes, lost=0):
     host = {"cpus": 16, "cpu_percent": 37.0, "memory_bytes": 64 << 30, "memory_available_bytes": 16 << 30}
     hosts = [{"nodeid": n, "age_s": 0.0, "silent_s": None, "host": host} for n in runners.values()]
     return {"status": status, "nodes": {"nodes": known}, "hosts": {"hosts": hosts}, "history": {"events": []}}
+
+
+@contextmanager
+def large_cluster(directory, nodes, services, lost=0):
+    """Yield a fake daemon of that cluster, and a real node whose store has its files."""
+    with LoopbackCluster(directory) as lab, FakeDaemon(directory / "fake") as daemon:
+        (node,) = lab.form("n1")
+        lab.start_stores()
+        # Only a runner may write the live state of services.
+        with open_files(node.store.socket, name="contender") as files:
+            files.change(
+                [{"do": "directory", "path": path, "may_exist": True} for path in (ROOT, DEFINITIONS, OWNERS, NODES)],
+                caller=("root", "root"),
+            )
+            for path, data in service_files(nodes, services).items():
+                files.change([{"do": "put", "path": path, "data": data}], caller=("root", "root"))
+        daemon.features = ["hosts"]
+        daemon.on("history_track", {})
+        for request, reply in daemon_replies(nodes, lost).items():
+            daemon.on(request, reply)
+        yield daemon, node
