@@ -1,6 +1,6 @@
 """The state of the highly available services as one node sees it, with the reason for each state."""
 
-from collections.abc import Collection, Iterable, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from functools import cached_property
 from typing import Final
 
@@ -40,6 +40,7 @@ from totemd.ha.core.switching import why_no_switch, with_switches
 from totemd.ha.logs import decode_log, log_path
 from totemd.ha.survival import Obstacle, Replica, obstacle_without
 from totemd.ids import NodeId
+from totemd.naming import NAMES_MAX, abbreviated, join_texts, phrase
 from totemd.record import record, replace
 from totemd.releases import PREVIOUS, Part
 
@@ -216,6 +217,9 @@ class View:
         self._absent_stores = {one.nodeid for one in replicas} - {one.nodeid for one in replicas if one.here}
         self._witness_views = witness_views or {}
         self._logs = logs or {}
+        self._labels = {node.nodeid: printable(node.name) for node in nodes}
+        self._node_rows: dict[str, tuple[NodeFitness, ...]] = {}
+        self._obstacles: dict[object, Obstacle | None] = {}
         paths = (path.rpartition("/") for path in snapshot.invalid)
         self.names = sorted({*snapshot.definitions, *(name for above, _, name in paths if above == DEFINITIONS)})
         """The names of all services, including those with an invalid definition."""
@@ -233,9 +237,11 @@ class View:
         return too_old
 
     def label(self, *nodeids: NodeId) -> str:
-        """Return the names of the given nodes as a comma-separated list."""
-        names = {node.nodeid: printable(node.name) for node in self.nodes}
-        return ", ".join(names.get(nodeid) or f"node {nodeid}" for nodeid in nodeids)
+        """Return the names of the given nodes. A long list is abbreviated."""
+        return abbreviated(map(self._node_name, nodeids))
+
+    def _node_name(self, nodeid: NodeId) -> str:
+        return self._labels.get(nodeid) or f"node {nodeid}"
 
     def held(self, name: str) -> OwnerRecord | None:
         """Return the record of which node owns service `name`, or None if no node does."""
@@ -268,13 +274,13 @@ class View:
         """Return where these services would go if they left their nodes together, and whether they fit there."""
         return destinations(self._placements, names, target)
 
-    def overview(self) -> Overview:
-        """Return the state of all services."""
+    def overview(self, names: Iterable[str] | None = None) -> Overview:
+        """Return the state of all services, or of those in `names`, which must exist."""
         policy = self.snapshot.policy
         drained = tuple(node.nodeid for node in self.nodes if node.nodeid in policy.drained)
         invalid = {printable(path): printable(error) for path, error in self.snapshot.invalid.items()}
         return Overview(
-            tuple(map(self.service, self.names)),
+            tuple(map(self.service, self.names if names is None else names)),
             policy.maintenance,
             drained,
             invalid,
@@ -288,7 +294,7 @@ class View:
         for nodeid, device in sorted(self.snapshot.fence_devices.items()):
             reports = self.snapshot.device_reports(nodeid, self.present)
             problem = "; ".join(
-                by_text((self.label(tester), printable(one.problem)) for tester, one in reports.items())
+                by_text(((self.label(tester), printable(one.problem)) for tester, one in reports.items()), ", ".join)
             )
             if not problem and (reason := why_no_switch(device.agent)):
                 problem = f"all nodes: {reason}"
@@ -350,31 +356,42 @@ class View:
         holdups = "; ".join(dict.fromkeys(one.holdup for one in reports if one.holdup))
         return f"the service waits for the fencing of {owner}" + (holdups and f", which fails because {holdups}")
 
+    def state(self, name: str) -> tuple[State, str]:
+        """Return a service's state and the reason, which is not yet printable. This costs much less than `service`."""
+        definition = self.snapshot.definitions.get(name)
+        held = self.held(name)
+        if definition is None:
+            error = self.snapshot.invalid[f"{DEFINITIONS}/{name}"]
+            if error == EXPOSED:
+                return State.INVALID, error
+            return State.INVALID, f"{error}; correct the definition with `totemctl service add {name} --replace`"
+        if self._read_only or not self.ring.quorate:
+            return State.UNKNOWN, self._why_unknown(held)
+        if held is None:
+            return self._without_owner(name, self._fitness(name, definition))
+        if held.owner.instance == RESERVED and held.owner.nodeid in self.members:
+            owner = self.label(held.owner.nodeid)
+            return State.WAITING, f"totemd-services on {owner} has yet to adopt the units that run there"
+        if held.owner.instance in self.present:
+            return self._with_owner(name, held)
+        return self._with_absent_owner(name, held, self._fitness(name, definition))
+
+    def owner_name(self, name: str) -> str | None:
+        """Return the name of the node that owns a service."""
+        held = self.held(name)
+        return self.label(held.owner.nodeid) if held else None
+
     def service(self, name: str) -> ServiceStatus:
         """Return the status of the highly available service `name`, which must exist."""
         definition, found = self.snapshot.definitions.get(name), self.held(name)
-        nodes = self._fitness(name, definition) if definition else ()
-        if definition is None:
-            error = self.snapshot.invalid[f"{DEFINITIONS}/{name}"]
-            state, reason = State.INVALID, error
-            if error != EXPOSED:
-                reason = f"{error}; correct the definition with `totemctl service add {name} --replace`"
-        elif self._read_only or not self.ring.quorate:
-            state, reason, nodes = State.UNKNOWN, self._why_unknown(found), ()
-        elif found is None:
-            state, reason = self._without_owner(name, nodes)
-        elif found.owner.instance == RESERVED and found.owner.nodeid in self.members:
-            owner = self.label(found.owner.nodeid)
-            state, reason = State.WAITING, f"totemd-services on {owner} has yet to adopt the units that run there"
-        elif found.owner.instance in self.present:
-            state, reason = self._with_owner(name, found)
-        else:
-            state, reason = self._with_absent_owner(name, found, nodes)
+        is_current = self.ring.quorate and not self._read_only
+        nodes = self._fitness(name, definition) if definition and is_current else ()
+        state, reason = self.state(name)
         nodeid = found.owner.nodeid if found else None
         obstacle = self._obstacle(name, nodes) or self._lost_dependency(name) or Obstacle("", "")
         token = (found.token or self.snapshot.versions[f"{OWNERS}/{name}"]) if found else None
         node = self.label(nodeid) if nodeid else None
-        beside = self._unwanted_neighbours(name, definition, nodeid) if definition and nodeid else ()
+        beside = self._unwanted_neighbours(name, nodeid) if definition and nodeid else ()
         is_due = state == State.WAITING and definition and definition.started
         awaited = tuple(self.placement(name).awaited) if is_due else ()
         reason = printable(reason)
@@ -399,7 +416,10 @@ class View:
             return Obstacle("replicas", "the shared files are read-only")
         cluster = self.ring, self._replicas, self._witness_views, self.label
         owners = [owner] if owner else able or [self.ring.nodeid]
-        return next(filter(None, (obstacle_without(one, able, *cluster) for one in owners)), None)
+        key = owner, tuple(able)
+        if key not in self._obstacles:
+            self._obstacles[key] = next(filter(None, (obstacle_without(one, able, *cluster) for one in owners)), None)
+        return self._obstacles[key]
 
     def _obstacle(self, name: str, nodes: Sequence[NodeFitness]) -> Obstacle | None:
         found = self.held(name)
@@ -470,12 +490,19 @@ class View:
                     restarting.append(needed)
         return None
 
-    def _unwanted_neighbours(self, name: str, definition: Definition, nodeid: NodeId) -> tuple[str, ...]:
-        related = (
-            other
-            for other, settings in self.snapshot.definitions.items()
-            if other != name and (other in definition.apart_from or name in settings.apart_from)
-        )
+    @cached_property
+    def _partners(self) -> dict[str, set[str]]:
+        """For each service, those that it is kept apart from, whichever of the two asks for it."""
+        partners: dict[str, set[str]] = {name: set() for name in self.snapshot.definitions}
+        for name, definition in self.snapshot.definitions.items():
+            for other in definition.apart_from:
+                if other != name and other in partners:
+                    partners[name].add(other)
+                    partners[other].add(name)
+        return partners
+
+    def _unwanted_neighbours(self, name: str, nodeid: NodeId) -> tuple[str, ...]:
+        related = self._partners[name]
         return tuple(sorted(one for one in related if (found := self.held(one)) and found.owner.nodeid == nodeid))
 
     def awaits_check(self, name: str) -> bool:
@@ -488,44 +515,67 @@ class View:
         return not is_undecided and any(one.check_fails and not placement.ban(node) for node, one in reports.items())
 
     def _fitness(self, name: str, definition: Definition) -> tuple[NodeFitness, ...]:
-        rows, placement, found = [], self.placement(name), self.held(name)
-        for nodeid in sorted(node.nodeid for node in self.nodes):
-            problem, report = placement.obstacle(nodeid), placement.fitness.get(nodeid) or Fitness("")
-            seen = self._observation(placement, nodeid)
-            is_owner = found is not None and found.owner.nodeid == nodeid
-            has_copy = nodeid in placement.strays and not (is_owner or report.unobserved)
-            if placement.lacks_runner(nodeid):
-                problem = TOO_OLD if nodeid in self.too_old & self.members else seen.obstacle
-            elif has_copy:
-                problem = problem or f"it has a copy of the service: {seen.evidence}"
-            elif not is_owner:
-                problem = problem or seen.obstacle
-            warnings = shown_warnings(map(self._with_safe_advice, report.warnings), definition)
-            texts = [one.text for one in warnings if not one.acknowledged]
-            has_failed = report.failures or (found and (found.owner.nodeid, found.state) == (nodeid, State.FAILED))
-            is_starting = found and found.owner.nodeid == nodeid and found.state in (State.STARTING, State.WAITING)
-            awaits_command = definition.supervision.check_command and (is_starting or report.check_fails)
-            log = decode_log(self._logs.get(log_path(name, nodeid), b"")) if has_failed or awaits_command else ()
-            rows.append(
-                NodeFitness(
-                    nodeid,
-                    self.label(nodeid),
-                    printable(problem),
-                    "; ".join(texts),
-                    report.failures,
-                    printable(report.last_failure),
-                    warnings,
-                    shown_units(report.units),
-                    log,
-                    report.check_fails and problem == report.problem,
-                    report.exposure.reaches_gateway,
-                    _shown_observation(seen),
-                    ready=seen.is_absent and not (problem or is_owner),
-                    has_copy=has_copy,
-                    last_resort=nodeid in placement.last_resorts and not is_owner,
-                )
-            )
-        return tuple(rows)
+        if name not in self._node_rows:
+            self._node_rows[name] = tuple(self._examine_nodes(name, definition))
+        return self._node_rows[name]
+
+    def _examine_nodes(self, name: str, definition: Definition) -> Iterator[NodeFitness]:
+        placement = self.placement(name)
+        held = self.held(name)
+        # The row of such a standby follows from its report alone, and most of them report the same.
+        standbys = self.members.intersection(placement.candidates).difference(self._absent_stores, placement.strays)
+        if held is not None:
+            standbys.discard(held.owner.nodeid)
+        model: NodeFitness | None = None
+        model_report: Fitness | None = None
+        for nodeid in sorted(self._labels):
+            report = placement.fitness[nodeid] if nodeid in standbys else None
+            if model is not None and (report is model_report or report == model_report):
+                yield replace(model, nodeid=nodeid, name=self._node_name(nodeid))
+                continue
+            row = self._examine_node(name, definition, nodeid)
+            # A failure comes with the node's own log.
+            if report is not None and not (report.failures or report.check_fails):
+                model = row
+                model_report = report
+            yield row
+
+    def _examine_node(self, name: str, definition: Definition, nodeid: NodeId) -> NodeFitness:
+        placement = self.placement(name)
+        found = self.held(name)
+        problem, report = placement.obstacle(nodeid), placement.fitness.get(nodeid) or Fitness("")
+        seen = self._observation(placement, nodeid)
+        is_owner = found is not None and found.owner.nodeid == nodeid
+        has_copy = nodeid in placement.strays and not (is_owner or report.unobserved)
+        if placement.lacks_runner(nodeid):
+            problem = TOO_OLD if nodeid in self.too_old & self.members else seen.obstacle
+        elif has_copy:
+            problem = problem or f"it has a copy of the service: {seen.evidence}"
+        elif not is_owner:
+            problem = problem or seen.obstacle
+        warnings = shown_warnings(map(self._with_safe_advice, report.warnings), definition)
+        texts = [one.text for one in warnings if not one.acknowledged]
+        has_failed = report.failures or (found and (found.owner.nodeid, found.state) == (nodeid, State.FAILED))
+        is_starting = found and found.owner.nodeid == nodeid and found.state in (State.STARTING, State.WAITING)
+        awaits_command = definition.supervision.check_command and (is_starting or report.check_fails)
+        log = decode_log(self._logs.get(log_path(name, nodeid), b"")) if has_failed or awaits_command else ()
+        return NodeFitness(
+            nodeid,
+            self.label(nodeid),
+            printable(problem),
+            "; ".join(texts),
+            report.failures,
+            printable(report.last_failure),
+            warnings,
+            shown_units(report.units),
+            log,
+            report.check_fails and problem == report.problem,
+            report.exposure.reaches_gateway,
+            _shown_observation(seen),
+            ready=seen.is_absent and not (problem or is_owner),
+            has_copy=has_copy,
+            last_resort=nodeid in placement.last_resorts and not is_owner,
+        )
 
     def _with_safe_advice(self, warning: Caveat) -> Caveat:
         """Replace a runner's advice to accept a loss of data, if both servers run. The runner cannot know that."""
@@ -689,17 +739,32 @@ def shown_units(units: Iterable[ManagedUnit]) -> tuple[ManagedUnit, ...]:
     return tuple(replace(one, name=printable(one.name), origin=printable(one.origin)) for one in units)
 
 
-def by_text(texts: Iterable[tuple[str, str]]) -> list[str]:
+def by_text(texts: Iterable[tuple[str, str]], listing: Callable[[list[str]], str] = abbreviated) -> list[str]:
     """Turn (node name, text) pairs into one "NODES: TEXT" for each different text that is not empty."""
     grouped: dict[str, list[str]] = {}
     for name, text in texts:
         grouped.setdefault(text, []).append(name)
-    return [f"{', '.join(names)}: {text}" for text, names in grouped.items() if text]
+    return [f"{listing(names)}: {text}" for text, names in grouped.items() if text]
 
 
 def problems(nodes: Iterable[NodeFitness]) -> str:
     """Return in one line why these nodes cannot run a service. Nodes with the same problem are named together."""
     return "; ".join(by_text((node.name, node.problem) for node in nodes))
+
+
+def marked_texts(texts: Iterable[tuple[NodeFitness, str]]) -> str:
+    """Join the nodes' texts like `problems`, but name every node. `named` abbreviates the result for people."""
+    groups: dict[str, list[NodeFitness]] = {}
+    for node, text in texts:
+        if text:
+            groups.setdefault(text, []).append(node)
+    parts = []
+    for text, nodes in groups.items():
+        names = ", ".join(node.name for node in nodes)
+        if len(nodes) > NAMES_MAX:
+            names = phrase(names, [(0, len(names), *(node.nodeid for node in nodes))])
+        parts.append(join_texts(": ", [names, text]))
+    return join_texts("; ", parts)
 
 
 def failure_logs(nodes: Iterable[NodeFitness]) -> list[str]:

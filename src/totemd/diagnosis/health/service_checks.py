@@ -34,7 +34,7 @@ from totemd.ha.core.model import (
     UNSTARTABLE,
 )
 from totemd.ha.core.states import State
-from totemd.ha.status import NodeFitness, Overview, ServiceStatus, problems
+from totemd.ha.status import NodeFitness, Overview, ServiceStatus, marked_texts
 from totemd.record import replace
 
 NAMED_MAX: Final = 5
@@ -97,16 +97,17 @@ def is_down(service: ServiceStatus) -> bool:
     return service.state not in (State.RUNNING, State.UNKNOWN)
 
 
-def _first_awaited(service: ServiceStatus, overview: Overview) -> ServiceStatus:
+def _first_awaited(service: ServiceStatus, by_name: Mapping[str, ServiceStatus]) -> ServiceStatus:
     """Follow a chain of waiting services to its end. Definitions that were edited by hand may have a cycle."""
-    left = {one.name: one for one in overview.services if one is not service}
-    while service.waits_for and service.waits_for[0] in left:
-        service = left.pop(service.waits_for[0])
+    visited = {service.name}
+    while service.waits_for and service.waits_for[0] in by_name and service.waits_for[0] not in visited:
+        service = by_name[service.waits_for[0]]
+        visited.add(service.name)
     return service
 
 
-def _down(service: ServiceStatus, overview: Overview) -> Finding:
-    if (cause := _first_awaited(service, overview)) is not service:
+def _down(service: ServiceStatus, by_name: Mapping[str, ServiceStatus]) -> Finding:
+    if (cause := _first_awaited(service, by_name)) is not service:
         return found("services.waiting", service=service.name, needed=cause.name, summary=summary(cause))
     allowed = service.definition.allow if service.definition else ()
     involves = (service.nodeid,) if service.nodeid else tuple(allowed or (node.nodeid for node in service.nodes))
@@ -184,7 +185,8 @@ def running(overview: Overview) -> list[Finding]:
     services = overview.services
     named = [f"{each.name} {each.state}{f' on {each.node}' if each.node else ''}" for each in services[:NAMED_MAX]]
     more = f" and {len(services) - NAMED_MAX} more" if len(services) > NAMED_MAX else ""
-    failures = [_down(each, overview) for each in services if is_down(each)]
+    by_name = {service.name: service for service in services}
+    failures = [_down(each, by_name) for each in services if is_down(each)]
     failures += [fault for each in services for node in each.nodes for fault in _warnings(each, node, _HARMS)]
     failures += [fault for each in services for fault in _path_faults(each, "services")]
     failures += [fault for service in services for fault in _copies(service)]
@@ -198,8 +200,11 @@ def failover(overview: Overview) -> list[Finding]:
     risks += [found("service_failover.fence_device", (one.nodeid,), text=one.problem, id=one.nodeid) for one in broken]
     if overview.maintenance:
         return [*risks, found("service_failover.maintenance")]
+    stopped = {service.name for service in overview.services if service.state == State.STOPPED}
     risks += [
-        replace(each, service=service.name) for service in overview.services for each in _risks(service, overview)
+        replace(each, service=service.name)
+        for service in overview.services
+        for each in _risks(service, overview, stopped)
     ]
     risks += _memory(overview)
     return risks or [passed("nothing prevents the failover of a running service")]
@@ -226,7 +231,7 @@ def failover_and_disks(state: Measured) -> list[Finding]:
     return outdated + [result for result in results if result.failed or not outdated]
 
 
-def _risks(service: ServiceStatus, overview: Overview) -> Iterator[Finding]:
+def _risks(service: ServiceStatus, overview: Overview, all_stopped: set[str]) -> Iterator[Finding]:
     if service.definition is not None and service.definition.maintenance:
         yield found("service_failover.unmanaged")
     for node in service.nodes:
@@ -236,9 +241,7 @@ def _risks(service: ServiceStatus, overview: Overview) -> Iterator[Finding]:
         for node in service.nodes:
             yield from _warnings(service, node, {REPLICATION: _LACKS[REPLICATION]})
         return
-    stopped = [
-        one.name for one in overview.services if one.name in service.definition.after and one.state == State.STOPPED
-    ]
+    stopped = sorted(all_stopped.intersection(service.definition.after))
     yield from (found("service_failover.needs", needed=name) for name in stopped)
     allow = service.definition.allow
     allowed = [node for node in service.nodes if not allow or node.nodeid in allow]
@@ -246,13 +249,14 @@ def _risks(service: ServiceStatus, overview: Overview) -> Iterator[Finding]:
     unfit = [node for node in usable if node.problem and not (node.check_fails or node.has_copy or _is_explained(node))]
     for problem in dict.fromkeys(node.problem for node in unfit):
         same = [node for node in usable if node.problem == problem]
-        yield found("service_failover.obstacle", obstacles=problems(same), involves=tuple(node.nodeid for node in same))
+        obstacles = marked_texts((node, problem) for node in same)
+        yield found("service_failover.obstacle", obstacles=obstacles, involves=tuple(node.nodeid for node in same))
     for node in usable:
         if node.failures and (not node.problem or _is_explained(node)):
             yield found("service_failover.failed", node=node.name, failure=node.last_failure)
         yield from _warnings(service, node, _LACKS)
     yield from _path_faults(service, "service_failover")
-    if warnings := problems(replace(node, problem=_other_warnings(node)) for node in usable):
+    if warnings := marked_texts((node, _other_warnings(node)) for node in usable if node.warnings or node.warning):
         yield found("service_failover.warning", warnings=warnings)
     # A service that is confined to one node is not meant to fail over.
     if service.no_takeover and len(allow or allowed) > 1 and not (stopped and service.lack == "service"):
