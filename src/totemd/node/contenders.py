@@ -6,9 +6,9 @@ These processes, called contenders, poll the daemon. See protocol/, chapter "Ser
 from collections.abc import Callable
 from itertools import count
 
-from totemd.files.core import SLICES
 from totemd.ha.core import RUNNER_ENTRY, RUNNERS
 from totemd.ids import NodeId
+from totemd.ipc.native.access import FILES
 from totemd.node.context import NodeContext
 from totemd.node.going import GoingNodes
 from totemd.node.nodelist.in_force import Nodelists
@@ -79,7 +79,7 @@ class Contenders:
         }
 
     def _for_runners(self) -> dict[str, object]:
-        stores = self._core.records.values(SLICES)
+        stores = {member.nodeid for member in self._cpg.members(FILES)}
         without_store = [nodeid for nodeid in self._context.members if nodeid not in stores]
         return {**self._going.report(), "without_store": without_store}
 
