@@ -249,7 +249,7 @@ def test_queue_level_has_hysteresis() -> None:
 
 def test_sending_after_leaving_the_ring_is_rejected_safely() -> None:
     class LeftRing(QueueRing):
-        def submit(self, payload: bytes, safe: bool, goes_on: bool) -> bool:
+        def submit(self, payload: bytes, safe: bool, goes_on: bool, needs_confirmation: bool = True) -> bool:
             return False
 
     groups = Groups(LeftRing(), Recorder(), PAYLOAD_SIZE)

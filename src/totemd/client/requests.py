@@ -171,8 +171,16 @@ def cancel_wait_for_all() -> Request[None]:
     return Request("cancel_wait_for_all", {}, records.nothing)
 
 
-def cpg_join(group: str | bytes) -> Request[None]:
-    return Request("cpg_join", {"group": _name(group)}, records.nothing)
+def cpg_join(group: str | bytes, *, needs_confirmation: bool = True) -> Request[None]:
+    """Join a process group.
+
+    Without `needs_confirmation`, the ring does not acknowledge the member's messages, and a node that is cut off may
+    deliver any number of them. Daemons before 0.5.0 refuse that.
+    """
+    arguments: dict[str, object] = {"group": _name(group)}
+    if not needs_confirmation:
+        arguments["needs_confirmation"] = False
+    return Request("cpg_join", arguments, records.nothing)
 
 
 def cpg_leave(group: str | bytes) -> Request[None]:

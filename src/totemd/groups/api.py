@@ -18,11 +18,12 @@ class RingPort(Protocol):
     def send_queue_free(self) -> int:
         """How many more packets `submit` would accept now."""
 
-    def submit(self, payload: bytes, safe: bool, goes_on: bool) -> bool:
+    def submit(self, payload: bytes, safe: bool, goes_on: bool, needs_confirmation: bool) -> bool:
         """Queue a packet for multicast. Return False if the queue is full or this node has left the ring.
 
         `safe` requests Totem's safe delivery: the packet is delivered only after all members have received it. Set
-        `goes_on` if the packet ends with a fragment of a message that continues in the next packet.
+        `goes_on` if the packet ends with a fragment of a message that continues in the next packet. Set
+        `needs_confirmation` if a program may take the packet's delivery as proof that the cluster has it.
         """
 
     def restart_unfinished(self, preface: bytes) -> None:

@@ -119,10 +119,18 @@ class Groups:
 
     # Called by the layer above
 
-    def multicast(self, group: bytes, body: bytes, *, safe: bool = False, after_sync: bool = False) -> bool:
+    def multicast(
+        self,
+        group: bytes,
+        body: bytes,
+        *,
+        safe: bool = False,
+        after_sync: bool = False,
+        needs_confirmation: bool = True,
+    ) -> bool:
         """Send `body` to `group` on all members, including this node. Return False if the send queue has no room.
 
-        `safe` selects Totem's safe delivery instead of agreed delivery.
+        `safe` selects Totem's safe delivery instead of agreed delivery. For `needs_confirmation`, see `RingPort`.
 
         With `after_sync`, the message waits until any running service synchronization has ended. Callers must set
         `after_sync` unless the message is itself part of the synchronization.
@@ -142,12 +150,14 @@ class Groups:
         else:
             accepted = self._may_send() and self._has_room(size)
             if accepted:
-                self._pack(header, body, safe)
+                self._pack(header, body, safe, needs_confirmation)
         if not accepted:
             self.stats.messages_refused += 1
         return accepted
 
-    def multicast_all(self, heads: Sequence[bytes], data: Sequence[Buffer], *, fill: bool) -> int:
+    def multicast_all(
+        self, heads: Sequence[bytes], data: Sequence[Buffer], *, fill: bool, needs_confirmation: bool = True
+    ) -> int:
         """Multicast a batch of service messages in agreed order, and return how many of them were queued.
 
         Message i is `heads[i]` followed by `data[i]`, and must not exceed MESSAGE_SIZE_MAX. Queuing stops when the send
@@ -167,7 +177,7 @@ class Groups:
             if available < (len(head) + len(piece)) // per_packet + 1:
                 break
             count += 1
-            payloads = packer.add(head, piece, False)
+            payloads = packer.add(head, piece, False, needs_confirmation)
             if payloads:
                 for payload in payloads:
                     self._submit(payload)
@@ -298,11 +308,11 @@ class Groups:
         while self._held and self._synchronized and self._has_room(len(self._held[0][0])):
             message, safe = self._held.popleft()
             self._held_bytes -= len(message)
-            self._pack(b"", message, safe)
+            self._pack(b"", message, safe, needs_confirmation=True)
 
-    def _pack(self, head: bytes, body: bytes, safe: bool) -> None:
+    def _pack(self, head: bytes, body: bytes, safe: bool, needs_confirmation: bool) -> None:
         self.stats.messages_sent += 1
-        for payload in self._packer.add(head, body, safe):
+        for payload in self._packer.add(head, body, safe, needs_confirmation):
             self._submit(payload)
         self._ring.request_token()
 
@@ -315,7 +325,7 @@ class Groups:
                 self._submit(payload)
 
     def _submit(self, payload: Payload) -> None:
-        if self._ring.submit(payload.data, payload.safe, payload.goes_on):
+        if self._ring.submit(payload.data, payload.safe, payload.goes_on, payload.needs_confirmation):
             self.stats.packets_sent += 1
         else:
             self.stats.packets_refused += 1

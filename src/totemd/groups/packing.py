@@ -43,6 +43,8 @@ class Payload:
     data: bytes
     safe: bool
     goes_on: bool = False
+    needs_confirmation: bool = True
+    """Whether any of its messages does."""
 
 
 class Packer:
@@ -51,7 +53,7 @@ class Packer:
     The caller must queue the returned packets in order.
     """
 
-    __slots__ = ("_pieces", "_safe", "_size", "payload_size")
+    __slots__ = ("_needs_confirmation", "_pieces", "_safe", "_size", "payload_size")
 
     def __init__(self, payload_size: int) -> None:
         """Create a packer for packets of up to `payload_size` bytes (1410 with the default netmtu of 1500)."""
@@ -61,6 +63,7 @@ class Packer:
         self._pieces: list[bytes] = []
         self._size = GROUP_PACKET_HEADER_SIZE
         self._safe = False
+        self._needs_confirmation = False
 
     @property
     def empty(self) -> bool:
@@ -75,7 +78,7 @@ class Packer:
         largest_piece = self.payload_size - PART_OVERHEAD
         return 1 - (-size // largest_piece)
 
-    def add(self, head: bytes, data: Buffer, safe: bool) -> list[Payload]:
+    def add(self, head: bytes, data: Buffer, safe: bool, needs_confirmation: bool = True) -> list[Payload]:
         """Pack the non-empty message `head` + `data`, and return the packets that are now complete.
 
         `safe` requests SAFE delivery.
@@ -91,8 +94,9 @@ class Packer:
             self._pieces.append(head + data)
             self._size += needed
             self._safe = safe
+            self._needs_confirmation = self._needs_confirmation or needs_confirmation
         else:
-            self._cut(head, data, safe, complete)
+            self._cut(head, data, safe, needs_confirmation, complete)
         return complete
 
     def flush(self) -> Payload | None:
@@ -100,12 +104,15 @@ class Packer:
         return self._close() if self._pieces else None
 
     def _close(self) -> Payload:
-        payload = Payload(encode_group_packet(0, 0, self._pieces), self._safe)
+        payload = Payload(
+            encode_group_packet(0, 0, self._pieces), self._safe, needs_confirmation=self._needs_confirmation
+        )
+        self._needs_confirmation = False
         self._pieces = []
         self._size = GROUP_PACKET_HEADER_SIZE
         return payload
 
-    def _cut(self, head: bytes, data: Buffer, safe: bool, complete: list[Payload]) -> None:
+    def _cut(self, head: bytes, data: Buffer, safe: bool, needs_confirmation: bool, complete: list[Payload]) -> None:
         """Split the message `head` + `data` into packet-sized fragments, and append them to `complete`.
 
         `safe` requests safe delivery instead of agreed delivery. Each byte is copied only once.
@@ -116,12 +123,14 @@ class Packer:
         rest = memoryview(data)
         begin = room - len(head)
         last = len(rest) - room
-        complete.append(Payload(encode_part(1, 0, head + rest[:begin]), safe, goes_on=True))
+        part = encode_part(1, 0, head + rest[:begin])
+        complete.append(Payload(part, safe, goes_on=True, needs_confirmation=needs_confirmation))
         number = 1
         while begin < last:
             following = number % FRAGMENT_NUMBER_MAX + 1
             end = begin + room
-            complete.append(Payload(encode_part(following, number, rest[begin:end]), safe, goes_on=True))
+            part = encode_part(following, number, rest[begin:end])
+            complete.append(Payload(part, safe, goes_on=True, needs_confirmation=needs_confirmation))
             begin = end
             number = following
-        complete.append(Payload(encode_part(0, number, rest[begin:]), safe))
+        complete.append(Payload(encode_part(0, number, rest[begin:]), safe, needs_confirmation=needs_confirmation))

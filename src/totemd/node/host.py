@@ -72,10 +72,14 @@ class ServiceHost:
     def between_rings(self) -> bool:
         return self._context.synchronizing or self._ring.state is not State.OPERATIONAL
 
-    def multicast(self, message: bytes, *, safe: bool = False) -> bool:
+    def multicast(self, message: bytes, *, safe: bool = False, needs_confirmation: bool = True) -> bool:
         # Messages sent while sync collects a service's state belong to the sync; all others wait until it ends.
         accepted = self._groups.multicast(
-            SERVICE_GROUP, message, safe=safe, after_sync=not self._registry.sync.collecting
+            SERVICE_GROUP,
+            message,
+            safe=safe,
+            after_sync=not self._registry.sync.collecting,
+            needs_confirmation=needs_confirmation,
         )
         if accepted:
             self._registry.traffic.sent(message)
@@ -83,8 +87,10 @@ class ServiceHost:
             self._registry.needs_retry = True
         return accepted
 
-    def multicast_all(self, heads: Sequence[bytes], data: Sequence[Buffer], *, fill: bool) -> int:
-        count = self._groups.multicast_all(heads, data, fill=fill)
+    def multicast_all(
+        self, heads: Sequence[bytes], data: Sequence[Buffer], *, fill: bool, needs_confirmation: bool = True
+    ) -> int:
+        count = self._groups.multicast_all(heads, data, fill=fill, needs_confirmation=needs_confirmation)
         if count:
             self._registry.traffic.sent(heads[0], count)
         return count

@@ -71,10 +71,11 @@ class Host(Protocol):
         A message multicast now may be delivered to a different set of members.
         """
 
-    def multicast(self, message: bytes, *, safe: bool = False) -> bool:
+    def multicast(self, message: bytes, *, safe: bool = False, needs_confirmation: bool = True) -> bool:
         """Queue a service message for multicast on the ring. Return False if the queue is full.
 
-        `message` includes the 16-byte header. `safe` selects SAFE instead of AGREED delivery.
+        `message` includes the 16-byte header. `safe` selects SAFE instead of AGREED delivery. `needs_confirmation`
+        says that the sender may take the delivery as proof that the cluster has the message.
         """
 
     def set_timer(self, name: str, delay_s: float, action: Callable[[], None]) -> None:
@@ -116,7 +117,9 @@ class Host(Protocol):
 class BatchHost(Host, Protocol):
     """The interface through which the cpg service uses its node: `Host`, plus unicast and batched multicast."""
 
-    def multicast_all(self, heads: Sequence[bytes], data: Sequence[Buffer], *, fill: bool) -> int:
+    def multicast_all(
+        self, heads: Sequence[bytes], data: Sequence[Buffer], *, fill: bool, needs_confirmation: bool = True
+    ) -> int:
         """Queue several service messages of one type for multicast in agreed order, and return how many were queued.
 
         Each message is a header from `heads` followed by the matching payload from `data`. Queueing stops at the first

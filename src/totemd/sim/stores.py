@@ -502,7 +502,8 @@ class SimulatedStore:
         if not self.alive or not self._is_connected:
             return
         try:
-            life.call(lambda: life.node.cpg.join(self if group == FILES else self._locks_endpoint, group, self._me[1]))
+            endpoint = self if group == FILES else self._locks_endpoint
+            life.call(lambda: life.node.cpg.join(endpoint, group, self._me[1], needs_confirmation=group != FILES))
         except ServiceError:
             self._sim.at(self._sim.now + RETRY_S, self._join, group)
             return

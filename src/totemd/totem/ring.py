@@ -158,17 +158,18 @@ class Ring:
             self._run_loopback()
         return taken
 
-    def submit(self, payload: bytes, safe: bool, goes_on: bool = False) -> bool:
+    def submit(self, payload: bytes, safe: bool, goes_on: bool = False, needs_confirmation: bool = True) -> bool:
         """Queue a packet for totally ordered delivery. Return False if the queue is full or this node has left.
 
         `payload` must not exceed `payload_size` bytes. `safe` requests safe delivery instead of agreed delivery.
-        `goes_on` means that the next packet continues the same message.
+        `goes_on` means that the next packet continues the same message. Without `needs_confirmation`, this node may
+        deliver any number of such packets while it is cut off.
         """
         core = self._core
         queue = core.ordering.current_queue()
         if len(queue) >= core.queue_max or core.membership.state is State.LEFT:
             return False
-        queue.append(Outgoing(payload, safe, goes_on))
+        queue.append(Outgoing(payload, safe, goes_on, needs_confirmation))
         events.want_to_send(core)
         return True
 

@@ -17,6 +17,8 @@ STAMP_MAX: Final = (1 << 62) - 1
 # The flags in byte 4 of a submission, and of a progress report.
 SAFE: Final = 1
 BACKLOG: Final = 2
+EXEMPT: Final = 4
+DEFERRABLE: Final = 8
 ASKS: Final = 1
 
 # The flags in the top bits of the sequencer's clock in an mcast: who shall acknowledge the message.
@@ -48,7 +50,10 @@ class Submission:
     has_backlog: bool
     payload: bytes
     seen: int = 0
-    """The sequence number of the last submission that the sender has seen ordered in this term."""
+    """The sender's earlier packet that must be confirmed before this one is ordered; 0 for none."""
+    needs_confirmation: bool = True
+    is_deferrable: bool = False
+    """Whether its confirmation may wait for later packets, because the sender asks for it if it needs it sooner."""
 
 
 @record
@@ -87,8 +92,20 @@ def _require(data: bytes, size: int, name: str) -> None:
 def decode_submission(data: bytes) -> Submission:
     _require(data, SUBMISSION.size, "submission")
     _, _, _, flags, sender, term, stamp, this_seqno, rep, seq, index, seen = SUBMISSION.unpack_from(data)
-    safe, has_backlog, payload = bool(flags & SAFE), bool(flags & BACKLOG), data[SUBMISSION.size :]
-    return Submission(sender, RingId(rep, seq), term, index, stamp, this_seqno, safe, has_backlog, payload, seen)
+    return Submission(
+        sender=sender,
+        ring=RingId(rep, seq),
+        term=term,
+        index=index,
+        stamp=stamp,
+        this_seqno=this_seqno,
+        safe=bool(flags & SAFE),
+        has_backlog=bool(flags & BACKLOG),
+        payload=data[SUBMISSION.size :],
+        seen=seen,
+        needs_confirmation=not flags & EXEMPT,
+        is_deferrable=bool(flags & DEFERRABLE),
+    )
 
 
 def decode_refusal(data: bytes) -> Refusal:

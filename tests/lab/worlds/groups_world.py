@@ -33,7 +33,7 @@ class QueueRing:
     def send_queue_free(self) -> int:
         return self.capacity - len(self.queue)
 
-    def submit(self, payload: bytes, safe: bool, goes_on: bool) -> bool:
+    def submit(self, payload: bytes, safe: bool, goes_on: bool, needs_confirmation: bool = True) -> bool:
         assert goes_on == (decode_group_packet(payload).fragmented > 0)
         if self.send_queue_free <= 0:
             return False

@@ -65,7 +65,7 @@ class FakeHost:
     def between_rings(self) -> bool:
         return self.syncing
 
-    def multicast(self, message: bytes, *, safe: bool = False) -> bool:
+    def multicast(self, message: bytes, *, safe: bool = False, needs_confirmation: bool = True) -> bool:
         queue = self.sync_queue if self.syncing else self.queue
         if len(queue) >= self.room:
             return False
@@ -74,7 +74,9 @@ class FakeHost:
         self.safe.append(safe)
         return True
 
-    def multicast_all(self, heads: Sequence[bytes], data: Sequence[Buffer], *, fill: bool) -> int:
+    def multicast_all(
+        self, heads: Sequence[bytes], data: Sequence[Buffer], *, fill: bool, needs_confirmation: bool = True
+    ) -> int:
         count = 0
         if self.syncing:
             return 0

@@ -423,7 +423,12 @@ class FileStore:
         await daemon.ask(requests.cpg_join(SURVEY))
         await daemon.ask(requests.presence_watch(TIMEOUT_S[1]))
         await daemon.ask(requests.cpg_join(LOCKS))
-        await daemon.ask(requests.cpg_join(FILES))
+        try:
+            # A write is committed by the other replicas' answers, not by its delivery.
+            await daemon.ask(requests.cpg_join(FILES, needs_confirmation=False))
+        except Refused:
+            # A daemon of 0.4.0 does not know the argument.
+            await daemon.ask(requests.cpg_join(FILES))
         await daemon.ask(requests.track(), self._on_events)
         # A renamed node changes nothing else. Without this the names are updated with the next quorum event.
         with suppress(Refused):

@@ -31,7 +31,7 @@ def _join(services: Services, client: Client, ident: int, given: Arguments) -> o
         raise ServiceError(Code.EXIST, "this connection has already joined the process group")
     endpoint = GroupSubscription(services, client, ident, group, pid)
     client.check_subscription(ident)
-    cpg.join(endpoint, group, pid)
+    cpg.join(endpoint, group, pid, needs_confirmation=given["needs_confirmation"])
     client.subscriptions[ident] = endpoint
     if client.level is not Level.READER:
         # A read-only client sees the group's membership but cannot send.
@@ -150,7 +150,16 @@ def _endpoint(services: Services, client: Client, group: bytes) -> Listener:
 
 
 GROUP_REQUESTS = (
-    Request("cpg_join", (_GROUP, Argument("pid", integer(0, U32_MAX), required=False)), _join, for_readers=True),
+    Request(
+        "cpg_join",
+        (
+            _GROUP,
+            Argument("pid", integer(0, U32_MAX), required=False),
+            Argument("needs_confirmation", BOOLEAN, False, True),
+        ),
+        _join,
+        for_readers=True,
+    ),
     Request("cpg_leave", (_GROUP,), _leave, for_applications=True),
     Request(
         "cpg_multicast",

@@ -31,13 +31,16 @@ class LocalProcess:
         "initial_configuration",
         "interrupted",
         "joined",
+        "needs_confirmation",
         "pid",
         "push_run",
         "state",
         "unsent_leave",
     )
 
-    def __init__(self, endpoint: Listener, group: bytes, pid: int, initial_configuration: bool) -> None:
+    def __init__(
+        self, endpoint: Listener, group: bytes, pid: int, initial_configuration: bool, needs_confirmation: bool = True
+    ) -> None:
         self.endpoint: Listener | None = endpoint
         """The receiver of this client's cpg events; None after the client has disconnected."""
         self.push_run: TakeRun | None = getattr(endpoint, "push_run", None)
@@ -48,6 +51,8 @@ class LocalProcess:
         self.joined = False
         """Whether the ring has delivered this process's join message."""
         self.initial_configuration = initial_configuration
+        self.needs_confirmation = needs_confirmation
+        """Whether the process may take the delivery of its own message as proof that the cluster has it."""
         # If true, the process must send the message again from its first fragment.
         self.interrupted = False
         """Whether a membership change has interrupted the fragmented message that this process is sending."""

@@ -115,10 +115,19 @@ class Cpg:
         """
         self._connected[id(endpoint)] = endpoint
 
-    def join(self, endpoint: Listener, group: bytes, pid: int, *, initial_configuration: bool = False) -> None:
+    def join(
+        self,
+        endpoint: Listener,
+        group: bytes,
+        pid: int,
+        *,
+        initial_configuration: bool = False,
+        needs_confirmation: bool = True,
+    ) -> None:
         """Start joining a client to a process group. The client gets a group membership event when the join completes.
 
-        With `initial_configuration`, the client then also gets the current ring membership.
+        With `initial_configuration`, the client then also gets the current ring membership. A client that waits for
+        its peers' answers, and concludes nothing from the delivery of its own messages, may clear `needs_confirmation`.
 
         Raise ServiceError with one of these codes:
 
@@ -155,7 +164,7 @@ class Cpg:
                 f"or {CPG_PROCESSES_MAX} per cluster, counted over all groups, is reached",
             )
         self._multicast(wire.encode_proc_join(wire.ProcChange(group, pid, CpgReason.JOIN)))
-        self._local.add(LocalProcess(endpoint, group, pid, initial_configuration))
+        self._local.add(LocalProcess(endpoint, group, pid, initial_configuration, needs_confirmation))
 
     def leave(self, endpoint: Listener, *, while_joining: bool = False) -> None:
         """Start removing a client from its process group. A final membership event tells the client that it has left.
@@ -208,7 +217,7 @@ class Cpg:
         if len(data) > CPG_DATA_MAX:
             raise ServiceError(Code.TOO_BIG, f"the message is too large: {len(data)} bytes, at most {CPG_DATA_MAX}")
         message = wire.Mcast(process.group, process.pid, self._host.nodeid, 0, data)
-        self._multicast(wire.encode_mcast(message), safe=safe)
+        self._multicast(wire.encode_mcast(message), safe=safe, needs_confirmation=process.needs_confirmation)
 
     def whisper(self, endpoint: Listener, nodeid: NodeId, data: bytes) -> None:
         """Send `data` to the members of a client's group on one node, as an unordered, unreliable unicast.
@@ -231,7 +240,7 @@ class Cpg:
             return 0
         nodeid = self._host.nodeid
         heads = [wire.encode_mcast_head(process.group, process.pid, nodeid, len(piece)) for piece in data]
-        return self._host.multicast_all(heads, data, fill=fill)
+        return self._host.multicast_all(heads, data, fill=fill, needs_confirmation=process.needs_confirmation)
 
     def partial_multicast(
         self, endpoint: Listener, fragment: bytes, kind: CpgFragment, total: int, *, safe: bool = False
@@ -266,7 +275,7 @@ class Cpg:
                 "the membership has changed since the message's first fragment; send the whole message again",
             )
         message = wire.PartialMcast(process.group, process.pid, kind, total, self._host.nodeid, 0, fragment)
-        self._multicast(wire.encode_partial_mcast(message), safe=safe)
+        self._multicast(wire.encode_partial_mcast(message), safe=safe, needs_confirmation=process.needs_confirmation)
         if kind is CpgFragment.FIRST:
             process.interrupted = False
 
@@ -299,10 +308,10 @@ class Cpg:
             raise ServiceError(Code.NOT_EXIST, "this client is not in a CPG group")
         return process
 
-    def _multicast(self, message: bytes, *, safe: bool = False) -> None:
+    def _multicast(self, message: bytes, *, safe: bool = False, needs_confirmation: bool = True) -> None:
         if self._host.sync_in_progress:
             raise ServiceError(Code.TRY_AGAIN, "cannot send to the group while the ring is synchronizing; try again")
-        if not self._host.multicast(message, safe=safe):
+        if not self._host.multicast(message, safe=safe, needs_confirmation=needs_confirmation):
             raise ServiceError(Code.TRY_AGAIN, "cannot send to the group: the send queue is full; try again")
 
     def _begin_leave(self, process: LocalProcess, reason: CpgReason) -> None:

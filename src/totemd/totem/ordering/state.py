@@ -31,6 +31,8 @@ class Outgoing:
     """Whether it asks for SAFE delivery."""
     goes_on: bool
     """Whether further fragments of the same message follow."""
+    needs_confirmation: bool = True
+    """Whether a program may take its delivery as proof that the cluster has it."""
 
 
 class Ordering:
@@ -167,7 +169,7 @@ class Ordering:
         if len(queue[0].payload) > limit:
             whole = queue.popleft()
             for part, goes_on in reversed(cut_packet(whole.payload, limit)):
-                queue.appendleft(Outgoing(part, whole.safe, goes_on))
+                queue.appendleft(Outgoing(part, whole.safe, goes_on, whole.needs_confirmation))
         return len(queue[0].payload)
 
     def take_packet(self) -> Outgoing:

@@ -1,4 +1,4 @@
-"""What this node has multicast as a sequencer and others have yet to acknowledge (protocol/, "The sequencer").
+"""The messages for whose acknowledgements this node waits, mostly as a sequencer (protocol/, "The sequencer").
 
 A message is *confirmed* once a majority of the members has it, and *stable* once all have.
 """
@@ -41,11 +41,10 @@ class Burst:
 
 @record
 class OwnPacket:
-    """A packet that completes one or more of this node's own messages."""
+    """A packet of this node, which it may deliver only when message `depends_on` is confirmed."""
 
     seq: int
-    is_single: bool
-    """Whether it completes only one."""
+    depends_on: int
 
 
 class Flight:
@@ -71,11 +70,13 @@ class Flight:
         """The token's shortest round trip since the last silence. It stands in until `baseline` is known."""
         # Confirmation
         self.confirmed = last_recovered
-        """A majority has all messages up to this one. It advances only while a burst is unconfirmed."""
+        """A majority has all messages up to this one."""
         self.unconfirmed: deque[Burst] = deque()
         """The bursts that wait for a majority, oldest first."""
         self.own: deque[OwnPacket] = deque()
-        """This node's own packets in those bursts."""
+        """This node's own packets that it withholds, oldest first."""
+        self.last_own = 0
+        """This node's last packet that needs confirmation, whichever sequencer has ordered it."""
         self.quickest_s = 0.0
         """The quickest recent confirmation; 0 until there is one."""
         self.usual_s = 0.0
@@ -150,6 +151,11 @@ class Flight:
 
     # Confirmation
 
+    @property
+    def awaited(self) -> int:
+        """Up to which message all are confirmed, or in a burst that waits for it."""
+        return self.unconfirmed[-1].last_seq if self.unconfirmed else self.confirmed
+
     def await_confirmation(self, seq: int, now: float) -> None:
         continues_burst = bool(self.unconfirmed) and self.unconfirmed[-1].sent_at == now
         if continues_burst:
@@ -162,7 +168,7 @@ class Flight:
         while self.unconfirmed and self.unconfirmed[0].last_seq <= self.confirmed:
             burst = self.unconfirmed.popleft()
             self._note_confirmation(burst.sent_at, now)
-        while self.own and self.own[0].seq <= self.confirmed:
+        while self.own and self.own[0].depends_on <= self.confirmed:
             self.own.popleft()
 
     def _note_confirmation(self, sent_at: float, now: float) -> None:
@@ -175,13 +181,13 @@ class Flight:
         self._confirmed_at = now
         self._note_answer(sent_at, now)
 
+    def note_own(self, seq: int, depends_on: int) -> None:
+        """Note that this node's packet has been ordered, and withhold it until `depends_on` is confirmed."""
+        assert depends_on <= self.awaited, "no confirmation would release the packet"
+        self.last_own = seq
+        if depends_on > self.confirmed:
+            self.own.append(OwnPacket(seq, depends_on))
+
     def first_withheld(self) -> int:
         """Return the first packet whose delivery would give this node a second unconfirmed message of its own."""
-        if not self.own:
-            return NOTHING_WITHHELD
-        oldest = self.own[0]
-        if not oldest.is_single:
-            return oldest.seq
-        if len(self.own) > 1:
-            return self.own[1].seq
-        return NOTHING_WITHHELD
+        return self.own[0].seq if self.own else NOTHING_WITHHELD

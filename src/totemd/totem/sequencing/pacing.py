@@ -1,7 +1,7 @@
 """When the sequencer may multicast, and when it may deliver its own messages (protocol/, "The sequencer").
 
-Its messages ask for the acknowledgements that decide both. Each burst asks the *confirmers*, which make a majority
-together with the sequencer. A few times per congestion window, a *poll* asks all members.
+Its messages ask for the acknowledgements that decide both. A burst on which a delivery may depend asks the
+*confirmers*, which make a majority together with the sequencer. A few times per congestion window, a *poll* asks all.
 """
 
 from typing import Final
@@ -11,7 +11,6 @@ from totemd.limits import MCAST_HEADER_SIZE
 from totemd.totem.core import Core
 from totemd.totem.ordering.state import Outgoing
 from totemd.totem.ordering.traffic import PACKETS_PER_WINDOW, WINDOW_BYTES_MAX
-from totemd.totem.sequencing.flight import OwnPacket
 from totemd.wire.groups import count_pieces
 from totemd.wire.sequencing import ASKS_ALL, ASKS_CONFIRMERS, Submission
 
@@ -19,10 +18,17 @@ WINDOW_PACKETS: Final = 512
 """The limit on messages that are not stable, so that no receive buffer overflows."""
 
 POLL_BYTES: Final = 8000
-"""Light traffic asks all members at most once per this many bytes."""
+"""Light traffic asks all members at most once per this many bytes, times the ring's `thrift`."""
 
 LATE_FACTOR: Final = 1.25
 """A confirmation is late after this many times the quickest."""
+
+MEMBERS_PER_THRIFT: Final = 8
+
+
+def thrift(core: Core) -> int:
+    """Return by what factor this ring spaces the requests whose cost grows with its size."""
+    return max(1, len(core.membership.memb) // MEMBERS_PER_THRIFT)
 
 
 def confirmers_needed(core: Core) -> int:
@@ -31,13 +37,13 @@ def confirmers_needed(core: Core) -> int:
 
 
 def is_confirmer(core: Core, nodeid: NodeId, sequencer: NodeId) -> bool:
-    """Return whether a member is among the sequencer's successors that acknowledge each burst."""
+    """Return whether a member is among the sequencer's successors that confirm its bursts."""
     memb = core.membership.memb
     distance = (memb.index(nodeid) - memb.index(sequencer)) % len(memb)
     return 0 < distance <= confirmers_needed(core)
 
 
-def _submissions_need_confirmation(core: Core) -> bool:
+def submissions_need_confirmation(core: Core) -> bool:
     """Return False if a submission's sender and the sequencer, which both have it, are a majority."""
     return confirmers_needed(core) > 1
 
@@ -96,21 +102,35 @@ def may_order(core: Core, submission: Submission) -> bool:
     """
     flight = core.sequencing.flight
     has_seen_unconfirmed = submission.seen > flight.confirmed and bool(flight.unconfirmed)
-    if has_seen_unconfirmed and _submissions_need_confirmation(core):
+    if has_seen_unconfirmed and submissions_need_confirmation(core):
         return False
     return fits(core, len(submission.payload))
 
 
-def note_packet(core: Core, payload_bytes: int, *, ends_burst: bool, is_own: bool) -> int:
+def note_submission(core: Core, submission: Submission, *, ends_burst: bool) -> int:
+    """Like `note_packet`, for a member's packet. Deferrable ones share a confirmation."""
+    needs_confirmation = submission.needs_confirmation and submissions_need_confirmation(core)
+    if needs_confirmation and submission.is_deferrable:
+        term = core.sequencing.term
+        # The token confirms rare messages at no cost.
+        term.deferred = [seq for seq in term.deferred if seq > core.sequencing.flight.awaited]
+        term.deferred.append(core.ordering.aru + 1)
+        needs_confirmation = len(term.deferred) >= thrift(core)
+    return note_packet(core, len(submission.payload), ends_burst=ends_burst, needs_confirmation=needs_confirmation)
+
+
+def note_packet(core: Core, payload_bytes: int, *, ends_burst: bool, needs_confirmation: bool) -> int:
     """Count the packet with the number after `aru`, and return its ASKS_* flags."""
     if len(core.membership.memb) == 1:
         return 0
     flight = core.sequencing.flight
+    term = core.sequencing.term
     seq = core.ordering.aru + 1
     flight.note_sent(MCAST_HEADER_SIZE + payload_bytes)
     flags = 0
-    if is_own or _submissions_need_confirmation(core):
+    if needs_confirmation or term.must_ask:
         flight.await_confirmation(seq, core.now)
+        term.must_ask = not ends_burst
         if ends_burst:
             flags = ASKS_CONFIRMERS
     if _is_poll_due(core, seq):
@@ -127,7 +147,7 @@ def _is_poll_due(core: Core, seq: int) -> bool:
     if is_half_full and not flight.polls:
         return True
     unpolled_bytes = flight.sent_bytes - flight.polled_bytes
-    is_light = not is_half_full and unpolled_bytes < POLL_BYTES
+    is_light = not is_half_full and unpolled_bytes < POLL_BYTES * thrift(core)
     if not is_light and PACKETS_PER_WINDOW * unpolled_bytes >= window_bytes:
         return True
     unpolled_packets = seq - max(flight.polled_seq, core.ordering.safe_up_to)
@@ -136,12 +156,12 @@ def _is_poll_due(core: Core, seq: int) -> bool:
 
 def note_own(core: Core, outgoing: Outgoing) -> None:
     """Note that this node's packet has been multicast with the number `aru`."""
-    if outgoing.goes_on or len(core.membership.memb) == 1:
+    if outgoing.goes_on or not outgoing.needs_confirmation or len(core.membership.memb) == 1:
         return
     flight = core.sequencing.flight
-    assert flight.unconfirmed, "no confirmation would release the packet"
+    seq = core.ordering.aru
     is_single = count_pieces(outgoing.payload) == 1
-    flight.own.append(OwnPacket(core.ordering.aru, is_single))
+    flight.note_own(seq, depends_on=flight.last_own if is_single else seq)
     core.ordering.withhold(flight.first_withheld())
 
 
@@ -152,9 +172,9 @@ def take_acknowledgements(core: Core) -> None:
     while flight.polls and flight.polls[0].seq <= stable:
         poll = flight.end_poll(core.now)
         core.traffic.window.note_round(poll.sent_at, core.now, poll.flight_bytes, flight.baseline_s, may_grow=True)
-    if flight.unconfirmed:
-        flight.confirm(max(stable, _reported_by_majority(core)), core.now)
-        core.ordering.withhold(flight.first_withheld())
+    reported = _reported_by_majority(core) if flight.unconfirmed else 0
+    flight.confirm(max(stable, reported), core.now)
+    core.ordering.withhold(flight.first_withheld())
 
 
 def _reported_by_majority(core: Core) -> int:

@@ -127,6 +127,20 @@ def _ask(core: Core, retry: Retry, seq: int, *, asks_all: bool) -> None:
     if not retry.back_off(core.now, at_least_s):
         fallback.give_up(core)
         return
+    _request_reports(core, seq, asks_all=asks_all)
+
+
+def collect_confirmation(core: Core, seq: int) -> None:
+    """On a member, ask for the confirmation of message `seq`, because the sequencer has not."""
+    flight = core.sequencing.flight
+    if seq > flight.awaited:
+        flight.await_confirmation(seq, core.now)
+        _request_reports(core, seq, asks_all=False)
+        # Earlier reports may be enough.
+        pacing.take_acknowledgements(core)
+
+
+def _request_reports(core: Core, seq: int, *, asks_all: bool) -> None:
     for nodeid in core.membership.memb:
         is_behind = nodeid != core.me and core.sequencing.arus.get(nodeid, 0) < seq
         if is_behind and (asks_all or pacing.is_confirmer(core, nodeid, core.me)):
@@ -189,7 +203,7 @@ def retry_gap(core: Core) -> None:
 def note_multicast(core: Core, packets: int) -> None:
     state = core.sequencing
     copies = packets * (len(core.membership.memb) - 1)
-    state.clean_deliveries = min(state.clean_deliveries + copies, CLEAN_DELIVERIES_MAX)
+    state.clean_deliveries = min(state.clean_deliveries + copies, CLEAN_DELIVERIES_MAX * pacing.thrift(core))
     guard_tail(core, is_urgent=False)
 
 

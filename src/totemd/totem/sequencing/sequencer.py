@@ -202,7 +202,7 @@ def _order_accepted(core: Core, clock_us: int, burst: list[bytes], *, own_follow
             ends_burst = not pacing.may_order(core, term.accepted[0])
         else:
             ends_burst = not own_follow
-        asks = pacing.note_packet(core, len(submission.payload), ends_burst=ends_burst, is_own=False)
+        asks = pacing.note_submission(core, submission, ends_burst=ends_burst)
         marks = clock_us | asks << ASKS_SHIFT
         guarantee = GUARANTEE_SAFE if submission.safe else GUARANTEE_AGREED
         burst.append(number_next(core, sender, submission.this_seqno, guarantee, submission.payload, marks))
@@ -229,7 +229,9 @@ def _order_own(core: Core, clock_us: int, burst: list[bytes]) -> None:
         ordering.note_ordered(outgoing)
         count += 1
         ends_burst = count == allowed or not ordering.queue
-        asks = pacing.note_packet(core, len(outgoing.payload), ends_burst=ends_burst, is_own=True)
+        asks = pacing.note_packet(
+            core, len(outgoing.payload), ends_burst=ends_burst, needs_confirmation=outgoing.needs_confirmation
+        )
         marks = clock_us | asks << ASKS_SHIFT
         guarantee = GUARANTEE_SAFE if outgoing.safe else GUARANTEE_AGREED
         burst.append(number_next(core, core.me, ordering.take_number(), guarantee, outgoing.payload, marks))

@@ -35,7 +35,9 @@ CLEAN_DELIVERIES_MAX: Final = SPACING_MAX * CLEAN_DELIVERIES
 class Pending:
     """A submitted packet whose place in the order this node does not know yet."""
 
-    def __init__(self, outgoing: Outgoing, submission: Submission, now: float, flight_bytes: int) -> None:
+    def __init__(
+        self, outgoing: Outgoing, submission: Submission, now: float, flight_bytes: int, depends_on: int
+    ) -> None:
         self.outgoing = outgoing
         """What returns to the send queue if the term ends first."""
         self.submission = submission
@@ -47,6 +49,8 @@ class Pending:
         """Whether a refusal has made this node send it again."""
         self.flight_bytes = flight_bytes
         """The size of the pending submissions up to this one, when it was sent."""
+        self.depends_on = depends_on
+        """The message whose confirmation this node must collect before it delivers this one; 0 for none."""
 
 
 @record
@@ -75,8 +79,8 @@ class Term:
         """Their size on the network."""
         self.submitted = 0
         """The number of packets submitted, and so the next one's index."""
-        self.seen = 0
-        """The sequence number of the last submission that this node has seen ordered."""
+        self.covered = 0
+        """The last message for whose confirmation the sequencer is known to ask."""
         self.own_stamp = 0
         """This node's next stamp must be higher."""
         self.lead_us = 0
@@ -100,6 +104,11 @@ class Term:
         """How long a submission waits in `arrived`. This follows the network's jitter."""
         self.collect_deadline = inf
         """When the oldest one has waited that long."""
+        # On the sequencer: confirmation
+        self.deferred: list[int] = []
+        """The messages whose confirmation has been put off, oldest first."""
+        self.must_ask = False
+        """Whether the burst's last message has to ask the confirmers."""
         # On the sequencer: who should order next
         self.favourite = 0
         """The member that has lately sent most; 0 before the first message."""
@@ -245,7 +254,7 @@ class Sequencing:
             retry.stop()
 
     def note_loss(self) -> None:
-        self.clean_deliveries //= 8
+        self.clean_deliveries = min(self.clean_deliveries, CLEAN_DELIVERIES_MAX) // 8
 
     def set_detours(self, nodes: Collection[NodeId]) -> None:
         """Replace the set of members to which unicast is lost."""

@@ -36,7 +36,10 @@ def follow(core: Core) -> None:
             continue
         if message.guarantee == GUARANTEE_SAFE:
             state.safe_high = message.seq
-        if message.raw[ASKS_OFFSET] & state.term.asks_mask:
+        asks = message.raw[ASKS_OFFSET]
+        if asks & ASKS_CONFIRMERS:
+            state.term.covered = message.seq
+        if asks & state.term.asks_mask:
             state.asked_high = message.seq
         if message.sender == core.me:
             submitting.confirm(core, message)
