@@ -189,7 +189,10 @@ def _submission(f: Fields, _: bytes) -> sequencing.Submission:
     header = f["header"]
     numbers = header["target_nodeid"], f["index"], f["stamp"], f["this_seqno"]
     flags = bool(header["encapsulated"] & 1), bool(header["encapsulated"] & 2)
-    return sequencing.Submission(header["nodeid"], _ring(f["ring"]), *numbers, *flags, f["payload"], f["seen"])
+    confirmation = not header["encapsulated"] & 4, bool(header["encapsulated"] & 8)
+    return sequencing.Submission(
+        header["nodeid"], _ring(f["ring"]), *numbers, *flags, f["payload"], f["seen"], *confirmation
+    )
 
 
 def _refusal(f: Fields, _: bytes) -> sequencing.Refusal:

@@ -133,11 +133,11 @@ class ScriptedNode(Recorder):
             self.ring.receive(packet, self.now)
         self.wait(0)
 
-    def send(self, count=1, size=1, *, safe=False):
+    def send(self, count=1, size=1, *, safe=False, needs_confirmation=True):
         """Queue packets that have one message each."""
         payload = b"\0\0\0\0\0\0\1".ljust(size, b"\0")[:size]
         for _ in range(count):
-            assert self.ring.submit(payload, safe)
+            assert self.ring.submit(payload, safe, needs_confirmation=needs_confirmation)
         self.wait(0)
 
     def report(self, senders, aru=None, stable=0):

@@ -113,9 +113,12 @@ def _send_as_member(core: Core) -> bool:
     """Submit the queued packets, or call for the token. Return whether the layer above has had a turn."""
     state = core.sequencing
     ordering = core.ordering
-    # These are for an earlier term, in which this node was the sequencer.
+    # These are for a deferred confirmation, or for an earlier term in which this node was the sequencer.
     pacing.take_acknowledgements(core)
     ordering.release_stable()
+    if state.confirmation_retry.is_overdue:
+        # The answer may just have arrived.
+        progress.set_timers(core)
     if state.term.sequencer == TOKEN:
         state.wanted = False
         if ordering.queue or core.upper.waits_for_token():

@@ -1,0 +1,217 @@
+"""The acknowledgements and repetitions that are left out, and what is withheld instead ([SEQ-33] to [SEQ-35])."""
+
+from itertools import product
+from random import Random
+from types import SimpleNamespace
+
+import pytest
+from watched_ring import HOP_S, WatchedRing
+
+from markers import slow
+from totemd.groups.packing import Packer
+from totemd.totem.sequencing import pacing
+from totemd.wire.packets import Mcast, PacketType
+from totemd.wire.sequencing import ASKS_ALL, ASKS_CONFIRMERS, ASKS_OFFSET, Progress, Submission
+from worlds.detector_world import formed
+from worlds.scripted_ring import BOTH, HEADER, ROUND_TRIP_S, TICK_S, ScriptedNode, appointment, mcast, submission
+
+
+def asks(node, flag=ASKS_CONFIRMERS):
+    """Return for each new message whether it has this flag."""
+    return [bool(message.raw[ASKS_OFFSET] & flag) for message in node.packets(Mcast)]
+
+
+def asked(node):
+    return [sent.target for sent in node.take(Progress) if sent.packet.asks]
+
+
+def send_and_order(node, **options):
+    """Let a member send a packet and see it ordered. Return the submission."""
+    node.send(**options)
+    (submitted,) = node.packets(Submission)
+    node.receive(mcast(node.core.ordering.aru + 1, node.core.me, number=submitted.this_seqno))
+    return submitted
+
+
+def test_exempt_packets_ask_nobody_and_are_delivered_at_once():
+    node = ScriptedNode(5, sequencer=1)
+    for index in range(3):
+        node.send(needs_confirmation=False)
+        node.receive(submission(2, index, 10 + index, needs_confirmation=False))
+        node.wait(2 * ROUND_TRIP_S)
+    assert (asks(node), asked(node), len(node.delivered)) == ([False] * 6, [], 6)
+
+
+@pytest.mark.parametrize("needs_confirmation", BOTH)
+def test_the_exemption_is_chosen_when_a_client_joins(needs_confirmation):
+    world = formed(4)
+    life = world.lives[3]
+    cpg = life.node.cpg
+    received = []
+    client = SimpleNamespace(push=received.append)
+    life.call(lambda: cpg.join(client, b"store", 7, needs_confirmation=needs_confirmation))
+    world.run(0.6)
+    received.clear()
+    reports = []
+    transmit = world.transmit
+
+    def count(host, target, data, *, unicast):
+        if unicast and data[3] == PacketType.PROGRESS:
+            reports.append(data)
+        transmit(host, target, data, unicast=unicast)
+
+    world.transmit = count
+    life.call(lambda: cpg.multicast(client, b"a"))
+    world.run(0.05)
+    life.call(lambda: cpg.multicast_all(client, [b"b"]))
+    world.run(0.05)
+    assert (len(received), len(reports)) == (2, 4 if needs_confirmation else 0)
+
+
+def test_exempt_packets_do_not_weaken_the_others():
+    sequencer = ScriptedNode(5, sequencer=1)
+    sequencer.receive(submission(2, 0, 10), submission(3, 0, 20, needs_confirmation=False))
+    assert asks(sequencer) == [False, True]
+    member = ScriptedNode(5, me=2, sequencer=1)
+    submitted = []
+    for needs_confirmation in (True, False, True):
+        sequencer.send(needs_confirmation=needs_confirmation)
+        submitted.append(send_and_order(member, needs_confirmation=needs_confirmation))
+    assert len(sequencer.delivered) == 4
+    assert [(packet.needs_confirmation, packet.seen) for packet in submitted] == [(True, 0), (False, 0), (True, 2)]
+
+
+def test_a_packet_needs_confirmation_if_any_of_its_messages_does():
+    packer = Packer(100)
+    for first, second in product((True, False), BOTH):
+        packer.add(b"", b"a", False, first)
+        packer.add(b"", b"b", False, second)
+        shared, *fragments = packer.add(b"", bytes(300), False, second)
+        assert shared.needs_confirmation == (first or second)
+        assert {fragment.needs_confirmation for fragment in fragments} == {second}
+
+
+@pytest.mark.parametrize(("nodes", "share"), [(15, 1), (16, 2), (32, 4)])
+def test_deferrable_submissions_share_a_confirmation(nodes, share):
+    node = ScriptedNode(nodes, sequencer=1)
+    for sender in range(2, 10):
+        node.receive(submission(sender, 0, sender, is_deferrable=True))
+    assert asks(node) == [place % share == 0 for place in range(1, 9)]
+
+
+def test_messages_that_become_stable_in_time_never_ask():
+    node = ScriptedNode(16, sequencer=1)
+    for sender in range(2, 6):
+        node.receive(submission(sender, 0, sender, is_deferrable=True))
+        node.visit()
+        node.visit()
+    assert asks(node) == [False] * 4
+
+
+def test_a_member_collects_a_deferred_confirmation_before_it_delivers_its_next_message():
+    node = ScriptedNode(16, me=2, sequencer=1)
+    assert send_and_order(node).is_deferrable
+    assert asked(node) == []
+    second = send_and_order(node)
+    assert (second.is_deferrable, second.seen, asked(node)) == (False, 0, [*range(3, 11)])
+    node.report(range(3, 10), 2)
+    node.report([10], 1)
+    node.wait(1.5 * ROUND_TRIP_S)
+    node.send()
+    assert (len(node.delivered), asked(node), node.packets(Submission)) == (1, [10], [])
+    node.report([10], 2)
+    assert len(node.delivered) == 2
+    assert [packet.seen for packet in node.packets(Submission)] == [3]
+
+
+@pytest.mark.parametrize("flag", [0, ASKS_ALL, ASKS_CONFIRMERS])
+def test_a_member_relies_on_the_sequencer_only_if_that_has_asked_the_confirmers(flag):
+    node = ScriptedNode(16, me=2, sequencer=1)
+    send_and_order(node)
+    node.receive(mcast(3, asks=flag), mcast(4))
+    second = send_and_order(node)
+    expected = (2, True, 0, 4) if flag == ASKS_CONFIRMERS else (0, False, 8, 3)
+    assert (second.seen, second.is_deferrable, len(asked(node)), len(node.delivered)) == expected
+
+
+@pytest.mark.parametrize("successor", [2, 3])
+def test_a_new_term_gives_no_second_unconfirmed_message(successor):
+    node = ScriptedNode(7, me=2, sequencer=1)
+    send_and_order(node)
+    node.receive(appointment(3, successor))
+    if successor == 2:
+        node.send()
+    else:
+        send_and_order(node)
+    node.report([1, 3])
+    assert len(node.delivered) == 1
+    node.report([4])
+    assert len(node.delivered) == 2
+
+
+@pytest.mark.parametrize("seed", [0, *slow(*range(1, 20))])
+def test_each_waiting_writer_in_a_large_minority_gets_one_message_back(make_cluster, seed):
+    random = Random(seed)
+    ring = WatchedRing(make_cluster, 24 if seed % 2 else 16, seed=seed)
+    half = len(ring.nodes) // 2
+    ring.cluster.partition(ring.nodes[:half], ring.nodes[half:])
+    writers = random.sample(ring.nodes[:half], 1 + seed % 5)
+    for _ in range(30):
+        writer = random.choice(writers)
+        if set(ring.sent[writer]) <= set(ring.delivered(writer)):
+            ring.send(writer)
+        ring.run(random.choice((0.5, 3)) * HOP_S)
+    assert max(len(set(ring.sent[writer]) & set(ring.delivered(writer))) for writer in writers) == 1
+    if seed:
+        ring.judge()
+
+
+@pytest.mark.slow
+def test_random_senders_in_a_ring_of_32_cause_fewer_than_eight_reports_per_message(make_cluster):
+    random = Random(0)
+    ring = WatchedRing(make_cluster, 32)
+    for _ in range(200):
+        ring.send(random.choice(ring.nodes), size=100)
+        ring.cluster.run(random.expovariate(100), lambda: False)
+    assert ring.run(1, ring.all_delivered)
+    assert len(ring.seen(Progress)) < 8 * 200
+
+
+@pytest.mark.parametrize(
+    ("nodes", "slowdown", "count", "pauses"), [(8, 4, 2, True), (8, 1, 2, False), (8, 4, 1, False), (7, 4, 2, False)]
+)
+def test_packed_bursts_are_spaced_while_confirmations_show_queues(nodes, slowdown, count, pauses):
+    node = ScriptedNode(nodes, sequencer=1)
+    for factor in (1, *[slowdown] * 10):
+        node.send()
+        node.wait(factor * ROUND_TRIP_S / 4)
+        node.report(node.peers)
+    for _ in range(4):
+        node.send(count)
+    assert node.ring.has_queued == pauses
+    node.wait(pacing.spacing_limit_s(node.core) + TICK_S)
+    assert not node.ring.has_queued
+
+
+@pytest.mark.parametrize("has_seen_loss", BOTH)
+def test_a_submission_that_the_sequencer_may_hold_is_repeated_later_unless_packets_get_lost(has_seen_loss):
+    node = ScriptedNode(32, me=2, sequencer=1)
+    if has_seen_loss:
+        node.receive(mcast(3))
+        node.wait(ROUND_TRIP_S)
+        node.receive(mcast(2))
+    node.send()
+    node.wait(0.06)
+    first, second, *_ = node.take(Submission)
+    expected_s = 1.5 * ROUND_TRIP_S if has_seen_loss else ROUND_TRIP_S + 0.032
+    assert second.after_s - first.after_s == pytest.approx(expected_s)
+
+
+def test_the_open_packet_goes_on_filling_while_the_window_is_too_full_for_the_next():
+    node = ScriptedNode(sequencer=1, waits=True)
+    node.send(12, 1050 - HEADER)
+    assert len(node.take(Mcast)) == 11
+    node.calls.clear()
+    node.ring.request_token()
+    node.wait(0)
+    assert "token_received" not in [name for name, _ in node.calls]
