@@ -1,10 +1,10 @@
-"""msgpack encoding of values that end with a large byte string, without copying that string.
+"""Faster ways to encode with msgpack.
 
-The msgpack library would copy the string twice.
+Its `packb` allocates a large buffer for each value, and copies a large byte string twice.
 """
 
 from struct import Struct
-from typing import Final
+from typing import Any, Final
 
 import msgpack
 
@@ -13,6 +13,23 @@ _BYTES_16: Final = Struct(">BH")
 _BYTES_32: Final = Struct(">BI")
 """The layout of msgpack's bin 32 header: a type code and a 32-bit length."""
 
+_REUSED_BYTES_MAX: Final = 64 * 1024
+"""A packer's buffer never shrinks, so the packer is dropped after a larger value."""
+
+_idle_packers: Final[list[Any]] = []
+
+
+def pack(value: object) -> bytes:
+    """Return the msgpack encoding of `value`. Any thread may call this."""
+    try:
+        packer = _idle_packers.pop()
+    except IndexError:
+        packer = msgpack.Packer()
+    packed: bytes = packer.pack(value)
+    if len(packed) <= _REUSED_BYTES_MAX:
+        _idle_packers.append(packer)
+    return packed
+
 
 def packed_up_to_bytes(value: object, size: int) -> bytes:
     """Return the msgpack encoding of `value`, up to the content of its final byte string.
@@ -20,8 +37,7 @@ def packed_up_to_bytes(value: object, size: int) -> bytes:
     The last item in `value` must be the placeholder b"". The caller completes the encoding by appending `size` bytes of
     content.
     """
-    packed: bytes = msgpack.packb(value)
-    return packed[: -_BYTES_8.size] + bytes_head(size)
+    return pack(value)[: -_BYTES_8.size] + bytes_head(size)
 
 
 def bytes_head(size: int) -> bytes:

@@ -4,12 +4,14 @@ from copy import deepcopy
 
 import pytest
 from replica_group import Member
+from test_files_many_stores import Counted
 from test_files_releases import Mixed
 from test_files_replica_set import counted, started, take_votes
 
 from totemd.files.core.effects import LogMessage
-from totemd.files.core.messages import Begin, CommitPoint, Poll, Position, Progress
-from totemd.files.core.pending import SLOW_S
+from totemd.files.core.messages import Begin, CommitPoint, Poll, Position, Progress, Submitted
+from totemd.files.core.operations import Withdraw
+from totemd.files.core.pending import GATHER_S, SLOW_S, Writer
 from totemd.files.core.reads.committed import LOCKS
 from totemd.files.core.replica import OPERATION_VERSIONS_MAX, ROUND_TIMEOUT_S
 from totemd.files.core.witness import WitnessVote
@@ -37,6 +39,28 @@ def test_beside_the_previous_release_many_waiting_writers_get_one_multicast_inst
     group[9].disk_stands = False
     group.settle()
     assert bool(group.said(Progress)) == (writers > 3)
+
+
+@pytest.mark.parametrize(("cause", "size"), [("time", 1), ("answers", 1), ("urgency", 2), ("company", 6)])
+def test_a_small_batch_behind_many_unanswered_writes_waits_to_grow(cause, size):
+    group = Counted(3)
+    group[2].stands = True
+    for _ in range(6):
+        group[1].put("/a")
+    group.settle()
+    group.order.clear()
+    group[1].put("/b")
+    group.settle()
+    assert not group.said(Submitted)
+    if cause == "answers":
+        group[2].stands = False
+    elif cause == "urgency":
+        group[1].replica.submit(Withdraw(0, "barrier"), group.now, 10, Writer(1, is_urgent=True))
+    elif cause == "company":
+        for _ in range(5):
+            group[1].put("/b")
+    group.settle(GATHER_S if cause == "time" else 0)
+    assert [len(batch.operations) for batch in group.said(Submitted)] == [size]
 
 
 def test_a_writer_announces_a_commit_that_it_learns_from_a_poll():

@@ -7,10 +7,9 @@ from sys import intern
 from typing import Final
 from zlib import crc32
 
-import msgpack
-
 from totemd.errors import BadPacket
 from totemd.files.core.errors import FileError
+from totemd.packed import pack
 from totemd.record import record
 
 FILE: Final = 1
@@ -77,7 +76,7 @@ class Entry:
 
 
 def _pack(entry: Entry, data: bytes) -> bytes:
-    packed: bytes = msgpack.packb(
+    return pack(
         [
             entry.ident,
             entry.parent,
@@ -91,7 +90,6 @@ def _pack(entry: Entry, data: bytes) -> bytes:
             data,
         ]
     )
-    return packed
 
 
 _TYPES: Final = [int, int, str, int, int, int, int, str, str, bytes]

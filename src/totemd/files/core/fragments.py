@@ -23,6 +23,7 @@ PARTS_MAX: Final = MESSAGE_BYTES_MAX // PART_BYTES
 
 _HEADER: Final = Struct(">II")
 """The fragment header: fragment number and fragment count."""
+_ONLY_PART: Final = _HEADER.pack(0, 1)
 
 
 def split(begin: bytes, rest: bytes = b"") -> Iterator[bytes]:
@@ -31,6 +32,9 @@ def split(begin: bytes, rest: bytes = b"") -> Iterator[bytes]:
     The message is the concatenation of `begin` and `rest`.
     """
     length = len(begin) + len(rest)
+    if length <= SHORT_BYTES:
+        yield _ONLY_PART + begin + rest
+        return
     size = SHORT_BYTES if PART_BYTES < length <= PARTS_MAX * SHORT_BYTES else PART_BYTES
     count = max(1, -(-length // size))
     first, second = memoryview(begin), memoryview(rest)
@@ -48,7 +52,7 @@ def has_more_fragments(part: bytes) -> bool:
 
 def only_part(data: bytes) -> bytes:
     """Return the payload of a single-fragment message. Raise BadPacket if the message has more fragments."""
-    if data[: _HEADER.size] != _HEADER.pack(0, 1):
+    if data[: _HEADER.size] != _ONLY_PART:
         raise BadPacket("files part", text="a replica sent a fragmented unicast, but only multicasts may be fragmented")
     return data[_HEADER.size :]
 
@@ -88,6 +92,9 @@ class Reassembler:
                 "files part",
                 text=f"invalid fragment header (index {number}, count {count}): expected index < count <= {PARTS_MAX}",
             )
+        if count == 1:
+            self._parts.pop(sender, None)
+            return data[_HEADER.size :]
         if number == 0:
             self._parts[sender] = []
         parts = self._parts.get(sender)

@@ -3,14 +3,12 @@
 from collections.abc import Iterable
 from typing import Any, Final
 
-import msgpack
-
 from totemd.errors import BadPacket
 from totemd.files.core.entry import Entry, entry_from
 from totemd.files.core.operation_bytes import unpack
 from totemd.files.core.operations import NUMBER_MAX, REPLICA_ID_BYTES
 from totemd.files.core.tree import BUCKETS, bucket_of
-from totemd.packed import packed_up_to_bytes
+from totemd.packed import pack, packed_up_to_bytes
 from totemd.record import record
 from totemd.releases import UNKNOWN, Release, release_of
 from totemd.wire.epochs import BLOCK, EPOCH_MAX
@@ -453,8 +451,7 @@ def encode_message(message: Message) -> bytes:
     else:
         kind: Any = type(message)
         fields = [getattr(message, name) for name in kind.__match_args__]
-    packed: bytes = msgpack.packb([_KINDS.index(type(message)), *fields])
-    return packed
+    return pack([_KINDS.index(type(message)), *fields])
 
 
 def encode_submitted(message: Submitted) -> tuple[bytes, bytes]:
@@ -475,6 +472,13 @@ def encode_log(entries: Iterable[LogEntry]) -> list[list[object]]:
 def decode_message(data: bytes) -> Message:
     """Decode a file replication message. Raise BadPacket if `data` is malformed."""
     match unpack(data):
+        # The cases are tried in order, and every write causes these three.
+        case [3, bytes(round_), int(time_ns), list(operations)] if _are_numbers(time_ns):
+            return Submitted(_check_round_id(round_), time_ns, tuple(map(_decode_numbered_operation, operations)))
+        case [4, bytes(round_), int(applied), int(stored)] if _are_numbers(applied, stored):
+            return Progress(_check_round_id(round_), applied, stored)
+        case [15, bytes(round_), int(version)] if _are_numbers(version):
+            return CommitPoint(_check_round_id(round_), version)
         case [0, bytes(round_), list(without)]:
             return Begin(_check_round_id(round_), tuple(map(_decode_member, without[:MEMBERS_MAX])))
         case [
@@ -527,12 +531,6 @@ def decode_message(data: bytes) -> Message:
             return Hello(_check_round_id(round_), protocol, b"", b"", "", False, b"", (), 0, b"", 0, 0, False, False)
         case [2, bytes(round_)]:
             return Promised(_check_round_id(round_))
-        case [3, bytes(round_), int(time_ns), list(operations)] if _are_numbers(time_ns):
-            return Submitted(_check_round_id(round_), time_ns, tuple(map(_decode_numbered_operation, operations)))
-        case [4, bytes(round_), int(applied), int(stored)] if _are_numbers(applied, stored):
-            return Progress(_check_round_id(round_), applied, stored)
-        case [15, bytes(round_), int(version)] if _are_numbers(version):
-            return CommitPoint(_check_round_id(round_), version)
         case [16, bytes(round_), int(serial)] if _are_numbers(serial):
             return Poll(_check_round_id(round_), serial)
         case [17, bytes(round_), list(member), int(serial), int(stored), int(version), bool(has_vote)] if _are_numbers(

@@ -38,6 +38,7 @@ from totemd.files.core.steps import (
     Step,
 )
 from totemd.files.core.tree import Rights
+from totemd.packed import pack
 
 _STEPS: Final[tuple[type[Any], ...]] = (
     Put,
@@ -84,7 +85,7 @@ def checked_operation(operation: Operation, *, is_good: bool = False) -> tuple[b
     else:
         fields = _fields(operation)
     try:
-        packed: bytes = msgpack.packb([_OPERATIONS.index(type(operation)), *fields])
+        packed = pack([_OPERATIONS.index(type(operation)), *fields])
         decoded = operation if is_good else decode_operation(packed)
     except (BadPacket, ValueError, OverflowError) as error:
         raise FileError("invalid", f"invalid operation: {error}") from None

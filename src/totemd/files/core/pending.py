@@ -29,6 +29,11 @@ SLOW_S: Final = 1.0
 WINDOW_BYTES: Final = 2 * 1024 * 1024
 """No bulk is sent while the unanswered operations cost this much. It bounds the queues at other stores and on disks."""
 
+GATHER_S: Final = 0.02
+"""The longest that a small batch waits to grow. A batch costs the cluster as much as several operations in it."""
+GATHER_UNANSWERED_MIN: Final = 4
+"""With fewer unanswered operations, there are too few writers to wait for."""
+
 BACKLOG_PAUSE_S: Final = 0.5
 """The pause between batches of bulk while this node's disk is backlogged. A broken disk must not stop them for good."""
 
@@ -130,6 +135,8 @@ class PendingOperations:
         self._internal_count = 0
         self.deadline = inf
         """The time of the next check for timed-out operations and slow replicas."""
+        self.gather_until = inf
+        """When the batch that waits to grow must be sent."""
 
     def __iter__(self) -> Iterator[tuple[int, Pending]]:
         return iter(list(self._pending.items()))
@@ -179,6 +186,21 @@ class PendingOperations:
 
     def _exceeds(self, more_bytes: int, times: int) -> bool:
         return len(self._pending) >= times * PENDING_MAX or self._bytes + more_bytes > times * self.bytes_max
+
+    def gathers(self, now: float) -> bool:
+        """Return whether the next batch should wait for more operations, or for the answers to the sent ones.
+
+        Many writers then form two batches that take turns, instead of many small ones.
+        """
+        unanswered = len(self._sent)
+        waiting = len(self._pending) - unanswered
+        is_small = waiting < unanswered and GATHER_UNANSWERED_MIN <= unanswered <= BATCH_OPERATIONS_MAX
+        is_ordinary = self.turns.has_only_ordinary and not self._to_repeat and self._bytes < BULK_OPERATION_BYTES
+        if is_small and is_ordinary and now < self.gather_until:
+            self.gather_until = min(self.gather_until, now + GATHER_S)
+            return True
+        self.gather_until = inf
+        return False
 
     def send_portion(self, now: float) -> tuple[int, bytes] | None:
         """If it is the turn of an operation that is too large for the link, return its next offset and portion."""

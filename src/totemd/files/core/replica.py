@@ -444,7 +444,7 @@ class Replica:
         if reassembled is None:
             return
         message = decode_message(reassembled)
-        if isinstance(message, LogEntries | LogDigest | Values):
+        if isinstance(message, (LogEntries, LogDigest, Values)):
             self.notes.received(sender, message)
         elif isinstance(message, Begin):
             self._on_begin(message)
@@ -602,6 +602,7 @@ class Replica:
     def _first_deadline(self) -> float:
         return min(
             self.pending.deadline,
+            self.pending.gather_until,
             self._round_deadline,
             self._begin_at,
             self._relay.deadline,
@@ -646,6 +647,9 @@ class Replica:
             self.reads.handle_timer(now)
         for expired in self.leases.take_expired(now):
             self._submit_internal(expired)
+        if self.pending.gather_until <= now:
+            self._send_operations()
+            self.pending.gather_until = inf
         if self.pending.deadline <= now:
             late = self.pending.check_timeouts(now)
             if self._combined is None:
@@ -1035,6 +1039,8 @@ class Replica:
         pending = self.pending
         if pending.pace.is_in_flight or not pending.has_unsent or self.phase is not CURRENT:
             return
+        if pending.gathers(self.now):
+            return
         portion = pending.send_portion(self.now) if pending.turns.is_turn_of_bulk else None
         if portion is not None:
             self._send(Portion(self._round, *portion))
@@ -1163,7 +1169,8 @@ class Replica:
 
     def _commit(self) -> None:
         if self.phase is CURRENT:
-            self._commits.count(self._progress.stored, self.now)
+            if self.committed < self.state.version:
+                self._commits.count(self._progress.stored, self.now)
             self._acknowledge()
             self._update_replica_set()
 

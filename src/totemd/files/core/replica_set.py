@@ -30,6 +30,8 @@ def next_change(
     for copy, one in sorted(replicas.items()):
         if copy not in present and (one.nodeid in replaced or (listed and one.nodeid not in listed)):
             return RemoveReplica(copy, since)
+    if not voteless:
+        return None
     working = {peer.hello.copy for peer in peers.values() if peer.is_awaited}
     # Absent replicas go first, because that can only help the majority.
     for copy in sorted(replicas, key=lambda copy: (copy in working, copy)):

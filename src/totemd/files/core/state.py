@@ -8,8 +8,6 @@ from hashlib import blake2b
 from math import inf
 from typing import Final
 
-import msgpack
-
 from totemd.errors import BadPacket
 from totemd.files.core.entry import Entry
 from totemd.files.core.errors import FileError
@@ -45,6 +43,7 @@ from totemd.files.core.steps import (
 from totemd.files.core.tree import Limits, Tree
 from totemd.files.core.writes.removal import Removal
 from totemd.files.core.writes.replacement import Replacement
+from totemd.packed import pack
 from totemd.record import record
 from totemd.wire.epochs import BLOCK, epoch_end, epoch_of, is_narrow
 
@@ -234,7 +233,7 @@ class State:
                 self.tree.entry_budget = inf if operation.caller.is_root else RECURSIVE_ENTRIES_MAX
                 for version, step in enumerate(steps, before + 1):
                     self._apply_step(allowed(operation.caller, self.tree, step), operation.caller, version, time_ns)
-            elif isinstance(operation, Release | Expire):
+            elif isinstance(operation, (Release, Expire)):
                 self._end_lock(operation, time_ns)
             else:
                 token = self._apply_control_operation(operation, life)
@@ -251,7 +250,7 @@ class State:
             outcome = Outcome(
                 self.version, code, str(error) if code != "fault" else f"internal error in totemd: {error!r}"
             )
-        common = isinstance(operation, AddReplica | RemoveReplica | SetLimits)
+        common = isinstance(operation, (AddReplica, RemoveReplica, SetLimits))
         author = operation.caller.author if isinstance(operation, Change) else ""
         return outcome, self._collect_changes(life, number, outcome, common=common, author=author)
 
@@ -405,11 +404,11 @@ class State:
     def _global_items(self) -> dict[str, bytes]:
         limits = self.tree.limits
         return {
-            "copies": _packed(
+            "copies": pack(
                 [self.copies_since, {key: [copy.nodeid, copy.name] for key, copy in sorted(self.copies.items())}]
             ),
-            "epochs": _packed(sorted(self._epochs.items())),
-            "limits": _packed([limits.file_bytes, limits.total_bytes, limits.entries]),
+            "epochs": pack(sorted(self._epochs.items())),
+            "limits": pack([limits.file_bytes, limits.total_bytes, limits.entries]),
         }
 
     def _collect_changes(
@@ -551,18 +550,13 @@ class State:
         return Stored(version, {}, changed, previous_items=previous_items)
 
 
-def _packed(value: object) -> bytes:
-    packed: bytes = msgpack.packb(value)
-    return packed
-
-
 def _item_digest(name: str, value: bytes) -> int:
     return int.from_bytes(blake2b(name.encode() + b"\0" + value, digest_size=8).digest(), "big")
 
 
 def _encode_outcome(incarnation: bytes, number: int, count: int, outcome: Outcome) -> bytes:
     # The text is omitted because it may differ between Python versions.
-    return _packed([incarnation, number, count, outcome.version, outcome.code, outcome.token])
+    return pack([incarnation, number, count, outcome.version, outcome.code, outcome.token])
 
 
 def _outcome_from(data: bytes) -> tuple[bytes, int, int, Outcome]:

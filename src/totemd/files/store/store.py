@@ -80,7 +80,7 @@ JOIN_WAIT_S: Final = 2.0
 FLOOR_KEY: Final = "totem.files_above"
 
 REPLICAS_REPORT_S: Final = 0.05
-"""The shortest interval between two checks of whether the daemon must be told about the replicas."""
+"""How long after an event the store checks whether the daemon must be told about the replicas."""
 
 Follower = Callable[[Stored], None]
 Ready = Callable[[FileError | None], None]
@@ -136,8 +136,9 @@ class FileStore:
         self._asked_daemon: Daemon | None = None
         """The same connection, for requests about the witness and the member records, which begin before the join."""
         self._nodes_changed = trio.Event()
-        self._activity = trio.Event()
-        """Set whenever the replica has handled an event."""
+        self._reported_replicas: ReplicaSet | None = None
+        self._replicas_changed = trio.Event()
+        self._replicas_check_at = inf
         self._wakes_at = inf
         """When `_run_timers` will next be called."""
         self._is_busy = False
@@ -308,7 +309,7 @@ class FileStore:
                 self._emit(Send(effect.data, effect.round))
         elif isinstance(effect, Announce):
             self.disk.announce(effect.causes)
-        elif isinstance(effect, Store | Promise):
+        elif isinstance(effect, (Store, Promise)):
             self.disk.put(effect)
             if isinstance(effect, Store):
                 self._notify(self.followers, effect.changes)
@@ -357,16 +358,17 @@ class FileStore:
         """
         self.disk.begin()
         self._is_busy = True
-        self._activity.set()
+        if self._replicas_check_at == inf:
+            self._replicas_check_at = self._clock() + REPLICAS_REPORT_S
         if self._wakes_at < self._clock() + UNICAST_ACK_S:
             # That is soon enough for any new deadline.
             return
-        if self.replica is not None and self.replica.next_deadline() < self._wakes_at:
+        if self.replica is not None and min(self.replica.next_deadline(), self._replicas_check_at) < self._wakes_at:
             self._set_alarm()
 
     def _set_alarm(self) -> None:
         now = self._clock()
-        self._wakes_at = inf if self.replica is None else self.replica.next_deadline()
+        self._wakes_at = inf if self.replica is None else min(self.replica.next_deadline(), self._replicas_check_at)
         if self._is_busy:
             # Each change moves the deadlines slightly. Polling while busy saves computing them for each.
             self._wakes_at = min(self._wakes_at, now + UNICAST_ACK_S)
@@ -455,16 +457,19 @@ class FileStore:
 
     async def _report_replicas(self, daemon: Daemon, replica: Replica) -> None:
         """Tell the daemon whenever the set of replicas or the state of their stores has changed."""
-        reported: ReplicaSet | None = None
         with suppress(TotemdClientError):
             while True:
-                self._activity = trio.Event()
-                current = replica.replica_set()
-                if current != reported:
-                    reported = current
-                    await daemon.ask(requests.replicas_report(current))
-                await self._activity.wait()
-                await trio.sleep(REPLICAS_REPORT_S)
+                self._replicas_changed = trio.Event()
+                self._reported_replicas = current = replica.replica_set()
+                await daemon.ask(requests.replicas_report(current))
+                await self._replicas_changed.wait()
+
+    def _check_replicas(self) -> None:
+        """Wake `_report_replicas` if a check is due and finds news. Waking a task costs more than the check."""
+        if self._replicas_check_at <= self._clock():
+            self._replicas_check_at = inf
+            if self.replica is not None and self.replica.replica_set() != self._reported_replicas:
+                self._replicas_changed.set()
 
     async def _load_nodes(self, daemon: Daemon) -> None:
         status = await daemon.ask(requests.status())
@@ -554,6 +559,8 @@ class FileStore:
                 # The answer precedes the delivery of this store's next hello.
                 self._asked_daemon.tell(requests.member_records())
                 self.replica.view((self.nodeid, os.getpid()), members, now)
+                # The daemon must not let a node depart on the strength of a store that has just left.
+                self._replicas_changed.set()
                 if self.presence is not None:
                     self.presence.members_changed()
                 self._has_tried_to_join.set()
@@ -598,8 +605,9 @@ class FileStore:
     def _run_timers(self) -> None:
         if self.replica is not None and self.replica.next_deadline() <= self._clock():
             self.replica.handle_timer(self._clock())
-            self._activity.set()
+            self._replicas_check_at = min(self._replicas_check_at, self._clock() + REPLICAS_REPORT_S)
             self.disk.begin()
+        self._check_replicas()
         self._set_alarm()
 
     def _send_waiting(self) -> None:

@@ -93,6 +93,11 @@ class Turns:
         return bool(self._bulk) and self._passed_over >= passes
 
     @property
+    def has_only_ordinary(self) -> bool:
+        """Whether nothing waits in the urgent lane or the bulk lane."""
+        return not self._urgent and not self._bulk
+
+    @property
     def next_bulk(self) -> int:
         """The ticket that comes next in the bulk lane."""
         return self._bulk[0].waiting[0][0]
