@@ -1,5 +1,7 @@
 """Subtree reads, leased files and watches through links, on the store's socket."""
 
+from itertools import islice
+
 import pytest
 from test_store_interface import as_user, ask, files, lonely, refused  # noqa: F401
 
@@ -27,6 +29,17 @@ def test_all_pages_of_a_subtree_show_one_version(files, monkeypatch):
         assert refused(files, "files_read", path="/d", cursor=cursor).code == "busy"
     assert rows
     assert [(row[0], row[10]) for row in rows + page["entries"]] == [("/d", None), *((name, b"old") for name in names)]
+
+
+def test_the_files_of_a_thousand_services_on_32_nodes_can_be_read_and_watched(files, as_user):
+    before = files.change([{"do": "directory", "path": "/d"}])
+    for kind in ("definition", "owner"):
+        files.change([put(f"/d/{kind}{number}", bytes(900)) for number in range(1000)])
+    for nodeid in range(32):
+        files.put(f"/d/report{nodeid}", bytes(100_000))
+    assert len(as_user.read_tree("/d").entries) == 2033
+    with as_user.watch("/d", since=before) as changes:
+        assert [change.what for change in islice(changes, 2032)] == ["put"] * 2032
 
 
 def test_a_user_reads_only_what_it_may_and_keeps_few_reads_open(files, as_user, monkeypatch):
