@@ -30,7 +30,7 @@ from totemd_lab.requirements import refuse
 
 pytestmark = pytest.mark.realtime
 
-NAMES = {"receive_many", "send_to_many", "futex_add"}
+NAMES = {"receive_many", "send_to_many", "futex_add", "read_clock"}
 PYTHON = SimpleNamespace(**{name: getattr(syscalls, f"python_{name}") for name in NAMES})
 IPV4, IPV6 = "127.0.0.1", "::1"
 LARGEST = {IPV4: 65507, IPV6: 65527}
@@ -270,6 +270,14 @@ def test_futex_fails_on_a_truncated_file_or_a_bad_address(twins, step):
                     twin.futex_add(bad, step)
 
 
+@pytest.mark.parametrize("clock", [time.CLOCK_MONOTONIC, time.CLOCK_REALTIME])
+def test_the_named_clock_is_read(twins, clock):
+    for twin in twins:
+        assert time.clock_gettime(clock) - 1e-6 <= twin.read_clock(clock) <= time.clock_gettime(clock) + 1e-6
+        with fails_with(errno.EINVAL):
+            twin.read_clock(1000)
+
+
 @pytest.fixture
 def valid():
     """Valid arguments by function name. The socket sends to itself."""
@@ -278,6 +286,7 @@ def valid():
             "send_to_many": (own, bytes(100), 0, [target(own)]),
             "receive_many": (own, [], 1000),
             "futex_add": (ctypes.addressof(word), 1000),
+            "read_clock": (time.CLOCK_MONOTONIC,),
         }
 
 

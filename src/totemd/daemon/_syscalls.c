@@ -13,6 +13,7 @@
 #include <string.h>
 #include <sys/socket.h>
 #include <sys/syscall.h>
+#include <time.h>
 #include <unistd.h>
 
 #define UDP_SEGMENT 103
@@ -199,9 +200,24 @@ static PyObject *futex_add(PyObject *Py_UNUSED(module), PyObject *const *argumen
     Py_RETURN_NONE;
 }
 
+static PyObject *read_clock(PyObject *Py_UNUSED(module), PyObject *const *arguments, Py_ssize_t count)
+{
+    if (count != 1 || !PyLong_Check(arguments[0]))
+        return usage("(int)");
+    long clock = PyLong_AsLong(arguments[0]);
+    if (clock == -1 && PyErr_Occurred())
+        return NULL;
+    struct timespec now;
+    if (clock_gettime(clock, &now) < 0)
+        return PyErr_SetFromErrno(PyExc_OSError);
+    return PyFloat_FromDouble(now.tv_sec + now.tv_nsec * 1e-9);
+}
+
 #define FUNCTION(name) {#name, (PyCFunction)(void (*)(void))name, METH_FASTCALL, NULL}
 
-static PyMethodDef functions[] = {FUNCTION(receive_many), FUNCTION(send_to_many), FUNCTION(futex_add), {0}};
+static PyMethodDef functions[] = {
+    FUNCTION(receive_many), FUNCTION(send_to_many), FUNCTION(futex_add), FUNCTION(read_clock), {0},
+};
 
 static struct PyModuleDef module = {PyModuleDef_HEAD_INIT, .m_name = "_syscalls", .m_methods = functions};
 

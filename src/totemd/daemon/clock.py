@@ -4,12 +4,12 @@ Every packet reads it, so it is compiled and makes one call. It therefore stands
 """
 
 from random import SystemRandom
-from time import clock_gettime
 from typing import Final
 
+from totemd.daemon.syscalls import read_clock
 from totemd.host.portability import CLOCK_MONOTONIC_RAW
 
-_read: Final = clock_gettime
+_read: Final = read_clock
 _RAW: Final[int] = CLOCK_MONOTONIC_RAW
 
 # Periodic work is aligned to this clock. With a random origin, hosts that booted together do not do it all at once.

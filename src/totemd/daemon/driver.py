@@ -14,7 +14,7 @@ from totemd.daemon.clients.native import Clients
 from totemd.daemon.clients.qb_dispatcher import QbDispatcher
 from totemd.daemon.net.transport import Transport
 from totemd.daemon.stalls import Stalls
-from totemd.host.clock import sleep_s
+from totemd.host.clock import OVERSLEEP_S, SLOWEST_RATE
 from totemd.node import Node
 from totemd.totem.core import State
 
@@ -108,7 +108,11 @@ class Driver:
             deadline = node.next_deadline()
             until = min(min(deadline, yield_at), min(batching.read_at, qb.listen_at))
             sleeps = now < until and now >= self._spin_until and not (self.trio_wanted or qb.busy or clients.busy)
-            timeout_s = sleep_s(until - now) if sleeps else 0.0
+            timeout_s = 0.0
+            if sleeps:
+                # This is `host.clock.sleep_s`, which is not compiled.
+                left_s = until - now
+                timeout_s = min(left_s, (left_s + OVERSLEEP_S) * SLOWEST_RATE)
             if 0.0 < timeout_s < PRECISE_S and node.ring.core.sequencing.deadline <= until and self._selectable:
                 select.select(self._selectable, (), (), timeout_s)
                 timeout_s = 0.0

@@ -8,6 +8,7 @@ import os
 import platform
 import socket
 import sys
+import time
 from functools import lru_cache
 from importlib import import_module
 from typing import Final, TypeVar
@@ -66,6 +67,11 @@ def python_send_to_many(sender: socket.socket, data: bytes, segment_size: int, t
     return len(targets)
 
 
+def python_read_clock(clock: int) -> float:
+    """Return the time of a clock, such as CLOCK_MONOTONIC_RAW, in seconds."""
+    return time.clock_gettime(clock)
+
+
 def python_futex_add(address: int, step: int) -> None:
     """Atomically add `step` to the shared 32-bit word at `address`, and wake a waiter if `step` is positive.
 
@@ -102,3 +108,4 @@ def _from_c(name: str, twin: _Function) -> _Function:
 receive_many: Final = _from_c("receive_many", python_receive_many)
 send_to_many: Final = _from_c("send_to_many", python_send_to_many)
 futex_add: Final = _from_c("futex_add", python_futex_add)
+read_clock: Final = _from_c("read_clock", python_read_clock)

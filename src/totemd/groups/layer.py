@@ -56,6 +56,9 @@ HELD_BYTES_MAX: Final = SEND_QUEUE_BYTES // 2
 _RESTART: Final = encode_group_packet(0, 0, [group_header(b"void")])
 """The packet that aborts a fragmented message: receivers discard the fragments that they have from this node."""
 
+_LEVELS: Final = tuple(QueueLevel)
+"""Calling an enum runs the interpreter, also in the compiled build."""
+
 _SPARE_PACKETS: Final = 2
 _FLOW_CONTROL_OVERHEAD: Final = 24
 """The overhead per packet, in bytes, that flow control assumes when it estimates how many packets a message needs."""
@@ -216,7 +219,7 @@ class Groups:
         used_percent = 100 - min(available, self._queue_size) * 100 // self._queue_size
         at_least = (used_percent >= 40) + (used_percent >= 60) + (used_percent >= 75)
         at_most = (used_percent >= 30) + (used_percent > 50) + (used_percent > 70)
-        self._level = QueueLevel(min(max(self._level, at_least), at_most))
+        self._level = _LEVELS[min(max(int(self._level), at_least), at_most)]
         return self._level
 
     @property

@@ -110,7 +110,7 @@ class Encrypted:
         if body is None or len(body) < 2 * _BLOCK or len(body) % _BLOCK:
             return None
         # The IV decrypts to garbage, but sets up the chaining for the next block.
-        plain = self._decrypt(body)
+        plain: bytes = self._decrypt(body)
         padding = plain[-1]
         return plain[_BLOCK:-padding] if 0 < padding <= _BLOCK else None
 

@@ -45,6 +45,8 @@ HALF_LIFE_S: Final = 2.0
 LATE_S: Final = 0.2
 """The lateness from which a daemon counts as short of CPU time."""
 STRETCH_MAX: Final = 8.0
+FADED_S: Final = 20 * HALF_LIFE_S
+"""After this long, a millionth of a delay is left."""
 
 
 class Budget:
@@ -63,7 +65,7 @@ class Budget:
 
     def lateness_s(self, now: float) -> float:
         """Return the sum of the daemon's recent delays, each faded by its age."""
-        if not self._late_s:
+        if now > self._late_at + FADED_S:
             return 0.0
         late_s: float = self._late_s * 0.5 ** (max(0.0, now - self._late_at) / HALF_LIFE_S)
         return late_s

@@ -90,6 +90,9 @@ class Core:
     def set_parameters(self, parameters: TotemParameters) -> None:
         """Apply new timeouts and constants. Running timers keep their deadlines."""
         self.parameters = parameters
+        self._hold_s: float = parameters.token_hold_timeout_s
+        # A retransmission must not release the token, because the lease is counted from the end of the rest.
+        self._guarded_hold_s: float = min(self._hold_s, parameters.token_retransmit_timeout_s)
         self.records.declare(capabilities.SEQUENCER, supported=parameters.direct_token)
         self.traffic.set_failure_timeout(parameters.silence_s or parameters.token_timeout_s)
         self.payload_size = parameters.netmtu_bytes - 2 * MCAST_HEADER_SIZE
@@ -139,11 +142,9 @@ class Core:
     @property
     def rest_s(self) -> float:
         """How many seconds a node holds the token while the ring is idle. This is at most totem.hold."""
-        hold_s = self.parameters.token_hold_timeout_s
         if not self.detector.guards:
-            return hold_s
-        # A retransmission must not release the token, because the lease is counted from the end of the rest.
-        return min(min(self.detector.timing.rest_s, hold_s), self.parameters.token_retransmit_timeout_s)
+            return self._hold_s
+        return min(self.detector.timing.rest_s, self._guarded_hold_s)
 
     @property
     def stretch(self) -> float:

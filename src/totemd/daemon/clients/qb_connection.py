@@ -37,6 +37,7 @@ BURST_REQUESTS_MAX: Final = 4
 BURST_COUNT_MIN: Final = 4
 """After this many rapid requests in a row from one client, the daemon starts reading its requests in batches."""
 
+_WRITABLE: Final[int] = select.EPOLLOUT
 _WAKEUP_BYTE: Final = bytes(1)
 
 FLOW: Final = Struct("=i")
@@ -149,6 +150,7 @@ class MemoryChannel:
         adds itself to the set after writing an event.
         """
         self._stream = stream
+        self._send = stream.send
         self._memory = memory
         self._message_max = message_max
         self._watch = watch
@@ -203,7 +205,7 @@ class MemoryChannel:
         self._events.announce()
         if not self._pending_wakeups:
             try:
-                count -= self._stream.send(_WAKEUP_BYTE if count == 1 else bytes(min(count, WAKEUPS_WRITTEN_MAX)))
+                count -= self._send(_WAKEUP_BYTE if count == 1 else bytes(min(count, WAKEUPS_WRITTEN_MAX)))
             except BlockingIOError:
                 pass
             except OSError:
@@ -229,7 +231,7 @@ class MemoryChannel:
         if not self._pending_wakeups:
             return
         try:
-            self._pending_wakeups -= self._stream.send(bytes(min(self._pending_wakeups, WAKEUPS_WRITTEN_MAX)))
+            self._pending_wakeups -= self._send(bytes(min(self._pending_wakeups, WAKEUPS_WRITTEN_MAX)))
         except BlockingIOError:
             return
         except OSError:
@@ -275,12 +277,12 @@ class MemoryConnection(QbConnection):
         self.is_bursting = self._burst_count >= BURST_COUNT_MIN
 
     def handle(self, descriptor: int, events: int, now: float) -> None:
-        if events & select.EPOLLOUT:
+        if events & _WRITABLE:
             try:
                 self._channel.send_pending_wakeups()
             except BadRing as error:
                 self.session.cut(str(error))
-            if events == select.EPOLLOUT:
+            if events == _WRITABLE:
                 return
         # The stream carries one byte per request, or EOF.
         try:

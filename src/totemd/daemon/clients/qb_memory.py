@@ -44,6 +44,7 @@ PAGE_SIZE = max(mmap.PAGESIZE, 16384) if platform.machine().startswith("ppc") el
 CONTROL_FLOW: Final = 4
 """The byte offset of the flow-control flag in libqb's control file, which only socket-based connections have."""
 
+_pread: Final = os.pread
 _pwrite: Final = os.pwrite
 
 _READ_WRITE: Final = 3
@@ -68,7 +69,7 @@ class SharedFile:
 
     def read(self, offset: int, size: int) -> bytes:
         try:
-            return os.pread(self.descriptor, size, offset)
+            return _pread(self.descriptor, size, offset)
         except OSError as error:
             raise BadRing(f"cannot read a libqb client's shared memory: {error.strerror}") from None
 

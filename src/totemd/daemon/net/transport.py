@@ -29,11 +29,8 @@ if TYPE_CHECKING:
 
 BATCH_MAX: Final = 600
 """Approximate maximum of datagrams read per wake-up, so that clients and timers get their turn under any flood."""
-
-
-# The limit lets other work run while invalid datagrams flood the socket.
-TOKENS_MAX: Final = BATCH_MAX
-"""Maximum number of datagrams that one read of the token socket tries in search of a valid one."""
+UNICASTS_MAX: Final = BATCH_MAX // 2
+"""How many of these datagrams may come from the token socket."""
 
 
 class Transport:
@@ -215,52 +212,29 @@ class Transport:
         """Return whether `descriptor` becoming readable means that ring messages may be waiting."""
         return descriptor in (self.data_descriptor, self.further_descriptor)
 
-    def receive_token(self) -> Datagram | None:
-        """Read and decrypt one datagram from the token socket, skipping any that fail authentication.
-
-        Return None if the socket is empty, or after skipping TOKENS_MAX datagrams.
-        """
-        if self._envelope is None:
-            return self._read_token()
-        for _ in range(TOKENS_MAX):
-            datagram = self._read_token()
-            if datagram is None:
-                return None
-            opened = self._envelope.open(datagram[0], datagram[1], self._clock())
-            if opened is not None:
-                return opened
-        return None
-
-    def _read_token(self) -> tuple[bytes, str] | None:
-        read: list[tuple[bytes, str]] = []
-        if self._token_receiver is not None:
-            drain(self._token_receiver, read, 1, self.receive_errors)
-        return read[0] if read else None
-
     def receive(
         self, has_all_up_to: Callable[[int], bool], *, tokens: bool = True, data: bool = True
     ) -> tuple[list[Datagram], bool]:
         """Read a batch of datagrams. Return (the datagrams, whether the sockets are known to be empty).
 
-        If a token has arrived, it is the first datagram. To forward the token sooner, reading may stop there, provided
+        Unicasts come first. To forward a lone token sooner, reading may stop there, provided
         that this node already has every message up to the token's sequence number. The callback `has_all_up_to(seq)`
         checks that condition.
 
         Pass `tokens=False` if the token socket is known to be empty, and `data=False` if the message socket is empty.
         """
         # Read the token first, so that the multicasts that arrived before it are read next and can be handled in time.
-        token = self.receive_token() if tokens else None
-        if self._reading.is_token_enough(token, has_all_up_to, messages_wait=data):
-            assert token is not None
-            return [token], False
-        if token is None:
+        unicasts: list[Datagram] = []
+        if tokens and self._token_receiver is not None:
+            # Other unicasts share this socket. Read one by one, they would keep the token from a daemon that is behind.
+            raw: list[tuple[bytes, str]] = []
+            drain(self._token_receiver, raw, UNICASTS_MAX, self.receive_errors)
+            unicasts = self._opened(raw)
+        lone = unicasts[0] if len(unicasts) == 1 else None
+        if self._reading.is_token_enough(lone, has_all_up_to, messages_wait=data):
+            return unicasts, False
+        if not unicasts:
             return self.receive_messages(BATCH_MAX)
-        unicasts = [token]
-        # Other unicasts share this socket. Read one by one, they would keep the token from a daemon that is behind.
-        while token is not None and len(unicasts) < BATCH_MAX // 2:
-            token = self.receive_token()
-            if token is not None:
-                unicasts.append(token)
         datagrams, exhausted = self.receive_messages(BATCH_MAX - len(unicasts))
         return unicasts + datagrams, exhausted
 
@@ -268,16 +242,20 @@ class Transport:
         """Read up to about `limit` ring messages. Return them, and whether the message sockets are now empty."""
         raw: list[tuple[bytes, str]] = []
         exhausted = self._drain(raw, limit)
+        return self._opened(raw), exhausted
+
+    def _opened(self, raw: list[tuple[bytes, str]]) -> list[Datagram]:
+        """Decrypt datagrams, and leave out those that fail authentication."""
         envelope = self._envelope
-        if envelope is None:
-            return [*raw], exhausted
+        if envelope is None or not raw:
+            return [*raw]
         now = self._clock()
         datagrams = []
         for data, source in raw:
             opened = envelope.open(data, source, now)
             if opened is not None:
                 datagrams.append(opened)
-        return datagrams, exhausted
+        return datagrams
 
     def _drain(self, into: list[tuple[bytes, str]], limit: int) -> bool:
         """Append up to about `limit` waiting datagrams to `into`. Return whether none are left.

@@ -192,6 +192,8 @@ class RingReader:
                 if len(data) < CHUNK_HEADER_SIZE:
                     data = self._read(self._at, CHUNK_HEADER_SIZE)
                 at, begin = 0, CHUNK_HEADER_SIZE
+            length: int
+            magic: int
             length, magic = _read_chunk_header(data, at)
             if magic != CHUNK_COMMITTED:
                 raise BadRing(f"corrupt request ring buffer: chunk magic is {magic:#x}, expected {CHUNK_COMMITTED:#x}")
