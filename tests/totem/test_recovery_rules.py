@@ -258,8 +258,19 @@ def test_nothing_follows_the_message_that_stops_the_node():
         if last > 2:
             node.receive(commit_to(node, {1: COMPLETE}))
             recover(node, 1, mcast(3).raw)
-            assert [bool(node.visit()) for _ in range(4)] == [True, True, True, False]
+            assert [bool(node.visit()) for _ in range(5)] == [True, True, True, True, False]
         assert story(node) == whole[: whole.index(last) + 1]
+
+
+def test_the_token_does_not_wait_for_the_installation():
+    node = ScriptedNode(2, me=2)
+    node.receive(commit_to(node, {1: COMPLETE}))
+    before = node.core.stats.orf_token_tx
+    forwarded = []
+    node.membership_changed = lambda change: forwarded.append(node.core.stats.orf_token_tx - before)
+    for _ in range(4):
+        node.visit()
+    assert forwarded == [4, 4]
 
 
 def test_a_recovery_requests_lost_messages_by_the_token_and_keeps_to_the_congestion_window():

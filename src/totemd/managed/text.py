@@ -8,6 +8,7 @@ import hashlib
 import re
 from collections.abc import Iterator
 from difflib import unified_diff
+from functools import lru_cache
 
 from totemd.config.parser import Section, parse, remark
 from totemd.errors import ConfigError
@@ -56,6 +57,8 @@ def difference(old: str, new: str, old_name: str = "before", new_name: str = "af
     return "".join(f"{line}\n" for line in found)
 
 
+# Every new ring asks for the digest of the same text, and parsing it takes milliseconds.
+@lru_cache(maxsize=1)
 def digest(text: str) -> bytes:
     """Return a 16-byte hash of a corosync.conf text that ignores comments, whitespace, key order and
     totem.config_version.

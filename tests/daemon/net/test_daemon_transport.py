@@ -243,8 +243,7 @@ def test_flood_of_tokens_does_not_keep_messages_out(ends: Ends, port: int) -> No
     for _ in range(100):
         first.unicast(2, TOKEN)
     first.broadcast(b"message")
-    found = ends.receive(second, 1, has_all) + ends.receive(second, 1, has_all)
-    assert (b"message", ADDRESSES[0]) in found
+    assert (b"message", ADDRESSES[0]) in ends.receive(second, 1, has_all)
 
 
 @pytest.mark.parametrize("kind", ["udp", "udpu"])

@@ -11,6 +11,7 @@ from totemd.node.reporting.timeout_report import SILENCE
 from totemd.sim.history import Configured, QuorumChanged
 from totemd.sim.verbs import will
 from totemd.totem.causes import CauseKind
+from totemd.totem.detector import heartbeats
 from totemd.wire.packets import PacketType
 from worlds.detector_world import (
     PATIENCE_S,
@@ -469,3 +470,15 @@ def test_a_pause_is_refused_without_a_failure_detector():
     life = world.lives[2]
     with pytest.raises(ServiceError, match="not all members"):
         life.call(lambda: life.node.pauses.announce(10, lambda: None))
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_no_path_is_probed_while_a_ring_forms_without_a_dead_host(monkeypatch, seed):
+    world = formed(4, seed)
+    probed = []
+    monkeypatch.setattr(heartbeats, "_send_probes", lambda core, nodeid, link: probed.append(nodeid))
+    # Forming the ring then takes longer than a heartbeat interval.
+    world.network.delay(0.01)
+    power_off(world, 4)
+    assert world.run(3, lambda: went_on_without(world, 4))
+    assert not probed

@@ -230,8 +230,13 @@ class Electorate:
 
     def with_voter(self, changed: Voter) -> "Electorate":
         """Return a copy of the quorum state in which one node's vote record, `changed`, is added or replaced."""
+        known = self.voter(changed.nodeid)
+        if known == changed:
+            return self
+        if known is not None:
+            return replace(self, voters=Voters([changed if voter is known else voter for voter in self.voters]))
         # If the table is full, a dead node's record makes room. If no node is dead, the new record is not added.
-        others = [voter for voter in self.voters if voter.nodeid != changed.nodeid]
+        others = list(self.voters)
         if len(others) >= PROCESSOR_COUNT_MAX:
             dead = next((voter for voter in others if voter.state is VoterState.DEAD), None)
             if dead is None:

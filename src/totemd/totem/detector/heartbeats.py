@@ -170,7 +170,8 @@ def _take_own_report(core: Core, heartbeat: Heartbeat, link: Link, report: PeerR
         link.answered(sent_at, core.now - sent_at - report.held_ms / 1000)
     if report.grant_ms:
         core.detector.lease.receive_grant(heartbeat.sender, heartbeat.ring.seq, sent_at, report.grant_ms / 1000)
-        if core.detector.counted is not None:
+        counted = core.detector.counted
+        if counted is not None and heartbeat.sender not in counted:
             grants.report(core)
 
 

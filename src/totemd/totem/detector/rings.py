@@ -23,10 +23,22 @@ def node_starts(core: Core) -> None:
 def gather_begins(core: Core) -> None:
     """On entering GATHER, start the failure detector's timer, to detect a stall while the new ring forms."""
     detector = core.detector
+    if core.membership.state is State.OPERATIONAL and _has_failed_silently(core):
+        # Searching all paths for another cause would only take time from the new ring.
+        detector.explained_until = core.now + detector.timing.timeout_s / 2
     if detector.enabled and not detector.guards and core.membership.state is State.OPERATIONAL:
         # A node that is alone has no token to show progress.
         detector.progress_at = core.now
         detector.deadline = min(detector.deadline, core.now + detector.timing.late_s)
+
+
+def _has_failed_silently(core: Core) -> bool:
+    """Return whether the stall has suspects, and all of them are silent and have been declared failed."""
+    detector = core.detector
+    return bool(detector.suspects) and all(
+        nodeid in core.membership.failed and detector.link(nodeid, core.now).is_silent(core.now, detector.timing)
+        for nodeid in detector.suspects
+    )
 
 
 def join_received(core: Core, join: Join) -> None:

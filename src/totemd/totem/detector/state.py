@@ -165,6 +165,8 @@ class Detector:
         """The number of consecutive token rotations that took too long."""
         self.assessed_at = -inf
         """When the failure detector last looked for the nodes that are stalling the ring."""
+        self.explained_until = -inf
+        """Until then, the stall is put down to the silent members that the forming ring leaves out."""
         self.judge_evidence_at = -inf
         """When next to update the record of network faults for the nodes that are being kept out of the ring."""
         self.marks: dict[NodeId, list[tuple[float, bool]]] = {}

@@ -107,6 +107,8 @@ def judge(core: Core, peers: list[NodeId], *, late: bool) -> float:
         detector.measure_until = now + MEASURE_TIMEOUTS * timing.timeout_s
     # An outage counts against a node only if it outlasts the failure timeout.
     first_at = detector.progress_at + (timing.timeout_s + timing.interval_s / 2 if silent else timing.stall_s)
+    if not silent:
+        first_at = max(first_at, detector.explained_until)
     if now >= max(first_at, detector.assessed_at + timing.timeout_s / 2):
         detector.assessed_at = now
         _assess(core, peers, silent)

@@ -136,7 +136,7 @@ def _send(core: Core, peers: list[NodeId], probed: list[NodeId], *, asks: bool, 
     detector.send_at = now + interval_s
     unheard = [nodeid for nodeid in peers if now - detector.link(nodeid, now).heard_at > 2 * timing.interval_s]
     # If a peer is silent or this daemon is late, that already explains the stall, and probes are not needed.
-    if now < detector.measure_until and not unheard and not timing.is_late:
+    if detector.explained_until <= now < detector.measure_until and not unheard and not timing.is_late:
         probed = [*probed, *probing.neighbours(core.me, peers)]
     heard = [nodeid for nodeid, link in detector.links.items() if now - link.heartbeat_at <= timing.lease_s]
     about = dict.fromkeys([*peers, *detector.gone, *detector.quarantine.cases, *heard])

@@ -132,16 +132,17 @@ def handle_token(core: Core, token: OrfToken) -> None:
     install = False
     if not operational:
         retrans_flg, install = count_rotations(core, retrans_flg, seq, aru)
-        if install:
-            install_ring(core)
-            if membership.has_left:
-                return
-            terms.follow(core)
     forwarded = OrfToken(
         core.me, target, seq, (token.token_seq + 1) & MASK, aru, aru_addr, token.ring, backlog, fcc,
         retrans_flg, tuple(rtr_list),
     )  # fmt: skip
     hold.pass_on(core, encode_orf_token(forwarded), is_complete=aru == seq)
+    if install:
+        # Installing takes milliseconds. With the token gone ahead, the members do it at the same time.
+        install_ring(core)
+        if membership.has_left:
+            return
+        terms.follow(core)
     if membership.state is State.OPERATIONAL:
         delivery.deliver(core)
         if seq > RING_SEQ_END:
