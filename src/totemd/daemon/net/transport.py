@@ -29,7 +29,7 @@ if TYPE_CHECKING:
 
 BATCH_MAX: Final = 600
 """Approximate maximum of datagrams read per wake-up, so that clients and timers get their turn under any flood."""
-UNICASTS_MAX: Final = BATCH_MAX // 2
+TOKENS_MAX: Final = BATCH_MAX // 2
 """How many of these datagrams may come from the token socket."""
 
 
@@ -228,7 +228,7 @@ class Transport:
         if tokens and self._token_receiver is not None:
             # Other unicasts share this socket. Read one by one, they would keep the token from a daemon that is behind.
             raw: list[tuple[bytes, str]] = []
-            drain(self._token_receiver, raw, UNICASTS_MAX, self.receive_errors)
+            drain(self._token_receiver, raw, TOKENS_MAX, self.receive_errors)
             unicasts = self._opened(raw)
         lone = unicasts[0] if len(unicasts) == 1 else None
         if self._reading.is_token_enough(lone, has_all_up_to, messages_wait=data):
