@@ -3,6 +3,7 @@
 One managed cluster grows through the sizes. Each host has a daemon, a store, a mount and a runner, and the services
 have one address each. Packets and CPU time come from the kernel; totemctl's own CPU time is not included. Counting
 goes on after an operation until the network is quiet again. A loss or a cold start lasts until all addresses are back.
+The cold start includes the lost host, which has no service by then.
 The hosts share this machine's CPUs, so the elapsed times do not carry over to real clusters.
 
 At the largest size, a quarter of the hosts lose power. Exits with 1 if that stops a service on another host, or if a

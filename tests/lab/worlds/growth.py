@@ -16,6 +16,7 @@ from totemd.files.core.steps import MakeDirectory, Put
 from totemd.ha.core.documents import encode
 from totemd.ha.core.model import DEFINITIONS, NODES, OWNERS, ROOT, Assessment, Definition, Inquiry, Resources
 from totemd.services.questions.topics import ASSESS
+from totemd.sim.checkers.reads import ReadChecker
 from totemd.sim.process import Guest
 from totemd.sim.schedules.schedule import Action, NetworkPath, Schedule
 from totemd.sim.services.cluster import ServiceCluster
@@ -72,6 +73,13 @@ class _CountingDisk(Disk):
         super().write(batch)
 
 
+class _VersionChecker(ReadChecker):
+    """Does not list all files on each host after each write, which would take much of a large run's time."""
+
+    def shows(self, nodeid, view) -> None:
+        self.newest = max(self.newest, view.version)
+
+
 def _definition(number: int) -> Definition:
     return Definition(Resources(addresses=(f"192.0.2.{number + 1}/24",)))
 
@@ -86,7 +94,20 @@ class CountedCluster(World):
         actions.append(Action(0.0, "work", 1, ("0",)))
         actions += [Action(0.0, "start", nodeid) for nodeid in nodeids]
         path = NetworkPath(delay_s=0.0002, reordering=0)
-        super().__init__(Schedule(seed, nodes, (1,) * nodes, path, (), (), tuple(actions), 1e6, history=1, locks=1))
+        schedule = Schedule(
+            seed=seed,
+            nodes=nodes,
+            votes=(1,) * nodes,
+            path=path,
+            totem=(("silence", "1000"),),
+            quorum=(),
+            actions=tuple(actions),
+            calm_s=1e6,
+            history=1,
+            locks=1,
+        )
+        super().__init__(schedule)
+        self.file_checker.reads = _VersionChecker(self.violated)
         self._tally = _Tally()
         self._service_count = 0
         for nodeid, host in self.hosts.items():
@@ -254,10 +275,11 @@ class CountedCluster(World):
         versions: list[int] = []
         self.lives[1].store.change(Change(steps), versions.append, TIMEOUT_S)
         # `_wait` looks too rarely for writes in a row.
-        while not versions:
+        deadline = self.now + TIMEOUT_S
+        while not versions and self.now < deadline:
             self.run_until(self.now + 0.002)
             assert not self.violations, self.violations
-        assert versions[0], "the write failed"
+        assert any(versions), "the write failed"
 
     def _define(self, count: int) -> None:
         numbers = range(self._service_count, self._service_count + count)

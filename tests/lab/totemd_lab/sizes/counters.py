@@ -6,9 +6,10 @@ from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
+from totemd_lab import native
 from totemd_lab.booted import Image
 from totemd_lab.booted.node import BootedNode
-from totemd_lab.places import Machine, run
+from totemd_lab.places import LabError, Machine, run
 
 _PRELOAD = """\
 head -c 8 /dev/zero >/dev/shm/flushes
@@ -24,6 +25,14 @@ _CGROUPS = {
     "init_cpu_ms": "init.scope",
     "journal_cpu_ms": "system.slice/systemd-journald.service",
 }
+_RING_COUNTERS = (
+    "orf_token_rx",
+    "mcast_rx",
+    "mcast_retx",
+    "memb_join_rx",
+    "submissions_refused",
+    "operational_entered",
+)
 
 
 def counting_flushes(image: Image, directory: Path) -> Image:
@@ -34,10 +43,26 @@ def counting_flushes(image: Image, directory: Path) -> Image:
     return replace(image, shared=directory, prepare=_PRELOAD)
 
 
+def _interface_fields(node: BootedNode, name: str) -> list[str]:
+    return Path(f"/proc/{node.pid}/net/dev").read_text().partition(f" {name}:")[2].split()
+
+
 def traffic(node: BootedNode) -> Counter[str]:
     """Return the counters of the host's interface. `packets` and `bytes` are those received."""
-    fields = Path(f"/proc/{node.pid}/net/dev").read_text().partition("eth0:")[2].split()
+    fields = _interface_fields(node, "eth0")
     return Counter(bytes=int(fields[0]), packets=int(fields[1]), sent_packets=int(fields[9]))
+
+
+def _loopback_packets(node: BootedNode) -> int:
+    return int(_interface_fields(node, "lo")[1])
+
+
+def ring_counters(node: BootedNode) -> Counter[str]:
+    """Ask the daemon about the ring's packets, whose kinds the encryption hides from the kernel."""
+    stats = native.ask(node.path("/run/totemd/totemd.sock"), "stats", 60.0)
+    if stats is None:
+        raise LabError(f"the daemon of {node.name} does not answer")
+    return Counter({name: stats["ring"].get(name, 0) for name in _RING_COUNTERS})
 
 
 def _protocol_counters(node: BootedNode) -> dict[str, int]:
@@ -57,6 +82,8 @@ def usage(node: BootedNode) -> Counter[str]:
     counts["multicast_packets"] = protocols["IpExt:InMcastPkts"]
     counts["icmp_packets"] = protocols["Icmp:InMsgs"]
     counts["tcp_packets"] = protocols["Tcp:InSegs"]
+    # Mostly ARP, and what the switch floods because its receiver is gone.
+    counts["other_packets"] = counts["packets"] + _loopback_packets(node) - protocols["Ip:InReceives"]
     counts["overflowed_packets"] = protocols["Udp:RcvbufErrors"]
     counts["flushes"] = int.from_bytes(node.path("/dev/shm/flushes").read_bytes(), sys.byteorder)
     for name, cgroup in _CGROUPS.items():

@@ -15,7 +15,7 @@ from totemd.client.errors import TotemdClientError
 from totemd_lab.booted.node import BootedNode
 from totemd_lab.places import LabError, Machine, Process, run
 from totemd_lab.sizes.cluster import GrowingCluster, access_to
-from totemd_lab.sizes.counters import traffic, usage
+from totemd_lab.sizes.counters import ring_counters, traffic, usage
 from totemd_lab.waiting import wait_for
 
 _TEST_ADDRESS = "127.0.0.99"
@@ -128,21 +128,31 @@ class Steps:
             for node in self._cluster.running():
                 (directory / f"{node.name}.log").write_text(node.journal())
 
-    def measure(self, title: str, operation: Callable[[], str | None], repeats: float = 1) -> bool:
-        """Count what `operation` costs, which may return a remark. Return whether it has succeeded."""
+    def measure(self, title: str, operation: Callable[[], str | None], repeats: float | None = None) -> bool:
+        """Count what `operation` costs, which may return a remark. Return whether it has succeeded.
+
+        With `repeats`, the figures are divided by that number, and the aftermath is not counted.
+        """
         return self.attempt(title, partial(self._count, title, operation, repeats))
 
-    def _count(self, title: str, operation: Callable[[], str | None], repeats: float) -> None:
+    def _usage(self, node: BootedNode) -> Counter[str]:
+        counts = usage(node)
+        if self._details:
+            counts.update(ring_counters(node))
+        return counts
+
+    def _count(self, title: str, operation: Callable[[], str | None], repeats: float | None = None) -> None:
         cluster = self._cluster
-        before = {node: usage(node) for node in cluster.running()}
+        before = {node: self._usage(node) for node in cluster.running()}
         began = time.monotonic()
         remark = operation() or ""
         seconds = time.monotonic() - began
         if len(cluster.running()) > len(before):
             cluster.wait_for_hosts()
-        if repeats == 1:
+        if repeats is None:
             self._wait_until_quiet()
-        used = [usage(node) - before.get(node, Counter()) for node in cluster.running()]
+            repeats = 1
+        used = [self._usage(node) - before.get(node, Counter()) for node in cluster.running()]
         total = sum(used, Counter())
         mean = {name: total[name] / len(used) / repeats for name in total}
         highest = {name: max(counts[name] for counts in used) / repeats for name in total}
@@ -228,7 +238,7 @@ class Steps:
         def judge() -> None:
             self._cluster.wait_for_services()
             with _keeping_addresses([node for node in nodes if node not in victims]):
-                self._count(title, partial(self._lose, victims), 1)
+                self._count(title, partial(self._lose, victims))
             self._say(f"losing {len(victims)} of {len(nodes)} hosts has restarted no service elsewhere")
 
         self.attempt(title, judge)
