@@ -45,7 +45,7 @@ def main() -> int:
     add("--hosts", type=int, nargs="+", choices=range(4, 33), default=[4, 8, 16, 32], metavar="N", help="the sizes")
     add("--services", type=int, choices=range(2, 100), default=16, metavar="N", help="default: %(default)s")
     add("--only", nargs="+", choices=STEPS, default=STEPS, metavar="STEP", help="only these: %(choices)s")
-    add("--idle", type=int, choices=range(2, 3601), default=15, metavar="SECONDS", help="default: %(default)s")
+    add("--idle", type=int, choices=range(2, 3601), default=10, metavar="SECONDS", help="default: %(default)s")
     add("--silence", type=float, default=1.0, metavar="SECONDS", help="the failure timeout (default: %(default)s)")
     add("--output", type=Path, default=Path("build/sizes.json"), help="default: %(default)s; a table goes beside it")
     add("--journals", type=Path, metavar="DIRECTORY", help="save the hosts' journals there")

@@ -1,6 +1,6 @@
 """Counts what everyday operations cost each host of a simulated cluster with stores, runners and services.
 
-    PYTHONPATH=tests/lab python -m worlds.growth --nodes 4 32 --cpu 0.02 --only idle add
+    PYTHONPATH=tests/lab python -m worlds.growth --nodes 4 32 --cpu 0.06 --only idle add
 
 The ring uses multicast without encryption. Only the daemons' CPU time is modelled, and only the stores' flushes count.
 """
@@ -26,8 +26,8 @@ from totemd.sim.world import World
 from totemd.wire.packets import decode_packet, unbundled
 
 SERVICES = 16
-SCARCE_CPU = 0.02
-"""A daemon's share of a CPU if 32 hosts with three busy programs each share two."""
+SCARCE_CPU = 2 / 32
+"""A daemon's share of a CPU if 32 hosts share two."""
 IDLE_S = 10.0
 WRITES = 20
 AFTERMATH_S = 1.0

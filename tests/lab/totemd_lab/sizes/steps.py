@@ -66,7 +66,7 @@ def deleted_addresses(events: str) -> set[str]:
 
 
 @contextmanager
-def _keeping_addresses(nodes: Sequence[BootedNode]) -> Iterator[None]:
+def keeping_addresses(nodes: Sequence[BootedNode]) -> Iterator[None]:
     """Raise LabError if one of these hosts loses an address in the context, however briefly."""
     with ExitStack() as stack:
         directory = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="totemd-addresses-")))
@@ -237,7 +237,7 @@ class Steps:
 
         def judge() -> None:
             self._cluster.wait_for_services()
-            with _keeping_addresses([node for node in nodes if node not in victims]):
+            with keeping_addresses([node for node in nodes if node not in victims]):
                 self._count(title, partial(self._lose, victims))
             self._say(f"losing {len(victims)} of {len(nodes)} hosts has restarted no service elsewhere")
 
