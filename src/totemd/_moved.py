@@ -985,6 +985,7 @@ MOVED_NAMES = {
     "ha.core.runner": {"ha.core.reporter": "INVALID_REPORT_S"},
     "ha.core.service": {
         "ha.core.failback": "FAILBACK_S",
+        "ha.core.fencing": "TURN_S",
         "ha.core.incidents": "FAILURES_MAX FAILURE_EXPIRY_S LAST_RESORT_S",
     },
     "ha.core.states": {"ha.core.ports": "Stop"},
