@@ -1,5 +1,6 @@
 """Measurements for the health checks: latency and loss of links, slow operations, and the store's clients."""
 
+from collections.abc import Iterable
 from math import inf
 from typing import Final
 
@@ -14,20 +15,27 @@ SLOW_COUNT: Final = 3
 SLOW_WINDOW_S: Final = 60.0
 
 
+def median_low(values: Iterable[float]) -> float:
+    """Return the lower median, without the megabyte that importing `statistics` would cost the daemon."""
+    ordered = sorted(values)
+    return ordered[(len(ordered) - 1) // 2]
+
+
 class Latencies:
     """Statistics of ping round-trip times."""
 
-    __slots__ = ("average_s", "count", "largest_s", "smallest_s")
+    __slots__ = ("average_s", "count", "largest_s", "latest_s", "smallest_s")
 
     def __init__(self) -> None:
         self.count = 0
-        self.average_s = self.largest_s = 0.0
+        self.average_s = self.largest_s = self.latest_s = 0.0
         self.smallest_s = inf
 
     def add(self, latency_s: float, precision: int) -> None:
         """Record one round-trip time. The moving average covers approximately the last `precision` samples."""
         # Until there are more samples than that, this is the exact mean.
         self.count += 1
+        self.latest_s = latency_s
         self.average_s += (latency_s - self.average_s) / min(self.count, max(precision, 1))
         self.largest_s = max(self.largest_s, latency_s)
         self.smallest_s = min(self.smallest_s, latency_s)

@@ -23,7 +23,7 @@ from totemd.presentation.findings import explanations
 from worlds.noting import HistoryWorld
 
 GIB = 2**30
-HOST = HostFacts(2, 100.0, GIB, GIB // 2)
+HOST = HostFacts(2, 100.0, GIB, GIB // 2, short_of_cpu=False)
 
 
 @pytest.fixture(scope="module")
@@ -31,7 +31,7 @@ def problems():
     status, nodes = HistoryWorld().seen(1)
 
     def judge(trips_ms=(1, 1), silent_s=None, age_s=0.0, mounts=(), writes_s=0.0, clients=None, flood=None, **facts):
-        hearings = [None, *(Hearing(each, 0, 0, 0, 0) for each in trips_ms)]
+        hearings = [None, *(Hearing(500, 0, 0, 0, 0, latest_latency_ms=each) for each in trips_ms)]
         members = [replace(each, hearing=hearing) for each, hearing in zip(status.members, hearings, strict=True)]
         survey = SurveyResults(
             (StoreReport(2, disk_write_s=0.0, slow_writes_s=writes_s, mounts=mounts, connections=clients, flood=flood),)
@@ -59,6 +59,11 @@ def mount(state, startup="enabled", unit="running"):
         ({"writes_s": 2.0, "flood": Flood(7, "backup", 2**25)}, [("latency.flood", (2,))]),
         ({"writes_s": 2.0, "trips_ms": (20, 400)}, [("latency.network", (3,))]),
         ({"slow_messages_s": 1.5, "trips_ms": (300, 400)}, [("latency.network", (1,))]),
+        ({"short_of_cpu": True}, []),
+        ({"writes_s": 2.0, "short_of_cpu": True}, [("latency.cpu", (2,))]),
+        ({"writes_s": 2.0, "trips_ms": (400, 1), "short_of_cpu": True}, [("latency.cpu", (2,))]),
+        ({"writes_s": 2.0, "trips_ms": (400, 1), "short_of_cpu": None}, [("latency.cpu", (2,))]),
+        ({"writes_s": 2.0, "trips_ms": (1, 400), "short_of_cpu": True}, [("latency.network", (3,))]),
         ({"silent_s": 0.2, "age_s": 3.0}, []),
         ({"silent_s": 3.0, "age_s": 60.0}, [("unknown.host", (2,))]),
         ({"faults": (FileFault("from_a_later_release", "/x"),)}, [("restart", (2,))]),

@@ -63,6 +63,7 @@ class Kept:
 MEASURED = (
     "hearing",
     "latency_ms",
+    "latest_latency_ms",
     "lost_from_percent",
     "lost_to_percent",
     "heard_ago_s",

@@ -79,6 +79,8 @@ class Hearing:
     """How far the other member's wall clock is ahead of this node's; negative if it is behind."""
     clock_error_s: float | None = None
     """The largest possible error of `clock_offset_s`, in either direction."""
+    latest_latency_ms: float | None = None
+    """The last round trip. `latency_ms` is an average over minutes."""
 
 
 @record
@@ -476,6 +478,8 @@ class HostFacts:
     """The whole period for which the web UI's certificate is valid."""
     api_token_s: float | None = None
     """The time until the next API token expires, among those that were created for 30 days or more."""
+    short_of_cpu: bool | None = None
+    """Whether a lack of CPU time has delayed the daemon in the last 90 s. Older daemons report None."""
 
 
 @record

@@ -394,7 +394,10 @@ class Daemon:
         self._node.stood_still(length_s, what.rstrip(","), self._pressure.during(length_s), trio.current_time())
 
     def _sample_pressure(self) -> None:
-        self._node.cpu_monitor.add_sample(self._pressure.sample())
+        node = self._node
+        wait_s = self._pressure.sample()
+        node.cpu_monitor.add_sample(wait_s)
+        node.cpu_monitor.note_delay(node.now, wait_s, is_late=node.ring.core.budget.is_late(node.now))
 
     def _set_stall_bound(self) -> None:
         # After this long, the other nodes assume that the token was lost and retransmit it.
@@ -706,6 +709,7 @@ class Daemon:
             if (tokens := self._node.api.tokens) is not None:
                 facts["api_token_s"] = tokens.next_expiry_s()
             facts["cpu_percent"] = self._cpu.percent()
+            facts["short_of_cpu"] = self._node.cpu_monitor.was_delayed(trio.current_time())
             facts["witness"] = None if self._node.witness is None else self._node.witness.status()
             facts["connections"] = asdict(self._clients.holders.usage())
             if (reporter := self._node.reporter) is not None:

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Iterator
 from typing import Final
 
-from totemd.client.records import DiskUsage, HostFacts, UnitFacts
+from totemd.client.records import DiskUsage, Hearing, HostFacts, UnitFacts
 from totemd.diagnosis.absences import is_managed
 from totemd.diagnosis.finding import Finding, found, not_applicable, passed, unknown
 from totemd.diagnosis.health.file_checks import DISK_LOW_BYTES, without_store
@@ -22,7 +22,8 @@ DISK_LOW_SHARE: Final = 0.05
 MEMORY_LOW_BYTES: Final = 256 * 2**20
 MEMORY_LOW_SHARE: Final = 0.02
 SUSPECT_LINK_MS: Final = 50.0
-"""A round trip this long explains slow messages and writes. Alone it is no fault: the average lags by minutes."""
+"""A round trip this long explains slow messages and writes. Alone it is no fault."""
+CPU_FULL_PERCENT: Final = 95.0
 
 DAY_S: Final = 86400
 CERTIFICATE_NOTICE_S: Final = 14 * DAY_S
@@ -238,8 +239,19 @@ def _seconds(probe: Finding | None) -> float:
     return 0.0 if probe is None else float(probe.facts.get("seconds", 0.0))
 
 
+def _round_trip_ms(hearing: Hearing) -> float:
+    # The average still shows a shortage that ended minutes ago.
+    return hearing.latest_latency_ms or hearing.latency_ms or 0.0
+
+
+def _is_short_of_cpu(host: HostFacts) -> bool:
+    if host.short_of_cpu is None:
+        return host.cpu_percent >= CPU_FULL_PERCENT
+    return host.short_of_cpu
+
+
 def latency(state: Measured) -> Finding:
-    """Check that messages and writes are timely on all nodes, and name the network if it explains a delay."""
+    """Check that messages and writes are timely on all nodes, and name the CPUs or links that explain a delay."""
     reports = state.store.reports if state.store else ()
     if floods := [(each.flood, each.nodeid) for each in reports if each.flood and not each.is_unresponsive]:
         flood, nodeid = max(floods, key=lambda pair: pair[0].waiting_bytes)
@@ -247,17 +259,23 @@ def latency(state: Measured) -> Finding:
         return found("latency.flood", (nodeid,), pid=flood.pid, program=printable(flood.program), waiting_mib=mib)
     message_s = max([_seconds(state.delivery), *(each.host.slow_messages_s for each in state.hosts or () if each.host)])
     write_s = max([_seconds(state.commit), *(each.slow_writes_s for each in reports)])
-    trips = {each.nodeid: each.hearing.latency_ms or 0.0 for each in state.status.members if each.hearing}
-    longest_ms = max(trips.values(), default=0.0)
+    trips = {each.nodeid: _round_trip_ms(each.hearing) for each in state.status.members if each.hearing}
     if write_s >= SLOW_S:
         symptom = f"writes to the shared files take {write_s:.1f} s"
     elif message_s >= SLOW_S:
         symptom = f"messages take {message_s:.1f} s"
     else:
         return passed(f"neither messages nor writes keep taking {SLOW_S:g} s or more")
+    starved = tuple(report.nodeid for report in state.hosts or () if report.host and _is_short_of_cpu(report.host))
+    # A round trip includes the wait for a CPU at both ends.
+    is_measured = state.status.nodeid not in starved
+    unexplained_ms = [trip_ms for nodeid, trip_ms in trips.items() if is_measured and nodeid not in starved]
+    longest_ms = max(unexplained_ms, default=0.0)
     if longest_ms < SUSPECT_LINK_MS:
+        if starved:
+            return found("latency.cpu", starved, symptom=symptom)
         return found("latency", symptom=symptom)
     # Other links may be somewhat slow too, because they share a queue.
     slow = tuple(sorted(nodeid for nodeid, trip_ms in trips.items() if trip_ms >= longest_ms / 4))
-    suspects = (state.status.nodeid,) if len(slow) == len(trips) > 1 else slow
+    suspects = (state.status.nodeid,) if len(slow) == len(trips) > 1 else tuple(sorted(set(slow) - set(starved)))
     return found("latency.network", suspects, symptom=symptom, round_trip_ms=longest_ms)

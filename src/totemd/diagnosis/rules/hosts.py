@@ -69,13 +69,21 @@ RULES: Final = {
         "stop that process, unless the load is intended; `{command}` there shows it",
         "ps -fp {pid}",
     ),
+    "latency.cpu": Rule(
+        "{nodes} {nodes:is|are} short of CPU time, and {symptom}",
+        "reduce the load there or on the hypervisor, add CPUs, or raise the daemon's CPU quota; `{command}` shows "
+        "each node's load",
+        "totemctl node usage",
+        root_cause="overload",
+        follows=("slow_member", "processor"),
+    ),
     "latency.network": Rule(
         "the network of {nodes} is congested or slow: a round trip takes {round_trip_ms:.0f} ms, and {symptom}",
         "stop the other traffic on that link, or move the cluster to a network of its own; `{command}` there shows "
         "the queues",
         "tc -s qdisc",
         root_cause="delay",
-        follows=("links",),
+        follows=("links", "slow_member"),
     ),
     # What the next start needs
     "restart": Rule("{path} on {nodes} is not as the daemon needs it: {error}", _RUN, DOCTOR),

@@ -6,7 +6,7 @@ from totemd.diagnosis.rules.rule import Outcome, Rule
 from totemd.record import replace
 
 _NETWORK_FAULTS: Final = ("cut", "nat", "loss", "delay", "slow_link", "firewall", "multicast", "mtu", "flapping")
-MEASURED: Final = (*_NETWORK_FAULTS, "duplicate_id", "duplicate_address", "overload")
+MEASURED: Final = (*_NETWORK_FAULTS, "duplicate_id", "duplicate_address", "overload", "slow_member")
 """The faults that are detected directly. They can cause others, such as a stalled ring."""
 BUSY: Final = ("processor", "overload")
 """The causes that stand for a lack of CPU time. It often accompanies a hard fault, which matters more."""

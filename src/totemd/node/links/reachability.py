@@ -20,6 +20,7 @@ from totemd.node.links.clock_offset import DATE_MAX, ClockOffset
 from totemd.node.links.envelope import Envelope
 from totemd.node.nodelist.report import RingWarning
 from totemd.node.reporting.loss_report import Way, loss_warnings
+from totemd.node.reporting.slow_members import PathQueue, slow_member_warning, slow_members
 from totemd.totem import capabilities
 from totemd.totem.api import RingMembership
 from totemd.totem.budget import BEATS
@@ -78,6 +79,7 @@ class _Peer:
         self.reported_ages_s: dict[NodeId, float] = {}
         """The seconds since this peer last received a link quality probe from each member, as it reported them."""
         self.latencies = Latencies()
+        self.queue = PathQueue()
         self.clock = ClockOffset()
         self.clock_ahead_s: float | None = None
         """The peer's wall clock minus this node's monotonic one, so a local step does not change it."""
@@ -127,6 +129,10 @@ class LinkQuality:
         self._formed_at = self._beating_since = -inf
         self._number = 0
         self._sent: dict[int, float] = {}
+        self._carried_bytes = 0
+        """The size of this ring's messages up to the last beat."""
+        self._bytes_per_s = 0.0
+        """The ring's traffic in the interval before that beat."""
         self._ring.records.declare(capabilities.BEATS)
 
     def ring_formed(self, change: RingMembership) -> None:
@@ -144,6 +150,8 @@ class LinkQuality:
         context = self._context
         self._members = members
         self._formed_at = context.now
+        self._carried_bytes = self._ring.core.ordering.window.added_bytes
+        self._bytes_per_s = 0.0
         if joined or context.now - self._sent.get(self._number, -inf) > OVERDUE_BEATS * self._every_s:
             self._beating_since = context.now
         listed = {entry.nodeid for entry in context.configuration.nodes}.union(members)
@@ -151,6 +159,7 @@ class LinkQuality:
         for nodeid in members:
             if nodeid != context.nodeid:
                 peer = self._peers.setdefault(nodeid, _Peer())
+                peer.queue = PathQueue()
                 if nodeid in joined:
                     # Beats that the node sent in another ring do not count as lost.
                     peer.number = 0
@@ -173,6 +182,9 @@ class LinkQuality:
         core = self._ring.core
         if core.membership.state is not State.OPERATIONAL or context.stopping:
             return
+        carried_bytes = core.ordering.window.added_bytes
+        self._bytes_per_s = (carried_bytes - self._carried_bytes) / self._every_s
+        self._carried_bytes = carried_bytes
         self._number += 1
         self._sent[self._number] = context.now
         self._sent.pop(self._number - SENT_MAX, None)
@@ -246,6 +258,7 @@ class LinkQuality:
             if nodeid == self._context.nodeid and number in self._sent:
                 round_trip_s = max(now - self._sent[number] - held_us / 1e6, 0.0)
                 peer.latencies.add(round_trip_s, WINDOW)
+                peer.queue.note(round_trip_s - peer.latencies.smallest_s, now)
                 if beat.wall_clock_us and (received := self._wall_clock()):
                     peer.clock.add(beat.wall_clock_us / 1e6, received, round_trip_s)
                     peer.clock_ahead_s = min(beat.wall_clock_us / 1e6, DATE_MAX) - now
@@ -272,6 +285,7 @@ class LinkQuality:
             return None
         return {
             "latency_ms": round(peer.latencies.average_s * 1000, 3) if peer.latencies.count else None,
+            "latest_latency_ms": round(peer.latencies.latest_s * 1000, 3) if peer.latencies.count else None,
             "lost_from_percent": _percent(peer.loss),
             "lost_to_percent": _percent(peer.reported_loss.get(self._context.nodeid)),
             "heard_ago_s": round(self._context.now - peer.heard_at, 3),
@@ -282,8 +296,7 @@ class LinkQuality:
     def matrix(self) -> list[dict[str, object]]:
         """Return the round-trip time and loss of each measured (sender, receiver) pair of members."""
         me, members = self._context.nodeid, self._context.members
-        rows = {nodeid: peer.reported_round_trips_us for nodeid, peer in self._member_peers()}
-        rows[me] = self._round_trips_us()
+        rows = self._rows()
         losses = self.losses()
         found: list[dict[str, object]] = []
         for sender, receiver in permutations(members, 2):
@@ -344,8 +357,21 @@ class LinkQuality:
         return found
 
     def warnings(self) -> list[RingWarning]:
-        """Return warnings about nodes with high packet loss."""
-        return loss_warnings(self.losses())
+        """Return warnings about nodes with high packet loss, and about members that hold the ring back."""
+        warnings = loss_warnings(self.losses())
+        queues = {nodeid: peer.queue for nodeid, peer in self._member_peers()}
+        slow = slow_members(self._context.nodeid, queues, self._bytes_per_s, self._rows())
+        if slow:
+            rest = [nodeid for nodeid in self._members if nodeid not in slow]
+            is_needed = not self._ring.core.detector.voting.suffice(rest)
+            warnings += [slow_member_warning(nodeid, is_needed=is_needed) for nodeid in slow]
+        return warnings
+
+    def _rows(self) -> dict[NodeId, dict[NodeId, int]]:
+        """Return the average round trips that each member has measured, in microseconds."""
+        rows = {nodeid: peer.reported_round_trips_us for nodeid, peer in self._member_peers()}
+        rows[self._context.nodeid] = self._round_trips_us()
+        return rows
 
 
 def _percent(share: float | None) -> float | None:

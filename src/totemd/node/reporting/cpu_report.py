@@ -1,6 +1,7 @@
 """The status warnings for hosts that give their daemons too little CPU time."""
 
 from collections.abc import Iterator
+from math import inf
 from typing import Final
 
 from totemd.ids import NodeId
@@ -26,6 +27,11 @@ AVERAGE_SAMPLES: Final = 5
 WARN_AFTER_SAMPLES: Final = 60
 """Number of consecutive samples with a high scheduling delay that triggers the CPU shortage warning."""
 
+DELAYED_S: Final = 0.01
+"""Average scheduling delay per wake-up from which round trips say little about the network."""
+REMEMBERED_S: Final = 90.0
+"""Slow operations and round trips are still reported for about this long after their cause has ended."""
+
 
 def overload_warnings(core: Core, now: float) -> Iterator[RingWarning]:
     """Yield a warning if the ring is disturbed or incomplete while daemons keep missing their deadlines."""
@@ -43,6 +49,8 @@ class CpuMonitor:
         self._wait_s = 0.0
         self._starved_samples = 0
         """Number of consecutive samples in which the average scheduling delay was too high."""
+        self._delayed_at = -inf
+        """When a lack of CPU time last delayed the daemon."""
 
     def add_sample(self, wait_s: float) -> None:
         """Add a sample to the moving average of the daemon's scheduling delay.
@@ -53,6 +61,15 @@ class CpuMonitor:
         self._starved_samples = (
             self._starved_samples + 1 if self._wait_s >= (RECOVERED_S if self._starved_samples else STARVED_S) else 0
         )
+
+    def note_delay(self, now: float, wait_s: float, *, is_late: bool) -> None:
+        """Remember a long scheduling delay, or missed deadlines, which also reveal a quota or a busy hypervisor."""
+        if is_late or wait_s >= DELAYED_S:
+            self._delayed_at = now
+
+    def was_delayed(self, now: float) -> bool:
+        """Return whether a lack of CPU time has recently delayed the daemon."""
+        return now - self._delayed_at <= REMEMBERED_S
 
     def warnings(self, me: NodeId) -> Iterator[RingWarning]:
         """Yield a status warning if the host has been short of CPU time for a sustained period."""
