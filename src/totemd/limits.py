@@ -52,7 +52,7 @@ MEMBER_RECORD_BYTES_MAX: Final = 4096
 """Maximum size of a member's record. Those of the largest ring fit into SEQUENCE_WINDOW packets of the smallest MTU."""
 
 CLIENT_ENTRIES_BYTES_MAX: Final = 1536
-"""The part of a member's record that its clients may fill. A runner's signals take up to 9 bytes per service."""
+"""The part of a member's record that its clients may fill. A runner's signals take 9 bytes each."""
 
 DAEMON_ENTRIES_BYTES_MAX: Final = MEMBER_RECORD_BYTES_MAX - CLIENT_ENTRIES_BYTES_MAX
 """The part of a member's record that is left for the daemon."""
@@ -222,8 +222,14 @@ WITNESS_HANDSHAKES_MAX: Final = 16
 WITNESS_CONNECTIONS_PER_NODE_MAX: Final = 2
 """Maximum connections of one node to its witness: the permanent one, and one that tests a new address."""
 
-SERVICES_MAX: Final = 100
-"""The maximum number of highly available services in a cluster."""
+SERVICES_MAX: Final = 1024
+"""The maximum number of highly available services in a cluster. A node's report on all of them is one file."""
+
+EARLIER_SERVICES_MAX: Final = 100
+"""The same up to release 0.4, whose programs ignore any further services."""
+
+SERVICE_RELATIONS_MAX: Final = 100
+"""The maximum number of services that one service starts after, or is kept apart from."""
 
 ELECTION_VALUE_MAX: Final = 4096
 """The maximum number of characters in the value that the leader of an election publishes."""

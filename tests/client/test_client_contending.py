@@ -10,8 +10,10 @@ import trio
 from totemd.client import _contending
 from totemd.client._contending import Follower, poll_lease
 from totemd.client.errors import ConnectionLost, Refused
+from totemd.client.files import FileChange
 from totemd.ha.core import RUNNER_ENTRY
 from totemd.ha.core.ownership import RETRY_S, LeaseState
+from totemd.ha.trust import root_only
 from totemd.releases import PREVIOUS
 
 pytestmark = pytest.mark.trio
@@ -94,6 +96,7 @@ async def store(monkeypatch, nursery):
     """A store with the directory /a, and a follower that has read it once."""
     changes = Mock(next_event=trio.sleep_forever)
     store = Stub(files={}, seen=[], errors=[], put=AsyncMock(), make_directory=AsyncMock())
+    store.welcome = Stub(version="0.5.0")
     store.watch = lambda _: nullcontext(changes)
     store.status = AsyncMock(return_value={"writable": True})
     store.stat = AsyncMock(return_value=file("/a", kind="directory"))
@@ -109,13 +112,13 @@ async def store(monkeypatch, nursery):
 
 async def change(store, *files):
     store.files.update({one.path: one for one in files})
-    store.notify(Stub(ends_transaction=True))
+    store.notify(FileChange(5, "all", "/a"))
     await trio.sleep(RETRY_S / 2)
 
 
 async def test_half_of_a_transaction_is_never_shown(autojump_clock, store):
     await change(store, file("/a/b"))
-    store.notify(Stub(ends_transaction=False))
+    store.notify(FileChange(6, "put", "/a/b", ends_transaction=False))
     await trio.sleep(RETRY_S)
     assert len(store.seen) == 2
     # Both files are rewritten between the listing and the fetch of the second.
@@ -172,3 +175,39 @@ async def test_a_write_counts_only_with_its_reply_and_is_followed_by_a_read(
     assert store.put.mock_calls == [call("/a/b/c", b"me", if_version=if_version, mode=0o644)] * len(replies)
     created = ("/a", "/a/b") if len(replies) == 2 else ()
     assert store.make_directory.mock_calls == [call(path, may_exist=True, mode=0o755) for path in created]
+
+
+def rewrite(store, version, *paths):
+    for path in paths:
+        store.files[path] = file(path)
+        store.files[path].version = version
+
+
+async def test_a_written_file_is_fetched_without_a_listing(autojump_clock, store):
+    for version, path in enumerate(("/a/b", "/a/c", "/a/b"), 6):
+        rewrite(store, version, path)
+        store.notify(FileChange(version, "put", path))
+        await trio.sleep(1)
+    assert store.seen[-1] == {"/a/b": (8, b"content"), "/a/c": (7, b"content")}
+    assert (store.list.call_count, store.get.call_count) == (1, 3)
+
+
+@pytest.mark.parametrize("is_own", [False, True])
+async def test_a_file_is_not_shown_without_earlier_changes_whose_events_are_late(autojump_clock, store, is_own):
+    rewrite(store, 7, "/a/b", "/a/c")
+    if is_own:
+        store.follower.write("/a/b", b"content", None, lambda *_: None)
+    else:
+        store.notify(FileChange(6, "put", "/a/b"))
+    await trio.sleep(1)
+    assert store.seen[1:] == [{"/a/b": (7, b"content"), "/a/c": (7, b"content")}]
+
+
+async def test_a_file_that_is_written_into_an_exposed_directory_stays_empty(autojump_clock, store):
+    store.follower._trusted = root_only
+    vars(store.stat.return_value).update(owner="root", mode=0o777)
+    rewrite(store, 6, "/a/b")
+    vars(store.files["/a/b"]).update(owner="root", mode=0o644)
+    store.notify(FileChange(6, "put", "/a/b"))
+    await trio.sleep(1)
+    assert store.seen[-1] == {"/a/b": (6, b"")}

@@ -14,8 +14,8 @@ def install(*after):
     scope = Scope()
     for unit in (make_unit("srv.mount"), make_unit("web.service", After=after)):
         scope.members[unit.name] = SimpleNamespace(unit=unit, role=Role.NEEDED)
-    for name, text in _guards_for("web", scope, waits_for_mount=False):
-        host_files.install_guard(name, text)
+    for name, guard in _guards_for("web", scope, waits_for_mount=False):
+        host_files.install_guard(name, guard.text, guard.outlasting)
 
 
 @pytest.mark.parametrize("undo", [install, lambda: host_files.remove_guard("web.service")])

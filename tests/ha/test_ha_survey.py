@@ -5,9 +5,10 @@ import socket
 
 import pytest
 
-from totemd.ha.core.model import Listener, Resources
+from totemd.ha.core.model import Caveat, Listener, Resources
 from totemd.ha.runner.latent import reachability, survey
 from totemd.ha.runner.latent.survey import CONFIRMATIONS, Subject, Survey, client_ports, taken_ports
+from totemd.record import replace
 
 IP = "192.0.2.10"
 
@@ -77,3 +78,28 @@ def test_the_server_does_not_see_the_probe():
         server.setblocking(False)
         with pytest.raises(BlockingIOError):
             server.accept()
+
+
+def floating(count, network="10.0"):
+    addresses = [f"{network}.0.{number + 1}/16" for number in range(count)]
+    return {address: Subject(Resources(addresses=(address,)), owner=1, standbys=31) for address in addresses}
+
+
+def test_a_standby_tries_its_share_of_each_subnet_in_turn_and_what_others_doubt(monkeypatch):
+    tried = []
+    monkeypatch.setattr(survey, "_try_addresses", lambda due: (tried.extend(due) or {}, set()))
+    subjects = floating(16) | floating(1, "10.1")
+    subjects["doubted"] = replace(subjects["10.0.0.1/16"], is_doubted=True)
+    examiner = Survey()
+    for _ in range(2 * 16):
+        examiner.examine(subjects)
+    assert [tried.count(name) for name in subjects] == [1] * 16 + [16, 16]
+
+
+def test_a_standby_that_is_cut_off_says_so_for_all_services_without_delay(monkeypatch):
+    fault = Caveat("cut-off:ip", "")
+    monkeypatch.setattr(survey, "_try_addresses", lambda due: ({name: [fault] for name in due}, set()))
+    examiner = Survey()
+    subjects = floating(50)
+    results = [examiner.examine(subjects) for _ in range(CONFIRMATIONS)]
+    assert [warnings for _, warnings in results[-1].values()] == [(fault,)] * 50

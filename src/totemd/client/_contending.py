@@ -24,7 +24,7 @@ from totemd.client.files import TOTEMD_FILES, FileChange, FileEntry
 from totemd.ha.core import RUNNER_ENTRY, RUNNER_VERSION_ENTRY
 from totemd.ha.core.ownership import RETRY_S, Done, LeaseState
 from totemd.host.clock import clock
-from totemd.releases import PREVIOUS, is_too_old
+from totemd.releases import PREVIOUS, Release, is_too_old, release_of
 
 STATE_FILE_BYTES_MAX: Final = 1 << 20
 """The largest shared file that `Follower` reads. To limit memory use, it reports larger files as empty."""
@@ -34,6 +34,9 @@ REREAD_BYTES_MAX: Final = 16 << 20
 CONCURRENT_MAX: Final = 32
 """The limit for concurrent reads, and that for writes. The store takes 64 requests of one client at a time."""
 ENTRY_RETRY_S: Final = 5.0
+CATCH_UP_ROUNDS: Final = 8
+"""How often `Follower` fetches the files that have changed meanwhile, before it reads the whole tree instead."""
+CHANGED_FILES_MAX: Final = 4096
 
 T = TypeVar("T")
 Socket: TypeAlias = str | os.PathLike[str] | None
@@ -198,6 +201,13 @@ class Follower:
         self._outdated = anyio.Event()
         self._writers = anyio.Semaphore(CONCURRENT_MAX)
         self._cache: dict[str, FileEntry] = {}
+        self._files: dict[str, tuple[int, bytes]] = {}
+        """The result of the last read."""
+        self._directories: dict[str, FileEntry] = {}
+        self._rewritten: set[str] | None = None
+        """The files to fetch again; None if anything may have changed."""
+        self._reported_version = 0
+        """All changes up to this version are in `_files` or `_rewritten`."""
 
     async def run(self) -> None:
         """Watch the shared files for changes until cancelled, reconnecting to totemd-files as needed."""
@@ -213,6 +223,8 @@ class Follower:
 
     async def _follow(self, store: AsyncFiles) -> None:
         self._cache = {}
+        self._rewritten = None
+        self._reported_version = 0
         async with store.watch(self._path) as changes, anyio.create_task_group() as tasks:
             changes.listen(self._changed)
             tasks.start_soon(self._read_when_outdated, store)
@@ -223,26 +235,71 @@ class Follower:
         raise ConnectionLost("the connection to totemd-files has ended")
 
     def _changed(self, change: FileChange) -> None:
+        if change.what == "put":
+            self._note_rewritten(change.path)
+        else:
+            self._rewritten = None
         if change.ends_transaction:
+            self._reported_version = max(self._reported_version, change.version)
             self._outdated.set()
+
+    def _note_rewritten(self, path: str) -> None:
+        if self._rewritten is None:
+            return
+        self._rewritten.add(path)
+        if os.path.dirname(path) not in self._directories or len(self._rewritten) > CHANGED_FILES_MAX:
+            self._rewritten = None
 
     async def _read_when_outdated(self, store: AsyncFiles) -> None:
         while True:
             self._outdated, read_at, found = anyio.Event(), clock(), None
             try:
                 if (await store.status())["writable"]:
-                    found = await self._read(store)
+                    if not await self._read_changes(store):
+                        self._files = await self._read(store)
+                    found = dict(self._files)
             except TotemdClientError as error:
                 # A file can disappear between the listing and its read.
                 if not _is_missing(error):
                     self._failed(error)
             if found is None:
+                self._rewritten = None
                 await anyio.sleep(RETRY_S)
             else:
                 self._observe(found, read_at, clock())
                 await self._outdated.wait()
 
+    async def _read_changes(self, store: AsyncFiles) -> bool:
+        """Fetch only the rewritten files. Return whether that has given the tree as it was at one version."""
+        fetched: dict[str, FileEntry] = {}
+
+        async def fetch(path: str) -> None:
+            fetched[path] = await store.get(path)
+
+        for _ in range(CATCH_UP_ROUNDS):
+            if self._rewritten is None:
+                return False
+            version = self._reported_version
+            paths = sorted(self._rewritten)
+            self._rewritten = set()
+            await _for_each(paths, fetch)
+            # A newer file may be half of a transaction, or an own write whose predecessors are yet to be reported.
+            if all(entry.version <= version for entry in fetched.values()):
+                return self._take(fetched)
+        return False
+
+    def _take(self, fetched: Mapping[str, FileEntry]) -> bool:
+        usable = self._state_files([*self._directories.values(), *fetched.values()])
+        if self._rewritten is None or {entry.path for entry in usable} != fetched.keys():
+            return False
+        for entry in usable:
+            self._cache[entry.path] = entry
+            self._files[entry.path] = entry.version, entry.data or b""
+        return True
+
     async def _read(self, store: AsyncFiles) -> dict[str, tuple[int, bytes]]:
+        # An older store does not say where a transaction ends.
+        self._rewritten = set() if release_of(store.welcome.version) >= Release(0, 5) else None
         try:
             entries = [await store.stat(self._path)]
         except Refused as error:
@@ -267,6 +324,7 @@ class Follower:
             # The cache would show half of a transaction. Another try could be overtaken in the same way.
             entries = list((await store.read_tree(self._path)).entries)
             self._cache = {entry.path: entry for entry in self._state_files(entries)}
+        self._directories = {entry.path: entry for entry in entries if entry.kind == "directory"}
         listed = {entry.path: (entry.version, b"") for entry in entries if entry.kind != "directory"}
         return listed | {path: (entry.version, entry.data or b"") for path, entry in self._cache.items()}
 
@@ -293,6 +351,7 @@ class Follower:
             if not (isinstance(error, Refused) and error.code in ("conflict", "exists")):
                 self._failed(error)
         done(version, clock())
+        self._note_rewritten(path)
         self._outdated.set()
 
 

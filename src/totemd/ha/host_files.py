@@ -36,6 +36,7 @@ RESTART_SOCKET: Final = RUN / "restart.sock"
 UNITS: Final = Path("/etc/systemd/system")
 DROP_IN: Final = "zz-totemd-service.conf"
 """The file name of totemd's systemd drop-in. It sorts after override.conf, and so takes precedence over it."""
+SHUTDOWN_UNIT: Final = "totemd-services-shutdown.service"
 HOLD_PREFIX: Final = "zz-totemd-hold."
 CLAIMS: Final = Path("/var/lib/totemd-services/supervisors/claims")
 LIBVIRT_HOOK: Final = Path("/etc/libvirt/hooks/qemu.d/totemd")
@@ -129,7 +130,7 @@ def guard_text(
     """
     text = f"{_HEADING}{name}\n[Unit]\nConditionPathExists={RUN}/{name}.owner\n"
     # At a host shutdown, systemd leaves the stop to the runner.
-    text += "Before=totemd-services-shutdown.service\n"
+    text += f"Before={SHUTDOWN_UNIT}\n"
     if outlasting:
         text += f"{_OUTLASTING}{' '.join(outlasting)}\n"
     if watched:
@@ -147,21 +148,19 @@ def guard_text(
 
 
 def _stop_order_path(unit: str) -> Path:
-    return UNITS / "totemd-services-shutdown.service.d" / f"{unit}.totemd.conf"
+    return UNITS / f"{SHUTDOWN_UNIT}.d" / f"{unit}.totemd.conf"
 
 
-def install_guard(unit: str, text: str) -> bool:
-    """Install a drop-in from `guard_text`. Return whether systemd must reload even if it has not loaded the unit."""
+def install_guard(unit: str, text: str, outlasting: Sequence[str] = ()) -> None:
+    """Install a drop-in from `guard_text`, and order SHUTDOWN_UNIT after the units in `outlasting`."""
     # At a shutdown the runner stops the unit with ignore-dependencies, which voids the unit's own After=.
-    outlasting = text.partition(_OUTLASTING)[2].partition("\n")[0]
     if outlasting:
-        update(_stop_order_path(unit), f"[Unit]\nAfter={outlasting}\n", durably=True)
+        update(_stop_order_path(unit), f"[Unit]\nAfter={' '.join(outlasting)}\n", durably=True)
     else:
         _remove_drop_in(_stop_order_path(unit))
     # After a power cut, a lost guard would let an enabled unit start at boot.
     update(guard_path(unit), text, durably=True)
     remove_holds(unit)
-    return bool(outlasting)
 
 
 def drop_ins() -> list[Path]:

@@ -44,7 +44,7 @@ class Host:
         self.status_calls = []
         self.faults = set()
         self.lease = LeaseState("term", quorate=True)
-        self.fencer = Fencer(ME, self, self.services)
+        self.fencer = Fencer(ME, self, self.services, self.services)
         self.set_device(TARGET)
         self.add_service("db", TARGET)
         self.add_service("web", TARGET)

@@ -11,7 +11,7 @@ from totemd.ha.core.failback import FAILBACK_S
 from totemd.ha.core.following import DAMPING_S, RECOVERIES_MAX
 from totemd.ha.core.model import POLICY, Definition, Policy, Resources
 from totemd.ha.core.states import State
-from totemd.limits import SERVICES_MAX
+from totemd.limits import SERVICE_RELATIONS_MAX
 
 URL = "http://127.0.0.1:8008/primary"
 ADDRESSES = Resources(addresses=("192.0.2.10/24", "2001:db8::10/64"))
@@ -128,7 +128,7 @@ def test_a_flapping_check_costs_few_writes_and_never_gives_two_holders(seed, sec
         ({"follow": "check-command"}, "no check command to follow"),
         ({"follow": URL, "resources": Resources((), ADDRESSES.addresses, check=URL)}, "both --follow and --check"),
         ({"apart_from": ("../x",)}, "invalid name"),
-        ({"apart_from": ("x",) * (SERVICES_MAX + 1)}, "at most"),
+        ({"apart_from": ("x",) * (SERVICE_RELATIONS_MAX + 1)}, "at most"),
     ],
 )
 def test_contradictory_settings_are_invalid(settings, error):

@@ -10,7 +10,7 @@ from test_ha_decisions import RunnerWorld
 
 from totemd.ha.core import ownership, service
 from totemd.ha.core.daemon_restart import RESTART_GRACE_S, SETTLED_S, DaemonRestart
-from totemd.ha.core.documents import encode
+from totemd.ha.core.documents import encode, encode_tersely
 from totemd.ha.core.examination import NO_RUNNER_WAIT_S, SILENT_RUNNER_WAIT_S
 from totemd.ha.core.failback import DELAYS_S, PROVEN_S, Failback
 from totemd.ha.core.incidents import FORGIVEN_S, Incidents
@@ -35,7 +35,7 @@ from totemd.ha.core.ownership import AUTOMATIC, FROZEN, MANUAL, Contender, Lease
 from totemd.ha.core.placement import NO_RUNNER, NOT_EXAMINED, SHUTTING_DOWN, Placement
 from totemd.ha.core.ports import Purpose, Stop
 from totemd.ha.core.reasons import why_claimed
-from totemd.ha.core.reporter import REPORT_BYTES_MAX, Reporter
+from totemd.ha.core.reporter import ENTRY_BYTES_MAX, REPORT_BYTES_MAX, Reporter
 from totemd.ha.core.service import Situation
 from totemd.ha.core.shutdown import ANSWER_S, HURRY_S, LINGER_S, RELEASE_S, STAY_S, TOGETHER_S, Phase, Shutdown
 from totemd.ha.core.signals import SIGNAL_AFTER_S, Signal, Signals, as_entry
@@ -43,7 +43,6 @@ from totemd.ha.core.snapshot import Snapshot
 from totemd.ha.core.states import PUBLISHED, State, parse_published
 from totemd.ha.core.templates import cleanup_of, instance_of
 from totemd.ha.core.timer import Stopwatch, Timer
-from totemd.limits import SERVICES_MAX
 from totemd.record import replace
 
 WEB = Definition(Resources(("a.service",)))
@@ -199,8 +198,8 @@ def test_an_oversized_report_is_shortened_and_then_left_alone():
         kept, shortened = node.cluster.snapshot.reports[1].services
         *units, rest = shortened.units
         assert (kept, set(shortened.problem), rest.origin) == (small, {letter}, f"{70 - len(units)} more")
-        assert len(encode(shortened).rstrip()) * SERVICES_MAX < REPORT_BYTES_MAX
-        assert (len(units), len(shortened.problem)) == (16, 544), "halving ends as soon as the entry fits"
+        assert len(encode_tersely(shortened).rstrip()) < ENTRY_BYTES_MAX
+        assert (len(units), len(shortened.problem)) == (32, 1056), "halving ends as soon as the entry fits"
         reporter.step(now, "", leaving=False)
         assert node.writes == []
 

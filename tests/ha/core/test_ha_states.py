@@ -16,7 +16,7 @@ from totemd.ha.core.model import DEFINITIONS, POLICY, Caveat, Policy, Resources
 from totemd.ha.core.ownership import Terms
 from totemd.ha.core.ports import Purpose
 from totemd.ha.core.service import AWAIT_S
-from totemd.ha.core.signals import Signal, Signals, as_entry
+from totemd.ha.core.signals import Signal, Signals, as_entry, sendable
 from totemd.ha.core.states import TRANSITIONS, State
 from totemd.limits import CLIENT_ENTRIES_BYTES_MAX, SERVICES_MAX
 from totemd.record import replace
@@ -235,7 +235,8 @@ def test_an_entry_carries_the_signals_of_a_present_runner(signals, garbage):
 
 
 def test_signals_about_all_services_fit_into_the_member_record():
-    entry = as_entry("f" * 16, {f"s{number}": Signal(1) for number in range(SERVICES_MAX)})
+    signals = {f"s{number}": Signal(1, stray=True) for number in range(SERVICES_MAX)}
+    entry = as_entry("f" * 16, sendable(signals, signals, 0))
     # The rest is for the versions, the store's entry, marks and intents to stop.
     assert size_of({RUNNER_ENTRY: entry}) + 512 <= CLIENT_ENTRIES_BYTES_MAX
 

@@ -9,7 +9,6 @@ from totemd.ha.core.model import (
     DEFINITIONS,
     LOGS,
     MOVE_REFUSED,
-    NODES,
     Definition,
 )
 from totemd.ha.core.states import State
@@ -105,7 +104,7 @@ def why_pending(name: str, written: int, view: View) -> str:
     definition, service, found = changeable(view, name), view.service(name), view.held(name)
     if not definition.started:
         return "" if service.state == State.STOPPED else summary(service)
-    if any(node.failures and view.snapshot.versions[f"{NODES}/{node.nodeid}"] < written for node in service.nodes):
+    if any(node.failures and view.snapshot.report_versions[node.nodeid] < written for node in service.nodes):
         return f"waiting for the nodes to reset the failure counts of {name}"
     if view.awaits_check(name) or (service.waits_for and holdup(view, definition)):
         return ""

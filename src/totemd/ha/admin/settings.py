@@ -28,6 +28,7 @@ from totemd.ha.settings import (
     with_values,
 )
 from totemd.ha.status import View
+from totemd.limits import EARLIER_SERVICES_MAX
 from totemd.naming import abbreviated
 from totemd.record import replace
 from totemd.releases import Feature, Release
@@ -108,6 +109,8 @@ def validate_change(view: View, name: str, new: Definition) -> None:
     old = view.snapshot.definitions.get(name)
     for feature in _new_features(old, new):
         require(view, feature)
+    if len({name, *view.snapshot.definitions}) > EARLIER_SERVICES_MAX:
+        require(view, Feature(f"more than {EARLIER_SERVICES_MAX} services", Release(0, 5)))
     if old is None and (others := lookalikes(name, view.names)):
         raise Refused("invalid", f"the name {name} has the same checksum as service {others[0]}: choose another")
     for setting in SETTINGS:

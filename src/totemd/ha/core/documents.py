@@ -47,7 +47,15 @@ class InvalidDocument(OperatorError):
 
 def encode(document: Any) -> bytes:
     """Encode a dataclass instance as JSON, padded with spaces to a multiple of BLOCK_BYTES."""
-    text = json.dumps(document, default=_as_object)
+    return _padded(json.dumps(document, default=_as_object))
+
+
+def encode_tersely(document: Any) -> bytes:
+    """Like `encode`, without the fields that have their default value."""
+    return _padded(json.dumps(document, default=_without_defaults, separators=(",", ":")))
+
+
+def _padded(text: str) -> bytes:
     return f"{text}{' ' * (-(len(text) + 1) % BLOCK_BYTES)}\n".encode()
 
 
@@ -82,6 +90,16 @@ def _as_object(document: Any) -> dict[str, Any]:
         if values[name] == default:
             del values[name]
     return values
+
+
+@cache
+def _defaults(kind: Any) -> dict[str, Any]:
+    return {field.name: field.default for field in fields(kind)}
+
+
+def _without_defaults(document: Any) -> dict[str, Any]:
+    defaults = _defaults(document.__class__).items()
+    return {name: value for name, default in defaults if (value := getattr(document, name)) != default}
 
 
 def _invalid(key: str) -> InvalidDocument:

@@ -6,6 +6,7 @@ the target's owner records. That keeps the target from starting anything, and ot
 
 from collections.abc import Callable, Mapping
 from enum import Enum, auto
+from functools import cache
 from math import inf
 from typing import Final
 
@@ -127,11 +128,15 @@ class _Turn:
 class Fencer:
     """One runner's part in fencing. It sets no timers, since each poll causes a step."""
 
-    def __init__(self, me: Contender, host: Host, services: Mapping[str, Service]) -> None:
+    def __init__(
+        self, me: Contender, host: Host, services: Mapping[str, Service], awake: Mapping[str, Service]
+    ) -> None:
         self._me = me
         self._host = host
         self._services = services
         """The runner's services, which it keeps up to date."""
+        self._awake = awake
+        """Those of them that may have an intent, or a cause for one."""
         self._tests = DeviceTests(me.nodeid, host)
         self._snapshot = Snapshot({})
         """The shared files as last read."""
@@ -228,7 +233,7 @@ class Fencer:
     def _intents(self, now: float) -> list[_Intent]:
         """Return the intents in force, oldest first."""
         intents = []
-        for name, service in self._services.items():
+        for name, service in self._awake.items():
             if service.ownership.is_locked(now):
                 owner_record = self._record(name)
                 intents.append(_Intent(name, service.ownership.version, owner_record.owner.nodeid, owner_record.fencer))
@@ -270,14 +275,15 @@ class Fencer:
         due = {}
         troubled_since = {}
         holdups = {}
-        for name, service in self._services.items():
+        obstacle_of = cache(self._obstacle)
+        for name, service in self._awake.items():
             cause = self._cause(service)
             if cause is None:
                 continue
             owner_record = self._record(name)
             target = owner_record.owner.nodeid
             trouble = _Trouble(name, owner_record.owner.instance, owner_record.tenure, cause)
-            if obstacle := self._obstacle(target):
+            if obstacle := obstacle_of(target):
                 # The end of maintenance, say, must not power off a node that is just coming back.
                 troubled_since[trouble] = now
                 holdups[target] = obstacle

@@ -10,6 +10,7 @@ The totemd-services process on each node writes the state:
 
 - owners/NAME: which node may run the service now (`OwnerRecord`).
 - nodes/ID: which services the node is able to run (`NodeReport`).
+- nodes/changes/ID-NUMBER: what has changed since that report (`Amendment`).
 - nodes/timers: when each persistent timer last started its job (`Stamps`).
 - nodes/logs/NAME.ID: the log lines of a service's last failure on a node, for root and on-call tokens.
 
@@ -37,7 +38,7 @@ from totemd.ha.core.observation import UNEXAMINED, Observation
 from totemd.ha.core.ownership import Terms
 from totemd.ha.core.templates import payload_of
 from totemd.ids import NodeId
-from totemd.limits import SERVICE_ACKNOWLEDGED_MAX, SERVICE_COMMAND_MAX, SERVICE_PARTS_MAX, SERVICES_MAX
+from totemd.limits import SERVICE_ACKNOWLEDGED_MAX, SERVICE_COMMAND_MAX, SERVICE_PARTS_MAX, SERVICE_RELATIONS_MAX
 from totemd.record import record, replace
 from totemd.releases import PREVIOUS, UNKNOWN, Release, release_of
 
@@ -49,6 +50,7 @@ FENCE_DEVICES: Final = reserved.FENCE_DEVICES
 POLICY: Final = f"{ROOT}/policy"
 # Below NODES, which release 0.2.0 does not restore either.
 LOGS: Final = f"{NODES}/logs"
+AMENDMENTS: Final = f"{NODES}/changes"
 # Outside ROOT, where each change makes every runner read the services again.
 INQUIRIES: Final = reserved.INQUIRIES
 QUESTION: Final = "question"
@@ -357,10 +359,10 @@ class Definition:
             raise InvalidDocument(f"invalid memory {self.memory_mib} MiB: expected 0 to {MEMORY_MAX_MIB} MiB")
         if self.fencing not in tuple(Fencing):
             raise InvalidDocument(f"invalid fencing {self.fencing!r}: expected one of {', '.join(Fencing)}")
-        if len(self.apart_from) > SERVICES_MAX:
-            raise InvalidDocument(f"a service can be kept apart from at most {SERVICES_MAX} others")
-        if len(self.after) > SERVICES_MAX:
-            raise InvalidDocument(f"a service can start after at most {SERVICES_MAX} others")
+        if len(self.apart_from) > SERVICE_RELATIONS_MAX:
+            raise InvalidDocument(f"a service can be kept apart from at most {SERVICE_RELATIONS_MAX} others")
+        if len(self.after) > SERVICE_RELATIONS_MAX:
+            raise InvalidDocument(f"a service can start after at most {SERVICE_RELATIONS_MAX} others")
         for name in (*self.apart_from, *self.after):
             validate_name(name)
         if self.follow:
@@ -625,6 +627,8 @@ class NodeReport:
     """The writer's version. Unlike the member record, the report outlasts the runner."""
     memory_mib: int = 0
     """The memory that the host has for services; 0 if unknown, as with release 0.4.0."""
+    edition: int = 0
+    """Numbers the writer's reports that may be amended; otherwise 0."""
 
     @property
     def release(self) -> Release:
@@ -639,3 +643,23 @@ class NodeReport:
     def is_too_old(self) -> bool:
         """Whether an upgrade has skipped a release, so that this runner cannot count on the writer (OWN-27)."""
         return self.release < PREVIOUS
+
+
+@record
+class Amendment:
+    """The entries that have changed since a `NodeReport`, or since its previous amendment (OWN-35)."""
+
+    instance: str
+    edition: int
+    services: tuple[Fitness, ...] = ()
+    removed: tuple[str, ...] = ()
+
+    def apply_to(self, entries: dict[str, Fitness]) -> None:
+        for name in self.removed:
+            entries.pop(name, None)
+        for fitness in self.services:
+            entries[fitness.name] = fitness
+
+
+def amendment_path(nodeid: NodeId, number: int) -> str:
+    return f"{AMENDMENTS}/{nodeid}-{number}"

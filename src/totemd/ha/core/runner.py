@@ -2,6 +2,8 @@
 
 from collections.abc import Collection, Mapping
 from itertools import count
+from math import inf
+from typing import Final
 
 from totemd.ha.core.daemon_restart import RESTART_GRACE_S, DaemonRestart
 from totemd.ha.core.fencing import Fencer
@@ -14,7 +16,7 @@ from totemd.ha.core.ports import Host, Purpose, Stop
 from totemd.ha.core.reporter import Reporter
 from totemd.ha.core.service import Process, Service, Situation
 from totemd.ha.core.shutdown import Phase, Shutdown
-from totemd.ha.core.signals import Signal, Signals, as_entry, lookalikes
+from totemd.ha.core.signals import Signal, Signals, as_entry, sendable
 from totemd.ha.core.snapshot import Snapshot
 from totemd.ha.core.stake import stake_in
 from totemd.ha.core.starts import StartQueue
@@ -22,6 +24,9 @@ from totemd.ha.core.turns import ColdStart, Turns
 from totemd.ids import NodeId
 from totemd.record import replace
 from totemd.wire.witness import Stake
+
+BYSTANDERS_PER_STEP: Final = 128
+"""News that concerns all services is spread over several steps, so that it delays no poll and no deadline."""
 
 
 class Runner:
@@ -33,18 +38,25 @@ class Runner:
     - when a write of a shared file finishes;
     - at the time that the previous `step` returned.
 
-    A step visits only the services for which something has changed, so idle ones cost almost nothing.
+    A step visits only the services for which something has changed, and a poll only those that are `awake`.
     """
 
     def __init__(self, me: Contender, host: Host, boot_id: str = "", memory_mib: int = 0) -> None:
         self._turns = Turns(me.nodeid)
         self._cold_start = ColdStart()
         self._starts = StartQueue()
-        self._process = Process(me, boot_id, host, self._turns, self._cold_start, self._starts, count(1).__next__)
+        self._process = Process(
+            me, boot_id, host, self._turns, self._cold_start, self._starts, count(1).__next__, self._rouse
+        )
         self._host = host
         self._reporter = Reporter(me, host, memory_mib)
         self.services: dict[str, Service] = {}
-        self._fencer = Fencer(me, host, self.services)
+        self.awake: dict[str, Service] = {}
+        """All but the bystanders that wait for nothing. To these, a poll with the same reply means nothing."""
+        self._unpolled: list[Service] = []
+        """Those that have woken since the last poll, and may have missed it."""
+        self._poll_sent_at = self._polled_at = 0.0
+        self._fencer = Fencer(me, host, self.services, self.awake)
         self.poll_s = POLL_MAX_S
         """The interval at which to ask the daemon whether this node still has quorum."""
         self._snapshot: Snapshot | None = None
@@ -60,6 +72,11 @@ class Runner:
         self._watchdog_s = 0
         self._stake = Stake.NONE
 
+    def _rouse(self, name: str) -> None:
+        if name in self.services and name not in self.awake:
+            self.awake[name] = self.services[name]
+            self._unpolled.append(self.services[name])
+
     def observe(self, snapshot: Snapshot, read_at: float, now: float) -> None:
         """Update the definitions, owners and placement of the highly available services from `snapshot`.
 
@@ -70,6 +87,7 @@ class Runner:
             snapshot.policy = self._snapshot.policy
         before, self._snapshot = self._snapshot or snapshot, snapshot
         self._reporter.observe(snapshot, read_at)
+        self._reporter.note_readers(snapshot, self._present)
         self._fencer.observe(snapshot, read_at)
         is_placed = False
         for name, definition in snapshot.definitions.items():
@@ -77,6 +95,7 @@ class Runner:
                 is_placed = True
                 placement = Placement(snapshot, self._present, name, definition, self._announced)
                 self.services[name] = Service(self._process, name, definition, placement)
+                self.awake[name] = self.services[name]
         affected = self._affected(before, snapshot)
         for name, service in self.services.items():
             removed = f"{DEFINITIONS}/{name}" not in snapshot.versions
@@ -93,7 +112,7 @@ class Runner:
             self._plan()
 
     def _claims(self) -> dict[str, NodeId]:
-        return {name: self._process.me.nodeid for name, one in self.services.items() if one.ownership.claims}
+        return {name: self._process.me.nodeid for name, one in self.awake.items() if one.ownership.claims}
 
     def _plan(self) -> None:
         self._planned_claims = self._claims()
@@ -114,7 +133,7 @@ class Runner:
         names = _differing(old.definitions, new.definitions) | _differing(old.owners, new.owners)
         for nodeid, report in new.reports.items():
             if report is not old.reports[nodeid]:
-                if replace(report, services=()) != replace(old.reports[nodeid], services=()):
+                if replace(report, services=(), edition=0) != replace(old.reports[nodeid], services=(), edition=0):
                     return self.services
                 names |= _differing(old.fitness[nodeid], new.fitness[nodeid])
         return names
@@ -127,19 +146,32 @@ class Runner:
         """
         if is_new := lease != self._lease:
             self._lease = lease
+            self.awake.update(self.services)
+        self._poll_sent_at = sent_at
+        self._polled_at = now
+        self._unpolled = []
         if self._restart:
             self._restart.polled(lease, now)
-        for service in self.services.values():
+        for service in self.awake.values():
             service.polled(self._lease, sent_at, now)
         if lease.present is not None and (lease.present, lease.entries) != (self._present, self._entries):
-            self._present, self._entries = lease.present, lease.entries
-            self._announced = Signals(self._present, self._entries)
-            for name, service in self.services.items():
-                assert self._snapshot is not None
-                service.place(Placement(self._snapshot, self._present, name, service.definition, self._announced))
-            self._plan()
+            self._note_runners(lease.present, lease.entries)
         if is_new:
             self.shutdown.polled(lease)
+
+    def _note_runners(self, present: Mapping[str, NodeId], entries: tuple[bytes, ...]) -> None:
+        are_same = present == self._present
+        before = self._announced
+        self._present = present
+        self._entries = entries
+        self._announced = Signals(present, entries)
+        if self._snapshot is None:
+            return
+        self._reporter.note_readers(self._snapshot, present)
+        for name, service in self.services.items():
+            if not are_same or before.about(name) != self._announced.about(name):
+                service.place(Placement(self._snapshot, present, name, service.definition, self._announced))
+        self._plan()
 
     def workload_changed(self, name: str) -> None:
         """Take note that an attribute of the workload of service `name` has changed."""
@@ -164,7 +196,7 @@ class Runner:
         return all(service.ownership.grace_s >= RESTART_GRACE_S for service in self.services.values())
 
     def _signals(self) -> dict[str, Signal]:
-        found = {name: service.signal for name, service in self.services.items() if service.signal}
+        found = {name: service.signal for name, service in self.awake.items() if service.signal}
         for name, stray in self._reporter.signals.items():
             found[name] = replace(found.get(name, Signal()), stray=stray)
         return found
@@ -175,8 +207,7 @@ class Runner:
 
     def entry(self) -> bytes:
         """Return what this runner's entry in the member record should be now."""
-        signals = {name: signal for name, signal in self._signals().items() if not lookalikes(name, self.services)}
-        return as_entry(self._process.me.instance, signals)
+        return as_entry(self._process.me.instance, sendable(self._signals(), self.services, self._polled_at))
 
     def owned(self, now: float) -> list[Service]:
         """Return the services that this node owns and manages. Those frozen by maintenance mode are unmanaged."""
@@ -234,8 +265,12 @@ class Runner:
         self._fencer.step(situation, now)
         self._reporter.update_devices(self._fencer.reports)
         situation = self._feed_watchdog(situation, now)
-        changed, self._situation = situation != self._situation, situation
-        due = [service for service in self.services.values() if changed or now >= service.due_at]
+        if situation != self._situation:
+            self._situation = situation
+            for service in self.services.values():
+                service.wake()
+        self._repeat_poll()
+        due = self._due(now)
         # The report goes first, so that other nodes do not wait for this one to claim a service that it gives up.
         for service in due:
             service.review(situation, now)
@@ -249,23 +284,35 @@ class Runner:
                 self._starts.leave(service.name)
                 self._reporter.update(service.name, None)
                 del self.services[service.name]
+                del self.awake[service.name]
+            elif service.due_at == inf and service.is_bystander(self._lease):
+                del self.awake[service.name]
         for name in self._starts.step(now):
             self.services[name].wake()
         needs_plan = self._turns.step(self._lease, now)
         if needs_plan or not self.services.keys() >= {service.name for service in due}:
             self._plan()
         # Each poll causes a step anyway, so the idle timer fires only if a reply is late.
-        return max(
-            now,
-            min(
-                [
-                    now + 2 * self.poll_s,
-                    self._turns.due_at,
-                    self._starts.due_at,
-                    *[service.due_at for service in self.services.values()],
-                ]
-            ),
-        )
+        timers = [now + 2 * self.poll_s, self._turns.due_at, self._starts.due_at]
+        timers += [service.due_at for service in self.awake.values()]
+        return max(now, min(timers))
+
+    def _repeat_poll(self) -> None:
+        """Pass the last poll to the services that have slept through it. A claim's deadline counts from it."""
+        while self._unpolled:
+            self._unpolled.pop().polled(self._lease, self._poll_sent_at, self._polled_at)
+
+    def _due(self, now: float) -> list[Service]:
+        due = []
+        bystanders = []
+        for service in self.awake.values():
+            if now < service.due_at:
+                continue
+            if service.is_bystander(self._lease):
+                bystanders.append(service)
+            else:
+                due.append(service)
+        return due + bystanders[:BYSTANDERS_PER_STEP]
 
     def _feed_watchdog(self, situation: Situation, now: float) -> Situation:
         # OWN-4: an earlier runner may have left the watchdog running, and opening the device would feed it.
@@ -274,7 +321,7 @@ class Runner:
             for service in self.services.values()
             if service.definition.terms.watchdog_s or ((found := service.ownership.record) and found.terms.watchdog_s)
         )
-        fenced = [one for one in self.services.values() if one.is_fenced]
+        fenced = [one for one in self.awake.values() if one.is_fenced]
         if not self._owns_watchdog or any(service.needs_reset(now) for service in fenced):
             return situation
         timeout_s = min(filter(None, (service.watchdog_s(situation) for service in fenced)), default=0)

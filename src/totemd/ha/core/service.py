@@ -97,6 +97,8 @@ class Process:
     starts: StartQueue
     next_tenure: Callable[[], int]
     """Returns a number that this process has not used for a tenure of any service."""
+    woken: Callable[[str], object] = lambda _name: None
+    """Takes the name of a service that needs a step."""
 
 
 @record
@@ -143,6 +145,7 @@ class Service:
         self._starts = process.starts
         self._boot_id = process.boot_id
         self._host = process.host
+        self._woken = process.woken
         self._timer = Timer()
         self.name = name
         self.definition = definition
@@ -211,6 +214,7 @@ class Service:
         """Ask for a step at once."""
         self.due_at = -inf
         self._timer.next_at = -inf
+        self._woken(self.name)
 
     def define(self, definition: Definition, now: float, *, removed: bool) -> None:
         """Take note of the stored definition."""
@@ -262,6 +266,19 @@ class Service:
     def stopped(self) -> bool:
         """Whether it is verified that no part of the service is active on this node."""
         return self.workload.condition is State.STOPPED
+
+    def is_bystander(self, lease: LeaseState) -> bool:
+        """Return whether this node has nothing of the service, and no cause to claim it or to fence for it."""
+        ownership = self.ownership
+        has_duty = ownership.claims or ownership.has_deadline or self._overdue_s or self.signal
+        if has_duty or not self.stopped or self.state is not State.STOPPED:
+            return False
+        held = self._held_record
+        if held is None:
+            return not self.definition.started
+        is_blocked = State.BLOCKED in (held.state, self.placement.signalled_state)
+        is_present = lease.present is None or held.owner.instance in lease.present
+        return is_present and held.owner.nodeid != self._me.nodeid and not is_blocked
 
     @property
     def _is_owner(self) -> bool:

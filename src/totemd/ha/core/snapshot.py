@@ -5,11 +5,13 @@ from typing import TypeAlias
 
 from totemd.ha.core.documents import InvalidDocument, decode
 from totemd.ha.core.model import (
+    AMENDMENTS,
     DEFINITIONS,
     FENCE_DEVICES,
     NODES,
     OWNERS,
     POLICY,
+    Amendment,
     Definition,
     DeviceReport,
     FenceDevice,
@@ -17,13 +19,15 @@ from totemd.ha.core.model import (
     NodeReport,
     Policy,
     Resources,
+    amendment_path,
     validate_name,
 )
 from totemd.ha.core.ownership import OwnerRecord
 from totemd.ids import NodeId
 from totemd.limits import SERVICES_MAX
+from totemd.record import replace
 
-Document: TypeAlias = Definition | OwnerRecord | NodeReport | Policy | FenceDevice
+Document: TypeAlias = Definition | OwnerRecord | NodeReport | Amendment | Policy | FenceDevice
 
 
 class _File:
@@ -31,6 +35,7 @@ class _File:
 
     def __init__(self, path: str, data: bytes) -> None:
         directory, _, self.name = path.rpartition("/")
+        self.path = path
         self.data = data
         self.document: Document | None = None
         self.error = ""
@@ -48,6 +53,8 @@ class _File:
             elif directory == NODES and self.name.isdigit():
                 self.document = report = decode(NodeReport, data)
                 self.fitness = {one.name: one for one in report.services}
+            elif directory == AMENDMENTS:
+                self.document = decode(Amendment, data)
             elif directory == FENCE_DEVICES and self.name.isdigit() and self.name[0] != "0":
                 self.document = decode(FenceDevice, data)
             elif directory == DEFINITIONS:
@@ -68,6 +75,10 @@ class Snapshot:
         self.reports: dict[NodeId, NodeReport] = {}
         self.fitness: dict[NodeId, Mapping[str, Fitness]] = {}
         """The entries of each report, by service name."""
+        self.report_versions: dict[NodeId, int] = {}
+        """The file version of each report, or of its last amendment."""
+        self._sources: dict[NodeId, list[_File]] = {}
+        """The files that make up each report."""
         self.policy = Policy()
         self.fence_devices: dict[NodeId, FenceDevice] = {}
         self.invalid: dict[str, str] = {}
@@ -83,6 +94,34 @@ class Snapshot:
             self._files[path] = file
             if error := file.error or self._add(file):
                 self.invalid[path] = error
+        for nodeid in self.reports:
+            self._amend(nodeid, previous)
+
+    def _amend(self, nodeid: NodeId, previous: "Snapshot | None") -> None:
+        """Apply the amendments of a report, up to the first that is missing or belongs to another (OWN-35)."""
+        report = self.reports[nodeid]
+        sources = self._sources[nodeid]
+        amendments: list[Amendment] = []
+        while file := self._files.get(amendment_path(nodeid, len(amendments))):
+            amendment = file.document
+            if not isinstance(amendment, Amendment):
+                break
+            if (amendment.instance, amendment.edition) != (report.instance, report.edition):
+                break
+            amendments.append(amendment)
+            sources.append(file)
+        self.report_versions[nodeid] = self.versions[sources[-1].path]
+        if not amendments:
+            return
+        if previous and previous._sources.get(nodeid) == sources:
+            self.reports[nodeid] = previous.reports[nodeid]
+            self.fitness[nodeid] = previous.fitness[nodeid]
+            return
+        entries = dict(self.fitness[nodeid])
+        for amendment in amendments:
+            amendment.apply_to(entries)
+        self.reports[nodeid] = replace(report, services=tuple(entries.values()))
+        self.fitness[nodeid] = entries
 
     def _add(self, file: _File) -> str:
         name, document = file.name, file.document
@@ -96,6 +135,7 @@ class Snapshot:
             self.definitions[name] = document
         elif isinstance(document, NodeReport):
             self.reports[int(name)], self.fitness[int(name)] = document, file.fitness
+            self._sources[int(name)] = [file]
         elif isinstance(document, Policy):
             self.policy = document
         elif isinstance(document, FenceDevice):

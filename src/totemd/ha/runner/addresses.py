@@ -4,7 +4,7 @@ import os
 from collections.abc import Callable, Collection, Sequence
 from contextlib import AbstractContextManager, nullcontext, suppress
 from ipaddress import ip_address, ip_interface
-from math import inf
+from math import ceil, inf
 from typing import Final
 
 import trio
@@ -24,6 +24,8 @@ PROBE_WAITS_S: Final = (0.3, 0.3, 0.4)
 """The wait for an answer after each probe of a new address."""
 WATCH_S: Final = 15.0
 """The interval of the owner's probes, which find hosts that use an address without announcing it."""
+WATCHED_MAX: Final = 32
+"""With more services in the cluster, that interval grows, because every host receives each probe."""
 CONFLICT_WATCH_S: Final = 2.0
 CONFLICT_PROBES: Final = 3
 """A conflict ends after this many unanswered probes."""
@@ -47,6 +49,7 @@ class Network:
         self._renewals = netlink.open_socket()
         """Kept open, so that no address expires for lack of a descriptor."""
         self._view: Interfaces | None = None
+        self._reconciled: Interfaces | None = None
         self._reconcile_at = inf
         self._sleep = trio.CancelScope()
         self._holders: dict[bytes, AddressGroup] = {}
@@ -95,8 +98,7 @@ class Network:
         self._read_changes()
         if clock() >= self._reconcile_at:
             self._reconcile_at, self._view = inf, None
-            for group in self._groups:
-                group._reconcile()
+            self._reconcile_all()
         now = clock()
         live = [group for group in self._groups if group._added and now < group._deadline]
         lifetimes = [(group, address.lifetime) for group in live for address in group._addresses if address.link]
@@ -106,6 +108,21 @@ class Network:
         for group in tuple(self._groups):
             group._publish()
         return min([self._reconcile_at, *times])
+
+    def _reconcile_all(self) -> None:
+        try:
+            view = self._interfaces()
+        except OSError:
+            view = None
+        before = self._reconciled
+        self._reconciled = view
+        # During a failover, each added address causes a notification that means nothing to the other services.
+        is_same_host = view and before and (view.links, view.own) == (before.links, before.own)
+        floating = view.floating if view else {}
+        for group in self._groups:
+            is_here = any(address.packed in floating for address in group._addresses)
+            if is_here or group._added or group._stray or group.problem or not is_same_host:
+                group._reconcile()
 
     def _wake(self) -> None:
         self._sleep.cancel()
@@ -394,7 +411,8 @@ class AddressGroup:
             for address in self._addresses:
                 self._network._send(address.link, address.packed, probe=True)
             # All groups probe at the same moments, and so share a wake-up.
-            self._probe_at = now + (CONFLICT_WATCH_S if self._conflicts else WATCH_S - now % WATCH_S)
+            watch_s = WATCH_S * ceil(len(self._network._groups) / WATCHED_MAX)
+            self._probe_at = now + (CONFLICT_WATCH_S if self._conflicts else watch_s - now % watch_s)
         if self._announcements and now >= self._announcements[0] - BATCH_S:
             del self._announcements[0]
             for address in self._addresses:

@@ -1,5 +1,6 @@
 """A D-Bus connection to systemd's private socket, which needs no bus daemon and receives all of systemd's signals."""
 
+import re
 from collections.abc import Callable
 from contextlib import suppress
 from typing import Any, Final, TypeAlias
@@ -9,6 +10,7 @@ from jeepney import DBusAddress, Header, HeaderFields, Message, MessageType, new
 from jeepney.auth import BEGIN, make_auth_external
 from jeepney.low_level import calc_msg_size
 
+from totemd.ha.runner.properties import decode_properties
 from totemd.host.clock import clock
 
 SOCKET: Final = "/run/systemd/private"
@@ -25,6 +27,8 @@ RECONNECT_S: Final = 0.1
 _READ_BYTES: Final = 16384
 """Small, so that a burst of signals does not delay the runner's other tasks."""
 _FIXED_HEADER_BYTES: Final = 16
+_UNIT_LOADS: Final = re.compile(rb"\x03\x01s\0....Unit(New|Removed)\0", re.DOTALL)
+"""The header field of the signals that follow each query about an inactive unit. They are not worth decoding."""
 _SERIAL_MAX: Final = 2**32 - 1
 
 Body: TypeAlias = tuple[Any, ...]
@@ -146,11 +150,15 @@ class Bus:
                     del buffer[:size]
 
     def _dispatch(self, message: bytes) -> None:
+        if message[1] == MessageType.signal.value and _UNIT_LOADS.search(message):
+            return
         header, _ = Header.from_buffer(message)
         if header.message_type is MessageType.signal:
             self._signalled(header.fields[HeaderFields.member], header.fields[HeaderFields.path], message)
         elif call := self._calls.pop(header.fields.get(HeaderFields.reply_serial), None):
-            call.result = body = body_of(message)
+            has_properties = header.fields.get(HeaderFields.signature) == "a{sv}"
+            body_at = len(message) - header.body_length
+            call.result = body = (decode_properties(message, body_at),) if has_properties else body_of(message)
             if header.message_type is MessageType.error:
                 call.result = OSError(body[0] if body else header.fields[HeaderFields.error_name])
             elif call.apply:

@@ -18,7 +18,7 @@ from typing import Final, NamedTuple, NoReturn
 from totemd.admin.service_units import RUNNER_UNIT
 from totemd.ha.deadlines import Pulse
 from totemd.ha.runner import cgroups
-from totemd.ha.runner.enforcer import PACKET_BYTES, Enforcer, Status, feed_systemd
+from totemd.ha.runner.enforcer import PACKET_BYTES, STATUS_BYTES, Enforcer, Status, feed_systemd
 from totemd.ha.runner.footprint import Footprint, Killer
 from totemd.host.clock import clock
 from totemd.host.shortage.failures import RETRY_S
@@ -170,11 +170,12 @@ class Deadman:
     def _receive(self, channel: int) -> None:
         data = b""
         with suppress(ConnectionError):
-            data = os.read(channel, PACKET_BYTES)
+            data = os.read(channel, STATUS_BYTES)
         if data:
             status = self._status = Status(*json.loads(data))
+            names = set(status.names)
             known = self._unreleased.items()
-            self._unreleased = {name: last for name, last in known if last > status.number or name in status.names}
+            self._unreleased = {name: last for name, last in known if last > status.number or name in names}
             self._flush()
             return
         # The channel closes only when all of the child's threads have ended.

@@ -17,7 +17,7 @@ import os
 import select
 import socket
 import time
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from contextlib import suppress
 from functools import partial
 from itertools import count
@@ -44,6 +44,8 @@ SILENT_S: Final = 0.5
 WATCHDOG_LATE_S: Final = 0.4
 """How long after a deadline systemd steps in at the latest, if neither the runner nor this process has acted."""
 PACKET_BYTES: Final = 32 * 1024
+STATUS_BYTES: Final = 96 * 1024
+"""A status is one packet, and may name every service."""
 
 _STOP_JOB: Final = "systemctl stop"
 _NO_SUCH_UNIT: Final = 5
@@ -207,7 +209,7 @@ class Enforcer:
         if self._killer.is_busy(name) or self._stopper.cancel():
             return
         if (watched := self._watched.pop(name, None)) and watched.ending:
-            self._look(watched, watched.ending)
+            self._look({watched: watched.ending})
 
     def _watch(self, footprint: Footprint) -> None:
         self._watched.setdefault(footprint.name, _Watched(footprint)).footprint = footprint
@@ -244,12 +246,11 @@ class Enforcer:
         if due := {one: ending for one, ending in endings.items() if now >= ending.next_round_at}:
             self._reserve.open_up()
             # A look would delay a kill that is in time. For a late one, it is the only evidence.
-            for one, ending in due.items():
-                if ending.next_round_at == ending.began_at and now > one.due_at + KILL_ROUND_S:
-                    self._look(one, ending)
+            new = (watched for watched, ending in due.items() if ending.next_round_at == ending.began_at)
+            self._look({watched: due[watched] for watched in new if now > watched.due_at + KILL_ROUND_S})
             self._killer.kill([one.footprint for one in due])
+            self._look(due)
             for one, ending in due.items():
-                self._look(one, ending)
                 if ending.next_round_at == ending.began_at:
                     cause = "its deadline has passed" if now >= one.due_at else "its runner has ended"
                     log_kill(f"what is left of service {one.footprint.name}, because {cause}")
@@ -264,12 +265,18 @@ class Enforcer:
             self._stopper.cancel()
         return list(endings.values())
 
-    def _look(self, watched: _Watched, ending: _Ending) -> None:
-        was_active, ending.is_active = ending.is_active, True
+    def _look(self, endings: Mapping[_Watched, _Ending]) -> None:
+        populated = None
         with suppress(OSError, MemoryError):
-            ending.is_active = self._killer.is_unmounting(watched.footprint.name) or bool(watched.footprint.remains())
-        if watched.deadline and (was_active or ending.is_active):
-            watched.deadline.note_active()
+            populated = set(cgroups.populated({unit for watched in endings for unit in watched.footprint.units}))
+        for watched, ending in endings.items():
+            footprint = watched.footprint
+            was_active = ending.is_active
+            ending.is_active = True
+            with suppress(OSError, MemoryError):
+                ending.is_active = self._killer.is_unmounting(footprint.name) or bool(footprint.remains(populated))
+            if watched.deadline and (was_active or ending.is_active):
+                watched.deadline.note_active()
 
 
 class _Stopper:

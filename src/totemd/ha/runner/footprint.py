@@ -57,9 +57,12 @@ class Footprint(NamedTuple):
         """Return the escaped processes that are still alive."""
         return [pid for pid, started in self.escaped if cgroups.start_time(pid) == started]
 
-    def remains(self) -> str:
-        """Describe a process or mount that the kernel still shows, or return ""."""
-        for name in cgroups.populated(self.units):
+    def remains(self, populated: set[str] | None = None) -> str:
+        """Describe a process or mount that the kernel still shows, or return "".
+
+        A caller that looks at many services passes the units with processes, to save a search for each.
+        """
+        for name in cgroups.populated(self.units) if populated is None else populated.intersection(self.units):
             return f"{name} still has processes"
         for pid in self.escaped_pids():
             return f"process {pid}, which has left its unit, is still running"

@@ -3,10 +3,10 @@
 import os
 import re
 from collections import defaultdict
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Final, Protocol
+from typing import Final, NamedTuple, Protocol
 
 import trio
 
@@ -27,6 +27,10 @@ from totemd.host.shortage.threads import in_thread, retry_in_thread
 
 AUDIT_S: Final = 5.0
 """How often to look for unit files that have changed without a `systemctl daemon-reload`, and to run `audit`."""
+STANDBY_AUDITS: Final = 200
+"""How many stopped services one audit covers. At SERVICES_MAX, each has its turn within half of a result's lifetime."""
+BUSY_S: Final = 0.005
+"""How long a scan may keep the runner from its other work."""
 RETRY_S: Final = 1.0
 NEW_UNITS_MAX: Final = 1000
 _FOUNDATIONS: Final = frozenset(
@@ -46,6 +50,12 @@ _IMPLICIT_ORDER: Final = re.compile(
     r".*\.(device|slice)|-\.mount|(basic|sysinit|local-fs.*|blockdev@.*)\.target|systemd-(journald|fsck|tmpfiles).*"
 )
 """What systemd itself adds to After=. These units stop late anyway, and some come and go with a mount."""
+
+
+class _Guard(NamedTuple):
+    service: str
+    text: str
+    outlasting: Sequence[str] = ()
 
 
 class Subscriber(Protocol):
@@ -94,6 +104,9 @@ class Inventory:
         self._must_reload = self._reload_refused = False
         self._outdated, self._scanned = trio.Event(), trio.Event()
         self._audit_due = trio.Event()
+        self._audited_at: dict[str, float] = {}
+        self._turns = trio.Lock()
+        self._paused_at = 0.0
         self._new_units = trio.open_memory_channel[str](NEW_UNITS_MAX)
         self.is_settled = False
         self.error = ""
@@ -130,6 +143,7 @@ class Inventory:
     def unsubscribe(self, name: str) -> None:
         """Release a service's units."""
         del self._subscribers[name]
+        self._audited_at.pop(name, None)
         self.forget(())
 
     def set_unreadable(self, names: Collection[str]) -> None:
@@ -147,12 +161,24 @@ class Inventory:
         self.is_settled = False
         self._outdated.set()
 
-    def audit_soon(self) -> None:
-        """Begin the next audit without the usual pause."""
+    def audit_soon(self, name: str) -> None:
+        """Audit a service without the usual pause."""
+        self._audited_at.pop(name, None)
         self._audit_due.set()
 
+    async def take_turn(self) -> None:
+        """Let one caller pass in each round of the event loop. An event that wakes all services would stall it."""
+        async with self._turns:
+            await trio.lowlevel.checkpoint()
+
+    async def _pause_if_busy(self) -> None:
+        if clock() > self._paused_at + BUSY_S:
+            await trio.lowlevel.checkpoint()
+            self._paused_at = clock()
+
     def _uncache(self, units: Collection[str]) -> None:
-        for name in [name for name, unit in self._units.items() if name in units or unit.name in units]:
+        stale = set(units)
+        for name in [name for name, unit in self._units.items() if name in stale or unit.name in stale]:
             del self._units[name]
 
     async def rescan(self, units: Collection[str]) -> None:
@@ -179,6 +205,7 @@ class Inventory:
 
     async def describe(self, name: str) -> Unit:
         """Return a unit's configuration, from the cache if possible."""
+        await self._pause_if_busy()
         # If the cache is dropped meanwhile, the answer goes into the old one.
         cache = self._units
         if unit := cache.get(name):
@@ -234,13 +261,21 @@ class Inventory:
                 self.forget(())
 
     async def _audit_units(self) -> None:
+        round_at = trio.current_time() + AUDIT_S
         while True:
-            with trio.move_on_after(AUDIT_S):
+            with trio.move_on_at(round_at):
                 await self._audit_due.wait()
             self._audit_due = trio.Event()
-            found = await retry_in_thread(audit, self._scopes)
-            for name in found.keys() & self._subscribers.keys():
-                self._subscribers[name].audited(found[name])
+            names = self._scopes.keys() & self._subscribers.keys()
+            due = names - self._audited_at.keys()
+            if trio.current_time() >= round_at:
+                round_at = trio.current_time() + AUDIT_S
+                due.update(name for name in names if self._subscribers[name].started_units)
+                due.update(sorted(names - due, key=self._audited_at.__getitem__)[:STANDBY_AUDITS])
+            self._audited_at.update(dict.fromkeys(due, clock()))
+            results = await retry_in_thread(audit, {name: self._scopes[name] for name in due})
+            for name in results.keys() & self._subscribers.keys():
+                self._subscribers[name].audited(results[name])
 
     async def _compare_files(self) -> None:
         before = self._stamps
@@ -307,38 +342,26 @@ class Inventory:
         for name, scope in scopes.items():
             if self._subscribers.get(name) is subscribers[name]:
                 subscribers[name].rescoped(scope)
+            await self._pause_if_busy()
         await self._note_files()
 
     async def _write_guards(self, scopes: Mapping[str, Scope]) -> bool:
         """Make the drop-ins match the scopes. Return whether any has changed."""
         installed = await self._installed()
-        wanted = {
-            unit: (name, text)
-            for name, scope in scopes.items()
-            for unit, text in _guards_for(name, scope, waits_for_mount=self._waits_for_mount)
-        }
+        wanted: dict[str, _Guard] = {}
+        for name, scope in scopes.items():
+            wanted.update(_guards_for(name, scope, waits_for_mount=self._waits_for_mount))
+            await self._pause_if_busy()
         kept = {*(self._unreadable or ()), *self._subscribers} - scopes.keys()
-        changed = []
-        if new := [host_files.guard_path(unit) for unit, (_, text) in wanted.items() if installed.get(unit) != text]:
-            # Our own writes must not look like edits, after which all units are read again.
-            await self._compare_files()
-            own = {str(path) for file in new for path in (file, file.parent, host_files.UNITS)}
-            self._stamps = {path: stamp for path, stamp in self._stamps.items() if path not in own}
-        for unit, (name, text) in wanted.items():
-            if installed.get(unit) != text:
-                try:
-                    if await in_thread(host_files.install_guard, unit, text, essential=True):
-                        self._must_reload = True
-                    changed.append(unit)
-                except OSError as error:
-                    scopes[name].problems.append(f"cannot install the systemd drop-in of {unit}: {error}")
+        new = {unit: guard for unit, guard in wanted.items() if installed.get(unit) != guard.text}
+        changed = await self._install(new, scopes) if new else set()
         shared = {unit for one in self._subscribers.values() for unit in one.resources.shared}
         unwanted = installed.keys() - wanted.keys()
         if released := sorted(unit for unit in unwanted if host_files.guarded_service(installed[unit]) not in kept):
             try:
                 for notice in await in_thread(holds.release, released, shared, essential=True):
                     self._complain(notice)
-                changed += released
+                changed.update(released)
                 self._must_reload = True
             except OSError as error:
                 self._complain(f"cannot remove the systemd drop-ins of {', '.join(released)}: {error}")
@@ -349,6 +372,27 @@ class Inventory:
             self._guards, self._may_reload = None, True
             self._uncache([*changed, *(name for name in self._units if template_of(name) in changed)])
         return bool(changed)
+
+    async def _install(self, guards: Mapping[str, _Guard], scopes: Mapping[str, Scope]) -> set[str]:
+        """Return the units whose guard could be installed."""
+        # Our own writes must not look like edits, after which all units are read again.
+        await self._compare_files()
+        files = map(host_files.guard_path, guards)
+        own = {str(path) for file in files for path in (file, file.parent, host_files.UNITS)}
+        self._stamps = {path: stamp for path, stamp in self._stamps.items() if path not in own}
+        # Most units name the same few, and a reload is needed only for an order that systemd does not have yet.
+        outlasting = {name for guard in guards.values() for name in guard.outlasting}
+        ordered = set(await self.systemd.get(host_files.SHUTDOWN_UNIT, "Unit", "After")) if outlasting else set()
+        installed = set()
+        for unit, guard in guards.items():
+            try:
+                await in_thread(host_files.install_guard, unit, guard.text, guard.outlasting, essential=True)
+            except OSError as error:
+                scopes[guard.service].problems.append(f"cannot install the systemd drop-in of {unit}: {error}")
+            else:
+                installed.add(unit)
+                self._must_reload |= not ordered.issuperset(guard.outlasting)
+        return installed
 
     async def _note_files(self) -> None:
         self._directories = self._directories or await self.systemd.get("", "Manager", "UnitPath")
@@ -383,10 +427,10 @@ def _outlasting(unit: Unit, scope: Scope) -> list[str]:
     return sorted(name for name in earlier if not (_IMPLICIT_ORDER.fullmatch(name) or f"@{PROBE}." in name))
 
 
-def _guards_for(name: str, scope: Scope, *, waits_for_mount: bool) -> Iterator[tuple[str, str]]:
-    """Yield each unit that needs a drop-in, with its text."""
+def _guards_for(name: str, scope: Scope, *, waits_for_mount: bool) -> Iterator[tuple[str, _Guard]]:
+    """Yield each unit that needs a drop-in."""
     for unit in scope.also_guarded:
-        yield unit, host_files.guard_text(name, unit, watched=False)
+        yield unit, _Guard(name, host_files.guard_text(name, unit, watched=False))
     started = [unit for unit in scope.start_order if unit in scope.listed]
     previous = dict(zip(started[1:], started, strict=False))
     for unit, member in scope.members.items():
@@ -396,17 +440,16 @@ def _guards_for(name: str, scope: Scope, *, waits_for_mount: bool) -> Iterator[t
                 after = ""
             if waits_for_mount and _can_follow_mount(member.unit):
                 after = f"{after} {MOUNT_UNIT}".lstrip()
-            yield (
+            outlasting = _outlasting(member.unit, scope)
+            text = host_files.guard_text(
+                name,
                 unit,
-                host_files.guard_text(
-                    name,
-                    unit,
-                    watched=member.role >= Role.NEEDED,
-                    after=after,
-                    mounts=scope.bindings.get(unit, ()),
-                    outlasting=_outlasting(member.unit, scope),
-                ),
+                watched=member.role >= Role.NEEDED,
+                after=after,
+                mounts=scope.bindings.get(unit, ()),
+                outlasting=outlasting,
             )
+            yield unit, _Guard(name, text, outlasting)
 
 
 def _modification_times(paths: Iterable[str]) -> dict[str, int]:

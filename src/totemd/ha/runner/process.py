@@ -8,6 +8,7 @@ import signal
 import socket
 import sys
 import threading
+from collections import Counter
 from collections.abc import Callable, Mapping
 from contextlib import suppress
 from pathlib import Path
@@ -24,14 +25,13 @@ from totemd.files.reserved import RUNNER_ROLE
 from totemd.ha import host_files
 from totemd.ha.core.check_times import Standbys, standbys_of
 from totemd.ha.core.memory import capacity_mib
-from totemd.ha.core.model import DEFINITIONS, ROOT, RUNNERS, SURVEY_S, Assessment, Definition, LogAnswer, LogInquiry
+from totemd.ha.core.model import DEFINITIONS, ROOT, RUNNERS, Assessment, Definition, LogAnswer, LogInquiry
 from totemd.ha.core.ownership import Contender, Done, LeaseState
 from totemd.ha.core.placement import SHUTTING_DOWN
 from totemd.ha.core.ports import Answered, Purpose
 from totemd.ha.core.runner import Runner
 from totemd.ha.core.snapshot import Snapshot
 from totemd.ha.core.stalls import Partner
-from totemd.ha.core.states import State
 from totemd.ha.fencing.agent import call_stored
 from totemd.ha.flag import FLAG
 from totemd.ha.logs import bounded
@@ -42,9 +42,10 @@ from totemd.ha.runner.deadman import Deadman
 from totemd.ha.runner.footprint import Footprint
 from totemd.ha.runner.inquiries import Inquiries
 from totemd.ha.runner.inventory import Inventory
-from totemd.ha.runner.latent.survey import Subject, Survey
+from totemd.ha.runner.latent.surveyor import Surveyor
 from totemd.ha.runner.lifecycle.presence import Leftover, read_leftovers
 from totemd.ha.runner.lifecycle.timers import SharedStamps
+from totemd.ha.runner.notes import Notes
 from totemd.ha.runner.units import template_of
 from totemd.ha.runner.watchdog import Watchdog
 from totemd.ha.runner.workload import Facilities, SystemdWorkload
@@ -63,11 +64,13 @@ HOST_ID: Final = Path("/var/lib/totemd-services/host-id")
 
 POLL_TIMEOUT_S: Final = 5.0
 CONNECT_RETRY_S: Final = 0.5
-NOTE_TIMEOUT_S: Final = 2.0
+WATCHDOG_RECHECK_S: Final = 5.0
 REASON_TIMEOUT_S: Final = 0.5
 HOLD_POLL_S: Final = 0.02
 HOLD_MAX_S: Final = 8.0
 LOG_REPEAT_S: Final = 60.0
+NAMED_MAX: Final = 20
+"""With more services, the unit's status only counts them."""
 
 _EVENTS: Final = {
     "started": "started service {}",
@@ -137,8 +140,7 @@ class RunnerProcess:
         self._me = me
         self._watchdog = watchdog
         self._tasks = tasks
-        self._notes = notes
-        self._note_order = trio.Lock()
+        self._notes = Notes(notes)
         self._deadman = deadman
         self._names = NodeNames()
         total_bytes, _ = usage.memory()
@@ -174,9 +176,9 @@ class RunnerProcess:
         )
         self._files = Follower(DEFAULT_SOCKET, ROOT, self._observe, self._log_rate_limited, root_only, role=RUNNER_ROLE)
         self._workloads: dict[str, SystemdWorkload] = {}
+        self._surveyor = Surveyor(me.nodeid, self._runner.services, self._workloads, self._log_rate_limited)
         self._leftovers: dict[str, Leftover] = {}
         self._snapshot: Snapshot | None = None
-        self._members: tuple[int, ...] = ()
         self._due = trio.Event()
         self._leaving = False
         self._has_news = True
@@ -188,8 +190,9 @@ class RunnerProcess:
         self._leftovers = await retry_in_thread(read_leftovers, essential=True)
         for part in (self._names, self._files, self._inventory, self._network, self._inquiries, self._stamps):
             self._tasks.start_soon(part.run)
-        for task in (self._poll, self._wait_for_signal, self._serve_restart_notices, self._survey):
+        for task in (self._poll, self._wait_for_signal, self._serve_restart_notices, self._watch_watchdog):
             self._tasks.start_soon(task)
+        self._tasks.start_soon(self._surveyor.run)
         self._tasks.start_soon(self._deadman.run, self._deadman_changed)
         while True:
             self._due = trio.Event()
@@ -197,15 +200,18 @@ class RunnerProcess:
             if self._leaving and os.access(host_files.GOING, os.F_OK):
                 self._runner.shutdown.is_poweroff = os.access(host_files.POWEROFF, os.F_OK)
                 self._runner.leave(SHUTTING_DOWN, Purpose.SHUTDOWN)
+            self._surveyor.forget(self._runner.awake)
             next_at = self._runner.step(clock())
             if self._to_kill:
                 self._deadman.kill(self._to_kill)
                 self._to_kill = []
             # This precedes the starts and writes that the step has begun, because they run in other tasks (OWN-3).
-            self._deadman.set(*[one.deadline for one in self._workloads.values()], watchdog_s=self._watchdog.timeout_s)
+            deadlines = [self._workloads[name].deadline for name in self._runner.awake]
+            self._deadman.set(*deadlines, watchdog_s=self._watchdog.timeout_s)
             if self._has_news or self._leaving or len(self._workloads) != len(self._runner.services):
                 self._has_news = False
-                self._workloads = {name: one for name, one in self._workloads.items() if not one.closed}
+                for name in self._workloads.keys() - self._runner.services.keys():
+                    del self._workloads[name]
                 self._show_status()
             if self._may_exit():
                 break
@@ -229,7 +235,11 @@ class RunnerProcess:
         return False
 
     def _show_status(self) -> None:
-        states = ", ".join(f"{name} {one.condition.value}" for name, one in self._workloads.items())
+        if len(self._workloads) <= NAMED_MAX:
+            states = ", ".join(f"{name} {workload.condition.value}" for name, workload in self._workloads.items())
+        else:
+            counts = Counter(workload.condition for workload in self._workloads.values())
+            states = ", ".join(f"{count} {condition.value}" for condition, count in sorted(counts.items()))
         if awaited := ", ".join(self.label(nodeid) for nodeid in sorted(self._runner.shutdown.awaited)):
             status = f"keeping this node's vote until the services have stopped on {awaited}"
             self._log_rate_limited(status)
@@ -246,8 +256,8 @@ class RunnerProcess:
 
     def _log_rate_limited(self, error: object) -> None:
         """Log an error that recurs with every retry, at most once per LOG_REPEAT_S."""
-        self._complaints = {text: at for text, at in self._complaints.items() if clock() < at + LOG_REPEAT_S}
-        if str(error) not in self._complaints:
+        if clock() >= self._complaints.get(str(error), -LOG_REPEAT_S) + LOG_REPEAT_S:
+            self._complaints = {text: at for text, at in self._complaints.items() if clock() < at + LOG_REPEAT_S}
             self._complaints[str(error)] = clock()
             _log(str(error))
 
@@ -288,36 +298,16 @@ class RunnerProcess:
                     while not self._runner.ready_for_restart:
                         await trio.sleep(HOLD_POLL_S)
 
-    async def _survey(self) -> None:
-        survey, began = Survey(), clock()
+    async def _watch_watchdog(self) -> None:
         while True:
-            await trio.sleep(max(SURVEY_S / 5, began + SURVEY_S - clock()))
-            began, workloads = clock(), dict(self._workloads)
-            subjects = {name: self._subject(name) for name in self._runner.services}
-            try:
-                results = await retry_in_thread(survey.examine, subjects)
-            except OSError as error:
-                self._log_rate_limited(f"cannot examine the services' ports and routes: {error}")
-                continue
-            for name, (exposure, caveats) in results.items():
-                # The service may have moved meanwhile.
-                if name in self._runner.services and self._subject(name) == subjects[name]:
-                    workloads[name].surveyed(exposure, caveats, is_standby=bool(subjects[name].owner))
-
-    def _subject(self, name: str) -> Subject:
-        service, workload = self._runner.services[name], self._workloads[name]
-        allow, found = service.definition.allow, service.ownership.record
-        resources = replace(workload.resources, check=service.definition.resources.check)
-        if allow and self._me.nodeid not in allow:
-            return Subject(resources)
-        reports = {node: one.exposure for node, one in service.placement.fitness.items() if not allow or node in allow}
-        routes = frozenset(version for one in reports.values() for version in one.default_routes)
-        if workload.condition is State.RUNNING:
-            return Subject(resources, tuple(unit.name for unit in workload.units), default_routes=routes)
-        owner = found.owner.nodeid if found and found.state == State.RUNNING else 0
-        if service.stopped and owner in reports and owner in self._members and owner != self._me.nodeid:
-            return Subject(resources, (), owner, reports[owner].listeners, routes)
-        return Subject(resources, default_routes=routes)
+            await trio.sleep(WATCHDOG_RECHECK_S)
+            users = [name for name, service in self._runner.services.items() if service.definition.terms.watchdog_s]
+            problem = None
+            with suppress(OSError, MemoryError):
+                problem = self._watchdog.problem() if users else None
+            for name in users:
+                if problem != self._workloads[name].watchdog_problem:
+                    self._workloads[name].wake()
 
     def _workload_changed(self, name: str) -> None:
         self._has_news = True
@@ -415,11 +405,11 @@ class RunnerProcess:
         if (lease.present or {}).get(self._me.instance, self._me.nodeid) != self._me.nodeid:
             self._log_rate_limited("this host's node id has changed: restarting totemd-services")
             self._leave("its node id has changed")
-        if lease.quorate and lease.members != self._members:
+        if lease.quorate and lease.members != self._surveyor.members:
             # Neighbours that were in another partition may have missed the earlier announcements.
             self._network.announce_all()
             self._names.refresh()
-        self._members = lease.members if lease.quorate else ()
+        self._surveyor.members = lease.members if lease.quorate else ()
         was_told = self._runner.shutdown.must_power_off
         was_ending = self._runner.shutdown.is_ending
         self._runner.polled(lease, sent_at, now)
@@ -441,6 +431,7 @@ class RunnerProcess:
 
     def workload(self, name: str, definition: Definition) -> SystemdWorkload:
         self._workloads[name] = SystemdWorkload(name, definition, self._facilities, self._leftovers.pop(name, None))
+        self._surveyor.introduce(self._workloads[name])
         self._tasks.start_soon(self._workloads[name].run)
         return self._workloads[name]
 
@@ -479,9 +470,4 @@ class RunnerProcess:
     def note(self, name: str, event: str, text: str) -> None:
         message = _EVENTS[event].format(name) + (text and f": {text}")
         _log(message)
-        self._notes.start_soon(self._add_to_history, f"service_{_KINDS.get(event, event)}", message, name)
-
-    async def _add_to_history(self, kind: str, text: str, service: str) -> None:
-        with trio.move_on_after(NOTE_TIMEOUT_S), suppress(TotemdClientError):
-            async with self._note_order, open_client(name="services") as client:
-                await client.history_note(kind, text, service if "note_service" in client.welcome.features else "")
+        self._notes.add(f"service_{_KINDS.get(event, event)}", message, name)

@@ -3,7 +3,7 @@
 docs/service-units.md states the rules. This module does no IO of its own.
 """
 
-from collections import deque
+from collections import defaultdict, deque
 from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from enum import IntEnum
 from typing import TypeAlias
@@ -151,7 +151,23 @@ async def resolve(requests: Sequence[Request], describe: Describe) -> dict[str, 
     for step in (_Search.add_listed, _Search.add_attached, _Search.add_pulled, _Search.finish):
         for search in searches:
             await step(search)
+    _note_common_disks(names)
     return {name: scope for scope, name in names.items()}
+
+
+def _note_common_disks(names: dict[Scope, str]) -> None:
+    users = defaultdict(list)
+    for scope in names:
+        for member in scope.members.values():
+            users[member.unit.source].append((scope, member.unit))
+    for scope in names:
+        disks = {member.unit.source: name for name, member in scope.members.items() if member.unit.is_disk}
+        for source, name in disks.items():
+            for other, unit in users[source]:
+                if other is not scope:
+                    text = f"{name} is on the same disk as {unit.name} of service {names[other]}, so a stop of one "
+                    text += "service may end the other, and two nodes may mount the disk: make them one service"
+                    scope.caveats.append(Caveat(f"common-disk:{name}", text))
 
 
 class _Search:
@@ -310,7 +326,6 @@ class _Search:
                 scope.also_guarded[name], self._owners[name] = template, scope
         await self._guard_mount_users()
         self._plan_storage()
-        self._note_common_disks()
         for name, member in self._members.items():
             unit = member.unit
             stops_with_others = not self._members.keys().isdisjoint((*unit.part_of, *unit.requires))
@@ -343,15 +358,6 @@ class _Search:
                 for name, unit in units.items():
                     if unit.kind == "service" and name not in base | free and mount not in unit.part_of:
                         scope.bindings.setdefault(name, []).append(mount)
-
-    def _note_common_disks(self) -> None:
-        own = {member.unit.source: name for name, member in self._members.items() if member.unit.is_disk}
-        for other, service in self._names.items() if own else ():
-            for unit in (member.unit for member in other.members.values() if other is not self._scope):
-                if name := own.get(unit.source):
-                    text = f"{name} is on the same disk as {unit.name} of service {service}, so a stop of one service "
-                    text += "may end the other, and two nodes may mount the disk: make them one service"
-                    self._scope.caveats.append(Caveat(f"common-disk:{name}", text))
 
     def _put_devices_first(self) -> None:
         """Correct a list that has a device after all of its possible users: the guests, and what brings a mount."""

@@ -11,6 +11,7 @@ from jeepney import DBusAddress
 
 from totemd.ha.host_files import bound_mounts
 from totemd.ha.runner.bus import MANAGER, Body, Bus, body_of
+from totemd.ha.runner.properties import changed_properties
 from totemd.ha.runner.units import PROBE, Unit, template_of
 from totemd.host.clock import clock
 from totemd.host.shortage.threads import in_thread
@@ -140,10 +141,10 @@ class Systemd:
         elif self._reloading:
             # systemd takes all units apart and rebuilds them, so these signals mean nothing.
             pass
-        elif member == "PropertiesChanged" and path in self._watched and _UNIT in message:
-            changes = body_of(message)[1]
+        elif member == "PropertiesChanged" and path in self._watched:
+            changes = changed_properties(message, _UNIT)
             for state in self._watched[path] if "ActiveState" in changes else ():
-                state.update(changes["ActiveState"][1], changes["SubState"][1], bool(changes["Job"][1][0]))
+                state.update(changes["ActiveState"], changes["SubState"], bool(changes["Job"][0]))
         elif member == "JobRemoved":
             _, _, name, result = body_of(message)
             for state in self._watched.get(_path(name), ()):
@@ -163,7 +164,7 @@ class Systemd:
     async def properties(self, name: str) -> dict[str, Any]:
         """Return all properties of a unit."""
         (found,) = await self._bus.call(_properties_of(name), "GetAll", "s", "")
-        return {key: value for key, (_, value) in found.items()}
+        return dict(found)
 
     async def get(self, name: str, interface: str, key: str) -> Any:
         """Return one property of a unit, or of the manager if `name` is empty."""

@@ -65,11 +65,13 @@ class UnitGroup:
         """End the current or next `wait`."""
         self._woken.set()
 
-    async def wait(self, timeout_s: float = inf) -> None:
-        """Wait for a change."""
+    async def wait(self, timeout_s: float = inf) -> bool:
+        """Wait for a change. Return whether there was one."""
         with trio.move_on_after(max(timeout_s, 0)):
             await self._woken.wait()
+        has_changed = self._woken.is_set()
         self._woken = trio.Event()
+        return has_changed
 
     async def refresh(self) -> bool:
         """Confirm the units' states, including the effects of earlier requests. Return False if systemd is silent."""

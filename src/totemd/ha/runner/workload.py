@@ -56,7 +56,7 @@ from totemd.host.shortage.failures import SHORTAGES
 from totemd.ids import NodeId
 from totemd.record import record, replace
 
-WATCHDOG_RECHECK_S: Final = 5.0
+PAYLOAD_POLL_S: Final = 5.0
 BIND_WAIT_S: Final = 10.0
 """How long a service whose port was taken stays "starting". Its check may reach the other program meanwhile."""
 ESCAPE_CHECK_S: Final = 1.0, 300.0
@@ -160,6 +160,7 @@ class SystemdWorkload:
         """Why that look cannot be confirmed now."""
         self._error = ""
         self._of_host = CLEAR
+        self.watchdog_problem = ""
         self._audit = Reading(PENDING, lambda _: _UNAUDITED, lambda: host.changed(name))
         self.warnings: tuple[Caveat, ...] = ()
         self.units: tuple[ManagedUnit, ...] = ()
@@ -227,6 +228,7 @@ class SystemdWorkload:
         self._seen = _STARTED
         self._group.payloads.note_started()
         self._surveyed = ()
+        self._stalls.wake()
         self._activity.cancel()
 
     def _classify_start(self) -> None:
@@ -341,7 +343,7 @@ class SystemdWorkload:
         is_new = vars(scope) != vars(self._group.scope)
         if not self._scoped.is_set():
             self._audit.renew(PENDING, FIRST_AUDIT_S)
-            self._host.inventory.audit_soon()
+            self._host.inventory.audit_soon(self._name)
         self._scoped.set()
         if is_new:
             self._group.follow(scope)
@@ -402,10 +404,11 @@ class SystemdWorkload:
     def _observe_host(self) -> Observation:
         """Observe what a start needs from the host."""
         scope = self._group.scope
+        self.watchdog_problem = self._host.watchdog.problem() if self._definition.terms.watchdog_s else ""
         return combine(
             *map(unable, (*scope.problems, *scope.conflicts)),
             unable(self._addresses.problem),
-            unable(self._host.watchdog.problem() if self._definition.terms.watchdog_s else ""),
+            unable(self.watchdog_problem),
             unable(self._host.deadman.problem),
             unable(self._stalls.report.problem),
             unable(self._drbd.problem),
@@ -459,6 +462,8 @@ class SystemdWorkload:
         if condition in (State.RUNNING, State.BLOCKED, State.STRAY):
             with SHORTAGES.tolerated():
                 self.started_versions = drivers.started_versions(self._group.payloads.units)
+        if condition is not self.condition:
+            self._stalls.wake()
         self.condition, self.detail = condition, _first([detail])
         self._seen = seen or self._seen
         self._update_attributes()
@@ -511,6 +516,7 @@ class SystemdWorkload:
                 await self._look()
 
     async def _look(self) -> None:
+        await self._host.inventory.take_turn()
         await self._examine_mount_need()
         seen = await self._stopper.observe()
         was_present = self.condition in (State.STRAY, State.BLOCKED) or self._presence.is_recorded
@@ -518,8 +524,7 @@ class SystemdWorkload:
         # OWN-33: without a sign of a copy there is nothing to stop, and the observation carries the doubt.
         if seen.is_absent or not (seen.is_present or was_present or awaits_cleanup):
             await self._enter(State.STOPPED, seen=seen)
-            must_poll = self._definition.terms.watchdog_s or self._group.payloads.units or not seen.is_absent
-            await self._group.wait(WATCHDOG_RECHECK_S if must_poll else inf)
+            await self._wait_for_news(seen)
         elif self.condition is State.BLOCKED:
             await self._enter(State.BLOCKED, seen.evidence + await self._stopper.name_mount_users(), seen)
             # The obstacle may go away, as when a disk answers again.
@@ -530,6 +535,14 @@ class SystemdWorkload:
             await self._enter(State.STRAY, evidence, replace(seen, evidence=evidence))
             self._presence.record()
             await self._group.wait(RECHECK_S)
+
+    async def _wait_for_news(self, seen: Observation) -> None:
+        """Wait while the service stays stopped. Units and addresses cause events, but payloads do not."""
+        payloads = self._group.payloads
+        must_poll = payloads.units or not seen.is_absent
+        while not await self._group.wait(PAYLOAD_POLL_S if must_poll else inf):
+            if combine(seen, *payloads.look().values()) != CLEAR:
+                return
 
     async def _start(self) -> None:
         async with trio.open_nursery() as tasks:

@@ -4,12 +4,13 @@ The owner reports the ports on which the service listens. A standby looks whethe
 floating addresses from its side.
 """
 
+import random
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from functools import lru_cache
 from ipaddress import ip_address, ip_interface
-from typing import Final
+from typing import Final, TypeAlias
 from urllib.parse import urlsplit
 
 from totemd.ha.core.model import (
@@ -35,6 +36,12 @@ CONFIRMATIONS: Final = 3
 """The number of consecutive surveys that must find a fault. The other nodes' reports may be one survey old."""
 LISTENERS_MAX: Final = 16
 TRIED_PORTS_MAX: Final = 4
+TRIALS_PER_ROUND: Final = 16
+"""How many services all standbys together try in each subnet without a suspicion. Each tries at least one."""
+REMOTE_FAULTS: Final = frozenset((UNREACHABLE, NO_ANSWER, PACKET_SIZE))
+"""The kinds of warning from one standby that make all of them try the service."""
+
+Result: TypeAlias = tuple[Exposure, tuple[Caveat, ...]]
 
 _ANY: Final = {4: "0.0.0.0", 6: "::"}
 
@@ -52,6 +59,9 @@ class Subject:
     """Those of `owner`."""
     default_routes: frozenset[int] = frozenset()
     """The IP versions for which any node that may run it has a default route."""
+    standbys: int = 1
+    is_doubted: bool = False
+    """Whether a node reports one of REMOTE_FAULTS."""
 
 
 class Survey:
@@ -63,30 +73,93 @@ class Survey:
         """How often in a row a fault was found, by service, owner and warning."""
         self._examined: object = None
         self._own: dict[str, tuple[Listener, ...]] = {}
+        self.routes: set[int] = set()
+        self._sockets: list[tuple[str, int, int]] = []
+        self._subjects: Mapping[str, Subject] = {}
+        self._results: dict[str, Result] = {}
+        self._tried_at: dict[str, float] = {}
+        """The round of each service's last trial, plus a random fraction, so that the standbys differ."""
 
-    def examine(self, subjects: Mapping[str, Subject]) -> dict[str, tuple[Exposure, tuple[Caveat, ...]]]:
-        """Return what to report about each service. Blocks for seconds, and raises OSError."""
-        sockets, routes = sorted(reachability.listeners()), reachability.default_routes()
-        running = {name: one for name, one in subjects.items() if one.units}
+    def examine(self, subjects: Mapping[str, Subject]) -> dict[str, Result]:
+        """Return what to report about each service. Blocks for seconds, and raises OSError.
+
+        A result is the same object as last time if its subject is, and nothing has happened to it.
+        """
+        sockets = sorted(reachability.listeners())
+        routes = reachability.default_routes()
+        running = {name: subject for name, subject in subjects.items() if subject.units}
         if (sockets, running) != self._examined:
-            self._own, self._examined = _own_listeners(running, sockets), (sockets, running)
+            self._own = _own_listeners(running, sockets)
+            self._examined = sockets, running
         self._rounds += 1
         suspects = {name for name, _, _ in self._counts}
-        due = {name: one for name, one in subjects.items() if one.owner and (self._rounds % 2 or name in suspects)}
-        remote, connected = _try_addresses(due)
-        before, self._counts, results = self._counts, {}, {}
-        for name, one in subjects.items():
-            versions = {version for _, version in _addresses(one.resources)}
-            found = [*taken_ports(one, sockets), *remote.get(name, ())]
-            for version in sorted((versions & one.default_routes) - routes):
+        remote, connected = self._try(subjects, suspects)
+        known = self._subjects if (sockets, routes) == (self._sockets, self.routes) else {}
+        counts: dict[tuple[str, int, str], int] = {}
+        results = {}
+        for name, subject in subjects.items():
+            if subject is known.get(name) and not (name in suspects or name in remote):
+                results[name] = self._results[name]
+                continue
+            versions = {version for _, version in _addresses(subject.resources)}
+            faults = [*taken_ports(subject, sockets), *remote.get(name, ())]
+            for version in sorted((versions & subject.default_routes) - routes):
                 text = f"there is no IPv{version} default route, although another node has one"
-                found.append(Caveat(f"{NO_GATEWAY}:ipv{version}", text))
-            for caveat in found:
-                self._counts[name, one.owner, caveat.id] = before.get((name, one.owner, caveat.id), 0) + 1
-            confirmed = tuple(each for each in found if self._counts[name, one.owner, each.id] >= CONFIRMATIONS)
-            routed, is_sure = tuple(sorted(versions & routes)), bool(confirmed) and name in connected
+                faults.append(Caveat(f"{NO_GATEWAY}:ipv{version}", text))
+            for fault in faults:
+                key = name, subject.owner, fault.id
+                counts[key] = self._counts.get(key, 0) + 1
+            confirmed = tuple(fault for fault in faults if counts[name, subject.owner, fault.id] >= CONFIRMATIONS)
+            routed = tuple(sorted(versions & routes))
+            is_sure = bool(confirmed) and name in connected
             results[name] = Exposure(self._own.get(name, ()), routed, reaches_gateway=is_sure), confirmed
+        self._subjects = dict(subjects)
+        self._sockets = sockets
+        self.routes = routes
+        self._counts = counts
+        self._results = results
         return results
+
+    def _try(self, subjects: Mapping[str, Subject], suspects: set[str]) -> tuple[dict[str, list[Caveat]], set[str]]:
+        """Try the suspects and, in every other round, a sample. Return as `_try_addresses` does."""
+        remote = {name: subject for name, subject in subjects.items() if subject.owner and subject.resources.addresses}
+        due = remote.keys() & suspects
+        if self._rounds % 2:
+            due |= self._sample(remote)
+        faults, connected = _try_addresses({name: remote[name] for name in due})
+        if faults.keys() - suspects:
+            # The fault may be this node's or the owner's, and then concerns more services.
+            further, also_connected = _try_addresses({name: remote[name] for name in remote.keys() - due})
+            faults |= further
+            connected |= also_connected
+        return faults, connected
+
+    def _sample(self, remote: Mapping[str, Subject]) -> set[str]:
+        """Choose this node's share of each subnet's services, beginning with those that have waited longest."""
+        self._tried_at = {name: self._tried_at.get(name) or random.random() for name in remote}
+        spent: dict[object, int] = defaultdict(int)
+        chosen = set()
+        for name in sorted(remote, key=self._tried_at.__getitem__):
+            subject = remote[name]
+            network = subject.resources.interface, _subnets(subject.resources.addresses)
+            if subject.is_doubted:
+                chosen.add(name)
+            elif spent[network] < TRIALS_PER_ROUND:
+                spent[network] += subject.standbys
+                self._tried_at[name] = self._rounds + random.random()
+                chosen.add(name)
+        return chosen
+
+
+def first_exposure(resources: Resources, routes: set[int]) -> Exposure:
+    """Return what a survey will say about a stopped service on a host with these default routes."""
+    versions = {version for _, version in _addresses(resources)}
+    return Exposure(default_routes=tuple(sorted(versions & routes)))
+
+
+@lru_cache(2 * SERVICES_MAX)
+def _subnets(addresses: tuple[str, ...]) -> frozenset[str]:
+    return frozenset(str(ip_interface(address).network) for address in addresses)
 
 
 @lru_cache(2 * SERVICES_MAX)

@@ -22,9 +22,9 @@ class Reading:
 
     def renew(self, seen: Observation, valid_s: float) -> None:
         """Take a new result."""
-        expired = self._validity
-        self._validity = trio.CancelScope(deadline=trio.current_time() + valid_s)
-        expired.cancel()
+        if self._validity.cancel_called:
+            self._validity = trio.CancelScope()
+        self._validity.deadline = trio.current_time() + valid_s
         self._take(seen)
 
     def _take(self, seen: Observation) -> None:

@@ -69,6 +69,10 @@ class StallWatch:
 
     def follow(self, units: Iterable[str]) -> None:
         self._units = list(filter(block_devices.may_use_disk, units))
+        self.wake()
+
+    def wake(self) -> None:
+        """Take note that the service may have become active."""
         self._due.set()
 
     async def run(self) -> None:
@@ -82,7 +86,9 @@ class StallWatch:
                     warning = Caveat("unwatched:disks", f"a stalled disk would go unnoticed: {error}")
                     others = (other for other in self.report.warnings if other.id != warning.id)
                     self._publish(self.report._replace(warnings=(*others, warning), failure=""))
-                await (trio.sleep(SAMPLE_S) if self._units else self._due.wait())
+                has_traces = self._stalls.devices or self.held_up_at is not None or self.report != StallReport()
+                has_work = self._units and (self._context.is_active() or resources_of(self._units) or has_traces)
+                await (trio.sleep(SAMPLE_S) if has_work else self._due.wait())
 
     async def _step(self, tasks: trio.Nursery) -> None:
         context = self._context

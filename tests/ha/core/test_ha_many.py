@@ -1,0 +1,169 @@
+"""What keeps the cost of many services low: sleeping standbys, amended reports and a bounded entry."""
+
+from types import SimpleNamespace
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+from test_ha_decisions import RunnerWorld, running
+
+from totemd.client.errors import Refused
+from totemd.ha.admin.settings import validate_change
+from totemd.ha.core import runner
+from totemd.ha.core.documents import encode
+from totemd.ha.core.model import NODES, Caveat, Definition, Fitness, ManagedUnit, NodeReport, Resources, amendment_path
+from totemd.ha.core.observation import combine, present, unable
+from totemd.ha.core.reporter import AMENDMENTS_MIN, REPORT_BYTES_MAX, Reporter
+from totemd.ha.core.service import Service
+from totemd.ha.core.signals import SIGNAL_TURN_S, SIGNALS_MAX, Signal, sendable
+from totemd.ha.core.states import State
+from totemd.ha.status import View
+from totemd.limits import EARLIER_SERVICES_MAX, SERVICES_MAX
+from totemd.releases import ClusterVersion, ProgramVersion
+
+WHOLE = f"{NODES}/1"
+
+
+def test_polls_reach_only_what_a_node_owns_and_a_copy_is_still_stopped(monkeypatch):
+    cluster, owner = running(5)
+    cluster.run(10)
+    polled = set()
+    original = Service.polled
+    monkeypatch.setattr(Service, "polled", lambda self, *rest: (polled.add(self), original(self, *rest)))
+    cluster.run(10)
+    assert polled == set(owner.runner.services.values())
+    cluster.nodes[2].condition = State.STRAY
+    cluster.run(0.1, 1)
+    assert cluster.nodes[2].condition is State.STOPPED
+
+
+def test_a_claim_after_a_long_sleep_counts_from_the_last_poll():
+    cluster = RunnerWorld(started=False, prefer=(1,))
+    cluster.run(100)
+    node = cluster.nodes[1]
+    assert not node.runner.awake
+    cluster.change(started=True)
+    later = cluster.now + 0.1
+    node.runner.observe(cluster.snapshot, later, later)
+    node.runner.step(later)
+    for done, version in node.writes:
+        done(version, later)
+    assert node.runner.services["web"].ownership.stop_at == cluster.now + 3
+
+
+def test_only_bystanders_wait_for_a_later_step(monkeypatch):
+    cluster, owner = running(5)
+    cluster.run(10)
+    monkeypatch.setattr(runner, "BYSTANDERS_PER_STEP", 3)
+    for node, rests in ((owner, [True, True]), (cluster.nodes[2], [False, True])):
+        for name in node.workloads:
+            node.runner.workload_changed(name)
+        assert [node.runner.step(cluster.now) > cluster.now for _ in rests] == rests
+
+
+class Reporting:
+    """A reporter that has published two entries in a cluster with `count` services."""
+
+    def __init__(self, count=EARLIER_SERVICES_MAX + 1):
+        self.cluster = RunnerWorld(count)
+        self.node = self.cluster.nodes[1]
+        self.reporter = Reporter(self.node.me, self.node)
+        self.publish(a=Fitness("a"), b=Fitness("b"))
+
+    def publish(self, **entries):
+        """Return the paths that are written."""
+        cluster = self.cluster
+        before = cluster.version
+        for name, fitness in entries.items():
+            self.reporter.update(name, fitness)
+        cluster.now += 1
+        self.reporter.observe(cluster.snapshot, cluster.now)
+        self.reporter.note_readers(cluster.snapshot, cluster.present)
+        self.reporter.step(cluster.now, "", leaving=False)
+        while self.node.writes:
+            done, version = self.node.writes.pop()
+            done(version, cluster.now)
+        return [path for path, (version, _) in cluster.files.items() if version > before]
+
+
+def test_a_change_writes_only_its_own_entry_until_the_amendments_are_folded():
+    """OWN-35."""
+    site = Reporting()
+    paths = [amendment_path(1, number) for number in range(AMENDMENTS_MIN + 1)]
+    for revision, path in enumerate([*paths, WHOLE, paths[0]], 1):
+        assert site.publish(a=Fitness("a", revision)) == [path]
+        snapshot = site.cluster.snapshot
+        assert snapshot.fitness[1] == {"a": Fitness("a", revision), "b": Fitness("b")}
+        assert snapshot.report_versions[1] == site.cluster.version
+        assert (b'"b"' in site.cluster.files[path][1]) == (path == WHOLE)
+    assert site.publish() == []
+
+
+def test_the_previous_release_misses_nothing():
+    assert Reporting(EARLIER_SERVICES_MAX).publish(a=None) == [WHOLE]
+    site = Reporting()
+    assert site.publish(a=Fitness("a", stray=True)) == [WHOLE]
+    assert site.publish(b=None) == [amendment_path(1, 0)]
+    site.cluster.put(f"{NODES}/2", encode(NodeReport(site.cluster.nodes[2].me.instance, heeds_fencing=True)))
+    assert site.publish() == [WHOLE]
+    assert site.publish(b=Fitness("b")) == [WHOLE]
+
+
+def test_a_new_runner_does_not_inherit_amendments():
+    site = Reporting()
+    site.publish(a=Fitness("a", 1))
+    site.node.restart()
+    site.reporter = Reporter(site.node.me, site.node)
+    site.publish(a=Fitness("a", stray=True))
+    assert site.cluster.snapshot.fitness[1]["a"].stray
+
+
+FAULTS = st.sampled_from(["", "", "", "refused", "unacknowledged", "deleted"])
+
+
+@given(st.lists(st.tuples(st.sampled_from("abc"), st.integers(0, 3), FAULTS), max_size=12))
+def test_readers_get_the_current_entries_after_any_failed_writes(changes):
+    site = Reporting()
+    expected = dict(site.cluster.snapshot.fitness[1])
+    for name, revision, fault in changes:
+        expected[name] = Fitness(name, revision) if revision else None
+        site.node.has_store = fault != "refused"
+        site.node.loses_replies = fault == "unacknowledged"
+        if fault == "deleted":
+            site.cluster.files.pop(amendment_path(1, 0), None)
+        site.publish(**{name: expected[name]})
+        if site.node.has_store:
+            assert site.cluster.snapshot.fitness[1] == {key: entry for key, entry in expected.items() if entry}
+
+
+@pytest.mark.slow
+def test_the_largest_report_fits_into_a_file():
+    site = Reporting()
+    text = "\U0001f41f" * 300
+    lists = (Caveat("kind:unit", text),), (ManagedUnit("a.service", text),)
+    seen = combine(present(text), unable(text))
+    names = [f"{number:063}" for number in range(SERVICES_MAX - 2)]
+    site.publish(**{name: Fitness(name, 2**40, text, text, True, 9, text, *lists, observation=seen) for name in names})
+    assert len(site.cluster.files[WHOLE][1]) <= REPORT_BYTES_MAX
+    assert sum(entry.stray for entry in site.cluster.snapshot.reports[1].services) == len(names)
+
+
+def test_copies_and_failed_stops_are_always_signalled_and_releases_take_turns():
+    signals = {f"s{number}": Signal(1) for number in range(250)}
+    signals |= {"y": Signal(stray=True), "z": Signal(state="blocked")}
+    turns = [sendable(signals, signals, turn * SIGNAL_TURN_S) for turn in range(3)]
+    assert all(len(sent) == SIGNALS_MAX and {"y", "z"} <= sent.keys() for sent in turns)
+    assert set().union(*turns) == signals.keys()
+
+
+def test_more_than_a_hundred_services_need_all_nodes_upgraded():
+    def define(name, version):
+        ring = SimpleNamespace(nodeid=1, members=(), quorate=True, quorum_overlap="", witness=None)
+        ring.cluster_version = ClusterVersion.of([ProgramVersion(2, "ling", "totemd", version, is_present=False)])
+        view = View(RunnerWorld(EARLIER_SERVICES_MAX).snapshot, ring, [], {}, "")
+        validate_change(view, name, Definition(Resources(("new.service",))))
+
+    define("web", "0.4.0")
+    define("new", "0.5.0")
+    with pytest.raises(Refused, match="needed for more than 100 services"):
+        define("new", "0.4.0")

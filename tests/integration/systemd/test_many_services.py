@@ -1,0 +1,94 @@
+"""Hundreds of services on three hosts: a runner's idle cost, a second copy, and the end of an owner."""
+
+import os
+import re
+import time
+
+import pytest
+
+from totemd.files import MOUNTPOINT
+from totemd.ha.core.ownership import Terms
+from totemd_lab.booted import NAMES, BootedCluster
+
+pytestmark = [pytest.mark.root, pytest.mark.systemd]
+
+OWNED = 125
+COUNT = int(os.environ.get("TOTEMD_SERVICES", "300"))
+"""The services beyond OWNED stay stopped, and cost a runner as much as those of other hosts."""
+APP = "[Unit]\nAfter=nss-lookup.target\n[Service]\nExecStart=sleep infinity\n"
+DEFINE = """\
+for n in $(seq {count}); do
+    [ $n -le {owned} ] && rest='"addresses": ["{network}'$((n + 100))'/24"]}}' || rest='"check": ""}}, "started": false'
+    echo '{{"resources": {{"units": ["app@'$n'.service"], '$rest', "revision": 1, "prefer": [1]}}' \\
+        >{mount}/totemd-services/definitions/s$n
+done
+"""
+
+
+def copies(cluster, name):
+    """Count the services' processes without systemd's help."""
+    script = "cat /proc/[0-9]*/cmdline 2>/dev/null | tr '\\0' ' ' | grep -o 'sleep infinit[y]'"
+    return len(cluster.shell(name, script, check=False).splitlines())
+
+
+def runner_pid(cluster, name):
+    return cluster.node(name).property("totemd-services.service", "MainPID")
+
+
+def cpu_s(cluster, name):
+    fields = cluster.shell(name, f"cat /proc/{runner_pid(cluster, name)}/stat").split()
+    return (int(fields[13]) + int(fields[14])) / os.sysconf("SC_CLK_TCK")
+
+
+def reloads(cluster):
+    return len(re.findall(r"Reloading\.|Reloading requested", cluster.node("hake").journal()))
+
+
+def define(cluster):
+    cluster.shell("hake", "totemctl service add first --unit app@first.service && totemctl service stop first")
+    network = cluster.node("hake").address.rpartition(".")[0] + "."
+    script = DEFINE.format(count=COUNT, owned=OWNED, network=network, mount=MOUNTPOINT)
+    cluster.shell("hake", script, timeout_s=300)
+    cluster.wait("all run", lambda: sum(copies(cluster, name) for name in NAMES) == OWNED, 100)
+
+
+def test_hundreds_of_services():
+    with BootedCluster(NAMES, {"app@.service": APP}) as cluster:
+        cluster.create_cluster(NAMES, failure_timeout_s=5)
+        define(cluster)
+        before = reloads(cluster)
+        cluster.shell("hake", "totemctl service add last --unit app@last.service", timeout_s=200)
+        cluster.shell("hake", "totemctl service stop last")
+        assert reloads(cluster) == before
+        time.sleep(20)
+        check_idle_cost(cluster)
+        check_second_copy(cluster)
+        check_deadline(cluster)
+
+
+def check_idle_cost(cluster):
+    before = {name: cpu_s(cluster, name) for name in NAMES}
+    time.sleep(20)
+    for name in NAMES:
+        share = (cpu_s(cluster, name) - before[name]) / 20
+        print(f"{name} owns {copies(cluster, name)} of {COUNT} services, and takes {share:.1%} of a core")
+        assert share < 0.06
+
+
+def check_second_copy(cluster):
+    cluster.shell("ling", f"touch /run/totemd-services/s{COUNT}.owner; systemctl start app@{COUNT}.service")
+    unit = f"app@{COUNT}.service"
+    cluster.wait("the copy is stopped", lambda: cluster.node("ling").property(unit, "ActiveState") == "inactive", 5)
+    assert f"stopped service s{COUNT}" in cluster.node("ling").journal()
+
+
+def check_deadline(cluster):
+    """With the runner suspended, only the dead man's switch can end the services."""
+    owned = copies(cluster, "hake")
+    cluster.shell("hake", f"kill -STOP {runner_pid(cluster, 'hake')}")
+    began = time.monotonic()
+    time.sleep(Terms().takeover_s)
+    assert (owned > 100, copies(cluster, "hake")) == (True, 0)
+    cluster.node("hake").kill()
+    cluster.wait("all run again", lambda: sum(copies(cluster, name) for name in NAMES[1:]) == OWNED, 60)
+    print(f"all run again after {time.monotonic() - began:.1f} s")
