@@ -6,7 +6,10 @@ import time
 
 import pytest
 
-from totemd.files import MOUNTPOINT
+from totemd.client import open_files
+from totemd.client.files import DEFAULT_SOCKET
+from totemd.ha.core.documents import encode
+from totemd.ha.core.model import DEFINITIONS, Definition, Resources
 from totemd.ha.core.ownership import Terms
 from totemd_lab.booted import NAMES, BootedCluster
 
@@ -16,13 +19,6 @@ OWNED = 125
 COUNT = int(os.environ.get("TOTEMD_SERVICES", "300"))
 """The services beyond OWNED stay stopped, and cost a runner as much as those of other hosts."""
 APP = "[Unit]\nAfter=nss-lookup.target\n[Service]\nExecStart=sleep infinity\n"
-DEFINE = """\
-for n in $(seq {count}); do
-    [ $n -le {owned} ] && rest='"addresses": ["{network}'$((n + 100))'/24"]}}' || rest='"check": ""}}, "started": false'
-    echo '{{"resources": {{"units": ["app@'$n'.service"], '$rest', "revision": 1, "prefer": [1]}}' \\
-        >{mount}/totemd-services/definitions/s$n
-done
-"""
 
 
 def copies(cluster, name):
@@ -46,9 +42,13 @@ def reloads(cluster):
 
 def define(cluster):
     cluster.shell("hake", "totemctl service add first --unit app@first.service && totemctl service stop first")
-    network = cluster.node("hake").address.rpartition(".")[0] + "."
-    script = DEFINE.format(count=COUNT, owned=OWNED, network=network, mount=MOUNTPOINT)
-    cluster.shell("hake", script, timeout_s=300)
+    network = cluster.node("hake").address.rpartition(".")[0]
+    with open_files(cluster.node("hake").path(DEFAULT_SOCKET)) as files:
+        for number in range(1, COUNT + 1):
+            addresses = (f"{network}.{100 + number}/24",) if number <= OWNED else ()
+            resources = Resources((f"app@{number}.service",), addresses)
+            definition = Definition(resources, prefer=(1,), started=number <= OWNED, revision=1)
+            files.put(f"{DEFINITIONS}/s{number}", encode(definition))
     cluster.wait("all run", lambda: sum(copies(cluster, name) for name in NAMES) == OWNED, 100)
 
 

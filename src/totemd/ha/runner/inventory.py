@@ -95,6 +95,7 @@ class Inventory:
         self._subscribers: dict[str, Subscriber] = {}
         self._unreadable: Collection[str] | None = None
         self._scopes: dict[str, Scope] = {}
+        self._scanned_units: dict[str, Unit] = {}
         self._units: dict[str, Unit] = {}
         self._guards: dict[str, str] | None = None
         self._directories: list[str] = []
@@ -183,12 +184,25 @@ class Inventory:
 
     async def rescan(self, units: Collection[str]) -> None:
         """Like `forget`, but wait for the scan. Raise OSError if it fails."""
+        with suppress(OSError):
+            if await self._are_unchanged(list(units)):
+                return
         self.forget(units)
         await self._scanned.wait()
         while self.error and 0 < self.systemd.silent_s < SILENCE_MAX_S:
             await self._scanned.wait()
         if self.error:
             raise OSError(self.error)
+
+    async def _are_unchanged(self, names: Sequence[str]) -> bool:
+        """Return whether these units are as the last scan saw them, so that another would give the same scopes."""
+        if not self.is_settled:
+            return False
+        current = [await self.systemd.describe(name, await self._installed()) for name in names]
+        await escapes.examine(current)
+        scanned = [self._scanned_units.get(name) for name in names]
+        are_equal = all(old and vars(old) == vars(new) for old, new in zip(scanned, current, strict=True))
+        return self.is_settled and are_equal
 
     async def preview(self, name: str, resources: Resources) -> tuple[Scope, list[str]]:
         """Return the scope that a definition would have, and the conflicts that it would cause for other services."""
@@ -339,6 +353,7 @@ class Inventory:
                     f"the guard in {host_files.guard_path(unit.name)} has no effect: see systemctl cat {unit.name}"
                 )
         self._scopes = scopes
+        self._scanned_units = {unit.name: unit for _, unit in _loaded_units(scopes)}
         for name, scope in scopes.items():
             if self._subscribers.get(name) is subscribers[name]:
                 subscribers[name].rescoped(scope)
