@@ -20,6 +20,11 @@ The padding reserves space, so that they can still be updated when the replicate
 
 INTEGER_MAX: Final = 2**63 - 1
 
+_REPORT_ENTRIES: Final = "services"
+"""Most values in this field are the same on all nodes, and in a node's next report."""
+_REMEMBERED_MAX: Final = 4096
+_REMEMBERED_LENGTH_MAX: Final = 1000
+
 _OMITTED_IF_DEFAULT: Final = (
     "blame",
     "disks_to_fence",
@@ -70,7 +75,10 @@ def decode(kind: Callable[..., T], data: bytes) -> T:
         raise InvalidDocument(f"invalid JSON: {error}") from None
     if not isinstance(value, dict):
         raise InvalidDocument("the file must contain a JSON object")
-    document: T = _converter(kind, "the file")(value)
+    try:
+        document: T = _converter(kind, "the file")(value)
+    except RecursionError:
+        raise InvalidDocument("the JSON is nested too deeply") from None
     return document
 
 
@@ -110,7 +118,8 @@ def _invalid(key: str) -> InvalidDocument:
 def _converter(kind: Any, key: str) -> Callable[[Any], Any]:
     """Return a function that checks the JSON value of the field `key`, and converts it to `kind`."""
     if is_dataclass(kind):
-        return _record_converter(kind, key)
+        to_record = _record_converter(kind, key)
+        return _remembering(to_record) if key == _REPORT_ENTRIES else to_record
     item = _converter(get_args(kind)[0], key) if get_origin(kind) is tuple else None
     members = {member.value: member for member in kind} if isinstance(kind, type) and issubclass(kind, StrEnum) else {}
 
@@ -126,6 +135,24 @@ def _converter(kind: Any, key: str) -> Callable[[Any], Any]:
         raise _invalid(key)
 
     return convert
+
+
+def _remembering(convert: Callable[[Any], Any]) -> Callable[[Any], Any]:
+    """Return a converter that gives the same record for an equal value, which saves time and memory."""
+    records: dict[str, Any] = {}
+
+    def recall(value: Any) -> Any:
+        text = repr(value)
+        if known := records.get(text):
+            return known
+        made = convert(value)
+        if len(records) >= _REMEMBERED_MAX:
+            records.clear()
+        if len(text) <= _REMEMBERED_LENGTH_MAX:
+            records[text] = made
+        return made
+
+    return recall
 
 
 def _record_converter(kind: Any, key: str) -> Callable[[Any], Any]:

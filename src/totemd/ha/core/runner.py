@@ -71,6 +71,7 @@ class Runner:
         self._owns_watchdog = False
         self._watchdog_s = 0
         self._stake = Stake.NONE
+        self._stakes: dict[str, Stake] = {}
 
     def _rouse(self, name: str) -> None:
         if name in self.services and name not in self.awake:
@@ -120,8 +121,10 @@ class Runner:
         for name in plan(placements, self._planned_claims, self._turns.passed_over, self._turns.claimable):
             self.services[name].wake()
         nodeid = self._process.me.nodeid
-        stakes = (stake_in(service.placement, service.ownership.record, nodeid) for service in self.services.values())
-        self._stake = max(stakes, default=Stake.NONE)
+        # A new placement or record wakes its service.
+        for name, service in self.awake.items():
+            self._stakes[name] = stake_in(service.placement, service.ownership.record, nodeid)
+        self._stake = max(self._stakes.values(), default=Stake.NONE)
 
     def _affected(self, old: Snapshot, new: Snapshot) -> Collection[str]:
         """Return the names of the services whose definition or placement may differ between two snapshots."""
@@ -283,6 +286,7 @@ class Runner:
                 service.workload.close()
                 self._starts.leave(service.name)
                 self._reporter.update(service.name, None)
+                self._stakes.pop(service.name, None)
                 del self.services[service.name]
                 del self.awake[service.name]
             elif service.due_at == inf and service.is_bystander(self._lease):

@@ -78,7 +78,8 @@ class SharedStamps:
 
     def observe(self, files: Mapping[str, tuple[int, bytes]]) -> None:
         """Take the services' files. They are read again between a claim and the start."""
-        self._services = {os.path.basename(path) for path in files if path.startswith(f"{DEFINITIONS}/")}
+        prefix = f"{DEFINITIONS}/"
+        self._services = {path.removeprefix(prefix) for path in files if path.startswith(prefix)}
         version, data = files.get(STAMPS, (0, b""))
         if version != self._version:
             self._version = version
