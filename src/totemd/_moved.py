@@ -996,11 +996,16 @@ MOVED_NAMES = {
     },
     "ha.runner.guests.definition": {"ha.definitions": "BYTES_MAX"},
     "ha.runner.latent.survey": {"ha.core.model": "SURVEY_S"},
-    "ha.runner.process": {"ha.core.shutdown": "RELEASE_S", "ha.runner.deadman": "HANG_S"},
+    "ha.runner.process": {
+        "ha.core.shutdown": "RELEASE_S",
+        "ha.runner.deadman": "HANG_S",
+        "ha.runner.notes": "NOTE_TIMEOUT_S",
+    },
     "ha.runner.units": {"ha.mounts.table": "mount_point"},
     "ha.runner.workload": {
         "ha.runner.lifecycle.stopping": "KILL_AGAIN_S",
         "ha.runner.monitor": "RETRY_S",
+        "ha.runner.process": "WATCHDOG_RECHECK_S",
         "ha.runner.unit_group": "KILL_WAIT_S",
     },
     "host.addresses": {
