@@ -14,6 +14,7 @@ import trio
 from totemd.alerts.delivery import run_here
 from totemd.alerts.programs import outcome_lines
 from totemd.client import open_files
+from totemd.host.web.settings import SESSIONS
 from totemd_lab.loopback.programs import Program
 from totemd_lab.network.reservations import reserve_port
 from totemd_lab.places import BOUND_TO_US, PYTHON
@@ -153,6 +154,18 @@ class Planter:
             text = f"{client.config_show().text}\nbackup {{\n    password: {value}\n}}\n"
             text += "".join(f"{section} {{\n    uid: {uid}\n}}\n" for section, uid in LISTED_USERS.items())
             assert client.config_propose(text, what=f"backup.password set to {value}").accepted
+
+    def plant_session(self, web, token):
+        """Log in, and give the session's file to the user who runs the web service on a real host."""
+        with open_files(self.node.store.socket) as files:
+            files.make_directory(SESSIONS, mode=0o700)
+            session = web.ask("POST", "/login", "", token, Origin=web.url).body["session"]
+            (entry,) = files.list(SESSIONS)
+            for path in (SESSIONS, entry.path):
+                files.set_rights(path, owner="totemd-web")
+        _group, key, _version = session.split(".")
+        self.markers[key] = "session"
+        self.journal["totemd-web.service"] = (web.directory / "web.log").read_text()
 
     def note_keys(self):
         """Take the start of each key as its marker, in each form that a program might print."""

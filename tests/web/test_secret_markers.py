@@ -8,7 +8,7 @@ import time
 from base64 import b64decode
 from contextlib import ExitStack, suppress
 from itertools import product
-from pathlib import PurePath
+from pathlib import Path
 from types import SimpleNamespace
 from urllib.parse import quote, urlencode
 
@@ -22,15 +22,16 @@ from totemd.admin.replica_setup import secrets
 from totemd.admin.session import Session
 from totemd.client import blocking, open_files
 from totemd.client.api_tokens import authenticate
-from totemd.client.errors import Refused
+from totemd.client.errors import Refused, TotemdClientError
 from totemd.files.core.secrecy import is_marked
 from totemd.files.reserved import APPROVALS
 from totemd.ha.agents import resource
 from totemd.ha.core.model import LogAnswer
+from totemd.host.web.settings import SESSIONS
 from totemd.limits import API_ROLES
 from totemd.web.views import Views
-from totemd_lab.loopback import managed_cluster
-from totemd_lab.requirements import require_mounts
+from totemd_lab.loopback import LoopbackCluster, Witness
+from totemd_lab.requirements import refuse, require_mounts
 from totemd_lab.unprivileged import acting_as
 from totemd_lab.waiting import wait_for
 from web_service import web_service
@@ -38,6 +39,7 @@ from web_service import web_service
 pytestmark = [pytest.mark.root, pytest.mark.realtime, pytest.mark.forked, pytest.mark.gate]
 
 NOBODY = 65534
+SERVICE_USERS = {"totemd-web": 65528, "totemd-alerts": 65529, "totemd-witness": 65530}
 EDITS = {"/agents/edited.ocf": "no", "/agents/old.ocf": "yes", "/vault/inherited": "auto", "/notes/marked": "no"}
 """The files that vim edits, and whether it copies them for its backup rather than renaming them."""
 
@@ -53,14 +55,33 @@ class LoggingHost(FakeHost):
         return LogAnswer(tuple(self._journal[inquiry.unit].splitlines()[-20:]))
 
 
+def with_service_users(directory):
+    """Return the environment in which a program knows the users that the package creates."""
+    if not any(Path("/usr/lib").glob("*/libnss_wrapper.so")):
+        refuse("needs libnss-wrapper")
+    accounts = [f"{name}:x:{uid}:{uid}::/:/usr/sbin/nologin\n" for name, uid in SERVICE_USERS.items()]
+    passwd = directory / "passwd"
+    passwd.write_text("".join(accounts) + Path("/etc/passwd").read_text())
+    groups = [f"{name}:x:{uid}:\n" for name, uid in SERVICE_USERS.items()]
+    group = directory / "group"
+    group.write_text("".join(groups) + Path("/etc/group").read_text())
+    return {"LD_PRELOAD": "libnss_wrapper.so", "NSS_WRAPPER_PASSWD": str(passwd), "NSS_WRAPPER_GROUP": str(group)}
+
+
 @pytest.fixture(scope="module")
 def site(tmp_path_factory):
     require_mounts()
     directory = tmp_path_factory.mktemp("secrets")
     with ExitStack() as running:
-        lab = running.enter_context(managed_cluster(directory, 1, token_ms=10000))
+        lab = running.enter_context(LoopbackCluster(directory))
+        lab.provision(2, 10000)
+        node, peer = lab.nodes
+        node.environment = node.store.environment = with_service_users(directory)
+        lab.start()
+        lab.wait_quorate()
         lab.start_stores()
-        (node,) = lab.nodes
+        witness = running.enter_context(Witness(directory))
+        witness.enrol(node.socket, peer.socket)
         planter = Planter(node, directory)
         planter.plant_files()
         commands = planter.plant_marked_files()
@@ -84,13 +105,16 @@ def site(tmp_path_factory):
         planter.markers[node.ask("invite")["ticket"][-40:]] = "ticket"
         web = running.enter_context(web_service(directory, node.socket, node.store.socket))
         wait_for("the node is ready", lambda: web.ask("GET", "/readyz").status == 200, 60)
+        planter.plant_session(web, tokens["admin"])
         with open_files(node.store.socket) as files:
             paths = [entry.path for entry in files.list(whole=True) if entry.kind == "file"]
             # These are only digests.
             paths = [path for path in paths if not path.startswith(APPROVALS)]
             paths += ["/agents/removed", "/agents/renamed"]
             versions = {path: [old.version for old in files.old_versions(path)] for path in paths}
-        yield SimpleNamespace(node=node, planter=planter, commands=commands, web=web, tokens=tokens, versions=versions)
+        yield SimpleNamespace(
+            node=node, planter=planter, commands=commands, web=web, tokens=tokens, versions=versions, witness=witness
+        )
 
 
 def sightings(site, sources):
@@ -148,9 +172,7 @@ def page_urls(site, paths):
 def from_web(site, token):
     login = site.web.ask("POST", "/login", "", token, Origin=site.web.url)
     assert login.status == 200, login.body
-    # The web service asks the store, where `from_store` tries all forms at a fraction of the cost.
-    other_forms = FORMS.keys() - {"crlf", "bom"}
-    paths = [path for path in site.versions if PurePath(path).stem not in other_forms]
+    paths = list(site.versions)
     routes = product(route_urls(site, paths), [token])
     pages = product(page_urls(site, paths), [login.body["session"]])
     for url, credential in (*routes, *pages):
@@ -177,12 +199,22 @@ def from_daemon(client):
             yield repr(read), repr(read()).encode()
 
 
+def from_memory(pid):
+    with open(f"/proc/{pid}/mem", "rb", buffering=0) as memory:
+        for start, end in re.findall(r"(?m)^(\w+)-(\w+) rw", Path(f"/proc/{pid}/maps").read_text()):
+            # The process may have unmapped the region meanwhile.
+            with suppress(OSError):
+                memory.seek(int(start, 16))
+                yield memory.read(int(end, 16) - int(start, 16))
+
+
 def test_root_finds_every_marker_in_the_files(site):
     with open_files(site.node.store.socket) as files:
         missing = set(site.planter.markers.values()) - sightings(site, from_store(site, files)).keys()
     assert missing == {
         "setting",
         "ticket",
+        "session",
         "webhook",
         "cluster key",
         "node key",
@@ -229,6 +261,29 @@ def test_a_listed_user_finds_only_the_setting_that_corosync_conf_shows_to_all(si
     monkeypatch.chdir(site.node.socket.parent)
     with acting_as(LISTED_USERS[section]), blocking.connect(site.node.socket.name) as client:
         assert set(sightings(site, from_daemon(client))) == {"setting"}
+
+
+@pytest.mark.parametrize("user", SERVICE_USERS)
+def test_a_service_user_finds_no_more_than_a_reader(site, monkeypatch, user):
+    site.node.store.socket.parent.chmod(0o755)
+    monkeypatch.chdir(site.node.store.socket.parent)
+    with acting_as(SERVICE_USERS[user]), open_files(site.node.store.socket.name) as files:
+        sources = list(from_store(site, files))
+    assert any(path.startswith(SESSIONS) for path, _ in sources) == (user == "totemd-web")
+    assert set(sightings(site, sources)) == {"public"}
+    site.node.socket.parent.chmod(0o755)
+    monkeypatch.chdir(site.node.socket.parent)
+    with acting_as(SERVICE_USERS[user]), suppress(TotemdClientError), blocking.connect(site.node.socket.name) as client:
+        sources += from_daemon(client)
+    assert set(sightings(site, sources)) == ({"public"} if user == "totemd-witness" else {"public", "setting"})
+
+
+def test_root_on_the_witness_finds_nothing_on_its_disk_or_in_its_memory(site):
+    paths = [site.witness.log, *site.witness.state.rglob("*")]
+    sources = [(path.name, path.read_bytes()) for path in paths if path.is_file()]
+    memory = b"".join(from_memory(site.witness.pid))
+    assert site.node.name.encode() in memory
+    assert not sightings(site, [*sources, ("memory", memory)])
 
 
 def test_the_process_list_has_no_marker(site):
