@@ -227,6 +227,8 @@ def test_package_contents(packages: dict[str, Path], tmp_path: Path) -> None:
     tree = tmp_path / "tree"
     ran("dpkg-deb", "--extract", packages["totemd"], tree)
     assert ".symtab" not in ran("readelf", "--sections", *tree.rglob("*.so"))
+    (wrapper,) = tree.rglob("ipmitool.sh")
+    assert os.access(wrapper, os.X_OK)
     assert_locked(contents)
     (wheel,) = tree.rglob("totemd-*.dist-info/WHEEL")
     assert f"Generator: hatchling {dict(locked())['hatchling']}\n" in wheel.read_text()

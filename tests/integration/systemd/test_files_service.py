@@ -13,6 +13,7 @@ pytestmark = [pytest.mark.root, pytest.mark.systemd]
 PATIENCE_S = 40.0
 USER = ("setpriv", "--reuid=64321", "--regid=64321", "--clear-groups")
 STORE, DAEMON = "totemd-files.service", "totemd.service"
+MOUNT = "totemd-files-mount.service"
 ASK = """\
 import sys
 from totemd.client import blocking, files
@@ -95,6 +96,29 @@ def test_files_services_start_with_the_cluster_but_run_separately(room: BootedCl
     restore_as_documented(machine)
     answers(machine, "get('/b')", "data=b'kept'")
     answers(machine, "put('/b', b'writable')")
+
+
+def test_the_installed_mount_forgets_removed_files(room: BootedCluster) -> None:
+    """The unit's restrictions must allow the system calls for that."""
+    machine = room.boot(1, 0, {}, [])
+    machine.add_fuse()
+    machine.must("totemctl", "cluster", "create", "sea", "--transport", "udpu")
+    machine.must("systemctl", "enable", "--now", DAEMON)
+    answers(machine, "barrier()")
+    machine.wait_active(MOUNT)
+    server = machine.must("pgrep", "--newest", "--parent", pid(machine, MOUNT)).strip()
+    machine.must("sh", "-c", "mkdir -p /tmp/tree/jobs && cd /tmp/tree/jobs && seq 4000 | xargs touch")
+
+    def memory_after(batches: range) -> int:
+        for batch in batches:
+            machine.must("sh", "-c", f"mv /tmp/tree/* /tmp/tree/jobs{batch} && totemctl files import /tmp/tree")
+            assert len(machine.must("ls", "-l", f"/etc/totemd/shared/jobs{batch}").splitlines()) > 4000
+            machine.must("totemctl", "files", "rm", "-r", f"/jobs{batch}")
+        return int(machine.must("ps", "-o", "rss=", "-p", server)) * 1024
+
+    before = memory_after(range(5))
+    assert memory_after(range(5, 15)) - before < 100 * 10 * 4000
+    assert "cannot free" not in machine.must("journalctl", "--unit", MOUNT)
 
 
 def restore_as_documented(machine: BootedNode) -> None:
