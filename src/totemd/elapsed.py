@@ -5,6 +5,7 @@ a reading of a monotonic clock, in seconds.
 """
 
 from collections.abc import Hashable, Iterable
+from math import floor, inf
 from typing import Final, Generic, TypeVar
 
 K = TypeVar("K", bound=Hashable)
@@ -16,6 +17,11 @@ SLEW_MAX: Final = 0.11
 """The share by which NTP can change the rate of the wall clock."""
 SKEW_S: Final = 60.0
 """How far a date may be off before it counts as wrong."""
+EARLIEST_DATE: Final = 1_767_225_600
+"""The start of 2026, which every right clock has passed."""
+SETTINGS_MAX: Final = 64
+READING_ERROR_S: Final = 0.01
+"""The two clocks are not read at the same instant."""
 
 
 class Ages(Generic[K]):
@@ -62,3 +68,70 @@ class ClockSteps:
             return 0.0
         self.total_s += step_s
         return step_s
+
+
+class ClockSetting:
+    """How the wall clock stood between two steps of over SKEW_S."""
+
+    def __init__(self, total_s: float) -> None:
+        self.total_s = total_s
+        """The sum of the steps that led to it."""
+        self.behind_s = 0.0
+        """How far behind it has turned out to be; negative if ahead."""
+
+
+class ClockSettings(ClockSteps):
+    """Tells the correction of a wall clock from its other steps ([IRR-4]).
+
+    A step alone proves nothing: it may be a mistake, or make up for a pause of the host. A correction is a step that
+    returns to an earlier setting, or to the last of the dates, `reached` before this process started, that lay ahead.
+    """
+
+    def __init__(self, *reached: float) -> None:
+        super().__init__()
+        self._reached = (EARLIEST_DATE, *reached)
+        self._set_back_s = inf
+        """How far the clock was behind at least at the start, until it has made up for that."""
+        self.made_up_s = 0.0
+        """The sum of the corrections forwards."""
+        self._unrefuted = [ClockSetting(0.0)]
+
+    @property
+    def setting(self) -> ClockSetting:
+        """The setting at the last reading."""
+        return self._unrefuted[-1]
+
+    def observe(self, unix_time: float, now: float) -> float:
+        if self._last is None:
+            for date in self._reached:
+                if unix_time < date - SKEW_S:
+                    self._set_back_s = date - unix_time
+        step_s = super().observe(unix_time, now)
+        if abs(step_s) > SKEW_S:
+            former = self.setting
+            self._change_setting()
+            self.made_up_s += max(0.0, former.behind_s)
+        self.setting.total_s = self.total_s
+        return step_s
+
+    def _change_setting(self) -> None:
+        for index, earlier in enumerate(self._unrefuted):
+            if abs(earlier.total_s - self.total_s) <= SKEW_S:
+                self._refute_from(index + 1)
+                return
+        if self.total_s >= self._set_back_s:
+            self._set_back_s = inf
+            self._refute_from(0)
+        self._unrefuted.append(ClockSetting(self.total_s))
+        del self._unrefuted[:-SETTINGS_MAX]
+
+    def _refute_from(self, index: int) -> None:
+        for wrong in self._unrefuted[index:]:
+            wrong.behind_s = self.total_s - wrong.total_s
+        del self._unrefuted[index:]
+
+    def correction_s(self, setting: ClockSetting) -> int:
+        """Return what to add to a date that was read under `setting`. A step that undoes a correction undoes this."""
+        stepped_s = self.total_s - setting.total_s
+        least_s, most_s = sorted((0.0, setting.behind_s))
+        return floor(min(max(stepped_s, least_s), most_s) + READING_ERROR_S)

@@ -61,7 +61,7 @@ def test_a_minute_after_the_correction_nothing_is_amiss(tmp_path, seed):
 
         set_clocks(wrong.errors_s)
         with first.client() as client, open_files(first.store.socket) as files:
-            client.token_create("meanwhile", "viewer")
+            tokens["meanwhile"] = client.token_create("meanwhile", "viewer", 3600)
             files.put("/a", b"3")
         is_expired = wrong.errors_s[1] > 40 * DAY_S
         assert web.ask("GET", "/api/v1/status", tokens["kept"]).status == (401 if is_expired else 200)
@@ -70,6 +70,7 @@ def test_a_minute_after_the_correction_nothing_is_amiss(tmp_path, seed):
         time.sleep(60)
 
         assert web.ask("GET", "/api/v1/status", tokens["kept"]).status == 200
+        assert web.ask("GET", "/api/v1/status", tokens["meanwhile"]).status == 200
         assert web.ask("GET", "/api/v1/status", tokens["revoked"]).status == 401
         metrics = first.ctl("stats", "--prometheus").stdout.splitlines()
         left_s = [float(line.split()[-1]) for line in metrics if line.startswith("totemd_api_token_expiry_seconds")]

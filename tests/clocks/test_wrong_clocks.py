@@ -1,10 +1,13 @@
-"""After a wrong clock has been corrected, the cores behave as if it had been right ([IRR-3], [HIS-7])."""
+"""After a wrong clock has been corrected, the cores behave as if it had been right ([IRR-3], [IRR-4], [HIS-7])."""
 
+import json
 import os
 import time
-from contextlib import closing
+from contextlib import closing, nullcontext
+from functools import partial
 from hashlib import sha256
 from itertools import product
+from statistics import median
 from types import SimpleNamespace
 
 import pytest
@@ -13,21 +16,28 @@ import trio
 from markers import slow
 from totemd.alerts import monitor
 from totemd.alerts.policy import JOIN_S, AlertPolicy
+from totemd.client.errors import Refused
 from totemd.client.records import decode_events
-from totemd.elapsed import ClockSteps
+from totemd.daemon.managed.invitations import Invitations
+from totemd.elapsed import ClockSettings, ClockSteps
 from totemd.files.core.effects import Store
 from totemd.files.core.operations import Change
 from totemd.files.core.state import State
 from totemd.files.core.steps import Put
 from totemd.files.store.database import OLD_S, Database
+from totemd.files.store.tables.redating import ClockPeriods
 from totemd.files.store.unwritten import Unwritten
 from totemd.ha.agents import ocf
 from totemd.ha.runner.supervisors import commands
 from totemd.ipc.native.events import history_map
 from totemd.managed.join.issued_tickets import ALL, IssuedTicket, Tickets
 from totemd.services import api_tokens
+from totemd.services.questions.clocks import decode_readings, time_between
+from totemd.services.questions.topics import CLOCK
 from totemd.sim.incarnation import Incarnation
-from totemd.web.logins import SESSION_S
+from totemd.web.callers import UNAUTHENTICATED
+from totemd.web.logins import SESSION_S, Logins
+from totemd.web.remote import sessions as web_sessions
 from totemd.web.remote.sessions import Sessions
 from totemd.wire.epochs import BLOCK
 from totemd_lab.slew import DAY_S, HOUR_S, KINDS, NODES, YEAR_S, WrongClocks
@@ -75,8 +85,6 @@ def test_events_have_their_true_dates_on_every_node(seed):
     cluster.wait(60)
     for history in cluster.nodes.values():
         assert [(event.node, event.time) for event in history.find(limit=100)] == expected
-    # The dates are stored once the clock has been right for longer than it was wrong.
-    cluster.wait(2 * len(NODES) * clocks.lasts_s)
     for nodeid in NODES:
         cluster.nodes[nodeid].watch_clock()
         cluster.wait(0)
@@ -84,17 +92,37 @@ def test_events_have_their_true_dates_on_every_node(seed):
         assert [(event.node, event.time) for event in cluster.nodes[nodeid].find(limit=100)] == expected
 
 
+@pytest.mark.parametrize("step_s", [DAY_S, -DAY_S])
 @pytest.mark.parametrize(("wrong_s", "lag_s"), [(100, 0), (1000, DAY_S)])
-def test_no_dates_are_stored_by_a_clock_that_is_briefly_wrong_or_alone(wrong_s, lag_s):
+def test_no_dates_remain_of_a_clock_that_is_briefly_wrong_or_alone(wrong_s, lag_s, step_s):
     cluster = Services({})
     history = cluster.nodes[1]
     history.clock_lag_s = lambda: lag_s
     history.note("warning", "text")
-    for error_s, seconds in ((0, 600), (-DAY_S, 1), (-DAY_S, wrong_s)):
+    for error_s, seconds in ((0, 600), (step_s, 1), (step_s, wrong_s)):
         cluster.errors_s = {1: error_s}
         cluster.wait(seconds)
         history.watch_clock()
-        assert not cluster.disks[1].writing
+    cluster.wait(1)
+    cluster.errors_s = {}
+    cluster.start(1)
+    cluster.nodes[1].watch_clock()
+    cluster.wait(2 * DAY_S)
+    assert cluster.nodes[1].find(limit=1)[0].time == TODAY
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_old_events_are_corrected_when_a_clock_that_was_set_back_returns(restarts):
+    cluster = Services({})
+    cluster.nodes[1].note("warning", "before")
+    cluster.wait(10)
+    cluster.errors_s = {1: -DAY_S}
+    if restarts:
+        cluster.start(1)
+    cluster.nodes[1].note("warning", "meanwhile")
+    cluster.wait(2 * HOUR_S)
+    cluster.errors_s = {}
+    assert [event.time for event in cluster.nodes[1].find(limit=2)] == [TODAY, TODAY + 10]
 
 
 def test_an_uncorrected_date_from_the_disk_is_not_in_the_future():
@@ -120,6 +148,15 @@ def test_a_slew_is_no_step(change_s, step_s):
     steps = ClockSteps()
     assert steps.observe(TODAY, 7) == 0
     assert steps.observe(TODAY + 100 + change_s, 107) == step_s == steps.total_s
+
+
+@pytest.mark.parametrize(("started", "corrected_s"), [(0, TODAY), (TODAY, 0)])
+def test_a_clock_before_2026_is_known_to_be_behind(started, corrected_s):
+    clock = ClockSettings()
+    clock.observe(started, 0)
+    setting = clock.setting
+    clock.observe(started + TODAY, 0)
+    assert clock.correction_s(setting) == corrected_s
 
 
 class Tokens(Services):
@@ -159,6 +196,130 @@ def test_tokens_work_again_unless_they_were_revoked_or_have_had_their_time(seed)
     for states in cluster.states():
         assert states.pop("brief", "deleted") != "valid"
         assert states == {"kept": "valid", "revoked": "revoked"}
+
+
+class Credentials(Tokens):
+    """Tokens, logins and the tickets of node 1. The clocks are right at first."""
+
+    def __init__(self, directory):
+        self.directory = directory
+        super().__init__({})
+        self.set_clocks({})
+
+    def start(self, nodeid):
+        super().start(nodeid)
+        tokens = self.nodes[nodeid]
+        tokens.clock = ClockSettings(TODAY + 50 * YEAR_S, TODAY)
+        tokens.clock_lag_s = lambda: median(map(self.unix_time, NODES)) - self.unix_time(nodeid)
+        if nodeid == 1:
+            self.invitations = Invitations(
+                self.directory,
+                where=lambda: ("127.0.0.1", 0),
+                new_sponsor=None,
+                carry=None,
+                log=print,
+                unix_now=lambda: int(self.unix_time(1)),
+                tokens=tokens,
+            )
+
+    def set_clocks(self, errors_s, restarted=()):
+        self.errors_s = errors_s
+        for nodeid in restarted:
+            self.start(nodeid)
+        self.form(NODES)
+        for tokens in self.nodes.values():
+            tokens.watch_clock()
+        self.settle()
+
+    def issue(self, ttl_s):
+        """Issue one of each kind, and children that ask for more than their parent has."""
+        self.create("parent", ttl_s)
+        parent = self.nodes[1].named("parent")[0]
+        limits = {"not_after": parent.expires, "parent": parent.digest}
+        self.nodes[2].create(b"c" * 32, "child", "admin", None, print, session=False, **limits)
+        self.nodes[1].create(b"l" * 32, "login", "admin", ttl_s, print, session=True)
+        trio.run(self.invitations.invite, "sea", ttl_s, None, 1)
+        trio.run(partial(self.invitations.invite, "sea", 2 * ttl_s, None, 1, parent=parent.digest))
+        self.settle()
+
+    def accepted(self):
+        tokens = {state == "valid" for states in self.states() for state in states.values()}
+        return tokens | {ticket.state(self.unix_time(1)) == "open" for ticket in self.invitations.tickets.all()}
+
+
+@pytest.mark.parametrize("seed", [seed for seed in range(KINDS) if WrongClocks.draw(seed).errors_s[1] < 0])
+@pytest.mark.parametrize("revokes", [False, True])
+def test_credentials_from_a_clock_that_was_behind_last_exactly_their_time(tmp_path, seed, revokes):
+    clocks = WrongClocks.draw(seed)
+    cluster = Credentials(tmp_path)
+    cluster.set_clocks(clocks.errors_s, clocks.at_boot)
+    cluster.issue(HOUR_S)
+    if revokes:
+        cluster.nodes[3].revoke("parent", print, descendants=True)
+        cluster.nodes[3].revoke_ticket("all", print)
+        cluster.nodes[1].revoke("login", print)
+    cluster.wait(clocks.lasts_s)
+    cluster.set_clocks({})
+    cluster.set_clocks({})
+    assert cluster.accepted() == {not revokes}
+    cluster.set_clocks({}, restarted=[2, 3])
+    cluster.wait(HOUR_S - clocks.lasts_s - 2)
+    assert cluster.accepted() == {not revokes}
+    cluster.wait(2)
+    assert cluster.accepted() == {False}
+
+
+def test_a_node_whose_clock_is_behind_dates_tickets_by_the_other_members(tmp_path):
+    cluster = Credentials(tmp_path)
+    cluster.set_clocks({1: -DAY_S})
+    cluster.issue(HOUR_S)
+    cluster.set_clocks({}, restarted=[1])
+    assert [ticket.expires for ticket in cluster.invitations.tickets.all()] == [TODAY + HOUR_S] * 2
+
+
+@pytest.mark.parametrize("earlier_s", [[], [DAY_S, 0], [-DAY_S, 0], [-600]])
+def test_a_pause_of_all_hosts_lengthens_no_credential(tmp_path, earlier_s):
+    cluster = Credentials(tmp_path)
+    for error_s in earlier_s:
+        cluster.set_clocks(dict.fromkeys(NODES, error_s))
+    cluster.issue(HOUR_S)
+    cluster.set_clocks(dict.fromkeys(NODES, DAY_S))
+    assert cluster.accepted() == {False}
+
+
+def test_a_correction_that_is_taken_back_lengthens_no_credential(tmp_path):
+    cluster = Credentials(tmp_path)
+    ahead = dict.fromkeys(NODES, DAY_S)
+    cluster.set_clocks(ahead, restarted=NODES)
+    cluster.set_clocks({})
+    cluster.issue(HOUR_S)
+    for errors_s in (ahead, ahead, {}, {}):
+        cluster.set_clocks(errors_s)
+    assert cluster.accepted() == {True}
+    cluster.now += HOUR_S
+    assert cluster.accepted() == {False}
+
+
+def test_a_token_that_has_had_its_time_does_not_return_with_a_clock_that_is_behind():
+    cluster = Tokens({})
+    cluster.create("brief", HOUR_S)
+    cluster.wait(2 * HOUR_S)
+    cluster.errors_s = dict.fromkeys(NODES, -DAY_S)
+    for nodeid in NODES:
+        cluster.start(nodeid)
+    cluster.form(NODES)
+    cluster.settle()
+    assert cluster.states() == [{"brief": "revoked"}] * 3
+
+
+def test_a_ticket_that_has_had_its_time_does_not_return_with_a_clock_that_is_behind():
+    tickets = Tickets()
+    tickets.add(IssuedTicket(b"brief", TODAY + 600, lifetime_s=600), TODAY)
+    tickets.forget_old(TODAY, 0)
+    tickets.forget_old(TODAY + 700, 700)
+    tickets = Tickets.parse(tickets.to_bytes())
+    tickets.forget_old(TODAY - DAY_S, 0)
+    assert tickets.find(b"brief").state(TODAY - DAY_S) == "expired"
 
 
 def test_a_token_from_the_future_lasts_its_lifetime():
@@ -301,6 +462,7 @@ class Replica:
         self.database = Database(path)
         self.database._connection.execute("PRAGMA synchronous = OFF")
         self.database.load(bytes(16))
+        self.periods = ClockPeriods(self.state.version, self.database.latest_change_ns)
 
     def close(self):
         self.database.close()
@@ -316,12 +478,19 @@ class Replica:
 
     def put(self, *contents):
         for data in contents:
+            self.periods.observe(self.date_ns, self.now, self.state.version)
             self.store(self.state.apply(b"12345678", self.state.count + 1, 0, Change((Put("a", data),)))[1])
             self.wait(1)
 
     def wait(self, seconds):
         self.now += seconds
         self.database.tidy(self.date_ns)
+
+    def follow_clock(self):
+        self.periods.observe(self.date_ns, self.now, self.state.version)
+        for redating in self.periods.due():
+            assert self.database.redate(redating)
+            self.periods.note_stored(redating)
 
     def reboot(self):
         self.close()
@@ -372,6 +541,45 @@ def test_older_versions_last_their_time_and_keep_their_order(replica, seed):
     assert replica.past(0).entries
     replica.wait(DAY_S)
     assert replica.older() == replica.past(0).entries == []
+
+
+@each_kind
+@pytest.mark.parametrize("later_s", [60, 2 * DAY_S])
+def test_a_restore_to_a_time_is_exact_or_says_that_it_is_not(replica, seed, later_s):
+    clocks = WrongClocks.draw(seed)
+    replica.put(b"1", b"2")
+    replica.wait(HOUR_S if clocks.at_boot else DAY_S)
+    moments = {replica.date_ns: replica.state.version}
+    replica.wait(1)
+    replica.error_s = clocks.errors_s[1]
+    if clocks.at_boot:
+        replica.reboot()
+    for data in (b"3", b"4"):
+        replica.put(data)
+        moments[(TODAY + replica.now) * 10**9] = replica.state.version
+        replica.wait(clocks.lasts_s)
+        replica.follow_clock()
+    replica.error_s = 0
+    replica.follow_clock()
+    replica.follow_clock()
+    replica.reboot()
+    replica.wait(later_s)
+    looks_like_a_mistake = clocks.at_boot and clocks.errors_s[1] > 0
+    for time_ns, version in moments.items():
+        page = replica.past(time_ns)
+        if looks_like_a_mistake:
+            assert page.version == version or [gap.reason for gap in page.gaps] == ["clock"]
+        else:
+            assert (page.version, page.gaps) == (version, [])
+    assert looks_like_a_mistake or replica.database.old_versions("/a", 1)[0].until_ns == max(moments) - 10**9
+
+
+def test_a_restore_reports_changes_whose_clock_may_have_been_behind(replica):
+    replica.put(b"1", b"2")
+    replica.error_s = DAY_S
+    replica.follow_clock()
+    assert [gap.reason for gap in replica.past((TODAY + HOUR_S) * 10**9).gaps] == ["clock"]
+    assert replica.past(replica.date_ns).gaps == []
 
 
 def test_an_idle_store_writes_ages_only_when_it_stops(replica, tmp_path):
@@ -453,7 +661,7 @@ def test_the_warm_up_of_alerts_keeps_its_length(step_s):
 
 @pytest.mark.parametrize(
     ("boot", "passed_s", "error_s"),
-    [*product("ab", [9, 2 * HOUR_S], [YEAR_S, 0]), ("a", 9, -YEAR_S), ("b", 9, -YEAR_S), ("a", 2 * HOUR_S, -YEAR_S)],
+    [*product("ab", [9, 2 * HOUR_S], [YEAR_S, 0, -3 * HOUR_S, -YEAR_S])],
 )
 def test_only_recent_unsent_alerts_outlast_a_restart(tmp_path, monkeypatch, boot, passed_s, error_s):
     def start(uptime_s, boot_id):
@@ -475,6 +683,21 @@ def test_only_recent_unsent_alerts_outlast_a_restart(tmp_path, monkeypatch, boot
     date -= error_s
     second._now()
     assert len(second._waiting) == (passed_s < HOUR_S)
+
+
+def test_unsent_alerts_from_the_future_are_sent_if_no_correction_comes(tmp_path, monkeypatch):
+    saved = {"waiting": [{"id": "unsent"}], "saved": time.time() + DAY_S, "boot": "earlier", "uptime_s": 5}
+    (tmp_path / "state").write_text(json.dumps(AlertPolicy(1).state() | saved))
+    monkeypatch.setattr(monitor, "boot_time", lambda: 5)
+    started = monitor.AlertMonitor(tmp_path / "state", None, pytest.fail)
+    started._policy = AlertPolicy(1)
+    started._restore(started._policy, started._now())
+    assert not started._waiting
+    later_s = monitor.CORRECTION_WAIT_S
+    monkeypatch.setattr(monitor, "boot_time", lambda: 5 + later_s)
+    monkeypatch.setattr(monitor, "time", SimpleNamespace(time=lambda: time.time() + later_s))
+    started._now()
+    assert len(started._waiting) == 1
 
 
 def test_resources_keep_the_order_of_their_starts_when_the_clock_goes_back(tmp_path, monkeypatch):
@@ -505,3 +728,73 @@ async def test_the_file_of_a_web_session_goes_when_its_time_has_passed(autojump_
     assert await sessions._displaced("group", entries) == []
     await trio.sleep(SESSION_S)
     assert await sessions._displaced("group", entries) == list(entries)
+
+
+class SessionFiles(dict):
+    async def list(self, path):
+        return tuple(self.values())
+
+    async def put(self, path, data, mode):
+        self[path] = SimpleNamespace(path=path, data=data, version=len(self))
+        return self[path].version
+
+    async def get(self, path):
+        if path not in self:
+            raise Refused("not_found", path)
+        return self[path]
+
+    async def remove(self, path):
+        del self[path]
+
+
+@pytest.mark.trio
+@pytest.mark.parametrize("wrong_s", [-3 * HOUR_S, -YEAR_S, 3 * HOUR_S, YEAR_S])
+async def test_a_web_session_lasts_its_time_on_every_node(autojump_clock, monkeypatch, wrong_s):
+    async def refuse(*_):
+        raise Refused(UNAUTHENTICATED, "the API token is expired: create one")
+
+    files = SessionFiles()
+    error_s = 0
+    monkeypatch.setattr(web_sessions, "open_store", lambda: nullcontext(files))
+    monkeypatch.setattr(web_sessions, "identify", refuse)
+    monkeypatch.setattr(web_sessions, "time", SimpleNamespace(time=lambda: TODAY + trio.current_time() + error_s))
+    issuer = Sessions(Logins())
+    await issuer.follow_clock()
+    error_s = wrong_s
+    secret = await issuer.begin("name", "token")
+    with pytest.raises(Refused):
+        await issuer.identify(secret, None)
+    error_s = 0
+    await issuer.follow_clock()
+    await trio.sleep(SESSION_S - 2)
+    assert await Sessions(Logins()).find(secret)
+    await trio.sleep(2)
+    assert not await Sessions(Logins()).find(secret)
+
+
+def test_whole_nodes_correct_tokens_and_tell_the_time(monkeypatch):
+    nodes = {}
+    readings = []
+    error_s = 0
+    start = Incarnation.start
+
+    def start_with_date(life):
+        nodes[life.nodeid] = life.node
+        life.node.clock_ahead_s = lambda: TODAY + error_s
+        start(life)
+
+    def read_clocks():
+        nodes[2].questions.ask(CLOCK, b"", None, 2.0, readings.append)
+        cluster.run(4.0)
+        return decode_readings(answer.data for answer in readings.pop().values())
+
+    monkeypatch.setattr(Incarnation, "start", start_with_date)
+    cluster = HistoryWorld()
+    error_s = -DAY_S
+    cluster.run(6.0)
+    nodes[1].api.tokens.create(b"t" * 32, "brief", "admin", HOUR_S, print, session=False)
+    earlier = read_clocks()
+    error_s = 0
+    cluster.run(16.0)
+    assert nodes[3].api.tokens.verify(b"t" * 32).name == "brief"
+    assert 18 < time_between(earlier, read_clocks()) < 23

@@ -15,6 +15,7 @@ from lonely_files import LonelyFiles
 from markers import slow
 from totemd.client import ConnectionLost, open_files
 from totemd.client.files import FileEntry
+from totemd.elapsed import ClockSettings
 from totemd.errors import OperatorError
 from totemd.ha.core.documents import encode
 from totemd.ha.core.model import DEFINITIONS, OWNERS, Definition, Resources
@@ -22,6 +23,8 @@ from totemd.ha.core.ownership import Contender, OwnerRecord, Terms
 from totemd.ha.runner.guests.qemu import lifecycle, runs, settings, state
 from totemd.ha.runner.guests.qemu.drives import Drive
 from totemd.ha.runner.guests.qemu.process import QemuError
+from totemd.services.questions.clocks import decode_readings, encode_reading
+from totemd_lab.slew import KINDS, NODES, WrongClocks
 
 TOKEN = 7
 RUN = "/guests/vm.run"
@@ -385,6 +388,30 @@ def test_a_state_expires_if_its_disk_does_not_show_changes(world, monkeypatch, d
     monkeypatch.setattr(state, "time", Patched(time, time=lambda: time.time() + age_s))
     monkeypatch.setattr(state, "read_boot_id", lambda: "another")
     assert world.start() == (disk == "file" or 0 < age_s < (limit_s or 600))
+
+
+@pytest.mark.parametrize("seed", range(0, KINDS, 2))
+@pytest.mark.parametrize(("age_s", "paused_s"), [(500, 0), (700, 0), (5, 10**6)])
+def test_the_members_measure_the_age_of_a_state_from_another_host(world, monkeypatch, seed, age_s, paused_s):
+    """[IRR-5]"""
+    wrong = WrongClocks.draw(seed)
+    today = time.time()
+    clocks = {nodeid: ClockSettings(today) for nodeid in NODES}
+
+    def set_clocks(now, errors_s):
+        dates = {nodeid: today + now + errors_s.get(nodeid, 0) for nodeid in NODES}
+        answers = [encode_reading(str(nodeid), clocks[nodeid], dates[nodeid], now) for nodeid in NODES]
+        world.guest._read_clocks = lambda: decode_readings([*answers, b"", b"\xff" * 32])
+        monkeypatch.setattr(state, "time", Patched(time, time=lambda: dates[1]))
+
+    world.disk_name = "nbd://storage/vm"
+    set_clocks(0, wrong.at_boot)
+    set_clocks(0, wrong.errors_s)
+    world.save()
+    set_clocks(1, {})
+    set_clocks(age_s, dict.fromkeys(NODES, paused_s))
+    monkeypatch.setattr(state, "read_boot_id", lambda: "another")
+    assert world.start() == (age_s + paused_s < 600)
 
 
 @pytest.mark.parametrize(("age_s", "by_date_s"), [(500, 10**8), (500, -(10**8)), (700, 0)])

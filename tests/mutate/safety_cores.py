@@ -60,7 +60,10 @@ CORES = {
         "releases.py services/*version*.py",
         "node services protocol/test_frozen_announcements.py diagnosis/test_health.py",
     ),
-    "clocks": Core("elapsed.py files/store/tables/aging.py", "clocks"),
+    "clocks": Core(
+        "elapsed.py files/store/tables/aging.py files/store/tables/redating.py services/questions/clocks.py",
+        "clocks ha/test_ha_qemu.py",
+    ),
     "files": Core(
         "files/core files/store/receipts.py files/store/journal.py files/store/marks_file.py"
         " files/store/reads/restart.py files/store/locks/presence.py files/store/conflict_copies.py"

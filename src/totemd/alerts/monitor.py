@@ -23,7 +23,7 @@ from totemd.diagnosis.finding import found
 from totemd.diagnosis.health.measure import measure
 from totemd.diagnosis.health.registry import evaluate, without_daemon
 from totemd.diagnosis.names import counted, names_or_addresses
-from totemd.elapsed import ClockSteps
+from totemd.elapsed import SKEW_S, ClockSteps
 from totemd.errors import MachineError, OperatorError, printable
 from totemd.ha.core.snapshot import Snapshot
 from totemd.host.clock import boot_time
@@ -50,6 +50,9 @@ WAITING_MAX: Final = 100
 
 STATE_AGE_MAX_S: Final = 3600.0
 """The maximum age of the monitor's state file. An older one is ignored, unless a corrected clock makes it young."""
+
+CORRECTION_WAIT_S: Final = 900.0
+"""For how long after a boot a state from the future waits for the clock to be set. A late alert beats a lost one."""
 
 SAVED_S: Final = 600.0
 
@@ -82,7 +85,7 @@ class AlertMonitor:
         self._waiting: deque[Mapping[str, Any]] = deque()
         self._changed, self._work = trio.Event(), trio.Event()
         self._set_aside: Mapping[str, Any] | None = None
-        """The state file's content, if it seemed too old at startup."""
+        """The state file's content, if it seemed too old at startup, or from the future."""
         self._saved = ""
         self._saved_at = 0.0
         self._sent = self._failed = 0
@@ -123,8 +126,8 @@ class AlertMonitor:
         if step_s and self._policy is not None:
             self._policy.clock_stepped(step_s)
             self._are_dates_stale = True
-            if self._set_aside is not None:
-                self._restore(self._policy, now)
+        if self._set_aside is not None and self._policy is not None:
+            self._restore(self._policy, now)
         return now
 
     async def _follow(self, client: Client, socket: str | None) -> None:
@@ -265,7 +268,8 @@ class AlertMonitor:
             state = self._set_aside or json.loads(self._file.read_text())
             self._set_aside = None
             age_s, step_s = _since_saved(state, now)
-            if age_s >= STATE_AGE_MAX_S:
+            is_age_unknown = state.get("boot") != read_boot_id() and step_s < -SKEW_S
+            if age_s >= STATE_AGE_MAX_S or (is_age_unknown and boot_time() < CORRECTION_WAIT_S):
                 self._set_aside = state
                 return
             earlier = AlertPolicy(0)

@@ -80,8 +80,10 @@ from totemd.services.host_reports import HostReports
 from totemd.services.keepalives import Keepalives
 from totemd.services.links import Network, OneLink
 from totemd.services.pauses import PAUSE_FUNCTION, Pauses
+from totemd.services.questions.clocks import encode_reading
 from totemd.services.questions.programs import Programs
-from totemd.services.questions.service import Questions
+from totemd.services.questions.service import Question, Questions
+from totemd.services.questions.topics import CLOCK
 from totemd.services.quorum import Quorum, QuorumView
 from totemd.services.readmissions import READMIT_FUNCTION, Readmissions
 from totemd.services.tasks import Tasks
@@ -408,6 +410,11 @@ class Node:
         )
         self._registry.add_internal(ServiceId.HISTORY, self.reporter.history)
 
+    def _tell_time(self, question: Question) -> None:
+        history = self.api.history
+        assert history is not None
+        question.reply(encode_reading(self.incarnation, history.clock, history.unix_time(), self.context.now))
+
     def _make_sessions(self, own_uid: int) -> None:
         """Create the objects that serve native and libqb clients, and the shutdown handler that disconnects those
         clients.
@@ -450,7 +457,10 @@ class Node:
             cluster = configuration.cluster_id or configuration.cluster_name.encode(errors="replace")
             self.api.tokens = ApiTokens(self.service_host("TOKENS"), cluster, self.api.history.unix_time)
             self.api.tokens.clock_lag_s = self.beats.clock_lag_s
+            self.api.tokens.clock = self.api.history.clock
+            self.api.history.on_clock_watched = self.api.tokens.watch_clock
             self.api.history.clock_lag_s = self.beats.clock_lag_s
+            self.questions.serve(CLOCK, self._tell_time)
             self._registry.add_internal(ServiceId.API_TOKENS, self.api.tokens)
         self.api.tasks = Tasks(self.service_host("ASK"), self.questions)
         addressed.serve(self.api, self.questions, REQUESTS.values(), lambda: self.configuration.seal is not None)

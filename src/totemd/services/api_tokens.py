@@ -11,10 +11,11 @@ from before the horizon that this node does not know counts as revoked.
 import re
 from collections import deque
 from collections.abc import Callable, Iterable
+from math import ceil
 from struct import Struct
 from typing import Final
 
-from totemd.elapsed import DRIFT, SKEW_S, Ages, must_store_age, storing_interval_s
+from totemd.elapsed import DRIFT, SKEW_S, Ages, ClockSetting, ClockSettings, must_store_age, storing_interval_s
 from totemd.errors import BadPacket, Code, MachineError, ServiceError, printable
 from totemd.ids import NodeId
 from totemd.limits import API_ROLES, API_TOKENS_MAX
@@ -42,6 +43,7 @@ LONG_LIVED_S: Final = 30 * 86400
 EXPIRY_CHECK_S: Final = 5.0
 REPLICATION_TIMEOUT_S: Final = 8.0
 
+_DATE_MAX: Final = 2**36 - 1
 _ENTRY: Final = Struct("<32s64sQQB?")
 
 _HORIZON: Final = bytes(32)
@@ -75,6 +77,17 @@ class StoredToken:
     revoked: bool = False
     session: bool = False
     """Whether this is the token of a web login, which exists only in the memory of one daemon."""
+
+
+@record
+class Grant:
+    """What the issuer of a token or ticket remembers, to date it again after a correction of its clock."""
+
+    setting: ClockSetting
+    ends: int
+    """The end of the requested lifetime under that setting; 0 if only the parent limits it."""
+    postdating_s: int
+    parent: bytes
 
 
 @record
@@ -126,7 +139,7 @@ def decode_table(data: bytes) -> list[StoredToken]:
     tokens = []
     for digest, padded, created, expires, role, revoked in _ENTRY.iter_unpack(data):
         name = padded.rstrip(b"\0").decode("ascii", "replace")
-        if not NAME.fullmatch(name) or role >= len(_WIRE_ROLES) or max(created, expires) >= 2**36:
+        if not NAME.fullmatch(name) or role >= len(_WIRE_ROLES) or max(created, expires) > _DATE_MAX:
             raise BadPacket("token table damaged", "an API token has an invalid name, role or time")
         is_oncall = digest.endswith(_ONCALL_MARK)
         tokens.append(
@@ -157,12 +170,14 @@ class ApiTokens:
         self._unix_time = unix_time
         self.clock_lag_s: Callable[[], float] = float
         """Returns by how much this node's clock is behind that of most members."""
+        self.clock = ClockSettings()
+        self._grants: dict[bytes, Grant] = {}
         self._file = state_file_name(host.nodeid)
         self._tokens: dict[bytes, StoredToken] = {}
         self._horizon = 0
         self.derived = DerivedCredentials()
         self.on_merged: Callable[[], None] = lambda: None
-        """Called whenever a token or ticket may have been revoked."""
+        """Called whenever a token or ticket may have been revoked, or its date corrected."""
         self._sessions: dict[bytes, StoredToken] = {}
         self._login_tickets: dict[str, _LoginTicket] = {}
         """By id, the tickets that other nodes have issued to this node's web logins, which they do not know."""
@@ -193,7 +208,54 @@ class ApiTokens:
 
     def state(self, token: StoredToken) -> str:
         """Return "valid", "revoked" or "expired"."""
-        return "revoked" if token.revoked else "expired" if 0 < token.expires <= self._unix_time() else "valid"
+        if token.revoked:
+            return "revoked"
+        return "expired" if 0 < self.expiry(token) <= self._unix_time() else "valid"
+
+    def expiry(self, token: StoredToken) -> int:
+        """Return when a token expires, or 0. Its entry keeps a wrong clock's dates, on which the horizon relies."""
+        return self.derived.corrected_expiry(token.digest) or token.expires
+
+    def grant(self, ttl_s: int | None, parent: bytes, postdating_s: int) -> Grant:
+        """Return the record of a credential that is issued now."""
+        date = self._unix_time()
+        self.clock.observe(date, self._host.now)
+        return Grant(self.clock.setting, int(date) + ttl_s if ttl_s else 0, postdating_s, parent)
+
+    def granted_until(self, grant: Grant) -> int:
+        """Return when a credential should expire, by what is known of the clock now; 0 if its parent is gone."""
+        limits = [_DATE_MAX]
+        if grant.ends:
+            limits.append(grant.ends + max(grant.postdating_s, self.clock.correction_s(grant.setting)))
+        if grant.parent:
+            parent = self._tokens.get(grant.parent) or self._sessions.get(grant.parent)
+            if parent is None:
+                return 0
+            limits.append(self.expiry(parent) or _DATE_MAX)
+        return min(limits)
+
+    def watch_clock(self) -> None:
+        """Date this node's credentials again if its clock has been corrected. Call this every few seconds."""
+        self.clock.observe(self._unix_time(), self._host.now)
+        # The other nodes must not get dates from a clock that is ahead of theirs.
+        may_postpone = self.clock_lag_s() >= 0
+        has_changed = False
+        for digest, grant in list(self._grants.items()):
+            token = self._tokens.get(digest) or self._sessions.get(digest)
+            expires = self.granted_until(grant)
+            if token is None or token.revoked or not expires:
+                del self._grants[digest]
+            elif token.session:
+                self._sessions[digest] = replace(token, expires=expires)
+            elif expires < self.expiry(token) or (expires > self.expiry(token) and may_postpone):
+                self.derived.correct_expiry(digest, expires)
+                self._host.log("notice", f"the expiry date of API token {token.name} was corrected with the clock")
+                has_changed = True
+        if has_changed:
+            self._save(self._log_failure)
+            self._unsent = True
+            self.retry_pending()
+        self.on_merged()
 
     def postdating_s(self) -> int:
         """Return what to add to the date of a new credential, so that correcting this node's clock does not end it."""
@@ -203,7 +265,7 @@ class ApiTokens:
         """Return the time until the first valid, long-lived token expires, or None if there is none."""
         valid = [token for token in self._tokens.values() if self.state(token) == "valid"]
         long_lived = [token for token in valid if token.expires - token.created >= LONG_LIVED_S]
-        by_date_s = [token.expires - self._unix_time() for token in long_lived]
+        by_date_s = [self.expiry(token) - self._unix_time() for token in long_lived]
         return min([*by_date_s, *map(self._lifetime_left_s, long_lived)], default=None)
 
     def verify(self, digest: bytes) -> StoredToken:
@@ -232,7 +294,7 @@ class ApiTokens:
         """Return `ttl_s`, or the time until the valid `token` expires if that is shorter."""
         if not token.expires:
             return ttl_s
-        return max(1, min(ttl_s, int(token.expires - self._unix_time())))
+        return max(1, min(ttl_s, int(self.expiry(token) - self._unix_time())))
 
     def check_quorum(self, token: StoredToken) -> None:
         """Refuse the API `token` with ServiceError (BUSY) if this node has no quorum.
@@ -268,9 +330,8 @@ class ApiTokens:
             raise ServiceError(Code.INVALID_PARAM, "the digest is not the SHA-256 hash of a secret")
         if role == "oncall" and not session:
             digest = _marked(digest)
-        now = int(self._unix_time())
-        if not session:
-            now += self.postdating_s()
+        grant = self.grant(ttl_s, parent, 0 if session else self.postdating_s())
+        now = (grant.ends - ttl_s if ttl_s else int(self._unix_time())) + grant.postdating_s
         expires = min(filter(None, (ttl_s and now + ttl_s, not_after)), default=0)
         # The token must be after the horizon when it arrives, even if that moves meanwhile, or clocks differ.
         horizon = max([self._horizon, *(each.created for each in self._revoked()[: -(REVOKED_KEPT // 2)])])
@@ -278,6 +339,8 @@ class ApiTokens:
         if session:
             kept = [each for each in self._sessions.values() if self.state(each) == "valid"]
             self._sessions = {each.digest: each for each in [*kept, token][-SESSIONS_MAX:]}
+            if expires == self.granted_until(grant):
+                self._grants[digest] = grant
             done(None)
             return
         self._merge(())
@@ -292,6 +355,8 @@ class ApiTokens:
             )
         if parent:
             self.derived.learn(creation(digest, parent))
+        if expires == self.granted_until(grant):
+            self._grants[digest] = grant
         self._change([token], done)
 
     def revoke_ticket(self, ident: str, done: Done) -> None:
@@ -453,7 +518,7 @@ class ApiTokens:
 
     def _store_age(self, token: StoredToken) -> None:
         age_s = self._age_s(token)
-        by_date_s = self._unix_time() - token.created
+        by_date_s = self._unix_time() - token.created - (self.expiry(token) - token.expires)
         if must_store_age(age_s, self.derived.seen_s(token.digest), by_date_s, token.expires - token.created):
             self.derived.learn(seen_age(token.digest, int(age_s)))
 
@@ -477,7 +542,9 @@ class ApiTokens:
                     "notice", f"API token {token.name} is revoked: its lifetime has passed, whatever the date"
                 )
             else:
-                # The clock may yet be set back.
+                # The clock may yet be set back, also while the daemon is down.
+                if self.derived.seen_s(token.digest) < DRIFT * (token.expires - token.created) + SKEW_S:
+                    self.derived.learn(seen_age(token.digest, ceil(self._age_s(token))))
                 waits_s.append(SKEW_S / 2)
         if waits_s:
             self._host.set_timer("lifetimes", max(EXPIRY_CHECK_S, min(waits_s)), self._check_lifetimes)
@@ -492,8 +559,8 @@ class ApiTokens:
         oldest = self._unix_time() - EXPIRED_KEPT_S
         count = len(self._tokens) - len(self._revoked())
         deleted = set(self._deleted)
-        for token in sorted(self._expiring(), key=lambda token: token.expires):
-            if token.expires >= oldest:
+        for token in sorted(self._expiring(), key=self.expiry):
+            if self.expiry(token) >= oldest:
                 break
             if token.digest not in deleted:
                 if self._lifetime_left_s(token) > -EXPIRED_KEPT_S and count < API_TOKENS_MAX:

@@ -15,6 +15,7 @@ _HALF: Final = 16
 _CREATED_BY: Final = "created-by"
 _WITH_DESCENDANTS: Final = "with-descendants"
 _SEEN_FOR: Final = "seen-for"
+_EXPIRES_AT: Final = "expires-at"
 _TICKET: Final = "ticket-"
 
 
@@ -57,6 +58,8 @@ class DerivedCredentials:
         """The first half of the hash of each token that was revoked together with its descendants."""
         self._seen_s: dict[bytes, int] = {}
         """The ages of the tokens whose dates are ahead, by the first half of the hash."""
+        self._expiries: dict[bytes, Fact] = {}
+        """The corrected expiry times, by the first half of the hash. The second half numbers the corrections."""
         self._revoked_tickets: dict[str, int] = {}
         """The serial number of each revocation, by the ticket's id."""
 
@@ -66,6 +69,7 @@ class DerivedCredentials:
         facts += [ticket_revocation(ident, serial) for ident, serial in self._revoked_tickets.items()]
         facts += map(descendants_revocation, self._revoked_ancestors)
         facts += [seen_age(token, age_s) for token, age_s in self._seen_s.items()]
+        facts += self._expiries.values()
         return sorted(facts)
 
     def learn(self, fact: Fact) -> None:
@@ -76,12 +80,26 @@ class DerivedCredentials:
             self._revoked_ancestors.add(fact.digest[:_HALF])
         elif fact.name == _SEEN_FOR:
             self._seen_s[fact.digest[:_HALF]] = max(fact.serial, self.seen_s(fact.digest))
+        elif fact.name == _EXPIRES_AT:
+            token = fact.digest[:_HALF]
+            self._expiries[token] = max(fact, self._expiries.get(token, fact))
         elif fact.name.startswith(_TICKET):
             self._revoke_ticket(fact.name.removeprefix(_TICKET), fact.serial)
 
     def seen_s(self, token: bytes) -> int:
         """Return the stored age of the token with this hash, or 0."""
         return self._seen_s.get(token[:_HALF], 0)
+
+    def corrected_expiry(self, token: bytes) -> int:
+        """Return the corrected expiry time of the token with this hash, or 0."""
+        fact = self._expiries.get(token[:_HALF])
+        return fact.serial if fact else 0
+
+    def correct_expiry(self, token: bytes, expires: int) -> None:
+        """Replace that time. Only the token's issuer may."""
+        former = self._expiries.get(token[:_HALF])
+        number = int.from_bytes(former.digest[-4:]) + 1 if former else 1
+        self.learn(Fact(token[:_HALF] + number.to_bytes(_HALF), _EXPIRES_AT, expires))
 
     def _revoke_ticket(self, ident: str, serial: int) -> None:
         revoked = self._revoked_tickets
@@ -123,6 +141,7 @@ class DerivedCredentials:
         kept = {digest[:_HALF] for digest in tokens}
         self._revoked_ancestors &= kept
         self._seen_s = {token: age_s for token, age_s in self._seen_s.items() if token in kept}
+        self._expiries = {token: fact for token, fact in self._expiries.items() if token in kept}
         for forgotten in self._creators.keys() - kept:
             ancestor = self._creators.pop(forgotten)
             for child, creator in self._creators.items():

@@ -76,9 +76,14 @@ async def identify(secret: str, logins: Logins, daemon_socket: str | None) -> Ca
     try:
         return await verify_token(login.token if login else secret, daemon_socket)
     except Refused as refusal:
-        if refusal.code == UNAUTHENTICATED:
+        if ends_session(refusal):
             logins.end(secret)
         raise
+
+
+def ends_session(refusal: Refused) -> bool:
+    """Return whether a token is refused for good. An expired one works again if the clock was wrong."""
+    return refusal.code == UNAUTHENTICATED and "token is expired" not in str(refusal)
 
 
 async def verify_token(secret: str, daemon_socket: str | None) -> Caller:

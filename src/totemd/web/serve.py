@@ -156,6 +156,7 @@ async def _run(arguments: Namespace) -> None:
             await access.refresh()
             listener.follow(nursery)
             await application.sessions.retry_logouts()
+            await application.sessions.follow_clock()
         _log("stopping, because remote access is disabled")
         signal.raise_signal(signal.SIGTERM)
 

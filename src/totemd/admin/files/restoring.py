@@ -61,7 +61,7 @@ _GAPS: Final = {
     "every change ({period})",
     "pruned": "the restore may be incomplete, because this node has pruned its record of the changes made {period}; "
     "try another node",
-    "clock": "the restore may be incomplete, because this node's clock was set back around the requested time; "
+    "clock": "the restore may be incomplete, because this node's clock may have been wrong at that time; "
     "try another node",
 }
 

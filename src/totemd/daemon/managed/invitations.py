@@ -26,7 +26,7 @@ from totemd.managed.join.joiner import SponsorAction
 from totemd.managed.join.replacement import ReplacedHost
 from totemd.managed.join.sponsor import Sponsor
 from totemd.managed.join.ticket import SECRET_SIZE, Ticket
-from totemd.services.api_tokens import ApiTokens
+from totemd.services.api_tokens import ApiTokens, Grant
 
 FILE_SIZE_MAX: Final = 4 * 1024 * 1024
 BACKLOG: Final = 16
@@ -88,6 +88,7 @@ class Invitations:
         self._tls: tuple[ssl.SSLContext, bytes] | None = None
         self.tickets = self._load()
         self._tokens = tokens
+        self._grants: dict[bytes, Grant] = {}
         self._unsaved = trio.Event()
         """Set when tickets have been revoked without a request that stores them."""
         if tokens is not None:
@@ -108,6 +109,14 @@ class Invitations:
             self._log("notice", f"ticket {ticket.ident} was revoked with its API token, or on another node")
             self._unsaved.set()
             self._notify()
+        self._follow_clock(tokens)
+
+    def _follow_clock(self, tokens: ApiTokens) -> None:
+        self._grants = {digest: grant for digest, grant in self._grants.items() if self.tickets.find(digest)}
+        for digest, grant in self._grants.items():
+            if self.tickets.redate(digest, tokens.granted_until(grant)):
+                self._unsaved.set()
+                self._notify()
 
     async def keep_saved(self) -> None:
         """Store such revocations, until cancelled. Release 0.4 would not derive them again at its start."""
@@ -156,11 +165,13 @@ class Invitations:
         if not self._is_current(fingerprint):
             raise OperatorError("the nodes' keys are being renewed; try again")
         expires = now + ttl_s
-        if self._tokens is not None:
-            expires += self._tokens.postdating_s()
         if parent:
             assert self._tokens is not None
-            expires = min(expires, self._tokens.verify(parent).expires or expires)
+            self._tokens.verify(parent)
+        grant = None
+        if self._tokens is not None:
+            grant = self._tokens.grant(ttl_s, parent, self._tokens.postdating_s())
+            expires = self._tokens.granted_until(grant)
         # Prefer the open listener, as in earlier tickets, even if the configured port has changed since.
         where = self._listen_address() if self._open_at is None or self._has_moved else self._open_at
         ticket = Ticket(
@@ -194,6 +205,8 @@ class Invitations:
                 "there are too many unused join tickets; let some expire, or revoke them: totemctl cluster invite "
                 "--revoke all"
             ) from None
+        if grant is not None:
+            self._grants[ticket.digest] = grant
         await self.store()
         self._notify()
         return ticket

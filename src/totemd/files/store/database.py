@@ -33,6 +33,7 @@ from totemd.files.store.secrets.past import SecretPaths
 from totemd.files.store.secrets.trails import withheld_versions
 from totemd.files.store.tables.aging import MARKS_TABLE, AgeMarks
 from totemd.files.store.tables.erasing import delete_versions, rewrite
+from totemd.files.store.tables.redating import DOUBTS_TABLE, Redating, store_redating
 from totemd.files.store.tables.shares import MOVED_TABLE, shrink, used_bytes
 from totemd.files.store.tables.slices import insert_contents, run_for, slices
 from totemd.files.store.unwritten import OLD_COST_BYTES, Unwritten
@@ -274,6 +275,7 @@ class Database:
                     self._history.prepare()
                     run("DROP TABLE IF EXISTS age_marks")
                 run(MARKS_TABLE)
+                run(DOUBTS_TABLE)
                 create_overlay_tables(self._connection)
                 run(_AUTHORS)
                 run(MOVED_TABLE)
@@ -398,6 +400,19 @@ class Database:
         """Empty the page cache."""
         with suppress(sqlite3.Error):
             self._connection.execute("PRAGMA shrink_memory")
+
+    @property
+    def latest_change_ns(self) -> int:
+        """The date of the last change before `load`."""
+        return self._history.latest_at_start_ns
+
+    def redate(self, redating: Redating) -> bool:
+        """Correct the dates of some changes. Return False if not all are here yet. Raise OSError if the disk fails."""
+        with self._transaction():
+            is_complete = int(self._fact("version") or b"0") >= redating.upto
+            if is_complete:
+                store_redating(self._connection, redating)
+        return is_complete
 
     def tidy(self, now_ns: int) -> str:
         """Delete the older file versions that were seen to outlast their retention. Raise OSError if the disk fails.

@@ -31,8 +31,10 @@ from totemd.files.store.disk_worker import DiskWorker
 from totemd.files.store.journal import Batch, EpochStart, Journal
 from totemd.files.store.readiness import Readiness
 from totemd.files.store.reads.restart import CommitPointFile
+from totemd.files.store.tables.redating import ClockPeriods, Redating
 from totemd.files.store.unwritten import Unwritten
 from totemd.host.allocator import trim_heap
+from totemd.host.clock import clock
 from totemd.host.shortage.failures import SHORTAGES
 from totemd.host.shortage.threads import in_thread
 from totemd.record import replace
@@ -50,6 +52,7 @@ WIPE_POLL_S: Final = 0.02
 
 UNDONE_MAX: Final = 100
 
+CLOCK_CHECK_S: Final = 15.0
 PRUNE_INTERVAL_S: Final = 3600.0
 """Seconds between runs that delete older file versions whose retention period has ended."""
 
@@ -152,6 +155,32 @@ class Disk:
         It is set at startup if records are missing from the middle of the write-ahead journal.
         """
         self._replay_journal(self.loaded)
+        self._periods = ClockPeriods(self._version, self._database.latest_change_ns)
+        self._dated_version = self._version
+        self._observed_ns = 0
+
+    def _date_ns(self) -> int:
+        """Return the date for the changes since the last call."""
+        date_ns = time.time_ns()
+        # A date this close to the last one cannot hide a step.
+        if abs(date_ns - self._observed_ns) > 1_000_000_000:
+            self._observed_ns = date_ns
+            self._periods.observe(date_ns, clock(), self._dated_version)
+        self._dated_version = self.loaded.state.version
+        return date_ns
+
+    async def _follow_clock(self) -> None:
+        while True:
+            self._date_ns()
+            with suppress(OSError):
+                for redating in self._periods.due():
+                    await self.ask(self._redate, redating)
+            await trio.sleep(CLOCK_CHECK_S)
+
+    def _redate(self, database: Database, redating: Redating) -> None:
+        # Both in the worker thread, so that a cancellation between them cannot make `close` shift the dates again.
+        if database.redate(redating):
+            self._periods.note_stored(redating)
 
     def _replay_journal(self, loaded: Loaded) -> None:
         """At startup, reapply the operations that are in the journal but not yet in the database.
@@ -256,6 +285,10 @@ class Disk:
             self._add_overlay(self._journaled)
             with suppress(OSError):
                 self._database.write(self._journaled, time.time_ns())
+        self._date_ns()
+        with suppress(OSError):
+            for redating in self._periods.due():
+                self._redate(self._database, redating)
         self._journal.close()
         self._database.close()
 
@@ -279,10 +312,10 @@ class Disk:
         if not self._announced:
             if isinstance(effect, Store) and effect.changes.is_transfer:
                 self._begin_transfer(effect.changes)
-            self._next.add(effect, time.time_ns(), self.loaded.ctimes)
+            self._next.add(effect, self._date_ns(), self.loaded.ctimes)
             return
         assert self._in_flight is not None
-        self._in_flight.add(effect, time.time_ns(), self.loaded.ctimes)
+        self._in_flight.add(effect, self._date_ns(), self.loaded.ctimes)
         self._announced -= 1
         if not self._announced:
             self._in_flight.digest = self.loaded.state.digest()
@@ -399,6 +432,7 @@ class Disk:
         try:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(self._checkpoint_in_background)
+                nursery.start_soon(self._follow_clock)
                 nursery.start_soon(self._prune_periodically, log)
                 nursery.start_soon(self._cut_history)
                 nursery.start_soon(self._keep_commit_point)

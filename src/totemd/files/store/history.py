@@ -19,13 +19,14 @@ from totemd.files.core.entry import ROOT, Entry
 from totemd.files.core.retention import AWAY, PRUNED, RETENTION_S, THINNED, UNRECORDED
 from totemd.files.store.change_times import ChangeTimes
 from totemd.files.store.reads.past_paths import LISTED, concerned, listed
+from totemd.files.store.tables.redating import is_in_doubt
 from totemd.files.store.tables.slices import run_for
 from totemd.files.store.tables.thinning import SLICE_ROWS, Thinning, drop_notes
 from totemd.files.store.unwritten import Unwritten
 from totemd.record import record, replace
 
 CLOCK: Final = "clock"
-"""Reason code: files cannot be restored exactly to the requested time, because the system clock was set back."""
+"""Reason code: files cannot be restored exactly to the requested time, because the system clock was stepped."""
 
 # Omitting further gaps is harmless: one is enough to show that a restore would be inexact.
 GAPS_MAX: Final = 100
@@ -130,6 +131,8 @@ class History:
         """The remaining steps of a cut. Each yields the number of rows that it has examined."""
         recorded, self._version = self._fact("history_version"), self._fact("version") or 0
         self._exists = recorded is not None
+        latest = "SELECT until_ns FROM history ORDER BY number DESC LIMIT 1"
+        self.latest_at_start_ns = self._query_int(latest) if self._exists else 0
         # Every change leaves an entry with its version. For a removal, that is the parent directory.
         self._missed_changes = recorded != self._version and (
             self._query_int("SELECT max(version) FROM entries") > (recorded or 0)
@@ -262,6 +265,7 @@ class History:
         if last is not None:
             run("DELETE FROM history WHERE number <= ?", (number,))
             run("DELETE FROM history_gaps WHERE version <= ?", (last[1],))
+            run("DELETE FROM clock_doubts WHERE upto < ?", (last[1],))
             run("INSERT INTO history_gaps VALUES (?, 0, ?, ?)", (PRUNED, *last))
 
     def since(self, time_ns: int, after: int, limit: int, now_ns: int) -> Page:
@@ -323,7 +327,7 @@ class History:
         )
         # A gap that a wrong clock has dated in the future was over by the next change.
         gaps = [gap for gap in gaps if gap.until_ns <= now_ns or gap.version >= version]
-        if self._is_ambiguous(time_ns, after, now_ns):
+        if self._is_ambiguous(time_ns, after, now_ns) or is_in_doubt(self._connection, after, time_ns, now_ns):
             gaps.append(Gap(CLOCK, time_ns, now_ns, version))
         return after, version, gaps
 

@@ -83,7 +83,8 @@ def _tokens(services: Services) -> ApiTokens:
 
 
 def _describe(tokens: ApiTokens, token: StoredToken) -> dict[str, object]:
-    times = {"created": token.created, "expires": token.expires or None}
+    expires = tokens.expiry(token)
+    times = {"created": token.created + expires - token.expires, "expires": expires or None}
     return {"name": token.name, "role": token.role, "state": tokens.state(token), "session": token.session, **times}
 
 
@@ -134,7 +135,7 @@ def _create(services: Services, client: Client, ident: int, given: Arguments) ->
             raise ServiceError(Code.ACCESS, "an API token cannot create a session token; use totemctl web login")
         # A session token stands for a user of this host, whose rights do not expire.
         if not creator.session:
-            not_after = creator.expires
+            not_after = tokens.expiry(creator)
             parent = creator.digest
     done = _reply_later(client, ident)
     tokens.create(

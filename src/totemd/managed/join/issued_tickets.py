@@ -9,6 +9,7 @@ Older totemd versions do not know about revocation, so the file marks a revoked 
 import json
 from collections.abc import Callable
 from dataclasses import replace
+from math import ceil
 from typing import Any, Final
 
 from totemd.elapsed import DRIFT, SKEW_S, Ages, must_store_age
@@ -91,7 +92,12 @@ class IssuedTicket:
     lifetime_s: int = 0
     """0 if an older release has stored the ticket."""
     seen_s: int = 0
-    """The age that the ticket has at least. Updated only while its date is ahead."""
+    """The age that the ticket has at least. Updated while its date is ahead, and at the end of its lifetime."""
+
+    @property
+    def is_outlived(self) -> bool:
+        """Whether its whole lifetime has been seen to pass."""
+        return self.seen_s >= DRIFT * self.lifetime_s + SKEW_S
 
     @property
     def users(self) -> tuple[bytes, ...]:
@@ -198,6 +204,14 @@ class Tickets:
         self._tickets |= {ticket.digest: ticket for ticket in revoked}
         return revoked
 
+    def redate(self, digest: bytes, expires: int) -> bool:
+        """Correct the expiry time of a ticket that has not ended for good. Return whether that has changed it."""
+        ticket = self._tickets[digest]
+        if ticket.revoked or ticket.is_outlived or ticket.expires == expires:
+            return False
+        self._tickets[digest] = replace(ticket, expires=expires)
+        return True
+
     def all(self) -> list[IssuedTicket]:
         """Return all remembered tickets, oldest first."""
         return list(self._tickets.values())
@@ -223,10 +237,10 @@ class Tickets:
             overdue_s = age_s - DRIFT * ticket.lifetime_s
             if overdue_s >= KEPT_S and ticket.expires + KEPT_S <= now:
                 del self._tickets[ticket.digest]
-            elif not ticket.lifetime_s or ticket.expires <= now:
+            elif not ticket.lifetime_s or (ticket.is_outlived and ticket.expires <= now):
                 continue
             elif overdue_s >= SKEW_S:
-                self._tickets[ticket.digest] = replace(ticket, expires=now, seen_s=int(age_s))
+                self._tickets[ticket.digest] = replace(ticket, expires=min(ticket.expires, now), seen_s=ceil(age_s))
             elif must_store_age(age_s, ticket.seen_s, by_date_s, ticket.lifetime_s):
                 self._tickets[ticket.digest] = replace(ticket, seen_s=int(age_s))
 

@@ -87,6 +87,8 @@ class History:
         """Callback after each disk write of this node's history events. It gets None on success, or the error text."""
         self.own = self.logs[host.nodeid] = NodeLog(host.nodeid)
         self._read()
+        self.clock = self._dates.begin(self._entries(self.own))
+        self.on_clock_watched: Callable[[], None] = lambda: None
         self.exchange = Exchange(host, self, takes_part)
 
     # Interface for clients and local events
@@ -190,6 +192,7 @@ class History:
         if self._dates.is_clock_settled() and self._dates.may_have_changed and not self.clock_lag_s():
             entries = [entry for log in self.logs.values() for entry in self._entries(log)]
             self._dates.store(dates_file(self._host.nodeid), entries)
+        self.on_clock_watched()
 
     def membership_changed(self, change: RingMembership) -> None:
         self.exchange.membership_changed(change)

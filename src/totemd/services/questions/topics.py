@@ -15,6 +15,7 @@ TIMEOUT_MAX_S: Final = 300
 WANTED_FLAG: Final = "answers-wanted"
 """The file beside the daemon's socket that makes systemd start the programs that answer."""
 
+CLOCK: Final = "clock"
 DRY_RUN: Final = "dry_run"
 HOST_REPORT: Final = "host_report"
 RELOAD_RESULT: Final = "reload_result"
@@ -37,6 +38,7 @@ class Topic:
 
 
 TOPICS: Final = {
+    CLOCK: Topic("service_steer"),
     UNIT_LOG: Topic("unit_log", by_program=True),
     ASSESS: Topic("service_change", changes=True, by_program=True),
     TRY_GUESTS: Topic("service_steer", changes=True, by_program=True),

@@ -20,9 +20,10 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from totemd.client import AsyncFiles
 from totemd.client.errors import Refused, TotemdClientError
 from totemd.client.files import FileEntry
-from totemd.elapsed import Ages
+from totemd.elapsed import Ages, ClockSetting, ClockSettings
 from totemd.host.web.settings import SESSIONS
-from totemd.web.callers import UNAUTHENTICATED, Caller, identify
+from totemd.record import record, replace
+from totemd.web.callers import Caller, ends_session, identify
 from totemd.web.logins import PER_USER_MAX, SESSION_S, IssuedSecret, Logins
 from totemd.web.remote.cluster import open_store
 
@@ -33,8 +34,18 @@ UNVERIFIED_MAX: Final = 1000
 """The limit on logouts that wait for the store, although this node has never seen their sessions."""
 
 _SECRET: Final = re.compile(r"([0-9a-f]{16})\.([0-9a-f]{64})\.([0-9]{1,20})")
+_CORRECTION: Final = ".correction"
+"""The suffix of a file with the seconds to add to a session's date. The session's own file must keep its version."""
 # Each key encrypts one message.
 _NONCE: Final = bytes(12)
+
+
+@record
+class _Begun:
+    """A session that this process has dated, and the correction of that date in the shared files."""
+
+    setting: ClockSetting
+    correction_s: int = 0
 
 
 class Sessions:
@@ -47,17 +58,36 @@ class Sessions:
         self._next_login: dict[str, float] = {}
         self._ages = Ages[str]()
         """The ages of the sessions' files, whose dates may stem from a wrong clock."""
+        self._clock = ClockSettings()
+        self._begun: dict[str, _Begun] = {}
+
+    async def follow_clock(self) -> None:
+        """Tell all nodes by how much a wrong clock has misdated this node's sessions. Call this every few seconds."""
+        self._clock.observe(time.time(), trio.current_time())
+        for path, begun in list(self._begun.items()):
+            correction_s = self._clock.correction_s(begun.setting)
+            if correction_s != begun.correction_s:
+                with trio.move_on_after(TIMEOUT_S), suppress(TotemdClientError):
+                    async with open_store() as store:
+                        await store.put(path + _CORRECTION, b"%d" % correction_s, mode=0o600)
+                    self._begun[path] = replace(begun, correction_s=correction_s)
+                    continue
+                return
 
     async def begin(self, name: str, token: str) -> str:
         """Start a session with the rights of an API token, and return its secret."""
         group, key = sha256(f"web sessions {token}".encode()).hexdigest()[:16], secrets.token_hex(32)
-        plain = json.dumps({"name": name, "token": token, "until": time.time() + SESSION_S}).encode()
+        date = time.time()
+        self._clock.observe(date, trio.current_time())
+        begun = _Begun(self._clock.setting)
+        plain = json.dumps({"name": name, "token": token, "until": date + SESSION_S}).encode()
         secret = ""
         with trio.move_on_after(TIMEOUT_S), suppress(TotemdClientError):
             async with open_store() as store:
                 stale = await self._displaced(group, await store.list(SESSIONS))
                 version = await store.put(_path(group, key), _cipher(key).encrypt(_NONCE, plain, None), mode=0o600)
                 secret = f"{group}.{key}.{version}"
+                self._begun[_path(group, key)] = begun
                 for entry in stale:
                     await _remove(store, entry.path)
         if not secret:
@@ -68,9 +98,10 @@ class Sessions:
 
     async def _displaced(self, group: str, entries: tuple[FileEntry, ...]) -> list[FileEntry]:
         """Return the sessions that a new one in `group` displaces, and those that have expired."""
-        own = sorted(
-            (one for one in entries if one.path.startswith(f"{SESSIONS}/{group}")), key=lambda one: one.version
-        )
+        sessions = {entry.path: entry for entry in entries if not entry.path.endswith(_CORRECTION)}
+        self._begun = {path: begun for path, begun in self._begun.items() if path in sessions}
+        own = [entry for path, entry in sessions.items() if path.startswith(f"{SESSIONS}/{group}")]
+        own.sort(key=lambda entry: entry.version)
         if len(own) >= PER_USER_MAX:
             now = trio.current_time()
             self._next_login = {other: at for other, at in self._next_login.items() if at > now}
@@ -93,12 +124,12 @@ class Sessions:
         return self.logins.find(session, trio.current_time())
 
     async def identify(self, secret: str, daemon_socket: str | None) -> Caller:
-        """Like `callers.identify`, for the sessions of all nodes. One with an invalid token ends everywhere."""
+        """Like `callers.identify`, for the sessions of all nodes. One with a revoked token ends everywhere."""
         login = await self.find(secret)
         try:
             return await identify(secret, self.logins, daemon_socket)
         except Refused as refusal:
-            if login is not None and refusal.code == UNAUTHENTICATED:
+            if login is not None and ends_session(refusal):
                 await self.log_out(secret)
             raise
 
@@ -164,10 +195,21 @@ async def _read(store: AsyncFiles, group: str, key: str, version: int) -> Issued
         if refusal.code in ("not_found", "access"):
             return None
         raise
-    left_s = min(session["until"] - time.time(), SESSION_S)
+    until = session["until"] + await _read_correction_s(store, _path(group, key))
+    left_s = min(until - time.time(), SESSION_S)
     if entry.version != version or left_s <= 0:
         return None
     return IssuedSecret(f"token {session['name']}", trio.current_time() + left_s, None, session["token"])
+
+
+async def _read_correction_s(store: AsyncFiles, path: str) -> int:
+    try:
+        text = (await store.get(path + _CORRECTION)).data or b""
+    except Refused as refusal:
+        if refusal.code in ("not_found", "access"):
+            return 0
+        raise
+    return int(text) if re.fullmatch(rb"-?[0-9]{1,11}", text) else 0
 
 
 async def _remove(store: AsyncFiles, path: str) -> None:

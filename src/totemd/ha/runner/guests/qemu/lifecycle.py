@@ -13,6 +13,7 @@ from pathlib import Path
 from typing import Final
 
 from totemd.admin.service_units import systemctl
+from totemd.client import TotemdClientError, blocking, requests
 from totemd.client._files import Files, files_at
 from totemd.errors import OperatorError, printable
 from totemd.ha.core.documents import encode
@@ -25,9 +26,13 @@ from totemd.ha.runner.guests.qemu.runtime import Started
 from totemd.ha.runner.guests.qemu.settings import KIND, Settings
 from totemd.ha.runner.guests.qemu.state import Header, Obsolete, StateFile, Unusable
 from totemd.record import replace
+from totemd.services.questions.clocks import Reading, decode_readings
+from totemd.services.questions.topics import CLOCK
 
 BUTTON_S: Final = 10
 """How often the power button is pressed. A guest that is still booting misses it."""
+CLOCKS_TIMEOUT_S: Final = 2.0
+CLOCKS_MAX: Final = 64
 
 
 def main(action: str, name: str) -> None:
@@ -38,7 +43,8 @@ def main(action: str, name: str) -> None:
         raise OperatorError(f"only ha-{KIND}@{name}.service runs this command; use: totemctl service {action}")
     directory, lines = Path(place), list[str]()
     with runtime.turn(directory), files_at(None, "totemd-services") as files:
-        guest = Guest(name, directory, files, os.environ["TOTEMD_SERVICE"], lines.append if action == "leave" else _log)
+        log = lines.append if action == "leave" else _log
+        guest = Guest(name, directory, files, os.environ["TOTEMD_SERVICE"], log, member_clocks)
         if action == "start":
             _start(guest, int(token))
         elif action == "leave":
@@ -70,6 +76,16 @@ def _is_moving() -> bool:
     return "TOTEMD_MOVING" in os.environ or systemctl("is-system-running").stdout.strip() == "stopping"
 
 
+def member_clocks() -> tuple[Reading, ...]:
+    """Return the clocks of the members that answer in time."""
+    try:
+        with blocking.connect(name="totemd-services", timeout_s=CLOCKS_TIMEOUT_S + 1) as daemon:
+            answers = daemon.call(requests.ask(CLOCK, b"", None, CLOCKS_TIMEOUT_S))
+    except TotemdClientError:
+        return ()
+    return decode_readings(answer.data for answer in answers)[:CLOCKS_MAX]
+
+
 def _log(text: str) -> None:
     print(printable(text), flush=True)
 
@@ -78,8 +94,15 @@ class Guest:
     """The guest `name` of a service on this host, with the runtime directory of its unit."""
 
     def __init__(
-        self, name: str, directory: Path, files: Files, service: str, log: Callable[[str], object] = _log
+        self,
+        name: str,
+        directory: Path,
+        files: Files,
+        service: str,
+        log: Callable[[str], object] = _log,
+        read_clocks: Callable[[], tuple[Reading, ...]] = tuple,
     ) -> None:
+        self._read_clocks = read_clocks
         self._name, self._directory, self._files, self._service, self._log = name, directory, files, service, log
 
     def _state(self, chosen: Settings, run: Run) -> StateFile:
@@ -97,7 +120,7 @@ class Guest:
             try:
                 try:
                     header = self._find_state(wanted, saved, note)
-                    state.check(header, wanted, service)
+                    state.check(header, wanted, service, self._read_clocks() if header.clocks else ())
                 except Obsolete as cause:
                     header = None
                     self._log(f"{self._name} boots cold, because {cause}")
@@ -266,10 +289,11 @@ class Guest:
             request = runs.last_request(self._files, self._service) or started.request
             describe = partial(saved.describe, digest, request, qemu.version(), qemu.writable_disks(), qemu.drives())
             # The temporary image of snapshot=on is gone already, and fails here.
-            describe(paused=was_paused)
+            can_expire = not all(disk.stamp for disk in describe(paused=was_paused).disks)
             with closing(qemu.save()) as chunks:
                 saved.write(chunks)
-            saved.seal(describe(paused=was_paused))
+            clocks = self._read_clocks() if can_expire else ()
+            saved.seal(describe(paused=was_paused, clocks=clocks))
             if qemu.status() == "running":
                 raise QemuError("another monitor has let the guest continue")
         except OSError as error:
@@ -281,7 +305,7 @@ class Guest:
         qemu.end()
         # QEMU may write to an image as it closes it.
         with suppress(OSError):
-            saved.seal(describe(paused=was_paused))
+            saved.seal(describe(paused=was_paused, clocks=clocks))
         self._publish(saved, note)
         self._log(f"{self._name} is saved in {saved.path} ({saved.size / 2**20:.1f} MiB)")
         return ""

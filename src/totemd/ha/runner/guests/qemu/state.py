@@ -23,6 +23,7 @@ from totemd.ha.runner.guests.qemu.settings import Settings
 from totemd.host.clock import boot_time
 from totemd.host.resources import read_boot_id
 from totemd.record import record, replace
+from totemd.services.questions.clocks import Reading, time_between
 
 HEADER_BYTES: Final = 65536
 
@@ -63,11 +64,16 @@ class Header:
     boot: str = ""
     """The id of the boot in which the state was saved; empty if unknown."""
     uptime_s: int = 0
+    clocks: tuple[Reading, ...] = ()
+    """The members' clocks at the save, if a disk has no stamp."""
 
-    def age_s(self) -> float:
-        """Return the time since the save. Only the date spans two hosts or a reboot."""
+    def age_s(self, clocks: Sequence[Reading]) -> float:
+        """Return the time since the save, given the members' clocks. Only the date spans a restart of them all."""
         if self.boot and self.boot == read_boot_id():
             return boot_time() - self.uptime_s
+        measured_s = time_between(self.clocks, clocks)
+        if measured_s is not None:
+            return measured_s
         return abs(time.time() - self.saved_at)
 
 
@@ -121,11 +127,12 @@ class StateFile:
         drives: Sequence[Drive],
         *,
         paused: bool,
+        clocks: tuple[Reading, ...] = (),
     ) -> Header:
         """Return the header for what is written, with the disks as they are now."""
         stamped, now, stream = tuple(map(examine_disk, disks)), int(time.time()), (self.size, self._checksum)
         header = Header(self._run, digest, version, stamped, now, request, *stream, marked(drives), paused)
-        return replace(header, boot=read_boot_id(), uptime_s=int(boot_time()))
+        return replace(header, boot=read_boot_id(), uptime_s=int(boot_time()), clocks=clocks)
 
     def seal(self, header: Header) -> None:
         """Complete the temporary file, and make it durable."""
@@ -211,7 +218,7 @@ def is_of_other_disks(path: Path, opened: Sequence[Drive]) -> bool:
     return bool(written) and all(written.isdisjoint(drive.images) for drive in opened)
 
 
-def check(header: Header, wanted: Settings, service: Definition) -> None:
+def check(header: Header, wanted: Settings, service: Definition, clocks: Sequence[Reading] = ()) -> None:
     """Raise Unusable or Obsolete if the definition or a disk may have changed since the save."""
     if header.digest not in ("", wanted.digest):
         raise Unusable("its definition has changed since its state was saved")
@@ -220,7 +227,7 @@ def check(header: Header, wanted: Settings, service: Definition) -> None:
     for disk in header.disks:
         if examine_disk(disk.path) != disk:
             raise Unusable(f"{disk.path} has changed since its state was saved")
-        if not disk.stamp and header.age_s() > wanted.state_timeout_s:
+        if not disk.stamp and header.age_s(clocks) > wanted.state_timeout_s:
             raise Obsolete(f"its state is over {wanted.state_timeout_s} s old, and {disk.path} may have changed since")
         if not (disk.stamp or stayed_started):
             raise Obsolete(f"its service may have been stopped since the save, and {disk.path} changed")
