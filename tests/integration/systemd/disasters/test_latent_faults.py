@@ -231,6 +231,9 @@ def test_a_crashing_store_an_expired_certificate_and_a_stolen_address(make_site)
     wait_named(site, "n2", "web_certificate", "on .*2 has expired")
     site.shell("n2", "cat >/etc/web.pem", certificate(days=1))
     site.shell("n2", "systemctl restart totemd-web")
+    wait_named(site, "n2", r"\w+", "certificate.* expires")
+    site.shell("n2", "cat >/etc/web.pem", certificate(days=90))
+    site.shell("n2", "systemctl restart totemd-web")
     wait_healthy(site)
 
     with faults.address_stolen(site, site.node("n2")):
@@ -240,7 +243,7 @@ def test_a_crashing_store_an_expired_certificate_and_a_stolen_address(make_site)
 def certificate(days):
     key, name = ec.generate_private_key(ec.SECP256R1()), x509.Name.from_rfc4514_string("CN=n2")
     end = datetime.now() + timedelta(days)
-    made = x509.CertificateBuilder(name, name, key.public_key(), 1, end - timedelta(9), end).sign(key, SHA256())
+    made = x509.CertificateBuilder(name, name, key.public_key(), 1, end - timedelta(99), end).sign(key, SHA256())
     private = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
     return (private + made.public_bytes(Encoding.PEM)).decode()
 
