@@ -1254,7 +1254,7 @@ MUTATIONS = (
     _parted_files(
         "new members do not get the status values",
         totemd.files.core.notes.Notes.view,
-        "if joined and self._own:",
+        "if joined:",
         "if False:",
         ("notes are everywhere",),
     ),
