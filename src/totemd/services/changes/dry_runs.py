@@ -26,10 +26,10 @@ class OwnQuestions(Questions):
     def can_answer(self, nodeid: NodeId) -> bool:
         return True
 
-    def _multicast(self, message: bytes, within_s: float) -> None:
+    def _multicast(self, message: bytes, within_s: float, *, safe: bool) -> None:
         function = decode_service_header(message).function
         header = encode_service_header(ServiceId.CHANGES, self.FUNCTIONS[function], len(message))
-        super()._multicast(header + message[SERVICE_HEADER_SIZE:], within_s)
+        super()._multicast(header + message[SERVICE_HEADER_SIZE:], within_s, safe=safe)
 
     def receive(self, function: int, sender: NodeId, message: bytes) -> None:
         super().receive(self.FUNCTIONS.index(function), sender, message)
