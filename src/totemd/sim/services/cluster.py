@@ -294,7 +294,7 @@ class ServiceCluster:
         for nodeid in sorted(self._runners.keys() - drained):
             load[nodeid] = sum(bool(units.token) for units in self._hosts[nodeid].units.values())
         if load and max(load.values()) > min(load.values()) + 1:
-            self._sim.violated("placement is computed", "OWN-35", f"the numbers of services by node are {load}")
+            self._sim.violated("placement is computed", "OWN-36", f"the numbers of services by node are {load}")
 
     def _expect_moved(self, name: str, nodeid: NodeId) -> None:
         if name in self._not_running(nodeid):
