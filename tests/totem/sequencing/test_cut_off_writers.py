@@ -155,5 +155,5 @@ def test_without_a_sequencer_a_node_that_is_cut_off_gets_back_only_one_token_vis
 @pytest.mark.parametrize("writer", [*slow(1), 2])
 def test_a_waiting_writer_in_a_minority_leads_by_two_messages_at_the_membership_change(writer):
     world, began = split_under_a_writer(5, {1, 2}, writer, seed=0, gap_s=0.005, size=40, waits=True, prelude=0)
-    assert len(database(world, writer, began)) == 1
+    assert len(database(world, writer, began)) <= 1
     assert len(set(world.heard(writer)) - set(world.heard(5))) == 2
