@@ -43,13 +43,28 @@ def reloads(cluster):
 def define(cluster):
     cluster.shell("hake", "totemctl service add first --unit app@first.service && totemctl service stop first")
     network = cluster.node("hake").address.rpartition(".")[0]
-    with open_files(cluster.node("hake").path(DEFAULT_SOCKET)) as files:
-        for number in range(1, COUNT + 1):
+
+    def put(numbers):
+        steps = []
+        for number in numbers:
             addresses = (f"{network}.{100 + number}/24",) if number <= OWNED else ()
             resources = Resources((f"app@{number}.service",), addresses)
             definition = Definition(resources, prefer=(1,), started=number <= OWNED, revision=1)
-            files.put(f"{DEFINITIONS}/s{number}", encode(definition))
+            steps.append({"do": "put", "path": f"{DEFINITIONS}/s{number}", "data": encode(definition)})
+        with open_files(cluster.node("hake").path(DEFAULT_SOCKET)) as files:
+            for first in range(0, len(steps), 200):
+                files.change(steps[first : first + 200])
+
+    put(range(1, OWNED + 1))
     cluster.wait("all run", lambda: sum(copies(cluster, name) for name in NAMES) == OWNED, 100)
+    put(range(OWNED + 1, COUNT + 1))
+
+    def are_examined():
+        time.sleep(3)
+        status = (cluster.node(name).property("totemd-services.service", "StatusText") for name in NAMES)
+        return not any("unknown" in text for text in status)
+
+    cluster.wait("all are examined", are_examined, 100)
 
 
 def test_hundreds_of_services():
@@ -77,9 +92,8 @@ def check_idle_cost(cluster):
 
 def check_second_copy(cluster):
     cluster.shell("ling", f"touch /run/totemd-services/s{COUNT}.owner; systemctl start app@{COUNT}.service")
-    unit = f"app@{COUNT}.service"
-    cluster.wait("the copy is stopped", lambda: cluster.node("ling").property(unit, "ActiveState") == "inactive", 5)
-    assert f"stopped service s{COUNT}" in cluster.node("ling").journal()
+    event = f"stopped service s{COUNT}: the service was started outside"
+    cluster.wait("the copy is stopped", lambda: event in cluster.node("ling").journal(), 5)
 
 
 def check_deadline(cluster):
@@ -88,7 +102,7 @@ def check_deadline(cluster):
     cluster.shell("hake", f"kill -STOP {runner_pid(cluster, 'hake')}")
     began = time.monotonic()
     time.sleep(Terms().takeover_s)
-    assert (owned > 100, copies(cluster, "hake")) == (True, 0)
+    assert (owned, copies(cluster, "hake")) == (OWNED, 0)
     cluster.node("hake").kill()
     cluster.wait("all run again", lambda: sum(copies(cluster, name) for name in NAMES[1:]) == OWNED, 60)
     print(f"all run again after {time.monotonic() - began:.1f} s")

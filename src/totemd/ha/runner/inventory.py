@@ -29,6 +29,8 @@ AUDIT_S: Final = 5.0
 """How often to look for unit files that have changed without a `systemctl daemon-reload`, and to run `audit`."""
 STANDBY_AUDITS: Final = 200
 """How many stopped services one audit covers. At SERVICES_MAX, each has its turn within half of a result's lifetime."""
+INSTALLERS: Final = 8
+"""How many guards are written at once, so that they share the disk's flushes."""
 BUSY_S: Final = 0.005
 """How long a scan may keep the runner from its other work."""
 RETRY_S: Final = 1.0
@@ -399,14 +401,27 @@ class Inventory:
         outlasting = {name for guard in guards.values() for name in guard.outlasting}
         ordered = set(await self.systemd.get(host_files.SHUTDOWN_UNIT, "Unit", "After")) if outlasting else set()
         installed = set()
-        for unit, guard in guards.items():
+
+        async def install(units: Iterator[str]) -> None:
+            for unit in units:
+                guard = guards[unit]
+                try:
+                    await in_thread(host_files.install_guard, unit, guard.text, guard.outlasting, essential=True)
+                except OSError as error:
+                    scopes[guard.service].problems.append(f"cannot install the systemd drop-in of {unit}: {error}")
+                else:
+                    installed.add(unit)
+                    self._must_reload |= not ordered.issuperset(guard.outlasting)
+
+        # The first kind may remove the directory into which the second writes.
+        for has_order in (False, True):
+            units = iter([unit for unit, guard in guards.items() if bool(guard.outlasting) == has_order])
             try:
-                await in_thread(host_files.install_guard, unit, guard.text, guard.outlasting, essential=True)
-            except OSError as error:
-                scopes[guard.service].problems.append(f"cannot install the systemd drop-in of {unit}: {error}")
-            else:
-                installed.add(unit)
-                self._must_reload |= not ordered.issuperset(guard.outlasting)
+                async with trio.open_nursery() as tasks:
+                    for _ in range(INSTALLERS):
+                        tasks.start_soon(install, units)
+            except ExceptionGroup as errors:
+                raise errors.exceptions[0] from None
         return installed
 
     async def _note_files(self) -> None:

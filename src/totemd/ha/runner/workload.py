@@ -160,6 +160,8 @@ class SystemdWorkload:
         """Why that look cannot be confirmed now."""
         self._error = ""
         self._of_host = CLEAR
+        self._sources: tuple[Observation, ...] = ()
+        self._combined = UNEXAMINED
         self.watchdog_problem = ""
         self._audit = Reading(PENDING, lambda _: _UNAUDITED, lambda: host.changed(name))
         self.warnings: tuple[Caveat, ...] = ()
@@ -200,7 +202,12 @@ class SystemdWorkload:
         probed = payloads.probed.observation if self.condition is State.STOPPED else CLEAR
         suspected = self._group.supervised.suspicion() if self.condition is State.STOPPED else CLEAR
         age = Observation(max_age_s=PROBE_VALID_S if payloads.units else AUDIT_VALID_S)
-        return combine(self._of_host, parts, probed, suspected, self._audit.observation, age)
+        sources = self._of_host, parts, probed, suspected, self._audit.observation, age
+        # A step of the runner reads this a dozen times.
+        if sources != self._sources:
+            self._sources = sources
+            self._combined = combine(*sources)
+        return self._combined
 
     @property
     def lacks_mount(self) -> bool:

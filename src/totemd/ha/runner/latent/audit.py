@@ -2,8 +2,9 @@
 
 import os
 import pwd
-from collections.abc import Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
+from functools import cache
 from typing import Final
 
 from totemd.files import MOUNTPOINT
@@ -40,12 +41,17 @@ def audit(scopes: Mapping[str, Scope]) -> dict[str, Audit]:
         with suppress(OSError):
             exempt += tuple(remote_mounts())
             frozen = {name for cgroup, name in cgroups.find(names).items() if is_frozen(cgroup)}
+    # Many units share a program or a user.
+    lacking = cache(_lacking)
     return {
-        name: Audit(tuple(_caveats(scope, frozen, exempt)), memory_mib(scope.members)) for name, scope in scopes.items()
+        name: Audit(tuple(_caveats(scope, frozen, exempt, lacking)), memory_mib(scope.members))
+        for name, scope in scopes.items()
     }
 
 
-def _caveats(scope: Scope, frozen: set[str], exempt: tuple[str, ...]) -> Iterator[Caveat]:
+def _caveats(
+    scope: Scope, frozen: set[str], exempt: tuple[str, ...], lacking: Callable[..., list[tuple[str, str]]]
+) -> Iterator[Caveat]:
     exempt += tuple(f"{mount_point(name)}/" for name in scope.members if name.endswith(".mount"))
     for name, found in faults(scope.members, afresh=False):
         if not found.is_unsafe and _is_stacked(scope, name):
@@ -63,11 +69,13 @@ def _caveats(scope: Scope, frozen: set[str], exempt: tuple[str, ...]) -> Iterato
             # Only the agent knows where it mounts a file system.
             if any(unit.payload is Payload.FOREIGN for unit in _earlier(scope, name)):
                 paths = tuple(path for path in paths if path.startswith(_PACKAGED))
-            for what, fault in _lacking(member.unit, paths, exempt):
+            for what, fault in lacking(member.unit.user, member.unit.programs, paths, exempt):
                 yield Caveat(f"{MISSING}:{what}", f"{name} cannot start, because {fault}")
 
 
 def _earlier(scope: Scope, name: str) -> list[Unit]:
+    if len(scope.members) == 1:
+        return []
     names = scope.started_before([name]) | scope.reach([name], lambda unit: unit.pulls)
     return [scope.members[other].unit for other in names - {name}]
 
@@ -78,16 +86,20 @@ def _is_stacked(scope: Scope, name: str) -> bool:
     return is_device and any(unit.payload in (Payload.DEVICE, Payload.FOREIGN) for unit in _earlier(scope, name))
 
 
-def _lacking(unit: Unit, paths: tuple[str, ...], exempt: tuple[str, ...]) -> Iterator[tuple[str, str]]:
+def _lacking(
+    user: str, programs: tuple[str, ...], paths: tuple[str, ...], exempt: tuple[str, ...]
+) -> list[tuple[str, str]]:
+    missing = []
     for path in paths:
         if (real := resolve_until(path, exempt)) in exempt:
             continue
         if not os.path.exists(real):
-            yield path, f"{path} is missing"
-        elif path in unit.programs and not os.access(real, os.X_OK):
-            yield path, f"{path} is not executable"
+            missing.append((path, f"{path} is missing"))
+        elif path in programs and not os.access(real, os.X_OK):
+            missing.append((path, f"{path} is not executable"))
     try:
-        if unit.user:
-            pwd.getpwnam(unit.user)
+        if user:
+            pwd.getpwnam(user)
     except KeyError:
-        yield unit.user, f"the user {unit.user} does not exist"
+        missing.append((user, f"the user {user} does not exist"))
+    return missing
