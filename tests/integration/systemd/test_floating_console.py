@@ -171,7 +171,7 @@ def test_each_button_acts_once_and_the_page_comes_back(tmp_path, script):
         act("/services", "Add a service", "hake", prepare=describe_a_rival)
         ctl("service stop rival")
         ctl("service set console --apart-from rival")
-        act("/services", "Start", "hake")
+        act("/services?name=rival", "Start", "hake")
         act("/services", "Undrain ling", "ling")
         for words in ("service stop rival", "node undrain tope", "service move console hake"):
             ctl(words)
@@ -182,7 +182,7 @@ def test_each_button_acts_once_and_the_page_comes_back(tmp_path, script):
         fail_in_maintenance("hake")
         act("/services", "End maintenance", "ling")
         fail_in_maintenance("ling", "console")
-        act("/services", "End its maintenance", "hake")
+        act("/services?name=console", "End its maintenance", "hake")
         ctl("service set console --clear follow --clear allow")
 
         act("/node?id=1", "Shut down the daemon", "ling", "hake")
@@ -190,7 +190,7 @@ def test_each_button_acts_once_and_the_page_comes_back(tmp_path, script):
         assert running() == ["ling", "tope"]
         revive_hake()
         move_to_hake()
-        act("/services", "Edit", "ling", prepare=allow_only_the_others)
+        act("/services?name=console", "Edit", "ling", prepare=allow_only_the_others)
         # These are offered only for other nodes, but the address can move while their dialog is open.
         ctl("service set console --clear allow --prefer ling")
         act("/node?id=1", "Stop the daemon", "ling", "hake", prepare=move_to_hake)

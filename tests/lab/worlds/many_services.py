@@ -6,7 +6,7 @@ from fake_daemon import NODES as NODES_REPLY
 from fake_daemon import STATUS, FakeDaemon
 from totemd import __version__
 from totemd.client import open_files
-from totemd.ha.core.documents import encode
+from totemd.ha.core.documents import encode, encode_tersely
 from totemd.ha.core.model import (
     DEFINITIONS,
     NODES,
@@ -40,7 +40,9 @@ def service_files(nodes, services, **reported):
             seen = present(f"{unit} is active") if nodeid == owner else CLEAR
             report.append(Fitness(name, units=(ManagedUnit(unit),), observation=seen, **reported))
     for nodeid, report in entries.items():
-        files[f"{NODES}/{nodeid}"] = encode(NodeReport(f"runner{nodeid}", services=tuple(report), version=__version__))
+        files[f"{NODES}/{nodeid}"] = encode_tersely(
+            NodeReport(f"runner{nodeid}", services=tuple(report), version=__version__)
+        )
     return files
 
 
