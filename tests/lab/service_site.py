@@ -80,6 +80,7 @@ class FakeWorkload:
         self.update()
 
     def update(self):
+        self.seen_faults = set(self.faults)
         found = assessment(self.faults, self.resources)
         self.problem, self.warnings, self.units = found.problem, found.warnings, found.units
         self.probed = maybe_present("the probe timed out \x1b[2J") if "blind" in self.faults else CLEAR
@@ -97,6 +98,11 @@ class FakeWorkload:
     def observation(self):
         parts = self.probed if self.condition is State.STOPPED else present("a unit is active")
         return combine(parts, unable(self.problem), Observation(max_age_s=60))
+
+    @property
+    def is_settled(self):
+        goal = State.RUNNING if self.wanted else State.STOPPED
+        return self.condition is goal and not (self.faults or self.seen_faults)
 
     def start(self, token):
         self.condition, self.wanted, self.token = State.STARTING, True, token
@@ -161,6 +167,8 @@ class FakeHost:
             tasks.start_soon(poll, self.node.socket, RUNNERS, me.instance, lambda: 0.2, 60, runner.polled)
             while True:
                 for name, workload in self.workloads.items():
+                    if workload.is_settled:
+                        continue
                     before = dict(vars(workload))
                     workload.update()
                     if vars(workload) != before:

@@ -17,6 +17,7 @@ from totemd.ha.host_files import hold_path
 from totemd.ha.settings import BY_KEY, Kind, Settings
 from totemd.ha.status import Overview, View, about_unfenced, by_text, failure_logs
 from totemd.ids import NodeId
+from totemd.limits import EARLIER_SERVICES_MAX
 from totemd.record import record, replace
 
 WAIT_S: Final = 30.0
@@ -25,9 +26,8 @@ _Target: TypeAlias = Annotated[str | None, Field("Name or id of the node", 1, 25
 _Show: TypeAlias = Annotated[Callable[[Preview], None], Field("Receives the preview before any change", local=True)]
 Risk: TypeAlias = Literal["unfenced-disk"] | None
 
-LISTED_MAX: Final = 100
-NODE_ROWS_MAX: Final = 32 * LISTED_MAX
-"""These bound the result of a change, which the daemons keep for a repeated request."""
+NODE_ROWS_MAX: Final = 32 * EARLIER_SERVICES_MAX
+"""This bounds the result of a change, which the daemons keep for a repeated request."""
 
 _OUTAGE: Final = "The service is interrupted until it has started again."
 
@@ -83,7 +83,7 @@ def _finish(
 
 
 def _overview(view: View, affected: Iterable[str]) -> Overview:
-    if len(view.names) <= LISTED_MAX:
+    if len(view.names) <= EARLIER_SERVICES_MAX:
         return view.overview()
     overview = view.overview(sorted(set(affected).intersection(view.names)))
     if len(overview.services) * len(view.nodes) <= NODE_ROWS_MAX:

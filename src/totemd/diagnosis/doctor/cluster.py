@@ -4,11 +4,13 @@ from collections.abc import Iterator
 
 from totemd.diagnosis.detector_messages import warning_texts
 from totemd.diagnosis.doctor.report import ok
+from totemd.diagnosis.explanation import grouped
 from totemd.diagnosis.finding import Finding, Outcome, Severity, because, found
 from totemd.diagnosis.health import file_checks
 from totemd.diagnosis.health.model import Measured, StoreStatus
 from totemd.diagnosis.health.registry import Verdict, evaluate, further_failures, verdict
 from totemd.diagnosis.names import counted
+from totemd.limits import EARLIER_SERVICES_MAX
 from totemd.naming import abbreviated
 from totemd.record import replace
 
@@ -16,7 +18,11 @@ from totemd.record import replace
 def check_health(state: Measured) -> Iterator[Finding]:
     """Report each health check that failed or could not be evaluated, or that all passed."""
     results = evaluate(state)
-    yield from map(_rated, further_failures(results))
+    failures = further_failures(results)
+    if state.services and len(state.services.services) > EARLIER_SERVICES_MAX:
+        # In smaller clusters, scripts may expect a line for each service.
+        failures = grouped(failures)
+    yield from map(_rated, failures)
     for each in results:
         if each.outcome is Outcome.UNKNOWN:
             yield replace(because(each, "health.unknown", name=each.check), cause="health")

@@ -330,10 +330,11 @@ class Admin:
             policy = view.snapshot.policy
             if nodeid in policy.drained:
                 return {}
+            destinations = view.destinations(sorted(view.snapshot.definitions.keys() & moved))
             for name in moved:
                 check_not_frozen(view, name)
                 if changeable(view, name).started:
-                    successor(view, name)
+                    successor(view, name, destinations)
                 if view.placement(name).runs:
                     check_startable(view, name)
             return {POLICY: replace(policy, drained=tuple(sorted({*policy.drained, nodeid})))}

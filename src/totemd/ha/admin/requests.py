@@ -1,5 +1,6 @@
 """Builds requests to the runners, and tells whether one is possible, pending or done. No IO."""
 
+from collections.abc import Mapping
 from typing import Final
 
 from totemd.client.errors import Refused
@@ -11,6 +12,7 @@ from totemd.ha.core.model import (
     MOVE_REFUSED,
     Definition,
 )
+from totemd.ha.core.plan import Destination
 from totemd.ha.core.states import State
 from totemd.ha.status import ServiceStatus, View, failure_logs, problems
 from totemd.ids import NodeId
@@ -72,12 +74,14 @@ def check_movable(view: View, name: str) -> None:
         raise Refused("invalid", f"{name} cannot move while {view.why_held_back(name)}")
 
 
-def successor(view: View, name: str) -> NodeId:
+def successor(view: View, name: str, planned: Mapping[str, Destination] | None = None) -> NodeId:
     """Return the best node to move service `name` to. Raise Refused if no other node can run it."""
     service = view.service(name)
     check_movable(view, name)
+    if planned is None:
+        planned = view.destinations([name])
     # The last resorts count too, because a forecast may be wrong (OWN-32).
-    if destination := view.destinations([name]).get(name):
+    if destination := planned.get(name):
         return destination.nodeid
     causes = problems(service.nodes) or "the cluster has only one node"
     if any(node.check_fails for node in service.nodes):
