@@ -132,7 +132,7 @@ class LinkQuality:
         self._carried_bytes = 0
         """The size of this ring's messages up to the last beat."""
         self._bytes_per_s = 0.0
-        """The ring's traffic in the interval before that beat."""
+        """The ring's recent traffic. It fades, because a starved member lets it pass only in spurts."""
         self._ring.records.declare(capabilities.BEATS)
 
     def ring_formed(self, change: RingMembership) -> None:
@@ -183,7 +183,8 @@ class LinkQuality:
         if core.membership.state is not State.OPERATIONAL or context.stopping:
             return
         carried_bytes = core.ordering.window.added_bytes
-        self._bytes_per_s = (carried_bytes - self._carried_bytes) / self._every_s
+        bytes_per_s = (carried_bytes - self._carried_bytes) / self._every_s
+        self._bytes_per_s = max(bytes_per_s, self._bytes_per_s / 2)
         self._carried_bytes = carried_bytes
         self._number += 1
         self._sent[self._number] = context.now
