@@ -13,6 +13,7 @@ step fails. Needs root, a C compiler and about 5 GiB of memory. TOTEMD_LAB_PYTHO
 import json
 import os
 import sys
+from collections.abc import Callable
 from contextlib import ExitStack
 from dataclasses import asdict
 from functools import partial
@@ -57,7 +58,7 @@ def main() -> int:
         cluster = GrowingCluster(stack, Payload.ADDRESS, arguments.silence)
         steps = Steps(cluster, arguments.journals, details=arguments.details)
         stack.callback(save, steps, arguments.output)
-        at_each_size = {
+        at_each_size: dict[str, Callable[[], object]] = {
             "idle": partial(steps.idle, arguments.idle),
             "write": steps.write,
             "health": partial(steps.measure, "health", steps.health),

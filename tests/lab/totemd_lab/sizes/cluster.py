@@ -5,6 +5,7 @@ from collections.abc import Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager, suppress
 from enum import Enum, auto
+from functools import partial
 from pathlib import Path
 
 from totemd.client import blocking
@@ -12,6 +13,7 @@ from totemd.client._files import open_files
 from totemd.client.errors import TotemdClientError
 from totemd.ha.admin.access import Access
 from totemd.ha.admin.requests import request
+from totemd.ha.status import View
 from totemd.record import replace
 from totemd_lab.booted import WORK_TREE, BootedCluster
 from totemd_lab.booted.cluster import NETWORK
@@ -119,12 +121,12 @@ class GrowingCluster(BootedCluster):
         with access_to(self.nodes[0]) as access:
             for first in range(0, count, DEFINITIONS_AT_ONCE):
                 batch = list(targets.items())[first : first + DEFINITIONS_AT_ONCE]
-                access.write(lambda view, batch=batch: self._requests(view, batch))
+                access.write(partial(self._requests, targets=batch))
         if not wait_until(lambda: self.owners() == targets, PATIENCE_S, POLL_S):
             placed = len(self.owners().items() & targets.items())
             raise LabError(f"of {count} services, {len(self.owners())} run, and {placed} on the requested host")
 
-    def _requests(self, view, targets: Sequence[tuple[int, BootedNode]]) -> dict[str, object]:
+    def _requests(self, view: View, targets: Sequence[tuple[int, BootedNode]]) -> dict[str, object]:
         model = view.snapshot.definitions["s0"]
         writes: dict[str, object] = {}
         for number, node in targets:

@@ -66,7 +66,7 @@ def ring_counters(node: BootedNode) -> Counter[str]:
 
 
 def _protocol_counters(node: BootedNode) -> dict[str, int]:
-    values = {}
+    values: dict[str, int] = {}
     for file in ("snmp", "netstat"):
         rows = [line.split() for line in Path(f"/proc/{node.pid}/net/{file}").read_text().splitlines()]
         for (protocol, *names), (_, *numbers) in zip(rows[::2], rows[1::2], strict=True):
