@@ -31,7 +31,7 @@ def test_no_result_is_too_large_and_no_output_too_long(tmp_path, monkeypatch):
         drained = site.ctl("node drain ling --timeout 90")
         assert len((drained.out + drained.err).splitlines()) < 30
         assert site.ctl("service list").out.count("\n") > 1000
-        site.ctl(f"stats --prometheus --textfile {tmp_path}/metrics")
+        site.ctl(f"stats --textfile {tmp_path}/metrics")
         assert (tmp_path / "metrics").read_text().count("\ntotemd_service_running{") == 1000
         assert "formed a ring" in site.ctl("history --limit 1000").out
         assert "1000 services" in site.ctl(f"cluster backup {tmp_path}/backup").out
