@@ -71,11 +71,11 @@ RULES: Final = {
     ),
     "latency.cpu": Rule(
         "{nodes} {nodes:is|are} short of CPU time, and {symptom}",
-        "reduce the load there or on the hypervisor, add CPUs, or raise the daemon's CPU quota; `{command}` shows "
+        "add CPUs, reduce the load there or on the hypervisor, or raise the daemon's CPU quota; `{command}` shows "
         "each node's load",
         "totemctl node usage",
         root_cause="overload",
-        follows=("slow_member", "processor"),
+        follows=("slow_member",),
     ),
     "latency.network": Rule(
         "the network of {nodes} is congested or slow: a round trip takes {round_trip_ms:.0f} ms, and {symptom}",
