@@ -37,6 +37,9 @@ ENTRY_RETRY_S: Final = 5.0
 CATCH_UP_ROUNDS: Final = 8
 """How often `Follower` fetches the files that have changed meanwhile, before it reads the whole tree instead."""
 CHANGED_FILES_MAX: Final = 4096
+COSTLY_S: Final = 0.01
+"""After a read whose result took longer to process, `Follower` rests, so that the next covers more changes."""
+REST_MAX_S: Final = 0.3
 
 T = TypeVar("T")
 Socket: TypeAlias = str | os.PathLike[str] | None
@@ -266,7 +269,10 @@ class Follower:
                 self._rewritten = None
                 await anyio.sleep(RETRY_S)
             else:
-                self._observe(found, read_at, clock())
+                began = clock()
+                self._observe(found, read_at, began)
+                if (spent_s := clock() - began) > COSTLY_S:
+                    await anyio.sleep(min(2 * spent_s, REST_MAX_S))
                 await self._outdated.wait()
 
     async def _read_changes(self, store: AsyncFiles) -> bool:

@@ -18,12 +18,18 @@ def process_name(pid: int) -> str:
     return name.rstrip(b"\n").decode(errors="replace").replace("\0", "?")
 
 
+def _read(path: str) -> bytes:
+    """Like `Path.read_bytes`, at a fraction of its cost. A runner reads hundreds of these files in each audit."""
+    with open(path, "rb", buffering=0) as file:
+        return file.readall()
+
+
 def cgroup_processes(cgroup: str) -> set[int]:
     """Return the processes in a cgroup and its descendants."""
     found: set[int] = set()
     for directory, _, _ in os.walk(cgroup):
         with suppress(OSError):
-            found.update(map(int, Path(directory, "cgroup.procs").read_bytes().split()))
+            found.update(map(int, _read(f"{directory}/cgroup.procs").split()))
     # 0 stands for a process in another pid namespace.
     return found - {0}
 
@@ -31,10 +37,10 @@ def cgroup_processes(cgroup: str) -> set[int]:
 def is_frozen(cgroup: str) -> bool:
     """Return whether a cgroup is frozen, or one of its processes has been stopped by a signal."""
     with suppress(OSError):
-        if b"frozen 1" in Path(cgroup, "cgroup.events").read_bytes():
+        if b"frozen 1" in _read(f"{cgroup}/cgroup.events"):
             return True
     for pid in sorted(cgroup_processes(cgroup))[:EXAMINED_MAX]:
         with suppress(OSError):
-            if Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].startswith(b" T"):
+            if _read(f"/proc/{pid}/stat").rpartition(b")")[2].startswith(b" T"):
                 return True
     return False

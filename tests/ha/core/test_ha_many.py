@@ -167,3 +167,11 @@ def test_more_than_a_hundred_services_need_all_nodes_upgraded():
     define("new", "0.5.0")
     with pytest.raises(Refused, match="needed for more than 100 services"):
         define("new", "0.4.0")
+
+
+def test_first_entries_are_gathered_unless_they_show_a_copy():
+    site = Reporting()
+    for name, stray in (("c", False), ("d", True)):
+        site.reporter.update(name, Fitness(name, stray=stray))
+        site.reporter.step(site.cluster.now, "", leaving=False)
+        assert bool(site.node.writes) == stray

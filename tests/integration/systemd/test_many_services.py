@@ -62,7 +62,8 @@ def define(cluster):
     def are_examined():
         time.sleep(3)
         status = (cluster.node(name).property("totemd-services.service", "StatusText") for name in NAMES)
-        return not any("unknown" in text for text in status)
+        counts = (re.findall(r"(\d+) (?:running|stopped)", text) for text in status)
+        return all(sum(map(int, numbers)) > COUNT for numbers in counts)
 
     cluster.wait("all are examined", are_examined, 100)
 

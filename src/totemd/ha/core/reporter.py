@@ -29,6 +29,8 @@ ENTRY_BYTES_MAX: Final = 2560
 """The most that each service adds to the size from which a report is shortened."""
 HEADING_BYTES: Final = 32 * 1024
 AMENDMENT_BYTES_MAX: Final = 16 * 1024
+GATHER_S: Final = 1.0
+"""Among many services, first entries wait this long after the last write, because more of them often follow."""
 AMENDMENTS_MIN: Final = 16
 """A report is rewritten after this many amendments or up to twice as many, so that the nodes take turns."""
 INVALID_REPORT_S: Final = 10.0
@@ -93,7 +95,8 @@ class Reporter:
         """Set or, with None, remove the entry of service `name`."""
         if fitness == self._entries.get(name):
             return
-        self._is_due = True
+        can_wait = self._may_amend and name not in self._entries and not (fitness and fitness.stray)
+        self._is_due |= not can_wait
         self._changed.add(name)
         self._short_entries.pop(name, None)
         if fitness is None:
@@ -134,6 +137,8 @@ class Reporter:
         """Write the report if it has changed, and update `signals`."""
         if self._heading != (leaving, overlap):
             self._heading, self._is_due = (leaving, overlap), True
+        if self._changed and now >= self._written_at + GATHER_S:
+            self._is_due = True
         if self._is_due and not self._is_writing and now >= self._write_at and self._read_at >= self._failed_at:
             self._is_due = False
             self._write(now)

@@ -53,6 +53,8 @@ class Runner:
         self.services: dict[str, Service] = {}
         self.awake: dict[str, Service] = {}
         """All but the bystanders that wait for nothing. To these, a poll with the same reply means nothing."""
+        self.stepped: list[str] = []
+        """The services that the last step has visited. Nothing has changed for the others."""
         self._unpolled: list[Service] = []
         """Those that have woken since the last poll, and may have missed it."""
         self._poll_sent_at = self._polled_at = 0.0
@@ -274,6 +276,7 @@ class Runner:
                 service.wake()
         self._repeat_poll()
         due = self._due(now)
+        self.stepped = [service.name for service in due]
         # The report goes first, so that other nodes do not wait for this one to claim a service that it gives up.
         for service in due:
             service.review(situation, now)

@@ -31,6 +31,7 @@ STANDBY_AUDITS: Final = 200
 """How many stopped services one audit covers. At SERVICES_MAX, each has its turn within half of a result's lifetime."""
 INSTALLERS: Final = 8
 """How many guards are written at once, so that they share the disk's flushes."""
+LOOKS_PER_TURN: Final = 16
 BUSY_S: Final = 0.005
 """How long a scan may keep the runner from its other work."""
 RETRY_S: Final = 1.0
@@ -108,7 +109,7 @@ class Inventory:
         self._outdated, self._scanned = trio.Event(), trio.Event()
         self._audit_due = trio.Event()
         self._audited_at: dict[str, float] = {}
-        self._turns = trio.Lock()
+        self._turns = trio.Semaphore(LOOKS_PER_TURN)
         self._paused_at = 0.0
         self._new_units = trio.open_memory_channel[str](NEW_UNITS_MAX)
         self.is_settled = False
@@ -170,7 +171,7 @@ class Inventory:
         self._audit_due.set()
 
     async def take_turn(self) -> None:
-        """Let one caller pass in each round of the event loop. An event that wakes all services would stall it."""
+        """Let only a few callers pass at once. An event that wakes all services would stall the event loop."""
         async with self._turns:
             await trio.lowlevel.checkpoint()
 

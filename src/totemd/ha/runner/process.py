@@ -200,8 +200,8 @@ class RunnerProcess:
             if self._leaving and os.access(host_files.GOING, os.F_OK):
                 self._runner.shutdown.is_poweroff = os.access(host_files.POWEROFF, os.F_OK)
                 self._runner.leave(SHUTTING_DOWN, Purpose.SHUTDOWN)
-            self._surveyor.forget(self._runner.awake)
             next_at = self._runner.step(clock())
+            self._surveyor.forget(self._runner.stepped)
             if self._to_kill:
                 self._deadman.kill(self._to_kill)
                 self._to_kill = []
