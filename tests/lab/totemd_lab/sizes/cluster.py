@@ -11,7 +11,7 @@ from pathlib import Path
 from totemd.client import blocking
 from totemd.client._files import open_files
 from totemd.client.errors import TotemdClientError
-from totemd.ha.admin.access import Access
+from totemd.ha.admin.access import Access, Writes
 from totemd.ha.admin.requests import request
 from totemd.ha.status import View
 from totemd.record import replace
@@ -126,15 +126,15 @@ class GrowingCluster(BootedCluster):
             placed = len(self.owners().items() & targets.items())
             raise LabError(f"of {count} services, {len(self.owners())} run, and {placed} on the requested host")
 
-    def _requests(self, view: View, targets: Sequence[tuple[int, BootedNode]]) -> dict[str, object]:
+    def _requests(self, view: View, targets: Sequence[tuple[int, BootedNode]]) -> Writes:
         model = view.snapshot.definitions["s0"]
-        writes: dict[str, object] = {}
+        writes: Writes = {}
         for number, node in targets:
             if self._payload is Payload.ADDRESS:
                 resources = replace(model.resources, addresses=(f"{self.part(number)}/24",))
             else:
                 resources = replace(model.resources, units=(self.part(number),))
-            writes |= request(view, f"s{number}", replace(model, resources=resources), node.nodeid)
+            writes = {**writes, **request(view, f"s{number}", replace(model, resources=resources), node.nodeid)}
         return writes
 
     def _parts_on(self, node: BootedNode) -> set[str]:
