@@ -187,3 +187,59 @@ def test_a_summary_of_other_members_is_refused():
     group.say(1, Summary(group.said(Begin)[-1].round, group[1].me, 0, 0, (Standing(1, 1),), ()))
     group.settle()
     assert group.refused == 5
+
+
+def longest_write_s(group, writers, seconds):
+    """Write without a pause, so that no summary finds the stores idle."""
+    submitted_at = {}
+    longest_s = 0
+    until = group.now + seconds
+    while group.now < until:
+        for member in writers:
+            submitted_at[member, member.put("/a")] = group.now
+            while member.outbox:
+                member.step()
+        group.run_in_turns(0.05, 1)
+        ages = [group.now - at for (member, ticket), at in submitted_at.items() if ticket not in member.answers]
+        longest_s = max([longest_s, *ages])
+    return longest_s
+
+
+def test_a_stalled_collector_delays_busy_stores_no_longer_than_the_one_before():
+    group = Counted(5)
+    writers = [group[4], group[5]]
+    group[1].put("/collects")
+    group[1].step()
+    for nodeid in (1, 2, 3):
+        longest_write_s(group, writers, 0.5)
+        assert group.said(Summary)[-1].collector == group[nodeid].me
+        group[nodeid].stands = True
+        assert longest_write_s(group, writers, 1.6) < 1.3 * SLOW_S
+        group[nodeid].stands = False
+
+
+@pytest.mark.parametrize("hung", [1, 2], ids=["collector", "writer"])
+def test_one_hung_disk_delays_no_write(hung):
+    group = Counted(5)
+    group[hung].disk_stands = True
+    tickets = {nodeid: group[nodeid].put(f"/{nodeid}") for nodeid in (1, 2)}
+    group.settle(0.05)
+    assert all(group[nodeid].answers[ticket].code == "" for nodeid, ticket in tickets.items())
+
+
+def test_writes_in_flight_survive_when_the_previous_release_comes_and_goes():
+    group = Mixed(*[CURRENT] * 6)
+    for release in (PREVIOUS, CURRENT):
+        group.end(6)
+        group.settle(3)
+        tickets = {nodeid: group[nodeid].put(f"/{nodeid}") for nodeid in (1, 2)}
+        group.step()
+        group.step()
+        group.releases[6] = release
+        group.start(6)
+        group.settle(3)
+        assert all(group[nodeid].answers[ticket].code == "" for nodeid, ticket in tickets.items())
+        group.check_alike(*group.listed)
+        summarized_rounds = {summary.round for summary in group.said(Summary)}
+        assert (group.said(Begin)[-1].round in summarized_rounds) == (release == CURRENT)
+    assert not group.refused

@@ -27,7 +27,7 @@ CROSSING_S: Final = 0.1
 """A report that is younger than this may have crossed the summary that lacks it."""
 
 PATIENCE_S: Final = 2 * MULTICAST_ACK_S
-"""How long the collector's successor waits for a summary. It doubles with each takeover, until all is settled."""
+"""How long the collector's successor waits for a summary. It doubles with each takeover, until batches settle."""
 PATIENCE_MAX_S: Final = 8.0
 
 REMINDERS: Final = 2
@@ -74,7 +74,6 @@ class CombinedProgress:
         self._batches = 0
         self._is_idle = False
         """Whether a summary has settled all batches. The next writer then collects, which saves it two hops."""
-        self._patience_s = PATIENCE_S
         self._announced = 0
         """The newest commit in a summary."""
         # What no summary has settled yet.
@@ -92,6 +91,7 @@ class CombinedProgress:
         self._is_disk_slow = False
         self._report_at = inf
         self._takeover_at = inf
+        self._patience_s = PATIENCE_S
         # Collecting.
         self._collects_since = -inf
         self._own_summaries = 0
@@ -261,7 +261,7 @@ class CombinedProgress:
             self._appoint(sender, now)
             self._patience_s = min(2 * self._patience_s, PATIENCE_MAX_S)
             self._foreign = self._unsettled.copy()
-        self._settle(summary, standings, sender)
+        self._settle(summary, standings, sender, now)
         if sender != self.collector or sender == self._me or not self._own.synced:
             return
         self._takeover_at = inf
@@ -270,12 +270,16 @@ class CombinedProgress:
             self._misses = 1
         self._answer_summary(standings[self._me], now)
 
-    def _settle(self, summary: Summary, standings: Mapping[Member, Standing], sender: Member) -> None:
+    def _settle(self, summary: Summary, standings: Mapping[Member, Standing], sender: Member, now: float) -> None:
         self._announced = max(self._announced, summary.committed)
         settled = summary.committed
         for member, peer in self._peers.items():
             if peer.is_awaited:
                 settled = min(settled, standings[member].applied)
+        if self._unsettled and self._unsettled[0].version <= settled:
+            # Busy stores may never be idle, and each stalled collector would hold them up twice as long as the last.
+            took_s = now - self._unsettled[0].applied_at
+            self._patience_s = min(self._patience_s, max(PATIENCE_S, 2 * took_s))
         for batches in (self._unsettled, self._foreign):
             while batches and batches[0].version <= settled:
                 batches.popleft()
