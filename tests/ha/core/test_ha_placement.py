@@ -11,7 +11,7 @@ from test_ha_plan import Crowd, assert_even
 
 from markers import slow
 from totemd import __version__
-from totemd.ha.core.model import Definition, Exposure, Fitness, NodeReport, Policy, Resources
+from totemd.ha.core.model import DEFINITIONS, Definition, Exposure, Fitness, NodeReport, Policy, Resources
 from totemd.ha.core.ownership import Contender, LeaseState, OwnerRecord, Terms
 from totemd.ha.core.placement import Placement
 from totemd.ha.core.plan import Destination, Shortage, destinations, plan, shortages
@@ -241,3 +241,48 @@ def test_slow_starts_are_spread_over_time_and_no_service_is_given_up_meanwhile(m
 def test_quick_starts_do_not_wait():
     _, running = crowd(1, 3 * STARTS_MAX)
     assert len(running) == 3 * STARTS_MAX
+
+
+def test_a_cold_start_does_not_wait_for_a_former_owner_that_would_not_get_the_service():
+    cluster, _ = crowd(3, 1, prefer=(1, 3))
+    cluster.drain(1)
+    assert cluster.settle(1.5) == {"s0": 3}
+    cluster.drain()
+    for node in cluster.nodes.values():
+        node.runner.leave(purpose=Purpose.SHUTDOWN)
+    assert cluster.settle(1.5) == {}
+    del cluster.nodes[3]
+    for node in cluster.nodes.values():
+        node.workloads = {}
+        node.restart("second")
+    assert cluster.settle(1.5) == {"s0": 1}
+
+
+@pytest.mark.parametrize("nodes", [2, 3])
+def test_a_failover_is_no_cold_start_although_the_standby_has_just_started(nodes):
+    cluster, _ = crowd(nodes, 1)
+    cluster.nodes[2].restart("second")
+    assert cluster.settle(1) == {"s0": 1}
+    del cluster.nodes[1]
+    assert cluster.settle(Terms().takeover_s + 1) == {"s0": 2}
+
+
+def test_a_failover_does_not_wait_for_the_owners_new_runner_if_that_cannot_write():
+    cluster, _ = crowd(2, 1)
+    cluster.nodes[1].restart("second")
+    cluster.nodes[1].delay_s = 1000
+    cluster.nodes[1].workloads = {}
+    assert cluster.settle(Terms().takeover_s + 1) == {"s0": 2}
+
+
+def test_runners_that_each_plan_for_the_other_do_not_leave_a_service_without_a_node():
+    cluster, _ = crowd(3, 1, prefer=(2,))
+    # Only a runner that has read a valid definition still counts its service.
+    cluster.put(f"{DEFINITIONS}/s0", b"damaged")
+    cluster.nodes[3].restart("second")
+    cluster.drain(1)
+    cluster.settle(1.5)
+    cluster.add("web")
+    assert "web" not in cluster.settle(1)
+    assert [cluster.nodes[nodeid].runner.services["web"].placement.chosen for nodeid in (2, 3)] == [3, 2]
+    assert "web" in cluster.settle(PATIENCE_S)

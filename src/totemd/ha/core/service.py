@@ -949,8 +949,11 @@ class Service:
 
     def _awaits_former_owner(self) -> bool:
         """Return whether this is a cold start, and the node that had the service may yet return."""
-        former = self.placement.former_owner
-        if self._has_met_former_owner or self.definition.follow or self.placement.ban(former):
+        placement = self.placement
+        former = placement.former_owner
+        # A node that is still the recorded owner would keep the service, whatever the preference.
+        is_outranked = not placement.owner and placement.preference(placement.chosen) < placement.preference(former)
+        if self._has_met_former_owner or self.definition.follow or placement.ban(former) or is_outranked:
             return False
         return not self._timer.reached(self._cold_start.awaits_until(former))
 
