@@ -4,9 +4,14 @@ A wall clock can be wrong by years, so the difference between two of its reading
 a reading of a monotonic clock, in seconds.
 """
 
-from collections.abc import Hashable, Iterable
+from collections.abc import Hashable, Iterable, Sequence
 from math import floor, inf
-from typing import Final, Generic, TypeVar
+from typing import Any, Final, Generic, TypeVar
+from zlib import crc32
+
+import msgpack
+
+from totemd.record import record
 
 K = TypeVar("K", bound=Hashable)
 
@@ -80,6 +85,23 @@ class ClockSetting:
         """How far behind it has turned out to be; negative if ahead."""
 
 
+@record
+class Boot:
+    """A boot of the host. Its date moves with each step of the wall clock, and with nothing else."""
+
+    ident: str = ""
+    """Empty if unknown."""
+    date: float = 0.0
+
+
+Dated = tuple[ClockSetting, Sequence[Any]]
+"""A setting, and the caller's plain description of something that it has dated under it."""
+
+
+def _checksum(boot: Boot, body: bytes) -> bytes:
+    return crc32(f"format 1 of {boot.ident}".encode() + body).to_bytes(4)
+
+
 class ClockSettings(ClockSteps):
     """Tells the correction of a wall clock from its other steps ([IRR-4]).
 
@@ -95,6 +117,8 @@ class ClockSettings(ClockSteps):
         self.made_up_s = 0.0
         """The sum of the corrections forwards."""
         self._unrefuted = [ClockSetting(0.0)]
+        self.is_suspect = False
+        """Whether the clock has stepped, or started behind. Until then, no date can turn out to be wrong."""
 
     @property
     def setting(self) -> ClockSetting:
@@ -106,6 +130,7 @@ class ClockSettings(ClockSteps):
             for date in self._reached:
                 if unix_time < date - SKEW_S:
                     self._set_back_s = date - unix_time
+                    self.is_suspect = True
         step_s = super().observe(unix_time, now)
         if abs(step_s) > SKEW_S:
             former = self.setting
@@ -114,7 +139,36 @@ class ClockSettings(ClockSteps):
         self.setting.total_s = self.total_s
         return step_s
 
+    def hand_over(self, boot: Boot, dated: Sequence[Dated]) -> bytes:
+        """Encode what the next process of this boot needs to correct `dated`. Call this right after `observe`."""
+        settings = list(dict.fromkeys([*self._unrefuted, *(setting for setting, _ in dated)]))
+        offsets = [(setting.total_s - self.total_s, setting.behind_s) for setting in settings]
+        rows = [(settings.index(setting), row) for setting, row in dated]
+        body: bytes = msgpack.packb((boot.date, self._set_back_s - self.total_s, len(self._unrefuted), offsets, rows))
+        return _checksum(boot, body) + body
+
+    def take_over(self, boot: Boot, data: bytes) -> list[Dated]:
+        """Continue from `hand_over`, unless `data` is damaged or of another boot. Call this right after `observe`."""
+        if not boot.ident or data[:4] != _checksum(boot, data[4:]):
+            return []
+        boot_date, set_back_s, unrefuted, offsets, rows = msgpack.unpackb(data[4:])
+        step_s = boot.date - boot_date
+        former_total_s = self.total_s - step_s
+        settings = []
+        for offset_s, behind_s in offsets:
+            setting = ClockSetting(former_total_s + offset_s)
+            setting.behind_s = behind_s
+            settings.append(setting)
+        self._unrefuted = settings[:unrefuted]
+        self._set_back_s = former_total_s + set_back_s
+        self.is_suspect = True
+        if abs(step_s) > SKEW_S:
+            self._change_setting()
+        self.setting.total_s = self.total_s
+        return [(settings[index], row) for index, row in rows]
+
     def _change_setting(self) -> None:
+        self.is_suspect = True
         for index, earlier in enumerate(self._unrefuted):
             if abs(earlier.total_s - self.total_s) <= SKEW_S:
                 self._refute_from(index + 1)

@@ -8,6 +8,8 @@ from contextlib import ExitStack
 import pytest
 
 from totemd.client import open_files
+from totemd.ha.runner.guests.qemu.lifecycle import member_clocks
+from totemd.services.questions.clocks import time_between
 from totemd_lab.loopback import LoopbackCluster
 from totemd_lab.loopback.programs import Program
 from totemd_lab.slew import DAY_S, KINDS, NODES, SettableClock, WrongClocks, build_slew
@@ -20,7 +22,7 @@ SEEDS = json.loads(os.environ.get("TOTEMD_CLOCK_SEEDS", f"[0, 3, 5, {KINDS - 1}]
 
 
 @pytest.mark.parametrize("seed", SEEDS)
-def test_a_minute_after_the_correction_nothing_is_amiss(tmp_path, seed):
+def test_a_minute_after_the_correction_nothing_is_amiss(tmp_path, monkeypatch, seed):
     wrong = WrongClocks.draw(seed)
     library = build_slew(tmp_path)
     clocks = {nodeid: SettableClock(library, tmp_path / f"clock{nodeid}") for nodeid in NODES}
@@ -66,8 +68,16 @@ def test_a_minute_after_the_correction_nothing_is_amiss(tmp_path, seed):
         is_expired = wrong.errors_s[1] > 40 * DAY_S
         assert web.ask("GET", "/api/v1/status", tokens["kept"]).status == (401 if is_expired else 200)
         time.sleep(6)
+        first.store.stop()
+        first.stop()
+        first.start()
+        first.store.start()
+        cluster.wait_quorate()
+        monkeypatch.setenv("TOTEMD_SOCKET", str(first.socket))
+        readings = member_clocks()
         set_clocks({})
         time.sleep(60)
+        assert 60 <= time_between(readings, member_clocks()) < 120
 
         assert web.ask("GET", "/api/v1/status", tokens["kept"]).status == 200
         assert web.ask("GET", "/api/v1/status", tokens["meanwhile"]).status == 200

@@ -7,6 +7,7 @@ from contextlib import closing, nullcontext
 from functools import partial
 from hashlib import sha256
 from itertools import product
+from pathlib import Path
 from statistics import median
 from types import SimpleNamespace
 
@@ -19,20 +20,22 @@ from totemd.alerts.policy import JOIN_S, AlertPolicy
 from totemd.client.errors import Refused
 from totemd.client.records import decode_events
 from totemd.daemon.managed.invitations import Invitations
-from totemd.elapsed import ClockSettings, ClockSteps
+from totemd.elapsed import Boot, ClockSettings, ClockSteps
 from totemd.files.core.effects import Store
 from totemd.files.core.operations import Change
 from totemd.files.core.state import State
 from totemd.files.core.steps import Put
+from totemd.files.store import disk
 from totemd.files.store.database import OLD_S, Database
-from totemd.files.store.tables.redating import ClockPeriods
+from totemd.files.store.tables.redating import ClockPeriods, Redating
 from totemd.files.store.unwritten import Unwritten
 from totemd.ha.agents import ocf
 from totemd.ha.runner.supervisors import commands
+from totemd.host import resources
 from totemd.ipc.native.events import history_map
 from totemd.managed.join.issued_tickets import ALL, IssuedTicket, Tickets
 from totemd.services import api_tokens
-from totemd.services.questions.clocks import decode_readings, time_between
+from totemd.services.questions.clocks import Reading, decode_readings, time_between
 from totemd.services.questions.topics import CLOCK
 from totemd.sim.incarnation import Incarnation
 from totemd.web.callers import UNAUTHENTICATED
@@ -203,6 +206,7 @@ class Credentials(Tokens):
 
     def __init__(self, directory):
         self.directory = directory
+        self.boot = ""
         super().__init__({})
         self.set_clocks({})
 
@@ -210,6 +214,7 @@ class Credentials(Tokens):
         super().start(nodeid)
         tokens = self.nodes[nodeid]
         tokens.clock = ClockSettings(TODAY + 50 * YEAR_S, TODAY)
+        tokens.grants.read_boot = lambda: Boot(self.boot, self.unix_time(nodeid) - self.now)
         tokens.clock_lag_s = lambda: median(map(self.unix_time, NODES)) - self.unix_time(nodeid)
         if nodeid == 1:
             self.invitations = Invitations(
@@ -269,6 +274,35 @@ def test_credentials_from_a_clock_that_was_behind_last_exactly_their_time(tmp_pa
     assert cluster.accepted() == {False}
 
 
+@pytest.mark.parametrize("is_down_at_the_step", [False, True])
+@pytest.mark.parametrize(("boot", "error_s"), [("same", 0), ("next", 0), ("same", DAY_S)])
+def test_credentials_are_corrected_after_a_restart_within_one_boot(tmp_path, is_down_at_the_step, boot, error_s):
+    cluster = Credentials(tmp_path)
+    cluster.boot = "same"
+    cluster.set_clocks(dict.fromkeys(NODES, -DAY_S))
+    cluster.issue(HOUR_S)
+    cluster.wait(600)
+    cluster.boot = boot
+    if not is_down_at_the_step:
+        cluster.set_clocks(cluster.errors_s, restarted=NODES)
+    cluster.set_clocks(dict.fromkeys(NODES, error_s), restarted=NODES if is_down_at_the_step else ())
+    cluster.set_clocks(cluster.errors_s, restarted=NODES)
+    cluster.wait(HOUR_S - 602)
+    assert cluster.accepted() == {boot == "same" and error_s == 0}
+    cluster.wait(2)
+    assert cluster.accepted() == {False}
+
+
+def test_a_node_whose_clock_is_ahead_of_the_others_postpones_no_token(tmp_path):
+    cluster = Credentials(tmp_path)
+    cluster.set_clocks({1: DAY_S}, restarted=[1])
+    cluster.set_clocks({})
+    cluster.create("brief", HOUR_S)
+    cluster.set_clocks({1: DAY_S})
+    cluster.now += HOUR_S
+    assert cluster.states() == [{"brief": "expired"}] * 3
+
+
 def test_a_node_whose_clock_is_behind_dates_tickets_by_the_other_members(tmp_path):
     cluster = Credentials(tmp_path)
     cluster.set_clocks({1: -DAY_S})
@@ -319,6 +353,7 @@ def test_a_ticket_that_has_had_its_time_does_not_return_with_a_clock_that_is_beh
     tickets.forget_old(TODAY + 700, 700)
     tickets = Tickets.parse(tickets.to_bytes())
     tickets.forget_old(TODAY - DAY_S, 0)
+    tickets.redate(b"brief", TODAY + 600)
     assert tickets.find(b"brief").state(TODAY - DAY_S) == "expired"
 
 
@@ -488,8 +523,7 @@ class Replica:
 
     def follow_clock(self):
         self.periods.observe(self.date_ns, self.now, self.state.version)
-        for redating in self.periods.due():
-            assert self.database.redate(redating)
+        for redating in self.database.redate(b"", self.periods.due()):
             self.periods.note_stored(redating)
 
     def reboot(self):
@@ -582,6 +616,35 @@ def test_a_restore_reports_changes_whose_clock_may_have_been_behind(replica):
     assert replica.past(replica.date_ns).gaps == []
 
 
+def test_dates_are_not_corrected_before_all_their_changes_are_stored(replica):
+    assert replica.database.redate(b"", [Redating(0, replica.state.version + 1, DAY_S, 0)]) == []
+
+
+@pytest.mark.trio
+@pytest.mark.parametrize("restarts_while_wrong", [0, 2])
+async def test_a_store_corrects_dates_once_however_often_it_restarts(replica, monkeypatch, restarts_while_wrong):
+    def run_store():
+        return closing(disk.Disk(replica.database.path, bytes(16)))
+
+    monkeypatch.setattr(disk, "time", SimpleNamespace(time_ns=lambda: replica.date_ns, monotonic=time.monotonic))
+    monkeypatch.setattr(disk, "read_boot", lambda: Boot("same", TODAY + replica.error_s))
+    replica.put(b"1")
+    true_ns = replica.date_ns
+    replica.error_s = -DAY_S
+    replica.put(b"2")
+    replica.database.redate(replica.periods.hand_over(disk.read_boot(), replica.state.version), [])
+    replica.close()
+    for _ in range(restarts_while_wrong):
+        with run_store() as store:
+            await store._correct_dates()
+    replica.error_s = 0
+    for _ in range(2):
+        with run_store() as store:
+            await store._correct_dates()
+            assert [old.until_ns for old in await store.ask(Database.old_versions, "/a", 9)] == [true_ns]
+    replica.open(replica.database.path)
+
+
 def test_an_idle_store_writes_ages_only_when_it_stops(replica, tmp_path):
     def on_disk():
         return {path: path.read_bytes() for path in tmp_path.iterdir()}
@@ -663,7 +726,8 @@ def test_the_warm_up_of_alerts_keeps_its_length(step_s):
     ("boot", "passed_s", "error_s"),
     [*product("ab", [9, 2 * HOUR_S], [YEAR_S, 0, -3 * HOUR_S, -YEAR_S])],
 )
-def test_only_recent_unsent_alerts_outlast_a_restart(tmp_path, monkeypatch, boot, passed_s, error_s):
+@pytest.mark.parametrize("restarts_again", [False, True])
+def test_only_recent_unsent_alerts_outlast_a_restart(tmp_path, monkeypatch, boot, passed_s, error_s, restarts_again):
     def start(uptime_s, boot_id):
         monkeypatch.setattr(monitor, "boot_time", lambda: uptime_s)
         monkeypatch.setattr(monitor, "read_boot_id", lambda: boot_id)
@@ -680,6 +744,8 @@ def test_only_recent_unsent_alerts_outlast_a_restart(tmp_path, monkeypatch, boot
     date += passed_s + error_s
     second = start(20 + passed_s if boot == "a" else 5, boot)
     second._save()
+    if restarts_again:
+        second = start(monitor.boot_time(), boot)
     date -= error_s
     second._now()
     assert len(second._waiting) == (passed_s < HOUR_S)
@@ -698,6 +764,22 @@ def test_unsent_alerts_from_the_future_are_sent_if_no_correction_comes(tmp_path,
     monkeypatch.setattr(monitor, "time", SimpleNamespace(time=lambda: time.time() + later_s))
     started._now()
     assert len(started._waiting) == 1
+
+
+def test_two_unknown_boots_are_not_the_same(monkeypatch):
+    monkeypatch.setattr(monitor, "read_boot_id", str)
+    saved = {"boot": "", "saved": TODAY, "uptime_s": YEAR_S}
+    assert monitor._since_saved(saved, TODAY + DAY_S) == (DAY_S, 0)
+
+
+@pytest.mark.parametrize("unit", ["totemd", "totemd-files", "totemd-alerts", "totemd-web"])
+def test_units_that_hide_the_boot_id_pass_it_on(tmp_path, monkeypatch, unit):
+    text = (Path(__file__).parents[2] / f"packaging/systemd/{unit}.service").read_text()
+    assert "Environment=TOTEMD_BOOT_ID=%b" in text.splitlines()
+    boot = resources.read_boot_id()
+    monkeypatch.setattr(resources, "_BOOT", tmp_path / "hidden")
+    monkeypatch.setenv("TOTEMD_BOOT_ID", boot.replace("-", ""))
+    assert resources.read_boot_id() == boot
 
 
 def test_resources_keep_the_order_of_their_starts_when_the_clock_goes_back(tmp_path, monkeypatch):
@@ -748,8 +830,32 @@ class SessionFiles(dict):
 
 
 @pytest.mark.trio
-@pytest.mark.parametrize("wrong_s", [-3 * HOUR_S, -YEAR_S, 3 * HOUR_S, YEAR_S])
-async def test_a_web_session_lasts_its_time_on_every_node(autojump_clock, monkeypatch, wrong_s):
+async def test_a_logout_ends_a_session_that_only_seems_expired(monkeypatch):
+    files = SessionFiles()
+    date = TODAY
+    monkeypatch.setattr(web_sessions, "open_store", lambda: nullcontext(files))
+    monkeypatch.setattr(web_sessions, "time", SimpleNamespace(time=lambda: date))
+    sessions = Sessions(Logins())
+    secret = await sessions.begin("name", "token")
+    date = TODAY + YEAR_S
+    assert await sessions.log_out(secret)
+    date = TODAY
+    assert not await sessions.find(secret)
+
+
+@pytest.mark.trio
+@pytest.mark.parametrize(
+    ("wrong_s", "restart"),
+    [*product([-3 * HOUR_S, -YEAR_S, 3 * HOUR_S, YEAR_S], ["", "service"]), (-DAY_S, "host")],
+)
+async def test_a_web_session_lasts_its_time_on_every_node(autojump_clock, tmp_path, monkeypatch, wrong_s, restart):
+    def start(boot):
+        monkeypatch.setattr(web_sessions, "read_boot", lambda: Boot(boot, TODAY + error_s))
+        sessions = Sessions(Logins())
+        sessions.load_clock(tmp_path / "clock")
+        os.utime(tmp_path / "clock", (0, TODAY + error_s))
+        return sessions
+
     async def refuse(*_):
         raise Refused(UNAUTHENTICATED, "the API token is expired: create one")
 
@@ -758,18 +864,27 @@ async def test_a_web_session_lasts_its_time_on_every_node(autojump_clock, monkey
     monkeypatch.setattr(web_sessions, "open_store", lambda: nullcontext(files))
     monkeypatch.setattr(web_sessions, "identify", refuse)
     monkeypatch.setattr(web_sessions, "time", SimpleNamespace(time=lambda: TODAY + trio.current_time() + error_s))
-    issuer = Sessions(Logins())
-    await issuer.follow_clock()
+    issuer = start("service")
     error_s = wrong_s
+    if restart:
+        issuer = start(restart)
     secret = await issuer.begin("name", "token")
     with pytest.raises(Refused):
         await issuer.identify(secret, None)
+    if restart:
+        issuer = start(restart)
     error_s = 0
     await issuer.follow_clock()
     await trio.sleep(SESSION_S - 2)
     assert await Sessions(Logins()).find(secret)
     await trio.sleep(2)
     assert not await Sessions(Logins()).find(secret)
+
+
+def test_a_paused_member_does_not_shorten_a_measured_time():
+    earlier = [Reading("paused", 0, TODAY), Reading("running", 0, TODAY)]
+    later = [Reading("paused", 1, TODAY + 1), Reading("running", HOUR_S, TODAY + HOUR_S)]
+    assert time_between(earlier, later) >= HOUR_S
 
 
 def test_whole_nodes_correct_tokens_and_tell_the_time(monkeypatch):

@@ -61,7 +61,8 @@ CORES = {
         "node services protocol/test_frozen_announcements.py diagnosis/test_health.py",
     ),
     "clocks": Core(
-        "elapsed.py files/store/tables/aging.py files/store/tables/redating.py services/questions/clocks.py",
+        "elapsed.py files/store/tables/aging.py files/store/tables/redating.py services/grants.py "
+        "services/questions/clocks.py",
         "clocks ha/test_ha_qemu.py",
     ),
     "files": Core(

@@ -268,7 +268,7 @@ class AlertMonitor:
             state = self._set_aside or json.loads(self._file.read_text())
             self._set_aside = None
             age_s, step_s = _since_saved(state, now)
-            is_age_unknown = state.get("boot") != read_boot_id() and step_s < -SKEW_S
+            is_age_unknown = not _is_of_this_boot(state) and step_s < -SKEW_S
             if age_s >= STATE_AGE_MAX_S or (is_age_unknown and boot_time() < CORRECTION_WAIT_S):
                 self._set_aside = state
                 return
@@ -279,6 +279,7 @@ class AlertMonitor:
             policy.restore({part: rows + present[part] for part, rows in earlier.state().items()})
             unsent = [alert for alert in state["waiting"] if alert not in self._waiting]
             self._waiting.extendleft(reversed(unsent))
+            self._set_aside = state.get("set_aside")
             self._work.set()
         except FileNotFoundError:
             pass
@@ -289,7 +290,9 @@ class AlertMonitor:
         if self._policy is None:
             return
         now = self._now()
-        state = {**self._policy.state(), "waiting": [*self._waiting]}
+        state: dict[str, object] = {**self._policy.state(), "waiting": [*self._waiting]}
+        if self._set_aside is not None and boot_time() < STATE_AGE_MAX_S:
+            state["set_aside"] = {**self._set_aside, "set_aside": None}
         text = json.dumps(state)
         if text == self._saved and boot_time() < self._saved_at + SAVED_S:
             return
@@ -303,15 +306,19 @@ class AlertMonitor:
         self._saved, self._saved_at = text, boot_time()
 
 
+def _is_of_this_boot(state: Mapping[str, Any]) -> bool:
+    return bool(state.get("boot")) and state["boot"] == read_boot_id()
+
+
 def _since_saved(state: Mapping[str, Any], now: float) -> tuple[float, float]:
     """Return the age of a saved state, and the step that the clock has made since."""
-    if state.get("boot") == read_boot_id():
+    if _is_of_this_boot(state):
         steps = ClockSteps()
         steps.observe(state["saved"], state["uptime_s"])
         return boot_time() - state["uptime_s"], steps.observe(now, boot_time())
     # Only the date tells for how long the host was off. Older releases do not record the boot.
     by_date_s = now - state["saved"]
-    at_least_s = boot_time() if "boot" in state else 0.0
+    at_least_s = boot_time() if state.get("boot") else 0.0
     return max(by_date_s, at_least_s), min(by_date_s, 0.0)
 
 

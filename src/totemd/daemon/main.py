@@ -30,6 +30,7 @@ from totemd.daemon.stalls import Stalls
 from totemd.errors import MachineError, TotemdError
 from totemd.host.addresses import AddressMonitor, address_is_up, hardware_addresses, interface_of, own_hardware_address
 from totemd.host.allocator import KEPT_BYTES, keep_memory
+from totemd.host.boot import read_boot
 from totemd.host.listener import Listener
 from totemd.host.logs import Logger
 from totemd.host.loop import Loop
@@ -347,6 +348,8 @@ class Daemon:
         self._opened.callback(self._want_programs, is_wanted=False)
         self._node.machine_statistics = self._statistics
         self._node.clock_ahead_s = lambda: time.time() - trio.current_time()
+        if self._node.api.tokens is not None:
+            self._node.api.tokens.grants.read_boot = read_boot
         self._node.api.shared_buffers = FileBuffers()
         self._clients = Clients(self._node, self._listener, self._pump, self._epoll)
         sockets = open_qb_sockets(self._node, self._configuration.system)

@@ -25,7 +25,11 @@ def read_boot_id() -> str:
     try:
         return _BOOT.read_text().strip()
     except OSError:
-        return ""
+        # Units that hide /proc/sys pass it on. systemd leaves out the dashes.
+        digits = os.environ.get("TOTEMD_BOOT_ID", "")
+        if len(digits) != 32:
+            return ""
+        return f"{digits[:8]}-{digits[8:12]}-{digits[12:16]}-{digits[16:20]}-{digits[20:]}"
 
 
 class Pressure:

@@ -15,7 +15,7 @@ from math import ceil
 from struct import Struct
 from typing import Final
 
-from totemd.elapsed import DRIFT, SKEW_S, Ages, ClockSetting, ClockSettings, must_store_age, storing_interval_s
+from totemd.elapsed import DRIFT, SKEW_S, Ages, ClockSettings, must_store_age, storing_interval_s
 from totemd.errors import BadPacket, Code, MachineError, ServiceError, printable
 from totemd.ids import NodeId
 from totemd.limits import API_ROLES, API_TOKENS_MAX
@@ -29,6 +29,7 @@ from totemd.services.derived_credentials import (
     seen_age,
     ticket_revocation,
 )
+from totemd.services.grants import Grant, Grants
 from totemd.totem.api import MembershipKind, RingMembership
 from totemd.wire.service import SERVICE_HEADER_SIZE, encode_service_header
 
@@ -77,17 +78,6 @@ class StoredToken:
     revoked: bool = False
     session: bool = False
     """Whether this is the token of a web login, which exists only in the memory of one daemon."""
-
-
-@record
-class Grant:
-    """What the issuer of a token or ticket remembers, to date it again after a correction of its clock."""
-
-    setting: ClockSetting
-    ends: int
-    """The end of the requested lifetime under that setting; 0 if only the parent limits it."""
-    postdating_s: int
-    parent: bytes
 
 
 @record
@@ -171,7 +161,7 @@ class ApiTokens:
         self.clock_lag_s: Callable[[], float] = float
         """Returns by how much this node's clock is behind that of most members."""
         self.clock = ClockSettings()
-        self._grants: dict[bytes, Grant] = {}
+        self.grants = Grants(host)
         self._file = state_file_name(host.nodeid)
         self._tokens: dict[bytes, StoredToken] = {}
         self._horizon = 0
@@ -218,9 +208,19 @@ class ApiTokens:
 
     def grant(self, ttl_s: int | None, parent: bytes, postdating_s: int) -> Grant:
         """Return the record of a credential that is issued now."""
+        date = self._read_clock()
+        return Grant(self.clock.setting, int(date) + ttl_s if ttl_s else 0, postdating_s, parent)
+
+    def note_ticket(self, digest: bytes, grant: Grant) -> None:
+        """Remember the grant of a join ticket."""
+        self.grants.tickets[digest] = grant
+        self._read_clock()
+
+    def _read_clock(self) -> float:
         date = self._unix_time()
         self.clock.observe(date, self._host.now)
-        return Grant(self.clock.setting, int(date) + ttl_s if ttl_s else 0, postdating_s, parent)
+        self.grants.follow(self.clock)
+        return date
 
     def granted_until(self, grant: Grant) -> int:
         """Return when a credential should expire, by what is known of the clock now; 0 if its parent is gone."""
@@ -236,15 +236,15 @@ class ApiTokens:
 
     def watch_clock(self) -> None:
         """Date this node's credentials again if its clock has been corrected. Call this every few seconds."""
-        self.clock.observe(self._unix_time(), self._host.now)
+        self._read_clock()
         # The other nodes must not get dates from a clock that is ahead of theirs.
         may_postpone = self.clock_lag_s() >= 0
         has_changed = False
-        for digest, grant in list(self._grants.items()):
+        for digest, grant in list(self.grants.tokens.items()):
             token = self._tokens.get(digest) or self._sessions.get(digest)
             expires = self.granted_until(grant)
             if token is None or token.revoked or not expires:
-                del self._grants[digest]
+                del self.grants.tokens[digest]
             elif token.session:
                 self._sessions[digest] = replace(token, expires=expires)
             elif expires < self.expiry(token) or (expires > self.expiry(token) and may_postpone):
@@ -340,7 +340,7 @@ class ApiTokens:
             kept = [each for each in self._sessions.values() if self.state(each) == "valid"]
             self._sessions = {each.digest: each for each in [*kept, token][-SESSIONS_MAX:]}
             if expires == self.granted_until(grant):
-                self._grants[digest] = grant
+                self.grants.tokens[digest] = grant
             done(None)
             return
         self._merge(())
@@ -356,7 +356,8 @@ class ApiTokens:
         if parent:
             self.derived.learn(creation(digest, parent))
         if expires == self.granted_until(grant):
-            self._grants[digest] = grant
+            self.grants.tokens[digest] = grant
+            self.grants.follow(self.clock)
         self._change([token], done)
 
     def revoke_ticket(self, ident: str, done: Done) -> None:

@@ -108,6 +108,7 @@ async def _run(arguments: Namespace) -> None:
     source = Source(arguments.socket)
     views = Views(source, arguments.socket)
     application = Application(source, views, logins, lambda: tokens.hashed, _log, access.names)
+    application.sessions.load_clock(arguments.state_dir / "clock")
     listener = Listener(access, _handler(application.asgi), _handler(Guard(require_tls, access.names)), IDLE_S)
 
     def endpoint() -> Endpoint:
@@ -174,6 +175,7 @@ async def _run(arguments: Namespace) -> None:
             async for _ in signals:
                 break
             notify_service_manager("STOPPING=1")
+            application.sessions.save_clock()
             nursery.cancel_scope.cancel()
 
 

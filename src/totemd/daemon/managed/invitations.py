@@ -26,7 +26,7 @@ from totemd.managed.join.joiner import SponsorAction
 from totemd.managed.join.replacement import ReplacedHost
 from totemd.managed.join.sponsor import Sponsor
 from totemd.managed.join.ticket import SECRET_SIZE, Ticket
-from totemd.services.api_tokens import ApiTokens, Grant
+from totemd.services.api_tokens import ApiTokens
 
 FILE_SIZE_MAX: Final = 4 * 1024 * 1024
 BACKLOG: Final = 16
@@ -88,7 +88,6 @@ class Invitations:
         self._tls: tuple[ssl.SSLContext, bytes] | None = None
         self.tickets = self._load()
         self._tokens = tokens
-        self._grants: dict[bytes, Grant] = {}
         self._unsaved = trio.Event()
         """Set when tickets have been revoked without a request that stores them."""
         if tokens is not None:
@@ -112,9 +111,10 @@ class Invitations:
         self._follow_clock(tokens)
 
     def _follow_clock(self, tokens: ApiTokens) -> None:
-        self._grants = {digest: grant for digest, grant in self._grants.items() if self.tickets.find(digest)}
-        for digest, grant in self._grants.items():
-            if self.tickets.redate(digest, tokens.granted_until(grant)):
+        for digest, grant in list(tokens.grants.tickets.items()):
+            if self.tickets.find(digest) is None:
+                del tokens.grants.tickets[digest]
+            elif self.tickets.redate(digest, tokens.granted_until(grant)):
                 self._unsaved.set()
                 self._notify()
 
@@ -206,7 +206,8 @@ class Invitations:
                 "--revoke all"
             ) from None
         if grant is not None:
-            self._grants[ticket.digest] = grant
+            assert self._tokens is not None
+            self._tokens.note_ticket(ticket.digest, grant)
         await self.store()
         self._notify()
         return ticket

@@ -153,6 +153,8 @@ class Database:
         self._displaced = 0
         """The same for lack of space."""
         self._unkept_bytes = 0
+        self.periods_at_start = b""
+        """What the last process has stored with `redate`."""
         try:
             path.parent.mkdir(parents=True, exist_ok=True, mode=0o700)
             self._connection = sqlite3.connect(path, check_same_thread=False, isolation_level=None, timeout=1.0)
@@ -257,6 +259,7 @@ class Database:
             # An older release has not noted its secrets.
             self.secret_paths.note_entries(state.tree, state.tree.entries(), state.version)
             self._history = History(self._connection, time.time_ns())
+            self.periods_at_start = self._fact("clock_periods") or b""
             promised = max(int(self._fact("promised") or b"0") * BLOCK, int(self._fact("promised_epoch") or b"0"))
             ctimes, overlay = self._history.change_times(), read_overlay(self._connection, state.version)
             return Loaded(state, database_id, self._fact("store") or b"", promised, ctimes, overlay)
@@ -406,13 +409,15 @@ class Database:
         """The date of the last change before `load`."""
         return self._history.latest_at_start_ns
 
-    def redate(self, redating: Redating) -> bool:
-        """Correct the dates of some changes. Return False if not all are here yet. Raise OSError if the disk fails."""
+    def redate(self, periods: bytes, due: list[Redating]) -> list[Redating]:
+        """Store `periods`, and apply and return the corrections whose changes are all here. May raise OSError."""
         with self._transaction():
-            is_complete = int(self._fact("version") or b"0") >= redating.upto
-            if is_complete:
+            self._set_fact("clock_periods", periods)
+            version = int(self._fact("version") or b"0")
+            complete = [redating for redating in due if redating.upto <= version]
+            for redating in complete:
                 store_redating(self._connection, redating)
-        return is_complete
+        return complete
 
     def tidy(self, now_ns: int) -> str:
         """Delete the older file versions that were seen to outlast their retention. Raise OSError if the disk fails.

@@ -31,9 +31,10 @@ from totemd.files.store.disk_worker import DiskWorker
 from totemd.files.store.journal import Batch, EpochStart, Journal
 from totemd.files.store.readiness import Readiness
 from totemd.files.store.reads.restart import CommitPointFile
-from totemd.files.store.tables.redating import ClockPeriods, Redating
+from totemd.files.store.tables.redating import ClockPeriods
 from totemd.files.store.unwritten import Unwritten
 from totemd.host.allocator import trim_heap
+from totemd.host.boot import read_boot
 from totemd.host.clock import clock
 from totemd.host.shortage.failures import SHORTAGES
 from totemd.host.shortage.threads import in_thread
@@ -158,6 +159,8 @@ class Disk:
         self._periods = ClockPeriods(self._version, self._database.latest_change_ns)
         self._dated_version = self._version
         self._observed_ns = 0
+        self._date_ns()
+        self._periods.take_over(read_boot(), self._database.periods_at_start)
 
     def _date_ns(self) -> int:
         """Return the date for the changes since the last call."""
@@ -171,15 +174,22 @@ class Disk:
 
     async def _follow_clock(self) -> None:
         while True:
-            self._date_ns()
-            with suppress(OSError):
-                for redating in self._periods.due():
-                    await self.ask(self._redate, redating)
+            await self._correct_dates()
             await trio.sleep(CLOCK_CHECK_S)
 
-    def _redate(self, database: Database, redating: Redating) -> None:
-        # Both in the worker thread, so that a cancellation between them cannot make `close` shift the dates again.
-        if database.redate(redating):
+    async def _correct_dates(self) -> None:
+        self._date_ns()
+        due = self._periods.due()
+        if not (due or self._periods.has_stepped):
+            return
+        self._periods.has_stepped = False
+        periods = self._periods.hand_over(read_boot(), self._dated_version)
+        try:
+            stored = await self.ask(Database.redate, periods, due)
+        except OSError:
+            self._periods.has_stepped = True
+            return
+        for redating in stored:
             self._periods.note_stored(redating)
 
     def _replay_journal(self, loaded: Loaded) -> None:
@@ -286,9 +296,10 @@ class Disk:
             with suppress(OSError):
                 self._database.write(self._journaled, time.time_ns())
         self._date_ns()
-        with suppress(OSError):
-            for redating in self._periods.due():
-                self._redate(self._database, redating)
+        periods = self._periods.hand_over(read_boot(), self._version)
+        if periods:
+            with suppress(OSError):
+                self._database.redate(periods, self._periods.due())
         self._journal.close()
         self._database.close()
 

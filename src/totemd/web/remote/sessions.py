@@ -11,6 +11,7 @@ import secrets
 import time
 from contextlib import suppress
 from hashlib import sha256
+from pathlib import Path
 from typing import Final
 
 import trio
@@ -20,7 +21,8 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from totemd.client import AsyncFiles
 from totemd.client.errors import Refused, TotemdClientError
 from totemd.client.files import FileEntry
-from totemd.elapsed import Ages, ClockSetting, ClockSettings
+from totemd.elapsed import Ages, ClockSetting, ClockSettings, Dated
+from totemd.host.boot import read_boot
 from totemd.host.web.settings import SESSIONS
 from totemd.record import record, replace
 from totemd.web.callers import Caller, ends_session, identify
@@ -42,10 +44,11 @@ _NONCE: Final = bytes(12)
 
 @record
 class _Begun:
-    """A session that this process has dated, and the correction of that date in the shared files."""
+    """A session that this node has dated, and the correction of that date in the shared files."""
 
     setting: ClockSetting
-    correction_s: int = 0
+    correction_s: int | None = 0
+    """None if unknown."""
 
 
 class Sessions:
@@ -60,10 +63,34 @@ class Sessions:
         """The ages of the sessions' files, whose dates may stem from a wrong clock."""
         self._clock = ClockSettings()
         self._begun: dict[str, _Begun] = {}
+        self._clock_file: Path | None = None
+        self._saved_setting: ClockSetting | None = None
+
+    def load_clock(self, file: Path) -> None:
+        """Take over what the last run knew of the clock. After a reboot, that is only the date that it had reached."""
+        self._clock_file = file
+        with suppress(OSError):
+            self._clock = ClockSettings(file.stat().st_mtime)
+            self._clock.observe(time.time(), trio.current_time())
+            for setting, (path,) in self._clock.take_over(read_boot(), file.read_bytes()):
+                self._begun[path] = _Begun(setting, None if setting.behind_s else 0)
+        self.save_clock()
+
+    def save_clock(self) -> None:
+        """Leave that knowledge for the next run, which ignores a damaged file."""
+        if self._clock_file is None:
+            return
+        self._clock.observe(time.time(), trio.current_time())
+        dated: list[Dated] = [(begun.setting, (path,)) for path, begun in self._begun.items()]
+        with suppress(OSError):
+            self._clock_file.write_bytes(self._clock.hand_over(read_boot(), dated))
+            self._saved_setting = self._clock.setting
 
     async def follow_clock(self) -> None:
         """Tell all nodes by how much a wrong clock has misdated this node's sessions. Call this every few seconds."""
         self._clock.observe(time.time(), trio.current_time())
+        if self._clock.setting is not self._saved_setting:
+            self.save_clock()
         for path, begun in list(self._begun.items()):
             correction_s = self._clock.correction_s(begun.setting)
             if correction_s != begun.correction_s:
@@ -88,6 +115,7 @@ class Sessions:
                 version = await store.put(_path(group, key), _cipher(key).encrypt(_NONCE, plain, None), mode=0o600)
                 secret = f"{group}.{key}.{version}"
                 self._begun[_path(group, key)] = begun
+                self.save_clock()
                 for entry in stale:
                     await _remove(store, entry.path)
         if not secret:
@@ -157,9 +185,10 @@ class Sessions:
         is_certain = await self._load(parts)
         is_valid = self.logins.find(session, trio.current_time()) is not None
         self.logins.end(session)
-        if is_certain and not is_valid:
-            return True
         path = _path(parts[1], parts[2])
+        # A session that only seems expired would return when the clock is corrected.
+        if is_certain and not is_valid and await _is_gone(path, int(parts[3])):
+            return True
         if is_valid or len(self._ended) < UNVERIFIED_MAX:
             self._ended[path] = trio.current_time() + SESSION_S
             await self.retry_logouts()
@@ -200,6 +229,16 @@ async def _read(store: AsyncFiles, group: str, key: str, version: int) -> Issued
     if entry.version != version or left_s <= 0:
         return None
     return IssuedSecret(f"token {session['name']}", trio.current_time() + left_s, None, session["token"])
+
+
+async def _is_gone(path: str, version: int) -> bool:
+    with trio.move_on_after(TIMEOUT_S), suppress(TotemdClientError):
+        async with open_store() as store:
+            try:
+                return (await store.get(path)).version != version
+            except Refused as refusal:
+                return refusal.code in ("not_found", "access")
+    return False
 
 
 async def _read_correction_s(store: AsyncFiles, path: str) -> int:
