@@ -47,11 +47,11 @@ def test_promises_hold_while_a_node_steps_out(seed):
     assert run_seed(seed, nodes=(3, 5), faults=preset("stepout")).violations == []
 
 
-def play(*actions):
-    """Three nodes on a perfect network."""
-    lines = ["seed 1", "nodes 3", "totem token 300", "totem token_coefficient 0"]
-    lines += [f"at 0 start {nodeid}" for nodeid in (1, 2, 3)]
-    schedule = decode_schedule("\n".join([*lines, *(f"at {each}" for each in actions), "calm 3"]))
+def play(*actions, nodes=3, calm_s=3):
+    """Run the actions on a perfect network."""
+    lines = ["seed 1", f"nodes {nodes}", "totem token 300", "totem token_coefficient 0"]
+    lines += [f"at 0 start {nodeid}" for nodeid in range(1, nodes + 1)]
+    schedule = decode_schedule("\n".join([*lines, *(f"at {each}" for each in actions), f"calm {calm_s}"]))
     world = World(schedule)
     world.play(settle_bound_s(schedule))
     assert world.violations == []
@@ -76,3 +76,15 @@ def test_all_hosts_lose_power_at_once():
     )
     assert world.file_checker.answers > 10
     assert all(life.store.replica.reason == "" for life in world.living)
+
+
+def test_promises_hold_while_each_of_six_stores_freezes_in_turn():
+    """Random runs seldom have enough stores for a collector, and hardly ever replace one."""
+    actions = []
+    for step in range(60):
+        at_s = 2 + step / 10
+        actions.append(f"{at_s} work {1 + step % 6} 2")
+        if step % 11 == 0:
+            actions.append(f"{at_s + 0.01} freeze {1 + step % 6} 1.3")
+    world = play(*actions, nodes=6, calm_s=10)
+    assert world.file_checker.answers > 30
