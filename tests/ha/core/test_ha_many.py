@@ -15,7 +15,7 @@ from totemd.ha.core.model import NODES, Caveat, Definition, Fitness, ManagedUnit
 from totemd.ha.core.observation import combine, present, unable
 from totemd.ha.core.reporter import AMENDMENTS_MIN, REPORT_BYTES_MAX, Reporter
 from totemd.ha.core.service import Service
-from totemd.ha.core.signals import SIGNAL_TURN_S, SIGNALS_MAX, Signal, sendable
+from totemd.ha.core.signals import SIGNAL_TURN_S, SIGNALS_MAX, Signal, Signals, as_entry, sendable
 from totemd.ha.core.states import State
 from totemd.ha.status import View
 from totemd.limits import EARLIER_SERVICES_MAX, SERVICES_MAX
@@ -154,6 +154,24 @@ def test_copies_and_failed_stops_are_always_signalled_and_releases_take_turns():
     turns = [sendable(signals, signals, turn * SIGNAL_TURN_S) for turn in range(3)]
     assert all(len(sent) == SIGNALS_MAX and {"y", "z"} <= sent.keys() for sent in turns)
     assert set().union(*turns) == signals.keys()
+
+
+@pytest.mark.parametrize(("count", "held_max"), [(SIGNALS_MAX, SIGNALS_MAX), (SIGNALS_MAX + 1, 150), (900, 1000)])
+def test_every_copy_holds_back_its_service_even_if_the_entry_is_full(count, held_max):
+    names = [f"s{number}" for number in range(1000)]
+    copies = dict.fromkeys(names[:count], Signal(stray=True))
+    announced = Signals({"me": 1}, [as_entry("me", sendable(copies, names, 0))])
+    held = {name for name in names if announced.about(name) == {"me": Signal(stray=True)}}
+    assert held >= copies.keys()
+    assert len(held) <= held_max
+
+
+def test_a_store_without_room_for_an_amendment_gets_the_whole_report():
+    site = Reporting()
+    put = site.cluster.put
+    site.cluster.put = lambda path, *rest: put(path, *rest) if path in site.cluster.files else 0
+    assert site.publish(a=Fitness("a", 1)) + site.publish() == [WHOLE]
+    assert site.cluster.snapshot.fitness[1]["a"].revision == 1
 
 
 def test_more_than_a_hundred_services_need_all_nodes_upgraded():

@@ -129,6 +129,7 @@ class Reporter:
         has_older_runner = any(
             report.instance in present and report.release < Release(0, 5) for report in snapshot.reports.values()
         )
+        # A released totemctl may run in any cluster that it can show, whatever the cluster version.
         self._may_amend = len(snapshot.definitions) > EARLIER_SERVICES_MAX and not has_older_runner
         if self._amendments and not self._may_amend:
             self._is_due = True

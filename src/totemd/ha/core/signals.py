@@ -11,7 +11,7 @@ from zlib import crc32
 
 from totemd.ha.core.states import PUBLISHED, State
 from totemd.ids import NodeId
-from totemd.record import record
+from totemd.record import record, replace
 
 SIGNAL_AFTER_S: Final = 2.0
 """How long a write may stay unacknowledged before its news is signalled."""
@@ -23,6 +23,7 @@ SIGNAL_TURN_S: Final = 30.0
 _ITEM: Final = struct.Struct(">IBI")
 _STATES: Final = ("", *PUBLISHED)
 _STRAY: Final = (None, False, True, None)
+_MORE_COPIES: Final = 0x20
 
 
 @record
@@ -35,21 +36,33 @@ class Signal:
     """Replaces the state in the runner's owner record."""
     stray: bool | None = None
     """Replaces `Fitness.stray` in the runner's report."""
+    more_copies: bool = False
+    """Whether each service with a higher checksum counts as stray too, because the entry is full."""
+
+
+def _checksum(name: str) -> int:
+    return crc32(name.encode())
 
 
 def lookalikes(name: str, names: Iterable[str]) -> list[str]:
     """Return the other services that an entry cannot tell from `name`. Their names would not fit into it."""
-    key = crc32(name.encode())
-    return [other for other in names if other != name and crc32(other.encode()) == key]
+    key = _checksum(name)
+    return [other for other in names if other != name and _checksum(other) == key]
 
 
 def sendable(signals: Mapping[str, Signal], names: Iterable[str], now: float) -> dict[str, Signal]:
     """Return those of the signals that go into the entry now. `names` are all services."""
     if not signals:
         return {}
-    keys = Counter(crc32(name.encode()) for name in names)
-    waiting = sorted(name for name in signals if keys[crc32(name.encode())] == 1)
-    copies = [name for name in waiting if signals[name].stray]
+    keys = Counter(map(_checksum, names))
+    waiting = sorted(name for name in signals if keys[_checksum(name)] == 1)
+    copies = sorted((name for name in waiting if signals[name].stray), key=_checksum)
+    if len(copies) > SIGNALS_MAX:
+        # Holding back too many services is safe, and leaving out a copy is not (OWN-12).
+        sent = {name: signals[name] for name in copies[:SIGNALS_MAX]}
+        last = copies[SIGNALS_MAX - 1]
+        sent[last] = replace(sent[last], more_copies=True)
+        return sent
     blocked = [name for name in waiting if signals[name].state == State.BLOCKED]
     chosen = list(dict.fromkeys(copies + blocked))[:SIGNALS_MAX]
     others = sorted(set(waiting).difference(chosen))
@@ -61,12 +74,14 @@ def sendable(signals: Mapping[str, Signal], names: Iterable[str], now: float) ->
     return {name: signals[name] for name in chosen + others}
 
 
+def _bits(signal: Signal) -> int:
+    bits = _STRAY.index(signal.stray) << 3 | _STATES.index(signal.state)
+    return bits | _MORE_COPIES if signal.more_copies else bits
+
+
 def as_entry(instance: str, signals: Mapping[str, Signal]) -> bytes:
     """Return a runner's entry, with its signals by service."""
-    items = (
-        _ITEM.pack(crc32(name.encode()), _STRAY.index(one.stray) << 3 | _STATES.index(one.state), one.ended)
-        for name, one in signals.items()
-    )
+    items = (_ITEM.pack(_checksum(name), _bits(signal), signal.ended) for name, signal in signals.items())
     return b"".join([instance.encode(), b"\0", *items])
 
 
@@ -75,15 +90,18 @@ class Signals:
 
     def __init__(self, present: Mapping[str, NodeId], entries: Iterable[bytes] = ()) -> None:
         self._entries: dict[str, dict[int, Signal]] = {}
+        self._stray_above: dict[str, int] = {}
         for entry in entries:
             head, _, items = entry.partition(b"\0")
             if (instance := head.decode(errors="replace")) in present and not len(items) % _ITEM.size:
-                self._entries[instance] = {
-                    key: Signal(ended, _STATES[bits & 7], _STRAY[bits >> 3 & 3])
-                    for key, bits, ended in _ITEM.iter_unpack(items)
-                }
+                self._entries[instance] = {}
+                for key, bits, ended in _ITEM.iter_unpack(items):
+                    self._entries[instance][key] = Signal(ended, _STATES[bits & 7], _STRAY[bits >> 3 & 3])
+                    if bits & _MORE_COPIES:
+                        self._stray_above[instance] = key
 
     def about(self, name: str) -> dict[str, Signal]:
         """Return the signals that concern a service, by runner."""
-        key = crc32(name.encode())
-        return {instance: items[key] for instance, items in self._entries.items() if key in items}
+        key = _checksum(name)
+        implied = {instance: Signal(stray=True) for instance, last in self._stray_above.items() if key > last}
+        return implied | {instance: items[key] for instance, items in self._entries.items() if key in items}
