@@ -80,11 +80,11 @@ def test_all_hosts_lose_power_at_once():
 
 def test_promises_hold_while_each_of_six_stores_freezes_in_turn():
     """Random runs seldom have enough stores for a collector, and hardly ever replace one."""
-    actions = []
+    actions = ["1 work 1 1"]
     for step in range(60):
-        at_s = 2 + step / 10
+        at_s = 6 + step / 10
         actions.append(f"{at_s} work {1 + step % 6} 2")
         if step % 11 == 0:
             actions.append(f"{at_s + 0.01} freeze {1 + step % 6} 1.3")
-    world = play(*actions, nodes=6, calm_s=10)
-    assert world.file_checker.answers > 30
+    world = play(*actions, nodes=6, calm_s=14)
+    assert world.file_checker.answers > 100
