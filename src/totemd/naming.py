@@ -107,18 +107,28 @@ def name_and_id(nodeid: int, name: str | None) -> str:
 
 def abbreviated(names: Iterable[str]) -> str:
     """List names for people. A long list becomes `n1 to n30, n32`, or else ends with `and 24 more`."""
+    runs = _runs(names)
+    text = ", ".join(map(_run_text, runs[:NAMES_MAX]))
+    omitted = sum(map(len, runs[NAMES_MAX:]))
+    return f"{text} and {omitted} more" if omitted else text
+
+
+def in_ranges(names: Iterable[str]) -> str:
+    """List names like `abbreviated`, but omit none: for a reader who must act on all of them."""
+    return ", ".join(map(_run_text, _runs(names)))
+
+
+def _runs(names: Iterable[str]) -> list[list[str]]:
     complete = list(names)
     if len(complete) <= NAMES_MAX:
-        return ", ".join(complete)
+        return [[name] for name in complete]
     runs: list[list[str]] = []
     for name in complete:
         if runs and name == _next_name(runs[-1][-1]):
             runs[-1].append(name)
         else:
             runs.append([name])
-    text = ", ".join(map(_run_text, runs[:NAMES_MAX]))
-    omitted = sum(map(len, runs[NAMES_MAX:]))
-    return f"{text} and {omitted} more" if omitted else text
+    return runs
 
 
 def _next_name(name: str) -> str | None:

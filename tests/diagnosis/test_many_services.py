@@ -13,7 +13,7 @@ from totemd.diagnosis.finding import found, passed
 from totemd.diagnosis.health.model import Measured, StoreStatus
 from totemd.diagnosis.health.registry import concerns, evaluate, in_order
 from totemd.diagnosis.names import names_of
-from totemd.ha.core.model import Caveat
+from totemd.ha.core.model import NODES, Caveat
 from totemd.ha.core.snapshot import Snapshot
 from totemd.ha.status import Replica, View
 from totemd.naming import abbreviated
@@ -22,11 +22,16 @@ from totemd.web.service_table import service_table
 from worlds.many_services import daemon_replies, service_files
 
 
-def view_of(nodes, services, lost=0, offline=(), **reported):
+def view_of(nodes, services, lost=0, offline=(), special=(), **reported):
+    """With `special`, only those nodes have the `reported` fields in their reports."""
     replies = daemon_replies(nodes, lost)
     ring = decode(Status, replies["status"])
     known = tuple(decode(Node, node) for node in replies["nodes"]["nodes"])
-    files = {path: (1, data) for path, data in service_files(nodes, services, **reported).items()}
+    contents = service_files(nodes, services, **reported)
+    if special:
+        paths = [f"{NODES}/{nodeid}" for nodeid in special]
+        contents = service_files(nodes, services) | {path: contents[path] for path in paths}
+    files = {path: (1, data) for path, data in contents.items()}
     replicas = [Replica(node.nodeid, node.state == "member" and node.nodeid not in offline) for node in known]
     return View(Snapshot(files), ring, known, ring.service_runners, "", replicas)
 
@@ -95,3 +100,14 @@ def test_the_consoles_table_searches_and_puts_trouble_first():
     assert shown("node:n1") == [0, 12]
     assert shown("WAITING 198.18.0.24") == [23]
     assert shown("<b>") == []
+
+
+def test_the_advice_to_accept_a_risk_names_every_node_to_inspect():
+    blind = range(2, 22, 2)
+    advice = view_of(20, 1, special=blind, unobserved=True).why_held_back("app0000")
+    assert f"may be active on {', '.join(f'n{nodeid}' for nodeid in blind)} (" in advice
+
+
+def test_the_warning_of_one_standby_is_not_lost_among_the_others():
+    view = view_of(5, 1, special=[4], warnings=(Caveat("enabled:a", "it is enabled"),))
+    assert [node.name for node in view.service("app0000").nodes if node.warnings] == ["n4"]

@@ -8,9 +8,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from totemd.alerts.policy import MEASURED_S
 from totemd.errors import BadPacket
 from totemd.ids import RingId
-from totemd.measures import SLOW_COUNT, SLOW_S, SLOW_WINDOW_S, SlowOperations
+from totemd.measures import SLOW_COUNT, SLOW_S, SLOW_WINDOW_S, SlowOperations, reuse_s
 from totemd.services.base import ServiceId
 from totemd.services.host_reports import REPORT_BYTES_MAX, REUSE_S, HostReports
 from totemd.services.questions.messages import REPLY_FUNCTION, Reply, encode
@@ -164,3 +165,21 @@ def test_periodic_checks_on_32_members_share_few_reports_and_a_command_gets_new_
     assert sent == 2 * 33
     ring.nodes[1].results()
     assert ring.deliver() == 33
+
+
+def test_a_routine_report_is_too_short_lived_to_raise_an_alert_alone():
+    assert reuse_s(REUSE_S, 32, routine=True) < MEASURED_S
+
+
+def test_a_member_reports_again_after_its_report_was_dropped():
+    ring = Ring()
+    ring.hung.add(2)
+    ring.seen("host")
+    ring.deliver()
+    ring.nodes[2].inspected({})
+    ring.sent.clear()
+    ring.hung.clear()
+    ring.wait(REUSE_S)
+    ring.seen("host")
+    ring.deliver()
+    assert ring.seen("silent_s") == {1: None, 2: None}

@@ -40,7 +40,7 @@ from totemd.ha.core.switching import why_no_switch, with_switches
 from totemd.ha.logs import decode_log, log_path
 from totemd.ha.survival import Obstacle, Replica, obstacle_without
 from totemd.ids import NodeId
-from totemd.naming import NAMES_MAX, abbreviated, join_texts, phrase
+from totemd.naming import NAMES_MAX, abbreviated, in_ranges, join_texts, phrase
 from totemd.record import record, replace
 from totemd.releases import PREVIOUS, Part
 
@@ -237,7 +237,11 @@ class View:
         return too_old
 
     def label(self, *nodeids: NodeId) -> str:
-        """Return the names of the given nodes. A long list is abbreviated."""
+        """Return the names of all the given nodes. A long list has ranges."""
+        return in_ranges(map(self._node_name, nodeids))
+
+    def short_label(self, *nodeids: NodeId) -> str:
+        """Name the nodes in a progress message, which may omit some."""
         return abbreviated(map(self._node_name, nodeids))
 
     def _node_name(self, nodeid: NodeId) -> str:
@@ -611,7 +615,7 @@ class View:
         if placement.candidates and placement.awaited:
             return State.WAITING, placement.why_waiting()
         if placement.candidates and (unexamined := placement.unexamined(sorted(self.members))):
-            return State.WAITING, f"the service has not yet been examined on {self.label(*unexamined)}"
+            return State.WAITING, f"the service has not yet been examined on {self.short_label(*unexamined)}"
         if (last := self.snapshot.owners.get(name)) and last.fencer.instance and placement.candidates:
             return State.WAITING, f"an attempt to fence {self.label(last.owner.nodeid)} has yet to end"
         if placement.candidates:

@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Final
 
 from totemd.diagnosis.names import node_label
 from totemd.errors import printable
-from totemd.naming import abbreviated, node_name
+from totemd.naming import in_ranges, node_name
 from totemd.presentation.times import moment
 
 if TYPE_CHECKING:
@@ -72,7 +72,7 @@ def reload(done: "Reloaded", waiting: Sequence[str], names: Mapping[int, str]) -
     whose = " of this node" if done.refused or done.silent else ""
     lines = [f"The configuration file{whose} was reloaded{'' if waiting else ' and is in effect'}.", *waiting]
     if done.silent:
-        unknown = abbreviated(node_label(nodeid, names) for nodeid in done.silent)
+        unknown = in_ranges(node_label(nodeid, names) for nodeid in done.silent)
         lines.append(f"No reload result from {unknown}. Check the log there to see whether the file was reloaded.")
     return "\n".join(lines)
 

@@ -32,7 +32,6 @@ def test_every_member_names_the_one_behind_a_slow_port(nodes, senders):
     assert f"totemctl node shutdown {nodes}" in told[0]["remedy"]
 
 
-@pytest.mark.slow
 def test_a_member_whose_vote_is_needed_is_not_to_be_stopped():
     assert "do not stop it" in warnings(streaming(5, 3, (1,)))[0]["remedy"]
 

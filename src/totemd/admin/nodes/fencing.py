@@ -23,7 +23,7 @@ from totemd.ha.status import DeviceStatus, View, about_unfenced
 from totemd.ha.trust import private_directory
 from totemd.host.clock import clock
 from totemd.ids import NodeId
-from totemd.naming import abbreviated
+from totemd.naming import in_ranges
 from totemd.record import record
 from totemd.releases import Feature, Release
 from totemd.written import decode_text
@@ -111,7 +111,7 @@ def set_device(
         summary += " This replaces what it had: for several devices, name all their files in one command."
     if others := sorted({one.nodeid for one in view.nodes} - {nodeid, *view.snapshot.fence_devices}):
         summary += f" Still without a device: {view.label(*others)}."
-        if names := abbreviated(_needing_devices(view, others, nodeid)):
+        if names := in_ranges(_needing_devices(view, others, nodeid)):
             session.warn(f"from a node without a device, these services no longer fail over automatically: {names}")
     if nodeid in view.too_old:
         session.warn(f"{view.label(nodeid)} was last seen with an old release: upgrade it, or it is not fenced")
@@ -136,7 +136,7 @@ def remove_device(session: Session, node: NodeName, force: bool = False) -> Devi
     """Forget a node's fence device, unless a service relies on it."""
     view = _current(session)
     nodeid = _with_device(view, node)
-    relying = abbreviated(name for name in view.snapshot.definitions if view.relies_on_device(name, nodeid))
+    relying = in_ranges(name for name in view.snapshot.definitions if view.relies_on_device(name, nodeid))
     if relying and not force:
         raise CommandError(
             f"nothing was changed: the device protects {relying}. First use `totemctl service set` to add --watchdog "

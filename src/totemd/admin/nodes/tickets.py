@@ -13,7 +13,7 @@ from totemd.client.versions import cluster_version
 from totemd.ids import NodeId
 from totemd.limits import TICKET_TTL_MAX_S, TICKET_USES_MAX, VOTES_MAX
 from totemd.managed.join.issued_tickets import ALL
-from totemd.naming import abbreviated
+from totemd.naming import in_ranges
 from totemd.record import record, replace
 from totemd.releases import Feature, Release
 
@@ -212,4 +212,4 @@ def _all_tickets(session: Session) -> tuple[tuple[TicketState, ...], str]:
             if node.local:
                 raise
             silent.append(session.label(str(node.nodeid)))
-    return tuple(tickets), abbreviated(silent)
+    return tuple(tickets), in_ranges(silent)

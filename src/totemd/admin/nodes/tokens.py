@@ -11,7 +11,7 @@ from totemd.client.requests import Request
 from totemd.client.versions import cluster_version
 from totemd.ids import NodeId
 from totemd.limits import API_TOKEN_TTL_MAX_S
-from totemd.naming import abbreviated
+from totemd.naming import in_ranges
 from totemd.record import record
 from totemd.releases import Feature, Release, release_of
 
@@ -130,7 +130,7 @@ def revoke_token(
         )
     if absent:
         session.warn(
-            f"the token still works on absent nodes ({abbreviated(map(str, absent))}) until they rejoin or you run "
+            f"the token still works on absent nodes ({in_ranges(map(str, absent))}) until they rejoin or you run "
             "`totemctl token revoke` on them"
         )
     return revocation

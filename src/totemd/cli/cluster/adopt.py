@@ -29,7 +29,7 @@ from totemd.errors import ConfigError, printable
 from totemd.host.configuration import read_configuration, read_text
 from totemd.host.core_files import disable_core_dumps
 from totemd.managed.adoption import GROUP, parse_code
-from totemd.naming import abbreviated
+from totemd.naming import in_ranges
 from totemd.presentation.terminal.command import (
     CommandError,
     NoQuorumError,
@@ -129,10 +129,8 @@ def _switch_over(arguments: Namespace, files: AdoptionFiles) -> int:
     facts = {"cluster_name": found.cluster_name, "members": len(here), "absent": absent}
     if absent:
         text += (
-            f"\nThese nodes still have to be converted: {printable(abbreviated(absent))}. "
-            "The cluster continues without "
-            "them; on each, "
-            "run totemctl cluster adopt --finish"
+            f"\nThese nodes still have to be converted: {printable(in_ranges(absent))}. "
+            "The cluster continues without them; on each, run totemctl cluster adopt --finish"
         )
     print_result(arguments, text, **facts, without_quorum_s=round(without_quorum_for_s, 1), changed=True)
     return 0

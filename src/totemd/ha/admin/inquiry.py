@@ -53,7 +53,7 @@ def assessed(
     if only:
         asked.intersection_update(only)
     if starting := sorted(asked.difference(view.present.values())):
-        report(f"waiting for {view.label(*starting)} to examine the service")
+        report(f"waiting for {view.short_label(*starting)} to examine the service")
     data = encode(inquiry) if topic == ASSESS else inquiry.name.encode()
     answers = _ask(access, topic, data, asked, ANSWER_S + time_for_agents_s(inquiry.definition.resources.units))
     if not view.names:

@@ -150,7 +150,7 @@ class Admin:
             changeable(view, name)
             silent = sorted(view.members - view.placement(name).fitness.keys())
             if version and silent and time.monotonic() < until:
-                return f"waiting for {view.label(*silent)} to examine {name}"
+                return f"waiting for {view.short_label(*silent)} to examine {name}"
             return why_pending(name, version, view)
 
         return Operation(done.changes, pending, done.preview)

@@ -143,7 +143,7 @@ def validate(view: View, name: str, settings: Definition) -> None:
     if unknown := {*settings.prefer, *settings.allow} - known:
         raise Refused("invalid", f"not in this cluster: {view.label(*sorted(unknown))}; correct --prefer and --allow")
     if settings.allow and (banned := set(settings.prefer) - set(settings.allow)):
-        remedy = f"change --prefer, or add {view.label(*sorted(banned))} to --allow"
+        remedy = f"change --prefer, or add {', '.join(map(view.label, sorted(banned)))} to --allow"
         raise Refused("invalid", f"every node in --prefer must also be allowed: {remedy}")
     if settings.failback and not settings.prefer:
         raise Refused("invalid", "--failback needs --prefer, which names the nodes to return to")
