@@ -181,7 +181,7 @@ SUBMISSION = Struct(
     "seen" / Int32ul,
     "payload" / GreedyBytes,
 )
-"""`header.target_nodeid` is the term, `header.encapsulated` has flags: 1 SAFE, 2 backlog, 4 exempt, 8 deferrable."""
+"""`header.target_nodeid` is the term, `header.encapsulated` has flags: 1 SAFE, 2 backlog, 4 exempt."""
 
 REFUSAL = Struct(
     "header" / header(REFUSAL_TYPE),

@@ -25,7 +25,7 @@ _NUMBERS: dict[tuple[str, str], dict[int, str]] = {
 }
 
 _FLAGS: dict[tuple[str, str], dict[int, str]] = {
-    ("submission", "flags"): {1: "safe", 2: "backlog", 4: "exempt", 8: "deferrable"},
+    ("submission", "flags"): {1: "safe", 2: "backlog", 4: "exempt"},
     ("progress", "flags"): {1: "asks"},
     ("votequorum_nodeinfo", "flags"): {
         1: "quorate",

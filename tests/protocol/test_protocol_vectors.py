@@ -189,9 +189,9 @@ def _submission(f: Fields, _: bytes) -> sequencing.Submission:
     header = f["header"]
     numbers = header["target_nodeid"], f["index"], f["stamp"], f["this_seqno"]
     flags = bool(header["encapsulated"] & 1), bool(header["encapsulated"] & 2)
-    confirmation = not header["encapsulated"] & 4, bool(header["encapsulated"] & 8)
+    needs_confirmation = not header["encapsulated"] & 4
     return sequencing.Submission(
-        header["nodeid"], _ring(f["ring"]), *numbers, *flags, f["payload"], f["seen"], *confirmation
+        header["nodeid"], _ring(f["ring"]), *numbers, *flags, f["payload"], f["seen"], needs_confirmation
     )
 
 

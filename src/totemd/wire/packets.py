@@ -756,8 +756,6 @@ def encode_submission(packet: Submission) -> bytes:
     flags = (sequencing.SAFE if packet.safe else 0) | (sequencing.BACKLOG if packet.has_backlog else 0)
     if not packet.needs_confirmation:
         flags |= sequencing.EXEMPT
-    if packet.is_deferrable:
-        flags |= sequencing.DEFERRABLE
     head = sequencing.SUBMISSION.pack(
         MAGIC, VERSION, PacketType.SUBMISSION, flags, packet.sender, packet.term, packet.stamp, packet.this_seqno,
         packet.ring.rep, packet.ring.seq, packet.index, packet.seen,

@@ -18,7 +18,6 @@ STAMP_MAX: Final = (1 << 62) - 1
 SAFE: Final = 1
 BACKLOG: Final = 2
 EXEMPT: Final = 4
-DEFERRABLE: Final = 8
 ASKS: Final = 1
 
 # The flags in the top bits of the sequencer's clock in an mcast: who shall acknowledge the message.
@@ -52,8 +51,6 @@ class Submission:
     seen: int = 0
     """The sender's earlier packet that must be confirmed before this one is ordered; 0 for none."""
     needs_confirmation: bool = True
-    is_deferrable: bool = False
-    """Whether its confirmation may wait for later packets, because the sender asks for it if it needs it sooner."""
 
 
 @record
@@ -104,7 +101,6 @@ def decode_submission(data: bytes) -> Submission:
         payload=data[SUBMISSION.size :],
         seen=seen,
         needs_confirmation=not flags & EXEMPT,
-        is_deferrable=bool(flags & DEFERRABLE),
     )
 
 

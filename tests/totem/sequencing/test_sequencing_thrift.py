@@ -91,29 +91,24 @@ def test_a_packet_needs_confirmation_if_any_of_its_messages_does():
         assert {fragment.needs_confirmation for fragment in fragments} == {second}
 
 
-@pytest.mark.parametrize(("nodes", "share"), [(15, 1), (16, 2), (32, 4)])
-def test_deferrable_submissions_share_a_confirmation(nodes, share):
-    node = ScriptedNode(nodes, sequencer=1)
-    for sender in range(2, 10):
-        node.receive(submission(sender, 0, sender, is_deferrable=True))
-    assert asks(node) == [place % share == 0 for place in range(1, 9)]
+@pytest.mark.parametrize("writers", [(2, 2), (2, 3, 4)], ids=str)
+def test_a_large_minority_delivers_one_message_of_all_its_occasional_writers_together(make_cluster, writers):
+    ring = WatchedRing(make_cluster, 16)
+    ring.cluster.partition(ring.nodes[:7], ring.nodes[7:])
+    before = len(ring.delivered(5))
+    for writer in writers:
+        ring.send(writer)
+        ring.run(6 * HOP_S)
+    assert len(ring.delivered(5)) - before == 1
 
 
-def test_messages_that_become_stable_in_time_never_ask():
-    node = ScriptedNode(16, sequencer=1)
-    for sender in range(2, 6):
-        node.receive(submission(sender, 0, sender, is_deferrable=True))
-        node.visit()
-        node.visit()
-    assert asks(node) == [False] * 4
-
-
-def test_a_member_collects_a_deferred_confirmation_before_it_delivers_its_next_message():
+def test_a_member_collects_an_earlier_terms_confirmation_before_it_delivers_its_next_message():
     node = ScriptedNode(16, me=2, sequencer=1)
-    assert send_and_order(node).is_deferrable
+    send_and_order(node)
+    node.receive(appointment(3, 16))
     assert asked(node) == []
     second = send_and_order(node)
-    assert (second.is_deferrable, second.seen, asked(node)) == (False, 0, [*range(3, 11)])
+    assert (second.seen, asked(node)) == (0, [*range(3, 11)])
     node.report(range(3, 10), 2)
     node.report([10], 1)
     node.wait(1.5 * ROUND_TRIP_S)
@@ -121,17 +116,17 @@ def test_a_member_collects_a_deferred_confirmation_before_it_delivers_its_next_m
     assert (len(node.delivered), asked(node), node.packets(Submission)) == (1, [10], [])
     node.report([10], 2)
     assert len(node.delivered) == 2
-    assert [packet.seen for packet in node.packets(Submission)] == [3]
+    assert [packet.seen for packet in node.packets(Submission)] == [4]
 
 
 @pytest.mark.parametrize("flag", [0, ASKS_ALL, ASKS_CONFIRMERS])
-def test_a_member_relies_on_the_sequencer_only_if_that_has_asked_the_confirmers(flag):
+def test_a_member_relies_on_a_new_sequencer_only_if_that_has_asked_the_confirmers(flag):
     node = ScriptedNode(16, me=2, sequencer=1)
     send_and_order(node)
-    node.receive(mcast(3, asks=flag), mcast(4))
+    node.receive(appointment(3, 16), mcast(4, asks=flag), mcast(5))
     second = send_and_order(node)
-    expected = (2, True, 0, 4) if flag == ASKS_CONFIRMERS else (0, False, 8, 3)
-    assert (second.seen, second.is_deferrable, len(asked(node)), len(node.delivered)) == expected
+    expected = (2, 0, 4) if flag == ASKS_CONFIRMERS else (0, 8, 3)
+    assert (second.seen, len(asked(node)), len(node.delivered)) == expected
 
 
 @pytest.mark.parametrize("successor", [2, 3])
@@ -164,17 +159,6 @@ def test_each_waiting_writer_in_a_large_minority_gets_one_message_back(make_clus
     assert max(len(set(ring.sent[writer]) & set(ring.delivered(writer))) for writer in writers) == 1
     if seed:
         ring.judge()
-
-
-@pytest.mark.slow
-def test_random_senders_in_a_ring_of_32_cause_fewer_than_eight_reports_per_message(make_cluster):
-    random = Random(0)
-    ring = WatchedRing(make_cluster, 32)
-    for _ in range(200):
-        ring.send(random.choice(ring.nodes), size=100)
-        ring.cluster.run(random.expovariate(100), lambda: False)
-    assert ring.run(1, ring.all_delivered)
-    assert len(ring.seen(Progress)) < 8 * 200
 
 
 @pytest.mark.parametrize(

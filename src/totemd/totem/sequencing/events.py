@@ -113,7 +113,7 @@ def _send_as_member(core: Core) -> bool:
     """Submit the queued packets, or call for the token. Return whether the layer above has had a turn."""
     state = core.sequencing
     ordering = core.ordering
-    # These are for a deferred confirmation, or for an earlier term in which this node was the sequencer.
+    # These are for the messages of an earlier term.
     pacing.take_acknowledgements(core)
     ordering.release_stable()
     if state.confirmation_retry.is_overdue:

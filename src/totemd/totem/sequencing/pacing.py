@@ -134,14 +134,8 @@ def may_order(core: Core, submission: Submission) -> bool:
 
 
 def note_submission(core: Core, submission: Submission, *, ends_burst: bool) -> int:
-    """Like `note_packet`, for a member's packet. Deferrable ones share a confirmation."""
+    """Like `note_packet`, for a member's packet."""
     needs_confirmation = submission.needs_confirmation and submissions_need_confirmation(core)
-    if needs_confirmation and submission.is_deferrable:
-        term = core.sequencing.term
-        # The token confirms rare messages at no cost.
-        term.deferred = [seq for seq in term.deferred if seq > core.sequencing.flight.awaited]
-        term.deferred.append(core.ordering.aru + 1)
-        needs_confirmation = len(term.deferred) >= thrift(core)
     return note_packet(core, len(submission.payload), ends_burst=ends_burst, needs_confirmation=needs_confirmation)
 
 

@@ -105,8 +105,6 @@ class Term:
         self.collect_deadline = inf
         """When the oldest one has waited that long."""
         # On the sequencer: confirmation
-        self.deferred: list[int] = []
-        """The messages whose confirmation has been put off, oldest first."""
         self.must_ask = False
         """Whether the burst's last message has to ask the confirmers."""
         # On the sequencer: who should order next

@@ -87,7 +87,6 @@ def _submit(core: Core, outgoing: Outgoing, *, is_bulk: bool) -> None:
         payload=outgoing.payload,
         seen=previous if sequencer_confirms else 0,
         needs_confirmation=outgoing.needs_confirmation,
-        is_deferrable=_is_deferrable(core, outgoing),
     )
     term.submitted += 1
     term.pending_bytes += HEADERS_BYTES + len(outgoing.payload)
@@ -96,20 +95,6 @@ def _submit(core: Core, outgoing: Outgoing, *, is_bulk: bool) -> None:
     _send(core, pending)
     # The answers arrive together with the ordered packet, so they cost no hop.
     progress.collect_confirmation(core, pending.depends_on)
-
-
-def _is_deferrable(core: Core, outgoing: Outgoing) -> bool:
-    """Return whether this node sends so rarely that others' packets will probably confirm this one before its next."""
-    state = core.sequencing
-    ordering = core.ordering
-    thrift = pacing.thrift(core)
-    is_alone = not state.term.pending and not ordering.queue
-    if thrift == 1 or not is_alone or outgoing.safe or not outgoing.needs_confirmation:
-        return False
-    previous = state.flight.last_own
-    is_old = previous <= ordering.safe_up_to
-    is_far_behind = previous <= state.term.covered and ordering.aru - previous >= thrift
-    return is_old or is_far_behind
 
 
 def _next_stamp(core: Core) -> int:
@@ -166,8 +151,7 @@ def confirm(core: Core, message: Mcast) -> None:
 def _note_own(core: Core, pending: Pending, seq: int) -> None:
     """Make this node's next packet depend on the confirmation of this one."""
     state = core.sequencing
-    if not pending.submission.is_deferrable:
-        state.term.covered = seq
+    state.term.covered = seq
     state.flight.note_own(seq, pending.depends_on)
     if not pacing.submissions_need_confirmation(core):
         state.flight.confirm(seq, core.now)
@@ -243,7 +227,7 @@ def _with_stamp(old: Submission, stamp: int) -> Submission:
     # Unlike `replace`, this compiles to native code.
     return Submission(
         old.sender, old.ring, old.term, old.index, stamp, old.this_seqno, old.safe, old.has_backlog, old.payload,
-        old.seen, old.needs_confirmation, old.is_deferrable,
+        old.seen, old.needs_confirmation,
     )  # fmt: skip
 
 
