@@ -223,6 +223,17 @@ def test_a_round_answers_with_one_window_and_repeats_nothing_but_serves_every_me
     assert not node.sent
 
 
+def test_without_multicast_a_round_answers_each_member_with_one_window():
+    node = ScriptedNode(4, me=2)
+    receive_kilobytes(node, 20)
+    node.core.traffic.copies = 3
+    for _ in range(2):
+        for peer in node.peers:
+            node.receive(Gap(peer, RING, 1, 10, True), Gap(peer, RING, 11, 10, True))
+            assert [sent.target for sent in node.take(Mcast)] == [peer] * 12
+        node.wait(ROUND_TRIP_S)
+
+
 def test_an_answer_may_wait_in_the_known_queue_before_it_is_repeated():
     node = ScriptedNode(me=2)
     receive_kilobytes(node, 1)

@@ -63,7 +63,7 @@ def note_arrival(core: Core, seq: int) -> None:
 def handle_gap(core: Core, gap: Gap) -> None:
     """Answer a member's unicast retransmit request with those of the requested messages that this node has.
 
-    In each round, all answers together stay within the congestion window, but every member gets one message.
+    In each round, the answers load no port more than a window of broadcasts does, but every member gets one message.
     """
     membership = core.membership
     if gap.ring != membership.ring or membership.state is not State.OPERATIONAL or gap.sender not in membership.memb:
@@ -86,7 +86,7 @@ def handle_gap(core: Core, gap: Gap) -> None:
         traffic.window.note_overflow(max(ordering.safe_up_to, ordering.last_aru), ordering.high)
         traffic.overflowed_packets = min(PACKETS_MAX, traffic.overflowed_packets + len(wanted))
     for message in wanted:
-        if not is_first and repairs.sent_bytes + len(message.raw) > traffic.window.size_bytes:
+        if not is_first and not traffic.may_repair(gap.sender, len(message.raw)):
             return
         is_first = False
         repairs.note_sent(gap.sender, message.seq, len(message.raw))

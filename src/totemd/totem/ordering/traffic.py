@@ -44,6 +44,8 @@ class Repairs:
         """The end of the current round."""
         self.sent_bytes = 0
         """The answers to all members in this round."""
+        self.member_bytes: dict[NodeId, int] = {}
+        """The answers to each member in this round."""
         self.lost_bytes: dict[NodeId, int] = {}
         """What each member has requested in this round."""
 
@@ -54,6 +56,7 @@ class Repairs:
         if now >= self._ends_at:
             self._ends_at = now + round_s
             self.sent_bytes = 0
+            self.member_bytes = {}
             self.lost_bytes = {}
             self._sent_at = {key: at for key, at in self._sent_at.items() if now < at + round_s}
 
@@ -63,6 +66,7 @@ class Repairs:
 
     def note_sent(self, member: NodeId, seq: int, size_bytes: int) -> None:
         self.sent_bytes += size_bytes
+        self.member_bytes[member] = self.member_bytes.get(member, 0) + size_bytes
         self._sent_at[member, seq] = self._now
 
 
@@ -133,6 +137,14 @@ class Traffic:
     def paced_s(self) -> float:
         """The wait before a further repetition: several losses in a row are less likely than a queue."""
         return self.window.target_s / 3
+
+    def may_repair(self, member: NodeId, size_bytes: int) -> bool:
+        """Return whether the member's port and this node's uplink have room for another answer in this round."""
+        window_bytes = self.window.size_bytes
+        fits_port = self.repairs.member_bytes.get(member, 0) + size_bytes <= window_bytes
+        # The window counts a broadcast once, however many copies of it the uplink carries.
+        fits_uplink = self.repairs.sent_bytes + size_bytes <= window_bytes * self.copies
+        return fits_port and fits_uplink
 
     def set_failure_timeout(self, seconds: float) -> None:
         target_s = min(QUEUEING_S, seconds / QUEUEING_SHARE)
