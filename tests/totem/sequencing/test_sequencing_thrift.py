@@ -11,7 +11,7 @@ from markers import slow
 from totemd.groups.packing import Packer
 from totemd.totem.sequencing import pacing
 from totemd.wire.packets import Mcast, PacketType
-from totemd.wire.sequencing import ASKS_ALL, ASKS_CONFIRMERS, ASKS_OFFSET, Progress, Submission
+from totemd.wire.sequencing import ASKS_ALL, ASKS_CONFIRMERS, ASKS_OFFSET, Progress, Refusal, Submission
 from worlds.detector_world import formed
 from worlds.scripted_ring import BOTH, HEADER, ROUND_TRIP_S, TICK_S, ScriptedNode, appointment, mcast, submission
 
@@ -199,3 +199,14 @@ def test_the_open_packet_goes_on_filling_while_the_window_is_too_full_for_the_ne
     node.ring.request_token()
     node.wait(0)
     assert "token_received" not in [name for name, _ in node.calls]
+
+
+@pytest.mark.parametrize("needs_confirmation", BOTH)
+def test_a_refused_submission_keeps_its_need_for_confirmation(needs_confirmation):
+    node = ScriptedNode(5, me=2, sequencer=1)
+    node.send(needs_confirmation=needs_confirmation)
+    (first,) = node.packets(Submission)
+    node.receive(Refusal(1, first.ring, first.term, first.index, first.stamp + 1))
+    (second,) = node.packets(Submission)
+    assert second.stamp > first.stamp
+    assert second.needs_confirmation == needs_confirmation
