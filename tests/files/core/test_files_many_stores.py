@@ -1,11 +1,13 @@
 """FIL-42, FIL-43: many stores do not all answer each other, and promise the same as a few."""
 
-from collections import Counter
+from collections import Counter, deque
+from math import inf
 
 import pytest
 from replica_group import Group
 from test_files_releases import Mixed
 
+from markers import slow
 from totemd.files.core.messages import Begin, Promises, Standing, Summary
 from totemd.files.core.operations import Acquire
 from totemd.files.core.pending import SLOW_S
@@ -243,3 +245,59 @@ def test_writes_in_flight_survive_when_the_previous_release_comes_and_goes():
         summarized_rounds = {summary.round for summary in group.said(Summary)}
         assert (group.said(Begin)[-1].round in summarized_rounds) == (release == CURRENT)
     assert not group.refused
+
+
+class Sluggish(Group):
+    """The ring delivers a multicast after `delay_s`, and at most `rate` of them a second."""
+
+    def __init__(self, count):
+        self.delay_s = 0.0
+        self.rate = inf
+        self.queue = deque()
+        super().__init__(count)
+        self.run(3)
+
+    def multicast(self, sender, data):
+        free_at = self.queue[-1][0] if self.queue else self.now
+        self.queue.append((max(self.now + self.delay_s, free_at + 1 / self.rate), sender, data))
+
+    def run(self, seconds):
+        for _ in range(round(seconds * 10)):
+            while self.queue and self.queue[0][0] <= self.now:
+                _, sender, data = self.queue.popleft()
+                super().multicast(sender, data)
+            self.settle(0.1)
+
+
+@pytest.mark.parametrize("stalled", [None, 1, 3])
+@pytest.mark.parametrize(
+    ("count", "delay_s", "rate"),
+    [(3, 1.3, 100), (4, 3.0, 100), (8, 0.1, 5), *slow((16, 0.7, 12), (32, 0.2, 25), (32, 2.5, 40))],
+)
+def test_a_round_opens_in_a_slow_ring(count, delay_s, rate, stalled):
+    group = Sluggish(count)
+    group.delay_s = delay_s
+    group.rate = rate
+    if stalled:
+        group[stalled].stands = True
+    group.part(group.listed)
+    group.run(30 * (delay_s + count / rate))
+    group.order.clear()
+    group.run(10)
+    assert not group.said(Begin)
+    group.check_alike(*(set(group.listed) - {stalled}))
+
+
+def test_late_stores_return_together():
+    group = Counted(12)
+    late = [group[nodeid] for nodeid in range(8, 13)]
+    for member in late:
+        member.stands = True
+    group.part(group.listed)
+    group.settle(3)
+    group.order.clear()
+    for member in late:
+        member.stands = False
+    group.settle(3)
+    group.check_alike(*group.listed)
+    assert len(group.said(Begin)) <= 3

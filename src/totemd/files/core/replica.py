@@ -82,7 +82,7 @@ from totemd.files.core.round import (
     decide,
     explain,
 )
-from totemd.files.core.round_starts import JoinWave, PromiseRelay
+from totemd.files.core.round_starts import JoinWave, PromiseRelay, RingDelay
 from totemd.files.core.state import Outcome, State, Stored
 from totemd.files.core.state_transfer import DeliveredOperation, Transfers
 from totemd.files.core.steps import MakeDirectory
@@ -209,6 +209,9 @@ class Replica:
         self._me: Member = (identity.nodeid, 0)
         self._excluded: frozenset[Member] = frozenset()
         """The stores in the group that the last round left out, because they were late or had no quorum."""
+        self._returning: set[Member] = set()
+        """Those of them that have asked for a round since."""
+        self._delay = RingDelay()
         self._round = b""
         self._awaited: frozenset[Member] = frozenset()
         self._peers: dict[Member, Peer] = {}
@@ -338,6 +341,8 @@ class Replica:
         self.leases.set_members(members)
         self.outdated = {member: name for member, name in self.outdated.items() if member in members}
         self._excluded = frozenset()
+        self._returning.clear()
+        self._delay = RingDelay()
         self._begin_in_flight = self._accepts_loss = False
         self._end_round("comparing")
         if me not in members:
@@ -444,6 +449,8 @@ class Replica:
         if reassembled is None:
             return
         message = decode_message(reassembled)
+        if isinstance(message, (Hello, RoundRequest)):
+            self._note_round_traffic(sender, message)
         if isinstance(message, (LogEntries, LogDigest, Values)):
             self.notes.received(sender, message)
         elif isinstance(message, Begin):
@@ -704,8 +711,19 @@ class Replica:
 
     def _request_round(self) -> None:
         """Ask all replicas to begin a round."""
+        self._delay.sent(self.now)
         self._send(RoundRequest())
         self._arm_round_timer()
+
+    def _note_round_traffic(self, sender: Member, message: Hello | RoundRequest) -> None:
+        if sender == self._me:
+            self._delay.delivered(self.now)
+        if isinstance(message, RoundRequest) and sender in self._excluded:
+            self._returning.add(sender)
+        # More may be queued behind it. Others' requests do not count: they go on while the coordinator is silent.
+        is_progress = sender == self._me or isinstance(message, Hello)
+        if is_progress and self._round_deadline != inf:
+            self._arm_round_timer()
 
     def _start_round_soon(self, without: frozenset[Member]) -> None:
         if self._begin_at != inf:
@@ -720,7 +738,7 @@ class Replica:
         self._begin_at = inf
         if not self._begin_in_flight:
             self._begin_in_flight = True
-            self._send(Begin(self._randbytes(ROUND_BYTES), tuple(sorted(without))))
+            self._send(Begin(self._randbytes(ROUND_BYTES), tuple(sorted(without - self._returning))))
         self._arm_round_timer()
 
     def _arm_round_timer(self) -> None:
@@ -730,10 +748,14 @@ class Replica:
         the reports again, excluding the replicas that have not answered. Nodes with higher ids wait longer, so that
         they do not all ask at once.
         """
-        rank = sum(member <= self._me and member not in self._excluded for member in self._members)
-        self._round_deadline = self.now + ROUND_TIMEOUT_S * max(1, rank)
+        passed_over: frozenset[Member] = frozenset() if self._me in self._excluded else self._excluded
+        rank = sum(member <= self._me and member not in passed_over for member in self._members)
+        self._round_deadline = self.now + ROUND_TIMEOUT_S * max(1, rank) + self._delay.allowance_s
 
     def _on_round_timeout(self) -> None:
+        if self._delay.is_waiting(self.now):
+            self._arm_round_timer()
+            return
         silent = {self._coordinator()}
         if self._round:
             responsive = (member for member, peer in self._peers.items() if peer.hello.quorate)
@@ -747,6 +769,7 @@ class Replica:
         self._wave.began_at = self.now
         self.notes.synchronize()
         self._excluded = frozenset(message.without).intersection(self._members)
+        self._returning &= self._excluded
         if self._me in self._excluded:
             # The others consider this member unresponsive or without quorum.
             if self.quorate:
@@ -759,6 +782,7 @@ class Replica:
         self._arm_round_timer()
         # The hello shows how long a small message takes.
         self.pending.pace.sent(0, self.now)
+        self._delay.sent(self.now)
         state, identity = self.state, self.identity
         self._send(
             Hello(

@@ -16,6 +16,10 @@ PAUSE_MAX_S: Final = 1.0
 WAVE_S: Final = 2.0
 """Joins that are at most this far apart belong to one wave, as at a cold start."""
 
+DELIVERIES_AWAITED: Final = 3
+"""A request and its answer are two deliveries. The third is a margin."""
+DELIVERY_MAX_S: Final = 5.0
+
 
 def _pause_s(stores: int) -> float:
     return min(stores * PAUSE_PER_STORE_S, PAUSE_MAX_S)
@@ -41,6 +45,27 @@ class JoinWave:
     def next_round_at(self) -> float:
         """The earliest time for the next round."""
         return min(self.began_at + self._pause_s, self._joined_at + WAVE_S)
+
+
+class RingDelay:
+    """Measures how long this store's own messages take, so that a slow ring is not taken for silent stores."""
+
+    def __init__(self) -> None:
+        self.allowance_s = 0.0
+        """What the ring may add to another store's answer."""
+        self._sent_at = inf
+
+    def sent(self, now: float) -> None:
+        self._sent_at = min(self._sent_at, now)
+
+    def delivered(self, now: float) -> None:
+        if self._sent_at <= now:
+            self.allowance_s = DELIVERIES_AWAITED * min(now - self._sent_at, DELIVERY_MAX_S)
+        self._sent_at = inf
+
+    def is_waiting(self, now: float) -> bool:
+        """Return whether this store's own message is still under way, as the others' then may be."""
+        return 0 <= now - self._sent_at < DELIVERIES_AWAITED * DELIVERY_MAX_S
 
 
 class PromiseRelay:
