@@ -9,6 +9,7 @@ from unit_models import make_unit
 
 from totemd.ha import host_files
 from totemd.ha.core.model import Resources
+from totemd.ha.runner import inventory as inventory_module
 from totemd.ha.runner.inventory import Inventory
 
 pytestmark = pytest.mark.trio
@@ -48,7 +49,7 @@ async def subscribe(host):
 
 async def rescan(host):
     with trio.fail_after(30):
-        await host.inventory.rescan([UNIT])
+        await host.inventory.rescan("web", [UNIT])
 
 
 @pytest.mark.parametrize(
@@ -73,3 +74,88 @@ async def test_a_start_waits_for_a_scan_only_if_something_has_changed(host):
     host.inventory.forget(())
     await rescan(host)
     assert host.subscriber.rescoped.call_count == 3
+
+
+class Crowd:
+    """Services with one unit each, in batches of two. systemd does not answer about "z" until `finish`."""
+
+    def __init__(self, inventory):
+        self.inventory = inventory
+        self.properties = {}
+        self.aliases = {}
+        self.subscribers = {}
+        self.is_stuck = trio.Event()
+        self.answers = trio.Event()
+        inventory.systemd.describe = self.describe
+        inventory.set_unreadable(())
+
+    async def describe(self, name, _guards):
+        if name == "z.service":
+            self.is_stuck.set()
+            await self.answers.wait()
+        name = self.aliases.get(name, name)
+        guard = (*GUARD[:3], f"{host_files.RUN}/{self.guarded().get(name)}.owner", 0)
+        return make_unit(name, **{"Conditions": [guard], **self.properties.get(name, {})})
+
+    def guarded(self):
+        return {unit: host_files.guarded_service(text) for unit, text in host_files.read_guards().items()}
+
+    def subscribe(self, names):
+        for name in names:
+            self.subscribers[name] = Mock(resources=Resources((f"{name}.service",)), revision=1, started_units=())
+            self.inventory.subscribe(name, self.subscribers[name])
+
+    async def early(self):
+        """Return the services that get their scope before the last batch."""
+        with trio.fail_after(30):
+            await self.is_stuck.wait()
+        return "".join(name for name, subscriber in self.subscribers.items() if subscriber.rescoped.called)
+
+    async def start(self, name):
+        with trio.fail_after(30):
+            await self.inventory.rescan(name, [f"{name}.service"])
+
+    async def finish(self):
+        self.answers.set()
+        await self.start("z")
+        with trio.fail_after(30):
+            while not self.inventory.is_settled:
+                await trio.sleep(0.005)
+
+
+@pytest.fixture
+async def crowd(host, monkeypatch):
+    monkeypatch.setattr(inventory_module, "BATCH", 2)
+    return Crowd(host.inventory)
+
+
+async def test_a_start_does_not_wait_for_the_examination_of_other_services(crowd):
+    crowd.properties["a.service"] = {"Requires": ["helper.service"]}
+    crowd.subscribe("a")
+    await crowd.start("a")
+    crowd.subscribe("bcdez")
+    assert await crowd.early() == "abcde"
+    assert crowd.guarded()["e.service"] == "e"
+    await crowd.start("a")
+    await crowd.start("e")
+
+
+async def test_what_an_earlier_runner_has_started_is_examined_first(crowd):
+    crowd.subscribe("abcdz")
+    crowd.subscribe(["zz"])
+    crowd.subscribers["zz"].started_units = ("zz.service",)
+    assert await crowd.early() == "abczz"
+
+
+async def test_no_scope_comes_early_that_another_service_could_change(crowd):
+    crowd.properties["a.service"] = {"Requires": ["helper.service"]}
+    crowd.aliases["z.service"] = "helper.service"
+    crowd.properties["b.service"] = {"Conditions": []}
+    crowd.aliases["c.service"] = "b.service"
+    host_files.install_guard("d.service", host_files.guard_text("z", "d.service", watched=True))
+    crowd.subscribe("abcdefz")
+    assert await crowd.early() == "ef"
+    assert crowd.guarded() == {"b.service": "b", "d.service": "z", "e.service": "e", "f.service": "f"}
+    await crowd.finish()
+    assert list(crowd.subscribers["a"].rescoped.call_args.args[0].members) == ["a.service"]
+    assert crowd.subscribers["c"].rescoped.call_args.args[0].conflicts

@@ -179,6 +179,7 @@ class Follower:
         trusted: Callable[[Sequence[FileEntry]], Sequence[FileEntry]] = lambda entries: entries,
         name: str = "contender",
         role: str = "",
+        prepare: Callable[[Mapping[str, tuple[int, bytes]]], Awaitable[None]] | None = None,
     ) -> None:
         """Prepare to watch the shared files at or below `path`, and to reread them whenever they may have changed.
 
@@ -190,7 +191,10 @@ class Follower:
         `trusted(entries)` filters the directory listing. Files that the filter omits are reported with empty content.
 
         `name` and `role` go into the hello. Stores up to 0.3.0 know a runner only by the default name.
+
+        `prepare(files)` precedes each `observe`, for work that takes too long without a pause. It is not cancelled.
         """
+        self._prepare = prepare
         self._name = name
         self._role = role
         # Only a writable replica is read, since any other may be outdated.
@@ -270,7 +274,10 @@ class Follower:
                 await anyio.sleep(RETRY_S)
             else:
                 began = clock()
-                self._observe(found, read_at, began)
+                if self._prepare:
+                    with anyio.CancelScope(shield=True):
+                        await self._prepare(found)
+                self._observe(found, read_at, clock())
                 if (spent_s := clock() - began) > COSTLY_S:
                     await anyio.sleep(min(2 * spent_s, REST_MAX_S))
                 await self._outdated.wait()

@@ -61,6 +61,30 @@ def test_only_bystanders_wait_for_a_later_step(monkeypatch):
         assert [node.runner.step(cluster.now) > cluster.now for _ in rests] == rests
 
 
+def test_new_services_are_stepped_a_few_at_a_time_and_sleep_until_they_are_examined(monkeypatch):
+    monkeypatch.setattr(runner, "BYSTANDERS_PER_STEP", 3)
+    cluster = RunnerWorld(7)
+    node = cluster.nodes[1]
+    node.runner.observe(cluster.snapshot, 0, 0)
+    for workload in node.workloads.values():
+        workload.condition = State.UNKNOWN
+    node.runner.polled(cluster.lease(node), 0, 0)
+    for count in (3, 3, 1):
+        node.runner.step(0)
+        assert len(node.runner.stepped) == count
+    assert not node.runner.awake
+
+
+def test_the_wait_for_other_nodes_begins_when_this_one_has_looked():
+    cluster = RunnerWorld()
+    for node in cluster.nodes.values():
+        node.condition = State.UNKNOWN
+    cluster.run(100)
+    cluster.nodes[1].condition = State.STOPPED
+    assert not cluster.run(50)
+    assert cluster.run(20) == [1]
+
+
 class Reporting:
     """A reporter that has published two entries in a cluster with `count` services."""
 

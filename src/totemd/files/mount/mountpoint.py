@@ -56,7 +56,9 @@ def mounted_source(directory: Path) -> str | None:
     source = None
     for line in Path("/proc/self/mounts").read_bytes().split(b"\n")[:-1]:
         name, mount_point = line.split(b" ")[:2]
-        if re.sub(rb"\\([0-7]{3})", lambda found: bytes([int(found[1], 8)]), mount_point) == wanted:
+        if b"\\" in mount_point:
+            mount_point = re.sub(rb"\\([0-7]{3})", lambda found: bytes([int(found[1], 8)]), mount_point)
+        if mount_point == wanted:
             source = os.fsdecode(name)
     return source
 

@@ -25,7 +25,7 @@ from totemd.ids import NodeId
 from totemd.record import replace
 from totemd.wire.witness import Stake
 
-BYSTANDERS_PER_STEP: Final = 128
+BYSTANDERS_PER_STEP: Final = 48
 """News that concerns all services is spread over several steps, so that it delays no poll and no deadline."""
 
 
@@ -93,8 +93,9 @@ class Runner:
         self._reporter.note_readers(snapshot, self._present)
         self._fencer.observe(snapshot, read_at)
         is_placed = False
+        added = snapshot.definitions.keys() - self.services.keys()
         for name, definition in snapshot.definitions.items():
-            if name not in self.services:
+            if name in added:
                 is_placed = True
                 placement = Placement(snapshot, self._present, name, definition, self._announced)
                 self.services[name] = Service(self._process, name, definition, placement)
@@ -102,7 +103,7 @@ class Runner:
         affected = self._affected(before, snapshot)
         for name, service in self.services.items():
             removed = f"{DEFINITIONS}/{name}" not in snapshot.versions
-            if name in affected or removed != service.removed:
+            if (name in affected and name not in added) or removed != service.removed:
                 # After a faulty edit, a service keeps its last valid definition.
                 service.define(snapshot.definitions.get(name, service.definition), now, removed=removed)
                 service.place(Placement(snapshot, self._present, name, service.definition, self._announced))
@@ -311,15 +312,23 @@ class Runner:
 
     def _due(self, now: float) -> list[Service]:
         due = []
-        bystanders = []
+        chosen = []
+        others = []
         for service in self.awake.values():
             if now < service.due_at:
                 continue
-            if service.is_bystander(self._lease):
-                bystanders.append(service)
-            else:
+            if service.is_engaged:
                 due.append(service)
-        return due + bystanders[:BYSTANDERS_PER_STEP]
+            elif service.placement.chosen == self._process.me.nodeid:
+                chosen.append(service)
+            else:
+                others.append(service)
+        admitted = (chosen + others)[:BYSTANDERS_PER_STEP]
+        if len(admitted) == BYSTANDERS_PER_STEP:
+            # Those that are woken again and again must not keep out the rest.
+            for service in admitted:
+                self.awake[service.name] = self.awake.pop(service.name)
+        return due + admitted
 
     def _feed_watchdog(self, situation: Situation, now: float) -> Situation:
         # OWN-4: an earlier runner may have left the watchdog running, and opening the device would feed it.

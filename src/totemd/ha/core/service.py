@@ -76,6 +76,7 @@ DEPENDENTS_S: Final = 600.0
 """How long a stop for a shutdown waits for the services that start after this one."""
 REASON_LENGTH_MAX: Final = 300
 
+_UNSEEN: Final = (State.STOPPED, State.UNKNOWN)
 _STOPPED_BY_ADMINISTRATOR: Final = Stop(Purpose.ADMINISTRATOR, "an administrator stopped it")
 _UNASSIGNED: Final = Stop(Purpose.DEADLINE, "the service is no longer assigned to this node")
 _NO_QUORUM: Final = Stop(
@@ -184,7 +185,7 @@ class Service:
         """When this runner saw the administrator's latest request arrive."""
 
         self._warm_up = Stopwatch(self._timer)
-        """Runs from the first step with quorum."""
+        """Runs from the first step with quorum after this node has looked for the service."""
         self._has_met_former_owner = False
         self._is_queued = False
         """Whether only the other starts on this node hold up this one."""
@@ -267,15 +268,20 @@ class Service:
         """Whether it is verified that no part of the service is active on this node."""
         return self.workload.condition is State.STOPPED
 
-    def is_bystander(self, lease: LeaseState) -> bool:
-        """Return whether this node has nothing of the service, and no cause to claim it or to fence for it."""
+    @property
+    def is_engaged(self) -> bool:
+        """Whether this node has claimed the service or has seen a part of it, so that a step must not be put off."""
         ownership = self.ownership
         has_duty = ownership.claims or ownership.has_deadline or self._overdue_s or self.signal
-        if has_duty or not self.stopped or self.state is not State.STOPPED:
+        return bool(has_duty) or self.workload.condition not in _UNSEEN or self.state not in _UNSEEN
+
+    def is_bystander(self, lease: LeaseState) -> bool:
+        """Return whether this node knows no part of the service here, and no cause to claim it or to fence for it."""
+        if self.is_engaged:
             return False
         held = self._held_record
         if held is None:
-            return not self.definition.started
+            return not (self.definition.started and self.stopped)
         is_blocked = State.BLOCKED in (held.state, self.placement.signalled_state)
         is_present = lease.present is None or held.owner.instance in lease.present
         return is_present and held.owner.nodeid != self._me.nodeid and not is_blocked
@@ -481,9 +487,12 @@ class Service:
         self._observe_copy()
         self._followed.update(self.workload.check_result)
         if situation.lease.quorate:
-            self._warm_up.run_if(situation.lease.quorate)
             self._report_late_stop(now)
-        self._examination.step(self.definition, self.ownership.record, self.placement, situation.lease)
+        # Among many services, the other nodes get to this one no sooner than this node does.
+        if self.state is not State.UNKNOWN:
+            if situation.lease.quorate:
+                self._warm_up.run_if(situation.lease.quorate)
+            self._examination.step(self.definition, self.ownership.record, self.placement, situation.lease)
         self._review_waits(situation)
         self._review_incidents()
         if self.stopped:

@@ -1,6 +1,6 @@
 """Parses all files of the highly available services into one view."""
 
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from typing import TypeAlias
 
 from totemd.ha.core.documents import InvalidDocument, decode
@@ -30,7 +30,7 @@ from totemd.record import replace
 Document: TypeAlias = Definition | OwnerRecord | NodeReport | Amendment | Policy | FenceDevice
 
 
-class _File:
+class ParsedFile:
     """One parsed file. It has neither a document nor an error if it is to be ignored, like an editor's backup."""
 
     def __init__(self, path: str, data: bytes) -> None:
@@ -67,8 +67,13 @@ class _File:
 class Snapshot:
     """The settings and state of all highly available services, parsed from the replicated file system."""
 
-    def __init__(self, files: Mapping[str, tuple[int, bytes]], previous: "Snapshot | None" = None) -> None:
-        """Parse `files`, which maps absolute paths to (version, content). Unchanged ones are taken from `previous`."""
+    def __init__(
+        self,
+        files: Mapping[str, tuple[int, bytes]],
+        previous: "Snapshot | None" = None,
+        parsed: Iterable[ParsedFile] = (),
+    ) -> None:
+        """Parse `files`, which maps absolute paths to (version, content), except those in `previous` or `parsed`."""
         self.versions = {path: version for path, (version, _) in files.items()}
         self.definitions: dict[str, Definition] = {}
         self.owners: dict[str, OwnerRecord] = {}
@@ -77,20 +82,21 @@ class Snapshot:
         """The entries of each report, by service name."""
         self.report_versions: dict[NodeId, int] = {}
         """The file version of each report, or of its last amendment."""
-        self._sources: dict[NodeId, list[_File]] = {}
+        self._sources: dict[NodeId, list[ParsedFile]] = {}
         """The files that make up each report."""
         self.policy = Policy()
         self.fence_devices: dict[NodeId, FenceDevice] = {}
         self.invalid: dict[str, str] = {}
         """An error message for each file that failed to parse or validate, by path."""
         self._users: dict[str, str] = {}
-        self._files: dict[str, _File] = {}
+        self._files: dict[str, ParsedFile] = {}
         known = previous._files if previous else {}
+        known = known | {file.path: file for file in parsed}
         # If two definitions conflict, the older one stays valid.
         for path in sorted(sorted(files), key=self.versions.__getitem__):
             file, data = known.get(path), files[path][1]
             if file is None or file.data != data:
-                file = _File(path, data)
+                file = ParsedFile(path, data)
             self._files[path] = file
             if error := file.error or self._add(file):
                 self.invalid[path] = error
@@ -123,7 +129,7 @@ class Snapshot:
         self.reports[nodeid] = replace(report, services=tuple(entries.values()))
         self.fitness[nodeid] = entries
 
-    def _add(self, file: _File) -> str:
+    def _add(self, file: ParsedFile) -> str:
         name, document = file.name, file.document
         if isinstance(document, OwnerRecord):
             self.owners[name] = document

@@ -3,7 +3,7 @@
 import os
 import re
 from collections import defaultdict
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Final, NamedTuple, Protocol
@@ -18,6 +18,7 @@ from totemd.ha.runner import escapes
 from totemd.ha.runner.bus import SILENCE_MAX_S, Silent
 from totemd.ha.runner.latent.audit import Audit, audit
 from totemd.ha.runner.lifecycle.shared_mount import SharedMount
+from totemd.ha.runner.pacing import Pacer
 from totemd.ha.runner.scope import Request, Role, Scope, resolve
 from totemd.ha.runner.systemd import Systemd
 from totemd.ha.runner.units import PROBE, Unit, is_manageable, template_of
@@ -31,9 +32,11 @@ STANDBY_AUDITS: Final = 200
 """How many stopped services one audit covers. At SERVICES_MAX, each has its turn within half of a result's lifetime."""
 INSTALLERS: Final = 8
 """How many guards are written at once, so that they share the disk's flushes."""
-LOOKS_PER_TURN: Final = 16
-BUSY_S: Final = 0.005
-"""How long a scan may keep the runner from its other work."""
+LOOKS_PER_TURN: Final = 4
+BATCH: Final = 32
+"""With more services to examine, a scan hands out its first results after each batch of this size."""
+QUERIES: Final = 8
+"""How many units systemd is asked about at once. A start or stop waits behind these."""
 RETRY_S: Final = 1.0
 NEW_UNITS_MAX: Final = 1000
 _FOUNDATIONS: Final = frozenset(
@@ -98,8 +101,14 @@ class Inventory:
         self._subscribers: dict[str, Subscriber] = {}
         self._unreadable: Collection[str] | None = None
         self._scopes: dict[str, Scope] = {}
-        self._scanned_units: dict[str, Unit] = {}
+        self._confirmed: dict[str, Scope] = {}
+        """The scopes that nothing has outdated. A scan that is overtaken by a change fills a discarded dict."""
+        self._awaited: set[str] = set()
+        """The services whose start waits for the next batch."""
+        self._progress = trio.Event()
         self._units: dict[str, Unit] = {}
+        self._real_names: dict[str, str] = {}
+        """By alias. Unlike the cache of units, this outlasts a reload between two batches."""
         self._guards: dict[str, str] | None = None
         self._directories: list[str] = []
         self._aliases: dict[str, str] | None = None
@@ -110,7 +119,8 @@ class Inventory:
         self._audit_due = trio.Event()
         self._audited_at: dict[str, float] = {}
         self._turns = trio.Semaphore(LOOKS_PER_TURN)
-        self._paused_at = 0.0
+        self._urgent_turns = trio.Semaphore(LOOKS_PER_TURN)
+        self._pacer = Pacer()
         self._new_units = trio.open_memory_channel[str](NEW_UNITS_MAX)
         self.is_settled = False
         self.error = ""
@@ -132,9 +142,11 @@ class Inventory:
                 except (OSError, MemoryError) as error:
                     SHORTAGES.explain(error)
                     self.error = f"cannot examine the units: {error}"
+                    self._confirmed = {}
                     self._complain(self.error)
                 self.is_settled = not (self.error or self._outdated.is_set())
                 scanned.set()
+                self._note_progress()
                 self._changed()
 
     # Requests
@@ -142,12 +154,14 @@ class Inventory:
     def subscribe(self, name: str, subscriber: Subscriber) -> None:
         """Begin to guard and follow a service's units."""
         self._subscribers[name] = subscriber
-        self.forget(subscriber.resources.units)
+        # The others' scopes hold until the scan gets to this service, which starts nowhere before that (OWN-12).
+        self._ask_again(subscriber.resources.units)
 
     def unsubscribe(self, name: str) -> None:
         """Release a service's units."""
         del self._subscribers[name]
         self._audited_at.pop(name, None)
+        self._scopes.pop(name, None)
         self.forget(())
 
     def set_unreadable(self, names: Collection[str]) -> None:
@@ -161,6 +175,10 @@ class Inventory:
 
     def forget(self, units: Collection[str]) -> None:
         """Scan again, and ask systemd anew about these units."""
+        self._confirmed = {}
+        self._ask_again(units)
+
+    def _ask_again(self, units: Collection[str]) -> None:
         self._uncache(units)
         self.is_settled = False
         self._outdated.set()
@@ -170,42 +188,55 @@ class Inventory:
         self._audited_at.pop(name, None)
         self._audit_due.set()
 
-    async def take_turn(self) -> None:
+    async def take_turn(self, *, is_urgent: bool) -> None:
         """Let only a few callers pass at once. An event that wakes all services would stall the event loop."""
-        async with self._turns:
+        async with self._urgent_turns if is_urgent else self._turns:
             await trio.lowlevel.checkpoint()
-
-    async def _pause_if_busy(self) -> None:
-        if clock() > self._paused_at + BUSY_S:
-            await trio.lowlevel.checkpoint()
-            self._paused_at = clock()
 
     def _uncache(self, units: Collection[str]) -> None:
-        stale = set(units)
+        stale = self._units.keys() & units
+        if not stale:
+            return
         for name in [name for name, unit in self._units.items() if name in stale or unit.name in stale]:
             del self._units[name]
 
-    async def rescan(self, units: Collection[str]) -> None:
-        """Like `forget`, but wait for the scan. Raise OSError if it fails."""
+    async def rescan(self, name: str, units: Collection[str]) -> None:
+        """Wait until a service's scope matches what systemd says about its `units` now. Raises OSError."""
         with suppress(OSError):
-            if await self._are_unchanged(list(units)):
+            if await self._is_unchanged(name):
                 return
-        self.forget(units)
-        await self._scanned.wait()
+        # Without a confirmed scope, nothing is known to have changed, and other starts need not wait.
+        if name in self._confirmed:
+            self._confirmed = {}
+        self._ask_again(units)
+        scanned = self._scanned
+        while not scanned.is_set():
+            self._awaited.add(name)
+            await self._progress.wait()
+            with suppress(OSError):
+                if not scanned.is_set() and await self._is_unchanged(name):
+                    return
         while self.error and 0 < self.systemd.silent_s < SILENCE_MAX_S:
             await self._scanned.wait()
         if self.error:
             raise OSError(self.error)
 
-    async def _are_unchanged(self, names: Sequence[str]) -> bool:
-        """Return whether these units are as the last scan saw them, so that another would give the same scopes."""
-        if not self.is_settled:
+    async def _is_unchanged(self, name: str) -> bool:
+        """Return whether a service's units are as the last scan saw them, so that another would give the same scope."""
+        scope = self._confirmed.get(name)
+        if scope is None:
             return False
-        current = [await self.systemd.describe(name, await self._installed()) for name in names]
+        current = [await self.systemd.describe(unit, await self._installed()) for unit in scope.members]
         await escapes.examine(current)
-        scanned = [self._scanned_units.get(name) for name in names]
-        are_equal = all(old and vars(old) == vars(new) for old, new in zip(scanned, current, strict=True))
-        return self.is_settled and are_equal
+        # A scan may have ended meanwhile.
+        scope = self._confirmed.get(name)
+        if scope is None or not all(unit.loaded for unit in current):
+            return False
+        return [vars(member.unit) for member in scope.members.values()] == list(map(vars, current))
+
+    def _note_progress(self) -> None:
+        self._progress.set()
+        self._progress = trio.Event()
 
     async def preview(self, name: str, resources: Resources) -> tuple[Scope, list[str]]:
         """Return the scope that a definition would have, and the conflicts that it would cause for other services."""
@@ -222,7 +253,7 @@ class Inventory:
 
     async def describe(self, name: str) -> Unit:
         """Return a unit's configuration, from the cache if possible."""
-        await self._pause_if_busy()
+        await self._pacer.pause_if_busy()
         # If the cache is dropped meanwhile, the answer goes into the old one.
         cache = self._units
         if unit := cache.get(name):
@@ -231,6 +262,9 @@ class Inventory:
         if unit.load_state == "not-found" and (real := (await self._declared_aliases()).get(name)):
             unit = await self.systemd.describe(real, await self._installed())
         cache[name] = cache[unit.name] = unit
+        self._real_names.pop(name, None)
+        if name != unit.name:
+            self._real_names[name] = unit.name
         return unit
 
     async def _declared_aliases(self) -> Mapping[str, str]:
@@ -340,12 +374,14 @@ class Inventory:
         if self._unreadable is None:
             return
         while True:
+            await self._scan_in_batches()
+            confirmed = self._confirmed
             requests = await self._requests()
             subscribers = dict(self._subscribers)
             scopes = await self._resolve(requests)
             if await self._write_guards(scopes):
                 continue
-            is_stale = any(unit.outdated or not _is_guarded(name, unit) for name, unit in _loaded_units(scopes))
+            is_stale = _is_stale(scopes)
             if not (self._must_reload or (is_stale and self._may_reload)):
                 break
             await self._reload()
@@ -355,13 +391,92 @@ class Inventory:
                 scopes[name].problems.append(
                     f"the guard in {host_files.guard_path(unit.name)} has no effect: see systemctl cat {unit.name}"
                 )
-        self._scopes = scopes
-        self._scanned_units = {unit.name: unit for _, unit in _loaded_units(scopes)}
+        self._awaited.clear()
         for name, scope in scopes.items():
             if self._subscribers.get(name) is subscribers[name]:
+                self._scopes[name] = confirmed[name] = scope
                 subscribers[name].rescoped(scope)
-            await self._pause_if_busy()
+            await self._pacer.pause_if_busy()
         await self._note_files()
+
+    async def _scan_in_batches(self) -> None:
+        """If many units must be read, give those services their scope early for which the others make no difference."""
+        done: set[str] = set()
+        may_reload = True
+        while True:
+            requests = await self._requests()
+            unread = [request for request in requests if request.name not in done and self._is_unread(request)]
+            if not unread or (len(unread) <= BATCH and not done):
+                return
+            # The rank stays the order among the rest, because it decides who gets a unit that two services list.
+            unread.sort(key=lambda request: not request.started)
+            names = self._awaited.union(request.name for request in unread[:BATCH])
+            self._awaited = set()
+            done |= names
+            await self._scan_batch(requests, names)
+            # The first guards often bring the stop order that all need.
+            if self._must_reload and may_reload:
+                may_reload = False
+                await self._reload()
+                done -= names
+            self._note_progress()
+
+    def _is_unread(self, request: Request) -> bool:
+        return not all(map(self._units.__contains__, request.resources.units))
+
+    async def _scan_batch(self, requests: Sequence[Request], names: Collection[str]) -> None:
+        subscribers = dict(self._subscribers)
+        confirmed = self._confirmed
+        batch = [request for request in requests if request.name in names]
+        await self._read_units(batch)
+        scopes = await self._resolve(batch)
+        first_listers = self._first_listers(requests)
+        installed = await self._installed()
+        guards: dict[str, _Guard] = {}
+        for request in batch:
+            if _stands_alone(request, scopes[request.name], first_listers, installed):
+                guards.update(self._missing_guards(request.name, scopes[request.name], installed))
+        if guards:
+            written = await self._install(guards, scopes)
+            (await self._installed()).update({unit: guards[unit].text for unit in written})
+            self._may_reload = True
+            self._uncache(written)
+            await self._read_units(batch)
+            scopes = await self._resolve(batch)
+            installed = await self._installed()
+        for request in batch:
+            name = request.name
+            scope = scopes[name]
+            is_guarded = not (self._missing_guards(name, scope, installed) or _is_stale({name: scope}))
+            if self._must_reload or not is_guarded or self._subscribers.get(name) is not subscribers[name]:
+                continue
+            previous = self._scopes.get(name)
+            # Only the whole scan finds what two services have in common.
+            has_findings = previous is not None and bool(previous.caveats or previous.conflicts)
+            is_inherited = previous is None and bool(request.started) and scope.members.keys() == set(request.started)
+            if _stands_alone(request, scope, first_listers, installed) and not has_findings:
+                confirmed[name] = scope
+            elif not is_inherited:
+                continue
+            # An unconfirmed scope suffices to watch and stop what an earlier runner has started.
+            self._scopes[name] = scope
+            subscribers[name].rescoped(scope)
+
+    def _first_listers(self, requests: Sequence[Request]) -> dict[str, str]:
+        """Map the real name of each listed unit to the service that gets it, as far as the units have been read."""
+        listers: dict[str, str] = {}
+        for request in requests:
+            for name in request.resources.units:
+                listers.setdefault(self._real_names.get(name, name), request.name)
+        return listers
+
+    def _missing_guards(self, name: str, scope: Scope, installed: Mapping[str, str]) -> dict[str, _Guard]:
+        guards = _guards_for(name, scope, waits_for_mount=self._waits_for_mount)
+        return {unit: guard for unit, guard in guards if installed.get(unit) != guard.text}
+
+    async def _read_units(self, requests: Sequence[Request]) -> None:
+        """Fill the cache with the listed units."""
+        await _for_each([unit for request in requests for unit in request.resources.units], self.describe, QUERIES)
 
     async def _write_guards(self, scopes: Mapping[str, Scope]) -> bool:
         """Make the drop-ins match the scopes. Return whether any has changed."""
@@ -369,7 +484,7 @@ class Inventory:
         wanted: dict[str, _Guard] = {}
         for name, scope in scopes.items():
             wanted.update(_guards_for(name, scope, waits_for_mount=self._waits_for_mount))
-            await self._pause_if_busy()
+            await self._pacer.pause_if_busy()
         kept = {*(self._unreadable or ()), *self._subscribers} - scopes.keys()
         new = {unit: guard for unit, guard in wanted.items() if installed.get(unit) != guard.text}
         changed = await self._install(new, scopes) if new else set()
@@ -403,26 +518,20 @@ class Inventory:
         ordered = set(await self.systemd.get(host_files.SHUTDOWN_UNIT, "Unit", "After")) if outlasting else set()
         installed = set()
 
-        async def install(units: Iterator[str]) -> None:
-            for unit in units:
-                guard = guards[unit]
-                try:
-                    await in_thread(host_files.install_guard, unit, guard.text, guard.outlasting, essential=True)
-                except OSError as error:
-                    scopes[guard.service].problems.append(f"cannot install the systemd drop-in of {unit}: {error}")
-                else:
-                    installed.add(unit)
-                    self._must_reload |= not ordered.issuperset(guard.outlasting)
+        async def install(unit: str) -> None:
+            guard = guards[unit]
+            try:
+                await in_thread(host_files.install_guard, unit, guard.text, guard.outlasting, essential=True)
+            except OSError as error:
+                scopes[guard.service].problems.append(f"cannot install the systemd drop-in of {unit}: {error}")
+            else:
+                installed.add(unit)
+                self._must_reload |= not ordered.issuperset(guard.outlasting)
 
         # The first kind may remove the directory into which the second writes.
         for has_order in (False, True):
-            units = iter([unit for unit, guard in guards.items() if bool(guard.outlasting) == has_order])
-            try:
-                async with trio.open_nursery() as tasks:
-                    for _ in range(INSTALLERS):
-                        tasks.start_soon(install, units)
-            except ExceptionGroup as errors:
-                raise errors.exceptions[0] from None
+            units = [unit for unit, guard in guards.items() if bool(guard.outlasting) == has_order]
+            await _for_each(units, install, INSTALLERS)
         return installed
 
     async def _note_files(self) -> None:
@@ -434,6 +543,41 @@ class Inventory:
         if paths != self._stamps.keys():
             now = await in_thread(_modification_times, paths, essential=True)
             self._stamps = {path: self._stamps.get(path, stamp) for path, stamp in now.items()}
+
+
+async def _for_each(units: Sequence[str], handle: Callable[[str], Awaitable[object]], at_once: int) -> None:
+    remaining = iter(units)
+
+    async def work() -> None:
+        for unit in remaining:
+            await handle(unit)
+
+    try:
+        async with trio.open_nursery() as tasks:
+            for _ in units[:at_once]:
+                tasks.start_soon(work)
+    except ExceptionGroup as errors:
+        raise errors.exceptions[0] from None
+
+
+def _stands_alone(
+    request: Request, scope: Scope, first_listers: Mapping[str, str], installed: Mapping[str, str]
+) -> bool:
+    """Return whether a scan of all services would give this one the same units, and take no guard from another."""
+    has_faults = scope.problems or scope.conflicts
+    if scope.has_ties or scope.has_former_members or has_faults or not scope.members.keys() >= set(request.guarded):
+        return False
+    for name, member in scope.members.items():
+        has_foreign_guard = name in installed and host_files.guarded_service(installed[name]) != request.name
+        is_contested = has_foreign_guard or template_of(name) in installed or first_listers.get(name) != request.name
+        if is_contested or member.unit.is_held:
+            return False
+    # A shared unit may have a guard or a hold to lose.
+    return not request.resources.shared
+
+
+def _is_stale(scopes: Mapping[str, Scope]) -> bool:
+    return any(unit.outdated or not _is_guarded(name, unit) for name, unit in _loaded_units(scopes))
 
 
 def _loaded_units(scopes: Mapping[str, Scope]) -> Iterator[tuple[str, Unit]]:

@@ -30,7 +30,7 @@ from totemd.ha.core.ownership import Contender, Done, LeaseState
 from totemd.ha.core.placement import SHUTTING_DOWN
 from totemd.ha.core.ports import Answered, Purpose
 from totemd.ha.core.runner import Runner
-from totemd.ha.core.snapshot import Snapshot
+from totemd.ha.core.snapshot import ParsedFile, Snapshot
 from totemd.ha.core.stalls import Partner
 from totemd.ha.fencing.agent import call_stored
 from totemd.ha.flag import FLAG
@@ -46,6 +46,7 @@ from totemd.ha.runner.latent.surveyor import Surveyor
 from totemd.ha.runner.lifecycle.presence import Leftover, read_leftovers
 from totemd.ha.runner.lifecycle.timers import SharedStamps
 from totemd.ha.runner.notes import Notes
+from totemd.ha.runner.pacing import Heap, Pacer
 from totemd.ha.runner.units import template_of
 from totemd.ha.runner.watchdog import Watchdog
 from totemd.ha.runner.workload import Facilities, SystemdWorkload
@@ -69,6 +70,9 @@ REASON_TIMEOUT_S: Final = 0.5
 HOLD_POLL_S: Final = 0.02
 HOLD_MAX_S: Final = 8.0
 LOG_REPEAT_S: Final = 60.0
+COSTLY_STEP_S: Final = 0.001
+"""After a longer step the main loop rests, so that the next covers more events."""
+REST_MAX_S: Final = 0.05
 NAMED_MAX: Final = 20
 """With more services, the unit's status only counts them."""
 
@@ -174,7 +178,19 @@ class RunnerProcess:
             self.note,
             self._partner,
         )
-        self._files = Follower(DEFAULT_SOCKET, ROOT, self._observe, self._log_rate_limited, root_only, role=RUNNER_ROLE)
+        self._files = Follower(
+            DEFAULT_SOCKET,
+            ROOT,
+            self._observe,
+            self._log_rate_limited,
+            root_only,
+            role=RUNNER_ROLE,
+            prepare=self._prepare,
+        )
+        self._pacer = Pacer()
+        self._heap = Heap()
+        self._prepared: dict[str, SystemdWorkload] = {}
+        """The workloads of new services, which `Runner` is about to ask for."""
         self._workloads: dict[str, SystemdWorkload] = {}
         self._surveyor = Surveyor(me.nodeid, self._runner.services, self._workloads, self._log_rate_limited)
         self._leftovers: dict[str, Leftover] = {}
@@ -200,7 +216,8 @@ class RunnerProcess:
             if self._leaving and os.access(host_files.GOING, os.F_OK):
                 self._runner.shutdown.is_poweroff = os.access(host_files.POWEROFF, os.F_OK)
                 self._runner.leave(SHUTTING_DOWN, Purpose.SHUTDOWN)
-            next_at = self._runner.step(clock())
+            began = clock()
+            next_at = self._runner.step(began)
             self._surveyor.forget(self._runner.stepped)
             if self._to_kill:
                 self._deadman.kill(self._to_kill)
@@ -215,7 +232,10 @@ class RunnerProcess:
                 self._show_status()
             if self._may_exit():
                 break
+            spent_s = clock() - began
             with trio.move_on_after(max(0, sleep_s(next_at - clock()))):
+                if spent_s > COSTLY_STEP_S and len(self._workloads) > NAMED_MAX:
+                    await trio.sleep(min(8 * spent_s, REST_MAX_S))
                 await self._due.wait()
         if all(one.stopped for one in self._runner.services.values() if one.ownership.watchdog_s):
             self._watchdog.disarm()
@@ -227,7 +247,13 @@ class RunnerProcess:
         shutdown = self._runner.shutdown
         if self._leaving:
             return shutdown.may_exit
-        if self._workloads or self._inquiries.busy or shutdown.is_ordered or not self._inventory.is_settled:
+        if (
+            self._workloads
+            or self._prepared
+            or self._inquiries.busy
+            or shutdown.is_ordered
+            or not self._inventory.is_settled
+        ):
             return False
         # While the flag or a drop-in exists, totemd-services.path would start the runner again.
         with suppress(OSError):
@@ -372,9 +398,32 @@ class RunnerProcess:
             return LogAnswer(refusal=f"{inquiry.unit} belongs neither to a highly available service nor to totemd")
         return LogAnswer(bounded(await self._inventory.systemd.log([inquiry.unit])))
 
-    def _observe(self, files: Mapping[str, tuple[int, bytes]], read_at: float, now: float) -> None:
+    async def _prepare(self, files: Mapping[str, tuple[int, bytes]]) -> None:
+        """Parse the changed files and build the new services' workloads, with pauses."""
+        versions = self._snapshot.versions if self._snapshot else {}
+        parsed = []
+        for path, (version, data) in files.items():
+            if version != versions.get(path):
+                parsed.append(ParsedFile(path, data))
+                await self._pacer.pause_if_busy()
+        snapshot = Snapshot(files, self._snapshot, parsed)
+        for name in snapshot.definitions.keys() - self._runner.services.keys():
+            self._prepared[name] = self._new_workload(name, snapshot.definitions[name])
+            await self._pacer.pause_if_busy()
         self._has_news |= self._snapshot is None
-        self._snapshot = Snapshot(files, self._snapshot)
+        self._snapshot = snapshot
+
+    def _new_workload(self, name: str, definition: Definition) -> SystemdWorkload:
+        self._heap.grow()
+        return SystemdWorkload(name, definition, self._facilities, self._leftovers.pop(name, None))
+
+    async def _run_workload(self, workload: SystemdWorkload) -> None:
+        await workload.wait_for_scope()
+        self._heap.grow()
+        await workload.run()
+
+    def _observe(self, files: Mapping[str, tuple[int, bytes]], read_at: float, now: float) -> None:
+        assert self._snapshot is not None
         for path, error in self._snapshot.invalid.items():
             if files[path][1]:
                 self._log_rate_limited(f"ignoring the shared file {path}: {error}")
@@ -384,6 +433,7 @@ class RunnerProcess:
                 )
         self._stamps.observe(files)
         self._runner.observe(self._snapshot, read_at, now)
+        assert not self._prepared
         self._inventory.set_unreadable({path.removeprefix(f"{DEFINITIONS}/") for path in self._snapshot.invalid})
         self._wake()
 
@@ -430,10 +480,12 @@ class RunnerProcess:
     # The interface `Host`
 
     def workload(self, name: str, definition: Definition) -> SystemdWorkload:
-        self._workloads[name] = SystemdWorkload(name, definition, self._facilities, self._leftovers.pop(name, None))
-        self._surveyor.introduce(self._workloads[name])
-        self._tasks.start_soon(self._workloads[name].run)
-        return self._workloads[name]
+        workload = self._prepared.pop(name, None) or self._new_workload(name, definition)
+        self._workloads[name] = workload
+        self._inventory.subscribe(name, workload)
+        self._surveyor.introduce(workload)
+        self._tasks.start_soon(self._run_workload, workload)
+        return workload
 
     def write(self, path: str, data: bytes, if_version: int | None, done: Done) -> None:
         def finish(version: int, now: float) -> None:

@@ -31,6 +31,18 @@ def changed_properties(message: bytes, interface: bytes) -> dict[str, Any]:
     return decode_properties(message, name_at + len(interface))
 
 
+def _decode_texts(message: bytes, start: int) -> tuple[list[str], int]:
+    at = start + -start % 4 + 4
+    end = at + _U32.unpack_from(message, at - 4)[0]
+    texts = []
+    while at < end:
+        at += -at % 4
+        text_end = at + 4 + _U32.unpack_from(message, at)[0]
+        texts.append(message[at + 4 : text_end].decode())
+        at = text_end + 1
+    return texts, at
+
+
 def decode_properties(message: bytes, start: int) -> dict[str, Any]:
     """Return the values in the array of type a{sv} that follows the position `start`."""
     read_u32 = _U32.unpack_from
@@ -59,6 +71,8 @@ def decode_properties(message: bytes, start: int) -> dict[str, Any]:
             text_end = at + 4 + read_u32(message, at)[0]
             values[key] = message[at + 4 : text_end].decode()
             at = text_end + 1
+        elif signature == b"as":
+            values[key], at = _decode_texts(message, at)
         else:
             values[key], at = _type_of(signature).parse_data(message, at, _NATIVE)
     return values

@@ -182,7 +182,6 @@ class SystemdWorkload:
         self._audited: tuple[Caveat, ...] = ()
         self._surveyed: tuple[Caveat, ...] = ()
         self._taken_port = ""
-        host.inventory.subscribe(name, self)
 
     def wake(self) -> None:
         """Look at the host again."""
@@ -300,6 +299,7 @@ class SystemdWorkload:
 
     def close(self) -> None:
         self.closed = True
+        self._scoped.set()
         self._host.inventory.unsubscribe(self._name)
         self._group.follow(Scope())
         self._timers.follow(Scope())
@@ -478,8 +478,17 @@ class SystemdWorkload:
 
     # Activities
 
+    async def wait_for_scope(self) -> None:
+        """Wait until the service's units are known, and it is its turn."""
+        await self._scoped.wait()
+        await self._take_turn()
+
+    async def _take_turn(self) -> None:
+        has_active_unit = any(state.is_up or state.has_job for state in self._group.states.values())
+        await self._host.inventory.take_turn(is_urgent=self._presence.is_recorded or has_active_unit)
+
     async def run(self) -> None:
-        """Manage the service until `close` is called."""
+        """Manage the service until `close` is called. Follows `wait_for_scope`."""
         async with trio.open_nursery() as tasks:
             tasks.start_soon(self._follower.run)
             tasks.start_soon(self.guests.run)
@@ -502,7 +511,7 @@ class SystemdWorkload:
         }
         while not self.closed:
             with trio.CancelScope() as self._activity:
-                await self._scoped.wait()
+                await trio.lowlevel.checkpoint()
                 try:
                     await activities.get(self.condition, self._stand_by)()
                 except* (OSError, MemoryError) as errors:
@@ -523,7 +532,7 @@ class SystemdWorkload:
                 await self._look()
 
     async def _look(self) -> None:
-        await self._host.inventory.take_turn()
+        await self._take_turn()
         await self._examine_mount_need()
         seen = await self._stopper.observe()
         was_present = self.condition in (State.STRAY, State.BLOCKED) or self._presence.is_recorded
@@ -583,7 +592,7 @@ class SystemdWorkload:
             await self._wait_for_mount()
             # systemd reads an inactive unit's file anew at its start, so the scope must be as new.
             if self.resources.units:
-                await self._host.inventory.rescan(self._group.scope.members)
+                await self._host.inventory.rescan(self._name, self._group.scope.members)
             await trio.lowlevel.checkpoint_if_cancelled()
             if conflict := _first(self._group.scope.conflicts):
                 raise OSError(conflict)

@@ -189,7 +189,7 @@ class Supervised:
         """Keep the guards and warnings up to date, and report changes, until cancelled."""
         async with trio.open_nursery() as tasks:
             tasks.start_soon(self._kill_on_request)
-            reported: object = None
+            reported: object = None if self._units else (CLEAR, CLEAR, (), set())
             while True:
                 with trio.move_on_after(POLL_S if self._units else inf):
                     await self._rescoped.wait()
