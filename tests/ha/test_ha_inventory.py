@@ -126,6 +126,7 @@ class Crowd:
 @pytest.fixture
 async def crowd(host, monkeypatch):
     monkeypatch.setattr(inventory_module, "BATCH", 2)
+    monkeypatch.setattr(inventory_module, "BATCH_MAX", 2)
     return Crowd(host.inventory)
 
 

@@ -39,7 +39,7 @@ CATCH_UP_ROUNDS: Final = 8
 CHANGED_FILES_MAX: Final = 4096
 COSTLY_S: Final = 0.01
 """After a read whose result took longer to process, `Follower` rests, so that the next covers more changes."""
-REST_MAX_S: Final = 0.3
+REST_MAX_S: Final = 0.6
 
 T = TypeVar("T")
 Socket: TypeAlias = str | os.PathLike[str] | None
@@ -279,7 +279,7 @@ class Follower:
                         await self._prepare(found)
                 self._observe(found, read_at, clock())
                 if (spent_s := clock() - began) > COSTLY_S:
-                    await anyio.sleep(min(2 * spent_s, REST_MAX_S))
+                    await anyio.sleep(min(6 * spent_s, REST_MAX_S))
                 await self._outdated.wait()
 
     async def _read_changes(self, store: AsyncFiles) -> bool:

@@ -6,11 +6,11 @@ from contextlib import suppress
 from typing import Any, Final, TypeAlias
 
 import trio
-from jeepney import DBusAddress, Header, HeaderFields, Message, MessageType, new_method_call
+from jeepney import DBusAddress, HeaderFields, MessageType, new_method_call
 from jeepney.auth import BEGIN, make_auth_external
 from jeepney.low_level import calc_msg_size
 
-from totemd.ha.runner.properties import decode_properties
+from totemd.ha.runner.properties import body_start, decode_body, decode_header, decode_properties
 from totemd.host.clock import clock
 
 SOCKET: Final = "/run/systemd/private"
@@ -29,6 +29,7 @@ _READ_BYTES: Final = 16384
 _FIXED_HEADER_BYTES: Final = 16
 _UNIT_LOADS: Final = re.compile(rb"\x03\x01s\0....Unit(New|Removed)\0", re.DOTALL)
 """The header field of the signals that follow each query about an inactive unit. They are not worth decoding."""
+_SIGNAL: Final = MessageType.signal.value
 _SERIAL_MAX: Final = 2**32 - 1
 
 Body: TypeAlias = tuple[Any, ...]
@@ -150,17 +151,17 @@ class Bus:
                     del buffer[:size]
 
     def _dispatch(self, message: bytes) -> None:
-        if message[1] == MessageType.signal.value and _UNIT_LOADS.search(message):
+        if message[1] == _SIGNAL and _UNIT_LOADS.search(message):
             return
-        header, _ = Header.from_buffer(message)
-        if header.message_type is MessageType.signal:
-            self._signalled(header.fields[HeaderFields.member], header.fields[HeaderFields.path], message)
-        elif call := self._calls.pop(header.fields.get(HeaderFields.reply_serial), None):
-            has_properties = header.fields.get(HeaderFields.signature) == "a{sv}"
-            body_at = len(message) - header.body_length
-            call.result = body = (decode_properties(message, body_at),) if has_properties else body_of(message)
-            if header.message_type is MessageType.error:
-                call.result = OSError(body[0] if body else header.fields[HeaderFields.error_name])
+        fields = decode_header(message)
+        if message[1] == _SIGNAL:
+            self._signalled(fields[HeaderFields.member], fields[HeaderFields.path], message)
+        elif call := self._calls.pop(fields.get(HeaderFields.reply_serial, 0), None):
+            has_properties = fields.get(HeaderFields.signature) == "a{sv}"
+            body = (decode_properties(message, body_start(message)),) if has_properties else body_of(message)
+            call.result = body
+            if message[1] == MessageType.error.value:
+                call.result = OSError(body[0] if body else fields[HeaderFields.error_name])
             elif call.apply:
                 call.apply(body)
             call.done.set()
@@ -168,5 +169,4 @@ class Bus:
 
 def body_of(message: bytes) -> Body:
     """Decode a message's arguments."""
-    body: Body = Message.from_buffer(message).body
-    return body
+    return decode_body(message, decode_header(message).get(HeaderFields.signature, ""))

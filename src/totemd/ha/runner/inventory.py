@@ -34,7 +34,9 @@ INSTALLERS: Final = 8
 """How many guards are written at once, so that they share the disk's flushes."""
 LOOKS_PER_TURN: Final = 4
 BATCH: Final = 32
-"""With more services to examine, a scan hands out its first results after each batch of this size."""
+"""With more services to examine, a scan hands out its first results after a batch of this size."""
+BATCH_MAX: Final = 128
+"""Later batches grow to this size, because each costs all nodes a report and a plan."""
 QUERIES: Final = 8
 """How many units systemd is asked about at once. A start or stop waits behind these."""
 RETRY_S: Final = 1.0
@@ -410,7 +412,8 @@ class Inventory:
                 return
             # The rank stays the order among the rest, because it decides who gets a unit that two services list.
             unread.sort(key=lambda request: not request.started)
-            names = self._awaited.union(request.name for request in unread[:BATCH])
+            size = min(max(BATCH, len(done)), BATCH_MAX)
+            names = self._awaited.union(request.name for request in unread[:size])
             self._awaited = set()
             done |= names
             await self._scan_batch(requests, names)
@@ -445,6 +448,7 @@ class Inventory:
             scopes = await self._resolve(batch)
             installed = await self._installed()
         for request in batch:
+            await self._pacer.pause_if_busy()
             name = request.name
             scope = scopes[name]
             is_guarded = not (self._missing_guards(name, scope, installed) or _is_stale({name: scope}))

@@ -72,9 +72,10 @@ HOLD_MAX_S: Final = 8.0
 LOG_REPEAT_S: Final = 60.0
 COSTLY_STEP_S: Final = 0.001
 """After a longer step the main loop rests, so that the next covers more events."""
-REST_MAX_S: Final = 0.05
+REST_MAX_S: Final = 0.1
 NAMED_MAX: Final = 20
-"""With more services, the unit's status only counts them."""
+"""With more services, the unit's status only counts them, every COUNT_S."""
+COUNT_S: Final = 1.0
 
 _EVENTS: Final = {
     "started": "started service {}",
@@ -199,6 +200,7 @@ class RunnerProcess:
         self._leaving = False
         self._has_news = True
         self._status = ""
+        self._count_at = 0.0
         self._complaints: dict[str, float] = {}
 
     async def run(self) -> None:
@@ -225,7 +227,9 @@ class RunnerProcess:
             # This precedes the starts and writes that the step has begun, because they run in other tasks (OWN-3).
             deadlines = [self._workloads[name].deadline for name in self._runner.awake]
             self._deadman.set(*deadlines, watchdog_s=self._watchdog.timeout_s)
-            if self._has_news or self._leaving or len(self._workloads) != len(self._runner.services):
+            is_status_due = self._has_news and (len(self._workloads) <= NAMED_MAX or began >= self._count_at)
+            if is_status_due or self._leaving or len(self._workloads) != len(self._runner.services):
+                self._count_at = began + COUNT_S
                 self._has_news = False
                 for name in self._workloads.keys() - self._runner.services.keys():
                     del self._workloads[name]
