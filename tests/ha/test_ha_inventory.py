@@ -160,3 +160,15 @@ async def test_no_scope_comes_early_that_another_service_could_change(crowd):
     await crowd.finish()
     assert list(crowd.subscribers["a"].rescoped.call_args.args[0].members) == ["a.service"]
     assert crowd.subscribers["c"].rescoped.call_args.args[0].conflicts
+
+
+async def test_a_start_waits_if_a_new_service_takes_a_unit_that_it_needs(crowd):
+    crowd.properties["a.service"] = {"Requires": ["b.service"]}
+    crowd.properties["b.service"] = {"Before": ["network.target"]}
+    crowd.subscribe("a")
+    await crowd.start("a")
+    crowd.subscribe("bcz")
+    assert await crowd.early() == "abc"
+    with trio.move_on_after(0.2) as wait:
+        await crowd.start("a")
+    assert wait.cancelled_caught

@@ -512,6 +512,10 @@ class Inventory:
 
     async def _install(self, guards: Mapping[str, _Guard], scopes: Mapping[str, Scope]) -> set[str]:
         """Return the units whose guard could be installed."""
+        # A service must not start without a unit that another is taking, such as a mount.
+        for name, scope in list(self._confirmed.items()):
+            if not guards.keys().isdisjoint(scope.ties):
+                del self._confirmed[name]
         # Our own writes must not look like edits, after which all units are read again.
         await self._compare_files()
         files = map(host_files.guard_path, guards)
@@ -569,7 +573,7 @@ def _stands_alone(
 ) -> bool:
     """Return whether a scan of all services would give this one the same units, and take no guard from another."""
     has_faults = scope.problems or scope.conflicts
-    if scope.has_ties or scope.has_former_members or has_faults or not scope.members.keys() >= set(request.guarded):
+    if scope.ties or scope.has_former_members or has_faults or not scope.members.keys() >= set(request.guarded):
         return False
     for name, member in scope.members.items():
         has_foreign_guard = name in installed and host_files.guarded_service(installed[name]) != request.name

@@ -66,8 +66,8 @@ class Scope:
         self.problems: list[str] = []
         self.caveats: list[Caveat] = []
         self.has_former_members = False
-        self.has_ties = False
-        """Whether the search has met an unlisted unit that a service could have. Other scopes then affect this one."""
+        self.ties: set[str] = set()
+        """The unlisted units that the search has met. It matters whether another service has them."""
         self.storage: set[str] = set()
         """The mounts and devices, and the units that they stand on."""
         self.bindings: dict[str, list[str]] = {}
@@ -199,7 +199,7 @@ class _Search:
         units = [await self._describe(name) for name in names if is_manageable(name) and name not in self._members]
         new = {unit.name: unit for unit in units if unit.name not in self._members and unit.name not in self._shared}
         candidates = [unit for unit in new.values() if not unit.is_infrastructure]
-        self._scope.has_ties |= bool(candidates)
+        self._scope.ties.update(unit.name for unit in candidates)
         return candidates
 
     async def add_listed(self) -> None:
@@ -324,7 +324,7 @@ class _Search:
                 if missing and not unit.triggered_by:
                     self._assign(unit.name, Role.WORKER)
         templates = {template_of(name) for name, member in self._members.items() if member.unit.part_of}
-        scope.has_ties |= any(templates)
+        scope.ties.update(filter(None, templates))
         for name in sorted(templates - {"", *self._owners, *map(template_of, self._shared)}):
             template = await self._describe(name)
             if not self._members.keys().isdisjoint(template.part_of):
