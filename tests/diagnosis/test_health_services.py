@@ -12,7 +12,7 @@ from totemd.diagnosis.health.model import Measured, StoreStatus
 from totemd.diagnosis.health.registry import Verdict, concerns, diagnose, evaluate, is_ready, verdict
 from totemd.firewall.endpoints import CutOff
 from totemd.ha.core.model import Definition, Resources
-from totemd.ha.core.plan import Shortage
+from totemd.ha.core.plan import MemoryShortage
 from totemd.ha.status import STATES, NodeFitness, Overview, ServiceStatus, ServiceWarning
 from worlds.noting import HistoryWorld
 
@@ -34,7 +34,8 @@ def measured(*services, **policy):
 
 
 def test_the_worst_shortage_of_memory_is_a_warning():
-    seen = measured(service(), memory_shortages=(Shortage(1, ("web",), 1), Shortage(2, tuple("abcdefg"), 2048)))
+    shortages = (MemoryShortage(1, ("web",), 1), MemoryShortage(2, tuple("abcdefg"), 2048))
+    seen = measured(service(), memory_shortages=shortages)
     results = evaluate(seen)
     (finding,) = diagnose(seen, results)
     assert verdict(results).name == "WARNING"

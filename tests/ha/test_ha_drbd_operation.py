@@ -79,7 +79,7 @@ def test_health_names_the_disk_of_a_service_that_does_not_run(tools):
     node = SimpleNamespace(nodeid=1, warnings=warnings)
     definition = SimpleNamespace(maintenance=False)
     service = SimpleNamespace(name="data", definition=definition, state=State.WAITING, nodes=[node])
-    finding = next(service_checks._risks(service, None))
+    finding = next(service_checks._risks(service, None, set()))
     assert finding.facts["text"].endswith(f"the disk of {ME} may lack writes")
 
 

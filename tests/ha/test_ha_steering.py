@@ -17,7 +17,8 @@ from totemd.record import replace
 PATH = f"{DEFINITIONS}/web"
 WEB = Definition(Resources(("a.service",)), request=5, started_since=2, disks_to_fence=("a.mount",))
 # A default value would not be encoded.
-WEB = replace(WEB, fencing="none", supervision=replace(WEB.supervision, fixed_startup=True))
+WEB = replace(WEB, fencing="none", memory_mib=64)
+WEB = replace(WEB, supervision=replace(WEB.supervision, fixed_startup=True, stall_timeout_s=77.0))
 MOVED = replace(WEB, request=6, target=2)
 KEEP = Put(POLICY, encode(Policy()), 3)
 

@@ -35,7 +35,8 @@ def node(monkeypatch):
     going = Stub(announce=node.marks.append, report=lambda: {"marks": node.marks})
     monkeypatch.setattr(contenders, "without_lease", lambda _: False)
     monkeypatch.setattr(contenders, "expect_keepalive", lambda *_: None)
-    node.contenders = Contenders(node, node, node, node, node, node, "life", going)
+    cpg = Stub(state=node.state, groups=node.groups, members=lambda _: [Stub(nodeid=1), Stub(nodeid=3)])
+    node.contenders = Contenders(node, node, cpg, node, node, node, "life", going)
     return node
 
 
@@ -57,6 +58,7 @@ def test_only_runners_exchange_marks_and_entries(node):
     for marks in (0, None):
         reply = node.contenders.poll("runner", RUNNERS, 1.0, print, marks)
         assert (reply["marks"], reply["entries"]) == ([0], [b"entry"])
+        assert reply["without_store"] == [2]
 
 
 @pytest.mark.parametrize(

@@ -30,7 +30,7 @@ from totemd.ha.core.observation import (
 )
 from totemd.ha.core.ownership import FROZEN, RESERVED, OwnerRecord
 from totemd.ha.core.placement import TOO_OLD, Placement
-from totemd.ha.core.plan import Destination, Shortage, destinations, plan, shortages
+from totemd.ha.core.plan import Destination, MemoryShortage, destinations, plan, shortages
 from totemd.ha.core.risks import risks_on
 from totemd.ha.core.signals import Signals
 from totemd.ha.core.snapshot import Snapshot
@@ -176,7 +176,7 @@ class Overview:
     drained: tuple[NodeId, ...]
     invalid: Mapping[str, str]
     fence_devices: tuple[DeviceStatus, ...] = ()
-    memory_shortages: tuple[Shortage, ...] = ()
+    memory_shortages: tuple[MemoryShortage, ...] = ()
     """The nodes whose services would not fit on the others."""
 
 

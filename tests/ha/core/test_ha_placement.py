@@ -14,7 +14,7 @@ from totemd import __version__
 from totemd.ha.core.model import DEFINITIONS, Definition, Exposure, Fitness, NodeReport, Policy, Resources
 from totemd.ha.core.ownership import Contender, LeaseState, OwnerRecord, Terms
 from totemd.ha.core.placement import Placement
-from totemd.ha.core.plan import Destination, Shortage, destinations, plan, shortages
+from totemd.ha.core.plan import Destination, MemoryShortage, destinations, plan, shortages
 from totemd.ha.core.ports import Purpose
 from totemd.ha.core.snapshot import Snapshot
 from totemd.ha.core.starts import START_SLOT_S, STARTS_MAX
@@ -125,7 +125,7 @@ def test_memory_that_is_free_in_pieces_or_on_a_banned_node_does_not_cover_a_loss
     site.add("stopped", 100, started=False)
     assert shortages(site.placements()) == []
     site.snapshot.policy = Policy(drained=(4,))
-    assert shortages(site.placements()) == [Shortage(1, ("a",), 1)]
+    assert shortages(site.placements()) == [MemoryShortage(1, ("a",), 1)]
 
 
 @pytest.mark.parametrize("count", [128, *slow(1000)])

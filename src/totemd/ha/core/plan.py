@@ -25,7 +25,7 @@ class Destination:
 
 
 @record
-class Shortage:
+class MemoryShortage:
     """What would lack memory after the loss of a node."""
 
     nodeid: NodeId
@@ -296,7 +296,7 @@ def destinations(
     return result
 
 
-def shortages(placements: Mapping[str, Placement]) -> list[Shortage]:
+def shortages(placements: Mapping[str, Placement]) -> list[MemoryShortage]:
     """Plan the loss of each node in turn, and return those after which memory would be short."""
     if not any(placement.memory_mib for placement in placements.values()):
         return []
@@ -312,7 +312,7 @@ def shortages(placements: Mapping[str, Placement]) -> list[Shortage]:
         layout.place({name: _other_nodes(placements[name], lost) for name in names})
         cramped = [name for name in names if name in layout.nodes and layout.missing_mib(name, layout.nodes[name])]
         if cramped:
-            result.append(Shortage(lost, tuple(sorted(cramped)), layout.total_missing_mib(cramped)))
+            result.append(MemoryShortage(lost, tuple(sorted(cramped)), layout.total_missing_mib(cramped)))
         layout.take(names)
         layout.put(before)
     return result
