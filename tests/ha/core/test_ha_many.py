@@ -75,6 +75,22 @@ def test_new_services_are_stepped_a_few_at_a_time_and_sleep_until_they_are_exami
     assert not node.runner.awake
 
 
+def test_bystanders_give_way_to_a_start(monkeypatch):
+    cluster = RunnerWorld(9, started=False, prefer=(1,))
+    cluster.run(10)
+    node = cluster.nodes[1]
+    node.start = lambda _token: setattr(node, "condition", State.STARTING)
+    cluster.change(started=True)
+    cluster.run(0.5, 10)
+    monkeypatch.setattr(runner, "BYSTANDERS_PER_STEP", 2)
+    for name in node.workloads.keys() - {"web"}:
+        node.runner.workload_changed(name)
+    for later_s, count in ((0, 2), (0, 0), (runner.BYSTANDER_PAUSE_S, 2)):
+        next_at = node.runner.step(cluster.now + later_s)
+        assert len(set(node.runner.stepped) - {"web"}) == count
+        assert count or next_at > cluster.now
+
+
 def test_the_wait_for_other_nodes_begins_when_this_one_has_looked():
     cluster = RunnerWorld()
     for node in cluster.nodes.values():

@@ -27,6 +27,8 @@ from totemd.wire.witness import Stake
 
 BYSTANDERS_PER_STEP: Final = 48
 """News that concerns all services is spread over several steps, so that it delays no poll and no deadline."""
+BYSTANDER_PAUSE_S: Final = 1.0
+"""The pause between those steps while services start. A start takes dozens of turns of the event loop."""
 
 
 class Runner:
@@ -58,6 +60,9 @@ class Runner:
         self._unpolled: list[Service] = []
         """Those that have woken since the last poll, and may have missed it."""
         self._poll_sent_at = self._polled_at = 0.0
+        self._bystanders_at = -inf
+        self._put_off: set[str] = set()
+        """The bystanders that are due, but wait for that time."""
         self._fencer = Fencer(me, host, self.services, self.awake)
         self.poll_s = POLL_MAX_S
         """The interval at which to ask the daemon whether this node still has quorum."""
@@ -302,7 +307,9 @@ class Runner:
             self._plan()
         # Each poll causes a step anyway, so the idle timer fires only if a reply is late.
         timers = [now + 2 * self.poll_s, self._turns.due_at, self._starts.due_at]
-        timers += [service.due_at for service in self.awake.values()]
+        timers += [service.due_at for name, service in self.awake.items() if name not in self._put_off]
+        if self._put_off:
+            timers.append(self._bystanders_at)
         return max(now, min(timers))
 
     def _repeat_poll(self) -> None:
@@ -314,6 +321,7 @@ class Runner:
         due = []
         chosen = []
         others = []
+        bystanders = []
         for service in self.awake.values():
             if now < service.due_at:
                 continue
@@ -321,9 +329,18 @@ class Runner:
                 due.append(service)
             elif service.placement.chosen == self._process.me.nodeid:
                 chosen.append(service)
-            else:
+            elif service.name in self._turns.claimable or not service.is_bystander(self._lease):
                 others.append(service)
-        admitted = (chosen + others)[:BYSTANDERS_PER_STEP]
+            else:
+                bystanders.append(service)
+        self._put_off = set()
+        if self._starts.is_busy and len(bystanders) > BYSTANDERS_PER_STEP:
+            if now < self._bystanders_at:
+                self._put_off = {service.name for service in bystanders}
+                bystanders = []
+            else:
+                self._bystanders_at = now + BYSTANDER_PAUSE_S
+        admitted = (chosen + others + bystanders)[:BYSTANDERS_PER_STEP]
         if len(admitted) == BYSTANDERS_PER_STEP:
             # Those that are woken again and again must not keep out the rest.
             for service in admitted:

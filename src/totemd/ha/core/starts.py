@@ -44,6 +44,11 @@ class StartQueue:
         return admitted
 
     @property
+    def is_busy(self) -> bool:
+        """Whether a start counts as under way."""
+        return bool(self._slots)
+
+    @property
     def due_at(self) -> float:
         """When `step` is needed again."""
         return min(self._slots.values()) if self._waiting else inf
