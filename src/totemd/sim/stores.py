@@ -303,6 +303,9 @@ class FileChecker:
             replicas &= store.life.node.configuration.votes.keys()
         if replicas and 2 * len(replicas & {each.nodeid for each in stores}) <= len(replicas):
             return
+        # An interrupted creation does not count, and a new one takes all nodes.
+        if not store.replica.state.version and len(stores) < len(replicas):
+            return
         versions: list[int] = []
         end = sim.now + WRITABLE_S
         while store.replica.store and not any(versions):
