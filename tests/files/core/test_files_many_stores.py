@@ -8,10 +8,11 @@ from replica_group import Group
 from test_files_releases import Mixed
 
 from markers import slow
-from totemd.files.core.messages import Begin, Promises, Standing, Summary
+from totemd.files.core.messages import Begin, Promises, RoundRequest, Standing, Summary
 from totemd.files.core.operations import Acquire
 from totemd.files.core.pending import SLOW_S
 from totemd.files.core.reads.committed import LOCKS
+from totemd.files.core.round_starts import DELIVERIES_AWAITED, DELIVERY_MAX_S, RingDelay
 from totemd.releases import CURRENT, PREVIOUS
 
 
@@ -301,3 +302,41 @@ def test_late_stores_return_together():
     group.settle(3)
     group.check_alike(*group.listed)
     assert len(group.said(Begin)) <= 3
+
+
+def test_a_store_that_asks_to_return_and_stalls_is_excluded_again():
+    group = Counted(3)
+    group[3].stands = True
+    group.part(group.listed)
+    group.settle(3)
+    group.say(3, RoundRequest())
+    group.settle(3)
+    assert group.writable >= {1, 2}
+
+
+def test_requests_of_others_do_not_prolong_the_wait_for_a_silent_coordinator():
+    group = Counted(3)
+    group[1].stands = True
+    group.part(group.listed)
+    for _ in range(8):
+        group.say(3, RoundRequest())
+        group.settle(0.5)
+    assert group.writable >= {2, 3}
+
+
+def test_a_store_excludes_no_other_while_its_own_hello_is_under_way():
+    group = Sluggish(3)
+    group.part(group.listed)
+    group.settle()
+    group.delay_s = 4.0
+    group.order.clear()
+    group.run(12)
+    assert [begin.without for begin in group.said(Begin)] == [()]
+
+
+def test_a_very_late_message_prolongs_the_wait_only_up_to_a_limit():
+    delay = RingDelay()
+    delay.sent(0.0)
+    assert not delay.is_waiting(600.0)
+    delay.delivered(600.0)
+    assert delay.allowance_s == DELIVERIES_AWAITED * DELIVERY_MAX_S
