@@ -172,3 +172,42 @@ async def test_a_start_waits_if_a_new_service_takes_a_unit_that_it_needs(crowd):
     with trio.move_on_after(0.2) as wait:
         await crowd.start("a")
     assert wait.cancelled_caught
+
+
+async def test_a_running_copy_is_not_examined_last(crowd):
+    """OWN-12: the nodes without a copy have begun their limited wait for this one."""
+    # systemd reads the guard of an active unit only at a reload.
+    crowd.properties["c.service"] = {"Conditions": []}
+    crowd.inventory.systemd.reload.side_effect = crowd.properties.clear
+    crowd.subscribe("abcdz")
+    assert await crowd.early() == "abcd"
+    assert crowd.inventory.systemd.reload.call_count == 1
+
+
+async def test_a_scan_ends_if_no_guard_can_be_written(crowd, monkeypatch):
+    def reload():
+        assert crowd.inventory.systemd.reload.call_count == 1
+
+    monkeypatch.setattr(host_files, "install_guard", Mock(side_effect=OSError("read-only file system")))
+    crowd.inventory.systemd.reload.side_effect = reload
+    crowd.subscribe("abcz")
+    await crowd.finish()
+    for subscriber in crowd.subscribers.values():
+        assert "read-only" in subscriber.rescoped.call_args.args[0].problems[0]
+
+
+async def test_no_scope_comes_early_that_needs_a_unit_outside_it(crowd):
+    crowd.properties["a.service"] = {"Requires": ["helper.service"]}
+    crowd.properties["helper.service"] = {"Before": ["network.target"]}
+    crowd.aliases["z.service"] = "helper.service"
+    crowd.subscribe("abz")
+    assert await crowd.early() == "b"
+
+
+async def test_a_start_does_not_use_a_scope_that_a_change_has_outdated(crowd):
+    crowd.subscribe("abz")
+    assert await crowd.early() == "ab"
+    crowd.inventory.forget(())
+    with trio.move_on_after(0.2) as wait:
+        await crowd.start("a")
+    assert wait.cancelled_caught

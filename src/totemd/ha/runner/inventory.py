@@ -360,6 +360,9 @@ class Inventory:
         await escapes.examine(member.unit for scope in scopes.values() for member in scope.members.values())
         return scopes
 
+    def _needs_reload(self, *, is_stale: bool) -> bool:
+        return self._must_reload or (is_stale and self._may_reload)
+
     async def _reload(self) -> None:
         # If this reload does not help, neither will another one of the same files.
         self._may_reload = self._must_reload = self._reload_refused = False
@@ -384,7 +387,7 @@ class Inventory:
             if await self._write_guards(scopes):
                 continue
             is_stale = _is_stale(scopes)
-            if not (self._must_reload or (is_stale and self._may_reload)):
+            if not self._needs_reload(is_stale=is_stale):
                 break
             await self._reload()
         self._may_reload |= not is_stale
@@ -404,7 +407,6 @@ class Inventory:
     async def _scan_in_batches(self) -> None:
         """If many units must be read, give those services their scope early for which the others make no difference."""
         done: set[str] = set()
-        may_reload = True
         while True:
             requests = await self._requests()
             unread = [request for request in requests if request.name not in done and self._is_unread(request)]
@@ -416,18 +418,18 @@ class Inventory:
             names = self._awaited.union(request.name for request in unread[:size])
             self._awaited = set()
             done |= names
-            await self._scan_batch(requests, names)
-            # The first guards often bring the stop order that all need.
-            if self._must_reload and may_reload:
-                may_reload = False
+            is_stale = await self._scan_batch(requests, names)
+            # A running copy gets its guard only by a reload, and other nodes wait a limited time for us (OWN-12).
+            if self._needs_reload(is_stale=is_stale):
                 await self._reload()
-                done -= names
+                await self._scan_batch(await self._requests(), names)
             self._note_progress()
 
     def _is_unread(self, request: Request) -> bool:
         return not all(map(self._units.__contains__, request.resources.units))
 
-    async def _scan_batch(self, requests: Sequence[Request], names: Collection[str]) -> None:
+    async def _scan_batch(self, requests: Sequence[Request], names: Collection[str]) -> bool:
+        """Guard and hand out the scopes that can come early. Return whether systemd has yet to read a file of one."""
         subscribers = dict(self._subscribers)
         confirmed = self._confirmed
         batch = [request for request in requests if request.name in names]
@@ -442,17 +444,21 @@ class Inventory:
         if guards:
             written = await self._install(guards, scopes)
             (await self._installed()).update({unit: guards[unit].text for unit in written})
-            self._may_reload = True
+            self._may_reload |= bool(written)
             self._uncache(written)
             await self._read_units(batch)
             scopes = await self._resolve(batch)
             installed = await self._installed()
+        has_stale = False
         for request in batch:
             await self._pacer.pause_if_busy()
             name = request.name
             scope = scopes[name]
-            is_guarded = not (self._missing_guards(name, scope, installed) or _is_stale({name: scope}))
-            if self._must_reload or not is_guarded or self._subscribers.get(name) is not subscribers[name]:
+            if self._missing_guards(name, scope, installed):
+                continue
+            is_stale = _is_stale({name: scope})
+            has_stale |= is_stale
+            if self._must_reload or is_stale or self._subscribers.get(name) is not subscribers[name]:
                 continue
             previous = self._scopes.get(name)
             # Only the whole scan finds what two services have in common.
@@ -465,6 +471,7 @@ class Inventory:
             # An unconfirmed scope suffices to watch and stop what an earlier runner has started.
             self._scopes[name] = scope
             subscribers[name].rescoped(scope)
+        return has_stale
 
     def _first_listers(self, requests: Sequence[Request]) -> dict[str, str]:
         """Map the real name of each listed unit to the service that gets it, as far as the units have been read."""
