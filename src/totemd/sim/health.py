@@ -82,7 +82,7 @@ class HealthLog:
         now, wait_s = self._sim.now, 0.0
         if action.verb in PAUSE_VERBS:
             wait_s = float(action.arguments[0])
-            self._announced_until = max(self._announced_until, now + wait_s)
+            self.announced(wait_s)
             self._suspend(action.node, self._recovery_s)
         elif action.verb in ("pause", "stall"):
             wait_s = self._timeouts.stalled_s
@@ -97,6 +97,10 @@ class HealthLog:
         if action.verb not in _NO_ONSET:
             self._onset(wait_s)
         self.sample()
+
+    def announced(self, seconds: float) -> None:
+        """Record that a pause may last for `seconds` from now."""
+        self._announced_until = max(self._announced_until, self._sim.now + seconds)
 
     def stalled(self, nodeid: NodeId, *, clock_stops_s: float = 0.0) -> None:
         """Record that a simulated daemon is stalled. Its clock also stops for `clock_stops_s`, as in a paused VM."""

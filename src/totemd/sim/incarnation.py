@@ -224,7 +224,8 @@ class Incarnation(Daemon):
         if witness is not None and not self.node.has_quorum and (request := witness.exchange.pending) is not None:
             # A claim that was refused, or has failed, is repeated for ever.
             is_hopeful = witness.exchange.result in (None, Result.OK, Result.CONFLICT) and not witness.exchange.error
-            if request.action is Action.CLAIM and is_hopeful:
+            is_first = witness.exchange.result is None
+            if (request.action is Action.CLAIM or is_first) and is_hopeful:
                 return True
         if votequorum is None or votequorum.quorate or self.sim.schedule.quorum:
             return False

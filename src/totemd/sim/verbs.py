@@ -259,10 +259,13 @@ def _announce(world: Cluster, life: Incarnation, seconds: float, stall_s: float)
 
     Once all members have received the warning, the daemon's host stalls for `stall_s` seconds.
     """
-    host = life.host
-    life.call(
-        lambda: life.node.pauses.announce(int(seconds), lambda: world.at(world.now, _stall, world, host, stall_s))
-    )
+
+    def stall() -> None:
+        # The pause counts from its delivery, which a fault may have delayed.
+        world.health.announced(seconds)
+        _stall(world, life.host, stall_s)
+
+    life.call(lambda: life.node.pauses.announce(int(seconds), lambda: world.at(world.now, stall)))
 
 
 def _step_out(world: Cluster, life: Incarnation, seconds: float, frozen_s: float, clock_stops: float) -> None:
