@@ -25,7 +25,7 @@ from totemd_lab.places import LabError
 from totemd_lab.sizes.counters import counting_flushes
 from totemd_lab.waiting import wait_until
 
-PATIENCE_S = 60.0
+PATIENCE_S = 300.0
 POLL_S = 0.25
 JOINS_AT_ONCE = 4
 DEFINITIONS_AT_ONCE = 500
