@@ -30,7 +30,7 @@ from totemd.ha.core.observation import (
 )
 from totemd.ha.core.ownership import FROZEN, RESERVED, OwnerRecord
 from totemd.ha.core.placement import TOO_OLD, Placement
-from totemd.ha.core.plan import Destination, MemoryShortage, destinations, plan, shortages
+from totemd.ha.core.plan import Destination, MemoryShortage, destinations, partners_of, plan, shortages
 from totemd.ha.core.risks import risks_on
 from totemd.ha.core.signals import Signals
 from totemd.ha.core.snapshot import Snapshot
@@ -496,17 +496,10 @@ class View:
 
     @cached_property
     def _partners(self) -> dict[str, set[str]]:
-        """For each service, those that it is kept apart from, whichever of the two asks for it."""
-        partners: dict[str, set[str]] = {name: set() for name in self.snapshot.definitions}
-        for name, definition in self.snapshot.definitions.items():
-            for other in definition.apart_from:
-                if other != name and other in partners:
-                    partners[name].add(other)
-                    partners[other].add(name)
-        return partners
+        return partners_of(self._placements)
 
     def _unwanted_neighbours(self, name: str, nodeid: NodeId) -> tuple[str, ...]:
-        related = self._partners[name]
+        related = self._partners.get(name, ())
         return tuple(sorted(one for one in related if (found := self.held(one)) and found.owner.nodeid == nodeid))
 
     def awaits_check(self, name: str) -> bool:

@@ -97,6 +97,11 @@ def is_down(service: ServiceStatus) -> bool:
     return service.state not in (State.RUNNING, State.UNKNOWN)
 
 
+def _and_more(count: int) -> str:
+    """Return the end of a list that names the first NAMED_MAX of `count` services."""
+    return f" and {count - NAMED_MAX} more" if count > NAMED_MAX else ""
+
+
 def _first_awaited(service: ServiceStatus, by_name: Mapping[str, ServiceStatus]) -> ServiceStatus:
     """Follow a chain of waiting services to its end. Definitions that were edited by hand may have a cycle."""
     visited = {service.name}
@@ -184,7 +189,7 @@ def running(overview: Overview) -> list[Finding]:
     """Check that every service is running, except those that an administrator has stopped."""
     services = overview.services
     named = [f"{each.name} {each.state}{f' on {each.node}' if each.node else ''}" for each in services[:NAMED_MAX]]
-    more = f" and {len(services) - NAMED_MAX} more" if len(services) > NAMED_MAX else ""
+    more = _and_more(len(services))
     by_name = {service.name: service for service in services}
     failures = [_down(each, by_name) for each in services if is_down(each)]
     failures += [fault for each in services for node in each.nodes for fault in _warnings(each, node, _HARMS)]
@@ -216,9 +221,7 @@ def _memory(overview: Overview) -> Iterator[Finding]:
     if not shortages:
         return
     worst = max(shortages, key=lambda shortage: shortage.missing_mib)
-    names = ", ".join(worst.services[:NAMED_MAX])
-    if len(worst.services) > NAMED_MAX:
-        names += f" and {len(worst.services) - NAMED_MAX} more"
+    names = ", ".join(worst.services[:NAMED_MAX]) + _and_more(len(worst.services))
     others = f" (the worst of {len(shortages)} such nodes)" if len(shortages) > 1 else ""
     missing = format_mib(worst.missing_mib)
     yield found("service_failover.memory", (worst.nodeid,), missing=missing, what=names, others=others)

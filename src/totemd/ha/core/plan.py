@@ -40,6 +40,17 @@ def _least(nodes: list[NodeId], cost: Callable[[NodeId], int]) -> list[NodeId]:
     return [nodeid for nodeid, own in zip(nodes, costs, strict=True) if own == lowest]
 
 
+def partners_of(placements: Mapping[str, Placement]) -> dict[str, set[str]]:
+    """Map each service that is kept apart from others to those, whichever of the two asks for it."""
+    partners: dict[str, set[str]] = {}
+    for name, placement in placements.items():
+        for other in placement.definition.apart_from:
+            if other != name and other in placements:
+                partners.setdefault(name, set()).add(other)
+                partners.setdefault(other, set()).add(name)
+    return partners
+
+
 class _Layout:
     """Where each service runs, or is planned to."""
 
@@ -49,12 +60,7 @@ class _Layout:
         self.nodes: dict[str, NodeId] = {}
         self._load = defaultdict[NodeId, int](int)
         self._used_mib = defaultdict[NodeId, int](int)
-        self._partners: dict[str, set[str]] = {}
-        for name, placement in placements.items():
-            for other in placement.definition.apart_from:
-                if other != name and other in placements:
-                    self._partners.setdefault(name, set()).add(other)
-                    self._partners.setdefault(other, set()).add(name)
+        self._partners = partners_of(placements)
 
     def put(self, nodes: Mapping[str, NodeId]) -> None:
         for name, nodeid in nodes.items():
