@@ -8,6 +8,8 @@ from totemd_lab.places import LabError
 from totemd_lab.sizes.cluster import GrowingCluster, Payload
 from totemd_lab.sizes.steps import Result, Steps, keeping_addresses, table
 
+pytestmark = pytest.mark.realtime
+
 
 def test_the_table_keeps_the_sizes_of_an_operation_together():
     results = [
