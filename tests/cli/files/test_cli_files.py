@@ -21,7 +21,7 @@ from totemd.cli.files import restoring
 from totemd.cli.files.times import format_time, parse_time
 from totemd.client import Files, open_files
 from totemd.client.errors import Refused
-from totemd.client.files import SOCKET_VARIABLE, lock_acquire
+from totemd.client.files import SOCKET_VARIABLE, lock_acquire, lock_release
 from totemd.files.core.errors import FileError
 from totemd.files.core.rights import Caller
 from totemd.files.store import server, verification
@@ -399,6 +399,25 @@ def test_verify_takes_over_the_lock_only_from_a_store_that_is_gone(lonely, files
     lonely.stop()
     lonely.start()
     assert told("verify")["equal"]
+
+
+def test_verify_may_begin_while_an_abandoned_one_is_still_checking(lonely, files, told, monkeypatch):
+    check_disk = verification.Verification._check_disk
+    checks = []
+
+    async def outlast_the_next_request(self, entries):
+        checks.append(len(entries))
+        if len(checks) == 1:
+            await self._requested.wait()
+        return await check_disk(self, entries)
+
+    monkeypatch.setattr(verification.Verification, "_check_disk", outlast_the_next_request)
+    token = files.call(lock_acquire(verification.LOCK, verification.LEASE_MS))
+    assert wait_until(lambda: checks, 10)
+    files.put("/new", b"")
+    files.call(lock_release(verification.LOCK, token))
+    assert told("verify")["equal"]
+    assert checks[1] == checks[0] + 1
 
 
 def test_verify_releases_its_lock_once_quorum_is_back(lonely, files, monkeypatch):

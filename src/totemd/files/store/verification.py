@@ -105,11 +105,14 @@ class Verification:
             await self._requested.wait()
             self._requested = trio.Event()
             found = self._finding
-            in_memory, problem = await self._check_memory(self._buckets, self._digests)
+            # The next request may arrive during this check, with a snapshot of its own.
+            buckets = self._buckets
+            self._buckets = ()
+            in_memory, problem = await self._check_memory(buckets, self._digests)
             on_disk = 0
             if not problem:
-                on_disk, problem = await self._check_disk([one for bucket in self._buckets for one in bucket])
-            self._buckets = ()
+                on_disk, problem = await self._check_disk([one for bucket in buckets for one in bucket])
+            del buckets
             if in_memory or on_disk:
                 text = f"repaired corrupt entries: {in_memory} in memory, {on_disk} on disk"
                 self._store.log("warning", text)
