@@ -46,7 +46,7 @@ class Ring:
         self.services[last] = {ServiceId.VERSIONS: Versions(self.hosts[last], "1", records)}
         self.change(tuple(self.hosts))
 
-    def multicast(self, sender, message, safe=False):
+    def multicast(self, sender, message, safe=False, needs_confirmation=True):
         self.sent.append((sender, message))
         self.safe += safe
         return True

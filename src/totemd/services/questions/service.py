@@ -206,7 +206,8 @@ class Questions:
         self._unsent = [unsent for unsent in self._unsent if self._host.now < unsent.deadline]
         while self._unsent and not self._host.sync_in_progress:
             first = self._unsent[0]
-            if not self._host.multicast(first.message, safe=first.safe):
+            # Nobody takes the delivery of an ordinary answer as proof that the cluster has it.
+            if not self._host.multicast(first.message, safe=first.safe, needs_confirmation=first.safe):
                 break
             del self._unsent[0]
 
