@@ -40,13 +40,16 @@ def _steers(tree: Tree, step: Put) -> bool:
     tree.check_version(found, path, step.if_version)
     # Bytes are compared, since decoding ignores keys that a runner of another release might obey.
     if path == POLICY:
-        policy, drained = decode(Policy, found.data) if found else Policy(), decode(Policy, step.data).drained
-        is_bounded = len(drained) <= REMOVED_NODES_MAX
-        return is_bounded and not policy.maintenance and step.data == encode(replace(policy, drained=drained))
+        policy = decode(Policy, found.data) if found else Policy()
+        wanted = decode(Policy, step.data)
+        steered = replace(policy, drained=wanted.drained, drained_live=wanted.drained_live)
+        is_bounded = max(len(wanted.drained), len(wanted.drained_live)) <= REMOVED_NODES_MAX
+        return is_bounded and not policy.maintenance and step.data == encode(steered)
     if found is None:
         return False
     old, new = decode(Definition, found.data), decode(Definition, step.data)
-    requested = old.requested(old, _recorded_request(tree, name), new.target, restarts=new.restart != old.restart)
+    restarts = new.restart != old.restart
+    requested = old.requested(old, _recorded_request(tree, name), new.target, restarts=restarts, manner=new.manner)
     return old.started and not old.maintenance and step.data == encode(requested)
 
 

@@ -26,7 +26,7 @@ import re
 from collections.abc import Collection
 from contextlib import suppress
 from enum import StrEnum
-from ipaddress import ip_address, ip_interface
+from ipaddress import ip_address, ip_interface, ip_network
 from typing import Final
 from urllib.parse import urlsplit
 
@@ -34,6 +34,7 @@ from totemd.files import reserved
 from totemd.ha.core import RUNNERS as RUNNERS
 from totemd.ha.core.documents import InvalidDocument
 from totemd.ha.core.memory import MEMORY_MAX_MIB
+from totemd.ha.core.migration import MIGRATION_TIMEOUT_S, Manner
 from totemd.ha.core.observation import UNEXAMINED, Observation
 from totemd.ha.core.ownership import Terms
 from totemd.ha.core.templates import payload_of
@@ -218,6 +219,14 @@ def _is_floating_address(text: str) -> bool:
     return "/" in text and "%" not in text and not (reserved or special)
 
 
+def _is_subnet(text: str) -> bool:
+    try:
+        ip_network(text)
+    except ValueError:
+        return False
+    return "/" in text and "%" not in text
+
+
 def _validate_check(url: str) -> None:
     if not _is_check(url):
         raise InvalidDocument(f"invalid check {url!r}: expected tcp://HOST:PORT or http[s]://HOST[:PORT]/PATH")
@@ -336,6 +345,14 @@ class Definition:
     """A value of `Fencing`."""
     memory_mib: int = 0
     """The memory that placement counts for the service; 0 for that of its guests."""
+    manner: Manner = Manner.ANY
+    """Belongs to the latest request, like `target`."""
+    migration_network: str = ""
+    """The subnet in which the target of a live migration listens; empty for its address on the ring."""
+    migration_bandwidth_mbit: int = 0
+    """The most that a live migration sends, in Mbit/s; 0 for a limit that protects the ring."""
+    migration_timeout_s: float = MIGRATION_TIMEOUT_S
+    """How long the copy of the memory may take."""
 
     def fenceable_among(self, devices: Collection[NodeId]) -> Collection[NodeId]:
         """Return those of the nodes with `devices` that may be powered off for this service."""
@@ -367,15 +384,30 @@ class Definition:
             validate_name(name)
         if self.follow:
             self._validate_follow()
+        self._validate_migration()
 
-    def requested(self, stored: "Definition | None", recorded: int, target: NodeId, *, restarts: bool) -> "Definition":
+    def _validate_migration(self) -> None:
+        if self.migration_network and not _is_subnet(self.migration_network):
+            raise InvalidDocument(
+                f"invalid migration network {self.migration_network!r}: expected a subnet, like 192.0.2.0/24"
+            )
+        if not 0 <= self.migration_bandwidth_mbit <= 1_000_000:
+            raise InvalidDocument(
+                f"invalid migration bandwidth {self.migration_bandwidth_mbit} Mbit/s: expected 0 to 1000000 Mbit/s"
+            )
+        if not 1 <= self.migration_timeout_s <= 86400:
+            raise InvalidDocument(f"invalid migration timeout {self.migration_timeout_s:g} s: expected 1 to 86400 s")
+
+    def requested(
+        self, stored: "Definition | None", recorded: int, target: NodeId, *, restarts: bool, manner: Manner = Manner.ANY
+    ) -> "Definition":
         """Return this definition as the next request after `stored`. `recorded` is the number in the owner record."""
         number = max(self.request, recorded) + 1
         since = number if self.started else 0
         if stored and stored.started and self.started:
             since = stored.started_since or stored.request
         restart = number if restarts else self.restart
-        return replace(self, request=number, target=target, restart=restart, started_since=since)
+        return replace(self, request=number, target=target, restart=restart, started_since=since, manner=manner)
 
     @property
     def followed_url(self) -> str:
@@ -448,6 +480,8 @@ class Policy:
 
     maintenance: bool = False
     drained: tuple[NodeId, ...] = ()
+    drained_live: tuple[NodeId, ...] = ()
+    """Those of the drained nodes whose guests leave live or not at all."""
 
 
 @record

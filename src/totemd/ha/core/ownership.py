@@ -12,6 +12,7 @@ from math import inf
 from typing import Final, TypeAlias
 
 from totemd.ha.core.documents import InvalidDocument
+from totemd.ha.core.migration import NO_MIGRATION, Migration
 from totemd.ha.core.states import State
 from totemd.ids import NodeId
 from totemd.record import record, replace
@@ -185,6 +186,8 @@ class OwnerRecord:
     """Whether the service is blocked with a setup that has never run. Without fencing, no blame says so."""
     left_for_shutdown: bool = False
     """Whether the last owner has released the service for a shutdown, so that a cold start brings it back."""
+    migration: Migration = NO_MIGRATION
+    """Directs placement and informs people. It gives no right to run the service."""
 
     def followed_by(self, owner: Contender, terms: Terms, reason: str) -> "OwnerRecord":
         """Return the next record, with what outlasts an owner."""
@@ -197,6 +200,7 @@ class OwnerRecord:
             blame=self.blame,
             pinned_to=self.pinned_to,
             pinned_by=self.pinned_by,
+            migration=self.migration,
         )
 
     def has_ended(self, ended: Mapping[str, int]) -> bool:

@@ -8,6 +8,7 @@ from collections.abc import Callable
 from enum import Enum
 from typing import Protocol, TypeAlias
 
+from totemd.ha.core.migration import Transfer
 from totemd.ha.core.model import Caveat, Definition, Exposure, ManagedUnit, Resources
 from totemd.ha.core.observation import Observation
 from totemd.ha.core.ownership import Done
@@ -113,6 +114,10 @@ class Workload(Protocol):
     def exposure(self) -> Exposure:
         """What connects the service to its clients on this host."""
 
+    @property
+    def transfer(self) -> Transfer:
+        """This host's part in live migrations of the service's guests."""
+
     def configure(self, definition: Definition) -> None:
         """Apply the settings of a changed definition that need no restart, such as the check."""
 
@@ -131,6 +136,17 @@ class Workload(Protocol):
         stop, and a call for the deadline any other. To refuse a move, its stop ends as HALTED too, with the cause in
         `detail`. A service that has failed never refuses.
         """
+
+    def migrate(self, target: NodeId) -> None:
+        """Copy the memory of the guests into receivers on `target`, and then stop the service as for a move.
+
+        `condition` becomes STOPPING, and `transfer.progress` begins anew. If the copy cannot begin, fails or is
+        interrupted, the guests run on, and the stop ends as HALTED with the cause in `detail`. It never saves a guest
+        or shuts it down. A `stop` for the deadline interrupts the copy, and goes on to stop the service.
+        """
+
+    def interrupt_migration(self) -> None:
+        """Give up the copy, unless the source's QEMU has been told to end. Repeated calls have no effect."""
 
     def kill(self) -> None:
         """Force a STOPPING or BLOCKED service to stop at once: remove its IP addresses and kill all its processes.
