@@ -571,6 +571,10 @@ class Assessment:
     """As in `Fitness`. The asking node sets it."""
     shared_disks: tuple[str, ...] = ()
     """The names and UUIDs of its volume groups, on which the nodes must agree."""
+    why_not_live: str = ""
+    """Why the guests that run here cannot move live, or else why this node cannot receive them. Follows "because"."""
+    why_not_saved: str = ""
+    """Why the guests that run here cannot be saved. Follows "because"."""
 
 
 @record
