@@ -1,92 +1,73 @@
-# A boot sector that counts in memory, about nine times a second, and powers off at the power button (q35 only).
-# Each step is stored in the disk's second sector, and then printed on the serial port: "count BOOT STEP", in hex.
-# If the disk does not have the previous step, memory and disk do not belong together, and it prints "stale" instead.
-.code16
-.set BOOT, 0x8000
-.set STEP, 0x8002
-.set PM1, 0x600
+# The boot sector of counting_guest.c, and its timer interrupt.
+.set PROGRAM_SECTORS, 31
+.set CODE, 8
+.set DATA, 16
+.set SECOND_SERIAL_PORT, 0x2f8
+.set TIMER_VECTOR, 32
 
+.code16
     xor %ax, %ax
+    mov %ax, %ds
+    mov %ax, %ss
+    mov $0x7c00, %esp
+    mov $read_request, %si
+    mov $0x42, %ah
+    int $0x13
+    cli
+    lgdt segment_table
+    lidt interrupt_table
+    mov $0x11, %eax
+    mov %eax, %cr0
+    ljmp $CODE, $protected
+
+.code32
+protected:
+    mov $DATA, %ax
     mov %ax, %ds
     mov %ax, %es
     mov %ax, %ss
-    mov $0x7c00, %sp
-    sti
-    mov $PM1 + 2, %dx
-    mov $0x100, %ax
-    out %ax, %dx
-    call read
-    mov BOOT, %di
-    inc %di
-    xor %bp, %bp
-step:
-    mov %di, BOOT
-    mov %bp, STEP
-    mov $0x301, %ax
-    call disk
-    mov $count, %si
-    call report
-    hlt
-    hlt
-    mov $PM1, %dx
-    in %dx, %ax
-    test $0x100, %ax
-    jnz off
-    call read
-    cmp BOOT, %di
-    jne wrong
-    cmp STEP, %bp
-    je next
-wrong:
-    mov $stale, %si
-    call report
-next:
-    inc %bp
-    jmp step
-off:
-    mov $clean, %si
-    call report
-    mov $PM1 + 4, %dx
-    mov $0x2000, %ax
-    out %ax, %dx
-halt:
-    hlt
-    jmp halt
+    mov $0x80000, %esp
+    mov $__bss_start, %edi
+    mov $_end, %ecx
+    sub %edi, %ecx
+    xor %al, %al
+    rep stosb
+    call run
 
-read:
-    mov $0x201, %ax
-disk:
-    mov $BOOT, %bx
-    mov $2, %cx
-    mov $0x80, %dx
-    int $0x13
-    ret
-
-# Each line starts with its line end, because a power cut may leave the previous one unfinished.
-report:
-    mov $0x3f8, %dx
-    mov $6, %cx
-    rep outsb
-    mov %di, %bx
-    call number
-    mov %bp, %bx
-number:
-    mov $' ', %al
+tick:
+    pusha
+    # QEMU 7.2's emulation misses writes through a TLB entry that is older than the migration's pass.
+    # Toggling CR0.WP empties the TLB.
+    mov %cr0, %eax
+    xor $0x10000, %eax
+    mov %eax, %cr0
+    incl ticks
+    mov $SECOND_SERIAL_PORT, %dx
+    mov $'.', %al
     out %al, %dx
-    mov $4, %cx
-digit:
-    rol $4, %bx
-    mov %bl, %al
-    and $15, %al
-    cmp $10, %al
-    sbb $0x69, %al
-    das
-    out %al, %dx
-    loop digit
-    ret
+    # End of interrupt.
+    mov $0x20, %al
+    out %al, $0x20
+    popa
+spurious:
+    iret
 
-count: .ascii "\ncount"
-stale: .ascii "\nstale"
-clean: .ascii "\nclean"
+read_request:
+    .word 16, PROGRAM_SECTORS, 0x7e00, 0
+    .quad 1
+segments:
+    .quad 0, 0x00cf9b000000ffff, 0x00cf93000000ffff
+segment_table:
+    .word 3 * 8 - 1
+    .long segments
+gates:
+    .word tick, CODE, 0x8e00, 0
+    .rept 7
+    .word spurious, CODE, 0x8e00, 0
+    .endr
+# Exceptions have no gates, and reset the machine.
+interrupt_table:
+    .word (TIMER_VECTOR + 8) * 8 - 1
+    .long gates - TIMER_VECTOR * 8
 .org 510
 .word 0xaa55

@@ -1,6 +1,6 @@
 """docs/virtual-machines.md, typed as printed on three booted hosts with Debian's QEMU, and then faults.
 
-The judge is outside the product: the kernel's list of processes, and what tests/lab/counting_guest.s prints.
+The judge is outside the product: the kernel's list of processes, and what tests/lab/counting_guest.c prints.
 TOTEMD_GUEST_MOVES and TOTEMD_GUEST_SEED select the generated moves.
 """
 
@@ -9,14 +9,13 @@ import random
 import re
 import socket
 import struct
-import subprocess
 import time
 from contextlib import ExitStack, contextmanager
 from itertools import pairwise
 
 import pytest
 
-from totemd_lab import faults
+from totemd_lab import faults, guest
 from totemd_lab.booted import NAMES, ROOT, BootedCluster, Image, others
 from totemd_lab.console import Step, steps
 from totemd_lab.judges.holders import Programs
@@ -44,11 +43,7 @@ class Hypervisors(BootedCluster):
 
     def __init__(self, stack, shared):
         self.shared = shared
-        subprocess.run(["as", "--32", "-o", shared / "guest.o", ROOT / "tests/lab/counting_guest.s"], check=True)
-        link = ["ld", "-m", "elf_i386", "-Ttext=0x7c00", "-e", "0x7c00", "--oformat=binary"]
-        subprocess.run([*link, "-o", shared / "vm1.raw", shared / "guest.o"], check=True)
-        with (shared / "vm1.raw").open("r+b") as disk:
-            disk.truncate(1 << 20)
+        guest.build_disk(shared / "vm1.raw")
         (shared / "vm1.log").touch()
         super().__init__(NAMES, image=Image(prepare=PREPARE, shared=shared))
         stack.enter_context(self)
@@ -62,9 +57,7 @@ class Hypervisors(BootedCluster):
         return self.guests.now("vm1")
 
     def reports(self):
-        text = (self.shared / "vm1.log").read_text(errors="replace")
-        lines = re.findall(r"^(count|stale|clean) (\w{4}) (\w{4})", text, re.MULTILINE)
-        return [(word, int(boot, 16), int(step, 16)) for word, boot, step in lines]
+        return guest.parse_reports((self.shared / "vm1.log").read_text(errors="replace"))
 
     def counts_on(self, *nodes):
         """Wait until the guest counts on one of these nodes. Return that node, and the number of the guest's boot."""
@@ -119,7 +112,7 @@ class Hypervisors(BootedCluster):
         assert any(any(sample.held.values()) for sample in self.guests.samples())
         assert not self.guests.doubled()
         reports = self.reports()
-        assert [report for report in reports if report[0] == "stale"] == []
+        assert [report for report in reports if report.word in ("stale", "wrong")] == []
         counts = [report[1:] for report in reports if report[0] == "count"]
         for (boot, step), following in pairwise(counts):
             assert following == (boot, step + 1) or (following[0] > boot and following[1] == 0)
