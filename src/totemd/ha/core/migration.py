@@ -11,6 +11,8 @@ from totemd.releases import Feature, Release
 LIVE_MIGRATION: Final = Feature("live migration", Release(0, 5))
 
 MIGRATION_TIMEOUT_S: Final = 600.0
+MIGRATION_PORTS: Final = range(5460, 5468)
+"""The TCP ports on which a node's receivers listen."""
 
 
 class Manner(StrEnum):
