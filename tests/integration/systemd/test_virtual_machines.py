@@ -41,7 +41,7 @@ SEED = int(os.environ.get("TOTEMD_GUEST_SEED", "1"))
 class Hypervisors(BootedCluster):
     """A cluster with a shared disk, on which the guest's disk is ready."""
 
-    def __init__(self, stack, shared):
+    def __init__(self, stack, shared, failure_timeout_s=3):
         self.shared = shared
         guest.build_disk(shared / "vm1.raw")
         (shared / "vm1.log").touch()
@@ -49,7 +49,7 @@ class Hypervisors(BootedCluster):
         stack.enter_context(self)
         for host in self.nodes:
             host.add_fuse()
-        self.create_cluster(NAMES, failure_timeout_s=3)
+        self.create_cluster(NAMES, failure_timeout_s)
         self.shell("hake", "totemctl files wait")
         self.guests = Programs(stack, {"vm1": f"^{UNIT} qemu-system"})
 
@@ -122,7 +122,7 @@ class Hypervisors(BootedCluster):
 def typed(tmp_path_factory):
     with ExitStack() as stack:
         site = Hypervisors(stack, tmp_path_factory.mktemp("shared"))
-        install, *setup = steps(PAGE)
+        install, *setup = steps(PAGE, "Set up a guest")
         assert install.command == "apt install qemu-system-x86"
         for host in site.nodes:
             host.install("qemu")
