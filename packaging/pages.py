@@ -30,6 +30,7 @@ from totemd.config.transport import link_port
 from totemd.daemon.net.host_prober import UNUSED_PORT_OFFSET
 from totemd.diagnosis.doctor.network import PORT_DISTANCE
 from totemd.diagnosis.health.metrics import GAUGES
+from totemd.firewall.traffic import MIGRATION
 from totemd.node.reporting.metrics import METRICS, description
 from totemd.presentation.terminal.command_line import CHANGE_EXIT_HELP, EXIT_HELP, FILES_EXIT_HELP
 from totemd.spellings import OLD_SPELLINGS
@@ -381,6 +382,11 @@ def limits_page() -> str:
             f"UDP {DEFAULT_PORT + PORT_DISTANCE}",
             "`totemctl doctor` while it runs; further links use the same offset from their ports",
             "`doctor --port`",
+        ),
+        (
+            f"TCP {MIGRATION.first} to {MIGRATION.last}",
+            "[live migration](virtual-machines.md#network), also on a `--migration-network`; open during a move",
+            "",
         ),
         (f"TCP {PAGE_PORT}", "the [web UI](web.md); local connections only by default", "`web enable --port`"),
     )

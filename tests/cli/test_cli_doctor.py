@@ -471,6 +471,15 @@ def test_the_firewall(filters: list[str] | None, verdict: str, said: str, monkey
     assert "5405" in str(found[0])
 
 
+@pytest.mark.parametrize("has_qemu", [False, True])
+def test_the_advice_opens_the_migration_ports_only_for_qemu(has_qemu: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr(doctor_checks, "input_filters", lambda: ["inet f i"])
+    monkeypatch.setattr(doctor_checks, "port_is_free", lambda address, port: True)
+    monkeypatch.setattr("shutil.which", lambda name: has_qemu and name.startswith("qemu-system-"))
+    advice = str(lines(doctor_checks.check_ports(configuration(nodes=3), None)))
+    assert ("tcp dport 5460-5467 accept" in advice) == has_qemu
+
+
 def test_unsynchronized_clock(monkeypatch: pytest.MonkeyPatch) -> None:
     for kept, verdict in ((True, "ok"), (False, "advice"), (None, "unknown")):
         monkeypatch.setattr(doctor_checks, "clock_is_synchronized", lambda kept=kept: kept)

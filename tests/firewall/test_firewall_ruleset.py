@@ -18,6 +18,7 @@ from totemd.firewall.regions import Algebra, box
 from totemd.firewall.review import Review, openings
 from totemd.firewall.ruleset import compile_ruleset
 from totemd.firewall.verdicts import judge
+from totemd.record import replace
 from totemd_lab.places import Bridge, Namespace, run
 from totemd_lab.requirements import require
 
@@ -133,6 +134,8 @@ def cluster_traffic():
         yield from ((peer, node, "udp", 40000, True), (node, peer, "udp", 40000, True))
         yield from ((stranger, node, "tcp", port, True) for port in (7000, 6007, SSH))
         yield from ((node, stranger, "tcp", port, True) for port in (7001, 5407, 6007))
+        for port in (5460, 5467):
+            yield from ((peer, node, "tcp", port, True), (node, peer, "tcp", port, True))
         yield node, node, "tcp", 9000, True
 
 
@@ -160,6 +163,18 @@ def hostile(chance):
 
 def test_the_offsets_are_those_of_the_daemon_and_the_doctor():
     assert (traffic.PROBE_OFFSET, traffic.DOCTOR_OFFSET) == (UNUSED_PORT_OFFSET, PORT_DISTANCE)
+
+
+def test_only_the_nodes_and_the_migration_networks_reach_the_migration_ports(network):
+    for subnets in ((), ("10.9.0.0/24", "10.0.0.0/8", "fd09::/64"), ("0.0.0.0/0", "::/0")):
+        wanted = replace(TRAFFIC, migration_networks=subnets)
+        network.load(compile_ruleset(hostile(random.Random(1)).encode(), wanted).script)
+        cases = list(cluster_traffic())
+        for version in (4, 6):
+            cases.append((STRANGER[version], NODE[version], "tcp", 5461, bool(subnets)))
+            cases.append((NODE[version], STRANGER[version], "tcp", 5461, bool(subnets)))
+            cases.append((PEER[version], NODE[version], "tcp", 5468, False))
+        assert network.wrong(cases) == []
 
 
 def test_no_ruleset_stops_the_clusters_traffic_or_ssh(network):

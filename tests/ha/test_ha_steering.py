@@ -10,6 +10,7 @@ from totemd.files.core.state import State
 from totemd.files.core.steps import MakeDirectory, MakeLink, Put, Remove, Rename, SetRights
 from totemd.files.core.tree import Rights
 from totemd.ha.core.documents import encode
+from totemd.ha.core.migration import Manner
 from totemd.ha.core.model import DEFINITIONS, OWNERS, POLICY, ROOT, Definition, Policy, Resources
 from totemd.ha.steering import only_steers
 from totemd.record import replace
@@ -18,8 +19,9 @@ PATH = f"{DEFINITIONS}/web"
 WEB = Definition(Resources(("a.service",)), request=5, started_since=2, disks_to_fence=("a.mount",))
 # A default value would not be encoded.
 WEB = replace(WEB, fencing="none", memory_mib=64)
+WEB = replace(WEB, migration_network="10.0.0.0/8", migration_bandwidth_mbit=5, migration_timeout_s=77.0)
 WEB = replace(WEB, supervision=replace(WEB.supervision, fixed_startup=True, stall_timeout_s=77.0))
-MOVED = replace(WEB, request=6, target=2)
+MOVED = replace(WEB, request=6, target=2, manner=Manner.LIVE)
 KEEP = Put(POLICY, encode(Policy()), 3)
 
 
@@ -40,7 +42,8 @@ def variations(document):
             continue
         others = {
             bool: [not value],
-            str: ["x", "power", "tcp://a:1"],
+            str: ["x", "power", "tcp://a:1", "192.0.2.0/24"],
+            Manner: ["cancel"],
             tuple: [[1], ["b"], ["b.service"], ["192.0.2.1/24"]],
         }
         yield from ((key, document | {key: other}) for other in others.get(type(value)) or [value + 1])
@@ -49,8 +52,11 @@ def variations(document):
 
 def test_only_the_target_and_the_drained_nodes_are_free():
     assert steers(MakeDirectory(OWNERS, True), KEEP, Put(PATH, encode(replace(WEB, request=6, restart=6)), 4))
-    assert {key for key, new in variations(asdict(MOVED)) if steers(KEEP, Put(PATH, encode(new), 4))} == {"target"}
-    assert {key for key, new in variations(asdict(Policy())) if steers(Put(POLICY, encode(new), 3))} == {"drained"}
+    free = {key for key, new in variations(asdict(MOVED)) if steers(KEEP, Put(PATH, encode(new), 4))}
+    assert free == {"target", "manner"}
+    policy = Policy(drained_live=(2,))
+    free = {key for key, new in variations(asdict(policy)) if steers(Put(POLICY, encode(new), 3))}
+    assert free == {"drained", "drained_live"}
 
 
 def test_no_other_step_passes_beside_a_move():
@@ -62,6 +68,7 @@ def test_no_other_step_passes_beside_a_move():
         Put(4, data, 4),
         Put(PATH, data, 4, lock="lease", token=1),
         Put(POLICY, encode(Policy(drained=tuple(range(5000)))), 3),
+        Put(POLICY, encode(Policy(drained_live=tuple(range(5000)))), 3),
         MakeDirectory(OWNERS, True, Rights(0o777)),
         MakeDirectory("/x", True),
         MakeLink("/x", "y"),

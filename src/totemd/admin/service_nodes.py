@@ -12,6 +12,7 @@ from totemd.admin.files.tree_upload import path_of
 from totemd.client.blocking import BlockingClient
 from totemd.files.core.entry import FILE
 from totemd.ha.core.documents import InvalidDocument, decode, encode
+from totemd.ha.core.migration import Manner
 from totemd.ha.core.model import DEFINITIONS, POLICY, ROOT, Definition, Policy
 from totemd.ids import NodeId
 from totemd.managed.reserved_ids import SECTION, is_node_name, parse_reservations, with_reserved_ids
@@ -100,11 +101,11 @@ def renumbered(items: Iterable[Item], new_ids: Mapping[NodeId, NodeId]) -> list[
         if old is None:
             return item
         if isinstance(old, Policy):
-            new: Definition | Policy = replace(old, drained=known(old.drained))
+            new: Definition | Policy = replace(old, drained=known(old.drained), drained_live=known(old.drained_live))
         else:
             allow = known(old.allow) or ((NOBODY,) if old.allow else ())
             # A move or adoption that was under way ended with the cluster's run-time state.
-            new = replace(old, prefer=known(old.prefer), allow=allow, target=0, adopt=0)
+            new = replace(old, prefer=known(old.prefer), allow=allow, target=0, adopt=0, manner=Manner.ANY)
         data = encode(new)
         return item if new == old else replace(item, size=len(data), read=constant(data))
 

@@ -217,7 +217,7 @@ def _serve(arguments: argparse.Namespace) -> int:
     server = Server(store, arguments.run_dir, __version__, HOOKS)
     view, run_dir = store.view, arguments.run_dir
     follow_paths(store, [DEFINITIONS, INQUIRIES], ServicesFlag(view, run_dir).update)
-    follow_paths(store, [FIREWALL], ChangeFlag(view, run_dir).update)
+    follow_paths(store, [FIREWALL, DEFINITIONS], ChangeFlag(view, run_dir).update)
     follow_paths(store, [SETTINGS], Flag(run_dir / FLAG, lambda: view.tree.find(SETTINGS) is not None).update)
     # During a checkpoint, the event loop waits this long for the GIL after each system call.
     sys.setswitchinterval(0.001)

@@ -14,16 +14,19 @@ from totemd.client._files import Files, files_at
 from totemd.client.errors import TotemdClientError
 from totemd.config.document import Document
 from totemd.errors import MachineError, OperatorError
+from totemd.files.reserved import SERVICES
 from totemd.firewall import fallback, nftables_unit
 from totemd.firewall.review import openings
 from totemd.firewall.ruleset import REMOVAL, TABLE, Compiled, FirewallError, compile_ruleset, is_loaded, run
-from totemd.firewall.shared import REPORTS, ROOT, RULESET
+from totemd.firewall.shared import REPORTS, ROOT, RULESET, migration_networks
 from totemd.firewall.status import Report, Shared, read_shared
 from totemd.firewall.traffic import Traffic, traffic_of
 from totemd.ha.core.documents import InvalidDocument, decode, encode
+from totemd.ha.core.model import DEFINITIONS
+from totemd.ha.trust import root_only
 from totemd.host.configuration import DEFAULT_FILE, read_text
 from totemd.host.state import replace_file
-from totemd.record import record
+from totemd.record import record, replace
 
 # The units and packaging/removal.sh name these paths too.
 STATE: Final = Path("/var/lib/totemd-firewall")
@@ -54,12 +57,13 @@ _NAME: Final = "totemd-firewall"
 
 @record
 class HostFacts:
-    """What the daemon and sshd last said, for the times when they cannot be asked."""
+    """What the daemon, the store and sshd last said, for the times when they cannot be asked."""
 
     nodeid: int = 0
     running: tuple[tuple[str, str], ...] = ()
     """The daemon's ports and addresses by cmap key. After a change of the file, it keeps its ports until a restart."""
     ssh_ports: tuple[int, ...] = (22,)
+    migration_networks: tuple[str, ...] = ()
 
 
 def synchronize(*, keep_unloaded: bool) -> str:
@@ -75,7 +79,7 @@ def synchronize(*, keep_unloaded: bool) -> str:
         is_off = shared is not None and not shared.is_enabled and not shared.exposed(["/", ROOT])
         if not STATE.exists() and not (shared and shared.is_enabled):
             return ""
-        facts, error, loaded = _host_facts(), "", None
+        facts, error, loaded = _host_facts(files), "", None
         # The daemon runs again only after a new join.
         if LEFT.exists() and not facts.nodeid:
             return ""
@@ -122,7 +126,8 @@ def local_traffic(facts: HostFacts | None = None) -> Traffic:
     with suppress(OSError, OperatorError, MachineError):
         tables = Document(read_text(Path(DEFAULT_FILE)), DEFAULT_FILE, running=True).all_tables
         configurations.append({f"{one.path}.{key}": it.entry.value for one in tables for key, it in one.values.items()})
-    return traffic_of(configurations or [{}], facts.ssh_ports)
+    traffic = traffic_of(configurations or [{}], facts.ssh_ports)
+    return replace(traffic, migration_networks=facts.migration_networks)
 
 
 @contextmanager
@@ -252,7 +257,7 @@ def _send(files: Files, shared: Shared, nodeid: int, report: Report | None) -> N
         files.change(steps, timeout_s=ANSWER_S)
 
 
-def _host_facts() -> HostFacts:
+def _host_facts(files: Files) -> HostFacts:
     before = HostFacts()
     with suppress(OSError, InvalidDocument):
         before = decode(HostFacts, FACTS.read_bytes())
@@ -266,7 +271,11 @@ def _host_facts() -> HostFacts:
             found += [(f"nodelist.node.{position}.ring{link}_addr", one) for link, one in enumerate(addresses) if one]
             nodeid = node.nodeid if node.local else nodeid
         running = tuple(found)
-    return HostFacts(nodeid, running, _ssh_ports() or before.ssh_ports)
+    networks = before.migration_networks
+    with suppress(TotemdClientError):
+        definitions = root_only([files.stat(SERVICES), *files.read_tree(DEFINITIONS).entries])
+        networks = migration_networks(entry.data or b"" for entry in definitions)
+    return HostFacts(nodeid, running, _ssh_ports() or before.ssh_ports, networks)
 
 
 def _ssh_ports() -> tuple[int, ...]:

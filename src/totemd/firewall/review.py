@@ -11,7 +11,7 @@ from totemd.firewall.endpoints import Endpoint, mirror_rules
 from totemd.firewall.regions import Algebra, Region, Span, TooComplex, box, boxes
 from totemd.firewall.ruleset import Compiled, Objects
 from totemd.firewall.status import Opening
-from totemd.firewall.traffic import Traffic, open_ports
+from totemd.firewall.traffic import MIGRATION, Traffic, open_ports
 from totemd.firewall.verdicts import ADDRESS, CLIENT, INNER_PORT, PORT, Verdict, judge
 from totemd.ha.core.model import Listener, Mirror
 
@@ -142,6 +142,8 @@ class Review:
             yield f"the cluster's ports stay open to everyone: {', '.join(kept)}"
         if self._traffic.peers and self._is_kept_open("udp", (1, 65535)):
             yield "all UDP ports stay open to the nodes"
+        if self._is_kept_open("tcp", (MIGRATION.first, MIGRATION.last)):
+            yield f"TCP {MIGRATION.span('-')} stays open to the nodes and the services' migration networks"
 
     def _forwarded(self) -> Iterator[str]:
         """Name the published ports that the input chains would refuse to someone, while nothing else does."""

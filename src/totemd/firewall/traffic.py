@@ -3,12 +3,14 @@
 import re
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
-from ipaddress import ip_address
+from ipaddress import IPv4Network, IPv6Network, collapse_addresses, ip_address, ip_network
 from typing import Final
 
 from totemd.config.knet import DEFAULT_PORT
 from totemd.config.model import JOIN_PORT_DEFAULT
 from totemd.config.transport import PORT_MAX, link_port
+from totemd.firewall.advice import Ports
+from totemd.ha.core.migration import MIGRATION_PORTS
 from totemd.limits import LINKS_MAX, WITNESS_PORT_DEFAULT
 from totemd.record import record
 
@@ -17,6 +19,7 @@ PROBE_OFFSET: Final = 7
 DOCTOR_OFFSET: Final = 10
 
 QNETD_PORT: Final = 5403
+MIGRATION: Final = Ports("tcp", MIGRATION_PORTS[0], MIGRATION_PORTS[-1])
 
 # These rules keep no state, so a flushed connection tracking table does not affect them.
 _NOT_OPENING: Final = "tcp flags & (syn | ack) != syn"
@@ -43,6 +46,7 @@ class Traffic:
     peers: tuple[str, ...] = ()
     needs_dns: bool = False
     ssh_ports: tuple[int, ...] = (22,)
+    migration_networks: tuple[str, ...] = ()
 
 
 def traffic_of(configurations: list[Mapping[str, object]], ssh_ports: tuple[int, ...]) -> Traffic:
@@ -92,8 +96,24 @@ def matches(traffic: Traffic, *, is_input: bool) -> Iterator[str]:
             peer = f"{family} {'saddr' if is_input else 'daddr'} {{ {addresses} }}"
             # The daemons also probe each other between ephemeral ports.
             yield from (f"{peer} meta l4proto udp", f"{peer} {icmp} type {{ echo-request, echo-reply }}")
+    yield from _migration_matches(traffic, is_input=is_input)
     if traffic.needs_dns:
         yield "meta l4proto { tcp, udp } " + ("th sport 53 ct direction reply" if is_input else "th dport 53")
+
+
+def _migration_matches(traffic: Traffic, *, is_input: bool) -> Iterator[str]:
+    ports = MIGRATION.span("-")
+    networks = [ip_network(text) for text in (*traffic.peers, *traffic.migration_networks)]
+    # nft refuses a set whose elements overlap.
+    by_family = {
+        "ip": collapse_addresses(network for network in networks if isinstance(network, IPv4Network)),
+        "ip6": collapse_addresses(network for network in networks if isinstance(network, IPv6Network)),
+    }
+    for family, collapsed in by_family.items():
+        if elements := ", ".join(map(str, collapsed)):
+            peer = f"{family} {'saddr' if is_input else 'daddr'} {{ {elements} }}"
+            yield f"{peer} tcp dport {ports}"
+            yield f"{peer} tcp sport {ports} {_NOT_OPENING}"
 
 
 def open_ports(traffic: Traffic) -> Iterator[tuple[str, int, int]]:

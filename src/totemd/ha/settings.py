@@ -49,12 +49,15 @@ class Setting:
     """Whether the API and the console leave it out. `ha.file_guard` must enforce that."""
     choices: tuple[str, ...] = ()
     """For a TEXT, its only values."""
+    unit: str = ""
+    """For a COUNT, what follows the number in the status."""
 
 
 _PLACEMENT: Final = "Placement"
 _ORDER: Final = "Order"
 _CHECKS: Final = "Check timing"
 _STOPS: Final = "Stopping and fencing"
+_MIGRATION: Final = "Live migration"
 _HOST: Final = "Interface and shared units"
 
 # fmt: off
@@ -126,6 +129,14 @@ SETTINGS: Final = (
     Setting("stall_timeout_s", "stall-timeout", Kind.TIME, "Stall timeout",
             "how long the owner's DRBD disk may complete no request before the service fails over to a current "
             "standby, or 0 to only report it", _STOPS, Release(0, 5)),
+    Setting("migration_network", "migration-network", Kind.TEXT, "Migration network",
+            "the subnet over which a virtual machine's memory is copied, like 198.51.100.0/24 (default: the ring's)",
+            _MIGRATION, Release(0, 5), metavar="SUBNET"),
+    Setting("migration_bandwidth_mbit", "migration-bandwidth", Kind.COUNT, "Migration bandwidth",
+            "the highest rate of that copy, in Mbit/s (default: 0, for as much as the link carries without "
+            "delaying the ring)", _MIGRATION, Release(0, 5), metavar="MBIT", bounds=(0, 1_000_000), unit="Mbit/s"),
+    Setting("migration_timeout_s", "migration-timeout", Kind.TIME, "Migration timeout",
+            "how long that copy may take before the move is given up", _MIGRATION, Release(0, 5)),
     Setting("interface", "interface", Kind.TEXT, "Network interface",
             "network interface for the floating addresses (default: the interface on the same subnet)",
             _HOST, metavar="NAME", title="Interface"),
@@ -180,6 +191,8 @@ def status_rows(
                 text = "yes"
             case Kind.TIME:
                 text = f"{value:g} s"
+            case Kind.COUNT if setting.unit:
+                text = f"{value} {setting.unit}"
             case Kind.MEMORY:
                 text = format_mib(value)
             case Kind.NODES | Kind.RANKING:

@@ -14,7 +14,7 @@ from totemd.config.model import Configuration, TransportKind
 from totemd.daemon.start_files import protection
 from totemd.diagnosis.absences import is_managed
 from totemd.diagnosis.detector_messages import lease_text
-from totemd.diagnosis.doctor.firewalls import MANAGED_CHAINS, managers, needs_igmp, ring_ports
+from totemd.diagnosis.doctor.firewalls import MANAGED_CHAINS, managers, migration_ports, needs_igmp, ring_ports
 from totemd.diagnosis.doctor.host import (
     IFF_LOOPBACK,
     IFF_MULTICAST,
@@ -236,6 +236,9 @@ def _check_firewall(configuration: Configuration, status: Status | None, ports: 
     known = text and f"{text}; "
     transport = configuration.transport
     ranges = ring_ports(transport, (configuration.join_port,) if join else ())
+    for migration in migration_ports():
+        ranges.append(migration)
+        needed += f", and TCP {migration.span('-')} for the live migration of virtual machines"
     igmp = needs_igmp(transport)
     interface = interface_of(transport.local_address)
     peers = [node.address for node in configuration.nodes if node.nodeid != configuration.local.nodeid]

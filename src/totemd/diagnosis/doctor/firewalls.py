@@ -2,6 +2,7 @@
 
 import os
 import re
+import shutil
 import subprocess
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import suppress
@@ -10,7 +11,7 @@ from typing import Final
 
 from totemd.config.model import TransportKind, TransportSettings
 from totemd.firewall.advice import Ports, firewalld_command, ufw_command
-from totemd.firewall.traffic import Traffic, open_ports
+from totemd.firewall.traffic import MIGRATION, Traffic, open_ports
 from totemd.record import record
 
 MANAGED_CHAINS: Final = ("inet firewalld ", "ip filter INPUT", "ip6 filter INPUT")
@@ -30,6 +31,12 @@ class Manager:
 def ring_ports(transport: TransportSettings, join_ports: tuple[int, ...] = ()) -> list[Ports]:
     """Return the ports that the cluster's own firewall would open."""
     return [Ports(*span) for span in open_ports(Traffic((transport.port,), join_ports))]
+
+
+def migration_ports() -> list[Ports]:
+    """Return the ports of live migration, if this host can run virtual machines."""
+    programs = (f"qemu-system-{os.uname().machine}", "/usr/libexec/qemu-kvm")
+    return [MIGRATION] if any(map(shutil.which, programs)) else []
 
 
 def needs_igmp(transport: TransportSettings) -> bool:
