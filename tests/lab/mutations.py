@@ -1418,8 +1418,8 @@ MUTATIONS = (
     _ownership(
         "a service is released before it has stopped (OWN-6)",
         Service._operate,
-        "self._begin_stop(stop)\n    elif stop",
-        "self._begin_stop(stop); self.ownership.release('', now)\n    elif stop",
+        "self._begin_stop(stop)\n    elif",
+        "self._begin_stop(stop); self.ownership.release('', now)\n    elif",
         "blocked",
     ),
     _ownership("a blocked service is taken over (OWN-6)", Terms.allows_takeover, "FOLLOWING)", "MANUAL)", "blocked"),

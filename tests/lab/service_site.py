@@ -15,6 +15,7 @@ from anyio.from_thread import start_blocking_portal
 from totemd.cli import ctl
 from totemd.client._contending import Follower, poll_lease
 from totemd.files.reserved import RUNNER_ROLE
+from totemd.ha.core.migration import Transfer
 from totemd.ha.core.model import ROOT, RUNNERS, Assessment, Caveat, Exposure, LogAnswer, ManagedUnit
 from totemd.ha.core.observation import (
     CLEAR,
@@ -70,6 +71,7 @@ class FakeWorkload:
     started_versions = ()
     abandoned = False
     exposure = Exposure()
+    transfer = Transfer()
     overdue_s = 0.0
 
     def __init__(self, faults, definition, publish_log):

@@ -11,6 +11,7 @@ from totemd.ha.core.documents import encode
 from totemd.ha.core.examination import NO_RUNNER_WAIT_S, SILENT_RUNNER_WAIT_S
 from totemd.ha.core.failback import FAILBACK_S, PROVEN_S
 from totemd.ha.core.incidents import FAILURE_EXPIRY_S, LAST_RESORT_S, STRAY_WARNING_S
+from totemd.ha.core.migration import Transfer
 from totemd.ha.core.model import (
     DEFINITIONS,
     NODES,
@@ -53,6 +54,7 @@ class Workload:
     probed = CLEAR
     warnings = units = ()
     exposure = Exposure()
+    transfer = Transfer()
     abandoned = is_slow = killed = False
     is_excused = lacks_mount = False
     started_versions = ()

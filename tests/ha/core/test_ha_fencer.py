@@ -13,7 +13,7 @@ from totemd.ha.core.fencing import Fencer
 from totemd.ha.core.model import FENCE_DEVICES, OWNERS, DeviceReport, FenceDevice
 from totemd.ha.core.ownership import AUTOMATIC, MANUAL, RESERVED, Contender, LeaseState, OwnerRecord, Ownership, Terms
 from totemd.ha.core.ports import Power
-from totemd.ha.core.service import Situation
+from totemd.ha.core.situation import Situation
 from totemd.ha.core.snapshot import Snapshot
 from totemd.record import replace
 

@@ -36,9 +36,9 @@ from totemd.ha.core.placement import NO_RUNNER, NOT_EXAMINED, SHUTTING_DOWN, Pla
 from totemd.ha.core.ports import Purpose, Stop
 from totemd.ha.core.reasons import why_claimed
 from totemd.ha.core.reporter import ENTRY_BYTES_MAX, REPORT_BYTES_MAX, Reporter
-from totemd.ha.core.service import Situation
 from totemd.ha.core.shutdown import ANSWER_S, HURRY_S, LINGER_S, RELEASE_S, STAY_S, TOGETHER_S, Phase, Shutdown
 from totemd.ha.core.signals import SIGNAL_AFTER_S, Signal, Signals, as_entry
+from totemd.ha.core.situation import Situation
 from totemd.ha.core.snapshot import Snapshot
 from totemd.ha.core.states import PUBLISHED, State, parse_published
 from totemd.ha.core.templates import cleanup_of, instance_of
@@ -129,7 +129,7 @@ def test_a_key_that_an_older_writer_omits_claims_nothing():
         set_by_default = [
             field.name for field in fields(kind) if isinstance(field.default, int | float) and field.default
         ]
-        assert set_by_default == (["started"] if kind is Definition else [])
+        assert set_by_default == (["started", "migration_timeout_s"] if kind is Definition else [])
 
 
 def test_the_waits_are_those_of_the_specification():

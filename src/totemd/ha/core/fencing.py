@@ -16,7 +16,8 @@ from totemd.ha.core.marks import NO_MARK, Mark
 from totemd.ha.core.model import OWNERS, DeviceReport
 from totemd.ha.core.ownership import AUTOMATIC, RESERVED, RETRY_S, SETTLE_S, Contender, LeaseState, OwnerRecord
 from totemd.ha.core.ports import Host, Power
-from totemd.ha.core.service import Service, Situation
+from totemd.ha.core.service import Service
+from totemd.ha.core.situation import Situation
 from totemd.ha.core.snapshot import Snapshot
 from totemd.ha.core.states import State
 from totemd.ha.core.suspension import after_loss, new_blame

@@ -6,6 +6,7 @@ from totemd.ha.core.model import Definition
 from totemd.ha.core.ports import Host, Purpose, Stop
 from totemd.ha.core.states import INACTIVE, SUPERVISED, TOLD_TO_STOP, TRANSITIONS, State, observed
 from totemd.ha.core.timer import Timer
+from totemd.ids import NodeId
 from totemd.record import replace
 
 SLOW_START_S: Final = 1.0
@@ -121,10 +122,24 @@ class LocalCopy:
         self.workload.stop(stop.purpose)
         return True
 
-    def give_up_move(self) -> None:
+    def begin_migration(self, reason: str, target: NodeId) -> None:
+        """Copy the guests' memory to `target`, and then stop."""
+        assert self.state is State.RUNNING
+        self._enter(State.STOPPING)
+        self.stop = Stop(Purpose.MOVE, reason)
+        self.workload.migrate(target)
+
+    def note_refusal(self, cause: str) -> None:
+        """Say why the service stays, although it was to move."""
+        self.placed_reason = f"a move was refused: {cause}"
+        # In any other state, the history gets the reason with the start.
+        if self.state in (State.RUNNING, State.PAUSED):
+            self._host.note(self._name, "stayed", self.placed_reason)
+
+    def give_up_move(self, cause: str) -> None:
         """Turn a refused move into a restart on this node."""
         assert self.has_refused_move
-        self.placed_reason = f"a move was refused: {self.workload.detail}"
+        self.note_refusal(cause)
         self.stop = Stop(Purpose.RESTART, self.placed_reason)
 
     def kill_at(self, moment: float) -> None:

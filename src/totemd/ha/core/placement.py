@@ -7,6 +7,7 @@ import shlex
 from collections.abc import Iterable, Mapping
 from typing import Final
 
+from totemd.ha.core.migration import NO_MIGRATION, Manner
 from totemd.ha.core.model import CUT_OFF, MISSING, PORT_TAKEN, UNGUARDED, UNOBSERVED, UNSTARTABLE, Definition, Fitness
 from totemd.ha.core.observation import (
     UNEXAMINED,
@@ -26,7 +27,7 @@ from totemd.ha.core.states import State
 from totemd.ha.core.suspension import standing_blame
 from totemd.ha.core.switching import with_switches
 from totemd.ids import NodeId
-from totemd.releases import PREVIOUS
+from totemd.releases import PREVIOUS, Feature
 
 NO_RUNNER: Final = "totemd-services is not running on that node"
 NOT_EXAMINED: Final = UNEXAMINED.obstacle
@@ -160,10 +161,28 @@ class Placement:
         self.runs = state == State.RUNNING and (is_frozen or definition.started)
         self.can_stop = is_reported and not is_frozen and state != State.BLOCKED
         """Whether the service has an owner that would stop it at a shutdown."""
+        self.migration = found.migration if found else NO_MIGRATION
+        is_with_source = found is not None and found.owner.nodeid == self.migration.source
+        self.heir = self.migration.target if is_with_source and self._awaits_target() else 0
+        """The node that gets the guests' memory, and so the service, even if it is no candidate (MIG-5); 0 if none."""
+        self.is_drained_live = self.host in self._drained and self.host in snapshot.policy.drained_live
+        self.is_live_only = definition.manner is Manner.LIVE if self.target else self.is_drained_live
+        """Whether the administrator would rather keep the guests where they are than save them."""
         self.awaited: list[str] = []
         """Once planned, those of the services in `Definition.after` that do not run."""
         self.dependents: set[NodeId] = set()
         """Once planned, the nodes that would have to stop a service before this one."""
+
+    def _awaits_target(self) -> bool:
+        target = self.migration.target
+        if not (self.migration.is_under_way and self.definition.started and target in self.fitness):
+            return False
+        # A runner gives its reason for leaving as the problem.
+        return self._reports[target].leaving or not self.fitness[target].problem
+
+    def runners_without(self, feature: Feature) -> list[NodeId]:
+        """Return the nodes whose connected runner is too old for `feature`."""
+        return sorted(nodeid for nodeid, report in self._reports.items() if report.release < feature.since)
 
     def capacity_mib(self, nodeid: NodeId) -> int:
         """Return the memory that a candidate has for all services; 0 if unknown."""

@@ -223,6 +223,8 @@ class _Layout:
         for name, placement in self._placements.items():
             if name in claims:
                 settled[name] = claims[name]
+            elif placement.heir and placement.heir not in self._passed_over:
+                settled[name] = placement.heir
             elif placement.candidates and (placement.is_unplaced or name in claimable):
                 options[name] = placement.candidates
             elif nodeid := placement.target or placement.host:
@@ -264,7 +266,7 @@ def plan(
     changed = _link(placements)
     layout = _Layout(placements, passed_over)
     settled = layout.fill(claims, claimable)
-    moves = layout.moves(settled)
+    moves = layout.moves(name for name in settled if name in claims or not placements[name].heir)
     for name, placement in placements.items():
         chosen, reason = moves.get(name) or (layout.nodes.get(name, 0), "")
         if chosen != placement.chosen or reason != placement.reason_to_move:
@@ -300,6 +302,17 @@ def destinations(
         is_unknown = placements[name].memory_mib and not placements[name].capacity_mib(nodeid)
         result[name] = Destination(nodeid, None if is_unknown else not layout.missing_mib(name, nodeid))
     return result
+
+
+def live_destination(placements: Mapping[str, Placement], name: str, target: NodeId) -> Destination | None:
+    """Like `destinations`, for a guest that needs its room at once. A guest under way takes room on both nodes."""
+    planned = destinations(placements, [name], target).get(name)
+    if planned is None or planned.fits is None:
+        return planned
+    nodeid = planned.nodeid
+    others = (placement for other, placement in placements.items() if other != name)
+    used_mib = sum(placement.memory_mib for placement in others if nodeid in (placement.host, placement.heir))
+    return Destination(nodeid, fits=bool(placements[name].with_room([nodeid], {nodeid: used_mib})))
 
 
 def shortages(placements: Mapping[str, Placement]) -> list[MemoryShortage]:

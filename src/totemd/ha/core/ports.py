@@ -197,5 +197,5 @@ class Host(Protocol):
     def note(self, name: str, event: str, text: str) -> None:
         """Record an event of service `name` in the log and in the cluster history.
 
-        `event` is "started", "stopped", "failed", "blocked", "fenced" or "unfenced".
+        `event` is "started", "stopped", "stayed", "failed", "blocked", "fenced" or "unfenced".
         """

@@ -7,6 +7,8 @@ from totemd.ha.core.ownership import RESERVED, OwnerRecord
 from totemd.ha.core.placement import Placement
 from totemd.ids import NodeId
 
+REASON_LENGTH_MAX: Final = 300
+
 MOVED: Final = "an administrator moved it"
 SETTLED: Final = "it has not moved or restarted recently"
 

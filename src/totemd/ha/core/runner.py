@@ -8,15 +8,17 @@ from typing import Final
 from totemd.ha.core.daemon_restart import RESTART_GRACE_S, DaemonRestart
 from totemd.ha.core.fencing import Fencer
 from totemd.ha.core.marks import STAKE_SHIFT
+from totemd.ha.core.migration_queue import MigrationQueue
 from totemd.ha.core.model import DEFINITIONS, OWNERS, POLICY
 from totemd.ha.core.ownership import FROZEN, POLL_MAX_S, Contender, LeaseState
 from totemd.ha.core.placement import SHUTTING_DOWN, Placement
-from totemd.ha.core.plan import plan
+from totemd.ha.core.plan import Destination, live_destination, plan
 from totemd.ha.core.ports import Host, Purpose, Stop
 from totemd.ha.core.reporter import Reporter
-from totemd.ha.core.service import Process, Service, Situation
+from totemd.ha.core.service import Service
 from totemd.ha.core.shutdown import Phase, Shutdown
 from totemd.ha.core.signals import Signal, Signals, as_entry, sendable
+from totemd.ha.core.situation import Process, Situation
 from totemd.ha.core.snapshot import Snapshot
 from totemd.ha.core.stake import stake_in
 from totemd.ha.core.starts import StartQueue
@@ -48,7 +50,16 @@ class Runner:
         self._cold_start = ColdStart()
         self._starts = StartQueue()
         self._process = Process(
-            me, boot_id, host, self._turns, self._cold_start, self._starts, count(1).__next__, self._rouse
+            me,
+            boot_id,
+            host,
+            self._turns,
+            self._cold_start,
+            self._starts,
+            count(1).__next__,
+            self._rouse,
+            MigrationQueue(self.workload_changed),
+            self._destination,
         )
         self._host = host
         self._reporter = Reporter(me, host, memory_mib)
@@ -123,10 +134,15 @@ class Runner:
     def _claims(self) -> dict[str, NodeId]:
         return {name: self._process.me.nodeid for name, one in self.awake.items() if one.ownership.claims}
 
+    def _placements(self) -> dict[str, Placement]:
+        return {name: service.placement for name, service in self.services.items()}
+
+    def _destination(self, name: str, target: NodeId) -> Destination | None:
+        return live_destination(self._placements(), name, target)
+
     def _plan(self) -> None:
         self._planned_claims = self._claims()
-        placements = {name: service.placement for name, service in self.services.items()}
-        for name in plan(placements, self._planned_claims, self._turns.passed_over, self._turns.claimable):
+        for name in plan(self._placements(), self._planned_claims, self._turns.passed_over, self._turns.claimable):
             self.services[name].wake()
         nodeid = self._process.me.nodeid
         # A new placement or record wakes its service.
@@ -269,6 +285,7 @@ class Runner:
             self.shutdown.leaving,
             grace_s,
             going=self.shutdown.stopping_nodes(),
+            is_ending=self.shutdown.is_ending,
             lingers=self.shutdown.lingers(),
             starts_nothing=self.shutdown.phase is not Phase.SERVING or self._fencer.is_target(now),
         )

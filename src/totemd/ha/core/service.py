@@ -1,18 +1,19 @@
 """Decides when this node takes over, starts, restarts, stops and gives up a highly available service."""
 
-from collections.abc import Callable
 from math import ceil, inf
 from typing import Final
 
 from totemd.ha.core import reasons
+from totemd.ha.core.arrival import Arrival
+from totemd.ha.core.departure import Departure
 from totemd.ha.core.documents import encode
 from totemd.ha.core.examination import Examination, was_examined
 from totemd.ha.core.failback import Failback
 from totemd.ha.core.following import FollowedCheck
 from totemd.ha.core.incidents import LATE_STOP, Incidents
 from totemd.ha.core.local_copy import LocalCopy
+from totemd.ha.core.migration import Migration
 from totemd.ha.core.model import (
-    MOVE_REFUSED,
     OWNERS,
     STALLED_STANDBY,
     STRAY_COPY,
@@ -29,7 +30,6 @@ from totemd.ha.core.ownership import (
     MANUAL,
     RESERVED,
     Blame,
-    Contender,
     Done,
     LeaseState,
     OwnerRecord,
@@ -37,11 +37,12 @@ from totemd.ha.core.ownership import (
     Terms,
 )
 from totemd.ha.core.placement import Placement
-from totemd.ha.core.ports import Host, Purpose, Stop, Workload
+from totemd.ha.core.ports import Purpose, Stop, Workload
+from totemd.ha.core.reasons import REASON_LENGTH_MAX as REASON_LENGTH_MAX
 from totemd.ha.core.risks import Risks, is_lifted_by_fencing, returning_units, risks_on
 from totemd.ha.core.signals import SIGNAL_AFTER_S, Signal
+from totemd.ha.core.situation import Process, Situation
 from totemd.ha.core.stalls import Partner
-from totemd.ha.core.starts import StartQueue
 from totemd.ha.core.states import FOREIGN, IDLE, INACTIVE, PUBLISHED, SUPERVISED, TRANSITIONS, State, parse_published
 from totemd.ha.core.suspension import (
     after_loss,
@@ -53,9 +54,8 @@ from totemd.ha.core.suspension import (
     why_suspended,
 )
 from totemd.ha.core.timer import Stopwatch, Timer
-from totemd.ha.core.turns import ColdStart, Turns
 from totemd.ids import NodeId
-from totemd.record import record, replace
+from totemd.record import replace
 
 RECENT_REQUEST_S: Final = 1.0
 """How long an owner keeps a move open although its target seems absent."""
@@ -74,7 +74,6 @@ AWAIT_S: Final = 120.0
 """How long an owner keeps a service that waits for another. Its view of that one may have stood still."""
 DEPENDENTS_S: Final = 600.0
 """How long a stop for a shutdown waits for the services that start after this one."""
-REASON_LENGTH_MAX: Final = 300
 
 _UNSEEN: Final = (State.STOPPED, State.UNKNOWN)
 _STOPPED_BY_ADMINISTRATOR: Final = Stop(Purpose.ADMINISTRATOR, "an administrator stopped it")
@@ -82,48 +81,6 @@ _UNASSIGNED: Final = Stop(Purpose.DEADLINE, "the service is no longer assigned t
 _NO_QUORUM: Final = Stop(
     Purpose.DEADLINE, "the service had to stop because its node could not confirm quorum within the grace period"
 )
-
-
-@record
-class Process:
-    """What the services of one runner process share."""
-
-    me: Contender
-    """How owner records name this process."""
-    boot_id: str
-    """Tells a reboot from a restart of the runner; empty if unknown."""
-    host: Host
-    turns: Turns
-    cold_start: ColdStart
-    starts: StartQueue
-    next_tenure: Callable[[], int]
-    """Returns a number that this process has not used for a tenure of any service."""
-    woken: Callable[[str], object] = lambda _name: None
-    """Takes the name of a service that needs a step."""
-
-
-@record
-class Situation:
-    """The node-wide state that applies to all highly available services, such as quorum and maintenance mode."""
-
-    lease: LeaseState
-    """The daemon's last reply."""
-    maintenance: bool = False
-    """Whether maintenance is on for all services."""
-    leaving: Stop | None = None
-    """Why the runner is giving up all its services, with a reason that follows "because"."""
-    grace_s: float = 0.0
-    """The least grace period, which is raised for a planned restart of the daemon."""
-    watchdog_s: int = 0
-    """The watchdog's current timeout, or 0 if the watchdog was not fed in this iteration."""
-    watchdog_error: str = ""
-    """Why the watchdog could not be given the timeout that the services need."""
-    going: frozenset[NodeId] = frozenset()
-    """The nodes that are stopping all their services for a shutdown."""
-    starts_nothing: bool = False
-    """Whether this node is shutting down, or may be fenced at any moment."""
-    lingers: bool = False
-    """Whether this host powers off, and the others may yet follow."""
 
 
 def _same_parts(old: Resources, new: Resources) -> bool:
@@ -164,6 +121,8 @@ class Service:
         self._examination = Examination(self._me.nodeid, self._timer)
         self._followed = FollowedCheck(self._timer)
         self._failback = Failback(self._me.nodeid, self._timer)
+        self._departure = Departure(process, name, self._copy, self._incidents, self._timer)
+        self._arrival = Arrival(process, self._copy, self._timer)
 
         self._resignation: Stop | None = None
         """Why this owner has given up waiting for a start. It holds until the tenure ends."""
@@ -214,7 +173,7 @@ class Service:
     def wake(self) -> None:
         """Ask for a step at once."""
         self.due_at = -inf
-        self._timer.next_at = -inf
+        self._timer.step_again()
         self._woken(self.name)
 
     def define(self, definition: Definition, now: float, *, removed: bool) -> None:
@@ -303,6 +262,10 @@ class Service:
         stored = self.ownership.record
         return stored if stored is not None and stored.owner.instance else None
 
+    @property
+    def _migration(self) -> Migration:
+        return self._departure.migration if self._departure.migration.source else self._arrival.migration
+
     def _is_other_node(self, nodeid: NodeId) -> bool:
         return nodeid not in (0, self._me.nodeid)
 
@@ -316,7 +279,13 @@ class Service:
         return holds_reservation or self._left_running(now)
 
     def _in_maintenance(self, situation: Situation) -> bool:
-        return situation.maintenance or self.definition.maintenance
+        is_between_nodes = self._departure.is_active or self._must_continue
+        return (situation.maintenance or self.definition.maintenance) and not is_between_nodes
+
+    @property
+    def _must_continue(self) -> bool:
+        """Whether a migration has left guests here that must be started before anything else is decided (MIG-5)."""
+        return self._departure.runs_on or self._arrival.is_urgent
 
     def is_managed(self, situation: Situation, now: float) -> bool:
         """Return whether this host owns the service, and has not frozen it."""
@@ -325,7 +294,7 @@ class Service:
 
     def has_yet_to_stop(self, situation: Situation) -> bool:
         """Return whether a runner that is leaving still has work here. A blocked or frozen service gives it none."""
-        if self.state is State.STOPPING:
+        if self.state is State.STOPPING or self._arrival.holds_memory:
             return True
         is_active = self.state in SUPERVISED or self.state is State.HALTED
         return is_active and not self._in_maintenance(situation)
@@ -484,7 +453,7 @@ class Service:
     def review(self, situation: Situation, now: float) -> None:
         """Begin a step: account for what has happened, so that `fitness` is current."""
         self._timer.begin(now)
-        self._observe_copy()
+        self._observe_copy(situation)
         self._followed.update(self.workload.check_result)
         if situation.lease.quorate:
             self._report_late_stop(now)
@@ -495,23 +464,31 @@ class Service:
             self._examination.step(self.definition, self.ownership.record, self.placement, situation.lease)
         self._review_waits(situation)
         self._review_incidents()
+        self._review_arrival(situation)
         if self.stopped:
             self.ownership.stopped()
             if self._is_outdated():
                 self._copy.replace_workload(self.definition)
                 self.wake()
 
-    def _observe_copy(self) -> None:
+    def _observe_copy(self, situation: Situation) -> None:
         was_inactive = self.state in INACTIVE
+        self._arrival.note_result()
         self._copy.observe(is_owner=self._is_owner)
         if not (self._is_owner or self.ownership.may_inherit(self._timer.now)):
             self._copy.end_stay()
+            self._departure.end_stay()
+            self._arrival.end_stay()
         if self._copy.has_refused_move:
-            self._copy.give_up_move()
-            self._incidents.warn(Caveat(f"{MOVE_REFUSED}:{self.name}", self._copy.placed_reason))
             self._resignation = None
         elif self.state in INACTIVE and not was_inactive:
             self._account_for_stop()
+        self._departure.review(situation, self.placement)
+
+    def _review_arrival(self, situation: Situation) -> None:
+        stored = None if self._departure.migration.source else self.ownership.record
+        is_able = not (self.removed or self.placement.is_suspended or self._problem() or self._followed.problem)
+        self._arrival.review(situation, self.placement, stored, is_able=is_able)
 
     def _account_for_stop(self) -> None:
         stored = self.ownership.record
@@ -657,7 +634,8 @@ class Service:
         assert self._timer.now < self.ownership.stop_at
         assert not self._is_outdated()
         assert not self._suspension(), "OWN-30: the service is suspended"
-        self._restarted = self.definition.restart
+        # Guests that continue have not had a restart that was requested during their move.
+        self._restarted = self._migration.request if self._must_continue else self.definition.restart
         self._is_reserved = False
         self._is_excused = False
         self._copy.start(self.ownership.token)
@@ -674,7 +652,8 @@ class Service:
             return
         is_own = self.ownership.record.owner == self._me
         blame = self._own_blame() if is_own else after_loss(self._standing_blame())
-        last = replace(self._failback.counted(self.ownership.record), blame=blame)
+        migration = self._arrival.at_release(self._departure.migration)
+        last = replace(self._failback.counted(self.ownership.record), blame=blame, migration=migration)
         self.ownership.release(
             stop.reason[:REASON_LENGTH_MAX], now, last, for_shutdown=stop.purpose is Purpose.SHUTDOWN
         )
@@ -684,22 +663,31 @@ class Service:
     def _operate(self, situation: Situation, now: float) -> None:
         """Manage a service that this node owns: start it, restart it or hand it over, as needed."""
         assert self._is_owner
-        if stop := self._reason_to_leave(situation):
-            if self.state in INACTIVE:
-                self._release(stop, now)
-            elif not self._is_put_off(stop, situation):
-                self._begin_stop(stop)
-        elif stop := self._reason_to_restart(situation):
+        stop = self._reason_to_leave(situation)
+        if stop and self.state in INACTIVE:
+            self._release(stop, now)
+            return
+        if stop and self._is_put_off(stop, situation):
+            return
+        is_sound = not (self._incidents.problem or self._followed.failure or self._is_outdated())
+        may_migrate = is_sound and not self._arrival.migration.is_under_way
+        stop = self._departure.steer(stop, self._own_record, may_migrate=may_migrate)
+        if stop := stop or self._reason_to_restart(situation):
             self._begin_stop(stop)
         elif self._may_start(situation):
             # An address costs nothing to start, nor does a copy that is adopted.
             adds_load = self.state is State.ASSIGNED and bool(self.definition.resources.units)
-            self._is_queued = adds_load and not self._starts.admits(self.name, now)
+            self._is_queued = adds_load and not (self._migration.is_under_way or self._starts.admits(self.name, now))
             if not self._is_queued:
                 self._start()
 
     def _reason_to_leave(self, situation: Situation) -> Stop | None:
         """Return a stop after which this node gives the service up."""
+        if self._must_continue and not self._suspension():
+            return None
+        return self._departure.completed_stop or self._wish_to_leave(situation)
+
+    def _wish_to_leave(self, situation: Situation) -> Stop | None:
         if self.removed or not self.definition.started:
             return _STOPPED_BY_ADMINISTRATOR
         if suspension := self._suspension():
@@ -734,7 +722,7 @@ class Service:
 
     def _is_put_off(self, stop: Stop, situation: Situation) -> bool:
         """Return whether a shutdown waits for other hosts to follow, or for a service that needs this one."""
-        if stop.purpose is not Purpose.SHUTDOWN:
+        if stop.purpose is not Purpose.SHUTDOWN or self._departure.is_active:
             return False
         dependents = self.placement.dependents
         is_costly_to_move = dependents or any(unit.is_stateful for unit in self.workload.units)
@@ -747,7 +735,7 @@ class Service:
         """Return a stop after which the service stays here, unless this has counted one failure too many."""
         if self._is_outdated():
             return Stop(Purpose.ADMINISTRATOR, "its settings have changed")
-        if self._must_restart():
+        if self._must_restart() and not self._must_continue:
             return Stop(Purpose.RESTART, "an administrator restarted it")
         if self.state is State.FAILED and self.workload.is_excused and not self.workload.abandoned:
             return Stop(Purpose.RESTART, self.workload.detail)
@@ -779,7 +767,7 @@ class Service:
             return False
         is_held_back = self.placement.awaited or situation.starts_nothing
         is_active_already = self.state in FOREIGN or self._incidents.refuses_move
-        if is_held_back and not is_active_already:
+        if is_held_back and not (is_active_already or self._must_continue):
             return False
         # The definition that led to the claim may have been outdated, so it is read again first.
         return self.ownership.reread and self._is_stopped_elsewhere() and self._is_watchdog_ready(situation)
@@ -805,7 +793,7 @@ class Service:
         is_recent = self._requested_at is not None and not self._timer.reached(self._requested_at + RECENT_REQUEST_S)
         target = self.definition.target if is_recent else self.placement.target
         is_moving = self._is_other_node(target) and not self._incidents.refuses_move
-        return is_moving or self._must_restart()
+        return is_moving or self._departure.is_active or self._must_restart()
 
     def _published(self) -> tuple[State, str]:
         """Return the state that the owner publishes, and its reason."""
@@ -824,6 +812,8 @@ class Service:
 
     def _progress(self) -> tuple[State, str]:
         """Return the same for a service that this runner starts, runs or stops."""
+        if remark := self._departure.remark:
+            return State.RUNNING, remark
         match self.state:
             case State.RUNNING if self._followed.failure:
                 return State.FAILED, self._followed.failure
@@ -866,6 +856,7 @@ class Service:
             power_fenced=risks.needs_power_off and not self.ownership.may_overlap,
             ran_on=self._me.nodeid if self.state is State.RUNNING else last.ran_on,
             ran_with=setup_of(self.workload) if self.state is State.RUNNING else last.ran_with,
+            migration=self._migration,
             is_unproven=state is State.BLOCKED and not self._has_run(),
         )
 
@@ -945,13 +936,15 @@ class Service:
     def _could_claim(self, situation: Situation, now: float) -> bool:
         """Return whether this node would claim the service if the plan chose it."""
         placement = self.placement
+        # The planned node must not seem late because of an intent to fence.
+        is_free = self._is_stopped_elsewhere() and self.ownership.may_claim(now) and not self.ownership.is_locked(now)
+        if self._arrival.is_urgent:
+            return is_free and self.state in INACTIVE and not self._suspension()
         is_wanted = self.definition.started and not self.removed and not self._suspension()
         is_held_back = self._in_maintenance(situation) or situation.starts_nothing or placement.awaited
         has_problem = self._problem() or self._followed.problem
         is_able = self.state in INACTIVE and not has_problem and self._me.nodeid in placement.candidates
         is_informed = not placement.unexamined(situation.lease.members) or self._warm_up.reached(WARM_UP_S)
-        # The planned node must not seem late because of an intent to fence.
-        is_free = self._is_stopped_elsewhere() and self.ownership.may_claim(now) and not self.ownership.is_locked(now)
         return (
             is_wanted and not is_held_back and is_able and is_informed and is_free and not self._awaits_former_owner()
         )
@@ -975,14 +968,17 @@ class Service:
             self._turns.withdraw(self.name)
             return
         self._turns.offer(self.name, placement.chosen, is_planned=placement.is_unplaced)
-        if placement.chosen == self._me.nodeid:
+        if placement.chosen == self._me.nodeid or self._arrival.is_urgent:
             self._claim(situation, now)
 
     def _claim(self, situation: Situation, now: float) -> None:
         assert self.state in INACTIVE
         reason = reasons.why_claimed(self._me.nodeid, self.ownership.record, self.placement, self._host.label)
         self._copy.placed_reason = reason
-        claim = self._record(self._terms(situation), State.STARTING, reason, self.definition.request)
+        # A second move that came too late for the source is still to be carried out.
+        is_stopover = self._migration.is_under_way and self.definition.target != self._me.nodeid
+        request = self._migration.request if is_stopover else self.definition.request
+        claim = self._record(self._terms(situation), State.STARTING, reason, request)
         self.ownership.hold(claim, now)
 
     # With a record that names this host: a predecessor's, a reservation, or an unacknowledged one

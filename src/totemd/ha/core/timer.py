@@ -19,6 +19,10 @@ class Timer:
             self.next_at = moment
         return self.now >= moment
 
+    def step_again(self) -> None:
+        """Ask for another step at once."""
+        self.next_at = -inf
+
     def elapsed(self, since: float | None, seconds: float) -> bool:
         """Like `reached`, for a moment `seconds` after an event that may not have happened."""
         return since is not None and self.reached(since + seconds)

@@ -4,6 +4,7 @@ from collections.abc import Callable
 from math import inf
 from typing import Final
 
+from totemd.ha.core.migration import Transfer
 from totemd.ha.core.model import Definition, Exposure, ManagedUnit
 from totemd.ha.core.observation import (
     CLEAR,
@@ -13,6 +14,7 @@ from totemd.ha.core.observation import (
 )
 from totemd.ha.core.ports import Purpose
 from totemd.ha.core.states import State
+from totemd.ids import NodeId
 from totemd.sim.host import CLOCK_GRAIN_S, Host
 from totemd.sim.simulation import Simulation
 
@@ -158,6 +160,7 @@ class SimulatedWorkload:
     started_versions = ()
     overdue_s = 0.0
     warnings = ()
+    transfer = Transfer()
     purpose: Purpose | None = None
 
     def __init__(
@@ -291,6 +294,16 @@ class SimulatedWorkload:
 
         systemd.after(systemd.stop_s, finish)
         self._later(JOB_S, self._examine)
+
+    def migrate(self, target: NodeId) -> None:
+        """Refuse, as a guest without a StateDirectory does."""
+        self.transfer = Transfer(is_impossible=True)
+        self.condition = State.STOPPING
+        self._halts = True
+        self._later(JOB_S, self._examine)
+
+    def interrupt_migration(self) -> None:
+        """The refusal is on its way."""
 
     def kill(self) -> None:
         self._blocked_at = min(self._blocked_at, self._systemd.now + STOP_TIMEOUT_S)
