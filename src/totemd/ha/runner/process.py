@@ -80,13 +80,14 @@ COUNT_S: Final = 1.0
 _EVENTS: Final = {
     "started": "started service {}",
     "stopped": "stopped service {}",
+    "stayed": "kept service {}",
     "failed": "saw service {} fail",
     "blocked": "could not stop service {}",
     "damaged": "found a fault in the data of service {}",
     "fenced": "fenced the owner of service {}",
     "unfenced": "could not free service {}",
 }
-_KINDS: Final = {"fenced": "stopped", "unfenced": "blocked", "damaged": "failed"}
+_KINDS: Final = {"fenced": "stopped", "unfenced": "blocked", "damaged": "failed", "stayed": "started"}
 """These use the kinds of history event that all releases know."""
 
 

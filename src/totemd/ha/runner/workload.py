@@ -9,6 +9,7 @@ from typing import Final
 import trio
 
 from totemd.ha.core.check_times import Standbys, StartHistory
+from totemd.ha.core.migration import Transfer
 from totemd.ha.core.model import PORT_TAKEN, Caveat, Definition, Exposure, ManagedUnit
 from totemd.ha.core.observation import (
     CLEAR,
@@ -278,6 +279,17 @@ class SystemdWorkload:
                 self._environment = dict(line.split("=", 1) for line in self._files.environment.read_text().split())
                 return True
         return False
+
+    transfer = Transfer(is_impossible=True)
+
+    def migrate(self, target: NodeId) -> None:
+        self._stopper.kept = self._group.scope.started_before(self.guests.units)
+        self.condition = State.HALTED
+        self.detail = "this node cannot copy a guest's memory"
+        self._activity.cancel()
+
+    def interrupt_migration(self) -> None:
+        """No copy is ever under way."""
 
     def kill(self) -> None:
         if not self._presence.is_killed:
