@@ -7,6 +7,7 @@ With --management, each round combines console, firewall, witness, services and 
 the CLI and the API with lost replies and repeats, and restores a backup in another subnet.
 With --host-tools, totemd comes from its package. docker, libvirt, apt, needrestart and timers act on the services,
 and resource agents get a wrong parameter or lack a program. Even seeds have watchdogs, and odd seeds switched outlets.
+With --migration, a guest moves live, and each move meets a fault or a command in one of its phases.
 """
 
 import argparse
@@ -32,6 +33,7 @@ from totemd_lab.failover.host_tools.steps import STEPS as TOOL_STEPS
 from totemd_lab.failover.host_tools.workloads import WORKLOADS, installers
 from totemd_lab.failover.management import rounds as management_rounds
 from totemd_lab.failover.management.steps import STEPS as MANAGEMENT_STEPS
+from totemd_lab.failover.migration import rounds as migration_rounds
 from totemd_lab.failover.steps import STEPS
 from totemd_lab.failover.storage import rounds as disk_rounds
 from totemd_lab.failover.storage.servers import SERVERS
@@ -66,9 +68,13 @@ def _parse() -> argparse.Namespace:
     users = f"with --disk, the other users of the mount in each event: any or none of {', '.join(USERS)}"
     parser.add_argument("--users", nargs="*", choices=USERS, metavar="NAME", help=users)
     parser.add_argument("--stop-seconds", type=float, metavar="S", help="with --disk, how long a planned stop takes")
+    parser.add_argument("--migration", nargs="*", metavar="CASE", help=migration_rounds.HELP)
     arguments = parser.parse_args()
     if os.geteuid() != 0:
         parser.error("needs root")
+    if arguments.migration is not None:
+        _check_migration(parser, arguments)
+        return arguments
     suited = MANAGEMENT_STEPS if arguments.management else DISK_STEPS if arguments.disk else [*STEPS, *pressure.EVENTS]
     with_tools = arguments.host_tools is not None
     if with_tools:
@@ -94,6 +100,22 @@ def _parse() -> argparse.Namespace:
         print(f"Drawing no pressure faults: {lack}")
         arguments.pressure = False
     return arguments
+
+
+def _check_migration(parser: argparse.ArgumentParser, arguments: argparse.Namespace) -> None:
+    given = {name for name, value in vars(arguments).items() if value != parser.get_default(name)}
+    if given - {"migration", "seconds", "seed", "release", "repeat"}:
+        parser.error("--migration takes only --seconds, --seed, --release and --repeat")
+    for pattern in arguments.migration:
+        if not migration_rounds.select(pattern):
+            parser.error(f"no such case, see --help: {pattern}")
+
+
+def _play_migration(
+    arguments: argparse.Namespace, image: Image, coverage: migration_rounds.Coverage, seed: int, deadline: float
+) -> int:
+    drawn = migration_rounds.draw(seed, arguments.migration * arguments.repeat)
+    return migration_rounds.play(drawn, image, coverage, deadline)
 
 
 def _play_with_tools(arguments: argparse.Namespace, disk: Path, tally: Tally, seed: int, deadline: float) -> int:
@@ -122,7 +144,10 @@ def main() -> int:
     passed = []
     failed = []
     with ExitStack() as stack:
-        if arguments.host_tools is None:
+        if arguments.migration is not None:
+            figures = migration_rounds.Coverage()
+            play = partial(_play_migration, arguments, snapshot(stack, arguments.release), figures)
+        elif arguments.host_tools is None:
             figures = pressure.Figures()
             play = partial(_play, arguments, snapshot(stack, arguments.release), figures)
         else:

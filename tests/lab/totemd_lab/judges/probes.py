@@ -1,13 +1,17 @@
-"""Observe a cluster from outside: `probes.py request ADDRESS` or `probes.py holders SECONDS PROGRAMS CGROUP...`.
+"""Observe a cluster from outside.
 
+Usage: probes.py request ADDRESS | holders SECONDS PROGRAMS CGROUP... | echo ADDRESS PORT | guest IMAGE HOSTS
 Each prints JSON arrays that start with the monotonic time, and runs until it is killed.
 """
 
 import asyncio
+import glob
+import itertools
 import json
 import os
 import re
 import socket
+import stat
 import sys
 import time
 from collections.abc import Iterator
@@ -19,6 +23,8 @@ IPV6 = "2001:db8::10"
 INTERVAL_S = 0.01
 REQUEST_TIMEOUT_S = 0.9
 """Shorter than TCP's first retransmission, so that a lost packet counts as a failed request."""
+_ECHO_INTERVAL_S = 0.02
+_WRITERS_INTERVAL_S = 0.05
 _LOCAL_ADDRESS = re.compile(r"(\S+)\n(?: +/.*\n)*? +/32 host LOCAL")
 
 
@@ -43,6 +49,18 @@ async def request(address: str) -> None:
         while True:
             requests.create_task(_request_once(address))
             await asyncio.sleep(INTERVAL_S - time.monotonic() % INTERVAL_S)
+
+
+def echo(address: str, port: int) -> None:
+    """Report each echo on a single TCP connection. Return if that breaks, or an echo is wrong."""
+    with suppress(OSError), socket.create_connection((address, port)) as connection:
+        for number in itertools.count():
+            message = number.to_bytes(8)
+            connection.sendall(message)
+            if connection.recv(len(message), socket.MSG_WAITALL) != message:
+                return
+            _report(number)
+            time.sleep(_ECHO_INTERVAL_S)
 
 
 def _read(path: str) -> bytes:
@@ -147,8 +165,59 @@ def holders(interval_s: float, programs: dict[str, str], cgroups: list[str]) -> 
         time.sleep(max(interval_s, 9 * cost_s))
 
 
+def _writers(image: str, cgroup: str) -> set[int]:
+    """Return the QEMU processes of a host that have a file with the name `image` open for writing."""
+    writers = set()
+    for directory in glob.glob(f"{cgroup}/system.slice/*qemu*/**/", recursive=True):
+        for pid in map(int, _read(f"{directory}cgroup.procs").split()):
+            # QEMU's fork for its bridge helper has the files too, but only one thread.
+            with suppress(OSError):
+                if len(os.listdir(f"/proc/{pid}/task")) > 1 and _writes(pid, image):
+                    writers.add(pid)
+    return writers
+
+
+def _writes(pid: int, image: str) -> bool:
+    for number in os.listdir(f"/proc/{pid}/fd"):
+        link = f"/proc/{pid}/fd/{number}"
+        with suppress(OSError):
+            if os.readlink(link).endswith(f"/{image}") and os.lstat(link).st_mode & stat.S_IWUSR:
+                return True
+    return False
+
+
+def guest(image: str, hosts: dict[str, dict[str, str]]) -> None:
+    """Report the hosts on which a guest has ticked, and the writers of its disk. A host has "ticks" and "cgroup"."""
+
+    def find_writers() -> set[tuple[str, int]]:
+        return {(name, pid) for name, host in hosts.items() for pid in _writers(image, host["cgroup"])}
+
+    os.setpriority(os.PRIO_PROCESS, 0, -20)
+    sizes = dict.fromkeys(hosts, 0)
+    last_ticking: list[str] = []
+    search_at = 0.0
+    while True:
+        before = sizes
+        sizes = {name: os.stat(host["ticks"]).st_size for name, host in hosts.items()}
+        ticking = [name for name in hosts if sizes[name] > before[name]]
+        has_moved = ticking and ticking != last_ticking
+        if has_moved or time.monotonic() > search_at:
+            writers = find_writers()
+            # One pass is not atomic.
+            if len(writers) > 1:
+                writers &= find_writers()
+            search_at = time.monotonic() + _WRITERS_INTERVAL_S
+        last_ticking = ticking or last_ticking
+        _report([ticking, sorted(writers)])
+        time.sleep(INTERVAL_S)
+
+
 if __name__ == "__main__":
     if sys.argv[1] == "request":
         asyncio.run(request(sys.argv[2]))
+    elif sys.argv[1] == "echo":
+        echo(sys.argv[2], int(sys.argv[3]))
+    elif sys.argv[1] == "guest":
+        guest(sys.argv[2], json.loads(sys.argv[3]))
     else:
         holders(float(sys.argv[2]), json.loads(sys.argv[3]), sys.argv[4:])

@@ -42,6 +42,12 @@ Kind = Literal[
     "shut out",
     "false ready",
     "healthy host reset",
+    "other disk state",
+    "damaged memory",
+    "cold boot",
+    "receiver left",
+    "not live",
+    "broken connection",
 ]
 
 PATIENCE_S = 30.0

@@ -1,0 +1,1 @@
+"""Live migrations of the counting guest, with a fault or a command in a chosen phase."""

@@ -1,0 +1,158 @@
+"""Judges the moves of the counting guest by what it prints, and by what QEMU and the kernel show. No IO."""
+
+from collections.abc import Iterable, Sequence
+from dataclasses import dataclass
+from enum import Enum, IntEnum, auto
+from typing import NamedTuple
+
+from totemd_lab.guest import Report
+from totemd_lab.judges.services import Violation
+
+
+class Stage(IntEnum):
+    """The phases of a live migration, as they look from outside."""
+
+    REQUESTED = auto()
+    PREPARING = auto()
+    """The target has a receiver."""
+    COPYING = auto()
+    SWITCHING = auto()
+    """The source's QEMU has paused the guest."""
+    COPIED = auto()
+    """The rest of the phase SWITCHING: both QEMUs have all the memory."""
+    RELEASING = auto()
+    """The source's QEMU has quit."""
+    RESUMING = auto()
+    """The target has begun to mount the disk, or to start the guest's unit."""
+    OVER = auto()
+
+    def __str__(self) -> str:
+        return self.name.lower()
+
+
+class Harm(Enum):
+    """What a disturbance takes away."""
+
+    NOTHING = auto()
+    TRANSFER = auto()
+    """The copy cannot finish, but no memory is lost."""
+    SOURCE = auto()
+    """Its QEMU, its host, its quorum, or the runner, without which an owner must end its services."""
+    TARGET = auto()
+    """Its QEMU, its host or its quorum."""
+    TARGET_RUNNER = auto()
+    DISK = auto()
+    """The target cannot mount or attach it."""
+    QUORUM = auto()
+    """That of all nodes."""
+    SERVICE = auto()
+    """An administrator stops it."""
+
+
+class Sighting(NamedTuple):
+    """One look at all hosts."""
+
+    at: float
+    ticking: Sequence[str]
+    """The hosts on which the guest has run since the previous look."""
+    writers: Sequence[tuple[str, int]]
+    """The host and pid of each QEMU that can write to the guest's disk."""
+
+
+@dataclass(frozen=True)
+class Allowance:
+    """What a disturbance permits."""
+
+    may_boot_cold: bool
+    must_stay: bool
+    """Whether the guest must go on at the source, without waiting for a repair."""
+    must_run: bool
+    """Whether it must go on anywhere, without waiting for a repair."""
+    may_shut_down: bool
+
+
+@dataclass(frozen=True)
+class Aftermath:
+    """What was seen from the request of a move until the cluster had settled."""
+
+    reports: Sequence[Report]
+    """They begin with one from before the move."""
+    has_stayed: bool
+    """Whether the guest ran on the source when the repair began, and had run nowhere else."""
+    ran_before_repair: bool = True
+    leftovers: Sequence[str] = ()
+    """Receivers, and other QEMU processes besides the guest's."""
+    is_connected: bool = True
+    """Whether the TCP connection from before the move still works."""
+
+    @property
+    def boots(self) -> int:
+        return self.reports[-1].boot - self.reports[0].boot
+
+
+def check_reports(reports: Iterable[Report]) -> None:
+    """Raise Violation unless one guest, with its own memory and disk, can have printed this since its first boot."""
+    stored = (0, 0)
+    expected = None
+    for word, boot, step in reports:
+        where = f"step {step} of boot {boot}"
+        if word == "stale":
+            raise Violation("other disk state", f"the guest read something else than it wrote, at {where}")
+        if word == "wrong":
+            raise Violation("damaged memory", f"a page had changed at {where}")
+        if word == "found":
+            if (boot, step) < stored:
+                raise Violation("lost write", f"the disk ends at {where}, but {stored} was acknowledged")
+            expected = (boot + 1, 0)
+        if word == "count":
+            if (boot, step) != expected:
+                raise Violation("two copies", f"the guest printed {where} instead of {expected}")
+            stored = (boot, step)
+            expected = (boot, step + 1)
+
+
+def check_copies(sightings: Iterable[Sighting]) -> None:
+    """Raise Violation if two QEMUs can write to the disk, or one runs the guest again after another has."""
+    pids: dict[str, int] = {}
+    succession: list[tuple[str, int]] = []
+    for at, ticking, writers in sightings:
+        if len(writers) > 1:
+            raise Violation("two copies", f"at {at:.3f}, {writers} could write to the disk")
+        pids.update(writers)
+        # One look can span a hand-over.
+        for copy in {(host, pids.get(host, 0)) for host in ticking}.difference(succession[-1:]):
+            if copy in succession:
+                raise Violation("two copies", f"at {at:.3f}, {copy} ran after {succession[-1]}")
+            succession.append(copy)
+
+
+def permitted(harm: Harm, earliest: Stage, latest: Stage, *, is_lasting: bool = True) -> Allowance:
+    """Say what may follow from a harm that began between two stages. A lasting one outlasts the move."""
+    # Whatever the source checks before it quits, the target can fail just after that check.
+    is_committed = latest >= Stage.COPIED
+    may_boot_cold = {
+        Harm.SOURCE: earliest < Stage.RELEASING,
+        Harm.TARGET: is_committed,
+        Harm.TARGET_RUNNER: latest >= Stage.RESUMING,
+        Harm.QUORUM: True,
+    }.get(harm, False)
+    must_stay = harm in (Harm.TRANSFER, Harm.TARGET) and is_lasting and not is_committed
+    return Allowance(may_boot_cold, must_stay, must_run=harm is Harm.DISK, may_shut_down=harm is Harm.SERVICE)
+
+
+def check_move(allowance: Allowance, seen: Aftermath) -> None:
+    """Raise Violation if a move has cost more than its disturbance permits."""
+    was_shut_down = any(report.word == "clean" for report in seen.reports)
+    if seen.boots and allowance.may_shut_down and not was_shut_down:
+        raise Violation("unclean stop", "the guest lost its memory without a shutdown")
+    permitted_boots = 1 if allowance.may_boot_cold or allowance.may_shut_down else 0
+    if seen.boots > permitted_boots:
+        raise Violation("cold boot", f"{seen.boots} boots, of which the disturbance explains {permitted_boots}")
+    if allowance.must_stay and not seen.has_stayed:
+        raise Violation("wrong node", "after an early failure, the guest did not go on at the source")
+    if allowance.must_run and not seen.ran_before_repair:
+        raise Violation("not running", "the guest did not resume on another node")
+    if seen.leftovers:
+        raise Violation("receiver left", ", ".join(seen.leftovers))
+    if not seen.boots and not seen.is_connected:
+        raise Violation("broken connection", "the guest has kept its memory, but does not answer")
