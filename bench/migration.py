@@ -1,8 +1,8 @@
 """Measure the pause of a guest in live moves, beside bare QEMU and save and resume (needs root; about ten minutes).
 
-The guest fills its memory, keeps changing it, writes to its disk, and echoes on one TCP connection. A pause is the longest
-time during a move without one of its 100 ticks a second. Bare QEMU migrates between the same booted hosts, with TLS, and
-with the disk open on both. TOTEMD_LAB_PYTHON selects the build of totemd.
+The guest fills its memory, keeps changing it, writes to its disk, and echoes on one TCP connection. A pause is the
+longest time during a move without one of its 100 ticks a second. Bare QEMU migrates between the same booted hosts,
+with TLS, and with the disk open on both. TOTEMD_LAB_PYTHON selects the build of totemd.
 Exits with 1 if a move is not live, harms the guest or its connection, or if the pauses miss their targets.
 """
 
