@@ -1,5 +1,7 @@
 # The boot sector of counting_guest.c, and its timer interrupt.
 .set PROGRAM_SECTORS, 31
+# As given to the linker. Its own __bss_start lies below the ROMs, which QEMU needs to load a state.
+.set VARIABLES, 0x100000
 .set CODE, 8
 .set DATA, 16
 .set SECOND_SERIAL_PORT, 0x2f8
@@ -27,7 +29,7 @@ protected:
     mov %ax, %es
     mov %ax, %ss
     mov $0x80000, %esp
-    mov $__bss_start, %edi
+    mov $VARIABLES, %edi
     mov $_end, %ecx
     sub %edi, %ecx
     xor %al, %al
