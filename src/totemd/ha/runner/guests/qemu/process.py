@@ -5,7 +5,7 @@ import os
 import socket
 import subprocess
 import time
-from collections.abc import Generator, Iterable, Sequence
+from collections.abc import Collection, Generator, Iterable, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import IO, Any, Final
@@ -18,7 +18,11 @@ SILENCE_MAX_S: Final = 120.0
 """How long QEMU may take for one reply or chunk. It may have to allocate all memory, or flush its disks."""
 QUIT_WAIT_S: Final = 10.0
 _POLL_S: Final = 0.02
+_EXIT_POLL_S: Final = 0.003
+"""The guest of a live move stands still meanwhile."""
 _LINE_BYTES_MAX: Final = 16 << 20
+_CAPABILITIES: Final = ("auto-converge", "events", "late-block-activate", "return-path")
+_PLAIN_MIGRATION: Final = {"tls-creds": "", "max-bandwidth": 1 << 40}
 
 
 class QemuError(OSError):
@@ -35,7 +39,8 @@ class Qemu:
     def __init__(self, directory: Path, pid: int) -> None:
         self.pid = pid
         self._started = cgroups.start_time(pid)
-        self._path = directory / "qmp"
+        self.directory = directory
+        self._unread = bytearray()
         self._socket: socket.socket | None = None
         self._is_silent = False
         self.silence_s = SILENCE_MAX_S
@@ -65,81 +70,129 @@ class Qemu:
     def close(self) -> None:
         """Disconnect. QEMU serves one client at a time."""
         if self._socket is not None:
-            self._replies.close()
+            self._unread.clear()
             self._socket.close()
             self._socket = None
 
-    def _ask(self, command: str, arguments: dict[str, object] | None = None, fds: Sequence[int] = ()) -> Any:
+    def ask(self, command: str, arguments: Mapping[str, object] | None = None, fds: Sequence[int] = ()) -> Any:
+        """Run a command, and return its result. Events and earlier replies are skipped."""
+        ident = self.post(command, arguments, fds)
+        while True:
+            reply = self._await_message()
+            if reply.get("id", ident) != ident:
+                continue
+            if "error" in reply:
+                raise _Refusal(f"QEMU refuses {command}: {reply['error']['desc']}")
+            if "return" in reply:
+                return reply["return"]
+
+    def post(self, command: str, arguments: Mapping[str, object] | None = None, fds: Sequence[int] = ()) -> str:
+        """Send a command, and return the id that its reply will have."""
+        if self._is_silent:
+            raise self._give_up()
         # QEMU may still owe a reply to an earlier client.
         ident = os.urandom(8).hex()
+        request = json.dumps({"execute": command, "arguments": arguments or {}, "id": ident}).encode()
         try:
-            if self._is_silent:
-                raise TimeoutError
-            if self._socket is None:
-                self._socket = socket.socket(socket.AF_UNIX)
-                self._socket.settimeout(self.silence_s)
-                self._replies = self._socket.makefile("rb")
-                self._socket.connect(str(self._path))
-                # QEMU greets first.
-                self._replies.readline(_LINE_BYTES_MAX)
-                self._ask("qmp_capabilities")
-            request = json.dumps({"execute": command, "arguments": arguments or {}, "id": ident}).encode()
+            connection = self._socket or self._connect()
+            connection.settimeout(self.silence_s)
             if fds:
-                socket.send_fds(self._socket, [request], fds)
+                socket.send_fds(connection, [request], fds)
             else:
-                self._socket.sendall(request)
-            while line := self._replies.readline(_LINE_BYTES_MAX):
-                reply = json.loads(line)
-                if reply.get("id", ident) != ident:
-                    continue
-                if "error" in reply:
-                    raise _Refusal(f"QEMU refuses {command}: {reply['error']['desc']}")
-                if "return" in reply:
-                    return reply["return"]
+                connection.sendall(request)
         except TimeoutError:
-            self._is_silent = True
-            raise QemuError(f"QEMU has not answered for {self.silence_s:g} s") from None
+            raise self._give_up() from None
+        except ConnectionError:
+            raise QemuError("QEMU has exited") from None
+        return ident
+
+    def read_message(self, timeout_s: float) -> dict[str, Any] | None:
+        """Return the next reply or event, or None if there is none in time."""
+        assert self._socket is not None
+        self._socket.settimeout(timeout_s)
+        while b"\n" not in self._unread and len(self._unread) < _LINE_BYTES_MAX:
+            try:
+                data = self._socket.recv(1 << 16)
+            except TimeoutError:
+                return None
+            except ConnectionError:
+                data = b""
+            if not data:
+                raise QemuError("QEMU has exited")
+            self._unread += data
+        line, _, self._unread = self._unread.partition(b"\n")
+        try:
+            return dict(json.loads(line))
         except ValueError:
             raise QemuError("QEMU's reply is not JSON") from None
-        except ConnectionError:
-            pass
-        raise QemuError("QEMU has exited")
+
+    def _connect(self) -> socket.socket:
+        self._socket = socket.socket(socket.AF_UNIX)
+        self._socket.settimeout(self.silence_s)
+        try:
+            self._socket.connect(str(self.directory / "qmp"))
+        except OSError:
+            self.close()
+            raise
+        # QEMU greets first.
+        self._await_message()
+        self.ask("qmp_capabilities")
+        return self._socket
+
+    def _await_message(self) -> dict[str, Any]:
+        message = self.read_message(self.silence_s)
+        if message is None:
+            raise self._give_up()
+        return message
+
+    def _give_up(self) -> QemuError:
+        self._is_silent = True
+        return QemuError(f"QEMU has not answered for {self.silence_s:g} s")
 
     def status(self) -> str:
         """Return the guest's run state, such as "running" or "io-error"."""
-        return str(self._ask("query-status")["status"])
+        return str(self.ask("query-status")["status"])
 
     def version(self) -> tuple[int, int]:
         """Return QEMU's major and minor version."""
-        found = self._ask("query-version")["qemu"]
+        found = self.ask("query-version")["qemu"]
         return found["major"], found["minor"]
 
     def writable_disks(self) -> list[str]:
         """Return the paths or URLs of the images that the guest can write."""
-        return sorted({node["file"] for node in self._ask("query-named-block-nodes") if not node["ro"]})
+        return sorted({node["file"] for node in self.ask("query-named-block-nodes") if not node["ro"]})
 
     def drives(self) -> tuple[Drive, ...]:
         """Return the drives that have a medium."""
-        return tuple(parse(block) for block in self._ask("query-block") if "inserted" in block)
+        return tuple(parse(block) for block in self.ask("query-block") if "inserted" in block)
 
     def devices(self) -> tuple[str, ...]:
         """Return a list that changes when a device is plugged in or removed. It is never empty."""
         paths = ("/machine/peripheral", "/machine/peripheral-anon")
-        return tuple(" ".join(sorted(one["name"] for one in self._ask("qom-list", {"path": path}))) for path in paths)
+        return tuple(" ".join(sorted(one["name"] for one in self.ask("qom-list", {"path": path}))) for path in paths)
 
     def io_failure(self) -> str:
         """Say what has caused the state "io-error"."""
-        for block in self._ask("query-block"):
+        for block in self.ask("query-block"):
             if "inserted" in block and (status := block.get("io-status", "ok")) != "ok":
                 # A URL may have a password.
                 image = "a network disk" if is_url(name := parse(block).images[0]) else name
                 return f"there is no space left for {image}" if status == "nospace" else f"{image} has an IO error"
         return "a disk has an IO error"
 
+    def configure_migration(
+        self, capabilities: Collection[str] = (), parameters: Mapping[str, object] | None = None
+    ) -> None:
+        """Replace the settings of the previous migration. The defaults are those for a saved state."""
+        assert set(capabilities).issubset(_CAPABILITIES)
+        states = [{"capability": name, "state": name in capabilities} for name in _CAPABILITIES]
+        self.ask("migrate-set-capabilities", {"capabilities": states})
+        self.ask("migrate-set-parameters", {**_PLAIN_MIGRATION, **(parameters or {})})
+
     def save(self) -> Generator[bytes, None, None]:
         """Pause the guest, and yield its state."""
-        self._ask("stop")
-        self._ask("migrate-set-parameters", {"max-bandwidth": 1 << 40})
+        self.configure_migration()
+        self.ask("stop")
         with self._open_stream("migrate") as stream:
             while chunk := stream.recv(CHUNK_BYTES):
                 yield chunk
@@ -147,8 +200,7 @@ class Qemu:
 
     def load(self, chunks: Iterable[bytes], *, stays_paused: bool) -> None:
         """Load what `save` has yielded. The disks are untouched until `unpause`, unless none is to follow."""
-        late = {"capability": "late-block-activate", "state": not stays_paused}
-        self._ask("migrate-set-capabilities", {"capabilities": [late]})
+        self.configure_migration(() if stays_paused else ("late-block-activate",))
         with self._open_stream("migrate-incoming") as stream:
             for chunk in chunks:
                 # QEMU may hang up early, but the caller verifies the state only at its end.
@@ -159,40 +211,41 @@ class Qemu:
     def _open_stream(self, command: str) -> socket.socket:
         ours, theirs = socket.socketpair()
         with ours, theirs:
-            self._ask("getfd", {"fdname": "state"}, [theirs.fileno()])
-            self._ask(command, {"uri": "fd:state"})
+            self.ask("getfd", {"fdname": "state"}, [theirs.fileno()])
+            self.ask(command, {"uri": "fd:state"})
             ours.settimeout(SILENCE_MAX_S)
             return ours.dup()
 
-    def _wait_for_migration(self) -> dict[str, Any]:
+    def wait_for_migration(self) -> dict[str, Any]:
+        """Return the reply to query-migrate once no migration is under way."""
         deadline = time.monotonic() + SILENCE_MAX_S
-        while (found := self._ask("query-migrate")).get("status") not in (None, "completed", "failed", "cancelled"):
+        while (found := self.ask("query-migrate")).get("status") not in (None, "completed", "failed", "cancelled"):
             if time.monotonic() > deadline:
                 raise QemuError(f"QEMU's migration is still {found['status']} after {SILENCE_MAX_S:g} s")
             time.sleep(_POLL_S)
         return dict(found)
 
     def _check_migration(self) -> None:
-        if (found := self._wait_for_migration()).get("status") != "completed":
+        if (found := self.wait_for_migration()).get("status") != "completed":
             raise QemuError(f"QEMU's migration has failed: {found.get('error-desc', 'see its messages above')}")
 
     def unpause(self) -> None:
         """Let the guest run, once a `load` or an abandoned `save` has ended."""
-        self._wait_for_migration()
+        self.wait_for_migration()
         before, self.may_have_run = self.may_have_run, True
         try:
-            self._ask("cont")
+            self.ask("cont")
         except _Refusal:
             self.may_have_run = before
             raise
 
     def announce(self) -> None:
         """Tell the switches where the guest's MAC addresses are now. The times are QEMU's defaults, in ms."""
-        self._ask("announce-self", {"initial": 50, "max": 550, "rounds": 5, "step": 100})
+        self.ask("announce-self", {"initial": 50, "max": 550, "rounds": 5, "step": 100})
 
     def press_power_button(self) -> None:
         """Ask the guest to shut down."""
-        self._ask("system_powerdown")
+        self.ask("system_powerdown")
 
     def wait_for_exit(self, timeout_s: float) -> bool:
         """Return whether the process has ended in time."""
@@ -200,13 +253,13 @@ class Qemu:
         while self._started and cgroups.start_time(self.pid) == self._started:
             if time.monotonic() > deadline:
                 return False
-            time.sleep(_POLL_S)
+            time.sleep(_EXIT_POLL_S)
         return True
 
     def end(self) -> None:
         """End the process, without notice to the guest. Raise QemuError if it survives."""
         with suppress(OSError):
-            self._ask("quit")
+            self.ask("quit")
         if not self.wait_for_exit(QUIT_WAIT_S):
             cgroups.kill_processes([self.pid])
             if not self.wait_for_exit(QUIT_WAIT_S):

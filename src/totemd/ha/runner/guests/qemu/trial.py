@@ -18,19 +18,13 @@ from pathlib import Path
 from typing import Final
 
 from totemd.errors import OperatorError
+from totemd.ha.runner.guests.qemu import options
 from totemd.ha.runner.guests.qemu.process import Qemu, QemuError
 from totemd.ha.runner.guests.qemu.settings import Settings
 from totemd.record import record
 
 ANSWER_S: Final = 15.0
 
-_VALUE: Final = r'(?:[^,"]|,,)+'
-_CHARACTER_DEVICES: Final = ("chardev", "serial", "parallel", "monitor", "qmp", "qmp-pretty", "debugcon", "gdb")
-_PEER: Final = re.compile(r"(^|mon:|backend=)(/dev/|(socket|unix|tcp|telnet|udp|pipe|serial|parallel)[,:])")
-_SERVER: Final = re.compile(r",server(=on|=yes|=true)?(,|$)")
-_EXCLUSIVE_DEVICE: Final = re.compile(r"(^|driver\W+)(vfio-|vhost-user-|vhost-scsi|tpm-|usb-host|ivshmem-doorbell)")
-_OUTPUT: Final = re.compile(rf'(\b(?:file:|unix:|(?:path|logfile|file)(?:=|":\s*")|addr=(?=/)))({_VALUE})')
-_WRITERS: Final = (*_CHARACTER_DEVICES, "vnc", "display", "spice", "trace", "audiodev", "audio")
 _SWITCH: Final = re.compile(r'\b(prealloc|mem-lock|snapshot|wait)(=|":\s*)(?:on|yes|true)\b')
 
 
@@ -52,7 +46,7 @@ def circumstances(wanted: Settings) -> object:
     return (
         wanted,
         [os.stat(path).st_ctime_ns for path in programs if os.path.exists(path)],
-        [os.path.exists(path) for path in ("/dev/kvm", *re.findall(f"/{_VALUE}", text))],
+        [os.path.exists(path) for path in ("/dev/kvm", *re.findall(f"/{options.VALUE}", text))],
         [name for _, name in socket.if_nameindex() if name in text],
     )
 
@@ -84,7 +78,7 @@ def _build_machine(scratch: Path, command: Sequence[str], mounts: Sequence[str])
             return qemu.version()
         except QemuError as error:
             log.seek(0)
-            complaint = _complaint(command, log.read(1 << 16))
+            complaint = options.complaint(command, log.read(1 << 16))
             if any(mount in complaint for mount in mounts):
                 return None
             raise OperatorError(complaint or str(error)) from None
@@ -99,17 +93,8 @@ def _parse_options(command: Sequence[str]) -> tuple[int, ...]:
     except subprocess.TimeoutExpired:
         raise OperatorError(f"QEMU has not answered for {ANSWER_S:g} s") from None
     if not (found := re.search(rb"version (\d+)\.(\d+)", done.stdout)):
-        raise OperatorError(_complaint(command, done.stderr) or "QEMU has exited")
+        raise OperatorError(options.complaint(command, done.stderr) or "QEMU has exited")
     return int(found[1]), int(found[2])
-
-
-def _complaint(command: Sequence[str], output: bytes) -> str:
-    text = re.sub(r"(?m)^(qemu|kvm)\S*: ", "", output.decode(errors="replace"))
-    # QEMU repeats the option's value, which may have a password, and every user can read a node's report.
-    for word in command:
-        text = text.replace(f" {word}: ", ": ")
-    lines = [line for line in text.splitlines() if line[:1].strip() and "warning: " not in line.lower()]
-    return "; ".join(lines[-2:])
 
 
 class Rewriter:
@@ -121,20 +106,17 @@ class Rewriter:
 
     def arguments(self, words: Sequence[str]) -> Iterator[str]:
         """Yield the trial's arguments. Raise OperatorError if a path that they no longer name is missing."""
-        rest = list(words)
-        while rest:
-            word = rest.pop(0)
-            option = word.lstrip("-")
-            if option in ("mem-prealloc", "snapshot"):
+        for option in options.split(words):
+            if option.name in ("mem-prealloc", "snapshot"):
                 continue
-            if option == word or not rest or rest[0].startswith("-"):
-                yield word
-            elif (value := self._value(option, rest.pop(0))) is not None:
-                yield from (word, value)
+            if option.value is None:
+                yield option.word
+            elif (value := self._value(option.name, option.value)) is not None:
+                yield from (option.word, value)
 
     def _value(self, option: str, value: str) -> str | None:
         value = _SWITCH.sub(lambda match: f"{match[1]}{match[2]}{'off' if match[2] == '=' else 'false'}", value)
-        if option == "tpmdev" or (option == "device" and _EXCLUSIVE_DEVICE.search(value)):
+        if options.is_exclusive(option, value):
             return None
         if option in ("drive", "blockdev"):
             return self._disk(option, value)
@@ -142,12 +124,12 @@ class Rewriter:
             return self._network(option, value)
         if option in ("D", "mem-path", "dump-vmstate"):
             return self._divert(value)
-        if option in _CHARACTER_DEVICES and _PEER.search(value):
-            if not _SERVER.search(value):
-                return _with_backend("null", value, "id|mux")
+        if option in options.CHARACTER_DEVICES and options.PEER.search(value):
+            if not options.SERVER.search(value):
+                return options.with_backend("null", value, "id|mux")
             value += ",wait=off"
-        if option in _WRITERS or (option == "object" and re.search("filter-dump|memory-backend-file", value)):
-            return _OUTPUT.sub(lambda match: match[1] + self._divert(match[2]), value)
+        if option in options.WRITERS or (option == "object" and re.search("filter-dump|memory-backend-file", value)):
+            return options.OUTPUT.sub(lambda match: match[1] + self._divert(match[2]), value)
         return value
 
     def _disk(self, option: str, value: str) -> str:
@@ -155,18 +137,18 @@ class Rewriter:
         if value.startswith("{"):
             with suppress(ValueError):
                 return json.dumps(json.loads(value) | {"auto-read-only": True})
-        found = re.search(f"(?:^|,)file=({_VALUE})", value)
+        found = re.search(f"(?:^|,)file=({options.VALUE})", value)
         if option == "drive" and found and found[1].startswith(self._absent) and "pflash" not in value:
-            return _with_backend("driver=null-co", value, "id|if|index|bus|unit|media|readonly|node-name")
+            return options.with_backend("driver=null-co", value, "id|if|index|bus|unit|media|readonly|node-name")
         # It is the default of -drive.
         return value if option == "drive" else f"{value.removesuffix(',')},auto-read-only=on"
 
     def _network(self, option: str, value: str) -> str | None:
         if re.search(r"(^|type=)(socket|stream|dgram|l2tpv3|vde|vhost-user|vhost-vdpa),", value):
-            return None if option == "net" else _with_backend("hubport,hubid=0", value, "id|model|mac")
-        if re.search(r"(^|type=)tap(,|$)", value) and not re.search(r"\b(helper|br|fds?)=", value):
+            return None if option == "net" else options.with_backend("hubport,hubid=0", value, "id|model|mac")
+        if options.is_scripted_tap(value):
             # A script could draw the running guest's traffic to this host.
-            for script in re.findall(rf"\bscript=(/{_VALUE})", value):
+            for script in re.findall(rf"\bscript=(/{options.VALUE})", value):
                 self._require(script)
             return f"{value},script=no,downscript=no"
         return value
@@ -178,7 +160,3 @@ class Rewriter:
     def _require(self, path: str) -> None:
         if not (path.startswith(self._absent) or os.path.exists(path.replace(",,", ","))):
             raise OperatorError(f"{path} is missing")
-
-
-def _with_backend(backend: str, value: str, kept_keys: str) -> str:
-    return ",".join([backend, *re.findall(f"(?:^|,)((?:{kept_keys})={_VALUE})", value)])

@@ -1,0 +1,416 @@
+"""Live moves between processes of Debian's QEMU, over loopback and without a cluster."""
+
+import json
+import os
+import shlex
+import signal
+import socket
+import subprocess
+import time
+from contextlib import ExitStack, closing, suppress
+from itertools import count
+from pathlib import Path
+
+import pytest
+
+from totemd.ha.core.documents import decode, encode
+from totemd.ha.runner.guests.qemu import attachment, channel, diskless, transfer
+from totemd.ha.runner.guests.qemu.process import Qemu, QemuError
+from totemd.ha.runner.guests.qemu.settings import Settings
+from totemd.ha.runner.guests.qemu.trial import Provided
+from totemd_lab import guest
+from totemd_lab.booted import ROOT
+
+pytestmark = [pytest.mark.root]
+
+KEY = bytes(range(32))
+MIB = 1 << 20
+# Without a network or graphics card, the BIOS erases the ROM of vapic, and no QEMU can load the state.
+MACHINE = "-machine pc-q35-7.2 -accel tcg -nodefaults -display none -global apic.vapic=off"
+VIRTIO = "-drive file=@/boot.raw,format=raw,if=virtio"
+WRAPPER = """\
+#!/bin/sh
+libraries={root}/usr/lib/x86_64-linux-gnu
+loader=$libraries/ld-linux-x86-64.so.2
+[ -e $loader ] || loader=/lib64/ld-linux-x86-64.so.2
+QEMU_MODULE_DIR=$libraries/qemu exec $loader --library-path $libraries:{root}/lib/x86_64-linux-gnu \\
+    {root}/usr/bin/qemu-system-x86_64 -L {root}/usr/share/qemu -L {root}/usr/share/seabios "$@"
+"""
+LIMITS = transfer.Limits(60)
+SLOWLY = transfer.Limits(60, 4 * MIB)
+
+
+class Cancelled(Exception):
+    pass
+
+
+def wait(condition):
+    deadline = time.monotonic() + 30
+    while not condition():
+        assert time.monotonic() < deadline
+        time.sleep(0.02)
+
+
+@pytest.fixture(scope="module", params=["qemu", "qemu-trixie"], ids=["debian12", "debian13"])
+def program(request, tmp_path_factory):
+    root = tmp_path_factory.mktemp("qemu")
+    subprocess.run([ROOT / "tests/lab/fetch-debs", request.param], check=True, timeout=300)
+    for package in (ROOT / "build/debs" / request.param).glob("*.deb"):
+        subprocess.run(["dpkg-deb", "-x", package, root], check=True, timeout=120)
+    path = root / "qemu"
+    path.write_text(WRAPPER.format(root=root))
+    path.chmod(0o755)
+    return path
+
+
+class Hosts:
+    """The QEMUs of one guest. In its options, @ is the service's own mount, and % the unit's runtime directory."""
+
+    def __init__(self, stack, program, root):
+        self.stack = stack
+        self.program = program
+        self.mount = root / "mount"
+        self.runtime = root / "run"
+        self.mount.mkdir()
+        self.runtime.mkdir()
+        self.directories = (root / str(number) for number in count())
+        guest.build_disk(self.mount / "boot.raw", filled_mib=8, dirty_mib_per_s=1)
+
+    def new_directory(self):
+        directory = next(self.directories)
+        directory.mkdir()
+        return directory
+
+    def keep(self, qemu):
+        self.stack.callback(os.waitpid, qemu.pid, 0)
+        self.stack.callback(os.kill, qemu.pid, signal.SIGKILL)
+        return self.stack.enter_context(closing(qemu))
+
+    def launch(self, options=VIRTIO):
+        text = f"{self.program} {MACHINE} {guest.memory_option(32)} -serial file:@/log {options}"
+        text = text.replace("@", str(self.mount)).replace("%", str(self.runtime))
+        self.settings = Settings(tuple(shlex.split(text)))
+        return self.keep(Qemu.launch(self.runtime, self.settings.command, incoming=False))
+
+    def boot(self, options=VIRTIO):
+        qemu = self.launch(options)
+        qemu.unpause()
+        self.counts_on()
+        return qemu
+
+    def snapshot(self, qemu, name):
+        qemu.ask("blockdev-snapshot-sync", {"device": "virtio0", "snapshot-file": str(self.mount / name)})
+
+    def reports(self):
+        return guest.parse_reports((self.mount / "log").read_text())
+
+    def counts_on(self):
+        before = len(self.reports())
+        wait(lambda: len(self.reports()) > before + 2)
+        assert {report.word for report in self.reports()[1:]} == {"count"}
+
+    def open_files(self, qemu):
+        paths = [path.readlink() for path in Path(f"/proc/{qemu.pid}/fd").iterdir()]
+        return sorted(path.name for path in paths if path.parent == self.mount)
+
+    def receiver(self, source):
+        layout = decode(diskless.Layout, encode(diskless.describe(source)))
+        plan = diskless.plan(self.settings, Provided((f"{self.mount}/",)), layout, self.new_directory(), self.runtime)
+        receiver = self.keep(attachment.launch(plan))
+        assert not self.open_files(receiver)
+        return receiver, decode(diskless.Plan, encode(plan))
+
+    def copy(self, source, limits=LIMITS, report=lambda _: None):
+        receiver, plan = self.receiver(source)
+        self.sent = transfer.send(source, connect(receiver), KEY, limits, report)
+        assert transfer.has_arrived(receiver, 10)
+        return receiver, plan
+
+    def move(self, source, *arguments):
+        receiver, plan = self.copy(source, *arguments)
+        source.end()
+        self.resume(receiver, plan)
+        return receiver
+
+    def resume(self, receiver, plan):
+        attachment.attach(receiver, plan)
+        receiver.unpause()
+        self.counts_on()
+
+    def save_and_resume(self, source):
+        chunks = list(source.save())
+        source.end()
+        qemu = self.keep(Qemu.launch(self.runtime, self.settings.command, incoming=True))
+        qemu.load(chunks, stays_paused=False)
+        qemu.unpause()
+        self.counts_on()
+        assert self.reports()[0].word == "count"
+
+
+def connect(receiver, key=KEY):
+    with channel.Listener("127.0.0.1") as listener:
+        connection = channel.connect("127.0.0.1", listener.port, KEY)
+        transfer.receive(receiver, listener.accept(KEY, 10), key)
+    return connection
+
+
+@pytest.fixture
+def hosts(program, tmp_path_factory):
+    with ExitStack() as stack:
+        yield Hosts(stack, program, tmp_path_factory.mktemp("live"))
+
+
+def block_graph(qemu):
+    """Return all that QEMU tells about its drives and nodes, except generated names and the space in use."""
+
+    def steady(entry):
+        return {key: value for key, value in entry.items() if key != "actual-size" and str(value)[:1] != "#"}
+
+    entries = [*qemu.ask("query-block"), *qemu.ask("query-named-block-nodes")]
+    return sorted(json.dumps(json.loads(json.dumps(entry), object_hook=steady), sort_keys=True) for entry in entries)
+
+
+DEFINITIONS = {
+    "tuned": "-drive file=@/top.qcow2,if=virtio,cache=directsync,aio=native,discard=unmap,detect-zeroes=unmap,"
+    "iops=900,throttling.bps-total=90000000,werror=stop,copy-on-read=on,l2-cache-size=2M,node-name=mine",
+    "short": "-drive file=@/boot.raw,if=none,id=boot -device virtio-blk-pci,drive=boot,bootindex=0 "
+    """-hda @/a -cdrom '@/b, "c"' -drive if=ide,index=3,media=cdrom -drive file=@/c,format=raw,if=ide,index=1""",
+    "threads": "-object iothread,id=one -object iothread,id=two -drive file=@/top.qcow2,if=none,id=boot "
+    "-device virtio-blk-pci,drive=boot,iothread=one,bootindex=0 -device virtio-scsi-pci,iothread=two "
+    "-drive file=@/a,format=raw,if=none,id=a -device scsi-hd,id=sda,drive=a,physical_block_size=4096 "
+    "-blockdev file,filename=@/c,node-name=c,read-only=on -device scsi-cd,drive=c",
+    "chain": "-blockdev file,filename=@/boot.raw,node-name=base,read-only=on "
+    "-blockdev driver=file,filename=@/top.qcow2,node-name=file,cache.direct=on "
+    "-blockdev qcow2,file=file,backing=base,node-name=top -object throttle-group,id=slow,x-iops-total=900 "
+    "-blockdev throttle,throttle-group=slow,file=top,node-name=disk -device virtio-blk-pci,drive=disk,write-cache=off",
+    "json": """-blockdev '{"driver":"qcow2","node-name":"disk","file":{"driver":"file","filename":"@/top.qcow2"}}' """
+    """-device '{"driver":"virtio-blk-pci","drive":"disk","id":"vda"}'""",
+    "flash": f"{VIRTIO} -drive if=pflash,format=raw,readonly=on,file=@/bios -drive if=pflash,format=raw,file=@/a",
+    "sockets": f"{VIRTIO} -monitor unix:%/monitor,server,nowait -vnc unix:%/vnc "
+    "-chardev socket,id=tty,path=%/tty,server=on,wait=off,logfile=@/tty.log -serial chardev:tty",
+}
+
+
+@pytest.mark.parametrize("name", DEFINITIONS)
+def test_a_moved_guest_is_like_one_that_was_started_there(hosts, name):
+    maker = hosts.launch()
+    hosts.snapshot(maker, "top.qcow2")
+    maker.end()
+    for image, size_mib in {"a": 1, 'b, "c"': 2, "c": 3}.items():
+        (hosts.mount / image).write_bytes(b"x" * size_mib * MIB)
+    (hosts.mount / "bios").write_bytes((hosts.program.parent / "usr/share/seabios/bios-256k.bin").read_bytes())
+
+    def view(qemu):
+        sockets = sorted(hosts.runtime.iterdir())
+        return block_graph(qemu), qemu.drives(), qemu.writable_disks(), qemu.devices(), hosts.open_files(qemu), sockets
+
+    source = hosts.boot(DEFINITIONS[name])
+    started = view(source)
+    second = hosts.move(source)
+    assert view(second) == started
+    third, plan = hosts.copy(second)
+    second.end()
+    attachment.attach(third, plan)
+    attachment.detach(third, plan)
+    assert not hosts.open_files(third)
+    attachment.attach(third, plan)
+    hosts.resume(third, plan)
+    assert view(third) == started
+    for path in hosts.runtime.iterdir():
+        with socket.socket(socket.AF_UNIX) as client:
+            client.connect(str(path))
+    hosts.save_and_resume(third)
+    assert (hosts.mount / "a").read_bytes() == b"x" * MIB
+
+
+def test_a_block_device_moves(hosts):
+    device = subprocess.check_output(["losetup", "--find", "--show", hosts.mount / "boot.raw"], text=True).strip()
+    hosts.stack.callback(subprocess.run, ["losetup", "--detach", device], check=True)
+    moved = hosts.move(hosts.boot(f"-drive file={device},format=raw,if=virtio,cache=none"))
+    assert moved.writable_disks() == [device]
+
+
+def test_a_moved_disk_can_grow_and_have_a_snapshot(hosts):
+    qemu = hosts.move(hosts.boot())
+    qemu.ask("block_resize", {"device": "virtio0", "size": 2 * MIB})
+    qemu = hosts.move(qemu)
+    hosts.snapshot(qemu, "top.qcow2")
+    hosts.counts_on()
+    image = qemu.ask("query-block")[0]["inserted"]["image"]
+    assert (image["backing-filename"], image["virtual-size"]) == (f"{hosts.mount}/boot.raw", 2 * MIB)
+
+
+def test_a_failed_attach_keeps_the_memory_and_closes_the_images(hosts):
+    image = hosts.mount / "data"
+    image.write_bytes(bytes(MIB))
+    source = hosts.boot(f"{VIRTIO} -drive file=@/data,format=raw,if=virtio")
+    receiver, plan = hosts.copy(source)
+    source.end()
+
+    def fails(cause):
+        with pytest.raises(QemuError, match=cause):
+            attachment.attach(receiver, plan)
+        assert not hosts.open_files(receiver)
+
+    image.unlink()
+    fails("No such file")
+    image.write_bytes(bytes(512))
+    fails("has 512 bytes here, but had 1048576")
+    image.write_bytes(bytes(MIB))
+    command = [hosts.program, *MACHINE.split(), "-drive", f"file={image},format=raw"]
+    other_user = hosts.keep(Qemu.launch(hosts.new_directory(), command, incoming=False))
+    other_user.status()
+    fails("lock")
+    other_user.end()
+    moved = hosts.move(receiver)
+    with pytest.raises(QemuError, match="is running"):
+        attachment.detach(moved, plan)
+
+
+@pytest.mark.parametrize("name", ["drive", "blockdev"])
+def test_a_receiver_can_send_its_memory_on_and_still_run_or_save_it(hosts, name):
+    blockdev = "-blockdev file,filename=@/boot.raw,node-name=disk -device virtio-blk-pci,drive=disk"
+    source = hosts.boot(VIRTIO if name == "drive" else blockdev)
+    receiver, plan = hosts.copy(source)
+    source.end()
+
+    def cancel(_):
+        raise Cancelled
+
+    with pytest.raises(Cancelled):
+        hosts.copy(receiver, SLOWLY, cancel)
+    assert receiver.status() == "paused"
+    hosts.copy(receiver)
+    hosts.resume(receiver, plan)
+    second, _ = hosts.copy(receiver)
+    receiver.end()
+    third, plan = hosts.copy(second)
+    hosts.resume(third, plan)
+    last, _ = hosts.copy(third)
+    third.end()
+    hosts.save_and_resume(last)
+
+
+@pytest.mark.parametrize("moment", ["handshake", "copying", "switching"])
+@pytest.mark.parametrize("fault", ["cancel", "kill", "freeze"])
+def test_the_guest_runs_on_after_a_failed_copy_and_can_move_later(hosts, monkeypatch, moment, fault):
+    source = hosts.boot()
+    receiver, _ = hosts.receiver(source)
+    connection = connect(receiver)
+    if moment == "handshake":
+        os.kill(receiver.pid, signal.SIGSTOP)
+
+    def disturb(progress):
+        if moment == "switching" and not progress.is_switching:
+            return
+        if moment == "handshake":
+            hosts.counts_on()
+        if fault == "cancel":
+            raise Cancelled
+        os.kill(receiver.pid, signal.SIGKILL if fault == "kill" else signal.SIGSTOP)
+
+    with monkeypatch.context() as patch:
+        patch.setattr(channel, "SILENCE_S", 2)
+        patch.setattr(transfer, "LAST_PAGES_MS", 1500)
+        with pytest.raises(Cancelled if fault == "cancel" else QemuError):
+            transfer.send(source, connection, KEY, SLOWLY, disturb)
+    assert source.status() == "running"
+    hosts.counts_on()
+    hosts.move(source)
+
+
+@pytest.mark.parametrize("moment", ["handshake", "copying", "switching"])
+def test_a_copy_to_a_frozen_receiver_is_aborted_after_its_sender_was_killed(hosts, monkeypatch, moment):
+    monkeypatch.setattr(channel, "SILENCE_S", 2)
+    monkeypatch.setattr(transfer, "LAST_PAGES_MS", 1500)
+    source = hosts.boot()
+    receiver, _ = hosts.receiver(source)
+
+    def die(progress):
+        if progress.is_switching or moment != "switching":
+            os.kill(receiver.pid, signal.SIGSTOP)
+            os._exit(0)
+
+    source.close()
+    with connect(receiver) as connection:
+        if moment == "handshake":
+            os.kill(receiver.pid, signal.SIGSTOP)
+        sender = os.fork()
+        if not sender:
+            with suppress(BaseException):
+                transfer.send(source, connection, KEY, SLOWLY, die)
+            os._exit(1)
+    assert os.waitpid(sender, 0)[1] == 0
+    monkeypatch.setattr("totemd.ha.runner.guests.qemu.process.SILENCE_MAX_S", 15)
+    transfer.abort(source)
+    hosts.counts_on()
+    hosts.save_and_resume(source)
+
+
+def test_a_wrong_key_gets_no_memory(hosts):
+    source = hosts.boot()
+    receiver, _ = hosts.receiver(source)
+    with pytest.raises(QemuError, match="TLS handshake"):
+        transfer.send(source, connect(receiver, bytes(32)), KEY, LIMITS, lambda _: None)
+    hosts.save_and_resume(source)
+
+
+def test_a_receiver_that_rejects_the_devices_fails_the_copy(hosts):
+    source = hosts.boot(f"{VIRTIO} -device i6300esb")
+    hosts.settings = Settings(hosts.settings.command[:-2])
+    with pytest.raises(QemuError, match="the copy has failed"):
+        hosts.copy(source)
+    hosts.counts_on()
+
+
+@pytest.mark.parametrize(
+    ("command", "cause", "status"),
+    [("stop", "was paused", "paused"), ("block_resize virtio0 2M", "drives have changed", "running")],
+)
+def test_a_change_through_the_monitor_fails_the_copy(hosts, command, cause, status):
+    source = hosts.boot(f"{VIRTIO} -monitor unix:%/monitor,server=on,wait=off")
+    lines = iter([f"{command}\n".encode()])
+    with socket.socket(socket.AF_UNIX) as monitor:
+        monitor.connect(str(hosts.runtime / "monitor"))
+        with pytest.raises(QemuError, match=cause):
+            hosts.copy(source, SLOWLY, lambda _: monitor.sendall(next(lines, b"")))
+    assert source.status() == status
+
+
+def test_a_busy_guest_meets_the_time_limit_or_is_throttled(hosts):
+    guest.build_disk(hosts.mount / "boot.raw", filled_mib=8, dirty_mib_per_s=40)
+    source = hosts.boot()
+    with pytest.raises(transfer.TimeLimit, match=r"time limit of 1 s: \d+ MiB were left"):
+        hosts.copy(source, transfer.Limits(1, MIB))
+    reports = []
+    began_at = time.monotonic()
+    hosts.move(source, transfer.Limits(90, 20 * MIB), reports.append)
+    assert reports[-1].throttle_percent
+    assert reports[-1].is_switching
+    assert began_at < hosts.sent.paused_at < time.monotonic()
+    assert hosts.sent.copied_bytes / (time.monotonic() - began_at) < 22 * MIB
+
+
+def test_an_emulation_that_loses_writes_is_refused_with_advice_that_works(hosts):
+    source = hosts.boot(f"{VIRTIO} -m 32M")
+    if source.version() < (9, 0):
+        with pytest.raises(QemuError, match="could corrupt") as refusal:
+            hosts.copy(source)
+        source.end()
+        source = hosts.boot(f"{VIRTIO} {str(refusal.value).rpartition(': ')[2]}")
+    assert not transfer.obstacle(source)
+    hosts.move(source)
+
+
+def test_what_only_qemu_knows_is_refused_before_the_copy(hosts):
+    partition = bytes([0, 1, 1, 0, 6, 3, 17, 9, 17, 0, 0, 0, 0, 2, 0, 0])
+    (hosts.mount / "dos").write_bytes((bytes(446) + partition + bytes(48) + b"\x55\xaa").ljust(MIB))
+    for options, cause in {"-hda @/dos": "guessed the geometry", "-debugcon file:@/debug": "needs a file"}.items():
+        source = hosts.launch(options)
+        with pytest.raises(diskless.Immovable, match=cause):
+            hosts.receiver(source)
+        source.end()
+    advised = "-drive file=@/dos,if=none,id=dos -device ide-hd,drive=dos,cyls=30,heads=4,secs=17"
+    source = hosts.launch(f"{advised} -device nvme,serial=1")
+    hosts.receiver(source)
+    assert "nvme" in transfer.obstacle(source)
