@@ -1,4 +1,4 @@
-"""Progress reports of operations that process many files."""
+"""Progress reports of long operations."""
 
 import time
 from collections.abc import Callable, Collection, Iterable, Iterator
@@ -17,12 +17,19 @@ class Progress:
 
     def __init__(self, report: Callable[[str], None]) -> None:
         self._report = report
+        self._text = ""
         self._reported_at = time.monotonic()
 
     def note(self, text: str) -> None:
         """Report `text` as a progress line at once, regardless of the limit of one line per second."""
         self._report(text)
         self._reported_at = time.monotonic()
+
+    def update(self, text: str) -> None:
+        """Report `text` if it is new, and a line is due."""
+        if text != self._text and time.monotonic() - self._reported_at >= INTERVAL_S:
+            self._text = text
+            self.note(text)
 
     def count(self, verb: str, entries: Iterable[T], total: int = 0) -> Iterator[T]:
         """Iterate over `entries`, reporting how many are done. Pass `total` if `entries` has no length."""

@@ -1,7 +1,7 @@
 """The operations on highly available services. `totemd.ha.admin` decides and writes; these wait, warn and advise."""
 
 import shlex
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from typing import Annotated, Any, Final, Literal, TypeAlias
 
 from totemd.admin.errors import CommandError
@@ -11,6 +11,7 @@ from totemd.client.errors import Refused, TotemdClientError
 from totemd.errors import printable
 from totemd.ha.admin import Operation as Change
 from totemd.ha.admin import Proposal, find_service, order, own_shell
+from totemd.ha.admin.moves import PlannedMove, outcomes
 from totemd.ha.admin.preview import Preview, warning_lines
 from totemd.ha.core.failback import FAILBACK_S
 from totemd.ha.host_files import hold_path
@@ -24,12 +25,15 @@ WAIT_S: Final = 30.0
 Wait: TypeAlias = Annotated[float, Field("Seconds to wait for the result; 0 means not at all", 0, 60, in_query=True)]
 _Target: TypeAlias = Annotated[str | None, Field("Name or id of the node", 1, 255, api_name="nodeid")]
 _Show: TypeAlias = Annotated[Callable[[Preview], None], Field("Receives the preview before any change", local=True)]
+_Live: TypeAlias = Annotated[bool, Field("Move virtual machines live or not at all", in_query=True)]
+_DryRun: TypeAlias = Annotated[bool, Field("Only say how each service would move", in_query=True)]
 Risk: TypeAlias = Literal["unfenced-disk"] | None
 
 NODE_ROWS_MAX: Final = 32 * EARLIER_SERVICES_MAX
 """This bounds the result of a change, which the daemons keep for a repeated request."""
 
 _OUTAGE: Final = "The service is interrupted until it has started again."
+_LIVE: Final = "A virtual machine that can move live pauses only briefly."
 
 
 @record
@@ -39,6 +43,8 @@ class ServiceChange:
     `affected` names the services that the request was about. `advice` says what follows from the change.
     In a cluster with more than 100 services, `overview` has only the affected ones, and without their `nodes` if
     those would be more than 3200 together.
+
+    For a move or drain, `plan` is what was expected beforehand, and `outcomes` say how the virtual machines have moved.
     """
 
     changed: bool
@@ -47,6 +53,8 @@ class ServiceChange:
     affected: tuple[str, ...] = ()
     advice: str = ""
     warnings: tuple[str, ...] = ()
+    plan: tuple[PlannedMove, ...] = ()
+    outcomes: tuple[str, ...] = ()
 
 
 def _declare(title: str, command: str, route: str, audit: str, risk: str = "", *, typed: bool = False) -> Declaration:
@@ -64,10 +72,16 @@ def _finish(
     affected: Iterable[str],
     advice: str = "",
     warnings: Callable[[View], Iterable[str]] = lambda _: (),
+    before: View | None = None,
 ) -> ServiceChange:
     """Wait up to `wait_s` for the nodes to carry out `change`. `warnings` gets the state afterwards."""
+    admin = session.services
+    warn_of_fallbacks(session, change)
     try:
-        view = session.services.wait(change, wait_s, session.progress) if wait_s else session.services.view()
+        if wait_s:
+            view = admin.wait(change, wait_s, session.progress, is_patient=session.is_patient)
+        else:
+            view = admin.view()
     except TotemdClientError as error:
         if isinstance(error, Refused) and error.code in ("failed", "timeout"):
             raise
@@ -77,9 +91,28 @@ def _finish(
     affected = tuple(affected)
     for text in (*warnings(view), *_waiting(view, affected)):
         session.warn(text)
+    moved = tuple(outcomes(before, view, affected)) if before else ()
     return ServiceChange(
-        change.changed, _overview(view, affected), change.preview, affected, advice, tuple(session.warnings)
+        change.changed,
+        _overview(view, affected),
+        change.preview,
+        affected,
+        advice,
+        tuple(session.warnings),
+        change.plan,
+        moved,
     )
+
+
+def _rehearsed(view: View, change: Change, affected: Sequence[str]) -> ServiceChange:
+    return ServiceChange(change.changed, _overview(view, affected), affected=tuple(affected), plan=change.plan)
+
+
+def warn_of_fallbacks(session: Session, change: Change) -> None:
+    """Say which guests are not expected to move live, and why."""
+    for move in change.plan:
+        if move.reason:
+            session.warn(move.text)
 
 
 def _overview(view: View, affected: Iterable[str]) -> Overview:
@@ -238,12 +271,24 @@ def restart_service(session: Session, name: Name, wait_s: Wait = WAIT_S) -> Serv
     return _finish(session, session.services.restart(name), wait_s, [name])
 
 
-@operation(_steer("Move", "service move NAME NODE", "POST /services/{name}/move", "", _OUTAGE))
-def move_service(session: Session, name: Name, node: _Target = None, wait_s: Wait = WAIT_S) -> ServiceChange:
-    """Stop a service, and start it on another node: by default the most suitable one."""
-    target = "another node" if node is None else session.label(node)
-    session.announce("service_steer", f"requested a move of service {name} to {target}")
-    nodeid = 0 if node is None else _nodeid(session.services.view(), node)
+@operation(_steer("Move", "service move NAME NODE", "POST /services/{name}/move", "", f"{_OUTAGE} {_LIVE}"))
+def move_service(
+    session: Session,
+    name: Name,
+    node: _Target = None,
+    wait_s: Wait = WAIT_S,
+    live: _Live = False,
+    dry_run: _DryRun = False,
+) -> ServiceChange:
+    """Move a service to another node: by default the most suitable one."""
+    if not dry_run:
+        target = "another node" if node is None else session.label(node)
+        session.announce("service_steer", f"requested a move of service {name} to {target}")
+    before = session.services.view()
+    nodeid = 0 if node is None else _nodeid(before, node)
+    change = session.services.move(name, nodeid, live=live, dry_run=dry_run)
+    if dry_run:
+        return _rehearsed(before, change, [name])
 
     def warnings(view: View) -> Iterator[str]:
         found = view.snapshot.definitions.get(name)
@@ -258,7 +303,21 @@ def move_service(session: Session, name: Name, node: _Target = None, wait_s: Wai
                 f"once a better node has been available for {FAILBACK_S:g} s"
             )
 
-    return _finish(session, session.services.move(name, nodeid), wait_s, [name], "", warnings)
+    return _finish(session, change, wait_s, [name], "", warnings, before)
+
+
+@operation(
+    _steer(
+        "Cancel the move",
+        "service move NAME --cancel",
+        "DELETE /services/{name}/move",
+        "that the move of service {name} be cancelled",
+    )
+)
+def cancel_move(session: Session, name: Name, wait_s: Wait = WAIT_S) -> ServiceChange:
+    """End the live move of a virtual machine, which then runs on where it is."""
+    change = session.services.cancel_move(name)
+    return _finish(session, change, wait_s, [name], "" if change.changed else f"{name} is not moving.")
 
 
 @operation(
@@ -390,20 +449,25 @@ def _maintenance(session: Session, name: str | None, wait_s: float, *, on: bool)
         "node drain NODE",
         "POST /nodes/{nodeid}/drain",
         "that {node} be drained",
-        "Its services are interrupted while they move.",
+        f"Its services are interrupted while they move. {_LIVE}",
     )
 )
-def drain_node(session: Session, node: NodeName, wait_s: Wait = WAIT_S) -> ServiceChange:
+def drain_node(
+    session: Session, node: NodeName, wait_s: Wait = WAIT_S, live: _Live = False, dry_run: _DryRun = False
+) -> ServiceChange:
     """Move all services off a node, and keep them off."""
     view = session.services.view()
     nodeid = _nodeid(view, node, "not_found")
+    change = session.services.drain(nodeid, live=live, dry_run=dry_run)
+    if dry_run:
+        return _rehearsed(view, change, view.owned_by(nodeid))
     advice = f"{view.label(nodeid)} is drained until `totemctl node undrain`."
-    return _finish(session, session.services.drain(nodeid), wait_s, view.owned_by(nodeid), advice)
+    return _finish(session, change, wait_s, view.owned_by(nodeid), advice, before=view)
 
 
 @operation(_steer("Undrain", "node undrain NODE", "POST /nodes/{nodeid}/undrain", "that {node} be undrained"))
 def undrain_node(session: Session, node: NodeName) -> ServiceChange:
-    """Let a drained node run services again."""
+    """Let a drained node run services again. This cancels the drain's live moves."""
     view = session.services.view()
     # A node may have been removed while it was drained.
     is_listed = node in map(str, view.snapshot.policy.drained)

@@ -60,6 +60,8 @@ class Session(ExitStack):
         self.warnings: list[str] = []
         self.is_local = token is None
         """Whether the caller is a user of this host. Only then may the operation touch the host's files and units."""
+        self.is_patient = False
+        """Whether the caller has set no time limit, and waits for as long as a live migration progresses."""
         self.identity: ApiToken | None = None
         """The caller's API token, once a connection is open."""
         self._token = token

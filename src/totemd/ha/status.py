@@ -7,6 +7,8 @@ from typing import Final
 from totemd.client.records import Node, Status, WitnessStatus, sees_peer
 from totemd.client.versions import version_in
 from totemd.errors import printable
+from totemd.ha.core.departure import has_guests
+from totemd.ha.core.migration import NO_MIGRATION, Migration
 from totemd.ha.core.model import (
     DEFINITIONS,
     OUTDATED_DISK,
@@ -149,6 +151,10 @@ class ServiceStatus:
     lack: str = ""
     """The keyword for `no_takeover`: "safety", "voters" (the cluster has too few), "votes" or "replicas" (too few are
     present), "node", or "service" (one that it starts after)."""
+    has_guests: bool = False
+    """Whether the service has a QEMU guest."""
+    migration: Migration | None = None
+    """The current or last planned move of its guests."""
 
 
 @record
@@ -251,6 +257,13 @@ class View:
         """Return the record of which node owns service `name`, or None if no node does."""
         found = self.snapshot.owners.get(name)
         return found if found is not None and found.owner.instance else None
+
+    def migration(self, name: str) -> Migration:
+        """Return the current or last planned move of a service's guests, in printable form."""
+        stored = self.snapshot.owners.get(name)
+        if stored is None or not stored.migration.source:
+            return NO_MIGRATION
+        return replace(stored.migration, reason=printable(stored.migration.reason))
 
     def owned_by(self, nodeid: NodeId) -> list[str]:
         """Return the names of the services that a node owns."""
@@ -399,6 +412,7 @@ class View:
         is_due = state == State.WAITING and definition and definition.started
         awaited = tuple(self.placement(name).awaited) if is_due else ()
         reason = printable(reason)
+        migration = self.migration(name)
         return ServiceStatus(
             name,
             state.value,
@@ -412,6 +426,8 @@ class View:
             beside,
             awaited,
             obstacle.lack,
+            has_guests=definition is not None and has_guests(self.placement(name)),
+            migration=migration if migration.source else None,
         )
 
     def obstacle_without(self, owner: NodeId | None, able: Collection[NodeId]) -> Obstacle | None:

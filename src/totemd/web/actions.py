@@ -71,7 +71,7 @@ def action(operation: str, /, *, node: Node | None = None, ask: Any = None, **gi
         if name not in given:
             is_implied = argument.field.local or (name == "nodeid" and found.declared.node_route)
             if not is_implied and (ask is None or name in ask):
-                field = argument_field(argument, location)
+                field = argument_field(argument, "query" if argument.field.in_query else location)
                 fields.append({**field, "value": ask[name]} if isinstance(ask, dict) else field)
         elif in_path:
             path = path.replace(in_path[0], quote(str(given[name]), safe="/" if in_path[1] else ""))

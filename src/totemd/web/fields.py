@@ -9,7 +9,7 @@ from totemd.admin.operation import Argument
 from totemd.durations import unit_of
 from totemd.ha.core.model import UNFENCED_DISK, Definition
 from totemd.ha.settings import BY_KEY, DEFAULTS, SETTINGS, Kind, explained, settings_of, status_rows
-from totemd.ha.status import Overview
+from totemd.ha.status import Overview, ServiceStatus
 
 
 class Field(TypedDict):
@@ -69,6 +69,8 @@ def service_fields(definition: Definition | None, names: Mapping[int, str]) -> l
         label = setting.label + (" (s)" if key.endswith("_s") else "")
         if setting.kind is Kind.MEMORY:
             label += " (MiB)"
+        if setting.unit:
+            label += f" ({setting.unit})"
         field = Field(name=key, kind=kind, label=label, help=f"{text[0].upper()}{text[1:]}.", group=setting.group)
         # Which default applies is known only once the nodes have been asked.
         field["value"] = None if definition is None and setting.stateful else values[key]
@@ -84,7 +86,14 @@ def service_fields(definition: Definition | None, names: Mapping[int, str]) -> l
     return [*fields, _ACKNOWLEDGE]
 
 
-def service_rows(definition: Definition, overview: Overview, names: Mapping[int, str]) -> list[tuple[str, str]]:
-    """Return the settings that a service's panel lists."""
+def service_rows(service: ServiceStatus, overview: Overview, names: Mapping[int, str]) -> list[tuple[str, str]]:
+    """Return the settings and the last move that a service's panel lists."""
     services = [one.name for one in overview.services]
-    return list(status_rows(definition, services, lambda nodeid: names.get(nodeid, f"node {nodeid}")))
+
+    def label(nodeid: int) -> str:
+        return names.get(nodeid, f"node {nodeid}")
+
+    rows = list(status_rows(service.definition, services, label)) if service.definition else []
+    if service.migration and not service.migration.is_under_way:
+        rows.append(("Last move", service.migration.describe(label)))
+    return rows

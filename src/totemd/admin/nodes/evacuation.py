@@ -6,11 +6,14 @@ from contextlib import ExitStack, contextmanager, suppress
 from typing import Final
 
 from totemd.admin.errors import CommandError
+from totemd.admin.progress import Progress
 from totemd.admin.replica_setup import REPLY_TIMEOUT_S
 from totemd.admin.service_units import has_runner
+from totemd.admin.services import warn_of_fallbacks
 from totemd.admin.session import Session, find_node
 from totemd.client.errors import Refused, TotemdClientError
 from totemd.ha.admin import Admin, own_shell
+from totemd.ha.admin.moves import MoveMethod, outcomes
 from totemd.ha.status import View
 from totemd.ids import NodeId
 
@@ -111,13 +114,20 @@ def _drain(
     if not (view.owned_by(nodeid) and view.ring.quorate and nodeid in view.present.values()):
         return view
     session.progress(f"moving the highly available services off {view.label(nodeid)}")
-    draining = admin.drain(nodeid)
-    if draining.changed and is_leaving:
+    draining = admin.drain(nodeid, live=nodeid in view.snapshot.policy.drained_live)
+    is_new_drain = draining.changed and nodeid not in view.snapshot.policy.drained
+    warn_of_fallbacks(session, draining)
+    if is_new_drain and is_leaving:
         # This works only if the node is still a member. Otherwise the drain no longer matters.
         until.callback(_try_undrain, admin, nodeid)
-    elif draining.changed:
+    elif is_new_drain:
         until.callback(_undrain, session, admin, nodeid, view.label(nodeid))
-    return admin.wait(draining, timeout_s)
+    if all(move.method is MoveMethod.RESTART for move in draining.plan):
+        return admin.wait(draining, timeout_s, is_patient=True)
+    after = admin.wait(draining, timeout_s, Progress(session.progress).update, is_patient=True)
+    for text in outcomes(view, after, view.owned_by(nodeid)):
+        session.progress(text)
+    return after
 
 
 def _undrain(session: Session, admin: Admin, nodeid: NodeId, label: str) -> None:

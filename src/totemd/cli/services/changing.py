@@ -3,10 +3,12 @@
 import sys
 from argparse import Namespace
 from collections.abc import Sequence
+from shlex import quote
 
 from totemd.admin import services
 from totemd.admin.operation import Operation
 from totemd.admin.services import ServiceChange
+from totemd.cli.services.parsers import TIMEOUT_S
 from totemd.cli.services.showing import open_session
 from totemd.ha.admin import find_service, summary
 from totemd.ha.admin.preview import warning_lines
@@ -15,7 +17,8 @@ from totemd.ha.status import ServiceStatus, by_text
 from totemd.naming import NAMES_MAX
 from totemd.presentation.render import jsonable
 from totemd.presentation.terminal.command import CommandError, ask_yes_no, print_result
-from totemd.presentation.terminal.command_line import EXIT_ERROR, EXIT_OK
+from totemd.presentation.terminal.command_line import EXIT_ERROR, EXIT_OK, WrongUsage
+from totemd.presentation.terminal.interrupted import report_interrupt
 from totemd.presentation.terminal.operations import call
 from totemd.record import replace
 
@@ -23,6 +26,35 @@ from totemd.record import replace
 def change(arguments: Namespace) -> int:
     """Run a command whose parser names its operation, such as `totemctl service start`."""
     return _run(arguments, getattr(services, arguments.operation))
+
+
+def move(arguments: Namespace) -> int:
+    """Run `totemctl service move`."""
+    if arguments.cancel and arguments.node is not None:
+        raise WrongUsage("--cancel takes no NODE")
+    return _move(arguments, services.move_service, services.cancel_move, f"service move {quote(arguments.name)}")
+
+
+def drain(arguments: Namespace) -> int:
+    """Run `totemctl node drain`."""
+    return _move(arguments, services.drain_node, services.undrain_node, f"node drain {quote(arguments.node)}")
+
+
+def _move(
+    arguments: Namespace, begin: Operation[..., ServiceChange], cancel: Operation[..., ServiceChange], command: str
+) -> int:
+    if arguments.cancel:
+        if arguments.live or arguments.dry_run:
+            raise WrongUsage("--cancel cannot be combined with --live or --dry-run")
+        return _run(arguments, cancel)
+    if arguments.dry_run:
+        with open_session(arguments) as session:
+            done = call(begin, session, arguments)
+        lines = [planned.text for planned in done.plan] or ["No move would begin."]
+        return print_change(arguments, done, "\n".join([*lines, "Dry run: nothing was changed."]))
+    hint = f"a move that was requested goes on. To cancel a live migration: totemctl {command} --cancel"
+    with report_interrupt(arguments, lambda: hint):
+        return _run(arguments, begin)
 
 
 def maintenance(arguments: Namespace) -> int:
@@ -70,12 +102,14 @@ def accept_data_loss(arguments: Namespace) -> int:
 
 def _run(arguments: Namespace, operation: Operation[..., ServiceChange], **further: object) -> int:
     with open_session(arguments) as session:
+        session.is_patient = arguments.timeout is None
         return print_change(arguments, call(operation, session, arguments, wait_s=wait_of(arguments), **further))
 
 
 def wait_of(arguments: Namespace) -> float:
     """Return the `wait_s` of an operation. With `--timeout 0`, it still looks once whether the change is complete."""
-    return 0.0 if arguments.no_wait else max(float(arguments.timeout), sys.float_info.min)
+    timeout_s = TIMEOUT_S if arguments.timeout is None else float(arguments.timeout)
+    return 0.0 if arguments.no_wait else max(timeout_s, sys.float_info.min)
 
 
 def _summaries(statuses: Sequence[ServiceStatus]) -> list[str]:
@@ -91,11 +125,17 @@ def print_change(arguments: Namespace, done: ServiceChange, text: str = "") -> i
     """Print the state of the services that a change affects, or `text`. With --no-wait, say that it was submitted."""
     affected = set(done.affected)
     overview = replace(done.overview, services=tuple(s for s in done.overview.services if s.name in affected))
-    state = "\n".join(filter(None, [done.advice, *_summaries(overview.services)]))
+    state = "\n".join(filter(None, [done.advice, *_summaries(overview.services), *done.outcomes]))
     if not done.changed:
         state = f"Nothing changed. {state}"
     elif arguments.no_wait:
         state = "The request was submitted. `totemctl service status` shows its progress."
-    facts = {"changed": done.changed, "preview": done.preview, "warnings": done.warnings}
+    facts = {
+        "changed": done.changed,
+        "preview": done.preview,
+        "warnings": done.warnings,
+        "plan": done.plan,
+        "outcomes": done.outcomes,
+    }
     print_result(arguments, text or state, **jsonable(overview), **facts)
     return EXIT_OK

@@ -5,6 +5,8 @@ from typing import Final
 
 from totemd.presentation.terminal.command_line import Commands, seconds
 
+TIMEOUT_S: Final = 300.0
+
 SERVICE_EXIT_HELP: Final = """\
 Exit status: 0 success, 1 refused, failed or timed out, 2 no quorum, 4 not yet known whether the request was stored,
 64 usage error, 130 interrupted. After a timeout or an interrupt, the nodes continue with the request."""
@@ -13,6 +15,10 @@ _CHANGE_HELP: Final = f"""\
 With --json, the output is that of `totemctl service status --json`, plus the boolean `changed`.
 
 {SERVICE_EXIT_HELP}"""
+
+_MOVE_HELP: Final = """\
+With --json, `plan` is [{name, nodeid, method, reason, text}]. The method is live, saved, shutdown or unknown for a
+virtual machine, and otherwise restart. Each service's `migration` has the result, and `outcomes` has it in words."""
 
 _JSON_HELP: Final = """\
 With --json, the output has these keys:
@@ -33,6 +39,12 @@ Each service has these keys:
   lack              a keyword for that, such as votes, replicas or node
   shares_node_with  the services on its node that it should be apart from
   waits_for         the services that must run before it can start
+  has_guests        whether it has a virtual machine
+  migration         null, or that machine's current or last move:
+                    {source, target, request, pause_s, reason,
+                     ending: "" (under way), live, not-live or stayed,
+                     progress: {phase, total_mib, remaining_mib, rate_mbit,
+                                throttle_percent}}
   nodes             each node's ability to run the service:
                     [{nodeid, name, problem, warning, failures, last_failure,
                       warnings: [{id, text, acknowledged}],
@@ -45,9 +57,7 @@ _OPERATIONS: Final = {
     "start": "start_service",
     "stop": "stop_service",
     "restart": "restart_service",
-    "move": "move_service",
     "remove": "remove_service",
-    "drain": "drain_node",
     "undrain": "undrain_node",
 }
 """The operation in `totemd.admin.services` of each command that needs no handler of its own."""
@@ -152,9 +162,10 @@ example:
         commands,
         "move",
         "move a service to another node",
-        "Stop a service on its node, and start it on another. The service is not pinned to the new node, so it can "
-        "still fail over to any allowed node.",
+        "Stop a service on its node, and start it on another. A virtual machine moves live if it can, and is otherwise "
+        "saved and resumed. The service is not pinned to the new node, so it can still fail over to any allowed node.",
         "service move web ling",
+        cancel="end the live move that is under way, so that the virtual machine stays",
     )
     remove = _add_change_command(
         commands,
@@ -223,8 +234,10 @@ def add_cluster_commands(commands: Commands) -> None:
         "drain",
         "move all services off a node and keep them off",
         "Move all highly available services off a node until `totemctl node undrain`. The node keeps its vote and "
-        "its replica of the shared files. The command is refused if a service on the node cannot run anywhere else.",
+        "its replica of the shared files. The command is refused if a service on the node cannot run anywhere else. "
+        "Virtual machines move live if they can, two at a time. Repeat the command to retry a move that was given up.",
         "node drain hake",
+        cancel="end the drain and its live moves, like `totemctl node undrain`",
     )
     undrain = _add_change_command(
         commands,
@@ -238,22 +251,41 @@ def add_cluster_commands(commands: Commands) -> None:
 
 
 def _add_change_command(
-    commands: Commands, name: str, brief: str, text: str, example: str, *, must_wait: bool = False, handler: str = ""
+    commands: Commands,
+    name: str,
+    brief: str,
+    text: str,
+    example: str,
+    *,
+    must_wait: bool = False,
+    handler: str = "",
+    cancel: str = "",
 ) -> ArgumentParser:
     """Add a subcommand that changes highly available services, with the common options such as --timeout.
 
-    If `must_wait` is true, the subcommand has no --no-wait option.
+    If `must_wait` is true, the subcommand has no --no-wait option. One that moves services has `cancel`, the help of
+    that option.
     """
-    epilog = f"{_CHANGE_HELP}\n\nexample:\n  totemctl {example}"
+    results = f"{_CHANGE_HELP}\n\n{_MOVE_HELP}" if cancel else _CHANGE_HELP
+    epilog = f"{results}\n\nexample:\n  totemctl {example}"
     operation = _OPERATIONS.get(name)
     handler = handler or f"changing:{'change' if operation else name}"
     parser = commands.add(name, f"cli.services.{handler}", brief, text, epilog)
     parser.set_defaults(no_wait=False, operation=operation)
     if not must_wait:
         parser.add_argument("--no-wait", action="store_true", help="submit the request without waiting for the result")
+    default = "5m, or for as long as a live move progresses" if cancel else "5m"
     parser.add_argument(
-        "--timeout", metavar="TIME", type=seconds, default=300.0, help="how long to wait for the result (default: 5m)"
+        "--timeout",
+        metavar="TIME",
+        type=seconds,
+        default=None if cancel else TIMEOUT_S,
+        help=f"how long to wait for the result (default: {default})",
     )
+    if cancel:
+        parser.add_argument("--live", action="store_true", help="refuse if a virtual machine cannot move live")
+        parser.add_argument("--dry-run", action="store_true", help="only say how each service would move, and why")
+        parser.add_argument("--cancel", action="store_true", help=cancel)
     add_files_socket(parser)
     return parser
 

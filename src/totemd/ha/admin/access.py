@@ -164,6 +164,15 @@ class Access:
         self.precondition(view)
         return view
 
+    def rehearse(self, decide: Callable[[View], Writes]) -> bool:
+        """Make the checks of `write`, and return whether it would change anything."""
+        view = self.current_view()
+        writes = decide(view)
+        if writes:
+            check_writable(view, writes)
+            self.review(view, writes)
+        return bool(writes)
+
     def write(self, decide: Callable[[View], Writes], *, despite_maintenance: bool = False) -> int:
         """Write the files that `decide` returns for the current state, in one transaction.
 

@@ -66,11 +66,14 @@ def assessed(
     }
 
 
-def try_guests(access: Access, view: View, names: Iterable[str], target: NodeId = 0) -> None:
+def try_guests(
+    access: Access, view: View, names: Iterable[str], target: NodeId = 0
+) -> dict[str, dict[NodeId, Assessment]]:
     """Have the nodes try the QEMU guests of these services now, and wait until their reports have the results.
 
-    With a `target`, only that node and the owner are asked.
+    With a `target`, only that node and the owner are asked. Return the answers by service.
     """
+    by_service = {}
     for name in sorted(view.snapshot.definitions.keys() & names) if view.ring.quorate else ():
         units = (unit.name for one in view.placement(name).fitness.values() for unit in one.units)
         if not any(map(QEMU_UNIT.fullmatch, units)):
@@ -80,9 +83,11 @@ def try_guests(access: Access, view: View, names: Iterable[str], target: NodeId 
         # After a refusal, the nodes' periodic trials have to do.
         with suppress(Refused):
             answers = assessed(access, view, inquiry, lambda _: None, TRY_GUESTS, only)
+            by_service[name] = answers
             deadline = time.monotonic() + REPORTED_S
             while (polled_at := time.monotonic()) < deadline and not _are_reported(access.view(), name, answers):
                 pause(polled_at, 0.05)
+    return by_service
 
 
 def _are_reported(view: View, name: str, answers: dict[NodeId, Assessment]) -> bool:

@@ -8,10 +8,11 @@ from typing import Final
 from totemd.client import Files
 from totemd.client.blocking import BlockingClient
 from totemd.client.errors import CannotConnect, ConnectionLost, Refused
-from totemd.ha.admin import own_shell, storage
+from totemd.ha.admin import moves, own_shell, storage
 from totemd.ha.admin.access import Access, Writes, check_not_frozen, pause
 from totemd.ha.admin.defining import Proposal, submit
 from totemd.ha.admin.inquiry import try_guests
+from totemd.ha.admin.moves import PlannedMove
 from totemd.ha.admin.order import check_startable, check_unneeded
 from totemd.ha.admin.preview import Preview
 from totemd.ha.admin.requests import (
@@ -27,6 +28,7 @@ from totemd.ha.admin.requests import (
     summary,
     why_pending,
 )
+from totemd.ha.core.migration import LIVE_MIGRATION, Ending, Manner, Migration
 from totemd.ha.core.model import (
     DEFINITIONS,
     ESCAPES,
@@ -37,6 +39,7 @@ from totemd.ha.core.model import (
     UNFENCED_DISK,
     UNOBSERVED,
     Definition,
+    Policy,
 )
 from totemd.ha.core.ownership import FROZEN, UNFENCED, OwnerRecord
 from totemd.ha.core.states import State
@@ -76,6 +79,9 @@ class Operation:
     It raises Refused if the operation has failed.
     """
     preview: Preview | None = None
+    plan: tuple[PlannedMove, ...] = ()
+    source: NodeId = 0
+    """The node that services are to leave."""
 
 
 class Admin:
@@ -109,15 +115,29 @@ class Admin:
         """Return a snapshot of the highly available services, together with the ring's membership and quorum."""
         return self._access.view()
 
-    def wait(self, operation: Operation, timeout_s: float, report: Callable[[str], None] = lambda _: None) -> View:
-        """Wait until the nodes have carried out `operation`. `report` receives progress messages."""
+    def wait(
+        self,
+        operation: Operation,
+        timeout_s: float,
+        report: Callable[[str], None] = lambda _: None,
+        *,
+        is_patient: bool = False,
+    ) -> View:
+        """Wait until the nodes have carried out `operation`. `report` receives progress messages.
+
+        With `is_patient`, the time begins again whenever a live move progresses. The owner limits each of those.
+        """
         deadline = time.monotonic() + timeout_s
+        migrations: dict[str, Migration] = {}
         while True:
             polled_at = time.monotonic()
             try:
                 view = self.view()
                 if not (pending := operation.pending(view)):
                     return view
+                if is_patient and (latest := moves.under_way(view, operation.source)) != migrations:
+                    migrations = latest
+                    deadline = time.monotonic() + timeout_s
             except (CannotConnect, ConnectionLost) as error:
                 # The store's client reconnects by itself. If the daemon is gone instead, this raises the error again.
                 self._access.daemon.status()
@@ -250,35 +270,86 @@ class Admin:
 
         return self._settle(name, decide)
 
-    def move(self, name: str, nodeid: NodeId = 0) -> Operation:
-        """Move a service to a node, by default to the best other one. This does not pin the service to that node."""
+    def move(self, name: str, nodeid: NodeId = 0, *, live: bool = False, dry_run: bool = False) -> Operation:
+        """Move a service to a node, by default to the best other one. This does not pin the service to that node.
+
+        With `live`, its guests move live or not at all.
+        """
         target = nodeid
+        source = 0
+        plan: list[PlannedMove] = []
+        manner = Manner.LIVE if live else Manner.ANY
         self._wait_for_report(name, nodeid)
-        try_guests(self._access, self.view(), [name], nodeid)
+        answers = try_guests(self._access, self.view(), [name], nodeid).get(name, {})
 
         def decide(view: View) -> Writes:
-            nonlocal target
+            nonlocal source, target
             definition, service, placement = changeable(view, name), view.service(name), view.placement(name)
             if not definition.started:
                 raise Refused("invalid", f"{name} is stopped: run `totemctl service start {name}` first")
+            if live:
+                require(view, LIVE_MIGRATION)
+                if not service.has_guests:
+                    raise Refused("invalid", f"{name} cannot move live, because it has no unit ha-qemu@NAME.service")
+            source = placement.owner
             target = nodeid or successor(view, name)
-            if target == (placement.target or service.nodeid):
+            plan.clear()
+            has_arrived = target == service.nodeid and placement.target in (0, target)
+            is_requested = target == placement.target and manner is definition.manner
+            if has_arrived or is_requested:
                 return {}
             check_movable(view, name)
             if target not in placement.candidates:
                 raise Refused("invalid", f"cannot move {name} to {obstacle(service, target)}")
             check_startable(view, name)
-            return request(view, name, definition, target)
+            if destination := view.destinations([name], target).get(name):
+                plan.append(moves.forecast(view, name, destination, answers))
+            if live:
+                moves.check_live(plan)
+            return request(view, name, definition, target, manner=manner)
 
+        if dry_run:
+            return Operation(self._access.rehearse(decide), plan=tuple(plan))
         moving = self._settle(name, decide)
 
         def pending(view: View) -> str:
             text, service = moving.pending(view), view.service(name)
-            if not text and service.nodeid != target:
-                raise failure(service, f"; it is not on {obstacle(service, target)}")
-            return text
+            if text or service.nodeid == target:
+                return text
+            migration = view.migration(name)
+            has_stayed = migration.ending is Ending.STAYED and migration.target == target
+            if has_stayed and migration.reason in service.reason:
+                raise failure(service)
+            if has_stayed:
+                raise failure(service, f"; it has not moved to {view.label(target)}, because {migration.reason}")
+            raise failure(service, f"; it is not on {obstacle(service, target)}")
 
-        return Operation(moving.changed, pending)
+        return Operation(moving.changed, pending, plan=tuple(plan), source=source)
+
+    def cancel_move(self, name: str) -> Operation:
+        """End a live move, so that the guests run on where they are."""
+        source = 0
+
+        def decide(view: View) -> Writes:
+            nonlocal source
+            definition = changeable(view, name)
+            source = view.placement(name).owner
+            if not moves.has_move_to_cancel(view, name):
+                return {}
+            require(view, LIVE_MIGRATION)
+            return request(view, name, definition, manner=Manner.CANCEL)
+
+        def pending(view: View) -> str:
+            definition = changeable(view, name)
+            held = view.held(name)
+            if held is None or held.owner.nodeid != source:
+                raise moves.too_late(name)
+            has_ended = held.request == definition.request and not held.migration.is_under_way
+            if has_ended and held.state == State.RUNNING:
+                return ""
+            return f"waiting for {view.label(source)} to cancel the move of {name}"
+
+        return Operation(True, pending) if self._access.write(decide) else Operation(False)
 
     def remove(self, name: str) -> Operation:
         """Delete a stopped service. Do nothing if there is no service of that name."""
@@ -319,45 +390,52 @@ class Admin:
 
         return Operation(bool(self._access.write(decide)), partial(why_pending, name, 0))
 
-    def drain(self, nodeid: NodeId) -> Operation:
-        """Move all services off a node, and keep them off. Raise Refused if a service could run nowhere else."""
+    def drain(self, nodeid: NodeId, *, live: bool = False, dry_run: bool = False) -> Operation:
+        """Move all services off a node, and keep them off. Raise Refused if a service could run nowhere else.
+
+        With `live`, guests move live or not at all. A repeat tries the moves again that the node has given up.
+        """
         before = self.view()
         moved = before.owned_by(nodeid)
-        try_guests(self._access, before, moved)
+        plan: list[PlannedMove] = []
+        answers = try_guests(self._access, before, moved)
 
         def decide(view: View) -> Writes:
+            if live:
+                require(view, LIVE_MIGRATION)
             moved[:] = view.owned_by(nodeid)
-            policy = view.snapshot.policy
-            if nodeid in policy.drained:
+            plan.clear()
+            defined = sorted(view.snapshot.definitions.keys() & moved)
+            refused = [name for name in defined if moves.is_refused(view, name)]
+            policy = _with_drain(view.snapshot.policy, nodeid, is_drained=True, live=live)
+            if policy == view.snapshot.policy and not refused:
                 return {}
-            destinations = view.destinations(sorted(view.snapshot.definitions.keys() & moved))
+            destinations = view.destinations(defined)
             for name in moved:
                 check_not_frozen(view, name)
                 if changeable(view, name).started:
                     successor(view, name, destinations)
+                    plan.append(moves.forecast(view, name, destinations[name], answers.get(name, {})))
                 if view.placement(name).runs:
                     check_startable(view, name)
-            return {POLICY: replace(policy, drained=tuple(sorted({*policy.drained, nodeid})))}
+            if live:
+                moves.check_live(plan)
+            writes: Writes = {POLICY: policy}
+            for name in refused:
+                writes = {**writes, **request(view, name, changeable(view, name))}
+            return writes
 
+        if dry_run:
+            return Operation(self._access.rehearse(decide), plan=tuple(plan))
         version = self._access.write(decide)
-
-        def pending(view: View) -> str:
-            left = view.owned_by(nodeid)
-            names = sorted({*moved, *left}.intersection(view.names))
-            texts = [text for name in names if (text := why_pending(name, 0, view))]
-            if len(texts) > 1:
-                return f"{len(texts)} of {len(names)} services have yet to move; {texts[0]}"
-            return next(iter(texts), f"waiting for {abbreviated(left)} to move" if left else "")
-
-        return Operation(bool(version), pending)
+        return Operation(bool(version), partial(_why_not_empty, nodeid, moved), plan=tuple(plan), source=nodeid)
 
     def undrain(self, nodeid: NodeId) -> Operation:
         """Let a drained node run services again. A service moves there only for failback, or to be apart."""
 
         def decide(view: View) -> Writes:
-            policy = view.snapshot.policy
-            others = tuple(other for other in policy.drained if other != nodeid)
-            return {} if others == policy.drained else {POLICY: replace(policy, drained=others)}
+            policy = _with_drain(view.snapshot.policy, nodeid, is_drained=False)
+            return {} if policy == view.snapshot.policy else {POLICY: policy}
 
         return Operation(bool(self._access.write(decide)))
 
@@ -412,6 +490,36 @@ class Admin:
         """
         version = self._access.write(decide)
         return Operation(bool(version), partial(why_pending, name, version))
+
+
+def _with_drain(policy: Policy, nodeid: NodeId, *, is_drained: bool, live: bool = False) -> Policy:
+    drained = set(policy.drained) - {nodeid}
+    drained_live = drained.intersection(policy.drained_live)
+    if is_drained:
+        drained.add(nodeid)
+    if live:
+        drained_live.add(nodeid)
+    return replace(policy, drained=tuple(sorted(drained)), drained_live=tuple(sorted(drained_live)))
+
+
+def _why_not_empty(nodeid: NodeId, moved: Collection[str], view: View) -> str:
+    """Return what a drain waits for."""
+    left = view.owned_by(nodeid)
+    names = sorted({*moved, *left}.intersection(view.names))
+    if copies := [name for name in moves.under_way(view, nodeid) if name in left]:
+        progress = "; ".join(why_pending(name, 0, view) for name in copies)
+        waiting = len(left) - len(copies)
+        return f"{progress}; {waiting} more to move" if waiting else progress
+    if left and nodeid not in view.snapshot.policy.drained:
+        raise Refused("failed", f"{view.label(nodeid)} was undrained, and keeps {abbreviated(left)}")
+    # A guest that stays is reported last, because the caller may then end the drain or the node.
+    refused = [name for name in left if name in view.snapshot.definitions and moves.is_refused(view, name)]
+    texts = [text for name in names if name not in refused and (text := why_pending(name, 0, view))]
+    if not texts:
+        texts = [text for name in refused if (text := why_pending(name, 0, view))]
+    if len(texts) > 1:
+        return f"{len(texts)} of {len(names)} services have yet to move; {texts[0]}"
+    return next(iter(texts), f"waiting for {abbreviated(left)} to move" if left else "")
 
 
 def _valid_definition(view: View, name: str) -> Definition:

@@ -5,11 +5,12 @@ from typing import Final
 
 from totemd.client.errors import Refused
 from totemd.ha.admin.access import Writes
+from totemd.ha.admin.moves import is_refused
 from totemd.ha.admin.order import holdup
+from totemd.ha.core.migration import Manner
 from totemd.ha.core.model import (
     DEFINITIONS,
     LOGS,
-    MOVE_REFUSED,
     Definition,
 )
 from totemd.ha.core.plan import Destination
@@ -58,13 +59,21 @@ def changeable(view: View, name: str, despite: State | None = None) -> Definitio
     return service.definition
 
 
-def request(view: View, name: str, definition: Definition, target: NodeId = 0, *, restarts: bool = False) -> Writes:
+def request(
+    view: View,
+    name: str,
+    definition: Definition,
+    target: NodeId = 0,
+    *,
+    restarts: bool = False,
+    manner: Manner = Manner.ANY,
+) -> Writes:
     """Build the file update that stores a service's `definition` and asks the nodes to act on it.
 
     The nodes then reset the service's failure counts. If `target` is given, they also move the service to that node.
     """
     found, stored = view.snapshot.owners.get(name), view.snapshot.definitions.get(name)
-    new = definition.requested(stored, found.request if found else 0, target, restarts=restarts)
+    new = definition.requested(stored, found.request if found else 0, target, restarts=restarts, manner=manner)
     return {f"{DEFINITIONS}/{name}": new}
 
 
@@ -114,12 +123,14 @@ def why_pending(name: str, written: int, view: View) -> str:
         return ""
     if service.state == State.FAILED:
         raise failure(service)
+    if service.migration and service.migration.is_under_way and service.state == State.RUNNING:
+        return f"{name} to {view.label(service.migration.target)}: {service.migration.progress.describe()}"
     if found is None or service.state != State.RUNNING:
         return summary(service)
     placement, owner = view.placement(name), found.owner.nodeid
     done = found.request == definition.request and owner in placement.fitness
     if done and placement.ban(owner):
-        if any(one.id == f"{MOVE_REFUSED}:{name}" for one in placement.fitness[owner].warnings):
+        if is_refused(view, name):
             raise failure(service, f"; `totemctl service move {name}` tries again")
         done = False
     # Until the owner has given up the addresses, a check that fails there has not had its effect.

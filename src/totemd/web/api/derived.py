@@ -2,8 +2,9 @@
 
 import inspect
 from collections.abc import Awaitable, Callable, Iterator, Sequence
+from contextlib import suppress
 from dataclasses import MISSING, fields, is_dataclass
-from functools import reduce
+from functools import partial, reduce
 from operator import or_
 from types import NoneType, UnionType
 from typing import Annotated, Any, Concatenate, ParamSpec, TypeVar, get_args, get_type_hints
@@ -36,6 +37,9 @@ async def perform(
         # The daemon and the store would refuse too, but possibly after the first steps.
         call.caller.require_role(operation.declared.role)
     session = Session(call.source.socket, token=call.caller.secret(), observer=call.observer)
+    if call.prolong:
+        session.is_patient = True
+        session.on_progress = partial(_call_soon, trio.lowlevel.current_trio_token(), call.prolong)
 
     def run() -> R:
         with session:
@@ -49,6 +53,11 @@ async def perform(
     except CommandError as error:
         raise Refused("invalid" if error.code == "usage" else error.code, error.message) from None
     return result, session.warnings
+
+
+def _call_soon(loop: trio.lowlevel.TrioToken, function: Callable[[], None], _progress: str) -> None:
+    with suppress(trio.RunFinishedError):
+        loop.run_sync_soon(function)
 
 
 def by_hand(

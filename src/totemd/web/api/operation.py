@@ -69,6 +69,8 @@ class Call:
         self.resources = resources
         self.headers: dict[str, str] = {}
         """Additional headers for a successful response."""
+        self.prolong: Callable[[], None] | None = None
+        """Begins the request's time limit again. None if a client waits for the response, or has set a limit."""
         self.connected_store: AsyncFiles | None = None
 
     async def daemon(self) -> Client:

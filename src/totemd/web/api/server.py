@@ -144,6 +144,7 @@ class Api:
         arguments: dict[str, Any],
         send: Send,
         observer: Observer | None,
+        is_answered: bool = False,
     ) -> Response | None:
         if operation.is_conditional:
             arguments["conditions"] = conditions
@@ -154,6 +155,8 @@ class Api:
                         until = partial(_wait_for_disconnect, request)
                         await resources.enter_async_context(in_background(trio.sleep_forever, until=until))
                     call = Call(caller, self._source, resources, observer)
+                    if is_answered and "wait_s" not in arguments:
+                        call.prolong = partial(_prolong, timeout, operation.timeout_s)
                     try:
                         result = await operation.handle(call, **arguments)
                         assert not (operation.is_conditional and conditions) or conditions.were_checked
@@ -227,6 +230,10 @@ class Api:
                 await write(f"event: error\ndata: {bytes(error_response(error).body).decode()}\n\n")
         with trio.move_on_after(limits.KEEPALIVE_S):
             await write("")
+
+
+def _prolong(timeout: trio.CancelScope, seconds: float) -> None:
+    timeout.deadline = trio.current_time() + seconds
 
 
 def _conditions(operation: Operation, caller: Caller, request: Request) -> Conditions:

@@ -93,9 +93,12 @@ class Tasks:
         request: Request,
         arguments: dict[str, Any],
         send: Send,
-        run: Callable[[Observer], Awaitable[Response | None]],
+        run: Callable[[Observer, bool], Awaitable[Response | None]],
     ) -> Response | None:
-        """Call `run` unless the request is a repeat. Return the response, or None if one was sent in advance."""
+        """Call `run` unless the request is a repeat. Return the response, or None if one was sent in advance.
+
+        The second argument of `run` says which.
+        """
         caller.require_role(operation.role)
         # The IETF's draft puts the key in quotes, and most clients do not.
         ident = re.sub(r'^"(.*)"$', r"\1", ", ".join(request.headers.getlist(KEY)))
@@ -117,7 +120,7 @@ class Tasks:
                 await accepted(request.scope, request.receive, send)
             try:
                 with task.acting():
-                    response = await run(_Reports(task))
+                    response = await run(_Reports(task), answers_first)
             except TotemdClientError as error:
                 response = error_response(error)
             if response is not None:

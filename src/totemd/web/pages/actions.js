@@ -3,7 +3,7 @@
 import { api, newId, pathSegment, request } from "/api.js";
 import { prose } from "/elements.js";
 import { showFields } from "/fields.js";
-import { DISPLAYS, remarks, servicePreview } from "/results.js";
+import { DISPLAYS, movePreview, remarks, servicePreview } from "/results.js";
 import { addTask } from "/tasks.js";
 
 const dialog = document.getElementById("action");
@@ -57,9 +57,9 @@ async function carryOut(action, fields, query) {
 
 // `action` has a title, a request ("METHOD PATH") or a command for `web login --act` to `run`, and optionally:
 // summary, risk, body, headers, fields, verb (the label of the button), confirm (the text that the user must type),
-// previews (a service's dry run comes first), reveals (the key of a secret in the reply, and a message), shows (one
-// of DISPLAYS), long (it continues in the list of tasks), failed (called if it fails there), and `then` (the page to
-// open afterwards).
+// previews (a dry run comes first: of a service's settings, or of a "move"), reveals (the key of a secret in the reply,
+// and a message), shows (one of DISPLAYS), long (it continues in the list of tasks), failed (called if it fails there),
+// cancel (the request that ends it there), and `then` (the page to open afterwards).
 // Resolves when the dialog is closed, to whether the request succeeded or became a task.
 export function confirmAction(action) {
   let [succeeded, previewed, query] = [false, !action.previews, {}];
@@ -82,9 +82,10 @@ export function confirmAction(action) {
     offer(previewed ? (action.verb ?? "Confirm") : "Preview", previewed && action.confirm);
   }
   async function preview() {
-    const reply = await (await send(action, fields, { dry_run: true, force: true })).json();
+    const isMove = action.previews === "move";
+    const reply = await (await send(action, fields, isMove ? { dry_run: true } : { dry_run: true, force: true })).json();
     const force = Boolean(reply.preview?.refusals.length);
-    details.replaceChildren(...servicePreview(reply).filter(Boolean));
+    details.replaceChildren(...(isMove ? movePreview : servicePreview)(reply).filter(Boolean));
     result.textContent = "Nothing has been changed yet.";
     [previewed, query] = [reply.changed, force ? { force } : {}];
     if (previewed) offer(force ? `${action.verb} anyway` : action.verb, force && "force");
@@ -98,7 +99,7 @@ export function confirmAction(action) {
     dialog.close();
     // Beside an older daemon, the change has been made without a task.
     if (response && response.status !== 202 && !response.headers.has("Idempotent-Replayed")) return;
-    addTask(id, action.title).then((state) => {
+    addTask(id, action.title, action.cancel).then((state) => {
       if (state === "failed") action.failed?.();
       if (state === "done" && action.then && !document.querySelector("dialog[open]")) location.assign(action.then);
     });

@@ -38,6 +38,13 @@ export function servicePreview({ changed, preview, warnings }) {
   ];
 }
 
+// What `totemctl service move --dry-run` prints.
+export function movePreview({ plan }) {
+  const texts = (hasReason) => plan.filter(({ reason }) => Boolean(reason) === hasReason).map(({ text }) => text);
+  if (!plan.length) return [notice("", "What will happen", ["No move would begin."])];
+  return [notice("warning", "Not live", texts(true)), notice("good", "What will happen", texts(false))];
+}
+
 const log = (lines) => ({ message: lines.length ? "" : "There are no log lines.", text: lines.join("\n") });
 
 // For actions that only read: each turns the reply into a `message`, `nodes` to show, or `text` that can be copied.
@@ -70,5 +77,6 @@ export function remarks(reply, headers) {
     ...(reply.silent ?? []).map((node) => `Node ${node} did not reply.`),
     ...(reply.after_restart ?? []).map((key) => `${key} takes effect after a restart.`),
   ];
-  return [notice("warning", "Warnings", warnings), reply.advice && element("p", {}, prose(reply.advice))];
+  const texts = [reply.advice, ...(reply.outcomes ?? [])].filter(Boolean);
+  return [notice("warning", "Warnings", warnings), ...texts.map((text) => element("p", {}, prose(text)))];
 }

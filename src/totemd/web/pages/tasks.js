@@ -39,10 +39,28 @@ async function ask(task) {
   }
 }
 
+// A button that sends the request which ends the task. The task's own result then says what has happened.
+function cancelButton(task) {
+  const button = element("button", { type: "button", ariaLabel: `Cancel: ${task.title}` }, "Cancel");
+  const answer = element("span");
+  button.onclick = async () => {
+    button.disabled = true;
+    try {
+      const { changed } = await (await api(...task.cancel.split(" "))).json();
+      answer.textContent = changed ? "" : "There is nothing to cancel at the moment.";
+    } catch (error) {
+      answer.replaceChildren(...prose(error.message));
+    }
+    button.disabled = false;
+  };
+  return element("p", {}, button, " ", answer);
+}
+
 async function follow(task) {
   const [mark, details] = [element("span", { className: "mark" }, "running"), element("div")];
   const button = element("button", { type: "button", ariaLabel: `Dismiss: ${task.title}` }, "Dismiss");
-  const row = element("li", {}, element("div", {}, mark, " ", element("b", {}, task.title), details), button);
+  const cancel = task.cancel ? cancelButton(task) : element("span");
+  const row = element("li", {}, element("div", {}, mark, " ", element("b", {}, task.title), details, cancel), button);
   row.dataset.id = task.id;
   button.onclick = () => dismiss(row);
   list.prepend(row);
@@ -56,6 +74,7 @@ async function follow(task) {
     mark.className = `mark ${style}`;
     row.dataset.state = state;
     if (state !== "running") {
+      cancel.remove();
       [...list.querySelectorAll("[data-state=done]")].slice(DONE_MAX).forEach(dismiss);
       return state;
     }
@@ -64,8 +83,8 @@ async function follow(task) {
 }
 
 // Lists a change that the server has accepted. Resolves to "done", "failed" or "unknown", unless it is dismissed.
-export async function addTask(id, title) {
-  const task = { id, title, began: Date.now() };
+export async function addTask(id, title, cancel) {
+  const task = { id, title, cancel, began: Date.now() };
   store([...load(), task]);
   const ended = follow(task);
   panel.scrollIntoView({ block: "nearest" });

@@ -1,0 +1,128 @@
+"""Says how services would move, and how their guests have moved. No IO."""
+
+from collections.abc import Iterable, Iterator, Mapping
+from enum import StrEnum
+from typing import Final
+
+from totemd.client.errors import Refused
+from totemd.errors import printable
+from totemd.ha.core.departure import has_guests, why_not_live
+from totemd.ha.core.migration import REVERSIBLE, Ending, Migration
+from totemd.ha.core.model import MOVE_REFUSED, Assessment
+from totemd.ha.core.plan import Destination
+from totemd.ha.status import View
+from totemd.ids import NodeId
+from totemd.record import record
+
+
+class MoveMethod(StrEnum):
+    """How a service gets to another node. All but "restart" are for virtual machines."""
+
+    LIVE = "live"
+    SAVED = "saved"
+    SHUTDOWN = "shutdown"
+    RESTART = "restart"
+    UNKNOWN = "unknown"
+
+
+_WORDS: Final = {
+    MoveMethod.LIVE: "moves live to",
+    MoveMethod.SAVED: "is saved, and resumes on",
+    MoveMethod.SHUTDOWN: "shuts down, and boots on",
+    MoveMethod.RESTART: "stops, and starts on",
+    MoveMethod.UNKNOWN: "may or may not move live to",
+}
+
+
+@record
+class PlannedMove:
+    """How a service is expected to move. `reason` says why a guest does not move live, and `text` says it all."""
+
+    name: str
+    nodeid: NodeId
+    method: MoveMethod
+    reason: str
+    text: str
+
+
+def forecast(view: View, name: str, destination: Destination, answers: Mapping[NodeId, Assessment]) -> PlannedMove:
+    """Conclude from the nodes' reports and answers. The owner decides again when it moves the service."""
+    method, reason = _method(view, name, destination, answers)
+    reason = printable(reason)
+    text = f"{name} {_WORDS[method]} {view.label(destination.nodeid)}"
+    if reason:
+        text += f", because {reason}"
+    return PlannedMove(name, destination.nodeid, method, reason, text)
+
+
+def _method(
+    view: View, name: str, destination: Destination, answers: Mapping[NodeId, Assessment]
+) -> tuple[MoveMethod, str]:
+    placement = view.placement(name)
+    if not has_guests(placement):
+        return MoveMethod.RESTART, ""
+    if not placement.owner:
+        return MoveMethod.UNKNOWN, "it runs on no node now"
+    source = answers.get(placement.owner, Assessment())
+    target = answers.get(destination.nodeid, Assessment())
+    obstacle = source.why_not_live or why_not_live(placement, destination, view.label)
+    if target.why_not_live and not obstacle:
+        obstacle = f"{view.label(destination.nodeid)} cannot receive it: {target.why_not_live}"
+    if obstacle and source.why_not_saved:
+        return MoveMethod.SHUTDOWN, ", and ".join(dict.fromkeys([obstacle, source.why_not_saved]))
+    if obstacle:
+        return MoveMethod.SAVED, obstacle
+    for nodeid in (placement.owner, destination.nodeid):
+        answer = answers.get(nodeid, Assessment(problem="it has not answered"))
+        if answer.problem:
+            return MoveMethod.UNKNOWN, f"{view.label(nodeid)} cannot tell: {answer.problem}"
+    return MoveMethod.LIVE, ""
+
+
+def check_live(plan: Iterable[PlannedMove]) -> None:
+    """Raise Refused if a guest is known not to move live. The owner refuses in the other cases."""
+    for move in plan:
+        if move.method in (MoveMethod.SAVED, MoveMethod.SHUTDOWN):
+            raise Refused("invalid", f"nothing was changed: {move.name} cannot move live, because {move.reason}")
+
+
+def is_refused(view: View, name: str) -> bool:
+    """Return whether the owner has given a move up, and does not try again yet."""
+    placement = view.placement(name)
+    report = placement.fitness.get(placement.owner)
+    return report is not None and any(warning.id == f"{MOVE_REFUSED}:{name}" for warning in report.warnings)
+
+
+def has_move_to_cancel(view: View, name: str) -> bool:
+    """Return whether a live move is under way or waits for its turn. Raise Refused if it is too late."""
+    placement = view.placement(name)
+    migration = view.migration(name)
+    if migration.is_under_way:
+        if migration.progress.phase not in REVERSIBLE:
+            raise too_late(name)
+        return True
+    owner = placement.owner
+    wants_to_leave = placement.target not in (0, owner) or placement.ban(owner) or placement.reason_to_move
+    if not (owner and wants_to_leave) or is_refused(view, name):
+        return False
+    if not (has_guests(placement) and placement.runs):
+        raise Refused("invalid", f"only a live move can be cancelled, and {name} is not moving live")
+    return True
+
+
+def too_late(name: str) -> Refused:
+    return Refused("failed", f"it is too late to cancel the move: {name} has left its node")
+
+
+def under_way(view: View, source: NodeId) -> dict[str, Migration]:
+    """Return the live moves from a node, by service."""
+    migrations = {name: view.migration(name) for name in view.names}
+    return {name: move for name, move in migrations.items() if move.is_under_way and move.source == source}
+
+
+def outcomes(before: View, after: View, names: Iterable[str]) -> Iterator[str]:
+    """Yield a sentence for each of these services whose guests have moved between the two views."""
+    for name in names:
+        migration = after.migration(name)
+        if migration != before.migration(name) and migration.ending in (Ending.LIVE, Ending.NOT_LIVE):
+            yield f"{name}: {migration.describe(after.label)}"
