@@ -15,7 +15,7 @@ from anyio.from_thread import start_blocking_portal
 from totemd.cli import ctl
 from totemd.client._contending import Follower, poll_lease
 from totemd.files.reserved import RUNNER_ROLE
-from totemd.ha.core.migration import Transfer
+from totemd.ha.core.migration import Phase, Progress, Transfer
 from totemd.ha.core.model import ROOT, RUNNERS, Assessment, Caveat, Exposure, LogAnswer, ManagedUnit
 from totemd.ha.core.observation import (
     CLEAR,
@@ -60,11 +60,15 @@ def assessment(faults, resources):
         shared_disks=("san is B" if "local disk" in faults else "san is A",),
         running="active" in faults,
         check_failure="HTTP status 503" if "replica" in faults else "",
+        why_not_live="no port is free" if "no port" in faults else "",
     )
 
 
 class FakeWorkload:
-    """Starts and stops at once, unless its host has one of the faults: crashes, hangs, slow, paused, replica, blind."""
+    """Starts and stops at once, unless its host has one of the faults: crashes, hangs, slow, paused, replica, blind.
+
+    A live move never ends with the fault busy, and is impossible with no port.
+    """
 
     detail = "exit status 1 \x1b[2J"
     is_excused = lacks_mount = False
@@ -73,6 +77,7 @@ class FakeWorkload:
     exposure = Exposure()
     transfer = Transfer()
     overdue_s = 0.0
+    is_migrating = False
 
     def __init__(self, faults, definition, publish_log):
         self.faults, self.resources, self.publish_log = faults, definition.resources, publish_log
@@ -87,13 +92,15 @@ class FakeWorkload:
         self.problem, self.warnings, self.units = found.problem, found.warnings, found.units
         self.probed = maybe_present("the probe timed out \x1b[2J") if "blind" in self.faults else CLEAR
         self.check_result = found.check_failure if self.follows else ""
-        if self.wanted and "crashes" in self.faults:
+        if self.is_migrating:
+            self._copy_memory()
+        elif self.wanted and "crashes" in self.faults:
             if self.condition is not State.FAILED:
                 self.publish_log([f"journal line {number} \x1b[2J" for number in range(50)])
             self.condition = State.FAILED
         elif self.wanted and "slow" not in self.faults:
             self.condition = State.PAUSED if "paused" in self.faults else State.RUNNING
-        elif not self.wanted and self.condition not in (State.STOPPED, State.STRAY):
+        elif not self.wanted and self.condition not in (State.STOPPED, State.STRAY, State.HALTED):
             self.condition = State.BLOCKED if "hangs" in self.faults else State.STOPPED
 
     @property
@@ -108,6 +115,26 @@ class FakeWorkload:
 
     def start(self, token):
         self.condition, self.wanted, self.token = State.STARTING, True, token
+        self.transfer = Transfer(pause_s=0.25)
+
+    def migrate(self, target):
+        self.stop(Purpose.MOVE)
+        self.is_migrating = True
+        self.is_interrupted = False
+
+    def interrupt_migration(self):
+        self.is_interrupted = True
+
+    def _copy_memory(self):
+        if self.is_interrupted or "no port" in self.faults:
+            self.condition = State.HALTED
+            self.detail = "no port is free"
+            self.transfer = Transfer(is_impossible=not self.is_interrupted)
+        elif "busy" in self.faults:
+            self.transfer = Transfer(Progress(Phase.COPYING, 1024, 100 + int(clock()) % 100, 80, 30))
+        else:
+            self.condition = State.STOPPED
+        self.is_migrating = self.condition is State.STOPPING
 
     def stop(self, purpose):
         self.condition, self.wanted, self.stops = State.STOPPING, False, self.stops + 1

@@ -141,6 +141,10 @@ def runs_on(name):
     return holds(lambda view, app, values: (app.state, app.node) == ("running", name))
 
 
+def begin_move(admin):
+    admin.move("app", 2)
+
+
 AUTHOR = "root on hake"
 APP = "/services/app"
 ADD, SETTINGS = "service add app --unit app --prefer ling --grace 60", {"units": ["app"], "prefer": ["ling"]}
@@ -149,6 +153,8 @@ RECORD, LIVE = f"{OWNERS}/app", (1, 403, "on two nodes")
 NEW, RUNNING = ("file", 0o600, SOURCE), service()
 STOPPED = service(before=lambda admin: admin.stop("app"))
 FROZEN = service(before=lambda admin: admin.maintenance("app", on=True))
+GUEST = service(units=("ha-qemu@app.service",))
+COPYING = service(units=("ha-qemu@app.service",), faults=["busy"], before=begin_move)
 IS_GONE = holds(lambda view, app, values: app is None)
 
 FILES = (
@@ -200,6 +206,9 @@ SERVICES = (
     ("stop_service", "service stop app", f"POST {APP}/stop", None, RUNNING, holds(lambda _, app, v: app.state == "stopped")),
     ("restart_service", "service restart app", f"POST {APP}/restart", None, RUNNING, holds(lambda _, app, v: app.definition.restart)),
     ("move_service", "service move app ling", f"POST {APP}/move", {"nodeid": "ling"}, RUNNING, runs_on("ling")),
+    ("move_service", "service move app --live", f"POST {APP}/move?live=true", {}, GUEST, holds(lambda _, app, v: app.migration.ending == "live")),
+    ("move_service", "service move app --dry-run", f"POST {APP}/move?dry_run=true", {}, GUEST, runs_on("hake")),
+    ("cancel_move", "service move app --cancel", f"DELETE {APP}/move", None, COPYING, holds(lambda _, app, v: app.definition.manner == "cancel" and app.node == "hake")),
     ("remove_service", "service remove app", f"DELETE {APP}?stop=true", None, RUNNING, IS_GONE),
     ("acknowledge_warnings", "service acknowledge app", f"POST {APP}/acknowledge", {}, service(faults=["lingers"]), holds(lambda _, app, v: app.definition.acknowledged)),
     ("begin_maintenance", "service maintenance on", "PUT /maintenance", None, RUNNING, holds(lambda view, *_: view.snapshot.policy.maintenance)),
@@ -228,7 +237,7 @@ REFUSALS = (
     ("drain_node", "oncall", "node drain 1", "POST /nodes/1/drain", None, service(allow=(1,), prefer=()), (1, 422, "no other node can run")),
 )  # fmt: skip
 
-STEERING = "restart_service", "move_service", "drain_node", "undrain_node"
+STEERING = "restart_service", "move_service", "cancel_move", "drain_node", "undrain_node"
 
 ROWS = (
     *(Row(name, "operator", f"files {words}", *request, tree, effect) for name, words, *request, effect in FILES),

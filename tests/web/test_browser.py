@@ -12,6 +12,7 @@ from fake_daemon import NODES, STATUS, FakeDaemon
 from totemd.admin.disasters.backup_file import open_backup
 from totemd.cli import ctl
 from totemd.client import blocking
+from totemd.web.api.limits import REQUEST_TIMEOUT_S
 from totemd_lab.requirements import refuse
 from totemd_lab.waiting import wait_for
 from web_service import web_service
@@ -527,3 +528,32 @@ def test_one_of_1000_services_is_found(page, tmp_path, capsys):
         page.goto(f"{web.url}/nodes")
         page.locator("#node-1").get_by_role("link", name="32 services").click()
         page.get_by_text("1 to 32 of 32").wait_for()
+
+
+def test_a_live_move_is_previewed_followed_and_cancelled(page, cluster, hosts):
+    cluster.api("PUT", "/services/vm", {"units": ["ha-qemu@vm.service"], "prefer": ["hake", "ling"], "grace_s": 60})
+    hosts[0].faults.add("busy")
+    log_in(page, cluster, "/services", "oncall")
+    tasks = page.locator("#tasks")
+
+    def begin(button):
+        press(page, button)
+        page.get_by_label("live or not at all").check()
+        press(page, "Preview")
+        page.get_by_text("vm moves live to ling").wait_for()
+        press(page, button.split()[0])
+        tasks.locator("[data-state=running]", has_text="80 Mbit/s").wait_for()
+
+    for button, title, reason in (
+        ("Move to ling", "Move vm to ling", "cancelled"),
+        ("Drain hake", "Drain hake", "undrained"),
+    ):
+        begin(button)
+        check(page, title)
+        press(page, f"Cancel: {title}")
+        tasks.locator("[data-state=failed]", has_text=reason).wait_for()
+    begin("Move to ling")
+    # The task outlasts the limits of an ordinary request.
+    page.wait_for_timeout(1000 * (REQUEST_TIMEOUT_S + 3))
+    hosts[0].faults.clear()
+    tasks.locator("[data-state=done]", has_text="pause of 0.25 s").wait_for()

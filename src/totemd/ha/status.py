@@ -263,6 +263,10 @@ class View:
         stored = self.snapshot.owners.get(name)
         if stored is None or not stored.migration.source:
             return NO_MIGRATION
+        definition = self.snapshot.definitions.get(name)
+        is_stopped = not stored.owner.instance and not (definition and definition.started)
+        if is_stopped:
+            return NO_MIGRATION
         return replace(stored.migration, reason=printable(stored.migration.reason))
 
     def owned_by(self, nodeid: NodeId) -> list[str]:

@@ -125,7 +125,9 @@ def print_change(arguments: Namespace, done: ServiceChange, text: str = "") -> i
     """Print the state of the services that a change affects, or `text`. With --no-wait, say that it was submitted."""
     affected = set(done.affected)
     overview = replace(done.overview, services=tuple(s for s in done.overview.services if s.name in affected))
-    state = "\n".join(filter(None, [done.advice, *_summaries(overview.services), *done.outcomes]))
+    # Only a service's own line says how it has moved.
+    outcomes = done.outcomes if len(overview.services) > NAMES_MAX else ()
+    state = "\n".join(filter(None, [done.advice, *_summaries(overview.services), *outcomes]))
     if not done.changed:
         state = f"Nothing changed. {state}"
     elif arguments.no_wait:

@@ -98,8 +98,8 @@ def _print(view: View, overview: Overview, names: list[str], text: str) -> None:
 
 def _details(view: View, service: ServiceStatus) -> str:
     rows = [("Fencing token", str(service.token or ""))]
-    if migration := service.migration:
-        rows.append(("Move" if migration.is_under_way else "Last move", migration.describe(view.label)))
+    if service.migration and not service.migration.is_under_way:
+        rows.append(("Last move", service.migration.describe(view.label)))
     if definition := service.definition:
         parts, terms, times = definition.resources, definition.terms, definition.supervision
         checking = (

@@ -1,0 +1,151 @@
+"""What moves, drains and cancellations conclude from the nodes' state, what they write, and how long they wait."""
+
+from types import SimpleNamespace
+
+import pytest
+
+from totemd.client._decoding import decode as decode_reply
+from totemd.client.errors import Refused
+from totemd.client.records import Node, decode_status
+from totemd.ha.admin import operations
+from totemd.ha.admin.access import Access
+from totemd.ha.core.documents import decode, encode
+from totemd.ha.core.migration import Manner, Migration, Phase, Progress
+from totemd.ha.core.model import (
+    DEFINITIONS,
+    NODES,
+    OWNERS,
+    POLICY,
+    Assessment,
+    Definition,
+    NodeReport,
+    Policy,
+    Resources,
+)
+from totemd.ha.core.ownership import OwnerRecord
+from totemd.ha.core.snapshot import Snapshot
+from totemd.ha.status import View
+from totemd.record import replace
+from worlds.many_services import daemon_replies, service_files
+
+NAME = "app0000"
+DEFINITION = f"{DEFINITIONS}/{NAME}"
+
+
+class Files(Access):
+    """Two nodes, of which the first runs a guest. No runner acts on a change."""
+
+    def __init__(self):
+        super().__init__(None, None)
+        self.contents = {path: (1, data) for path, data in service_files(2, 1).items()}
+        self.edit(Definition, DEFINITION, resources=Resources(("ha-qemu@vm.service",)))
+        self.answers = {1: Assessment(), 2: Assessment()}
+        self.refusal = ""
+
+    def edit(self, kind, path, **changes):
+        version, data = self.contents[path]
+        self.contents[path] = version + 1, encode(replace(decode(kind, data), **changes))
+
+    def copies(self, phase=Phase.COPYING, remaining_mib=50):
+        self.edit(
+            OwnerRecord, f"{OWNERS}/{NAME}", migration=Migration(1, 2, 1, Progress(phase, 100, remaining_mib, 80, 30))
+        )
+
+    def view(self):
+        replies = daemon_replies(2)
+        ring = decode_status(replies["status"])
+        nodes = [decode_reply(Node, node) for node in replies["nodes"]["nodes"]]
+        view = View(Snapshot(self.contents), ring, nodes, ring.service_runners, "")
+        view.version = SimpleNamespace(refusal=lambda feature: self.refusal)
+        return view
+
+    current_view = view
+
+    def change(self, steps):
+        self.contents |= {step["path"]: (step["if_version"] + 1, step["data"]) for step in steps if "data" in step}
+        return 1
+
+
+@pytest.fixture
+def files():
+    return Files()
+
+
+@pytest.fixture
+def admin(files, monkeypatch):
+    monkeypatch.setattr(operations, "Access", lambda *args, **kwargs: files)
+    monkeypatch.setattr(operations, "try_guests", lambda *args: {NAME: files.answers})
+    return operations.Admin(None, None)
+
+
+@pytest.mark.parametrize(
+    ("source", "target", "method", "reason"),
+    [
+        (Assessment(), Assessment(), "live", ""),
+        (Assessment(why_not_saved="no space"), Assessment(), "live", ""),
+        (Assessment(why_not_live="it is paused"), Assessment(), "saved", "it is paused"),
+        (Assessment(), Assessment(why_not_live="no port\x1b"), "saved", "n2 cannot receive it: no port"),
+        (Assessment(why_not_live="paused", why_not_saved="full"), Assessment(), "shutdown", "paused, and full"),
+        (Assessment(), None, "unknown", "n2 cannot tell"),
+    ],
+)
+def test_a_dry_run_says_how_and_why_and_live_refuses_a_fallback(admin, files, source, target, method, reason):
+    files.answers = {1: source, 2: target} if target else {1: source}
+    before = dict(files.contents)
+    for operation, subject in ((admin.move, NAME), (admin.drain, 1)):
+        (planned,) = operation(subject, dry_run=True).plan
+        assert (planned.method, planned.nodeid) == (method, 2)
+        assert reason in planned.text
+        assert planned.text.isprintable()
+        if method in ("saved", "shutdown"):
+            with pytest.raises(Refused, match=f"cannot move live, because {reason}"):
+                operation(subject, live=True)
+    assert files.contents == before
+
+
+def test_live_is_refused_where_an_older_runner_would_ignore_it(admin, files):
+    files.edit(NodeReport, f"{NODES}/2", version="0.4.0")
+    assert admin.move(NAME, dry_run=True).plan[0].method == "saved"
+    files.refusal = "needs 0.5"
+    for operation, subject in ((admin.move, NAME), (admin.drain, 1)):
+        with pytest.raises(Refused, match="needs"):
+            operation(subject, live=True)
+
+
+def test_live_is_stored_with_the_request_and_ends_with_the_drain(admin, files):
+    assert admin.move(NAME, 2).changed
+    assert admin.move(NAME, 2, live=True).changed
+    assert not admin.move(NAME, 2, live=True).changed
+    assert files.view().snapshot.definitions[NAME].manner is Manner.LIVE
+    for live, stored in ((True, (1,)), (False, ()), (True, (1,))):
+        assert admin.drain(1, live=live).changed
+        assert files.view().snapshot.policy == Policy(False, (1,), stored)
+    admin.undrain(1)
+    assert files.contents[POLICY][1] == encode(Policy())
+
+
+def test_a_move_can_be_cancelled_until_the_source_has_ended(admin, files):
+    assert not admin.cancel_move(NAME).changed
+    files.copies(Phase.SWITCHING)
+    assert "to cancel" in admin.cancel_move(NAME).pending(files.view())
+    assert files.view().snapshot.definitions[NAME].manner is Manner.CANCEL
+    files.copies(Phase.RELEASING)
+    with pytest.raises(Refused, match="too late"):
+        admin.cancel_move(NAME)
+
+
+@pytest.mark.parametrize("command", ["move", "drain"])
+@pytest.mark.parametrize(("is_patient", "waited_s"), [(False, 5), (True, 25)])
+def test_a_patient_wait_ends_only_once_the_copy_stands_still(admin, files, monkeypatch, command, is_patient, waited_s):
+    clock = SimpleNamespace(now=0, monotonic=lambda: clock.now)
+
+    def pause(*_):
+        clock.now += 1
+        files.copies(remaining_mib=max(80, 100 - clock.now))
+
+    monkeypatch.setattr(operations, "time", clock)
+    monkeypatch.setattr(operations, "pause", pause)
+    change = admin.move(NAME) if command == "move" else admin.drain(1)
+    with pytest.raises(Refused, match=r"not finished .* MiB left at 80 Mbit/s.*30 %"):
+        admin.wait(change, 5, is_patient=is_patient)
+    assert clock.now == waited_s
