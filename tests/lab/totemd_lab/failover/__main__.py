@@ -7,7 +7,8 @@ With --management, each round combines console, firewall, witness, services and 
 the CLI and the API with lost replies and repeats, and restores a backup in another subnet.
 With --host-tools, totemd comes from its package. docker, libvirt, apt, needrestart and timers act on the services,
 and resource agents get a wrong parameter or lack a program. Even seeds have watchdogs, and odd seeds switched outlets.
-With --migration, a guest moves live, and each move meets a fault or a command in one of its phases.
+With --migration, a guest moves live, and each move meets a fault or a command in one of its phases. Such a round
+goes on after a violation that has left the guest running.
 """
 
 import argparse

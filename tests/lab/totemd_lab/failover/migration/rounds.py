@@ -8,6 +8,7 @@ from collections.abc import Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass
 from fnmatch import fnmatch
+from itertools import takewhile
 from math import inf
 from pathlib import Path
 from random import Random
@@ -108,22 +109,32 @@ def play(drawn: Round, image: Image, coverage: Coverage, deadline: float = inf, 
     """Play a round, and return the number of its events that began before `deadline`. Raises Violation."""
     storage = "its own mount" if drawn.own_mount else "a shared directory"
     _say(f"seed {drawn.seed}: the guest is on {storage}, and dirties {drawn.dirty_mib_per_s} MiB/s")
+    violations = []
+    played = 0
     with ExitStack() as stack:
         hosts = GuestHosts(stack, image, own_mount=drawn.own_mount)
         try:
             hosts.add_guest(_MEMORY_MIB, drawn.dirty_mib_per_s, _OPTIONS)
             move_live(hosts, others(settle(hosts))[0])
             hosts.shell(NAMES[0], f"totemctl service set vm1 {_LIMITS}")
-            for index, event in enumerate(drawn.events):
-                if time.monotonic() > deadline:
-                    return index
-                _play_event(hosts, event, coverage)
+            for event in takewhile(lambda _: time.monotonic() < deadline, drawn.events):
+                played += 1
+                if violation := _play_event(hosts, event, coverage):
+                    _say(f"    VIOLATION: {violation}; replay: --seed {drawn.seed} --migration {event.case}")
+                    _save_evidence(hosts, evidence)
+                    violations.append(violation)
         except Exception:
-            evidence = evidence or Path(tempfile.mkdtemp(prefix="totemd-failover-"))
-            hosts.save_journals(evidence)
-            print(f"The journals and the guest's output are in {evidence}", flush=True)
+            _save_evidence(hosts, evidence)
             raise
-    return len(drawn.events)
+    if violations:
+        raise violations[0]
+    return played
+
+
+def _save_evidence(hosts: GuestHosts, parent: Path | None) -> None:
+    directory = Path(tempfile.mkdtemp(prefix="totemd-failover-", dir=parent))
+    hosts.save_journals(directory)
+    print(f"The journals and the guest's output are in {directory}", flush=True)
 
 
 def _say(text: str) -> None:
@@ -143,7 +154,8 @@ def move_live(hosts: GuestHosts, target: str) -> None:
         raise Violation("broken connection", f"after a move to {target}")
 
 
-def _play_event(hosts: GuestHosts, event: Event, coverage: Coverage) -> None:
+def _play_event(hosts: GuestHosts, event: Event, coverage: Coverage) -> Violation | None:
+    """Return a violation after which the round can go on, and raise any other."""
     source = hosts.wait_for_guest()
     target = others(source)[event.target]
     first_report = len(hosts.reports()) - 1
@@ -170,11 +182,16 @@ def _play_event(hosts: GuestHosts, event: Event, coverage: Coverage) -> None:
     seen = Aftermath(reports, has_stayed, bool(before_repair), leftovers, not has_booted and hosts.is_connected())
     _say(f"    the guest {'has booted' if has_booted else 'goes on'} on {owner}")
     hosts.check()
-    check_move(allowance, seen)
+    if not seen.is_connected:
+        hosts.connect()
+    try:
+        check_move(allowance, seen)
+    except Violation as violation:
+        print(move.output())
+        return violation
     if hit:
         coverage.add(event.case.name, hit, seen.boots)
-    if has_booted:
-        hosts.connect()
+    return None
 
 
 def _strike(repair: ExitStack, move: Move, event: Event) -> tuple[Stage | None, Allowance]:
