@@ -13,7 +13,8 @@ from contextlib import ExitStack, contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
-from totemd.ha.runner.guests.qemu import options
+from totemd.errors import OperatorError
+from totemd.ha.runner.guests.qemu import options, trial
 from totemd.ha.runner.guests.qemu.diskless import OWN_FILES, PLACEHOLDER, Immovable, Plan, Slot, describe
 from totemd.ha.runner.guests.qemu.process import Qemu, QemuError
 
@@ -25,20 +26,29 @@ _NO_OUTPUT: Final = {"type": "file", "data": {"out": os.devnull}}
 
 
 def launch(plan: Plan) -> Qemu:
-    """Start a receiver as a child of this process. Raises Immovable too."""
+    """Start a receiver as a child of this process, with the same output. Raises Immovable too."""
     directory = Path(plan.directory)
     (directory / OWN_FILES).mkdir(0o700, exist_ok=True)
-    with (directory / "log").open("w+b") as log, ExitStack() as undo:
-        qemu = Qemu.launch(directory, plan.command, incoming=True, log=log)
+    with ExitStack() as undo:
+        qemu = Qemu.launch(directory, plan.command, incoming=True)
         undo.callback(qemu.close)
         undo.callback(qemu.end)
         try:
             verify(qemu, plan)
-        except QemuError as error:
-            log.seek(0)
-            raise QemuError(options.complaint(plan.command, log.read(1 << 16)) or str(error)) from None
+        except QemuError:
+            undo.close()
+            _raise_complaint(plan)
+            raise
         undo.pop_all()
     return qemu
+
+
+def _raise_complaint(plan: Plan) -> None:
+    """Repeat a failed launch to read its messages, which have gone to the journal."""
+    try:
+        trial.build_machine(Path(plan.directory), plan.command, ())
+    except OperatorError as complaint:
+        raise QemuError(str(complaint)) from None
 
 
 def verify(qemu: Qemu, plan: Plan) -> None:

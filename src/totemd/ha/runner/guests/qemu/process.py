@@ -248,13 +248,24 @@ class Qemu:
         self.ask("system_powerdown")
 
     def wait_for_exit(self, timeout_s: float) -> bool:
-        """Return whether the process has ended in time."""
+        """Return whether the process has ended in time, and has closed its files."""
         deadline = time.monotonic() + timeout_s
-        while self._started and cgroups.start_time(self.pid) == self._started:
+        while self._has_threads():
             if time.monotonic() > deadline:
                 return False
             time.sleep(_EXIT_POLL_S)
         return True
+
+    def _has_threads(self) -> bool:
+        if not self._started:
+            return False
+        if started := cgroups.start_time(self.pid):
+            return started == self._started
+        # The main thread may be a zombie while another frees the memory, and only then closes the files.
+        try:
+            return len(os.listdir(f"/proc/{self.pid}/task")) > 1
+        except (FileNotFoundError, ProcessLookupError):
+            return False
 
     def end(self) -> None:
         """End the process, without notice to the guest. Raise QemuError if it survives."""

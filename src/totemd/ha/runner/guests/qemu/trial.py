@@ -61,13 +61,13 @@ def run(directory: Path, wanted: Settings, provided: Provided) -> tuple[int, ...
         is_opaque = provided.has_helpers or any(map(wanted.names, ("-readconfig", *provided.addresses)))
         rewriter = Rewriter(scratch, ("/",) if is_opaque else (f"{directory}/", *provided.mounts))
         command = [wanted.command[0], *rewriter.arguments(wanted.command[1:])]
-        return (None if is_opaque else _build_machine(scratch, command, provided.mounts)) or _parse_options(command)
+        return (None if is_opaque else build_machine(scratch, command, provided.mounts)) or _parse_options(command)
     finally:
         shutil.rmtree(scratch, ignore_errors=True)
 
 
-def _build_machine(scratch: Path, command: Sequence[str], mounts: Sequence[str]) -> tuple[int, ...] | None:
-    """Return None if QEMU needs one of the `mounts` to get further."""
+def build_machine(scratch: Path, command: Sequence[str], mounts: Sequence[str]) -> tuple[int, ...] | None:
+    """Return QEMU's version, or None if it needs one of the `mounts`. Raise OperatorError with its complaint."""
     with (scratch / "log").open("w+b") as log, closing(Qemu.launch(scratch, command, incoming=True, log=log)) as qemu:
         try:
             qemu.silence_s = ANSWER_S
