@@ -105,6 +105,7 @@ class World(Cluster):
             self.settled_s = self.now - calm_s
             if self.services is not None:
                 self.services.finish()
+                self.figures |= self.services.guests.counts
                 self.run_until(self.now + LINGER_S)
                 self.run_until(self.now + settle_s, self.settled)
             if self.witness_server is not None and not self.apart:

@@ -251,6 +251,7 @@ PRESETS: Final[dict[str, Faults]] = {
     "locks": Faults(locks=True),
     "stepout": Faults(additions=frozenset({"stepout"})),
     "services": Faults(services=True),
+    "migration": Faults(additions=frozenset({"migration"})),
     "witness": replace(_ALL, counts=(4, 14), wills=2, dislikes=1, managed=True, witness=True),
     "programs": replace(_ALL, counts=(1, 6), programs=True),
     "device": replace(_ALL, counts=(1, 6), device=True),
@@ -314,8 +315,8 @@ def _conflict(union: Faults, chosen: dict[str, Faults]) -> str:
     if union.locks and union != PRESETS["locks"]:
         # It checks the timing of lock renewal and failover, which other faults would upset.
         return "'locks' must be the only fault set in a simulation"
-    if (alone := union.additions & {"drbd", "stepout"}) and len(chosen) > 1:
-        # The first runs no ring, and the second draws its own faults.
+    if (alone := union.additions & {"drbd", "migration", "stepout"}) and len(chosen) > 1:
+        # The first runs no ring, and the others draw their own faults.
         return f"'{min(alone)}' must be the only fault set in a simulation"
     judged = min(chosen.keys() & {"bulk", "budgets"}, default="")
     if judged and not all(name == judged or name.startswith("on-") for name in chosen):

@@ -10,6 +10,7 @@ from totemd.sim.schedules.faults import PRESETS, Faults
 from totemd.sim.schedules.generator import Generator
 from totemd.sim.schedules.lock_runs import LockRun
 from totemd.sim.schedules.long_runs import LongRunGenerator
+from totemd.sim.schedules.migration_runs import migration_run
 from totemd.sim.schedules.path_faults import with_path_faults
 from totemd.sim.schedules.scarce_runs import budget_run, bulk_run, with_scarcity
 from totemd.sim.schedules.schedule import Schedule
@@ -27,6 +28,8 @@ def generate(seed: int, nodes: tuple[int, int], faults: Faults) -> Schedule:
     """Generate the faults and workload of a simulation from `seed`. `nodes` is the (min, max) cluster size."""
     if "drbd" in faults.additions:
         return drbd_run(seed)
+    if "migration" in faults.additions:
+        return migration_run(seed, nodes)
     if "stepout" in faults.additions:
         return StepOutRun(seed, nodes).schedule()
     if faults.additions & {"bulk", "budgets"}:

@@ -62,6 +62,7 @@ from typing import Final
 
 from totemd.config.timing import DEFAULTS
 from totemd.errors import ConfigError
+from totemd.ha.core.migration import Phase
 from totemd.ids import NodeId
 from totemd.record import record
 from totemd.sim.attacks import ATTACKS
@@ -195,7 +196,21 @@ class Schedule:
         return any(key == "cluster_id" for key, _ in self.totem)
 
 
+GUEST_MOVE_WORDS: Final = (
+    ("move", "drain", "reboot"),
+    tuple(phase.value for phase in Phase),
+    ("source", "target"),
+    (
+        *("move", "cancel", "stop", "maintenance", "drain", "reboot", "shutdown", "no_disk"),
+        *("qemu_kill", "qemu_freeze", "command_kill", "runner_kill", "runner_hang", "runner_leave"),
+        *("off", "crash", "pause", "freeze", "cut", "no_quorum"),
+    ),
+)
+"""The choices for the first arguments of `guest_move`: its cause, and the phase, node and kind of its event."""
+
 SERVICE_VERBS: Final[dict[str, tuple[bool, int]]] = {
+    "guest_move": (False, 7),
+    "unit_unstartable": (True, 1),
     "service_add": (False, 6),
     "service_start": (False, 2),
     "service_stop": (False, 1),
@@ -448,7 +463,11 @@ class _Reader:
         if len(words) != count + with_node:
             raise self.error(f"wrong number of arguments for {verb}: expected {count + with_node}, got {len(words)}")
         node = self.whole(words.pop(0)) if with_node else 0
-        for word in words:
+        named = GUEST_MOVE_WORDS if verb == "guest_move" else ()
+        for word, choices in zip(words, named, strict=False):
+            if word not in choices:
+                raise self.error(f"invalid argument {word!r} of {verb}: expected one of {', '.join(choices)}")
+        for word in words[len(named) :]:
             self.check_word(verb, word)
         return Action(at_s, verb, node, tuple(words))
 

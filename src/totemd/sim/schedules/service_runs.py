@@ -16,6 +16,7 @@ from totemd.ids import NodeId
 from totemd.sim.schedules.schedule import Action, NetworkPath, Schedule
 
 TERMS: Final = (Terms(), Terms(0.5, 0.5), Terms(0.5, 3.0), Terms(0.5, 0.5, 2), Terms(2.0, 2.0, 3))
+TOTEM: Final = (("token", "3000"), ("silence", "1000"), ("token_coefficient", "0"), ("seqno_unchanged_const", "2"))
 BEGIN_S: Final = 8.0
 """The time by which the cluster has formed and its services run."""
 DETECTION_S: Final = 2.4
@@ -403,7 +404,7 @@ def service_run(seed: int, nodes: tuple[int, int]) -> Schedule:
     """
     random, is_timed = Random(f"service cluster {seed}"), seed % 3 == 0
     count, quorum = max(3, random.randint(*nodes)), {}
-    totem = {"token": "3000", "silence": "1000", "token_coefficient": "0", "seqno_unchanged_const": "2"}
+    totem = dict(TOTEM)
     if seed % 4 == 3:
         count, quorum = 2, {"witness": "1"}
         totem |= {"cluster_id": f"{1:032x}", "config_version": "1", "crypto_cipher": "none"}

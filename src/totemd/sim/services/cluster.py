@@ -21,6 +21,9 @@ A simulation's schedule can contain the actions below. S is a service's number. 
     service_moves N S SECONDS      after SECONDS, S must be running on another node, and all other services still on N
     service_spread SECONDS         after SECONDS, all services must be running, evenly on the usable nodes
     service_clean SECONDS          for SECONDS, no service may be forced to stop; all runners are of this release
+    guest_move CAUSE PHASE ROLE EVENT S DELAY SECONDS
+                                   all services are guests that migrate; S leaves its node, and DELAY after the start
+                                   of PHASE, EVENT hits the source or target for SECONDS; see GUEST_MOVE_WORDS
     host_poweroff N SECONDS        the host shuts down cleanly, must be off within SECONDS, and then boots
     runner_expect N                the runner is told that its daemon is about to restart
     runner_kill N SECONDS          the runner is killed, and restarts after SECONDS
@@ -29,6 +32,7 @@ A simulation's schedule can contain the actions below. S is a service's number. 
     runner_lag N SECONDS           from now on its reads and writes of the shared files take up to SECONDS longer
     check_fail N SECONDS           the followed checks fail on N
     unit_fail N SECONDS            the running services fail, and so do all starts for SECONDS
+    unit_unstartable N SECONDS     only the starts fail
     unit_crash N S                 S fails once
     unit_pause N SECONDS           someone stops a unit of each running service, and starts it after SECONDS
     unit_runs N S ADOPT            S is active before it is added; if ADOPT is 1, N is to adopt it
@@ -60,8 +64,11 @@ from totemd.sim.schedules.schedule import SERVICE_VERBS, Action
 from totemd.sim.services.checker import OwnerChecker
 from totemd.sim.services.fencing import FenceAgents
 from totemd.sim.services.files import Administrator
+from totemd.sim.services.guest_moves import GuestMove
+from totemd.sim.services.guest_workload import GuestWorkload
+from totemd.sim.services.guests import Guests
 from totemd.sim.services.process import SimulatedRunner
-from totemd.sim.services.systemd import JOB_S, UNMANAGED, Systemd
+from totemd.sim.services.systemd import JOB_S, UNMANAGED, SimulatedWorkload, Systemd
 from totemd.sim.simulation import Daemon, Simulation
 from totemd.sim.stores import FileChecker
 
@@ -106,13 +113,47 @@ class ServiceCluster:
         self._agents = FenceAgents(sim, files, self.checker, self._switch_off)
         self._admin = Administrator(sim, files)
         self._hosts = {
-            nodeid: Systemd(sim, host, partial(self.checker.changed, nodeid), partial(self._reset, nodeid))
+            nodeid: Systemd(sim, host, partial(self._changed, nodeid), partial(self._reset, nodeid))
             for nodeid, host in sim.hosts.items()
         }
         self._runners: dict[NodeId, SimulatedRunner] = {}
+        self._down_until = dict.fromkeys(sim.hosts, 0.0)
         self._numbers = count(1)
         self._is_finished = False
+        self.guests = Guests(sim, lives, files, self._answers)
+        self._make_workload: Callable[..., SimulatedWorkload] = SimulatedWorkload
+        if any(action.verb == "guest_move" for action in sim.schedule.actions):
+            self._make_workload = partial(GuestWorkload, guests=self.guests)
+            for systemd in self._hosts.values():
+                systemd.has_guest = True
         self._tick()
+
+    def _changed(self, nodeid: NodeId, name: str, token: int) -> None:
+        self.checker.changed(nodeid, name, token)
+        if not token:
+            self.guests.unit_ended(nodeid, name)
+
+    def _answers(self, nodeid: NodeId) -> bool:
+        runner = self._runners.get(nodeid)
+        return runner is not None and runner.alive and self._sim.now >= runner.hangs_until
+
+    def _interrupt(self, nodeid: NodeId, name: str) -> None:
+        if nodeid in self._runners and (workload := self._runners[nodeid].workloads.get(name)):
+            workload.interrupt_migration()
+
+    def _reboot(self, nodeid: NodeId) -> None:
+        """Shut a host down cleanly, however long that takes, and boot it."""
+        runner = self._runners.get(nodeid)
+
+        def exited() -> None:
+            self._power_off(nodeid)
+            self._down_until[nodeid] = self._sim.now + REBOOT_S
+            if self._may_reboot(nodeid):
+                for at_s, verb in ((self._sim.now, "leave"), (self._down_until[nodeid], "start")):
+                    self._sim.at(at_s, self._act, Action(at_s, verb, nodeid))
+
+        if runner is not None and runner.alive:
+            runner.shut_down(exited)
 
     def _tick(self) -> None:
         self._update_runners()
@@ -123,19 +164,20 @@ class ServiceCluster:
         self.checker.read_clocks()
         for nodeid in self._lives:
             systemd, runner = self._hosts[nodeid], self._runners.get(nodeid)
-            if self._is_finished or not systemd.host.is_on:
+            if self._is_finished or not systemd.host.is_on or self._sim.now < self._down_until[nodeid]:
                 self._power_off(nodeid)
             elif runner is None or (not runner.alive and self._sim.now >= runner.restart_at):
                 systemd.revive()
                 number = next(self._numbers)
                 self._runners[nodeid] = SimulatedRunner(
-                    systemd, self._lives, self._files, self.checker, self._agents, number
+                    systemd, self._lives, self._files, self.checker, self._agents, number, self._make_workload
                 )
 
     def _power_off(self, nodeid: NodeId) -> None:
         if nodeid in self._runners:
             self._runners.pop(nodeid).kill()
             self._hosts[nodeid].power_off()
+            self.guests.host_ended(nodeid)
 
     def _may_reboot(self, nodeid: NodeId) -> bool:
         # The other checkers require that daemons stay up after the last fault.
@@ -177,6 +219,9 @@ class ServiceCluster:
         sim = self._sim
         self._update_runners()
         if action.verb not in SERVICE_VERBS:
+            return
+        if action.verb == "guest_move":
+            GuestMove(action, self.guests, self._admin, self._act, self._reboot, self._interrupt).begin()
             return
         first, *rest = map(float, action.arguments or (0,))
         if action.verb == "service_fencing":
@@ -236,6 +281,8 @@ class ServiceCluster:
                 runner.expect_restart()
             case "check_fail":
                 systemd.check_fails_until = until
+            case "unit_unstartable":
+                systemd.fails_until = until
             case "unit_escapes":
                 systemd.escapes = True
             case "unit_revives":
@@ -324,5 +371,7 @@ class ServiceCluster:
             sim.run_until(sim.now + within_s, lambda: not (admin.pending or self._not_running()))
             self._expect_running(f"some services were still not running {within_s:.1f} s after the cluster had settled")
             self.checker.expect_no_foreign_copy()
+            for machine in self.guests.machines.values():
+                machine.expect_no_receiver(RECOVERY_S)
         self._is_finished, self.checker.steady_until = True, 0.0
         self._update_runners()

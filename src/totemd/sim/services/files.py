@@ -9,6 +9,7 @@ from typing import Final
 from totemd.files.core.operations import Change
 from totemd.files.core.steps import MakeDirectory, Put, Remove, Step
 from totemd.ha.core.documents import encode
+from totemd.ha.core.migration import Manner
 from totemd.ha.core.model import (
     DEFINITIONS,
     FENCE_DEVICES,
@@ -111,9 +112,16 @@ class Administrator:
 
     def start(self, name: str, target: float = 0) -> None:
         """Request a start of the simulated highly available service `name`, on node `target` unless that is 0."""
-        self._edit(
-            name, lambda old: replace(old, started=True, maintenance=False, request=old.request + 1, target=int(target))
-        )
+
+        def edit(old: Definition) -> Definition:
+            requested = replace(old, request=old.request + 1, target=int(target), manner=Manner.ANY)
+            return replace(requested, started=True, maintenance=False)
+
+        self._edit(name, edit)
+
+    def cancel_move(self, name: str) -> None:
+        """Ask the owner of service `name` to end its migration."""
+        self._edit(name, lambda old: old.requested(old, 0, 0, restarts=False, manner=Manner.CANCEL))
 
     def restart(self, name: str) -> None:
         """Request a restart of service `name` on its node."""
@@ -159,7 +167,7 @@ class Administrator:
             if found is None or not found.owner.instance or self._sim.hosts[found.owner.nodeid].is_on:
                 return []
             released = OwnerRecord(replace(found.owner, instance=""), found.terms, snapshot.versions[path])
-            released = replace(released, ran_on=found.ran_on, ran_with=found.ran_with)
+            released = replace(released, ran_on=found.ran_on, ran_with=found.ran_with, migration=found.migration)
             return _put(snapshot, path, replace(released, fencer=found.fencer, fencer_s=found.fencer_s))
 
         self._change(plan)

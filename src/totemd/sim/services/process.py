@@ -57,6 +57,7 @@ class SimulatedRunner:
         checker: OwnerChecker,
         agents: FenceAgents,
         number: int,
+        make_workload: Callable[..., SimulatedWorkload],
     ) -> None:
         self._sim = systemd.sim
         self._systemd = systemd
@@ -64,6 +65,7 @@ class SimulatedRunner:
         self._files = files
         self._checker = checker
         self._agents = agents
+        self._make_workload = make_workload
         self._random = Random(f"{self._sim.schedule.seed} runner {number}")
         self._me = Contender(f"r{number}", systemd.host.nodeid, f"m{systemd.host.nodeid}")
         self._core = Runner(self._me, self, f"b{systemd.boots}")
@@ -243,7 +245,7 @@ class SimulatedRunner:
 
             self._later(seconds, run)
 
-        self.workloads[name] = SimulatedWorkload(self._systemd, name, definition, later, self.kill)
+        self.workloads[name] = self._make_workload(self._systemd, name, definition, later, self.kill)
         return self.workloads[name]
 
     def feed_watchdog(self, timeout_s: int) -> str:
