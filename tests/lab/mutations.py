@@ -78,6 +78,8 @@ import totemd.totem.ordering.fast_messages
 import totemd.totem.ordering.hold
 import totemd.totem.ordering.token
 import totemd.totem.ring
+from totemd.ha.core import handover
+from totemd.ha.core.arrival import Arrival
 from totemd.ha.core.daemon_restart import DaemonRestart
 from totemd.ha.core.fencing import Fencer
 from totemd.ha.core.ownership import Ownership, Terms
@@ -1421,6 +1423,38 @@ MUTATIONS = (
         "self._begin_stop(stop)\n    elif",
         "self._begin_stop(stop); self.ownership.release('', now)\n    elif",
         "blocked",
+    ),
+    _ownership(
+        "a guest is taken over during its copy (OWN-5)",
+        Ownership.may_claim,
+        "if self.record.has_ended(",
+        "if self.record.migration.target == self._me.nodeid or self.record.has_ended(",
+        "guest-stopped",
+        "one guest",
+    ),
+    _ownership(
+        "a target does not resume a guest that is to stop (MIG-5)",
+        Arrival.review,
+        "is_target = has_receiver and",
+        "has_receiver = is_target = False and",
+        "guest-shutdown",
+        "a guest keeps its memory",
+    ),
+    _ownership(
+        "a source continues beside a named receiver (MIG-8)",
+        handover.source_may_continue,
+        "return is_revoked",
+        "return True",
+        "guest-unanswered",
+        "memory meets its disk",
+    ),
+    _ownership(
+        "a receiver outlives its invitation (MIG-10)",
+        handover.receiver_ends,
+        "return True",
+        "return False",
+        "guest-stopped",
+        "no receiver is left",
     ),
     _ownership("a blocked service is taken over (OWN-6)", Terms.allows_takeover, "FOLLOWING)", "MANUAL)", "blocked"),
     _ownership("a new runner lifts a block (OWN-6)", Service._is_blocked, "was_blocked and", "False and", "blocked"),

@@ -12,7 +12,7 @@ ROOT = Path(__file__).parents[2]
 CHAPTERS = sorted((ROOT / "protocol").glob("*.md"))
 ANCHOR = re.compile(
     r"\[((?:PKT|ORD|MEM|REC|GRP|SYN|SRV|CPG|VQ|CFG|CMAP|NAT|QB|LIB|DIR|SEQ|SEAL|JOIN|CHG|LST|"
-    r"LATE|LEASE|QUAR|PATH|CUT|KNET|WIT|HIS|LOAD|IDENT)-[0-9A-Z]+)\]"
+    r"LATE|LEASE|QUAR|PATH|CUT|KNET|WIT|HIS|LOAD|IDENT|MIG)-[0-9A-Z]+)\]"
 )
 DEFINITION = re.compile(r"^(?:\| )?" + ANCHOR.pattern + r"(?= |\*)", re.MULTILINE)
 

@@ -914,6 +914,7 @@ Fault sets for short runs (seconds), mostly with short timeouts:
 Fault sets for long runs (minutes), with production timeouts:
   witness              two nodes and a witness, with faults of all three
   services             highly available services; nodes, runners and units fail
+  migration            guests move live amid faults (cannot be combined)
   disturbed            healthy nodes stall or are cut off briefly
                        (cannot be combined)
   sick                 one node is lossy, slow, flapping or half reachable,

@@ -391,13 +391,36 @@ def test_nor_does_a_copy(term, limit_s):
     assert site.source.purpose is Purpose.SHUTDOWN
 
 
-def test_a_guest_that_its_target_cannot_start_resumes_on_the_source():
-    site = copying()
-    site.guest(3).after_start = State.FAILED
+@pytest.mark.parametrize("cause", ["move", "drain"])
+def test_a_guest_that_its_target_cannot_start_resumes_on_the_source(cause):
+    site = Site(allow=(1, 2))
+    CAUSES[cause](site)
+    site.guest(2).after_start = State.FAILED
     site.source.complete()
-    assert site.run() == [3, 3, 1]
-    assert site.source.condition is State.RUNNING
+    assert site.run() == [2, 2, 1]
+    site.wait(2 * URGENT_S)
+    site.assert_stays("n2 did not resume it, and it came back after a pause of 0.25 s")
+
+
+def test_a_drained_source_leaves_such_a_guest_to_a_third_node():
+    site = Site()
+    site.drain(1)
+    site.guest(2).after_start = State.FAILED
+    site.source.complete()
+    assert site.run() == [2, 2, 3]
     assert site.record.migration.ending is Ending.LIVE
+    assert site.record.migration.target == 3
+
+
+def test_a_guest_runs_on_if_its_copy_fails_together_with_the_store():
+    site = copying()
+    site.source.report(progress=Progress(Phase.COPYING))
+    site.run(0.1, steps=1)
+    site.nodes[1].has_store = False
+    site.source.halt()
+    site.wait(60)
+    assert site.source.condition is State.RUNNING
+    assert site.source.purpose is None
 
 
 @pytest.mark.parametrize(("has_receiver", "ending"), [(True, Ending.LIVE), (False, Ending.NOT_LIVE)])

@@ -2,10 +2,11 @@
 
 from typing import Final
 
+from totemd.ha.core.incidents import Incidents
 from totemd.ha.core.local_copy import LocalCopy
 from totemd.ha.core.migration import NO_MIGRATION, Ending, Migration, Phase
 from totemd.ha.core.ownership import OwnerRecord
-from totemd.ha.core.placement import Placement
+from totemd.ha.core.placement import DRAINED, Placement
 from totemd.ha.core.situation import Process, Situation
 from totemd.ha.core.states import State
 from totemd.ha.core.timer import Stopwatch, Timer
@@ -27,10 +28,12 @@ def resuming(migration: Migration) -> Migration:
 class Arrival:
     """One node's part in a migration that another tenure has begun."""
 
-    def __init__(self, process: Process, copy: LocalCopy, timer: Timer) -> None:
+    def __init__(self, process: Process, name: str, copy: LocalCopy, incidents: Incidents, timer: Timer) -> None:
         self._me = process.me
         self._host = process.host
+        self._name = name
         self._copy = copy
+        self._incidents = incidents
         self.migration = NO_MIGRATION
         """What this node records as the owner, until it begins a move of its own."""
         self.is_urgent = False
@@ -51,12 +54,19 @@ class Arrival:
         has_resumed = transfer.pause_s and not transfer.has_receiver
         if not (has_resumed or copy.workload.condition is State.RUNNING):
             return
-        if transfer.pause_s:
-            self._result = replace(self.migration, ending=Ending.LIVE, pause_s=transfer.pause_s)
+        is_back = self.migration.source == self._me.nodeid
+        if transfer.pause_s and is_back:
+            target = self._host.label(self.migration.target)
+            cause = f"{target} did not resume it, and it came back after a pause of {transfer.pause_s:.2f} s"
+            self._result = replace(self.migration, ending=Ending.STAYED, pause_s=transfer.pause_s, reason=cause)
+        elif transfer.pause_s:
+            self._result = replace(self.migration, target=self._me.nodeid, ending=Ending.LIVE, pause_s=transfer.pause_s)
         else:
             cause = "a failure left no usable copy of its memory"
             self._result = replace(self.migration, ending=Ending.NOT_LIVE, reason=cause)
         copy.placed_reason += f"; {self._result.describe(self._host.label)}"
+        if is_back:
+            self._incidents.refuse_move(self._name, self._result.describe(self._host.label))
 
     def end_stay(self) -> None:
         """Take note that the service is not this host's."""
@@ -71,7 +81,8 @@ class Arrival:
         self._released.run_if(is_under_way and stored is not None and stored.migration == self.migration)
         is_target = has_receiver and self.migration.target == self._me.nodeid
         is_resuming = is_target or self._copy.state is State.STARTING
-        self.is_urgent = is_under_way and is_resuming and is_able and not self._released.reached(URGENT_S)
+        is_due = is_resuming and not self._released.reached(URGENT_S)
+        self.is_urgent = is_under_way and is_able and (is_due or self._must_take_back(situation, placement))
 
         would_abandon = has_receiver and situation.leaving is not None
         is_in_use = is_under_way and placement.host and situation.lease.quorate
@@ -79,6 +90,16 @@ class Arrival:
         self._unclaimed.run_if(would_abandon and not is_in_use)
         has_waited = self._leaving.reached(HOLD_S) or self._unclaimed.reached(UNCLAIMED_S)
         self.holds_memory = has_receiver and not has_waited
+
+    def _must_take_back(self, situation: Situation, placement: Placement) -> bool:
+        """Return whether this is a drained source, without which the guests would stay paused."""
+        nodeid = self._me.nodeid
+        definition = placement.definition
+        if self.migration.source != nodeid or placement.ban(nodeid) != DRAINED or placement.pins:
+            return False
+        if situation.starts_nothing or situation.maintenance or definition.maintenance or not definition.started:
+            return False
+        return self._copy.state is State.STARTING or not (placement.candidates or placement.heir)
 
     def _inherited(self, stored: OwnerRecord | None) -> Migration:
         if stored is None:

@@ -8,7 +8,7 @@ from totemd.ha.core.incidents import Incidents
 from totemd.ha.core.local_copy import LocalCopy
 from totemd.ha.core.memory import format_mib
 from totemd.ha.core.migration import LIVE_MIGRATION, NO_MIGRATION, Ending, Manner, Migration, Phase
-from totemd.ha.core.model import MOVE_REFUSED, QEMU_UNIT, Caveat
+from totemd.ha.core.model import QEMU_UNIT
 from totemd.ha.core.ownership import OwnerRecord
 from totemd.ha.core.placement import Placement
 from totemd.ha.core.plan import Destination
@@ -184,7 +184,7 @@ class Departure:
         self._end(Ending.STAYED, cause)
         self._enter(_Stage.IDLE)
         self._copy.note_refusal(cause)
-        self._incidents.warn(Caveat(f"{MOVE_REFUSED}:{self._name}", self._copy.placed_reason))
+        self._incidents.refuse_move(self._name, self._copy.placed_reason)
         self._timer.step_again()
 
     def _give_up(self, cause: str, *, may_save: bool) -> None:

@@ -73,6 +73,10 @@ class Incidents:
         """Whether a move was refused, and is not to be tried again yet."""
         return MOVE_REFUSED in self._warnings
 
+    def refuse_move(self, name: str, text: str) -> None:
+        """Keep the service `name` here for a while, although it is to move."""
+        self.warn(Caveat(f"{MOVE_REFUSED}:{name}", text))
+
     def forget_refusal(self) -> None:
         """Let the next move be tried."""
         self._warnings.pop(MOVE_REFUSED, None)

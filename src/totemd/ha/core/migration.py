@@ -90,7 +90,7 @@ class Migration:
     progress: Progress = Progress()
     ending: Ending = Ending.NONE
     pause_s: float = 0.0
-    """How long the guest stood still, if it has moved live."""
+    """How long the guest stood still, if it has continued from a receiver."""
     reason: str = ""
     """Why it has not moved live. This follows "because"."""
 

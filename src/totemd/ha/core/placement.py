@@ -31,6 +31,7 @@ from totemd.releases import PREVIOUS, Feature
 
 NO_RUNNER: Final = "totemd-services is not running on that node"
 NOT_EXAMINED: Final = UNEXAMINED.obstacle
+DRAINED: Final = "the node is drained"
 SHUTTING_DOWN: Final = "the node is shutting down"
 TOO_OLD: Final = f"its totemd-services is older than release {PREVIOUS}: upgrade the node"
 _STRAY: Final = "some of its units or addresses are active"
@@ -274,7 +275,7 @@ class Placement:
         """Return why an administrator's settings keep the service off a node, or "" if they do not."""
         if self.definition.allow and nodeid not in self.definition.allow:
             return "the node is not one of the service's allowed nodes"
-        return "the node is drained" if nodeid in self._drained else ""
+        return DRAINED if nodeid in self._drained else ""
 
     def obstacle(self, nodeid: NodeId) -> str:
         """Return why a node cannot run the service, or "" if it can."""

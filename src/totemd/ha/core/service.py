@@ -122,7 +122,7 @@ class Service:
         self._followed = FollowedCheck(self._timer)
         self._failback = Failback(self._me.nodeid, self._timer)
         self._departure = Departure(process, name, self._copy, self._incidents, self._timer)
-        self._arrival = Arrival(process, self._copy, self._timer)
+        self._arrival = Arrival(process, name, self._copy, self._incidents, self._timer)
 
         self._resignation: Stop | None = None
         """Why this owner has given up waiting for a start. It holds until the tenure ends."""
@@ -770,7 +770,8 @@ class Service:
         if is_held_back and not (is_active_already or self._must_continue):
             return False
         # The definition that led to the claim may have been outdated, so it is read again first.
-        return self.ownership.reread and self._is_stopped_elsewhere() and self._is_watchdog_ready(situation)
+        is_current = self.ownership.reread or self._departure.runs_on
+        return is_current and self._is_stopped_elsewhere() and self._is_watchdog_ready(situation)
 
     # The owner record
 
