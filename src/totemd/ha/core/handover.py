@@ -56,6 +56,8 @@ class Commitment(StrEnum):
     NONE = ""
     COPYING = "copying"
     NAMING = "naming"
+    ENDING = "ending"
+    """The receiver is named, and QEMU may have been told to end. There is no way back."""
 
 
 def choose_start(whereabouts: Whereabouts, waited_s: float) -> Start:
@@ -96,4 +98,6 @@ def source_may_continue(commitment: Commitment, *, is_revoked: bool) -> bool:
 
     The receiver `is_revoked` once a note without it is known to be stored, and the run is still the latest.
     """
-    return commitment is not Commitment.NAMING or is_revoked
+    if commitment is Commitment.NAMING:
+        return is_revoked
+    return commitment is not Commitment.ENDING
