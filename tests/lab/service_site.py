@@ -31,6 +31,7 @@ from totemd.ha.core.runner import Runner
 from totemd.ha.core.snapshot import Snapshot
 from totemd.ha.core.states import State
 from totemd.ha.node_names import NodeNames
+from totemd.ha.runner.guests.qemu import attendant
 from totemd.ha.runner.inquiries import Inquiries
 from totemd.ha.trust import root_only
 from totemd.host.clock import clock
@@ -186,6 +187,7 @@ class FakeHost:
             self._log,
             lambda: None,
             lambda _: None,
+            partial(attendant.answer, None),
         )
         poll = partial(poll_lease, entry=None if "old" in self.faults else runner.entry)
         poll = partial(poll, marks=lambda: runner.shutdown.marks.value)

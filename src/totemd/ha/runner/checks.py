@@ -202,7 +202,13 @@ def _log_once(name: str, output: str, _period: float) -> None:
         print(f"{name}: output of the failed check command: {output!r}", file=sys.stderr, flush=True)
 
 
-async def run_command(command: str, environment: Mapping[str, str], timeout_s: float, output: bytearray) -> int | None:
+async def run_command(
+    command: str,
+    environment: Mapping[str, str],
+    timeout_s: float,
+    output: bytearray,
+    on_output: Callable[[], object] = lambda: None,
+) -> int | None:
     """Return a command's exit status, or None after the timeout. Its process group is killed in any case."""
     reader, writer = os.pipe()
     with open(reader, "rb", buffering=0), open(writer, "wb", buffering=0):
@@ -221,7 +227,7 @@ async def run_command(command: str, environment: Mapping[str, str], timeout_s: f
         try:
             with trio.move_on_after(timeout_s) as waiting:
                 async with trio.open_nursery() as nursery:
-                    nursery.start_soon(_collect, reader, output)
+                    nursery.start_soon(_collect, reader, output, on_output)
                     await _wait(process)
                     waiting.cancel()
             _read_tail(reader, output)
@@ -242,10 +248,11 @@ async def _wait(process: subprocess.Popen[Any]) -> None:
         pause_s = min(2 * pause_s, _REAP_S)
 
 
-async def _collect(reader: int, output: bytearray) -> None:
+async def _collect(reader: int, output: bytearray, on_output: Callable[[], object]) -> None:
     while True:
         await trio.lowlevel.wait_readable(reader)
         _read_tail(reader, output)
+        on_output()
         # Endless output must not keep the runner busy.
         await trio.sleep(_READ_PAUSE_S)
 

@@ -72,7 +72,9 @@ def build_parser() -> argparse.ArgumentParser:
     container.add_argument("kind", choices=("nspawn", "podman"), help="the program that runs the container")
     container.add_argument("name", metavar="NAME", help="the container that /guests/NAME.KIND defines")
     qemu = commands.choices["qemu"]
-    qemu.add_argument("action", choices=("start", "stop", "leave"), help="what to do")
+    qemu.add_argument(
+        "action", choices=("start", "stop", "leave", "migrate", "receive"), metavar="ACTION", help="one of %(choices)s"
+    )
     qemu.add_argument("name", metavar="NAME", help="the guest that /guests/NAME.qemu defines")
     drbd = commands.choices["drbd"]
     drbd.add_argument(

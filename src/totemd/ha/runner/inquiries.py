@@ -30,8 +30,18 @@ from totemd.ha.core.model import (
 from totemd.ha.core.templates import AGENTS_S, time_for_agents_s
 from totemd.ha.logs import encode_log, log_steps
 from totemd.ha.runner.file_inquiries import FileInquiries, ignoring
+from totemd.ha.runner.guests.qemu.orders import Order, Reply, Verdict
 from totemd.ids import NodeId
-from totemd.services.questions.topics import ASSESS, START_RUNNER, TRY_GUESTS, UNIT_LOG, WANTED_FLAG, TakenQuestion
+from totemd.record import replace
+from totemd.services.questions.topics import (
+    ASSESS,
+    RECEIVER,
+    START_RUNNER,
+    TRY_GUESTS,
+    UNIT_LOG,
+    WANTED_FLAG,
+    TakenQuestion,
+)
 
 ASSESS_S: Final = 25.0
 ASSESSMENTS_MAX: Final = 16
@@ -54,6 +64,7 @@ class Inquiries:
         read_log: Callable[[LogInquiry], Awaitable[LogAnswer]],
         changed: Callable[[], object],
         failed: Callable[[TotemdClientError], object],
+        obey: Callable[[Order], Awaitable[Reply]],
     ) -> None:
         """`changed` is called when `busy` may have changed, and `failed` after an error of the shared files."""
         self._socket = socket_path(socket, TOTEMD_FILES)
@@ -63,6 +74,7 @@ class Inquiries:
         self._assess = assess
         self._read_log = read_log
         self._failed = failed
+        self._obey = obey
         self._by_file = FileInquiries(nodeid, self._examine, changed, self._reporting)
         self._logs: dict[str, bytes] = {}
         self._due = anyio.Event()
@@ -99,13 +111,25 @@ class Inquiries:
 
     async def _take_questions(self, daemon: Client, tasks: TaskGroup) -> NoReturn:
         while True:
-            question = await daemon.call(requests.question_take([*self._slots, START_RUNNER]))
+            question = await daemon.call(requests.question_take([*self._slots, START_RUNNER, RECEIVER]))
             tasks.start_soon(self._answer, daemon, question)
 
     async def _answer(self, daemon: Client, question: TakenQuestion) -> None:
         with anyio.move_on_after(QUEUED_S), suppress(TotemdClientError):
-            data = b"" if question.topic == START_RUNNER else await self._examine(question.topic, question.data)
+            if question.topic == START_RUNNER:
+                data = b""
+            elif question.topic == RECEIVER:
+                data = encode(await self._carry_out(question))
+            else:
+                data = await self._examine(question.topic, question.data)
             await daemon.call(requests.question_answer(question.ident, data))
+
+    async def _carry_out(self, question: TakenQuestion) -> Reply:
+        try:
+            return await self._obey(replace(decode(Order, question.data), asker=question.caller.nodeid))
+        except Exception as error:
+            # A question must never end the runner.
+            return Reply(Verdict.FAILED, str(error) or repr(error))
 
     async def _follow_store(self) -> NoReturn:
         while True:

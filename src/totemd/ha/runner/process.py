@@ -40,6 +40,8 @@ from totemd.ha.runner import review
 from totemd.ha.runner.addresses import Network
 from totemd.ha.runner.deadman import Deadman
 from totemd.ha.runner.footprint import Footprint
+from totemd.ha.runner.guests.qemu import attendant
+from totemd.ha.runner.guests.qemu.orders import Order, Reply
 from totemd.ha.runner.inquiries import Inquiries
 from totemd.ha.runner.inventory import Inventory
 from totemd.ha.runner.latent.surveyor import Surveyor
@@ -162,6 +164,7 @@ class RunnerProcess:
             self._read_log,
             self._wake,
             self._log_rate_limited,
+            self._obey,
         )
         self._to_kill: list[Footprint] = []
         self._stamps = SharedStamps(self.write)
@@ -370,6 +373,8 @@ class RunnerProcess:
             guests = workload.guests
             await guests.examine(afresh=True)
             units = replace(units, warnings=units.warnings + guests.warnings, qemu_version=guests.qemu_version)
+            why_not_live, why_not_saved = await guests.obstacles()
+            units = replace(units, why_not_live=why_not_live, why_not_saved=why_not_saved)
         check_failure = ""
         if definition.followed_url and (not definition.allow or self._me.nodeid in definition.allow):
             objection, check_failure = await review.try_followed_check(definition)
@@ -381,6 +386,10 @@ class RunnerProcess:
             check_failure=check_failure,
             warnings=units.warnings + addresses.warnings,
         )
+
+    async def _obey(self, order: Order) -> Reply:
+        workload = self._workloads.get(order.service)
+        return await attendant.answer(workload.guests if workload else None, order)
 
     def _standbys(self, name: str) -> Standbys:
         return standbys_of(self._runner.services[name].placement, self._me.nodeid)

@@ -69,6 +69,7 @@ AUDIT_VALID_S: Final = 60
 _STARTED: Final = present("the cluster has started it")
 _UNAUDITED: Final = unlikely("the search for the files and users that a start needs does not end", Ability.UNKNOWN)
 _ALIVE: Final = (State.STARTING, State.RUNNING, State.PAUSED)
+_MOVING: Final = "TOTEMD_MOVING=1\n"
 _EXPIRED: Final = "the service was killed at its deadline, which totemd-services did not renew in time"
 
 
@@ -176,6 +177,8 @@ class SystemdWorkload:
         self._activity = trio.CancelScope()
         self._environment: dict[str, str] = {}
         self._has_deadline = self._has_new_token = self._owes_addresses = False
+        self._is_migrating = False
+        """Whether the latest stop has begun with a migration."""
         self.overdue_s = 0.0
         self._culprits: Sequence[str] = ()
         """The units that have made the service FAILED."""
@@ -217,6 +220,10 @@ class SystemdWorkload:
     def check_result(self) -> str | None:
         return self._follower.result
 
+    @property
+    def transfer(self) -> Transfer:
+        return self.guests.transfer
+
     def configure(self, definition: Definition) -> None:
         self._follower.configure(definition)
         if definition.revision != self.revision:
@@ -229,6 +236,7 @@ class SystemdWorkload:
         environment = {"TOTEMD_SERVICE": self._name, "TOTEMD_FENCING_TOKEN": str(token)}
         self._has_new_token, self._environment = environment != self._environment, environment
         self._classify_start()
+        self.guests.note_starting()
         self._culprits = ()
         self.condition, self.abandoned = State.STARTING, False
         self.detail = ""
@@ -251,20 +259,39 @@ class SystemdWorkload:
     def stop(self, purpose: Purpose) -> None:
         self._stopper.purpose = purpose
         if self.condition is State.STOPPING:
+            if purpose is Purpose.DEADLINE and self._is_migrating:
+                self._mark_moving(False)
+                self.guests.interrupt()
             return
+        # After a migration that has halted, the guests still run.
+        is_alive = self.condition in _ALIVE or (self.condition is State.HALTED and self._is_migrating)
+        self._is_migrating = False
+        self._stopper.target = 0
         self._stopper.kept = self._group.scope.kept_in_restart(self._culprits)
-        moving = purpose in (Purpose.MOVE, Purpose.SHUTDOWN) and (self.condition in _ALIVE or self._inherit_start())
-        if self.condition is not State.HALTED:
+        moving = purpose in (Purpose.MOVE, Purpose.SHUTDOWN) and (is_alive or self._inherit_start())
+        if is_alive or self.condition is not State.HALTED:
             self._stopper.may_refuse = moving
+            self._mark_moving(moving)
         self.condition = State.STOPPING
-        if moving:
-            # systemd reads the file again for each stop command.
-            with suppress(OSError):
-                update(self._files.environment, f"{self._files.environment.read_text()}TOTEMD_MOVING=1\n")
         self._presence.close_guards()
         self._activity.cancel()
         self._stopper.stall = ""
         self._kill_if_stalled()
+
+    def _mark_moving(self, is_moving: bool) -> None:
+        # systemd reads the file again for each stop command.
+        with suppress(OSError):
+            text = self._files.environment.read_text().replace(_MOVING, "")
+            update(self._files.environment, text + _MOVING if is_moving else text)
+
+    def migrate(self, target: NodeId) -> None:
+        self.stop(Purpose.MOVE)
+        self._is_migrating = True
+        self._stopper.target = target
+        self.guests.expect_migration()
+
+    def interrupt_migration(self) -> None:
+        self.guests.interrupt()
 
     def _kill_if_stalled(self) -> None:
         """An orderly stop would wait out the timeouts of all units before the host is fenced."""
@@ -279,17 +306,6 @@ class SystemdWorkload:
                 self._environment = dict(line.split("=", 1) for line in self._files.environment.read_text().split())
                 return True
         return False
-
-    transfer = Transfer(is_impossible=True)
-
-    def migrate(self, target: NodeId) -> None:
-        self._stopper.kept = self._group.scope.started_before(self.guests.units)
-        self.condition = State.HALTED
-        self.detail = "this node cannot copy a guest's memory"
-        self._activity.cancel()
-
-    def interrupt_migration(self) -> None:
-        """No copy is ever under way."""
 
     def kill(self) -> None:
         if not self._presence.is_killed:
@@ -626,6 +642,7 @@ class SystemdWorkload:
             if not self._owes_addresses:
                 self._add_addresses()
             await self._group.start(self._stopper.kept, self._watch_mounts)
+            self.guests.note_started()
             with SHORTAGES.tolerated():
                 self._presence.record()
         except OSError as error:

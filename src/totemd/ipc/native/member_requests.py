@@ -10,7 +10,6 @@ from totemd.ipc.native.arguments import BYTES, IDENT, Argument, Arguments, Kind,
 from totemd.ipc.native.client import Client
 from totemd.ipc.native.services import Services
 from totemd.ipc.native.table import LATER, Request
-from totemd.services.api_roles import request_denial
 from totemd.services.client_entries import NAME_MAX, ClientEntries
 from totemd.services.questions.programs import Programs
 from totemd.services.questions.service import Answers, Question
@@ -74,7 +73,7 @@ def _ask(services: Services, client: Client, ident: int, given: Arguments) -> ob
     if services.questions is None:
         raise ServiceError(Code.NOT_SUPPORTED, "this daemon cannot ask other nodes")
     topic, caller = TOPICS[given["topic"]], caller_of(services, client)
-    if denial := request_denial(caller.name, caller.role, topic.right):
+    if denial := topic.denial(caller):
         raise ServiceError(Code.ACCESS, denial)
     if topic.changes and client.token_digest and services.tokens is not None:
         services.tokens.check_quorum(services.tokens.verify(client.token_digest))

@@ -10,7 +10,6 @@ from typing import Final, TypeAlias
 from totemd.errors import Code, ServiceError, printable
 from totemd.ids import NodeId
 from totemd.record import record
-from totemd.services.api_roles import request_denial
 from totemd.services.base import Host
 from totemd.services.questions.messages import TEXT_MAX, Ask, Ident, Reply, decode, encode
 from totemd.services.questions.topics import ANSWERS_BYTES_MAX, DATA_BYTES_MAX, TOPICS, Answer, Caller, Failure
@@ -168,7 +167,7 @@ class Questions:
         topic = TOPICS.get(asked.topic)
         if asked.topic not in self._handlers:
             question.refuse(Failure.UNSUPPORTED, f"its daemon does not answer the request {asked.topic}")
-        elif topic and (denial := request_denial(caller.name, caller.role, topic.right)):
+        elif topic and (denial := topic.denial(caller)):
             question.refuse(Code.ACCESS, denial)
         elif sum(each.topic == asked.topic for each in self._open.values()) > OPEN_MAX:
             question.refuse(Code.BUSY, f"it is working on too many requests ({asked.topic}); try again")

@@ -5,6 +5,7 @@ from typing import Final
 
 from totemd.ids import NodeId
 from totemd.record import record
+from totemd.services.api_roles import request_denial
 
 DATA_BYTES_MAX: Final = 256 * 1024
 """The limit for a question, and for an answer."""
@@ -23,6 +24,7 @@ UNIT_LOG: Final = "unit_log"
 ASSESS: Final = "assess"
 TRY_GUESTS: Final = "try_guests"
 START_RUNNER: Final = "start_runner"
+RECEIVER: Final = "receiver"
 
 
 @record
@@ -30,11 +32,17 @@ class Topic:
     """The rules for a topic that administrators and API tokens may ask about."""
 
     right: str
-    """The row of `RIGHTS` that an API token needs."""
+    """The row of `RIGHTS` that an API token needs; empty if none may ask."""
     changes: bool = False
     """Whether a token needs quorum, without which its node may have missed a revocation."""
     by_program: bool = False
     """Whether a client of the daemon answers."""
+
+    def denial(self, caller: "Caller") -> str:
+        """Return why the caller may not ask, or ""."""
+        if self.right:
+            return request_denial(caller.name, caller.role, self.right)
+        return "only the nodes ask this question, and no API token" if caller.name else ""
 
 
 TOPICS: Final = {
@@ -43,6 +51,7 @@ TOPICS: Final = {
     ASSESS: Topic("service_change", changes=True, by_program=True),
     TRY_GUESTS: Topic("service_steer", changes=True, by_program=True),
     START_RUNNER: Topic("cluster_shutdown", changes=True, by_program=True),
+    RECEIVER: Topic("", by_program=True),
 }
 """Only daemons ask about other topics."""
 

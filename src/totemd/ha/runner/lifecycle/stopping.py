@@ -23,6 +23,7 @@ from totemd.ha.runner.systemd import Systemd
 from totemd.ha.runner.unit_group import KILL_WAIT_S, RECHECK_S
 from totemd.host.clock import clock
 from totemd.host.shortage.threads import in_thread
+from totemd.ids import NodeId
 
 KILL_AGAIN_S: Final = 0.1
 USERS_WAIT_S: Final = 10.0
@@ -50,6 +51,8 @@ class Stopper:
         """The units that a stop for a restart leaves active."""
         self.may_refuse = False
         """Whether the service could go on here instead of moving."""
+        self.target: NodeId = 0
+        """Where the guests are to migrate before the stop; 0 if they are not."""
         self.stall = ""
         """Describes the stalled disk for which this stop has become a kill."""
 
@@ -58,7 +61,7 @@ class Stopper:
         presence, addresses = self._presence, self._presence.addresses
         if not presence.is_killed:
             await self._group.finish_starts(guests.units)
-            if self._is_optional() and (refusal := await guests.leave(environment)) and self._is_optional():
+            if refusal := await self._send_off(guests, environment):
                 # A task that prepares the guest's disk must not run again under it.
                 self.kept = self._group.scope.started_before(guests.units)
                 return State.HALTED, refusal
@@ -84,6 +87,17 @@ class Stopper:
         if not seen.is_absent:
             return State.BLOCKED, seen.evidence + await self.name_mount_users()
         return State.STOPPED, ""
+
+    async def _send_off(self, guests: Attendant, environment: Mapping[str, str]) -> str:
+        """Let the guests leave before their units stop. Return why the service stays instead, or ""."""
+        if target := self.target:
+            # After a shortage the stop begins again, and the guests may have left by then.
+            self.target = 0
+            refusal = await guests.migrate(environment, target)
+            return "" if self.purpose is Purpose.DEADLINE else refusal
+        if self._is_optional() and (refusal := await guests.leave(environment)) and self._is_optional():
+            return refusal
+        return ""
 
     def _is_optional(self) -> bool:
         return self.purpose is Purpose.MOVE and self.may_refuse

@@ -1,32 +1,53 @@
-"""The runner's part in a service's QEMU guests: it tries them on a standby, and watches them on the owner."""
+"""The runner's part in a service's QEMU guests: a standby tries and receives them, and the owner watches them."""
 
+import os
 import shlex
 import time
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import closing, suppress
+from contextlib import closing, contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
 import trio
 
+from totemd.client import TotemdClientError
 from totemd.client._files import files_at
 from totemd.errors import OperatorError
+from totemd.ha.core.documents import InvalidDocument, decode
+from totemd.ha.core.handover import Commitment
+from totemd.ha.core.migration import Phase, Transfer
 from totemd.ha.core.model import DIVERTED, PAUSED_GUEST, QEMU_UNIT, UNSTARTABLE, Caveat, Definition
 from totemd.ha.core.service import REASON_LENGTH_MAX
 from totemd.ha.mounts.table import mount_point
 from totemd.ha.runner.checks import run_command
 from totemd.ha.runner.guests import definition
-from totemd.ha.runner.guests.qemu import runs, runtime, settings, trial
+from totemd.ha.runner.guests.qemu import (
+    diskless,
+    orders,
+    receiver_unit,
+    reception,
+    runs,
+    runtime,
+    sending,
+    settings,
+    trial,
+)
+from totemd.ha.runner.guests.qemu.diskless import Immovable
+from totemd.ha.runner.guests.qemu.lifecycle import Guest
+from totemd.ha.runner.guests.qemu.orders import Order, Reply, Step, Verdict
 from totemd.ha.runner.guests.qemu.process import Qemu
+from totemd.ha.runner.guests.qemu.runtime import Report
 from totemd.ha.runner.guests.qemu.state import StateFile
 from totemd.ha.runner.scope import Scope
 from totemd.host.clock import clock
 from totemd.host.shortage.failures import lacking
 from totemd.host.shortage.threads import in_thread
 from totemd.ids import NodeId
-from totemd.record import record
+from totemd.record import record, replace
 
 LOOK_S: Final = 5.0
+UNSETTLED_S: Final = 0.5
+"""The interval while there is a receiver, or a migration to take back."""
 PASSED_TRIAL_S: Final = 600.0
 FAILED_TRIAL_S: Final = 30.0
 """How long the result of a trial holds, unless its circumstances change or an administrator asks."""
@@ -34,6 +55,7 @@ HUNG_S: Final = 20.0
 LEAVE_S: Final = 3600.0
 """After this long, a save is given up, and the move refused."""
 
+_SEVERAL: Final = "its service has several guests, and one would stand still while the next is copied"
 _ANSWER_S: Final = 2.0
 _RETRIED_IO_S: Final = 0.5
 _TRIALS: Final = trio.Semaphore(1)
@@ -62,6 +84,8 @@ class Attendant:
         self.units: dict[str, _Guest] = {}
         self.warnings: tuple[Caveat, ...] = ()
         self.qemu_version: tuple[int, ...] = ()
+        self.transfer = Transfer()
+        self._copy = trio.CancelScope()
 
     def follow(self, scope: Scope) -> None:
         """Take the service's current scope."""
@@ -73,6 +97,7 @@ class Attendant:
             tuple(address.partition("/")[0] for address in self._service().resources.addresses),
             any(unit.kind == "service" and (unit.name not in self.units or len(unit.programs) > 1) for unit in units),
         )
+        self.transfer = replace(self.transfer, has_receiver=self._has_receiver())
         self._round.cancel()
 
     def close(self) -> None:
@@ -85,10 +110,20 @@ class Attendant:
         while not self._closed:
             with trio.CancelScope() as self._round:
                 await self.examine()
-                await (trio.sleep(LOOK_S) if self.units else trio.sleep_forever())
+                is_unsettled = self.transfer.has_receiver or any(guest.is_unsettled for guest in self.units.values())
+                await (trio.sleep(UNSETTLED_S if is_unsettled else LOOK_S) if self.units else trio.sleep_forever())
+
+    def _has_receiver(self) -> bool:
+        return any(guest.has_receiver for guest in self.units.values())
+
+    def _report(self, transfer: Transfer) -> None:
+        if transfer != self.transfer:
+            self.transfer = transfer
+            self._changed()
 
     async def examine(self, *, afresh: bool = False) -> None:
         """Bring the attributes up to date. With `afresh`, do not rely on earlier trials."""
+        self._report(replace(self.transfer, has_receiver=self._has_receiver()))
         is_allowed = self._nodeid in (self._service().allow or (self._nodeid,))
         guests = [guest for guest in self.units.values() if is_allowed or guest.directory.exists()]
         for guest in guests:
@@ -110,9 +145,115 @@ class Attendant:
             command, output = f"exec totemd-services qemu leave {shlex.quote(guest.name)}", bytearray()
             variables = {**environment, "RUNTIME_DIRECTORY": str(guest.directory)}
             if await run_command(command, variables, LEAVE_S, output) != 0:
-                last_line = output.decode(errors="replace").strip().rpartition("\n")[2]
-                return last_line.removeprefix("totemd-services: ") or f"the save of {guest.name} was interrupted"
+                return _last_line(output) or f"the save of {guest.name} was interrupted"
         return ""
+
+    # Live migration
+
+    async def obstacles(self) -> tuple[str, str]:
+        """Return why the guests cannot move live from this node, or to it, and why they cannot be saved here."""
+        why_not_live = _SEVERAL if len(self.units) > 1 else ""
+        why_not_saved = ""
+        for guest in self.units.values():
+            live, saved = await guest.obstacles(self._service(), self._provided)
+            why_not_live = why_not_live or live
+            why_not_saved = why_not_saved or saved
+        return why_not_live, why_not_saved
+
+    def expect_migration(self) -> None:
+        """Prepare for `migrate`, which can be interrupted from now on."""
+        self._copy = trio.CancelScope()
+        self.transfer = Transfer(has_receiver=self.transfer.has_receiver)
+
+    def interrupt(self) -> None:
+        """Kill the command that migrates. `migrate` then takes back what can be taken back."""
+        self._copy.cancel()
+
+    async def migrate(self, environment: Mapping[str, str], target: NodeId) -> str:
+        """Copy the guest to a receiver on `target`, and end its QEMU. Return why it stays instead, or ""."""
+        if len(self.units) != 1:
+            self._report(replace(self.transfer, is_impossible=True))
+            return _SEVERAL
+        (guest,) = self.units.values()
+        variables = {
+            **environment,
+            "RUNTIME_DIRECTORY": str(guest.directory),
+            "TOTEMD_SOURCE": str(self._nodeid),
+            "TOTEMD_TARGET": str(target),
+        }
+        report = await self._run_migration(guest.name, variables)
+        if report.progress.phase is Phase.RELEASING or await guest.settle():
+            self._report(replace(self.transfer, progress=replace(self.transfer.progress, phase=Phase.RELEASING)))
+            return ""
+        self._round.cancel()
+        self._report(replace(self.transfer, is_impossible=report.is_impossible))
+        return report.cause or "the copy of its memory was interrupted"
+
+    async def _run_migration(self, name: str, variables: Mapping[str, str]) -> Report:
+        output = bytearray()
+        report = Report()
+
+        def read_report() -> None:
+            nonlocal report
+            with suppress(InvalidDocument):
+                report = decode(Report, _last_line(output).encode())
+            if report.cause or report.progress.phase is Phase.RELEASING:
+                # The guest may stand still, so the command's exit is not awaited.
+                self._copy.cancel()
+            else:
+                self._report(replace(self.transfer, progress=report.progress))
+
+        command = f"exec totemd-services qemu migrate {shlex.quote(name)}"
+        limit_s = self._service().migration_timeout_s + 2 * orders.ANSWER_S
+        with self._copy:
+            try:
+                status = await run_command(command, variables, limit_s, output, read_report)
+            except (OSError, MemoryError) as error:
+                return Report(cause=f"its migration could not begin: {error}")
+            if status is not None and status > 0:
+                return Report(cause=_last_line(output))
+        read_report()
+        return report
+
+    async def receive(self, order: Order) -> Reply:
+        """Start the receiver that another node asks for. Raises OperatorError, OSError or TotemdClientError."""
+        if receiver_unit.of_guest(order.guest) not in self.units:
+            raise Immovable(f"{order.guest} is not part of the service there")
+        try:
+            # A trial may have the guest's ports.
+            async with _TRIALS:
+                await in_thread(reception.prepare, order, self._service(), self._provided)
+                return await reception.relay(order)
+        finally:
+            self._report(replace(self.transfer, has_receiver=self._has_receiver()))
+            self._round.cancel()
+
+    def note_starting(self) -> None:
+        self.transfer = replace(self.transfer, pause_s=0.0)
+
+    def note_started(self) -> None:
+        """Learn whether the units' start has resumed a guest from a receiver."""
+        for guest in self.units.values():
+            if pause_s := runtime.take_pause_s(guest.directory):
+                self.transfer = replace(self.transfer, pause_s=pause_s)
+
+
+async def answer(attendant: Attendant | None, order: Order) -> Reply:
+    """Carry out another node's order. A runner that has just started may have no attendant for the service yet."""
+    try:
+        if order.step in (Step.CONFIRM, Step.FORWARD):
+            return await reception.relay(order)
+        if order.step is Step.OPEN and attendant:
+            return await attendant.receive(order)
+    except Immovable as error:
+        return Reply(Verdict.IMPOSSIBLE, str(error))
+    except (OperatorError, OSError, TotemdClientError) as error:
+        return Reply(Verdict.FAILED, str(error))
+    return Reply(Verdict.FAILED, "its totemd-services is not ready")
+
+
+def _last_line(output: bytearray) -> str:
+    return output.decode(errors="replace").strip().rpartition("\n")[2].removeprefix("totemd-services: ")
 
 
 class _Guest:
@@ -124,11 +265,67 @@ class _Guest:
         self._note: runs.Note | None = None
         self._thread = trio.CapacityLimiter(1)
 
+    @property
+    def has_receiver(self) -> bool:
+        return os.access(runtime.receiver_directory(self.name), os.F_OK)
+
+    @property
+    def is_unsettled(self) -> bool:
+        return os.access(self.directory / "commitment", os.F_OK)
+
+    async def settle(self) -> bool:
+        """Take back a migration whose command has ended, as `examine` does too. Return whether it is too late."""
+        # The next look replaces the note, and so ends an invited receiver.
+        self._note = None
+        with suppress(OSError, MemoryError, OperatorError), trio.move_on_after(HUNG_S):
+            return await in_thread(self._settle, abandon_on_cancel=True, limiter=self._thread)
+        return False
+
+    def _settle(self) -> bool:
+        has_left = runtime.read_commitment(self.directory) is Commitment.ENDING
+        with suppress(OSError), self._connected(wait=True) as qemu:
+            self._recover(qemu)
+        return has_left
+
+    def _recover(self, qemu: Qemu) -> bool:
+        with files_at(None, "guest", _ANSWER_S) as files:
+            return sending.recover(files, self.name, self.directory, qemu)
+
+    @contextmanager
+    def _connected(self, *, wait: bool = False) -> Iterator[Qemu]:
+        directory = self.directory
+        with runtime.turn(directory, wait=wait), closing(Qemu(directory, runtime.read_pid(directory))) as qemu:
+            qemu.silence_s = _ANSWER_S
+            yield qemu
+
+    async def obstacles(self, service: Definition, provided: trial.Provided) -> tuple[str, str]:
+        try:
+            return await in_thread(self._obstacles, service, provided, abandon_on_cancel=True, limiter=self._thread)
+        except BlockingIOError:
+            # The guest is starting or moving. The next move finds out for itself.
+            return "", ""
+        except (OperatorError, OSError, TotemdClientError) as error:
+            return str(error), ""
+
+    def _obstacles(self, service: Definition, provided: trial.Provided) -> tuple[str, str]:
+        if not self.directory.exists():
+            receiver_unit.read_inherited(self.name)
+            if not self.has_receiver:
+                reception.admit(self.name, service, provided)
+            return "", ""
+        with self._connected() as qemu, files_at(None, "guest", _ANSWER_S) as files:
+            guest = Guest(self.name, self.directory, files, "")
+            running = runtime.read_started(self.directory).settings
+            why_not_live = guest.why_not_live(qemu) or diskless.obstacle(running, provided, diskless.describe(qemu))
+            return why_not_live, guest.why_not_saved(qemu)
+
     async def examine(self, provided: trial.Provided, *, afresh: bool) -> None:
         # Another operation, a busy QEMU, a shortage or a restart of the store leaves the last result standing.
         with suppress(OSError, MemoryError, OperatorError):
             if self.directory.exists():
                 self.result = await in_thread(self._watch, abandon_on_cancel=True, limiter=self._thread)
+                return
+            if self.has_receiver:
                 return
             async with _TRIALS:
                 result = self._failure(f"its files or QEMU have not answered for {HUNG_S:g} s")
@@ -150,7 +347,7 @@ class _Guest:
         circumstances = trial.circumstances(wanted), provided
         if afresh or circumstances != self._circumstances or clock() >= self._expires_at:
             with runtime.turn(self.directory, wait=False):
-                if self.directory.exists():
+                if self.directory.exists() or self.has_receiver:
                     return self.result
                 try:
                     self._verdict, holds_s = _Result((), trial.run(self.directory, wanted, provided)), PASSED_TRIAL_S
@@ -162,10 +359,11 @@ class _Guest:
         return self._verdict
 
     def _watch(self) -> _Result:
-        directory = self.directory
-        with runtime.turn(directory, wait=False), closing(Qemu(directory, runtime.read_pid(directory))) as qemu:
-            qemu.silence_s = _ANSWER_S
-            started = runtime.read_started(directory)
+        with self._connected() as qemu:
+            if not self._recover(qemu):
+                text = "the guest stays paused until the shared files record that its migration is given up"
+                return replace(self.result, caveats=(Caveat(f"{PAUSED_GUEST}:{self.name}", text),))
+            started = runtime.read_started(self.directory)
             caveats = (*self._diversion(qemu, started), *self._pause(qemu, started))
             # Without a saved state, any QEMU will do.
             return _Result(caveats, qemu.version() if started.settings.state_directory else ())

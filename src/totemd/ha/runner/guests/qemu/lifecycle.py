@@ -1,6 +1,6 @@
-"""Starts a guest by resuming or booting it, and stops it by saving it or shutting it down.
+"""Starts a guest by resuming or booting it, and stops it by migrating it, saving it or shutting it down.
 
-Either may be killed at any point. A published state stays usable until the next run is recorded, which happens only
+Each may be killed at any point. A published state stays usable until the next run is recorded, which happens only
 when a new QEMU is ready to execute the guest.
 """
 
@@ -17,15 +17,32 @@ from totemd.client import TotemdClientError, blocking, requests
 from totemd.client._files import Files, files_at
 from totemd.errors import OperatorError, printable
 from totemd.ha.core.documents import encode
+from totemd.ha.core.handover import Commitment, source_may_continue
+from totemd.ha.core.memory import MIB
+from totemd.ha.core.migration import Phase, Progress
 from totemd.ha.host_files import ENDING
 from totemd.ha.runner.guests import definition
-from totemd.ha.runner.guests.qemu import drives, runs, runtime, settings, state
+from totemd.ha.runner.guests.qemu import (
+    drives,
+    keeper,
+    orders,
+    resumption,
+    runs,
+    runtime,
+    sending,
+    settings,
+    state,
+    transfer,
+)
+from totemd.ha.runner.guests.qemu.diskless import Immovable
+from totemd.ha.runner.guests.qemu.orders import Ask
 from totemd.ha.runner.guests.qemu.process import Qemu, QemuError
+from totemd.ha.runner.guests.qemu.resumption import InFile, InReceiver, Memory
 from totemd.ha.runner.guests.qemu.runs import Note, Run
-from totemd.ha.runner.guests.qemu.runtime import Started
+from totemd.ha.runner.guests.qemu.runtime import Report, Started
 from totemd.ha.runner.guests.qemu.settings import KIND, Settings
 from totemd.ha.runner.guests.qemu.state import Header, Obsolete, StateFile, Unusable
-from totemd.record import replace
+from totemd.ids import NodeId
 from totemd.services.questions.clocks import Reading, decode_readings
 from totemd.services.questions.topics import CLOCK
 
@@ -33,10 +50,14 @@ BUTTON_S: Final = 10
 """How often the power button is pressed. A guest that is still booting misses it."""
 CLOCKS_TIMEOUT_S: Final = 2.0
 CLOCKS_MAX: Final = 64
+CAUSE_MAX: Final = 300
 
 
 def main(action: str, name: str) -> None:
-    """Run the unit's start or stop command, or the runner's `leave`. Raises OperatorError or OSError."""
+    """Run a command of the guest's unit, its receiver's unit or the runner. Raises OperatorError or OSError."""
+    if action == "receive":
+        keeper.main(name)
+        return
     definition.require_service(KIND, name)
     place, token = os.environ.get("RUNTIME_DIRECTORY"), os.environ.get("TOTEMD_FENCING_TOKEN", "")
     if not (place and token.isdecimal()):
@@ -47,6 +68,8 @@ def main(action: str, name: str) -> None:
         guest = Guest(name, directory, files, os.environ["TOTEMD_SERVICE"], log, member_clocks)
         if action == "start":
             _start(guest, int(token))
+        elif action == "migrate":
+            _migrate(guest, Qemu(directory, runtime.read_pid(directory)), int(token))
         elif action == "leave":
             if pid := runtime.read_pid(directory):
                 guest.stop(Qemu(directory, pid), moving=True, may_refuse=True)
@@ -69,6 +92,28 @@ def _start(guest: "Guest", token: int) -> None:
         guest.stop(qemu, moving=_is_moving())
     # A signal during the interpreter's shutdown would be lost.
     os._exit(0)
+
+
+def _migrate(guest: "Guest", qemu: Qemu, token: int) -> None:
+    def tell(report: Report) -> None:
+        print(encode(report).decode().rstrip(), flush=True)
+
+    source = int(os.environ["TOTEMD_SOURCE"])
+    target = int(os.environ["TOTEMD_TARGET"])
+    try:
+        guest.migrate(qemu, token, source, target, lambda progress: tell(Report(progress)))
+    except (OperatorError, OSError, TotemdClientError) as error:
+        tell(Report(cause=printable(str(error))[:CAUSE_MAX], is_impossible=isinstance(error, Immovable)))
+
+
+def _progress(copied: transfer.Progress) -> Progress:
+    return Progress(
+        Phase.SWITCHING if copied.is_switching else Phase.COPYING,
+        total_mib=copied.total_bytes // MIB,
+        remaining_mib=copied.remaining_bytes // MIB,
+        rate_mbit=round(copied.bytes_per_s * 8 / 1e6),
+        throttle_percent=copied.throttle_percent,
+    )
 
 
 def _is_moving() -> bool:
@@ -101,7 +146,9 @@ class Guest:
         service: str,
         log: Callable[[str], object] = _log,
         read_clocks: Callable[[], tuple[Reading, ...]] = tuple,
+        ask: Ask = orders.ask,
     ) -> None:
+        self._ask = ask
         self._read_clocks = read_clocks
         self._name, self._directory, self._files, self._service, self._log = name, directory, files, service, log
 
@@ -115,34 +162,38 @@ class Guest:
         wanted = settings.read(self._name)
         wanted.check_host()
         note, service = runs.latest(self._files, self._name, self._service, token)
-        saved, header = self._state(wanted, note.run), None
-        with ExitStack() as undo:
+        memory: Memory | None = None
+        with ExitStack() as loans, ExitStack() as undo:
             try:
                 try:
-                    header = self._find_state(wanted, saved, note)
-                    state.check(header, wanted, service, self._read_clocks() if header.clocks else ())
+                    memory = self._find_memory(wanted, note, token, loans)
+                    clocks = self._read_clocks() if memory.header.clocks else ()
+                    state.check(memory.header, memory.settings, service, clocks)
                 except Obsolete as cause:
-                    header = None
+                    memory = None
                     self._log(f"{self._name} boots cold, because {cause}")
-                qemu = Qemu.launch(self._directory, wanted.command, incoming=header is not None)
-                undo.callback(qemu.end)
+                if memory:
+                    wanted = memory.settings
+                    qemu = memory.open(undo)
+                else:
+                    qemu = resumption.launch(self._name, self._directory, wanted, undo, incoming=False)
                 opened, devices = qemu.drives(), qemu.devices()
                 self._check_images(note, opened)
-                if header:
-                    state.check_process(header, qemu)
-                    qemu.load(saved.stream(header), stays_paused=header.paused)
+                if memory:
+                    state.check_process(memory.header, qemu)
+                    memory.load(qemu)
             except (Unusable, OSError) as error:
-                raise self._failure(error, has_state=header is not None or isinstance(error, Unusable)) from None
+                raise self._failure(error, has_state=memory is not None or isinstance(error, Unusable)) from None
             run = runs.begin(self._files, self._name, self._service, token, note.run)
             started = Started(run, wanted, service.request, opened, devices)
-            if header:
-                self._resume(qemu, started, saved, header)
+            if memory:
+                self._resume(qemu, started, memory)
             else:
                 self._record(qemu, started)
                 qemu.unpause()
             undo.pop_all()
         with suppress(OSError):
-            for path in saved.all_runs() if wanted.state_directory else ():
+            for path in self._state(wanted, run).all_runs() if wanted.state_directory else ():
                 self._delete_if_outdated(path, opened)
         return qemu
 
@@ -153,6 +204,16 @@ class Guest:
                 return
             self._log(f"deleting {path}, which is {'incomplete' if path.suffix == '.partial' else 'outdated'}")
             path.unlink()
+
+    def _find_memory(self, wanted: Settings, note: Note, token: int, loans: ExitStack) -> Memory:
+        def read_note() -> Note:
+            return runs.latest(self._files, self._name, self._service, token)[0]
+
+        if note.holder.ident:
+            note, arrival = resumption.fetch(self._name, self._service, note, self._ask, read_note, loans)
+            return InReceiver(self._files, self._name, self._directory, note, arrival)
+        header = self._find_state(wanted, self._state(wanted, note.run), note)
+        return InFile(self._files, self._name, self._directory, wanted, header)
 
     def _find_state(self, wanted: Settings, saved: StateFile, note: Note) -> Header:
         if not note.run.ident:
@@ -191,37 +252,103 @@ class Guest:
         (self._directory / "started").write_bytes(encode(started))
         (self._directory / "pid").write_text(f"{qemu.pid}\n")
 
-    def _resume(self, qemu: Qemu, started: Started, saved: StateFile, header: Header) -> None:
-        taken = self._state(started.settings, started.run)
-        # The record of the run has used the state up already, so a failure here must not cost the memory.
-        with suppress(OSError):
-            taken.take_from(saved)
+    def _resume(self, qemu: Qemu, started: Started, memory: Memory) -> None:
+        memory.pass_to(started.run)
         try:
             self._record(qemu, started)
-            if not header.paused:
+            if not memory.header.paused:
                 qemu.unpause()
         except OSError as error:
             # QEMU takes write access to the disks only now. If it is refused, the state becomes that of this run.
             if not qemu.may_have_run:
-                qemu.end()
-                taken.seal(header)
-                self._publish(taken, Note(started.run))
+                memory.keep(qemu)
             raise self._failure(error, has_state=not qemu.may_have_run) from None
         with suppress(QemuError):
             qemu.announce()
-        taken.abandon()
-        self._log(f"{self._name} has resumed from its saved state{', and is still paused' if header.paused else ''}")
+        origin = memory.finish()
+        self._log(f"{self._name} has resumed {origin}{', and is still paused' if memory.header.paused else ''}")
 
-    def _publish(self, saved: StateFile, note: Note) -> None:
+    # Migrating
+
+    def why_not_saved(self, qemu: Qemu) -> str:
+        """Return why a move would shut the guest down, as far as that is known beforehand, or "". Raises OSError."""
+        started = runtime.read_started(self._directory)
+        if not started.settings.state_directory:
+            return "its definition has no StateDirectory"
+        note = Note(started.run, started.new_images(qemu.drives()))
+        return self._doubt(qemu, started, note) or self._obstacle(qemu, started, note)
+
+    def why_not_live(self, qemu: Qemu) -> str:
+        """Return why this QEMU cannot migrate to any node, or "". Raises OSError."""
+        if obstacle := self.why_not_saved(qemu):
+            return obstacle
+        if runtime.read_started(self._directory).new_images(qemu.drives()):
+            return "it writes to other images than at its start"
+        if qemu.status() != "running":
+            return "it is paused"
+        return transfer.obstacle(qemu)
+
+    def migrate(
+        self, qemu: Qemu, token: int, source: NodeId, target: NodeId, report: Callable[[Progress], None]
+    ) -> None:
+        """Copy the guest into a receiver, and end QEMU. After an error or a kill, `sending.recover` must follow.
+
+        Raises Immovable, OperatorError, OSError or TotemdClientError.
+        """
+        if not sending.recover(self._files, self._name, self._directory, qemu):
+            raise OperatorError("its previous migration cannot be taken back yet")
+        if obstacle := self.why_not_live(qemu):
+            raise Immovable(obstacle)
+        started = runtime.read_started(self._directory)
+        digest = started.settings.digest
+        request = runs.last_request(self._files, self._service) or started.request
+        opened = qemu.drives()
+        describe = partial(
+            self._state(started.settings, started.run).describe,
+            digest,
+            request,
+            qemu.version(),
+            qemu.writable_disks(),
+            opened,
+            paused=False,
+        )
         try:
-            saved.publish()
-        finally:
-            runs.write_note(self._files, self._name, replace(note, state=str(saved.path)))
+            # This also leaves less to flush during the pause.
+            describe()
+        except OSError as error:
+            raise Immovable(f"its disks cannot be examined: {error}") from None
+        _, version = runs.read_note(self._files, self._name)
+        if not runs.is_latest(self._files, self._name, started.run):
+            raise Immovable(f"{definition.path_of('run', self._name)} has changed since its start")
+        handover = sending.Handover(self._files, self._ask, self._service, self._name, target)
+        runtime.commit(self._directory, Commitment.COPYING)
+        handover.invite(Note(started.run), version)
+        paused_at = handover.copy(qemu, digest, token, lambda copied: report(_progress(copied)))
+        header = encode(describe()).decode().rstrip()
+        handover.confirm(paused_at)
+        runtime.commit(self._directory, Commitment.NAMING)
+        self._check_unchanged(qemu, opened)
+        handover.name(Note(started.run, header=header, source=source))
+        self._check_unchanged(qemu, opened)
+        runtime.commit(self._directory, Commitment.ENDING)
+        (self._directory / "left").write_text(f"{self._name} has copied its memory to node {target}\n")
+        qemu.end()
+        report(Progress(Phase.RELEASING))
+
+    def _check_unchanged(self, qemu: Qemu, opened: Sequence[drives.Drive]) -> None:
+        if qemu.status() != "postmigrate" or qemu.drives() != opened:
+            raise QemuError("another monitor has let the guest continue, or has changed its disks")
 
     # Stopping
 
     def stop(self, qemu: Qemu, *, moving: bool, may_refuse: bool = False) -> None:
         """Return once QEMU has ended. With `may_refuse`, raise OperatorError rather than lose anything."""
+        if not self._recover(qemu):
+            if may_refuse:
+                raise OperatorError(f"the migration of {self._name} cannot be taken back yet")
+            self._log(f"{self._name} must not run on here, because another node may have its memory")
+            qemu.end()
+            return
         started = runtime.read_started(self._directory)
         note, timeout_s = Note(started.run), started.settings.shutdown_timeout_s
         with suppress(OSError):
@@ -246,6 +373,12 @@ class Guest:
         if not doubt or save():
             self._log(f"{self._name} has not shut down within its ShutdownTimeout of {timeout_s} s: cutting its power")
             qemu.end()
+
+    def _recover(self, qemu: Qemu) -> bool:
+        try:
+            return sending.recover(self._files, self._name, self._directory, qemu)
+        except OSError:
+            return source_may_continue(runtime.read_commitment(self._directory), is_revoked=False)
 
     def _doubt(self, qemu: Qemu, started: Started, note: Note) -> str:
         """Return why a saved state might never be resumed, which would amount to a power cut, or ""."""
@@ -306,7 +439,7 @@ class Guest:
         # QEMU may write to an image as it closes it.
         with suppress(OSError):
             saved.seal(describe(paused=was_paused, clocks=clocks))
-        self._publish(saved, note)
+        resumption.publish(self._files, self._name, saved, note)
         self._log(f"{self._name} is saved in {saved.path} ({saved.size / 2**20:.1f} MiB)")
         return ""
 

@@ -11,7 +11,6 @@ import re
 import secrets
 import time
 from collections.abc import Callable
-from contextlib import suppress
 from typing import Final, TypeVar
 
 from totemd.client import NotApplied, TotemdClientError
@@ -19,9 +18,11 @@ from totemd.client._files import Files
 from totemd.client.files import FileEntry
 from totemd.errors import OperatorError
 from totemd.ha.core.documents import InvalidDocument, decode, encode
+from totemd.ha.core.handover import Mention
 from totemd.ha.core.model import DEFINITIONS, OWNERS, Definition
 from totemd.ha.core.ownership import OwnerRecord
 from totemd.ha.runner.guests import definition
+from totemd.ids import NodeId
 from totemd.record import record
 
 T = TypeVar("T")
@@ -40,6 +41,14 @@ class Run:
 
 
 @record
+class Holder:
+    """A receiver. `ident` is empty if there is none."""
+
+    nodeid: NodeId = 0
+    ident: str = ""
+
+
+@record
 class Note:
     """What a run leaves to its successor."""
 
@@ -48,6 +57,19 @@ class Note:
     """The images that the guest writes to in place of those in its definition."""
     state: str = ""
     """The path of its saved state, so that a node which does not see that file does not boot the guest."""
+    invited: str = ""
+    """The receiver into which its memory is being copied."""
+    holder: Holder = Holder()
+    """The receiver that has its state, in place of a file."""
+    header: str = ""
+    """The encoded `Header` of that state."""
+    source: NodeId = 0
+    """The node from which that state has come."""
+
+    def mention(self, receiver: str) -> Mention:
+        if receiver and receiver == self.holder.ident:
+            return Mention.NAMED
+        return Mention.INVITED if receiver and receiver == self.invited else Mention.NONE
 
 
 def latest(files: Files, name: str, service: str, token: int) -> tuple[Note, Definition]:
@@ -55,15 +77,49 @@ def latest(files: Files, name: str, service: str, token: int) -> tuple[Note, Def
     path = definition.path_of("run", name)
 
     def attempt() -> tuple[Note, Definition]:
-        note = Note(_read_run(files, path))
+        run = _read_run(files, path)
         _check_owner(files, service, token)
-        with suppress(InvalidDocument):
-            entry = _get(files, definition.path_of("note", name))
-            if entry and (found := decode(Note, entry.data or b"")).run == note.run:
-                note = found
-        return note, _read_service(files, service)
+        note, _ = read_note(files, name)
+        return note if note.run == run else Note(run), read_service(files, service)
 
     return _persist(path, attempt)
+
+
+def read_note(files: Files, name: str) -> tuple[Note, int]:
+    """Return the stored note, of whichever run, and its version. Raises TotemdClientError."""
+    entry = _get(files, definition.path_of("note", name))
+    if entry is None:
+        return Note(Run()), 0
+    try:
+        return decode(Note, entry.data or b""), entry.version
+    except InvalidDocument:
+        return Note(Run()), entry.version
+
+
+def swap_note(files: Files, name: str, note: Note, version: int) -> int:
+    """Replace this version of the note, and return the new one. Raises TotemdClientError."""
+    return files.put(definition.path_of("note", name), encode(note), if_version=version, mode=0o600)
+
+
+def revoke(files: Files, name: str, note: Note) -> bool:
+    """Store a note without a receiver. Return whether it is certain that no start has used one, or will."""
+    assert not note.holder.ident
+    try:
+        _, version = read_note(files, name)
+        # The new version also defeats a write that is still on its way.
+        return is_latest(files, name, note.run) and bool(swap_note(files, name, note, version))
+    except TotemdClientError:
+        return False
+
+
+def is_latest(files: Files, name: str, run: Run) -> bool:
+    """Raises TotemdClientError."""
+    return _read_run(files, definition.path_of("run", name)) == run
+
+
+def has_service(files: Files, service: str) -> bool:
+    """Raises TotemdClientError."""
+    return _get(files, f"{DEFINITIONS}/{service}") is not None
 
 
 def write_note(files: Files, name: str, note: Note) -> bool:
@@ -106,12 +162,12 @@ def _persist(path: str, attempt: Callable[[], T]) -> T:
 def last_request(files: Files, service: str) -> int:
     """Return the number of the latest request to start, move or change a service, or 0 if it cannot be read."""
     try:
-        return _read_service(files, service).request
+        return read_service(files, service).request
     except (TotemdClientError, InvalidDocument):
         return 0
 
 
-def _read_service(files: Files, service: str) -> Definition:
+def read_service(files: Files, service: str) -> Definition:
     return decode(Definition, files.get(f"{DEFINITIONS}/{service}").data or b"")
 
 
@@ -131,9 +187,15 @@ def _read_run(files: Files, path: str) -> Run:
     return Run(text if re.fullmatch(IDENT, text) else "", entry.version)
 
 
+def is_owner(files: Files, service: str, token: int) -> bool:
+    """Return whether the service's owner has this token. Raises TotemdClientError."""
+    entry = _get(files, f"{OWNERS}/{service}")
+    if entry is None:
+        return False
+    stored = decode(OwnerRecord, entry.data or b"")
+    return bool(stored.owner.instance) and (stored.token or entry.version) == token
+
+
 def _check_owner(files: Files, service: str, token: int) -> None:
-    if entry := _get(files, f"{OWNERS}/{service}"):
-        found = decode(OwnerRecord, entry.data or b"")
-        if found.owner.instance and (found.token or entry.version) == token:
-            return
-    raise OperatorError(f"this node does not own the service {service}; see: totemctl service status {service}")
+    if not is_owner(files, service, token):
+        raise OperatorError(f"this node does not own the service {service}; see: totemctl service status {service}")

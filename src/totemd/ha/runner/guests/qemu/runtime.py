@@ -7,6 +7,9 @@ from pathlib import Path
 from typing import Final
 
 from totemd.ha.core.documents import decode
+from totemd.ha.core.handover import Commitment
+from totemd.ha.core.migration import Progress
+from totemd.ha.host_files import update
 from totemd.ha.runner.guests.qemu.drives import Drive
 from totemd.ha.runner.guests.qemu.runs import Run
 from totemd.ha.runner.guests.qemu.settings import Settings
@@ -33,6 +36,47 @@ class Started:
         }
         tops = ((one.device, one.images[0]) for one in drives if one.is_disk)
         return tuple(image for device, image in tops if first.get(device, image) != image)
+
+
+@record
+class Report:
+    """A line that the command `migrate` prints for the runner."""
+
+    progress: Progress = Progress()
+    cause: str = ""
+    """Why the guest stays."""
+    is_impossible: bool = False
+
+
+def receiver_directory(name: str) -> Path:
+    """Return the directory that exists while this host has a receiver for the guest."""
+    return DIRECTORIES / f"{name}.receiver"
+
+
+def commit(directory: Path, commitment: Commitment) -> None:
+    """Record the next step of a migration. Raises OSError."""
+    if commitment is Commitment.NONE:
+        (directory / "commitment").unlink(missing_ok=True)
+    else:
+        update(directory / "commitment", commitment.value)
+
+
+def read_commitment(directory: Path) -> Commitment:
+    """Raises OSError."""
+    try:
+        return Commitment((directory / "commitment").read_text())
+    except FileNotFoundError:
+        return Commitment.NONE
+
+
+def take_pause_s(directory: Path) -> float:
+    """Return, only once, how long a guest that has resumed from a receiver stood still; otherwise 0."""
+    try:
+        pause_s = float((directory / "pause").read_text())
+        (directory / "pause").unlink()
+    except (OSError, ValueError):
+        return 0.0
+    return pause_s
 
 
 def read_started(directory: Path) -> Started:

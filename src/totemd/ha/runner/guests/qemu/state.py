@@ -26,6 +26,7 @@ from totemd.record import record, replace
 from totemd.services.questions.clocks import Reading, time_between
 
 HEADER_BYTES: Final = 65536
+FINISH_S: Final = 30.0
 
 
 class Unusable(OperatorError):
@@ -106,7 +107,7 @@ class StateFile:
         self._name, self._run = name, run
         self.path = directory / f"{name}.{run.ident}.state"
         self._partial = self.path.with_suffix(".partial")
-        self.size = self._checksum = 0
+        self.size = self.checksum = 0
 
     def write(self, chunks: Iterable[bytes]) -> None:
         """Store the stream under a temporary name."""
@@ -114,7 +115,7 @@ class StateFile:
             file.write(bytes(HEADER_BYTES))
             for chunk in chunks:
                 file.write(chunk)
-                self.size, self._checksum = self.size + len(chunk), zlib.crc32(chunk, self._checksum)
+                self.size, self.checksum = self.size + len(chunk), zlib.crc32(chunk, self.checksum)
             file.flush()
             os.fsync(file.fileno())
 
@@ -130,7 +131,7 @@ class StateFile:
         clocks: tuple[Reading, ...] = (),
     ) -> Header:
         """Return the header for what is written, with the disks as they are now."""
-        stamped, now, stream = tuple(map(examine_disk, disks)), int(time.time()), (self.size, self._checksum)
+        stamped, now, stream = tuple(map(examine_disk, disks)), int(time.time()), (self.size, self.checksum)
         header = Header(self._run, digest, version, stamped, now, request, *stream, marked(drives), paused)
         return replace(header, boot=read_boot_id(), uptime_s=int(boot_time()), clocks=clocks)
 
@@ -224,6 +225,8 @@ def check(header: Header, wanted: Settings, service: Definition, clocks: Sequenc
         raise Unusable("its definition has changed since its state was saved")
     # After `service stop`, an administrator may work on the disk.
     stayed_started = 0 < (service.started_since or service.request) <= header.request <= service.request
+    # A stopped service is started only to finish a live move, and the stop waits for that.
+    stayed_started |= not service.started and header.age_s(clocks) < FINISH_S
     for disk in header.disks:
         if examine_disk(disk.path) != disk:
             raise Unusable(f"{disk.path} has changed since its state was saved")

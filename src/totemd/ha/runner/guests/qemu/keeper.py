@@ -1,0 +1,203 @@
+"""The main process of a receiver's unit. It starts QEMU, obeys orders, and exits when the memory is not needed.
+
+It depends on no runner. When it exits, systemd ends a QEMU that no start has taken, and removes the directory.
+"""
+
+import os
+import select
+import socket
+import time
+from contextlib import closing, suppress
+from math import inf
+from typing import Final
+
+from totemd.client import TotemdClientError
+from totemd.client._files import Files, files_at
+from totemd.errors import OperatorError, printable
+from totemd.ha.core.documents import decode, encode
+from totemd.ha.core.handover import Mention, receiver_ends
+from totemd.ha.host_files import update
+from totemd.ha.runner import cgroups
+from totemd.ha.runner.guests.qemu import attachment, channel, diskless, orders, receiver_unit, runs, runtime, transfer
+from totemd.ha.runner.guests.qemu.diskless import Immovable, Layout, Plan
+from totemd.ha.runner.guests.qemu.orders import ANSWER_S, CONFIRM_S, Ask, KeyShare, Order, Reply, Step, Verdict
+from totemd.ha.runner.guests.qemu.process import Qemu
+from totemd.ha.runner.guests.qemu.sending import Handover
+from totemd.ha.runner.guests.qemu.settings import Settings
+from totemd.ha.runner.guests.qemu.trial import Provided
+from totemd.host.service_manager import notify_service_manager
+from totemd.record import record
+
+MESSAGE_BYTES_MAX: Final = 1 << 17
+LOOK_S: Final = 0.5
+CONNECT_S: Final = 10.0
+"""How long the keeper waits for its first order, and then for the stream."""
+STORE_S: Final = 3.0
+
+
+@record
+class Assignment:
+    """What the runner leaves in the receiver's directory before the first order."""
+
+    settings: Settings
+    provided: Provided
+    address: str
+    timeout_s: float
+
+
+@record
+class Arrival:
+    """What the keeper leaves there once all memory has arrived."""
+
+    ident: str
+    settings: Settings
+    plan: Plan
+    keeper_pid: int
+    paused_at: float
+
+
+def main(name: str) -> None:
+    """Raises OperatorError or OSError."""
+    directory = runtime.receiver_directory(name)
+    if os.environ.get("RUNTIME_DIRECTORY") != str(directory):
+        raise OperatorError("only the cluster runs this command; use: totemctl service move")
+    with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as door, files_at(None, "receiver", STORE_S) as files:
+        door.bind(str(directory / "orders"))
+        door.listen()
+        notify_service_manager("READY=1")
+        os.environ.pop("NOTIFY_SOCKET", None)
+        Keeper(name, files, orders.ask).serve(door)
+
+
+class Keeper:
+    """Keeps one receiver of the guest `name`."""
+
+    _opening: Order
+    _assignment: Assignment
+    _plan: Plan
+
+    def __init__(self, name: str, files: Files, ask: Ask) -> None:
+        self._name = name
+        self._files = files
+        self._ask = ask
+        self._directory = runtime.receiver_directory(name)
+        self._pid = 0
+        self._arrival: Arrival | None = None
+        self._overdue_at = inf
+        self._superseded_at = inf
+
+    def serve(self, door: socket.socket) -> None:
+        """Return when the receiver is to end, or has become the guest."""
+        wait_s = CONNECT_S
+        while True:
+            # The guest stands still after the confirmation, so the store is not read between orders.
+            if select.select([door], [], [], wait_s)[0]:
+                with suppress(OSError), door.accept()[0] as asker:
+                    self._answer(asker)
+            elif self._pid and self.is_unwanted():
+                return
+            with suppress(OSError, MemoryError):
+                if self._pid not in cgroups.processes(receiver_unit.name_of(self._name)):
+                    return
+            wait_s = LOOK_S
+
+    def _answer(self, asker: socket.socket) -> None:
+        asker.settimeout(CONNECT_S)
+        try:
+            self._obey(decode(Order, asker.recv(MESSAGE_BYTES_MAX)), asker)
+        except (OperatorError, OSError, TotemdClientError) as error:
+            print(printable(f"the receiver of {self._name}: {error}"), flush=True)
+            asker.send(
+                encode(Reply(Verdict.IMPOSSIBLE if isinstance(error, Immovable) else Verdict.FAILED, str(error)))
+            )
+
+    def _obey(self, order: Order, asker: socket.socket) -> None:
+        if order.step is Step.OPEN and not self._pid:
+            self._open(order, asker)
+        elif not self._pid or order.ident != self._opening.ident:
+            asker.send(encode(Reply(Verdict.GONE, "its receiver has ended")))
+        elif order.step is Step.CONFIRM:
+            self._confirm(order)
+            asker.send(encode(Reply()))
+        elif order.step is Step.FORWARD:
+            # An order that has waited behind another may have lost its asker.
+            if not select.select([asker], [], [], 0)[0]:
+                self._forward(order)
+                asker.send(encode(Reply()))
+        elif order.step is Step.LEND:
+            asker.send(encode(Reply()))
+            asker.settimeout(None)
+            asker.recv(1)
+
+    def _open(self, order: Order, asker: socket.socket) -> None:
+        assignment = decode(Assignment, (self._directory / "assignment").read_bytes())
+        layout = decode(Layout, order.layout.encode())
+        self._opening = order
+        self._assignment = assignment
+        self._plan = diskless.plan(
+            assignment.settings, assignment.provided, layout, self._directory, runtime.DIRECTORIES / self._name
+        )
+        share = KeyShare()
+        key = share.derive(order.public_key)
+        try:
+            with closing(attachment.launch(self._plan)) as qemu, channel.Listener(assignment.address) as listener:
+                (self._directory / "pid").write_text(f"{qemu.pid}\n")
+                if qemu.version() < order.qemu_version:
+                    raise Immovable("its QEMU is older")
+                offer = Reply(Verdict.DONE, "", assignment.address, listener.port, share.public_key, time.monotonic())
+                asker.send(encode(offer))
+                transfer.receive(qemu, listener.accept(key, CONNECT_S), key)
+        except (OSError, OperatorError) as error:
+            raise Immovable(str(error)) from None
+        self._pid = qemu.pid
+        self._overdue_at = time.monotonic() + assignment.timeout_s + ANSWER_S
+
+    def _confirm(self, order: Order) -> None:
+        with closing(Qemu(self._directory, self._pid)) as qemu:
+            qemu.silence_s = CONFIRM_S
+            if not transfer.has_arrived(qemu, CONFIRM_S):
+                raise OperatorError("its QEMU has not got all memory")
+        arrival = Arrival(order.ident, self._assignment.settings, self._plan, os.getpid(), order.paused_at)
+        update(self._directory / "arrival", encode(arrival).decode())
+        self._arrival = arrival
+        # The sender relies on this receiver from now on, however long it takes to name it.
+        self._overdue_at = inf
+
+    def _forward(self, order: Order) -> None:
+        note, version = runs.read_note(self._files, self._name)
+        if self._arrival is None or note.mention(order.ident) is not Mention.NAMED:
+            raise OperatorError("its receiver does not have the guest's state")
+        handover = Handover(self._files, self._ask, self._opening.service, self._name, order.asker)
+        handover.invite(note, version)
+        try:
+            with closing(Qemu(self._directory, self._pid)) as qemu:
+                handover.copy(qemu, self._opening.digest, 0, lambda _: None)
+            handover.confirm(self._arrival.paused_at, ANSWER_S)
+            handover.name(note)
+        except BaseException:
+            handover.withdraw(note)
+            raise
+        self._pid = 0
+
+    def is_unwanted(self) -> bool:
+        """Look at the shared files, and decide whether the receiver ends."""
+        order = self._opening
+        now = time.monotonic()
+        mention = Mention.UNKNOWN
+        is_abandoned = now >= self._overdue_at
+        with suppress(TotemdClientError, OperatorError, MemoryError):
+            # The owner comes first, because the source names the receiver before it releases the service.
+            has_source_left = bool(order.token) and not runs.is_owner(self._files, order.service, order.token)
+            note, _ = runs.read_note(self._files, self._name)
+            is_awaited = runs.is_latest(self._files, self._name, note.run) and runs.has_service(
+                self._files, order.service
+            )
+            self._superseded_at = inf if is_awaited else min(self._superseded_at, now)
+            is_abandoned |= has_source_left or not is_awaited
+            mention = note.mention(order.ident)
+        return receiver_ends(
+            mention,
+            is_confirmed=self._arrival is not None,
+            is_abandoned=is_abandoned,
+            superseded_s=max(0.0, now - self._superseded_at),
+        )

@@ -1,0 +1,233 @@
+"""The two places from which a start takes a guest's memory: a file, or a receiver."""
+
+import os
+import socket
+import time
+from collections.abc import Callable
+from contextlib import ExitStack, closing, suppress
+from pathlib import Path
+from typing import Final, Protocol
+
+from totemd.client._files import Files
+from totemd.ha.core.documents import decode, encode
+from totemd.ha.core.handover import Start, Whereabouts, choose_start
+from totemd.ha.runner import cgroups
+from totemd.ha.runner.guests.qemu import attachment, receiver_unit, runs, runtime
+from totemd.ha.runner.guests.qemu.keeper import MESSAGE_BYTES_MAX, Arrival
+from totemd.ha.runner.guests.qemu.orders import ANSWER_S, Ask, Order, Reply, Step, Verdict
+from totemd.ha.runner.guests.qemu.process import Qemu
+from totemd.ha.runner.guests.qemu.runs import Note, Run
+from totemd.ha.runner.guests.qemu.settings import Settings
+from totemd.ha.runner.guests.qemu.state import Header, Obsolete, StateFile, Unusable
+from totemd.host.clock import boot_time
+from totemd.host.resources import read_boot_id
+from totemd.record import replace
+
+RETRY_S: Final = 0.2
+PULLS_MAX: Final = 3
+
+_WHEREABOUTS: Final = {
+    Verdict.GONE: Whereabouts.GONE,
+    Verdict.ABSENT: Whereabouts.ABSENT,
+    Verdict.SILENT: Whereabouts.SILENT,
+}
+
+
+class Memory(Protocol):
+    """The state of a guest's latest run. The methods are in the order of their use, and raise OSError."""
+
+    header: Header
+    settings: Settings
+    """Those with which QEMU runs."""
+
+    def open(self, undo: ExitStack) -> Qemu:
+        """Return a paused QEMU with the guest's disks. `undo` closes them again, and keeps the state."""
+
+    def load(self, qemu: Qemu) -> None:
+        """Give QEMU the memory."""
+
+    def pass_to(self, run: Run) -> None:
+        """Take note that this run has used the state up."""
+
+    def keep(self, qemu: Qemu) -> None:
+        """Make it the state of that run, because the guest has not run after all."""
+
+    def finish(self) -> str:
+        """Clean up as the guest runs. Return the end of the sentence "it has resumed"."""
+
+
+def publish(files: Files, name: str, saved: StateFile, note: Note) -> None:
+    """Make a sealed file the state of the note's run. Raises OSError."""
+    try:
+        saved.publish()
+    finally:
+        runs.write_note(files, name, replace(note, state=str(saved.path)))
+
+
+class InFile:
+    """A saved state. Implements `Memory`."""
+
+    def __init__(self, files: Files, name: str, directory: Path, settings: Settings, header: Header) -> None:
+        self.header = header
+        self.settings = settings
+        self._files = files
+        self._name = name
+        self._directory = directory
+        self._run = header.run
+
+    @property
+    def _file(self) -> StateFile:
+        return StateFile(Path(self.settings.state_directory), self._name, self._run)
+
+    def open(self, undo: ExitStack) -> Qemu:
+        return launch(self._name, self._directory, self.settings, undo, incoming=True)
+
+    def load(self, qemu: Qemu) -> None:
+        qemu.load(self._file.stream(self.header), stays_paused=self.header.paused)
+
+    def pass_to(self, run: Run) -> None:
+        previous = self._file
+        self._run = run
+        # The record of the run has used the state up already, so a failure here must not cost the memory.
+        with suppress(OSError):
+            self._file.take_from(previous)
+
+    def keep(self, qemu: Qemu) -> None:
+        qemu.end()
+        self._file.seal(self.header)
+        publish(self._files, self._name, self._file, Note(self._run))
+
+    def finish(self) -> str:
+        self._file.abandon()
+        return "from its saved state"
+
+
+def launch(name: str, directory: Path, settings: Settings, undo: ExitStack, *, incoming: bool) -> Qemu:
+    """Start a new QEMU, which `undo` ends. Raises OSError."""
+    # A receiver that is of no use may still have the guest's ports.
+    receiver_unit.stop(name)
+    qemu = Qemu.launch(directory, settings.command, incoming=incoming)
+    undo.callback(qemu.end)
+    return qemu
+
+
+class InReceiver:
+    """A receiver on this host, borrowed from its keeper. Implements `Memory`."""
+
+    def __init__(self, files: Files, name: str, directory: Path, note: Note, arrival: Arrival) -> None:
+        self._files = files
+        self._name = name
+        self._directory = directory
+        self._note = note
+        self._arrival = arrival
+        self.settings = arrival.settings
+        # This host knows the state's age without the other members' clocks.
+        stopped_at = boot_time() - self._pause_s()
+        self.header = replace(decode(Header, note.header.encode()), boot=read_boot_id(), uptime_s=int(stopped_at))
+
+    def _pause_s(self) -> float:
+        return time.monotonic() - self._arrival.paused_at
+
+    def open(self, undo: ExitStack) -> Qemu:
+        directory = runtime.receiver_directory(self._name)
+        qemu = Qemu(directory, runtime.read_pid(directory))
+        pids = {qemu.pid, *cgroups.processes(receiver_unit.name_of(self._name))} - {self._arrival.keeper_pid}
+        undo.callback(self._give_back, qemu, pids)
+        # The kill at the deadline must reach whatever has the disks open.
+        receiver_unit.move(pids, receiver_unit.of_guest(self._name), os.getpid())
+        attachment.attach(qemu, self._arrival.plan)
+        return qemu
+
+    def _give_back(self, qemu: Qemu, pids: set[int]) -> None:
+        if not qemu.may_have_run:
+            with suppress(OSError), closing(qemu):
+                # The runner must not take it for the running guest.
+                (self._directory / "qmp").unlink(missing_ok=True)
+                attachment.detach(qemu, self._arrival.plan)
+                receiver_unit.move(pids, receiver_unit.name_of(self._name), self._arrival.keeper_pid)
+                self._save_at_source(qemu)
+                return
+        qemu.end()
+
+    def _save_at_source(self, qemu: Qemu) -> None:
+        """Turn the memory into a saved state, once it has come back and even its source cannot use it as it is."""
+        if self._note.holder.nodeid != self._note.source:
+            return
+        saved = StateFile(Path(self.settings.state_directory), self._name, self._note.run)
+        try:
+            with closing(qemu.save()) as chunks:
+                saved.write(chunks)
+            saved_at = int(time.time() - self._pause_s())
+            saved.seal(replace(self.header, size=saved.size, checksum=saved.checksum, saved_at=saved_at))
+        except OSError:
+            saved.abandon()
+            return
+        with suppress(OSError):
+            publish(self._files, self._name, saved, Note(self._note.run))
+
+    def load(self, qemu: Qemu) -> None:
+        """It has the memory already."""
+
+    def pass_to(self, run: Run) -> None:
+        self._note = replace(self._note, run=run)
+
+    def keep(self, qemu: Qemu) -> None:
+        runs.write_note(self._files, self._name, self._note)
+
+    def finish(self) -> str:
+        pause_s = self._pause_s()
+        with suppress(OSError):
+            (self._directory / "pause").write_text(f"{pause_s}\n")
+        return f"from its copied memory, after a pause of {pause_s:.2f} s"
+
+
+def fetch(
+    name: str, service: str, note: Note, ask: Ask, read_note: Callable[[], Note], loans: ExitStack
+) -> tuple[Note, Arrival]:
+    """Bring the memory that the note names to this host, and borrow its receiver until `loans` is closed.
+
+    Raise Obsolete if it is lost, or else OperatorError or OSError.
+    """
+    known = None
+    known_since = time.monotonic()
+    failed_pulls = 0
+    while True:
+        order = Order(Step.LEND, service, name, note.holder.ident)
+        if arrival := _borrow(order, loans):
+            return note, arrival
+        reply = ask(note.holder.nodeid, replace(order, step=Step.FORWARD), ANSWER_S)
+        asked = note
+        note = read_note()
+        if note.run != asked.run or not note.holder.ident:
+            raise Unusable("its state has changed during this start")
+        if note.holder != asked.holder:
+            continue
+        whereabouts = _WHEREABOUTS.get(reply.verdict, Whereabouts.ELSEWHERE)
+        # A copy can take longer than a question may.
+        is_copying = whereabouts is Whereabouts.SILENT and runtime.receiver_directory(name).exists()
+        if whereabouts is not known or is_copying:
+            known = whereabouts
+            known_since = time.monotonic()
+        choice = choose_start(whereabouts, time.monotonic() - known_since)
+        failed_pulls += choice is Start.PULL
+        if choice is Start.BOOT:
+            raise Obsolete(f"its memory was on node {note.holder.nodeid}, and {reply.cause}")
+        if choice is Start.FAIL or failed_pulls == PULLS_MAX:
+            raise Unusable(f"node {note.holder.nodeid} has its memory, and does not pass it on: {reply.cause}")
+        time.sleep(RETRY_S)
+
+
+def _borrow(order: Order, loans: ExitStack) -> Arrival | None:
+    directory = runtime.receiver_directory(order.guest)
+    with suppress(FileNotFoundError, ConnectionError), ExitStack() as attempt:
+        arrival = decode(Arrival, (directory / "arrival").read_bytes())
+        if arrival.ident != order.ident:
+            return None
+        keeper = attempt.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET))
+        keeper.connect(str(directory / "orders"))
+        keeper.send(encode(order))
+        data = keeper.recv(MESSAGE_BYTES_MAX)
+        if data and decode(Reply, data).verdict is Verdict.DONE:
+            loans.push(attempt.pop_all())
+            return arrival
+    return None

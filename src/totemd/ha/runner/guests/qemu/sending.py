@@ -1,0 +1,114 @@
+"""Hands a guest's memory over to a receiver on another node, or takes that back. `ha.core.handover` has the rules.
+
+The sender is the guest's QEMU, or a receiver whose node cannot resume the guest.
+"""
+
+import secrets
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from pathlib import Path
+
+from totemd.client import TotemdClientError
+from totemd.client._files import Files
+from totemd.errors import OperatorError
+from totemd.ha.core.documents import encode
+from totemd.ha.core.handover import Commitment, source_may_continue
+from totemd.ha.runner.guests.qemu import channel, diskless, runs, runtime, transfer
+from totemd.ha.runner.guests.qemu.diskless import Immovable
+from totemd.ha.runner.guests.qemu.orders import ANSWER_S, CONFIRM_S, Ask, KeyShare, Order, Reply, Step, Verdict
+from totemd.ha.runner.guests.qemu.process import Qemu
+from totemd.ha.runner.guests.qemu.runs import Holder, Note
+from totemd.ids import NodeId
+from totemd.record import replace
+
+
+class Handover:
+    """One attempt. Call its methods in order; they raise OperatorError, OSError or TotemdClientError."""
+
+    def __init__(self, files: Files, ask: Ask, service: str, guest: str, target: NodeId) -> None:
+        self._files = files
+        self._ask = ask
+        self._target = target
+        self._order = Order(Step.OPEN, service, guest, secrets.token_hex(16))
+        self._version = 0
+        """That of the note with the invitation."""
+        self._clock_offset_s = 0.0
+
+    def invite(self, note: Note, version: int) -> None:
+        """Replace this version of the note."""
+        invitation = replace(note, invited=self._order.ident)
+        self._version = runs.swap_note(self._files, self._order.guest, invitation, version)
+
+    def copy(self, qemu: Qemu, digest: str, token: int, report: Callable[[transfer.Progress], None]) -> float:
+        """Copy all memory into a new receiver. Return when the guest stopped."""
+        assert self._version
+        service = runs.read_service(self._files, self._order.service)
+        share = KeyShare()
+        order = replace(
+            self._order,
+            token=token,
+            digest=digest,
+            qemu_version=qemu.version(),
+            layout=encode(diskless.describe(qemu)).decode().rstrip(),
+            public_key=share.public_key,
+        )
+        offer = self._require(order, ANSWER_S)
+        # The answer's delay makes the pause seem longer, never shorter.
+        self._clock_offset_s = offer.now - time.monotonic()
+        key = share.derive(offer.public_key)
+        try:
+            stream = channel.connect(offer.address, offer.port, key)
+        except OSError as error:
+            raise Immovable(f"TCP port {offer.port} of {offer.address} cannot be reached: {error}") from None
+        limits = transfer.Limits(service.migration_timeout_s, service.migration_bandwidth_mbit * 1_000_000 // 8)
+        return transfer.send(qemu, stream, key, limits, report).paused_at
+
+    def confirm(self, paused_at: float, timeout_s: float = CONFIRM_S) -> None:
+        """Make sure that the target's runner is there to use the memory."""
+        self._require(replace(self._order, step=Step.CONFIRM, paused_at=paused_at + self._clock_offset_s), timeout_s)
+
+    def name(self, note: Note) -> None:
+        """Make the receiver's memory the state of the note's run."""
+        # Release 0.4.0 finds no such file, and so does not boot the guest.
+        place = f"in the memory of node {self._target}"
+        named = replace(note, state=place, invited="", holder=Holder(self._target, self._order.ident))
+        runs.swap_note(self._files, self._order.guest, named, self._version)
+
+    def withdraw(self, note: Note) -> None:
+        """Try to take the invitation back, which ends the receiver. This has no effect after `name`."""
+        with suppress(TotemdClientError):
+            runs.swap_note(self._files, self._order.guest, replace(note, invited=""), self._version)
+
+    def _require(self, order: Order, timeout_s: float) -> Reply:
+        reply = self._ask(self._target, order, timeout_s)
+        if reply.verdict is Verdict.IMPOSSIBLE:
+            raise Immovable(f"the target cannot receive it: {reply.cause}")
+        if reply.verdict is not Verdict.DONE:
+            raise OperatorError(f"the target has failed: {reply.cause}")
+        return reply
+
+
+def recover(files: Files, name: str, directory: Path, qemu: Qemu) -> bool:
+    """Let the guest continue after a migration that has failed or was killed. Return False if it must not.
+
+    Raises OSError.
+    """
+    commitment = runtime.read_commitment(directory)
+    if commitment is Commitment.NONE:
+        return True
+    if commitment is Commitment.ENDING:
+        qemu.end()
+    is_revoked = False
+    if commitment is Commitment.NAMING:
+        started = runtime.read_started(directory)
+        # This fails if QEMU has died, and the receiver then has the only memory.
+        note = Note(started.run, started.new_images(qemu.drives()))
+        is_revoked = runs.revoke(files, name, note)
+    if not source_may_continue(commitment, is_revoked=is_revoked):
+        return False
+    transfer.abort(qemu)
+    if qemu.status() == "postmigrate":
+        qemu.unpause()
+    runtime.commit(directory, Commitment.NONE)
+    return True

@@ -1,0 +1,130 @@
+"""The receivers of live migration on booted hosts: what they inherit, what they outlast, and where memory goes."""
+
+from contextlib import ExitStack, contextmanager
+
+import pytest
+from totemd_lab.failover.migration.hosts import UNIT, GuestHosts
+from totemd_lab.failover.migration.rounds import settle
+
+from totemd_lab.booted import NAMES, others
+from totemd_lab.builds import snapshot
+
+pytestmark = [pytest.mark.root, pytest.mark.systemd]
+
+DROP_IN = f"/etc/systemd/system/{UNIT}.d/test.conf"
+LIVE = "has resumed from its copied memory"
+
+
+@pytest.fixture(scope="module")
+def booted():
+    with ExitStack() as stack:
+        hosts = GuestHosts(stack, snapshot(stack), own_mount=True)
+        hosts.add_guest(32, 0.1)
+        yield hosts
+
+
+@pytest.fixture
+def hosts(booted, tmp_path):
+    boot = booted.reports()[-1].boot
+    yield booted
+    booted.save_journals(tmp_path)
+    settle(booted)
+    booted.check()
+    assert booted.reports()[-1].boot == boot
+    assert booted.lasting_leftovers() == []
+
+
+def move(hosts, target, options=""):
+    return hosts.shell(NAMES[0], f"totemctl service move vm1 {target} {options} 2>&1", check=False, timeout_s=120)
+
+
+def last_start(hosts, node):
+    return hosts.shell(node, f"journalctl --sync; journalctl -u {UNIT} | grep -E 'has resumed|boots cold' | tail -n 1")
+
+
+@contextmanager
+def drop_in(hosts, node, text):
+    hosts.shell(node, f"cat >{DROP_IN} && systemctl daemon-reload", f"[Service]\n{text}\n")
+    try:
+        yield
+    finally:
+        hosts.shell(node, f"rm {DROP_IN} && systemctl daemon-reload")
+
+
+@contextmanager
+def copying(hosts, target):
+    """Enter during a copy that takes some seconds."""
+    hosts.shell(target, "totemctl service set vm1 --migration-bandwidth 25")
+    move(hosts, target, "--no-wait")
+    hosts.wait("the copy begins", lambda: "copying" in hosts.shell(target, "totemctl service status", check=False), 30)
+    yield
+    hosts.shell(target, "totemctl service set vm1 --migration-bandwidth 1000")
+
+
+def test_a_receiver_has_the_limits_of_the_unit_and_becomes_its_main_process(hosts):
+    target = others(settle(hosts))[0]
+    with drop_in(hosts, target, 'LimitNOFILE=777\nEnvironment="GUEST=my %i"\nNice=1\nMemoryMax=90%'):
+        output = move(hosts, target)
+        assert LIVE in last_start(hosts, target), output
+        pid = hosts.node(target).property(UNIT, "MainPID")
+        shown = hosts.shell(target, f"cd /proc/{pid}; cat limits environ cgroup")
+    assert " 777 " in shown
+    assert "GUEST=my vm1" in shown
+    assert f"/{UNIT}" in shown
+    assert "not our child" not in hosts.shell(target, f"journalctl -u {UNIT}")
+    assert hosts.is_connected()
+
+
+def test_a_sandboxed_guest_is_saved_and_resumed(hosts):
+    target = others(settle(hosts))[0]
+    with drop_in(hosts, target, "LockPersonality=yes"):
+        assert "sets LockPersonality=" in move(hosts, target, "--dry-run")
+        assert "sets LockPersonality=" in move(hosts, target)
+    assert "from its saved state" in last_start(hosts, target)
+
+
+@pytest.mark.parametrize(
+    "fault",
+    [
+        "ExecStartPre=false",
+        "ExecStartPre=mount --bind /lab/shared/vm1.raw /srv/guests/vm1.raw\nExecStopPost=umount /srv/guests/vm1.raw",
+        "ExecStartPre=mount -o remount,ro /srv/guests",
+    ],
+    ids=["no start", "other image", "no attach"],
+)
+def test_the_memory_comes_back_from_a_target_that_cannot_resume(hosts, fault):
+    source = settle(hosts)
+    target = others(source)[0]
+    before = last_start(hosts, source)
+    with drop_in(hosts, target, fault):
+        move(hosts, target)
+        assert hosts.wait_for_guest() == source
+    assert last_start(hosts, source) != before
+    assert LIVE in last_start(hosts, source)
+
+
+def test_a_named_receiver_outlasts_its_runner_and_the_source(hosts):
+    source = settle(hosts)
+    target = others(source)[0]
+    hold = "ExecStopPost=sh -c 'rm /run/unreleased; sleep 60'"
+    hosts.shell(source, "touch /run/unreleased")
+    with drop_in(hosts, source, hold):
+        move(hosts, target, "--no-wait")
+        hosts.wait("the source has ended", lambda: not hosts.node(source).path("/run/unreleased").exists(), 30)
+        hosts.shell(target, "systemctl kill --signal=KILL totemd-services")
+        hosts.node(source).kill()
+        assert LIVE in last_start(hosts, settle(hosts))
+
+
+def test_the_guest_runs_on_if_the_command_that_copies_is_killed(hosts):
+    source = settle(hosts)
+    runner = "/sys/fs/cgroup/system.slice/totemd-services.service/cgroup.procs"
+    with copying(hosts, others(source)[0]):
+        hosts.shell(source, f"for p in $(cat {runner}); do ! grep -qzx migrate /proc/$p/cmdline || kill -9 $p; done")
+        assert settle(hosts) == source
+
+
+def test_a_clean_shutdown_of_the_host_migrates_first(hosts):
+    source = settle(hosts)
+    hosts.node(source).stop()
+    assert LIVE in last_start(hosts, settle(hosts))
