@@ -18,6 +18,7 @@ from statistics import median
 from typing import NamedTuple
 
 from bench_script import parser_for
+from totemd.ha.runner.guests.qemu.transfer import LAST_PAGES_MS
 from totemd_lab.booted import NAMES, Image
 from totemd_lab.builds import snapshot
 from totemd_lab.failover.migration.hosts import GuestHosts
@@ -30,8 +31,6 @@ from totemd_lab.judges.writes import longest_gap_s
 MEDIAN_MAX_S = 0.5
 WORST_MAX_S = 1.0
 DIRTY_MIB_PER_S = 4
-BANDWIDTH_MBIT = 10_000
-DOWNTIME_LIMIT_MS = 100
 BARE_PORT = 4444
 ABSENT_NETWORK = "203.0.113.0/24"
 """No host has an address there, so a move saves and resumes."""
@@ -83,7 +82,7 @@ def move_bare(hosts: GuestHosts, target: str) -> None:
         closing(Monitor(hosts.node(target).out / "qmp")) as receiver,
     ):
         capabilities = [{"capability": name, "state": True} for name in ("events", "return-path")]
-        limits = {"max-bandwidth": BANDWIDTH_MBIT * 10**6 // 8, "downtime-limit": DOWNTIME_LIMIT_MS}
+        limits = {"max-bandwidth": 1 << 40, "downtime-limit": LAST_PAGES_MS}
         for qemu, role, command in ((receiver, "server", "migrate-incoming"), (sender, "client", "migrate")):
             qemu.ask("object-add", {"qom-type": "tls-creds-psk", "id": role, "endpoint": role, "dir": "/lab/shared"})
             qemu.ask("migrate-set-capabilities", {"capabilities": capabilities})
@@ -108,7 +107,7 @@ def measure(image: Image, memory_mib: int, moves: int, comparisons: int, journal
         hosts = GuestHosts(stack, image, own_mount=False)
         if journals:
             stack.callback(hosts.save_journals, journals / str(memory_mib))
-        hosts.add_guest(memory_mib, DIRTY_MIB_PER_S, f"--migration-bandwidth {BANDWIDTH_MBIT}")
+        hosts.add_guest(memory_mib, DIRTY_MIB_PER_S)
         settle(hosts)
         live = time_moves(hosts, move_live, moves)
         print_row(memory_mib, "`service move`", live)

@@ -234,7 +234,7 @@ def settle(hosts: GuestHosts) -> str:
         services = json.loads(text or "{}").get("services")
         service.update(services[0] if services else {"state": "unknown"})
         runs = service["state"] == "running" and hosts.runs_on() == {service["node"]}
-        is_at_rest = runs and "moving" not in service["reason"]
+        is_at_rest = runs and (not service.get("migration") or bool(service["migration"]["ending"]))
         unfit = [node for node in service.get("nodes", ()) if node["problem"]]
         if is_at_rest and any(node["failures"] for node in service["nodes"]):
             # The service would avoid that node for ten minutes.
