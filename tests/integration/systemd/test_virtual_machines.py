@@ -4,12 +4,14 @@ The judge is outside the product: the kernel's list of processes, and what tests
 TOTEMD_GUEST_MOVES and TOTEMD_GUEST_SEED select the generated moves.
 """
 
+import json
 import os
 import random
 import re
 import socket
 import struct
 import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack, contextmanager
 from itertools import pairwise
 
@@ -34,6 +36,8 @@ ip link add br0 up type bridge
 QEMU = "/usr/bin/qemu-system-x86_64"
 WRAPPER = "/usr/local/bin/qemu-system-x86_64"
 MONITOR = re.search(r"`(-monitor .*?)`", PAGE.read_text())[1]
+SAVED = "-m 1G"
+"""With this option, a move saves and resumes the guest."""
 MOVES = int(os.environ.get("TOTEMD_GUEST_MOVES", "14"))
 SEED = int(os.environ.get("TOTEMD_GUEST_SEED", "1"))
 
@@ -105,6 +109,18 @@ class Hypervisors(BootedCluster):
             text, lambda: re.search(text, self.shell("hake", "sleep 1; totemctl service status", check=False)), 30
         )
 
+    def service(self, name="vm1", on="hake"):
+        return json.loads(self.shell(on, f"totemctl service status {name} --json", check=False))["services"][0]
+
+    def has_moved_live(self, source, name="vm1", on="hake"):
+        migration = self.service(name, on)["migration"]
+        print(migration)
+        return (migration["source"], migration["ending"]) == (NAMES.index(source) + 1, "live")
+
+    def wait_for_no_receiver(self):
+        listing = "systemctl list-units --no-legend 'ha-qemu-receiver-*'"
+        self.wait("the receivers have ended", lambda: not any(self.shell(name, listing) for name in NAMES))
+
     def states(self):
         return [*self.shared.glob("*.state"), *self.shared.glob("*.partial")]
 
@@ -126,15 +142,16 @@ def typed(tmp_path_factory):
         assert install.command == "apt install qemu-system-x86"
         for host in site.nodes:
             host.install("qemu")
+        site.shell("hake", "mv /srv/guests/vm1.raw .")
         for step in setup:
             if "service add" in step.command:
                 assert "only the cluster starts" in site.shell(
                     "tope", f"! systemctl start {UNIT} && journalctl -u {UNIT}"
                 )
             site.type([step], Step.abridges)
-            if "service add" in step.command:
-                assert site.counts_on("hake") == ("hake", 1)
-        assert site.counts_on("ling") == ("ling", 1)
+        assert site.counts_on("hake") == ("hake", 1)
+        site.type(steps(PAGE, "Move it"))
+        assert site.counts_on("hake") == ("hake", 1)
         yield site
 
 
@@ -142,23 +159,29 @@ def typed(tmp_path_factory):
 def site(typed):
     yield typed
     typed.judge()
+    typed.wait_for_no_receiver()
 
 
 def test_the_example_is_the_definition_of_the_page():
     assert (ROOT / "examples/qemu/vm1.qemu").read_text().partition("\n")[2] in PAGE.read_text()
 
 
-def test_the_counter_goes_on_after_a_move_a_drain_and_a_shutdown_of_the_host(site):
-    node, boot = site.counts_on(*NAMES)
+@pytest.mark.parametrize("method", ["live", "saved"])
+def test_the_counter_goes_on_after_a_move_a_drain_and_a_reboot(site, method):
+    is_live = method == "live"
+    node, boot = site.redefine("" if is_live else SAVED)
+    assert json.loads(site.move(options="--dry-run --json"))["plan"][0]["method"] == method
     for target in (*others(node), node):
-        site.shell("hake", f"totemctl service move vm1 {target}")
+        assert ("moved live" if is_live else "is saved, and resumes") in site.move(target)
         assert site.counts_on(target) == (target, boot)
+    assert ("with a pause of" if is_live else "did not move live") in site.shell(node, "totemctl history")
     site.shell("hake", f"totemctl node drain {node}")
     second, same = site.counts_on(*others(node))
-    assert same == boot
+    assert (same, site.has_moved_live(node)) == (boot, is_live)
     site.shell("hake", f"totemctl node undrain {node}")
     with faults.stopped(site.node(second)):
         assert site.counts_on(*others(second))[1] == boot
+        assert site.has_moved_live(second, on=node) == is_live
     site.wait_for_runner(second)
     assert site.states() == []
 
@@ -170,6 +193,117 @@ def broken(site, node, damage, repair):
         yield
     finally:
         site.shell(node, repair)
+
+
+def with_setting(site, option, value=""):
+    return broken(
+        site, "hake", f"totemctl service set vm1 --{option} {value}", f"totemctl service set vm1 --clear {option}"
+    )
+
+
+def test_failback_is_live(site):
+    _, boot = site.redefine()
+    site.move("ling")
+    with with_setting(site, "failback"):
+        assert site.counts_on("hake") == ("hake", boot)
+        assert site.has_moved_live("ling")
+
+
+def test_a_cancelled_move_or_drain_leaves_the_guest_running(site):
+    _, boot = site.redefine()
+    site.move("hake")
+    before = site.copies()
+    with with_setting(site, "migration-bandwidth", 1), ThreadPoolExecutor() as pool:
+        site.type(steps(PAGE, "Follow or cancel a move"))
+        for command, reason in (("service move vm1", "cancelled the move"), ("node drain hake", "was undrained")):
+            waiting = pool.submit(site.shell, "tope", f"! totemctl {command}")
+            site.wait_for_status(r"MiB left at \d+ Mbit/s")
+            site.shell("ling", f"totemctl {command} --cancel")
+            assert reason in waiting.result()
+    assert (site.counts_on("hake"), site.copies()) == (("hake", boot), before)
+
+
+CLOSED = """table inet totemd {
+chain input { type filter hook input priority filter; policy drop; }
+chain output { type filter hook output priority filter; policy drop; }
+}"""
+
+
+def test_the_memory_passes_a_closed_firewall_also_on_its_own_network(site):
+    _, boot = site.redefine()
+    site.shell("hake", "cat >closed.nft && totemctl firewall set closed.nft", CLOSED)
+    settings, move = steps(PAGE, "Network")
+    clear = "totemctl service set vm1 --clear migration-network --clear migration-bandwidth --clear migration-timeout"
+    with broken(site, "hake", "totemctl firewall enable", "totemctl firewall disable"):
+        assert "moved live" in site.move()
+        with broken(site, "hake", settings.command, clear):
+            assert re.search("cannot move live.*203.0.113.0/24", site.move(options="--live"))
+            for number, name in enumerate(NAMES, 1):
+                site.shell(name, f"ip address add 203.0.113.{number}/24 dev eth0")
+            site.type([move])
+    node, same = site.counts_on(*NAMES)
+    assert same == boot
+    assert site.shell(node, "ip neighbour show to 203.0.113.0/24")
+
+
+def test_a_guest_is_saved_if_the_targets_own_firewall_blocks_the_ports(site):
+    node, boot = site.redefine()
+    target = others(node)[0]
+    table = "table inet own { chain input { type filter hook input priority 0; tcp dport 5460-5467 drop; }; }"
+    with broken(site, target, f"nft '{table}'", "nft delete table inet own"):
+        assert re.search(f"running on {target}.*did not move live.*546", site.move(target))
+    assert site.counts_on(target) == (target, boot)
+
+
+def test_without_room_on_the_target_a_move_is_not_live(site):
+    node, boot = site.redefine()
+    with with_setting(site, "memory", "100T"):
+        assert re.search("is saved.*no room", site.move(options="--dry-run"))
+        for command in ("service move vm1", f"node drain {node}"):
+            assert re.search("cannot move live.*no room", site.shell(node, f"! totemctl {command} --live"))
+        assert re.search("did not move live.*no room", site.move())
+    assert site.counts_on(*others(node))[1] == boot
+
+
+@contextmanager
+def further_guest(site, name, node, options, **load):
+    """Run a small guest, and check afterwards that it has never booted again or seen wrong data."""
+    guest.build_disk(site.shared / f"{name}.raw", **load)
+    text = (ROOT / "examples/qemu/vm1.qemu").read_text().replace("vm1", name) + guest.memory_option(32)
+    site.shell(node, f"cat >{DEFINITION.replace('vm1', name)}", text)
+    add = f"totemctl service add {name} --unit ha-qemu@{name}.service --prefer {node} {options}"
+
+    def reports():
+        return guest.parse_reports((site.shared / f"{name}.log").read_text(errors="replace"))
+
+    with broken(site, node, add, f"totemctl service remove {name}"):
+        site.wait(f"{name} counts", lambda: len(reports()) > 2)
+        yield
+        before = len(reports())
+        site.wait(f"{name} counts on", lambda: len(reports()) > before + 2)
+        assert {(report.word, report.boot) for report in reports() if report.word != "found"} == {("count", 1)}
+
+
+def test_a_drain_moves_several_guests_two_at_a_time(site):
+    node, boot = site.redefine()
+    names = ("first", "second", "third")
+    with ExitStack() as stack:
+        for name in names:
+            stack.enter_context(further_guest(site, name, node, "--migration-bandwidth 10", filled_mib=8))
+        stack.callback(site.shell, node, f"totemctl node undrain {node}")
+        output = site.shell(node, f"totemctl node drain {node} --live", timeout_s=180)
+        assert max(len(re.findall(r"\w+ to \w+: (preparing|copying)", line)) for line in output.splitlines()) == 2
+        assert all(site.has_moved_live(node, name) for name in ("vm1", *names))
+    assert site.counts_on(*others(node))[1] == boot
+
+
+def test_a_busy_guest_is_slowed_and_stays_at_the_time_limit(site):
+    limits = "--migration-bandwidth 8 --migration-timeout 25"
+    with further_guest(site, "busy", "tope", limits, filled_mib=3, dirty_mib_per_s=200):
+        output = site.shell("hake", "! totemctl service move busy")
+        assert re.search(r"busy is running on tope.*time limit of 25 s.*slowed by \d+ %", output), output
+        site.shell("hake", "totemctl service set busy --clear migration-bandwidth --clear migration-timeout")
+        assert "moved live" in site.shell("hake", "totemctl service move busy")
 
 
 def wrapped(line):
@@ -198,7 +332,7 @@ BREAKAGES = {
         "cannot move .*QEMU 7.1 is older",
     ),
     "typo": (f"echo '-memry 1G' >>{DEFINITION}", f"sed -i /memry/d {DEFINITION}", "cannot move .*invalid option"),
-    "resume": (*wrapped('set -- "$@" -m 512M'), "it is not on"),
+    "resume": (*wrapped('set -- "$@" -m 512M'), "it is not on|was refused"),
     "other CD": ("echo other >>/opt/cd.iso", "truncate -s 64k /opt/cd.iso", "/opt/cd.iso is not the image"),
 }
 
@@ -213,21 +347,22 @@ def resuming(site, target):
         yield
 
 
-def move_twice(site, rng, node, target):
-    """Move again while the guest is being saved or resumed. Return where it should end up."""
+def move_twice(site, rng, node, target, is_live):
+    """Move again while the guest is being copied, saved or resumed. Return where it should end up."""
     final = rng.choice(others(target))
     with ExitStack() as stack:
-        if rng.random() < 0.75:
+        if rng.random() < 0.75 and not is_live:
             stack.enter_context(resuming(site, target))
-            time.sleep(rng.uniform(0, 2))
         else:
             site.move(target, "--no-wait")
+        time.sleep(rng.uniform(0, 2))
         assert f"vm1 is running on {final}" in site.move(final), site.last_log(node)
     return final
 
 
 @pytest.mark.timeout(600 + 30 * MOVES)
-def test_the_counter_never_restarts_in_moves_with_broken_targets_and_second_moves(site):
+@pytest.mark.parametrize("is_live", [True, False], ids=["live", "saved"])
+def test_the_counter_never_restarts_in_moves_with_broken_targets_and_second_moves(site, is_live):
     rng, troubles = random.Random(SEED), []
     while len(troubles) < MOVES // 2:
         troubles += rng.sample([*BREAKAGES, "second move"], len(BREAKAGES) + 1)
@@ -235,7 +370,7 @@ def test_the_counter_never_restarts_in_moves_with_broken_targets_and_second_move
     older_qemu(site)
     for name in NAMES:
         site.shell(name, "truncate -s 64k /opt/cd.iso")
-    node, boot = site.redefine("-drive file=/opt/cd.iso,format=raw,media=cdrom")
+    node, boot = site.redefine("-drive file=/opt/cd.iso,format=raw,media=cdrom", "" if is_live else SAVED)
     for number, trouble in enumerate(moves, 1):
         target = rng.choice(others(node))
         print(f"move {number} from {node} to {target}: {trouble or 'plain'}")
@@ -244,11 +379,11 @@ def test_the_counter_never_restarts_in_moves_with_broken_targets_and_second_move
             with broken(site, target, damage, repair):
                 output = site.move(target)
         elif trouble:
-            node, output, expected = move_twice(site, rng, node, target), "", ""
+            node, output, expected = move_twice(site, rng, node, target, is_live), "", ""
         else:
             node, output, expected = target, site.move(target), f"vm1 is running on {target}"
         assert site.counts_on(*NAMES) == (node, boot), output
-        assert re.search(expected, output)
+        assert re.search(expected, output), output
     assert site.states() == []
 
 
@@ -261,7 +396,7 @@ def test_the_guest_outlasts_the_shared_files_and_does_not_start_on_a_standby(sit
 
 
 def test_stop_restart_and_a_move_with_a_new_definition_shut_the_guest_down(site):
-    node, boot = site.counts_on(*NAMES)
+    node, boot = site.redefine()
     commands = [
         "totemctl service stop vm1 && totemctl service start vm1",
         "totemctl service restart vm1",
@@ -275,6 +410,7 @@ def test_stop_restart_and_a_move_with_a_new_definition_shut_the_guest_down(site)
 
 
 def test_a_full_disk_turns_a_move_into_a_shutdown(site):
+    site.redefine(SAVED)
     site.shell("hake", f"sed -i 's,^StateDirectory=.*,&/states,' {DEFINITION} && mkdir /srv/guests/states")
     site.shell("hake", "totemctl service restart vm1")
     node, boot = site.counts_on(*NAMES)
@@ -298,7 +434,7 @@ def park(site, node):
 
 
 def test_a_restored_state_is_not_used_again_after_a_power_off(site):
-    node, boot = site.counts_on(*NAMES)
+    node, boot = site.redefine(SAVED)
     state = park(site, node)
     site.shell(node, f"cp -a /srv/guests/{state.name} /srv/guests/copy && cp {DEFINITION[:-4]}run /srv/guests/run")
     site.shell(node, "totemctl service start vm1")
@@ -313,7 +449,7 @@ def test_a_restored_state_is_not_used_again_after_a_power_off(site):
 
 
 def test_a_state_that_qemu_rejects_stays_until_it_is_discarded_as_advised(site):
-    node, boot = site.counts_on(*NAMES)
+    node, boot = site.redefine(SAVED)
     state = park(site, node)
     state.write_bytes(state.read_bytes().replace(b"pc-q35-7.2", b"pc-q35-7.1", 1))
     output = site.shell(node, "! totemctl service start vm1", timeout_s=120)
@@ -325,7 +461,7 @@ def test_a_state_that_qemu_rejects_stays_until_it_is_discarded_as_advised(site):
 
 @pytest.mark.parametrize("retry", ["move", "new runner"])
 def test_a_guest_that_can_neither_be_saved_nor_shut_down_stays(site, retry):
-    node, boot = site.redefine(MONITOR, settings="ShutdownTimeout=2")
+    node, boot = site.redefine(SAVED, MONITOR, settings="ShutdownTimeout=2")
     # This disables the power button in the chipset.
     site.monitor(node, "o /h 0x602 0")
     with broken(site, node, f"echo '-name changed' >>{DEFINITION}", f"sed -i /changed/d {DEFINITION}"):
@@ -344,7 +480,7 @@ def test_a_guest_that_can_neither_be_saved_nor_shut_down_stays(site, retry):
 
 
 def test_a_save_that_is_killed_refuses_the_move(site):
-    node, boot = site.redefine(MONITOR)
+    node, boot = site.redefine(SAVED, MONITOR)
     site.monitor(node, "migrate_set_capability pause-before-switchover on")
     site.move(options="--no-wait")
     site.wait("the save is held up", lambda: "pre-switchover" in site.monitor(node, "info migrate"))
@@ -400,7 +536,7 @@ def test_after_a_live_snapshot_the_guest_moves_once_its_definition_names_the_new
 
 
 def test_the_counter_goes_on_if_the_target_shuts_down_during_the_resume_or_the_source_is_drained(site):
-    node, boot = site.counts_on(*NAMES)
+    node, boot = site.redefine(SAVED)
     target, third = others(node)
     with ExitStack() as stack:
         for name in (target, third):
@@ -416,7 +552,7 @@ def test_the_counter_goes_on_if_the_target_shuts_down_during_the_resume_or_the_s
 
 
 def test_a_stop_of_the_unit_during_the_resume_shuts_the_guest_down(site):
-    node, boot = site.counts_on(*NAMES)
+    node, boot = site.redefine(SAVED)
     target = others(node)[0]
     with resuming(site, target):
         site.shell(target, f"systemctl restart {UNIT}")
@@ -424,7 +560,7 @@ def test_a_stop_of_the_unit_during_the_resume_shuts_the_guest_down(site):
 
 
 def test_the_counter_goes_on_after_a_poweroff_of_all_hosts(site):
-    _, boot = site.counts_on(*NAMES)
+    _, boot = site.redefine()
     for host in site.nodes:
         host.begin_poweroff()
     site.wait("all hosts are off", lambda: sum(host.finish_poweroff() for host in site.nodes) == len(NAMES), 90)
@@ -469,7 +605,7 @@ def test_a_guest_that_is_cut_off_boots_cold_on_another_node(site):
 
 
 def test_a_kill_at_the_deadline_in_the_middle_of_a_save_leads_to_a_cold_boot(site):
-    node, boot = site.redefine(MONITOR)
+    node, boot = site.redefine(SAVED, MONITOR)
     # This holds the save up before its last part.
     site.monitor(node, "migrate_set_capability pause-before-switchover on")
     site.move(options="--no-wait")
