@@ -12,7 +12,7 @@ SEEDS = {
     "overlap": (1, 2, 3, 4),
     "everything": (0, 2, 5, 7),
     "services": (0, 1, 2, 3, 4, 7, 9, 10, 12, 21, 22, 24, 27, 43, 54, 87),
-    "migration": tuple(range(12)),
+    "migration": (*range(10), 17, 51),
     "lossy,on-knet": (0, 1),
     "delayed,on-udpu": (0, 1),
     "flapping,on-managed": (0, 2),

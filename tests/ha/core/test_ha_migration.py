@@ -349,6 +349,16 @@ def test_a_change_interrupts_the_copy_or_is_carried_out_after_the_resume(change,
         assert site.record.terms.mode == FROZEN
 
 
+def test_maintenance_does_not_leave_a_guest_on_a_host_that_has_begun_to_reboot():
+    site = Site()
+    site.reboot(1)
+    site.edit(maintenance=True)
+    assert not site.source.is_interrupted
+    site.source.halt()
+    assert site.run() == []
+    assert site.source.purpose is Purpose.SHUTDOWN
+
+
 def test_a_cluster_shutdown_saves_at_once():
     site = Site()
     assert site.shut_down() == []

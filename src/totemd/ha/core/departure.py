@@ -98,6 +98,11 @@ class Departure:
         return self._stage in (_Stage.WAITING, _Stage.ANNOUNCING, _Stage.ORDERED)
 
     @property
+    def is_idle(self) -> bool:
+        """Whether no move of guests has begun, live or not."""
+        return self._stage is _Stage.IDLE
+
+    @property
     def completed_stop(self) -> Stop | None:
         """Why the service must be released, whatever has changed meanwhile: its memory may be on the target."""
         has_stopped = self._stage is _Stage.ORDERED and self._copy.state in INACTIVE
@@ -202,8 +207,9 @@ class Departure:
         """Carry out `stop` as a live move if possible. Return the ordinary stop to begin instead, if any."""
         definition = self._placement.definition
         is_cancelled = definition.manner is Manner.CANCEL and definition.request != stored.request
-        # Maintenance takes effect only once the guests run on one node or the other.
-        if self._situation.maintenance or definition.maintenance:
+        is_in_maintenance = self._situation.maintenance or definition.maintenance
+        # Maintenance calls a move off, unless the host would then go down with the guests.
+        if is_in_maintenance and not self._situation.leaving:
             stop = None
         if self.runs_on or (stop is None and self._stage is _Stage.IDLE):
             return stop

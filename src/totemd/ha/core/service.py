@@ -279,7 +279,7 @@ class Service:
         return holds_reservation or self._left_running(now)
 
     def _in_maintenance(self, situation: Situation) -> bool:
-        is_between_nodes = self._departure.is_active or self._must_continue
+        is_between_nodes = self._must_continue or not self._departure.is_idle
         return (situation.maintenance or self.definition.maintenance) and not is_between_nodes
 
     @property
