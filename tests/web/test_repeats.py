@@ -76,7 +76,7 @@ def test_an_id_is_freed_only_if_nothing_has_changed(world, way, do, given, chang
         if way == "http":
             operation = Mock(method="POST", path="/x", timeout_s=60)
             request = HttpRequest({"type": "http", "headers": [(b"idempotency-key", b"k")]})
-            call = operation, Mock(secret=lambda: None), request, {}, None, lambda _: trio.to_thread.run_sync(act)
+            call = operation, Mock(secret=lambda: None), request, {}, None, lambda *_: trio.to_thread.run_sync(act)
             assert trio.run(Tasks(None).run_once, *call).status_code == (504 if changes else 503)
         else:
             with pytest.raises(Exception, match="no quorum"):
