@@ -55,9 +55,8 @@ def time_moves(hosts: GuestHosts, move: Callable[[GuestHosts, str], None], count
         if not hosts.is_connected():
             raise Violation("broken connection", f"after a move to {target}")
         ended = time.monotonic()
-        ticks = [sighting for sighting in hosts.sightings(began) if sighting.ticking]
-        arrived = next(tick.at for tick in ticks if target in tick.ticking)
-        pause_s = longest_gap_s((tick.at for tick in ticks), began, ended)
+        arrived = next(sighting.at for sighting in hosts.sightings(began) if target in sighting.ticking)
+        pause_s = hosts.longest_pause_s(began)
         timings.append(Timing(pause_s, longest_gap_s(hosts.echoes(began), began, ended), arrived - began))
     check_reports(hosts.reports())
     return timings

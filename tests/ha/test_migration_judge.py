@@ -99,6 +99,8 @@ SHUT_DOWN = replace(BOOTED, reports=reports("count 1 5, clean 1 5, found 1 5, co
         (Harm.TARGET_RUNNER, Stage.RESUMING, BOOTED, "fine"),
         (Harm.TRANSFER, Stage.COPYING, MOVED, "wrong node"),
         (Harm.TRANSFER, Stage.RELEASING, BOOTED, "cold boot"),
+        (Harm.STREAM, Stage.PREPARING, MOVED, "fine"),
+        (Harm.STREAM, Stage.COPYING, MOVED, "wrong node"),
         (Harm.DISK, Stage.RELEASING, BOOTED, "cold boot"),
         (Harm.DISK, Stage.RELEASING, replace(MOVED, ran_before_repair=False), "not running"),
         (Harm.QUORUM, Stage.COPYING, BOOTED, "fine"),

@@ -36,6 +36,8 @@ class Harm(Enum):
     NOTHING = auto()
     TRANSFER = auto()
     """The copy cannot finish, but no memory is lost."""
+    STREAM = auto()
+    """The same, but before the copy it looks like a firewall, for which a move saves and resumes."""
     SOURCE = auto()
     """Its QEMU, its host, its quorum, or the runner, without which an owner must end its services."""
     TARGET = auto()
@@ -136,7 +138,8 @@ def permitted(harm: Harm, earliest: Stage, latest: Stage, *, is_lasting: bool = 
         Harm.TARGET_RUNNER: latest >= Stage.RESUMING,
         Harm.QUORUM: True,
     }.get(harm, False)
-    must_stay = harm in (Harm.TRANSFER, Harm.TARGET) and is_lasting and not is_committed
+    fails_copy = harm in (Harm.TRANSFER, Harm.TARGET) or (harm is Harm.STREAM and earliest >= Stage.COPYING)
+    must_stay = fails_copy and is_lasting and not is_committed
     return Allowance(may_boot_cold, must_stay, must_run=harm is Harm.DISK, may_shut_down=harm is Harm.SERVICE)
 
 

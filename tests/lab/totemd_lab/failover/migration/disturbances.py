@@ -31,6 +31,7 @@ class Missed(Exception):
 @dataclass(frozen=True)
 class Disturbance:
     strike: Callable[[Move, BootedNode], AbstractContextManager[object]]
+    """It yields the stage that it has hit, if its entry takes long after that."""
     side: str
     """The node of the move that `strike` is given: "source", "target" or "third"."""
     harm: Harm = Harm.NOTHING
@@ -44,9 +45,9 @@ class Disturbance:
         return {"source": move.source, "target": move.target, "third": move.third}[self.side]
 
 
-def _processes(node: BootedNode, program: str) -> list[int]:
+def _processes(move: Move, node: BootedNode, program: str) -> list[int]:
     if program == "runner":
-        return [node.main_pid("totemd-services.service")]
+        return [move.runners[node.name]]
     units, pattern = {
         "qemu": ("ha-qemu*", QEMU),
         "store": ("totemd-files.service", ""),
@@ -58,19 +59,22 @@ def _processes(node: BootedNode, program: str) -> list[int]:
     raise Missed
 
 
-def _killed(program: str, _: Move, node: BootedNode) -> AbstractContextManager[None]:
-    send(_processes(node, program), signal.SIGKILL)
+def _killed(program: str, move: Move, node: BootedNode) -> AbstractContextManager[None]:
+    send(_processes(move, node, program), signal.SIGKILL)
     return nullcontext()
 
 
-def _frozen(program: str, _: Move, node: BootedNode) -> AbstractContextManager[None]:
-    return suspended(_processes(node, program))
+def _frozen(program: str, move: Move, node: BootedNode) -> AbstractContextManager[None]:
+    return suspended(_processes(move, node, program))
 
 
-def _powered_off(move: Move, node: BootedNode) -> AbstractContextManager[None]:
+def _powered_off(move: Move, node: BootedNode) -> AbstractContextManager[Stage]:
     node.pause()
-    faults.power_off(move.hosts, node)
-    return nullcontext()
+    hit = move.stage_of_hit()
+    node.connect("")
+    node.last_journal = node.journal()
+    node.kill()
+    return nullcontext(hit)
 
 
 @contextmanager
@@ -145,6 +149,8 @@ def _drained(move: Move, node: BootedNode) -> Iterator[None]:
 def _rebooted(_: Move, node: BootedNode) -> Iterator[None]:
     node.must("systemctl", "start", "--no-block", "--job-mode=replace-irreversibly", "stop-all.target")
     yield
+    node.wait_active("stop-all.target", 60)
+    node.last_journal = node.journal()
     node.stop()
 
 
@@ -178,7 +184,7 @@ DISTURBANCES = {
     "kill-target-qemu": Disturbance(partial(_killed, "qemu"), "target", Harm.TARGET),
     "freeze-source-qemu": Disturbance(partial(_frozen, "qemu"), "source", lasts_s=MIGRATION_TIMEOUT_S, phases=EARLY),
     "freeze-target-qemu": Disturbance(partial(_frozen, "qemu"), "target", Harm.TRANSFER, MIGRATION_TIMEOUT_S + 5),
-    "cut-stream": Disturbance(_stream_cut, "target", Harm.TRANSFER, _OUTAGE_S, EARLY),
+    "cut-stream": Disturbance(_stream_cut, "target", Harm.STREAM, _OUTAGE_S, EARLY),
     "kill-source-command": Disturbance(partial(_killed, "command"), "source", Harm.TRANSFER, phases=PHASES[:-1]),
     "kill-target-keeper": Disturbance(partial(_killed, "keeper"), "target"),
     "lose-quorum": Disturbance(_all_cut_off, "source", Harm.QUORUM, 10),

@@ -17,7 +17,7 @@ from totemd_lab.booted.watchdog import Watchdog
 from totemd_lab.judges import probes
 from totemd_lab.judges.guests import Sighting, check_copies, check_reports
 from totemd_lab.judges.services import Violation
-from totemd_lab.judges.writes import read_reports
+from totemd_lab.judges.writes import longest_gap_s, read_reports
 from totemd_lab.places import Bridge, LabError, Machine, Namespace, Process, run
 from totemd_lab.waiting import wait_until
 
@@ -137,6 +137,10 @@ class GuestHosts(BootedCluster):
     def ran_on(self, since: float) -> set[str]:
         """Return the hosts on which the guest has run."""
         return {host for sighting in self.sightings(since) for host in sighting.ticking}
+
+    def longest_pause_s(self, since: float) -> float:
+        now = time.monotonic()
+        return longest_gap_s((sighting.at for sighting in self.sightings(since) if sighting.ticking), since, now)
 
     def runs_on(self) -> set[str]:
         return self.ran_on(time.monotonic() - _RECENT_S)

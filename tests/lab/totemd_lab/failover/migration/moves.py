@@ -60,6 +60,7 @@ class Move:
         self.source = hosts.node(source)
         self.target = hosts.node(target)
         (self.third,) = set(hosts.nodes) - {self.source, self.target}
+        self.runners = {name: hosts.node(name).main_pid("totemd-services.service") for name in (source, target)}
         self._stack = stack
         self._monitor = stack.enter_context(closing(Monitor(self.source.out / "qmp")))
         self._stage = Stage.REQUESTED
@@ -82,6 +83,11 @@ class Move:
         self._stage = max(self._stage, self._look())
         return self._stage
 
+    def stage_of_hit(self) -> Stage:
+        """Return the stage once the events have arrived that QEMU may be sending."""
+        time.sleep(0.02)
+        return self.stage()
+
     def _look(self) -> Stage:
         stage = Stage.REQUESTED
         # A save pauses the guest first, and so never gets beyond COPYING.
@@ -98,7 +104,7 @@ class Move:
 
     def reach(self, stage: Stage) -> bool:
         """Wait for a stage. Return False if the move ends without it."""
-        wait_until(lambda: self.stage() >= stage or not self.command.running(), 60, 0.001)
+        wait_until(lambda: self.stage() >= stage or not self.command.running(), 60, 0.003)
         return wait_until(lambda: self.stage() >= stage, 1)
 
     def held(self) -> AbstractContextManager[None]:

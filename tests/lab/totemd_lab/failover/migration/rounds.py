@@ -71,10 +71,12 @@ class Coverage:
     def __init__(self) -> None:
         self.hits: Counter[Case] = Counter()
         self.cold_boots: list[str] = []
+        self.pauses: list[tuple[float, Case]] = []
 
-    def add(self, name: str, stage: Stage, boots: int) -> None:
+    def add(self, name: str, stage: Stage, boots: int, pause_s: float) -> None:
         self.hits[Case(name, Stage.SWITCHING if stage is Stage.COPIED else stage)] += 1
         self.cold_boots += [str(Case(name, stage))] * boots
+        self.pauses.append((pause_s, Case(name, stage)))
 
     def __str__(self) -> str:
         stages = (*PHASES, Stage.OVER)
@@ -83,6 +85,8 @@ class Coverage:
             lines.append(f"{name:22}" + "".join(f"{self.hits[Case(name, stage)] or '':>11}" for stage in stages))
         lines.append(f"{len(set(CASES) & set(self.hits))} of {len(CASES)} cases were hit and passed")
         lines.append(f"permitted boots: {', '.join(sorted(self.cold_boots)) or 'none'}")
+        longest = (f"{case} {pause_s:.0f} s" for pause_s, case in sorted(self.pauses, reverse=True)[:5])
+        lines.append(f"longest pauses: {', '.join(longest) or 'none'}")
         return "\n".join(lines)
 
 
@@ -180,7 +184,8 @@ def _play_event(hosts: GuestHosts, event: Event, coverage: Coverage) -> Violatio
     has_booted = reports[0].boot != reports[-1].boot
     leftovers = hosts.lasting_leftovers()
     seen = Aftermath(reports, has_stayed, bool(before_repair), leftovers, not has_booted and hosts.is_connected())
-    _say(f"    the guest {'has booted' if has_booted else 'goes on'} on {owner}")
+    pause_s = hosts.longest_pause_s(move.began)
+    _say(f"    after {pause_s:.1f} s, the guest {'has booted' if has_booted else 'goes on'} on {owner}")
     hosts.check()
     if not seen.is_connected:
         hosts.connect()
@@ -190,7 +195,7 @@ def _play_event(hosts: GuestHosts, event: Event, coverage: Coverage) -> Violatio
         print(move.output())
         return violation
     if hit:
-        coverage.add(event.case.name, hit, seen.boots)
+        coverage.add(event.case.name, hit, seen.boots, pause_s)
     return None
 
 
@@ -200,13 +205,11 @@ def _strike(repair: ExitStack, move: Move, event: Event) -> tuple[Stage | None, 
     with move.held():
         earliest = move.stage()
         try:
-            repair.enter_context(disturbance.strike(move, disturbance.victim(move)))
+            hit = repair.enter_context(disturbance.strike(move, disturbance.victim(move)))
         except Missed:
             _say(f"    missed: no such process while {earliest}")
             return None, permitted(Harm.NOTHING, earliest, earliest)
-        # QEMU's events may still be on their way.
-        time.sleep(0.02)
-        latest = move.stage()
+        latest = hit if isinstance(hit, Stage) else move.stage_of_hit()
     is_lasting = event.repair_s > disturbance.lasts_s
     span = latest if latest is earliest else f"{earliest} to {latest}"
     _say(f"    hit: {span}" + ("" if is_lasting else f", for {event.repair_s:.1f} s"))
