@@ -7,6 +7,7 @@ import os
 import select
 import socket
 import time
+from collections.abc import Callable
 from contextlib import closing, suppress
 from math import inf
 from typing import Final
@@ -18,7 +19,17 @@ from totemd.ha.core.documents import decode, encode
 from totemd.ha.core.handover import Mention, receiver_ends
 from totemd.ha.host_files import update
 from totemd.ha.runner import cgroups
-from totemd.ha.runner.guests.qemu import attachment, channel, diskless, orders, receiver_unit, runs, runtime, transfer
+from totemd.ha.runner.guests.qemu import (
+    attachment,
+    channel,
+    diskless,
+    head_start,
+    orders,
+    receiver_unit,
+    runs,
+    runtime,
+    transfer,
+)
 from totemd.ha.runner.guests.qemu.diskless import Immovable, Layout, Plan
 from totemd.ha.runner.guests.qemu.orders import ANSWER_S, CONFIRM_S, Ask, KeyShare, Order, Reply, Step, Verdict
 from totemd.ha.runner.guests.qemu.process import Qemu
@@ -56,11 +67,12 @@ class Arrival:
     paused_at: float
 
 
-def main(name: str) -> None:
-    """Raises OperatorError or OSError."""
+def main(name: str, start: Callable[[], object]) -> None:
+    """`start` does the work of the start command of the guest's unit. Raises OperatorError or OSError."""
     directory = runtime.receiver_directory(name)
     if os.environ.get("RUNTIME_DIRECTORY") != str(directory):
         raise OperatorError("only the cluster runs this command; use: totemctl service move")
+    head_start.offer(name, directory, start)
     with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as door, files_at(None, "receiver", STORE_S) as files:
         door.bind(str(directory / "orders"))
         door.listen()

@@ -56,7 +56,8 @@ CAUSE_MAX: Final = 300
 def main(action: str, name: str) -> None:
     """Run a command of the guest's unit, its receiver's unit or the runner. Raises OperatorError or OSError."""
     if action == "receive":
-        keeper.main(name)
+        definition.check_name(name)
+        keeper.main(name, partial(main, "resume", name))
         return
     definition.require_service(KIND, name)
     place, token = os.environ.get("RUNTIME_DIRECTORY"), os.environ.get("TOTEMD_FENCING_TOKEN", "")
@@ -68,6 +69,9 @@ def main(action: str, name: str) -> None:
         guest = Guest(name, directory, files, os.environ["TOTEMD_SERVICE"], log, member_clocks)
         if action == "start":
             _start(guest, int(token))
+        elif action == "resume":
+            # The script of `head_start` takes the signals.
+            guest.start(int(token))
         elif action == "migrate":
             _migrate(guest, Qemu(directory, runtime.read_pid(directory)), int(token))
         elif action == "leave":

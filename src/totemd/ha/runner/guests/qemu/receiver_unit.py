@@ -25,6 +25,7 @@ _OF_THE_UNIT: Final = re.compile(
     r"(Timeout|Restart|Kill|RuntimeDirectory|Exec|SendSIG|StartLimit)\w*|Type|PIDFile|SuccessExitStatus|IPAccounting"
 )
 """Settings that leave QEMU's process as it is."""
+_PLAIN_START: Final = re.compile(r"sh -c '.*; exec totemd-services qemu start %i'")
 _SLICE: Final = r"system-ha\x2dqemu.slice"
 """Where systemd puts the guests' units. Memory stays charged to the unit that has allocated it, and to its slice."""
 
@@ -43,7 +44,7 @@ def inherited(guest: str, unit_files: str) -> list[str]:
     settings = []
     for key, value in _service_settings(unit_files):
         expanded = value.replace("%i", guest)
-        is_plain_start = key != "ExecStart" or value.startswith("totemd-services ")
+        is_plain_start = key != "ExecStart" or _PLAIN_START.fullmatch(value)
         if _INHERITED.fullmatch(key) and not re.search("%[A-Za-z%]", expanded):
             settings.append(f"{key}={expanded}")
         elif not (_OF_THE_UNIT.fullmatch(key) and is_plain_start):

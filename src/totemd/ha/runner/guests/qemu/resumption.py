@@ -1,6 +1,7 @@
 """The two places from which a start takes a guest's memory: a file, or a receiver."""
 
 import os
+import signal
 import socket
 import time
 from collections.abc import Callable
@@ -25,6 +26,8 @@ from totemd.record import replace
 
 RETRY_S: Final = 0.2
 PULLS_MAX: Final = 3
+KEEPER_EXIT_S: Final = 2.0
+_POLL_S: Final = 0.01
 
 _WHEREABOUTS: Final = {
     Verdict.GONE: Whereabouts.GONE,
@@ -178,6 +181,12 @@ class InReceiver:
         pause_s = self._pause_s()
         with suppress(OSError):
             (self._directory / "pause").write_text(f"{pause_s}\n")
+        # systemd supervises only its own children, which QEMU becomes when the keeper has exited.
+        with suppress(OSError):
+            os.kill(self._arrival.keeper_pid, signal.SIGTERM)
+            deadline = time.monotonic() + KEEPER_EXIT_S
+            while cgroups.start_time(self._arrival.keeper_pid) and time.monotonic() < deadline:
+                time.sleep(_POLL_S)
         return f"from its copied memory, after a pause of {pause_s:.2f} s"
 
 
