@@ -55,6 +55,11 @@ CORES = {
     "stops": Core("ipc/native/management/stops.py", "ipc/native/test_ipc_stops.py node/test_node_stops.py"),
     "fence-agents": Core("ha/fencing/agent.py", "ha/test_ha_fence_verdicts.py"),
     "resource-agents": Core("ha/agents/ocf.py ha/agents/verdicts.py", "ha/test_ha_agent*.py"),
+    "handover": Core(
+        "ha/runner/guests/qemu/sending.py ha/runner/guests/qemu/resumption.py ha/runner/guests/qemu/runs.py",
+        "ha/test_ha_qemu.py",
+        "ha/test_ha_qemu_handover.py",
+    ),
     "supervisors": Core("ha/runner/supervisors", "ha/test_ha_supervisors.py"),
     "version": Core(
         "releases.py services/*version*.py",

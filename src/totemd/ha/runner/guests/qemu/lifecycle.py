@@ -328,6 +328,7 @@ class Guest:
         runtime.commit(self._directory, Commitment.COPYING)
         handover.invite(Note(started.run), version)
         paused_at = handover.copy(qemu, digest, token, lambda copied: report(_progress(copied)))
+        qemu.silence_s = orders.CONFIRM_S
         header = encode(describe()).decode().rstrip()
         handover.confirm(paused_at)
         runtime.commit(self._directory, Commitment.NAMING)

@@ -22,7 +22,8 @@ _INHERITED: Final = re.compile(
     r"|NoNewPrivileges|SupplementaryGroups"
 )
 _OF_THE_UNIT: Final = re.compile(
-    r"(Timeout|Restart|Kill|RuntimeDirectory|Exec|SendSIG|StartLimit)\w*|Type|PIDFile|SuccessExitStatus|IPAccounting"
+    r"(Timeout|Restart|Kill|RuntimeDirectory|Exec(Start|Stop|Reload|Condition)|SendSIG|StartLimit)\w*"
+    r"|Type|PIDFile|SuccessExitStatus|IPAccounting"
 )
 """Settings that leave QEMU's process as it is."""
 _PLAIN_START: Final = re.compile(r"sh -c '.*; exec totemd-services qemu start %i'")
@@ -107,7 +108,10 @@ def move(pids: Iterable[int], unit: str, member: int) -> None:
     if len(directories) != 1:
         raise OSError(f"cannot find the cgroup of {unit}")
     for pid in pids:
-        Path(*directories, "cgroup.procs").write_text(str(pid))
+        try:
+            Path(*directories, "cgroup.procs").write_text(str(pid))
+        except ProcessLookupError:
+            continue
         # Version 1 has further hierarchies, which a kill does not need.
         for line in _memberships(member) - _memberships(pid):
             _, controllers, path = line.split(":", 2)
@@ -116,4 +120,6 @@ def move(pids: Iterable[int], unit: str, member: int) -> None:
 
 
 def _memberships(pid: int) -> set[str]:
-    return set(Path(f"/proc/{pid}/cgroup").read_text().splitlines())
+    with suppress(OSError):
+        return set(Path(f"/proc/{pid}/cgroup").read_text().splitlines())
+    return set()

@@ -205,6 +205,8 @@ def fetch(
         if arrival := _borrow(order, loans):
             return note, arrival
         reply = ask(note.holder.nodeid, replace(order, step=Step.FORWARD), ANSWER_S)
+        # Reading the note waits for quorum, which says nothing about the other node.
+        answered_at = time.monotonic()
         asked = note
         note = read_note()
         if note.run != asked.run or not note.holder.ident:
@@ -217,7 +219,7 @@ def fetch(
         if whereabouts is not known or is_copying:
             known = whereabouts
             known_since = time.monotonic()
-        choice = choose_start(whereabouts, time.monotonic() - known_since)
+        choice = choose_start(whereabouts, answered_at - known_since)
         failed_pulls += choice is Start.PULL
         if choice is Start.BOOT:
             raise Obsolete(f"its memory was on node {note.holder.nodeid}, and {reply.cause}")

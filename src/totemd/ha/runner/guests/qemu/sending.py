@@ -60,7 +60,8 @@ class Handover:
         try:
             stream = channel.connect(offer.address, offer.port, key)
         except OSError as error:
-            raise Immovable(f"TCP port {offer.port} of {offer.address} cannot be reached: {error}") from None
+            place = f"TCP port {offer.port} of {offer.address}"
+            raise Immovable(f"{place} cannot be reached ({error}); check the target's firewall") from None
         limits = transfer.Limits(service.migration_timeout_s, service.migration_bandwidth_mbit * 1_000_000 // 8)
         return transfer.send(qemu, stream, key, limits, report).paused_at
 

@@ -1,0 +1,517 @@
+"""The hand-over of a running guest, with a real store and real keepers, and models of QEMU and systemd."""
+
+import os
+import shutil
+import socket
+import subprocess
+import sys
+import threading
+from contextlib import suppress
+
+import pytest
+import trio
+from test_ha_qemu import RUN, TOKEN, Crash, Model, Patched, World
+
+from lonely_files import LonelyFiles
+from totemd.client import ConnectionLost, TotemdClientError, open_files
+from totemd.errors import OperatorError
+from totemd.ha.core import handover
+from totemd.ha.core.handover import Mention, Start, Whereabouts, choose_start, receiver_ends
+from totemd.ha.core.migration import Phase
+from totemd.ha.core.model import Definition, Resources
+from totemd.ha.runner.guests.qemu import (
+    attachment,
+    attendant,
+    diskless,
+    keeper,
+    lifecycle,
+    receiver_unit,
+    reception,
+    resumption,
+    runs,
+    runtime,
+    sending,
+    settings,
+    transfer,
+)
+from totemd.ha.runner.guests.qemu.diskless import Immovable
+from totemd.ha.runner.guests.qemu.orders import KeyShare, Order, Reply, Step, Verdict
+from totemd.ha.runner.guests.qemu.process import QemuError
+from totemd.ha.runner.guests.qemu.trial import Provided
+from totemd.record import replace
+from totemd.services.questions.topics import RECEIVER, TOPICS, Caller
+from totemd_lab.booted import ROOT
+
+pytestmark = pytest.mark.realtime
+
+SOURCE = 1
+TARGET = 2
+NO_PID = 2**22 + 1
+SERVICE = Definition(Resources(("ha-qemu@vm.service",), ("192.0.2.9/24",)))
+UNIT = (ROOT / "packaging/systemd/ha-qemu@.service").read_text()
+
+
+class Receiver(Model):
+    """Unlike its base, it becomes the world's QEMU only when it gets the disks."""
+
+    def __init__(self, world, pid):
+        self.world = world
+        self.pid = pid
+        self.memory = None
+        self.state = "inmigrate"
+        self.may_have_run = False
+        self.overlays = ()
+        self.plugged = "nic"
+        self.unit = receiver_unit.name_of("vm")
+
+    def attach(self, plan):
+        assert self.unit == "ha-qemu@vm.service", "the disks are beyond the deadline's kill"
+        assert self.world.qemu is None, "two copies"
+        self.world.qemu = self
+        if self.world.fails_to_attach:
+            raise QemuError("no such image")
+
+    def detach(self, plan):
+        self.world.qemu = None
+
+    def close(self):
+        pass
+
+
+class Nodes(World):
+    """Each thread acts on the node `here.nodeid`."""
+
+    def __init__(self, directory, files, monkeypatch):
+        super().__init__(directory, files, monkeypatch)
+        self.directory = directory
+        self.guest = lifecycle.Guest("vm", directory, self, "vm", ask=self.ask)
+        self.here = threading.local()
+        self.here.nodeid = SOURCE
+        self.receivers = {}
+        self.keepers = {}
+        self.answers = {}
+        self.fails_to_attach = False
+        self.steps_left = -1
+        self.put = self._killable(files.put)
+        patch = monkeypatch.setattr
+        patch(runtime, "receiver_directory", lambda name: directory / str(self.here.nodeid))
+        patch(runtime, "commit", self._killable(runtime.commit))
+        patch(receiver_unit, "start", self._start_keeper)
+        patch(receiver_unit, "stop", lambda name: self.end_receiver(self.here.nodeid))
+        patch(receiver_unit, "move", self._move)
+        patch(keeper.cgroups, "processes", self._processes)
+        patch(keeper, "os", Patched(os, getpid=lambda: NO_PID))
+        patch(keeper, "LOOK_S", 60)
+        patch(resumption, "RETRY_S", 0)
+        for module in (keeper, resumption):
+            patch(module, "Qemu", self)
+        patch(reception, "admit", lambda *_: keeper.Assignment(settings.read("vm"), Provided(), "127.0.0.1", 60))
+        patch(diskless, "describe", lambda qemu: diskless.Layout())
+        patch(attachment, "launch", self._launch_receiver)
+        patch(attachment, "attach", Receiver.attach)
+        patch(attachment, "detach", Receiver.detach)
+        patch(transfer, "obstacle", lambda qemu: "")
+        patch(transfer, "abort", lambda qemu: None)
+        patch(transfer, "send", self._killable(self._send))
+        patch(transfer, "receive", self._receive)
+        patch(transfer, "has_arrived", lambda qemu, wait_s: bool(qemu.memory))
+
+    def __call__(self, directory, pid):
+        return self.receivers[pid]
+
+    def launch(self, directory, command, incoming):
+        return Model(self, incoming)
+
+    def _killable(self, function):
+        def call(*arguments, **options):
+            result = function(*arguments, **options)
+            self.steps_left -= 1
+            if not self.steps_left:
+                raise Crash
+            return result
+
+        return call
+
+    def _processes(self, unit):
+        receiver = self.receivers.get(self.here.nodeid)
+        return {receiver.pid} if receiver and receiver.unit == unit else set()
+
+    def _move(self, pids, unit, member):
+        assert self.qemu is None, "the disks are open"
+        for pid in pids:
+            self.receivers[pid].unit = unit
+
+    def _launch_receiver(self, plan):
+        self.receivers[self.here.nodeid] = Receiver(self, self.here.nodeid)
+        return self.receivers[self.here.nodeid]
+
+    def _send(self, qemu, stream, *_):
+        with stream:
+            stream.sendall(qemu.memory)
+        qemu.state = "postmigrate"
+        return transfer.Sent(0.0, 1)
+
+    def _receive(self, qemu, stream, key):
+        with stream:
+            stream.settimeout(30)
+            qemu.memory = stream.recv(100)
+
+    def _start_keeper(self, name):
+        nodeid = self.here.nodeid
+        directory = runtime.receiver_directory(name)
+        directory.mkdir()
+        door = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
+        door.bind(str(directory / "orders"))
+        door.listen()
+        made = keeper.Keeper(name, self, self.ask)
+
+        def serve():
+            self.here.nodeid = nodeid
+            with door:
+                made.serve(door)
+            shutil.rmtree(directory)
+
+        self.keepers[nodeid] = made, threading.Thread(target=serve, daemon=True)
+        self.keepers[nodeid][1].start()
+
+    def end_receiver(self, nodeid):
+        self.receivers.pop(nodeid, None)
+        if nodeid in self.keepers:
+            with suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as knock:
+                knock.connect(str(self.directory / f"{nodeid}/orders"))
+            self.keepers.pop(nodeid)[1].join(30)
+
+    def is_unwanted(self):
+        return self.keepers[TARGET][0].is_unwanted()
+
+    def ask(self, nodeid, order, timeout_s):
+        if order.step in self.answers:
+            return Reply(self.answers[order.step], "a fault")
+        asker = self.here.nodeid
+        self.here.nodeid = nodeid
+        try:
+            if order.step is Step.OPEN:
+                reception.prepare(order, SERVICE, Provided())
+            return trio.run(reception.relay, replace(order, asker=asker))
+        finally:
+            self.here.nodeid = asker
+
+    def migrate(self):
+        self.guest.migrate(self.qemu, TOKEN, SOURCE, TARGET, lambda progress: None)
+
+    def migrate_until(self, steps):
+        self.steps_left = steps
+        with pytest.raises(Crash):
+            self.migrate()
+
+    def recover(self):
+        return sending.recover(self, "vm", self.directory, self.qemu)
+
+    def start_on(self, nodeid):
+        self.here.nodeid = nodeid
+        (self.directory / "commitment").unlink(missing_ok=True)
+        return self.start()
+
+
+@pytest.fixture(scope="module")
+def store(tmp_path_factory):
+    with LonelyFiles(tmp_path_factory.mktemp("store")) as lonely:
+        yield lonely
+
+
+@pytest.fixture
+def nodes(store, tmp_path_factory, monkeypatch):
+    monkeypatch.setenv("TOTEMD_FILES_SOCKET", str(store.socket))
+    with open_files() as files:
+        nodes = Nodes(tmp_path_factory.mktemp("n"), files, monkeypatch)
+        assert not nodes.start()
+        yield nodes
+        for nodeid in list(nodes.keepers):
+            nodes.end_receiver(nodeid)
+
+
+# The source's steps that leave a trace.
+COMMITTED, INVITED, COPIED, NAMING, NAMED, ENDING = STEPS = range(1, 7)
+
+
+def lose_connection(*_, **__):
+    raise ConnectionLost("no answer")
+
+
+@pytest.mark.parametrize("owner", [SOURCE, TARGET, 3])
+def test_any_node_resumes_the_copied_memory_once(nodes, owner):
+    nodes.migrate()
+    assert not nodes.is_unwanted()
+    assert runs.read_note(nodes, "vm")[0].state, "release 0.4.0 would boot the guest"
+    assert nodes.start_on(owner)
+    assert runtime.take_pause_s(nodes.directory) > 0
+    assert runtime.take_pause_s(nodes.directory) == 0
+    nodes.qemu.end()
+    assert not nodes.start_on(TARGET)
+
+
+@pytest.mark.parametrize("step", STEPS)
+def test_a_source_that_continues_after_a_kill_leaves_no_usable_receiver(nodes, step):
+    nodes.migrate_until(step)
+    assert nodes.recover() == (step != ENDING)
+    if step != ENDING:
+        assert nodes.qemu.state == "running"
+        nodes.qemu.end()
+    assert nodes.start_on(TARGET) == (step == ENDING)
+
+
+@pytest.mark.parametrize("step", [COPIED, NAMING, NAMED, ENDING])
+def test_the_memory_outlasts_the_source_once_it_is_named(nodes, step):
+    nodes.migrate_until(step)
+    assert not nodes.is_unwanted()
+    nodes.qemu.end()
+    nodes.token += 1
+    assert nodes.is_unwanted() == (step < NAMED)
+    nodes.token = TOKEN
+    assert nodes.start_on(TARGET) == (step >= NAMED)
+
+
+def test_a_source_that_cannot_take_the_name_back_never_runs_again(nodes):
+    nodes.migrate_until(NAMED)
+    nodes.put = lose_connection
+    assert not nodes.recover()
+    with pytest.raises(OperatorError, match="cannot be taken back"):
+        nodes.guest.stop(nodes.qemu, moving=True, may_refuse=True)
+    nodes.guest.stop(nodes.qemu, moving=False)
+    assert not nodes.shutdowns
+    nodes.put = nodes.files.put
+    assert nodes.start_on(TARGET)
+
+
+def test_a_source_does_not_continue_once_its_run_has_a_successor(nodes):
+    nodes.migrate_until(NAMED)
+    nodes.files.put(RUN, b"0" * 32)
+    assert not nodes.recover()
+
+
+def test_a_naming_that_arrives_after_the_source_has_continued_fails(nodes):
+    delayed = []
+
+    def put(path, data, **options):
+        if b"in the memory" in data:
+            delayed.append(lambda: nodes.files.put(path, data, **options))
+            lose_connection()
+        return nodes.files.put(path, data, **options)
+
+    nodes.put = put
+    with pytest.raises(ConnectionLost):
+        nodes.migrate()
+    assert nodes.recover()
+    with pytest.raises(TotemdClientError):
+        delayed[0]()
+    assert nodes.is_unwanted()
+
+
+def test_a_guest_that_another_monitor_has_continued_stays(nodes):
+    def put(path, data, **options):
+        nodes.qemu.unpause()
+        return nodes.files.put(path, data, **options)
+
+    nodes.put = put
+    with pytest.raises(QemuError, match="another monitor"):
+        nodes.migrate()
+    assert nodes.recover()
+    assert nodes.is_unwanted()
+
+
+@pytest.mark.parametrize("verdict", [Verdict.SILENT, Verdict.ABSENT, Verdict.GONE])
+def test_the_guest_stays_unless_the_target_confirms(nodes, verdict):
+    nodes.answers[Step.CONFIRM] = verdict
+    with pytest.raises(OperatorError, match="the target has failed"):
+        nodes.migrate()
+    assert nodes.recover()
+    assert nodes.qemu.state == "running"
+
+
+@pytest.mark.parametrize(
+    ("fault", "value"), [("fails_to_attach", True), ("is_locked", True), ("top", "nbd://other"), ("version", (7, 1))]
+)
+def test_a_failed_start_keeps_the_memory_for_another_node(nodes, monkeypatch, fault, value):
+    nodes.migrate()
+    with monkeypatch.context() as broken:
+        broken.setattr(nodes, fault, value)
+        with pytest.raises(OperatorError, match="cannot resume here"):
+            nodes.start_on(TARGET)
+    assert not list(nodes.shared.iterdir())
+    assert nodes.start_on(3)
+
+
+def test_memory_that_even_the_source_cannot_attach_becomes_a_saved_state(nodes):
+    nodes.migrate()
+    nodes.fails_to_attach = True
+    with pytest.raises(OperatorError, match="no such image"):
+        nodes.start_on(SOURCE)
+    assert nodes.start_on(3)
+
+
+def test_copied_memory_does_not_meet_a_changed_disk(nodes):
+    nodes.migrate()
+    nodes.disk.write_bytes(b"something else")
+    with pytest.raises(OperatorError, match="has changed since"):
+        nodes.start_on(TARGET)
+
+
+@pytest.mark.parametrize("verdict", [Verdict.SILENT, Verdict.FAILED, Verdict.IMPOSSIBLE])
+def test_no_answer_is_no_reason_to_boot(nodes, monkeypatch, verdict):
+    monkeypatch.setattr(handover, "SILENCE_S", 0)
+    nodes.migrate()
+    nodes.answers[Step.FORWARD] = verdict
+    with pytest.raises(OperatorError, match="node 2 has its memory"):
+        nodes.start_on(3)
+
+
+def test_the_guest_boots_if_its_receiver_has_ended(nodes):
+    nodes.migrate()
+    nodes.end_receiver(TARGET)
+    assert not nodes.start_on(3)
+
+
+def test_a_receiver_that_was_cut_off_ends_after_the_boot_elsewhere(nodes, monkeypatch):
+    monkeypatch.setattr(handover, "ABSENCE_S", 0)
+    monkeypatch.setattr(handover, "SUPERSEDED_S", 1e-9)
+    nodes.migrate()
+    nodes.answers[Step.FORWARD] = Verdict.ABSENT
+    assert not nodes.start_on(3)
+    assert not nodes.is_unwanted()
+    assert nodes.is_unwanted()
+
+
+def test_orders_of_another_move_leave_a_receiver_alone(nodes):
+    nodes.migrate()
+    with pytest.raises(OperatorError, match="the move is over"):
+        nodes.ask(TARGET, Order(Step.OPEN, "vm", "vm", "earlier"), 1)
+    assert nodes.ask(TARGET, Order(Step.CONFIRM, "vm", "vm", "earlier"), 1).verdict is Verdict.GONE
+    assert nodes.start_on(TARGET)
+
+
+@pytest.mark.parametrize(
+    ("attribute", "value", "cause"),
+    [("state", "paused", "paused"), ("plugged", "", "devices"), ("overlays", ("/a",), "images")],
+)
+def test_a_changed_or_paused_guest_does_not_move_live(nodes, attribute, value, cause):
+    setattr(nodes.qemu, attribute, value)
+    with pytest.raises(Immovable, match=cause):
+        nodes.migrate()
+
+
+@pytest.mark.parametrize("whereabouts", [Whereabouts.ABSENT, Whereabouts.SILENT])
+def test_a_start_first_waits_for_the_node_with_the_memory(whereabouts):
+    assert choose_start(whereabouts, 4) is Start.WAIT
+
+
+@pytest.mark.parametrize("is_confirmed", [False, True])
+def test_without_the_note_a_receiver_ends_only_if_it_cannot_be_named(is_confirmed):
+    assert not receiver_ends(Mention.UNKNOWN, is_confirmed=is_confirmed, is_abandoned=False, superseded_s=0)
+    assert receiver_ends(Mention.UNKNOWN, is_confirmed=is_confirmed, is_abandoned=True, superseded_s=0) != is_confirmed
+
+
+def test_only_the_two_ends_have_the_key():
+    source, target, bystander = (KeyShare() for _ in range(3))
+    assert source.derive(target.public_key) == target.derive(source.public_key) != bystander.derive(source.public_key)
+    for unusable in ("", "xy", "00" * 32):
+        with pytest.raises(OperatorError, match="unusable"):
+            source.derive(unusable)
+
+
+def test_no_api_token_may_give_orders():
+    assert TOPICS[RECEIVER].denial(Caller(1, "ann", "admin"))
+    assert not TOPICS[RECEIVER].denial(Caller(1))
+
+
+def test_the_target_needs_room_and_an_address_of_its_own():
+    reception.check_room(["kvm", "-m", "1G"], 2 << 30)
+    for available_bytes in (1 << 30, None):
+        with pytest.raises(Immovable, match="available"):
+            reception.check_room(["kvm", "-m", "1G"], available_bytes)
+    assigned = ["::1", "10.0.0.1", "192.0.2.9", "192.0.2.1"]
+    apart = replace(SERVICE, migration_network="192.0.2.0/24")
+    assert reception.choose_address(SERVICE, ["10.0.0.1"], assigned) == "10.0.0.1"
+    assert reception.choose_address(apart, ["10.0.0.1"], assigned) == "192.0.2.1"
+    with pytest.raises(Immovable, match="no address"):
+        reception.choose_address(apart, ["10.0.0.1"], assigned[:-1])
+
+
+def test_a_receiver_inherits_limits_and_environment():
+    drop_in = "[Unit]\nAfter=a\n[Service]\n# User=b\nMemoryMax = 9%\nEnvironment=A=%i\\\nB=1\nTimeoutStopSec=1\n"
+    assert receiver_unit.inherited("vm", UNIT + drop_in)[1:] == ["MemoryMax=9%", "Environment=A=vm B=1"]
+
+
+@pytest.mark.parametrize(
+    "line", ["User=qemu", "ProtectSystem=full", "ExecStart=numactl", "Environment=A=%H", "ExecPaths=/"]
+)
+def test_no_receiver_escapes_the_other_settings_of_the_unit(line):
+    with pytest.raises(Immovable, match=line.partition("=")[0]):
+        receiver_unit.inherited("vm", f"{UNIT}{line}\n")
+
+
+@pytest.mark.parametrize(
+    ("script", "cause", "is_impossible"),
+    [
+        ("""echo '{"progress": {"phase": "releasing"}}'; sleep 60""", "", False),
+        ("""echo '{"progress": {"phase": "copying"}}'; sleep 60""", "the copy of its memory was interrupted", False),
+        ("""echo '{"cause": "it is paused", "is_impossible": true}'""", "it is paused", True),
+        ("echo 'totemd-services: no store'; exit 1", "no store", False),
+        ("printf ending >$RUNTIME_DIRECTORY/commitment; kill -9 $$", "", False),
+        ("printf naming >$RUNTIME_DIRECTORY/commitment; kill -9 $$", "the copy of its memory was interrupted", False),
+    ],
+)
+def test_the_runner_stops_the_service_only_if_the_guest_has_left(tmp_path, monkeypatch, script, cause, is_impossible):
+    def interrupt_the_copy():
+        if guests.transfer.progress.phase is Phase.COPYING:
+            guests.interrupt()
+
+    monkeypatch.setattr(runtime, "DIRECTORIES", tmp_path)
+    (tmp_path / "vm").mkdir()
+    (tmp_path / "totemd-services").write_text(f"#!/bin/sh\n{script}\n")
+    (tmp_path / "totemd-services").chmod(0o755)
+    guests = attendant.Attendant(SOURCE, lambda: SERVICE, lambda: False, interrupt_the_copy)
+    guests.units = {"ha-qemu@vm.service": attendant._Guest("vm")}
+    guests.expect_migration()
+    assert trio.run(guests.migrate, {"PATH": f"{tmp_path}:/usr/bin:/bin"}, TARGET) == cause
+    assert guests.transfer.is_impossible == is_impossible
+    assert (guests.transfer.progress.phase is Phase.RELEASING) == (not cause)
+
+
+HEAD_START = """\
+import os, pathlib, subprocess, sys
+from totemd.ha.runner.guests.qemu import head_start
+
+def move(pids, unit, member):
+    if sys.argv[1] == "dead":
+        os._exit(1)
+    if sys.argv[1] == "stopped":
+        os.kill(member, 15)
+
+def start():
+    if sys.argv[1] == "failed":
+        raise OSError("no disk")
+    pathlib.Path("pid").write_text("5\\n")
+    print("resumed in", os.environ["RUNTIME_DIRECTORY"])
+
+head_start.receiver_unit.move = move
+head_start.offer("vm", pathlib.Path.cwd(), start)
+unit = ["sh", "-c", ". ./start; echo ordinary"]
+sys.exit(subprocess.call(unit, env={"RUNTIME_DIRECTORY": ".", "PATH": ".:/usr/bin:/bin"}))
+"""
+
+
+@pytest.mark.parametrize(
+    ("case", "status", "output"),
+    [
+        ("plain", 0, "resumed in .\n"),
+        ("stopped", 0, "resumed in .\nqemu stop vm 5\n"),
+        ("failed", 1, "totemd-services: no disk\n"),
+        ("dead", 0, "ordinary\n"),
+    ],
+)
+def test_the_loaded_start_acts_as_the_start_command(tmp_path, case, status, output):
+    (tmp_path / "totemd-services").write_text('#!/bin/sh\necho "$@" $MAINPID\n')
+    (tmp_path / "totemd-services").chmod(0o755)
+    command = [sys.executable, "-c", HEAD_START, case]
+    done = subprocess.run(command, cwd=tmp_path, stdout=subprocess.PIPE, text=True, timeout=60, check=False)
+    assert (done.returncode, done.stdout) == (status, output)
