@@ -57,6 +57,7 @@ class Guest(Workload):
         self.condition = State.STOPPED
 
     def start(self, token):
+        assert not self.node.runner.shutdown.is_going, "systemd would refuse"
         super().start(token)
         self.condition = self.after_start
         self.report(pause_s=0.0)
@@ -365,15 +366,17 @@ def test_a_cluster_shutdown_saves_at_once():
     assert site.source.purpose is Purpose.SHUTDOWN
 
 
-def test_a_target_that_reboots_first_resumes_the_guest_and_passes_it_on():
+@pytest.mark.parametrize("change", ["", "stop", "shutdown", "maintenance"])
+def test_a_target_that_reboots_keeps_the_memory_until_another_node_has_it(change):
     site = copying()
+    if change:
+        CHANGES[change][0](site)
     site.reboot(3)
     shutdown = site.nodes[3].runner.shutdown
     assert not shutdown.may_exit
     site.source.complete()
-    assert site.run() == [3]
-    site.guest(3).complete()
-    assert site.run() == [1]
+    assert site.run() in ([1], [2])
+    assert not site.guest(3).transfer.has_receiver
     assert shutdown.may_exit
 
 

@@ -80,9 +80,10 @@ class Arrival:
 
         self._released.run_if(is_under_way and stored is not None and stored.migration == self.migration)
         is_target = has_receiver and self.migration.target == self._me.nodeid
-        is_resuming = is_target or self._copy.state is State.STARTING
+        is_resuming = is_target or self._copy.state is State.STARTING or self._must_rescue(situation, placement)
         is_due = is_resuming and not self._released.reached(URGENT_S)
-        self.is_urgent = is_under_way and is_able and (is_due or self._must_take_back(situation, placement))
+        can_start = is_able and self._me.nodeid not in situation.going_hosts
+        self.is_urgent = is_under_way and can_start and (is_due or self._must_take_back(situation, placement))
 
         would_abandon = has_receiver and situation.leaving is not None
         is_in_use = is_under_way and placement.host and situation.lease.quorate
@@ -90,6 +91,15 @@ class Arrival:
         self._unclaimed.run_if(would_abandon and not is_in_use)
         has_waited = self._leaving.reached(HOLD_S) or self._unclaimed.reached(UNCLAIMED_S)
         self.holds_memory = has_receiver and not has_waited
+
+    def _must_rescue(self, situation: Situation, placement: Placement) -> bool:
+        """Return whether the memory would go down with the target's host, because no node would claim as usual."""
+        if self.migration.target not in situation.going_hosts:
+            return False
+        definition = placement.definition
+        is_held_back = situation.is_ending or situation.maintenance or definition.maintenance
+        is_unclaimed = is_held_back or not (definition.started and placement.candidates)
+        return is_unclaimed and placement.ban(self._me.nodeid) in ("", DRAINED) and not placement.pins
 
     def _must_take_back(self, situation: Situation, placement: Placement) -> bool:
         """Return whether this is a drained source, without which the guests would stay paused."""

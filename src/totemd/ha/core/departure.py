@@ -81,7 +81,7 @@ class Departure:
         self.migration = NO_MIGRATION
         """The last move that this node has tried since it got the service."""
         self.runs_on = False
-        """Whether the service is HALTED only because a copy has ended early."""
+        """Whether the service is HALTED only because a copy has ended early, and is to be started again."""
         self._stop: Stop | None = None
         """The stop for which the host was told to migrate."""
         self._interruption = ""
@@ -155,9 +155,9 @@ class Departure:
     def _account_for_halt(self) -> None:
         workload = self._copy.workload
         cause = self._interruption or workload.detail
-        self.runs_on = True
+        self.runs_on = self._process.me.nodeid not in self._situation.going_hosts
         self._copy.give_up_move(cause)
-        if self._interruption:
+        if self._interruption and self.runs_on:
             self._end(Ending.STAYED, cause)
             self._enter(_Stage.WAITING)
         else:
@@ -194,7 +194,8 @@ class Departure:
 
     def _give_up(self, cause: str, *, may_save: bool) -> None:
         """Keep the guests here, or let an ordinary stop move them (MIG-4)."""
-        must_leave = self._situation.leaving or self._situation.is_ending
+        situation = self._situation
+        must_leave = situation.leaving or situation.is_ending or self._process.me.nodeid in situation.going_hosts
         if must_leave or (may_save and not self._placement.is_live_only):
             self._end(Ending.NOT_LIVE, cause)
             self._enter(_Stage.NOT_LIVE)

@@ -165,7 +165,7 @@ class Placement:
         self.migration = found.migration if found else NO_MIGRATION
         is_with_source = found is not None and found.owner.nodeid == self.migration.source
         self.heir = self.migration.target if is_with_source and self._awaits_target() else 0
-        """The node that gets the guests' memory, and so the service, even if it is no candidate (MIG-5); 0 if none."""
+        """The node that gets the guests' memory, and so the service, even if it is drained (MIG-5); 0 if none."""
         self.is_drained_live = self.host in self._drained and self.host in snapshot.policy.drained_live
         self.is_live_only = definition.manner is Manner.LIVE if self.target else self.is_drained_live
         """Whether the administrator would rather keep the guests where they are than save them."""
@@ -175,11 +175,9 @@ class Placement:
         """Once planned, the nodes that would have to stop a service before this one."""
 
     def _awaits_target(self) -> bool:
-        target = self.migration.target
-        if not (self.migration.is_under_way and self.definition.started and target in self.fitness):
-            return False
-        # A runner gives its reason for leaving as the problem.
-        return self._reports[target].leaving or not self.fitness[target].problem
+        fitness = self.fitness.get(self.migration.target)
+        is_able = fitness is not None and not fitness.problem
+        return self.migration.is_under_way and self.definition.started and is_able
 
     def runners_without(self, feature: Feature) -> list[NodeId]:
         """Return the nodes whose connected runner is too old for `feature`."""

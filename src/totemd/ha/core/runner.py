@@ -286,6 +286,7 @@ class Runner:
             grace_s,
             going=self.shutdown.stopping_nodes(),
             is_ending=self.shutdown.is_ending,
+            going_hosts=self.shutdown.going_hosts,
             lingers=self.shutdown.lingers(),
             starts_nothing=self.shutdown.phase is not Phase.SERVING or self._fencer.is_target(now),
         )

@@ -105,6 +105,11 @@ class Shutdown:
         return self._exit is not None and self._exit.purpose is Purpose.SHUTDOWN
 
     @property
+    def going_hosts(self) -> frozenset[NodeId]:
+        """The nodes whose daemon stops after their runner, as at a reboot."""
+        return self._agreed.going | {self._nodeid} if self.is_going else self._agreed.going
+
+    @property
     def is_ending(self) -> bool:
         """Whether all nodes stop their services."""
         return self._agreed.end is not None

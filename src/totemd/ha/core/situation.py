@@ -55,5 +55,7 @@ class Situation:
     """Whether this node is shutting down, or may be fenced at any moment."""
     lingers: bool = False
     """Whether this host powers off, and the others may yet follow."""
+    going_hosts: frozenset[NodeId] = frozenset()
+    """The nodes that reboot or power off. Their systemd refuses to start a unit."""
     is_ending: bool = False
     """Whether all nodes stop their services."""

@@ -232,6 +232,7 @@ SERVICE_VERBS: Final[dict[str, tuple[bool, int]]] = {
     "runner_leave": (True, 1),
     "host_poweroff": (True, 1),
     "service_clean": (False, 1),
+    "runner_shutdown": (True, 1),
     "runner_hang": (True, 1),
     "unit_fail": (True, 1),
     "unit_crash": (True, 1),

@@ -28,6 +28,7 @@ A simulation's schedule can contain the actions below. S is a service's number. 
     runner_expect N                the runner is told that its daemon is about to restart
     runner_kill N SECONDS          the runner is killed, and restarts after SECONDS
     runner_leave N SECONDS         the runner shuts down cleanly, and restarts after SECONDS
+    runner_shutdown N SECONDS      N orders all nodes to stop their services, and reboots after SECONDS
     runner_hang N SECONDS          the runner is not scheduled
     runner_lag N SECONDS           from now on its reads and writes of the shared files take up to SECONDS longer
     check_fail N SECONDS           the followed checks fail on N
@@ -57,6 +58,7 @@ from itertools import count
 from random import Random
 from typing import Final
 
+from totemd.ha.core.marks import Mark
 from totemd.ha.core.ownership import AUTOMATIC, SETTLE_S
 from totemd.ha.core.states import State
 from totemd.ids import NodeId
@@ -273,6 +275,9 @@ class ServiceCluster:
             case "host_poweroff":
                 runner.shut_down(partial(self._stop_daemon, nodeid))
                 self._sim.at(until, self._boot, nodeid)
+            case "runner_shutdown":
+                runner.order = Mark.STOP_ALL
+                self._sim.at(until, self._reboot, nodeid)
             case "runner_hang":
                 runner.hangs_until = until
             case "runner_lag":

@@ -9,6 +9,9 @@ from totemd.sim.schedules.schedule import Action
 from totemd.sim.services.files import Administrator
 from totemd.sim.services.guests import Guests
 
+SHUTDOWN_S: Final = 6.0
+"""How long after the order to stop all services the hosts go down."""
+
 _HOST_FAULTS: Final = ("off", "crash", "pause", "cut")
 
 
@@ -83,7 +86,7 @@ class GuestMove:
                 self._reboot(nodeid)
             case "shutdown":
                 for host in self._sim.hosts:
-                    self._reboot(host)
+                    self._do("runner_shutdown", host, SHUTDOWN_S)
             case "command_kill":
                 self._interrupt(self._source, self._name)
             case "runner_leave":

@@ -268,6 +268,8 @@ class GuestWorkload(SimulatedWorkload):
     def _start(self, token: int, *, runs_on: bool) -> Steps[None]:
         result = State.RUNNING
         try:
+            if self._systemd.is_stopping:
+                raise _Failure("the host is shutting down")
             if not runs_on:
                 yield from self._resume(token)
         except _Failure as failure:

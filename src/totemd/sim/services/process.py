@@ -15,6 +15,7 @@ from totemd.files.core.operations import Change
 from totemd.files.core.steps import Put
 from totemd.ha.core import RUNNER_ENTRY
 from totemd.ha.core.documents import decode
+from totemd.ha.core.marks import NO_MARK, ORDER_ENTRY
 from totemd.ha.core.model import OWNERS, RUNNERS, Definition
 from totemd.ha.core.ownership import Contender, Done, LeaseState, OwnerRecord
 from totemd.ha.core.ports import Answered, Power, Purpose
@@ -74,6 +75,8 @@ class SimulatedRunner:
         self.hangs_until = self.restart_at = 0.0
         self.lag_s = 0.0
         """The longest extra delay of a read or write of the shared files."""
+        self.order = NO_MARK
+        """What `totemctl cluster shutdown` has set on this node."""
         self._has_watchdog = False
         self._exited: Callable[[], None] = lambda: None
         self._endpoint = Guest()
@@ -132,6 +135,7 @@ class SimulatedRunner:
     def shut_down(self, exited: Callable[[], None]) -> None:
         """Begin the host's shutdown, which `exited` continues."""
         self.restart_at, self._exited = inf, exited
+        self._systemd.is_stopping = True
         self._soon(partial(self._core.leave, purpose=Purpose.SHUTDOWN))
 
     def expect_restart(self) -> None:
@@ -165,6 +169,8 @@ class SimulatedRunner:
         assert entries is not None
         if entries.records.client_entries.get(RUNNER_ENTRY) != entry:
             entries.put(self._endpoint, RUNNER_ENTRY, entry, lambda: None)
+        if self.order and ORDER_ENTRY not in entries.records.client_entries:
+            entries.put(self._endpoint, ORDER_ENTRY, bytes([self.order.value]), lambda: None)
 
     def _poll(self) -> None:
         sent_at = self._systemd.now

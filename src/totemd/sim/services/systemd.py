@@ -60,6 +60,8 @@ class Systemd:
         self.stop_s = JOB_S
         self.has_disk = False
         self.has_guest = False
+        self.is_stopping = False
+        """Whether the host shuts down, so that a guest cannot start."""
         self.escapes = False
         """Whether the services' processes are outside their units, so that only an orderly stop ends them."""
         self.fails_until = self.jammed_until = self.check_fails_until = 0.0
@@ -138,6 +140,7 @@ class Systemd:
     def power_off(self) -> None:
         """Simulate a power failure, which ends all of the host's services and timers."""
         self.boots += 1
+        self.is_stopping = False
         self.feed_watchdog(0)
         self._remembered = [name for name, units in self.units.items() if units.token and self.revives]
         for name in self.units:
