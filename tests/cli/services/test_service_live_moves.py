@@ -25,6 +25,7 @@ def test_a_move_says_how_it_would_go_and_how_it_went(site):
     done = json.loads(site.ctl("service move vm hake --json").out)
     assert done["warnings"] == ["vm is saved, and resumes on hake, because no port is free"]
     assert done["services"][0]["migration"]["ending"] == "not-live"
+    assert "vm: it did not move live, because no port is free" in site.ctl("service move vm ling").out
     for words in ("service move vm ling --cancel", "node drain hake --cancel --dry-run"):
         site.ctl(words, 64)
 

@@ -251,7 +251,7 @@ def test_a_guest_is_saved_if_the_targets_own_firewall_blocks_the_ports(site):
     target = others(node)[0]
     table = "table inet own { chain input { type filter hook input priority 0; tcp dport 5460-5467 drop; }; }"
     with broken(site, target, f"nft '{table}'", "nft delete table inet own"):
-        assert re.search(f"running on {target}.*did not move live.*546", site.move(target))
+        assert re.search(f"running on {target}.*\nvm1: it did not move live.*546", site.move(target))
     assert site.counts_on(target) == (target, boot)
 
 
@@ -333,7 +333,11 @@ BREAKAGES = {
     ),
     "typo": (f"echo '-memry 1G' >>{DEFINITION}", f"sed -i /memry/d {DEFINITION}", "cannot move .*invalid option"),
     "resume": (*wrapped('set -- "$@" -m 512M'), "it is not on|was refused"),
-    "other CD": ("echo other >>/opt/cd.iso", "truncate -s 64k /opt/cd.iso", "/opt/cd.iso is not the image"),
+    "other CD": (
+        "echo other >>/opt/cd.iso",
+        "truncate -s 64k /opt/cd.iso",
+        "/opt/cd.iso is not the image|cd0 has 66048 bytes here",
+    ),
 }
 
 

@@ -121,13 +121,18 @@ def _summaries(statuses: Sequence[ServiceStatus]) -> list[str]:
     return lines + [summary(service) for service in statuses if service.state not in settled]
 
 
+def _is_told(outcome: str, summaries: Sequence[str]) -> bool:
+    name, _, clause = outcome.partition(": ")
+    return any(line.startswith(f"{name} ") and clause in line for line in summaries)
+
+
 def print_change(arguments: Namespace, done: ServiceChange, text: str = "") -> int:
     """Print the state of the services that a change affects, or `text`. With --no-wait, say that it was submitted."""
     affected = set(done.affected)
     overview = replace(done.overview, services=tuple(s for s in done.overview.services if s.name in affected))
-    # Only a service's own line says how it has moved.
-    outcomes = done.outcomes if len(overview.services) > NAMES_MAX else ()
-    state = "\n".join(filter(None, [done.advice, *_summaries(overview.services), *outcomes]))
+    summaries = _summaries(overview.services)
+    outcomes = [outcome for outcome in done.outcomes if not _is_told(outcome, summaries)]
+    state = "\n".join(filter(None, [done.advice, *summaries, *outcomes]))
     if not done.changed:
         state = f"Nothing changed. {state}"
     elif arguments.no_wait:
