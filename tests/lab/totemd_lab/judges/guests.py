@@ -41,7 +41,7 @@ class Harm(Enum):
     SOURCE = auto()
     """Its QEMU, its host, its quorum, or the runner, without which an owner must end its services."""
     TARGET = auto()
-    """Its QEMU, its host or its quorum."""
+    """Its receiver, which is a QEMU and its keeper, its host or its quorum."""
     TARGET_RUNNER = auto()
     DISK = auto()
     """The target cannot mount or attach it."""

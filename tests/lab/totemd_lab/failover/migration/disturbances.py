@@ -186,7 +186,7 @@ DISTURBANCES = {
     "freeze-target-qemu": Disturbance(partial(_frozen, "qemu"), "target", Harm.TRANSFER, MIGRATION_TIMEOUT_S + 5),
     "cut-stream": Disturbance(_stream_cut, "target", Harm.STREAM, _OUTAGE_S, EARLY),
     "kill-source-command": Disturbance(partial(_killed, "command"), "source", Harm.TRANSFER, phases=PHASES[:-1]),
-    "kill-target-keeper": Disturbance(partial(_killed, "keeper"), "target"),
+    "kill-target-keeper": Disturbance(partial(_killed, "keeper"), "target", Harm.TARGET),
     "lose-quorum": Disturbance(_all_cut_off, "source", Harm.QUORUM, 10),
     "fail-mount": Disturbance(_unmountable, "target", Harm.DISK, _OUTAGE_S, (Stage.COPYING, Stage.RELEASING)),
     "fail-attach": Disturbance(_read_only, "target", Harm.DISK, _OUTAGE_S, (Stage.COPYING, Stage.RELEASING)),

@@ -68,8 +68,8 @@ class GuestHosts(BootedCluster):
         for node in self.nodes:
             (node.out / "ticks").touch()
             node.add_fuse()
-            node.install("qemu")
             self._join_switch(node)
+        self._install_qemu()
         self.create_cluster(NAMES, failure_timeout_s=2)
         hosts = {node.name: {"ticks": str(node.out / "ticks"), "cgroup": str(node.cgroup)} for node in self.nodes}
         self._probe = Process(Machine(), [*_PROBE, "guest", "vm1.raw", json.dumps(hosts)], self.shared / "sightings")
@@ -77,6 +77,16 @@ class GuestHosts(BootedCluster):
         self._probe_output = stack.enter_context(self._probe.output.open())
         self._partial_line = ""
         self._sightings: list[Sighting] = []
+
+    def _install_qemu(self) -> None:
+        """Unpack the packages once. Running dpkg on each host would take half of a round's preparation."""
+        packages = self.nodes[0].provide("qemu")
+        self.shell(
+            NAMES[0], f"for deb in {packages}/*.deb; do dpkg-deb --fsys-tarfile $deb; done >/lab/shared/qemu.tar"
+        )
+        for name in NAMES:
+            self.shell(name, "tar -xf /lab/shared/qemu.tar --ignore-zeros --keep-directory-symlink -C /")
+        (self.shared / "qemu.tar").unlink()
 
     def _join_switch(self, node: BootedNode) -> None:
         self._switch.attach(node, f"198.51.100.{node.nodeid}/32")

@@ -16,7 +16,7 @@ from totemd_lab.places import Process
 from totemd_lab.waiting import wait_until
 
 QEMU = r"^\S*qemu-system"
-STEP_COMMANDS = r" qemu (migrate|stop|start) "
+STEP_COMMANDS = r" qemu (migrate|stop|start|receive) "
 """The processes that take a move from one phase to the next."""
 
 _AFTER_EVENT = {
