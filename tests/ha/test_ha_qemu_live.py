@@ -186,6 +186,9 @@ DEFINITIONS = {
     "json": """-blockdev '{"driver":"qcow2","node-name":"disk","file":{"driver":"file","filename":"@/top.qcow2"}}' """
     """-device '{"driver":"virtio-blk-pci","drive":"disk","id":"vda"}'""",
     "flash": f"{VIRTIO} -drive if=pflash,format=raw,readonly=on,file=@/bios -drive if=pflash,format=raw,file=@/a",
+    "others": "-drive file=@/boot.raw,format=raw,if=none,id=boot -device virtio-blk-pci,drive=boot,bootindex=0 "
+    "-blockdev file,filename=@/bios,node-name=code,read-only=on -machine pflash0=code -fda @/a "
+    "-device qemu-xhci -drive file=@/c,format=raw,if=none,id=stick -device usb-storage,drive=stick",
     "sockets": f"{VIRTIO} -monitor unix:%/monitor,server,nowait -vnc unix:%/vnc "
     "-chardev socket,id=tty,path=%/tty,server=on,wait=off,logfile=@/tty.log -serial chardev:tty",
 }
@@ -347,6 +350,13 @@ def test_a_copy_to_a_frozen_receiver_is_aborted_after_its_sender_was_killed(host
     hosts.save_and_resume(source)
 
 
+def test_a_receiver_that_cannot_start_says_why(hosts):
+    source = hosts.launch()
+    hosts.settings = Settings((*hosts.settings.command, "-cpu", "abacus"))
+    with pytest.raises(QemuError, match="CPU model 'abacus'"):
+        hosts.receiver(source)
+
+
 def test_a_wrong_key_gets_no_memory(hosts):
     source = hosts.boot()
     receiver, _ = hosts.receiver(source)
@@ -356,7 +366,7 @@ def test_a_wrong_key_gets_no_memory(hosts):
 
 
 def test_a_receiver_that_rejects_the_devices_fails_the_copy(hosts):
-    source = hosts.boot(f"{VIRTIO} -device i6300esb")
+    source = hosts.boot(f"{VIRTIO} -device i6300esb,id=watchdog,addr=9")
     hosts.settings = Settings(hosts.settings.command[:-2])
     with pytest.raises(QemuError, match="the copy has failed"):
         hosts.copy(source)

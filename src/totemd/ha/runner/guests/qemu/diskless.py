@@ -260,7 +260,8 @@ class _Planner:
         if option.name == "blockdev":
             return self._blockdev(value)
         if option.name in options.CHARACTER_DEVICES and value.startswith("file:"):
-            ident = f"{option.name}-{zlib.crc32(value.encode()):x}"
+            # The device of -debugcon looks for that id.
+            ident = "debugcon" if option.name == "debugcon" else f"{option.name}-{zlib.crc32(value.encode()):x}"
             chardev = self._chardev(f"file,id={ident},path={options.escaped(value.removeprefix('file:'))}")
             return ["-chardev", chardev, option.word, f"chardev:{ident}"]
         if option.name == "drive":

@@ -21,6 +21,8 @@ STRONG_THROTTLE_PERCENT: Final = 70
 _THROTTLE: Final = {"cpu-throttle-initial": 30, "cpu-throttle-increment": 20}
 _POLL_S: Final = 0.003
 _CREDENTIALS: Final = "totemd-tls"
+_SPARE: Final = "totemd-connection"
+"""A second descriptor of the connection, which QEMU keeps for `abort`."""
 _KEY_FILE: Final = "keys.psk"
 _TLS_PRIORITY: Final = "NORMAL:-VERS-ALL:+VERS-TLS1.2:-CIPHER-ALL:+AES-256-GCM"
 """TLS 1.3 renews its keys during a long copy, which GnuTLS does unsafely while QEMU's return path reads."""
@@ -139,7 +141,7 @@ def send(
             if diskless.describe(qemu) != layout:
                 raise QemuError("its drives have changed during the copy")
         except BaseException:
-            # Like QMP's yank, this frees a QEMU that is blocked on the connection.
+            # A QEMU that is blocked on the last pages answers no command.
             with suppress(OSError):
                 connection.shutdown(socket.SHUT_RDWR)
             with suppress(OSError):
@@ -153,9 +155,20 @@ def send(
 def abort(qemu: Qemu) -> None:
     """End any copy from this QEMU. The guest continues by itself, unless the copy was complete."""
     qemu.ask("migrate_cancel")
+    _yank(qemu)
     qemu.wait_for_migration()
     _wait_for_run_state(qemu)
     _forget_key(qemu)
+
+
+def _yank(qemu: Qemu) -> None:
+    """Shut the connection down, if there is one. QEMU cannot cancel or yank a migration during its TLS handshake."""
+    backend = {"type": "socket", "data": {"addr": {"type": "fd", "data": {"str": _SPARE}}, "server": False}}
+    with suppress(QemuError):
+        qemu.ask("chardev-add", {"id": _SPARE, "backend": backend})
+    with suppress(QemuError):
+        qemu.ask("yank", {"instances": [{"type": "chardev", "id": _SPARE}]})
+        qemu.ask("chardev-remove", {"id": _SPARE})
 
 
 def _wait_for_run_state(qemu: Qemu) -> None:
@@ -220,6 +233,7 @@ class _Copy:
         # A paused QEMU cannot try again after a failure in the last phase, so that is kept short.
         parameters["downtime-limit"] = LAST_PAGES_MS if is_running else 1
         self._qemu.configure_migration(("auto-converge", "events", "return-path"), parameters)
+        self._qemu.ask("getfd", {"fdname": _SPARE}, [self._connection.fileno()])
         _begin(self._qemu, "migrate", self._connection)
         self._query = self._qemu.post("query-migrate")
         due_at = time.monotonic() + REPORT_S
