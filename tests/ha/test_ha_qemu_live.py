@@ -25,8 +25,7 @@ pytestmark = [pytest.mark.root]
 
 KEY = bytes(range(32))
 MIB = 1 << 20
-# Without a network or graphics card, the BIOS erases the ROM of vapic, and no QEMU can load the state.
-MACHINE = "-machine pc-q35-7.2 -accel tcg -nodefaults -display none -global apic.vapic=off"
+MACHINE = "-machine pc-q35-7.2 -accel tcg -nodefaults -display none"
 VIRTIO = "-drive file=@/boot.raw,format=raw,if=virtio"
 WRAPPER = """\
 #!/bin/sh

@@ -43,18 +43,20 @@ static void report(const char *word) {
     print_number(step);
 }
 
-/* Virtio's legacy interface, polled, with QEMU's default queue size. */
+/* Virtio's legacy interface, polled. The size of the queues depends on QEMU's release. */
 
-enum { NETWORK_CARD = 0x10001af4, BLOCK_DEVICE = 0x10011af4, QUEUE_SIZE = 256 };
-enum { FEATURES = 4, QUEUE_PAGE = 8, QUEUE_SELECT = 14, QUEUE_NOTIFY = 16, STATUS = 18, CONFIGURATION = 20 };
+enum { NETWORK_CARD = 0x10001af4, BLOCK_DEVICE = 0x10011af4, QUEUE_BYTES_MAX = 8 * PAGE_BYTES };
+enum { QUEUE_PAGE = 8, QUEUE_SIZE = 12, QUEUE_SELECT = 14, QUEUE_NOTIFY = 16 };
+enum { FEATURES = 4, STATUS = 18, CONFIGURATION = 20 };
 enum { HAS_DRIVER = 3, DRIVER_READY = 7, HAS_NEXT = 1, DEVICE_WRITES = 2, NO_INTERRUPT = 1 };
 enum { HAS_MAC = 1 << 5, CAN_FLUSH = 1 << 9, ANY_LAYOUT = 1 << 27 };
 
 struct queue {
-    struct descriptor { u64 address; u32 bytes; u16 flags, next; } descriptors[QUEUE_SIZE];
-    volatile struct { u16 flags, count, ring[QUEUE_SIZE]; } offered;
-    _Alignas(PAGE_BYTES) volatile struct { u16 flags, count; struct { u32 id, bytes; } ring[QUEUE_SIZE]; } used;
-    u16 port, number, taken;
+    _Alignas(PAGE_BYTES) u8 memory[QUEUE_BYTES_MAX];
+    struct descriptor { u64 address; u32 bytes; u16 flags, next; } *descriptors;
+    volatile struct { u16 flags, count, ring[]; } *offered;
+    volatile struct { u16 flags, count; struct { u32 id, bytes; } ring[]; } *used;
+    u16 port, number, size, taken;
 };
 
 static u32 read_pci(u32 slot, u32 offset) {
@@ -75,11 +77,16 @@ static u16 start_device(u32 kind, u32 features, struct queue *queues, int count)
     OUT(u8, port + STATUS, HAS_DRIVER);
     OUT(u32, port + FEATURES, features);
     for (int number = 0; number < count; number++) {
-        queues[number].port = port;
-        queues[number].number = number;
-        queues[number].offered.flags = NO_INTERRUPT;
+        struct queue *queue = &queues[number];
         OUT(u16, port + QUEUE_SELECT, number);
-        OUT(u32, port + QUEUE_PAGE, (u32)&queues[number] / PAGE_BYTES);
+        queue->port = port;
+        queue->number = number;
+        queue->size = IN(u16, port + QUEUE_SIZE);
+        queue->descriptors = (void *)queue->memory;
+        queue->offered = (void *)&queue->descriptors[queue->size];
+        queue->used = (void *)(((u32)&queue->offered->ring[queue->size] / PAGE_BYTES + 1) * PAGE_BYTES);
+        queue->offered->flags = NO_INTERRUPT;
+        OUT(u32, port + QUEUE_PAGE, (u32)queue->memory / PAGE_BYTES);
     }
     OUT(u8, port + STATUS, DRIVER_READY);
     return port;
@@ -88,17 +95,17 @@ static u16 start_device(u32 kind, u32 features, struct queue *queues, int count)
 static void offer(struct queue *queue, u16 id, void *buffer, u32 bytes, u16 flags) {
     queue->descriptors[id] = (struct descriptor){(u32)buffer, bytes, flags, id + 1};
     BARRIER();
-    queue->offered.ring[queue->offered.count % QUEUE_SIZE] = id;
-    queue->offered.count++;
+    queue->offered->ring[queue->offered->count % queue->size] = id;
+    queue->offered->count++;
     OUT(u16, queue->port + QUEUE_NOTIFY, queue->number);
 }
 
 /* Return a buffer that the device has finished with, or -1. */
 static int take(struct queue *queue) {
-    if (queue->taken == queue->used.count)
+    if (!queue->size || queue->taken == queue->used->count)
         return -1;
     BARRIER();
-    return queue->used.ring[queue->taken++ % QUEUE_SIZE].id;
+    return queue->used->ring[queue->taken++ % queue->size].id;
 }
 
 /* The network. The guest only ever answers, so the switches find it after a move only if QEMU announces it. */

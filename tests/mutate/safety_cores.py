@@ -61,6 +61,11 @@ CORES = {
         "ha/test_ha_qemu_handover.py",
     ),
     "supervisors": Core("ha/runner/supervisors", "ha/test_ha_supervisors.py"),
+    "copy": Core(
+        "ha/runner/guests/qemu/diskless.py ha/runner/guests/qemu/transfer.py",
+        "ha/test_ha_qemu_transfer.py",
+        "ha/test_ha_qemu_transfer.py",
+    ),
     "version": Core(
         "releases.py services/*version*.py",
         "node services protocol/test_frozen_announcements.py diagnosis/test_health.py",
