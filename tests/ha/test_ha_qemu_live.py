@@ -35,6 +35,8 @@ loader=$libraries/ld-linux-x86-64.so.2
 QEMU_MODULE_DIR=$libraries/qemu exec $loader --library-path $libraries:{root}/lib/x86_64-linux-gnu \\
     {root}/usr/bin/qemu-system-x86_64 -L {root}/usr/share/qemu -L {root}/usr/share/seabios "$@"
 """
+SCRIBBLER = bytes.fromhex("fa b80010 8ed8 66ff060000 fec4 80fc90 75f2 ebed")
+"""A boot sector that keeps incrementing a word in each of 128 pages, and never empties its TLB."""
 LIMITS = transfer.Limits(60)
 SLOWLY = transfer.Limits(60, 4 * MIB)
 
@@ -262,7 +264,12 @@ def test_a_failed_attach_keeps_the_memory_and_closes_the_images(hosts):
     command = [hosts.program, *MACHINE.split(), "-drive", f"file={image},format=raw"]
     other_user = hosts.keep(Qemu.launch(hosts.new_directory(), command, incoming=False))
     other_user.status()
-    fails("lock")
+    # QEMU 10 asks for write access only as the guest continues.
+    with pytest.raises(QemuError, match="lock"):
+        hosts.resume(receiver, plan)
+    assert not receiver.may_have_run
+    attachment.detach(receiver, plan)
+    assert not hosts.open_files(receiver)
     other_user.end()
     moved = hosts.move(receiver)
     with pytest.raises(QemuError, match="is running"):
@@ -401,14 +408,22 @@ def test_a_busy_guest_meets_the_time_limit_or_is_throttled(hosts):
 
 
 def test_an_emulation_that_loses_writes_is_refused_with_advice_that_works(hosts):
-    source = hosts.boot(f"{VIRTIO} -m 32M")
-    if source.version() < (9, 0):
-        with pytest.raises(QemuError, match="could corrupt") as refusal:
-            hosts.copy(source)
+    (hosts.mount / "boot.raw").write_bytes((SCRIBBLER.ljust(510) + b"\x55\xaa").ljust(MIB))
+
+    def low_memory(qemu):
+        qemu.ask("pmemsave", {"val": 0, "size": 0x90000, "filename": f"{hosts.mount}/dump"})
+        return (hosts.mount / "dump").read_bytes()
+
+    source = hosts.launch(f"{VIRTIO} -m 32M")
+    if cause := transfer.obstacle(source):
+        assert source.version() < (9, 0)
         source.end()
-        source = hosts.boot(f"{VIRTIO} {str(refusal.value).rpartition(': ')[2]}")
-    assert not transfer.obstacle(source)
-    hosts.move(source)
+        source = hosts.launch(f"{VIRTIO} {cause.rpartition(': ')[2]}")
+    source.unpause()
+    wait(lambda: "EIP=00007c" in source.ask("human-monitor-command", {"command-line": "info registers"}))
+    receiver, _ = hosts.copy(source, transfer.Limits(60, 15 * MIB))
+    is_same = low_memory(receiver) == low_memory(source)
+    assert is_same
 
 
 def test_what_only_qemu_knows_is_refused_before_the_copy(hosts):
