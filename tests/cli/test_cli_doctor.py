@@ -478,6 +478,9 @@ def test_the_advice_opens_the_migration_ports_only_for_qemu(has_qemu: bool, monk
     monkeypatch.setattr("shutil.which", lambda name: has_qemu and name.startswith("qemu-system-"))
     advice = str(lines(doctor_checks.check_ports(configuration(nodes=3), None)))
     assert ("tcp dport 5460-5467 accept" in advice) == has_qemu
+    whole_ring = SimpleNamespace(members=(1, 2, 3))
+    advice = str(lines([doctor_checks._check_firewall(configuration(nodes=3), whole_ring, "5405")]))
+    assert ("tcp dport 5460-5467 accept" in advice) == has_qemu
 
 
 def test_unsynchronized_clock(monkeypatch: pytest.MonkeyPatch) -> None:

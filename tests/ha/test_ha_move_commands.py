@@ -1,9 +1,11 @@
 """What moves, drains and cancellations conclude from the nodes' state, what they write, and how long they wait."""
 
+from contextlib import ExitStack
 from types import SimpleNamespace
 
 import pytest
 
+from totemd.admin.nodes import evacuation
 from totemd.client._decoding import decode as decode_reply
 from totemd.client.errors import Refused
 from totemd.client.records import Node, decode_status
@@ -132,6 +134,24 @@ def test_a_move_can_be_cancelled_until_the_source_has_ended(admin, files):
     files.copies(Phase.RELEASING)
     with pytest.raises(Refused, match="too late"):
         admin.cancel_move(NAME)
+
+
+def test_a_takeover_keeps_the_migration_for_the_target(admin, files):
+    files.copies(Phase.RELEASING)
+    view = files.view()
+    view.present = {}
+    files.current_view = lambda: view
+    assert admin.takeover(NAME, 1).changed
+    assert not files.view().held(NAME)
+    assert files.view().migration(NAME).is_under_way
+
+
+def test_emptying_a_node_for_its_shutdown_keeps_a_live_drain_live(admin, files):
+    admin.drain(1, live=True)
+    session = SimpleNamespace(progress=print, warn=print)
+    with ExitStack() as until, pytest.raises(Refused, match="not finished"):
+        evacuation._drain(session, admin, files.view(), 1, 0, until)
+    assert files.view().snapshot.policy.drained_live == (1,)
 
 
 @pytest.mark.parametrize("command", ["move", "drain"])

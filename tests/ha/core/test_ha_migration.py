@@ -458,6 +458,66 @@ def test_a_resume_does_not_wait_for_the_services_that_the_guest_starts_after():
     assert site.run() == [3]
 
 
+def test_a_part_that_returns_before_the_release_is_stopped_again():
+    site = copying()
+    site.source.complete()
+    site.source.condition = State.STRAY
+    assert site.run() == [3]
+    assert site.record.migration.ending is Ending.LIVE
+
+
+def test_maintenance_freezes_a_source_whose_stop_has_failed():
+    site = copying()
+    site.source.complete()
+    site.source.condition = State.BLOCKED
+    site.edit(maintenance=True)
+    assert site.record.terms.mode == FROZEN
+    site.source.condition = State.STOPPED
+    assert site.run() == [3]
+
+
+def without_source_and_receiver():
+    site = copying()
+    site.nodes[1].has_runner = False
+    site.guest(3).report(has_receiver=False)
+    return site
+
+
+@pytest.mark.parametrize("change", ["stop", "maintenance"])
+def test_a_migration_that_has_left_no_receiver_starts_nothing(change):
+    site = without_source_and_receiver()
+    CHANGES[change][0](site)
+    assert site.run(10.0) == []
+    assert site.reboot(3) == []
+
+
+def test_a_drained_target_without_a_receiver_does_not_delay_a_failover():
+    site = without_source_and_receiver()
+    site.drain(3)
+    assert site.run(5.0) == [2]
+
+
+@pytest.mark.parametrize("is_dead", [True, False])
+def test_no_node_waits_for_a_target_that_is_dead_or_unable(is_dead):
+    site = copying()
+    site.source.complete()
+    site.guest(3).problem = "its unit is missing"
+    site.nodes[3].has_runner = not is_dead
+    assert site.run() in ([1], [2])
+
+
+def test_a_target_does_not_claim_beside_a_stray_copy():
+    site = copying()
+    site.guest(2).is_slow = True
+    site.guest(2).condition = State.STRAY
+    site.run()
+    site.source.complete()
+    assert site.run() == []
+    assert not site.record.owner.instance
+    site.guest(2).condition = State.STOPPED
+    assert site.run() == [3]
+
+
 def test_a_resume_that_hangs_can_be_stopped():
     site = copying()
     site.wait(URGENT_S)

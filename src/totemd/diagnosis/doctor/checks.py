@@ -230,15 +230,18 @@ def _check_firewall(configuration: Configuration, status: Status | None, ports: 
     join = f"TCP {configuration.join_port}" if configuration.cluster_id else ""
     wanted = join if whole else " and ".join(filter(None, (f"UDP {ports}", join)))
     text = f"all nodes are in the ring, so no firewall blocks UDP {ports}" if whole else ""
-    if not wanted:
-        return ok("firewall", text)
-    needed = f"{wanted} must be open to {'nodes that join' if whole else 'the other nodes'}"
+    needs = [f"{wanted} must be open to {'nodes that join' if whole else 'the other nodes'}"] if wanted else []
     known = text and f"{text}; "
     transport = configuration.transport
     ranges = ring_ports(transport, (configuration.join_port,) if join else ())
     for migration in migration_ports():
         ranges.append(migration)
-        needed += f", and TCP {migration.span('-')} for the live migration of virtual machines"
+        span = f"TCP {migration.span('-')}"
+        needs.append(f"{span} must be open for the live migration of virtual machines")
+        wanted = wanted or span
+    if not needs:
+        return ok("firewall", text)
+    needed = ", and ".join(needs)
     igmp = needs_igmp(transport)
     interface = interface_of(transport.local_address)
     peers = [node.address for node in configuration.nodes if node.nodeid != configuration.local.nodeid]

@@ -94,7 +94,8 @@ class Arrival:
 
     def _must_rescue(self, situation: Situation, placement: Placement) -> bool:
         """Return whether the memory would go down with the target's host, because no node would claim as usual."""
-        if self.migration.target not in situation.going_hosts:
+        report = placement.fitness.get(self.migration.target)
+        if not (report and report.has_receiver and self.migration.target in situation.going_hosts):
             return False
         definition = placement.definition
         is_held_back = situation.is_ending or situation.maintenance or definition.maintenance

@@ -98,9 +98,10 @@ class Departure:
         return self._stage in (_Stage.WAITING, _Stage.ANNOUNCING, _Stage.ORDERED)
 
     @property
-    def is_idle(self) -> bool:
-        """Whether no move of guests has begun, live or not."""
-        return self._stage is _Stage.IDLE
+    def delays_maintenance(self) -> bool:
+        """Whether a move of guests has begun, live or not. A failed stop may need the maintenance for its repair."""
+        is_blocked = self._stage is _Stage.ORDERED and self._copy.state is State.BLOCKED
+        return self._stage is not _Stage.IDLE and not is_blocked
 
     @property
     def completed_stop(self) -> Stop | None:
@@ -219,7 +220,8 @@ class Departure:
 
         if self._stage is _Stage.ORDERED:
             self._interrupt(_CANCELLED if is_cancelled else self._change(stop, is_wanted=is_wanted))
-            return None
+            # A part may become active again between the stop and the release.
+            return self._stop if self._copy.state in FOREIGN else None
         if self._stage is not _Stage.NOT_LIVE:
             is_wanted = is_wanted and self._copy.state in _WORKING and (self.is_active or has_guests(self._placement))
         if stop is None or not is_wanted:

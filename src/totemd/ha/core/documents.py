@@ -32,6 +32,7 @@ _OMITTED_IF_DEFAULT: Final = (
     "escapes",
     "fencing",
     "fixed_startup",
+    "has_receiver",
     "is_unproven",
     "left_for_shutdown",
     "manner",

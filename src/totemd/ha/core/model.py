@@ -644,6 +644,8 @@ class Fitness:
     """`problem` and `stray` follow from it. Release 0.4.0 reads and writes only those."""
     unobserved: bool = False
     """Whether `stray` is set only because the node cannot rule out a copy (OWN-33)."""
+    has_receiver: bool = False
+    """As in `Transfer`. An owner record can still tell of a migration long after its receiver has ended."""
 
 
 @record

@@ -177,7 +177,9 @@ class Placement:
     def _awaits_target(self) -> bool:
         fitness = self.fitness.get(self.migration.target)
         is_able = fitness is not None and not fitness.problem
-        return self.migration.is_under_way and self.definition.started and is_able
+        has_receiver = fitness is not None and fitness.has_receiver
+        would_claim = has_receiver or self.migration.target in self.candidates
+        return self.migration.is_under_way and self.definition.started and is_able and would_claim
 
     def runners_without(self, feature: Feature) -> list[NodeId]:
         """Return the nodes whose connected runner is too old for `feature`."""

@@ -279,7 +279,7 @@ class Service:
         return holds_reservation or self._left_running(now)
 
     def _in_maintenance(self, situation: Situation) -> bool:
-        is_between_nodes = self._must_continue or not self._departure.is_idle
+        is_between_nodes = self._must_continue or self._departure.delays_maintenance
         return (situation.maintenance or self.definition.maintenance) and not is_between_nodes
 
     @property
@@ -585,6 +585,7 @@ class Service:
             power_fenced=power_fenced,
             observation=self._reported_observation(),
             unobserved=is_unobserved,
+            has_receiver=workload.transfer.has_receiver,
         )
 
     def _reported_observation(self) -> Observation:
