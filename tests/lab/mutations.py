@@ -1433,11 +1433,11 @@ MUTATIONS = (
         "one guest",
     ),
     _ownership(
-        "a target does not resume a guest that is to stop (MIG-5)",
+        "a host reboots with the only memory (MIG-6)",
         Arrival.review,
-        "is_target = has_receiver and",
-        "has_receiver = is_target = False and",
-        "guest-shutdown",
+        "has_receiver and not has_waited",
+        "False",
+        "guest-reboot",
         "a guest keeps its memory",
     ),
     _ownership(
