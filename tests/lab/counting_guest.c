@@ -1,7 +1,7 @@
 /* A guest without an operating system, for QEMU's q35 with a virtio disk and, optionally, a virtio network card.
- * totemd_lab/guest.py builds it, and defines FILLED_PAGES, DIRTY_PAGES_PER_S, ADDRESS and PORT.
+ * totemd_lab/guest.py builds it, and defines FILLED_PAGES, DIRTY_PAGES_PER_S, TICKS_PER_S, ADDRESS and PORT.
  *
- * It counts ten steps a second, and prints "WORD BOOT STEP" in hex on the first serial port:
+ * It counts a step every ten ticks, and prints "WORD BOOT STEP" in hex on the first serial port:
  *   found  the newest step that the disk has at a boot
  *   count  this step is flushed to the disk
  *   stale  the disk has failed, or does not have what this memory has written
@@ -14,7 +14,7 @@ typedef unsigned short u16;
 typedef unsigned int u32;
 typedef unsigned long long u64;
 
-enum { TICKS_PER_S = 100, TICKS_PER_STEP = 10, PAGE_BYTES = 4096 };
+enum { TICKS_PER_STEP = 10, PAGE_BYTES = 4096 };
 enum { SERIAL_PORT = 0x3f8, PM_STATUS = 0x600, PM_ENABLE = 0x602, PM_CONTROL = 0x604 };
 enum { POWER_BUTTON = 0x100, POWER_OFF = 0x2000 };
 

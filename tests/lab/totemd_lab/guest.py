@@ -30,11 +30,14 @@ class Report(NamedTuple):
     step: int
 
 
-def build_disk(path: Path, filled_mib: int = 1, dirty_mib_per_s: float = 0, address: str = ADDRESS) -> None:
-    """Write a bootable raw image of 1 MiB."""
+def build_disk(
+    path: Path, filled_mib: int = 1, dirty_mib_per_s: float = 0, address: str = ADDRESS, ticks_per_s: int = 100
+) -> None:
+    """Write a bootable raw image of 1 MiB. The timer needs at least 19 ticks a second."""
     constants = {
         "FILLED_PAGES": filled_mib * _PAGES_PER_MIB,
         "DIRTY_PAGES_PER_S": round(dirty_mib_per_s * _PAGES_PER_MIB),
+        "TICKS_PER_S": ticks_per_s,
         "ADDRESS": hex(int(IPv4Address(address))),
         "PORT": ECHO_PORT,
     }
