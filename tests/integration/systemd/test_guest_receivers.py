@@ -3,11 +3,11 @@
 from contextlib import ExitStack, contextmanager
 
 import pytest
-from totemd_lab.failover.migration.hosts import UNIT, GuestHosts
-from totemd_lab.failover.migration.rounds import settle
 
 from totemd_lab.booted import NAMES, others
 from totemd_lab.builds import snapshot
+from totemd_lab.failover.migration.hosts import UNIT, GuestHosts
+from totemd_lab.failover.migration.rounds import settle
 
 pytestmark = [pytest.mark.root, pytest.mark.systemd]
 
@@ -61,6 +61,16 @@ def copying(hosts, target):
     hosts.shell(target, "totemctl service set vm1 --migration-bandwidth 1000")
 
 
+@contextmanager
+def releasing(hosts, source, target, delay_s):
+    """Enter when the source's QEMU has ended, and hold up the release."""
+    hosts.shell(source, "touch /run/unreleased")
+    with drop_in(hosts, source, f"ExecStopPost=-sh -c 'rm /run/unreleased && sleep {delay_s}'"):
+        move(hosts, target, "--no-wait")
+        hosts.wait("the source has ended", lambda: not hosts.node(source).path("/run/unreleased").exists(), 30)
+        yield
+
+
 def test_a_receiver_has_the_limits_of_the_unit_and_becomes_its_main_process(hosts):
     target = others(settle(hosts))[0]
     with drop_in(hosts, target, 'LimitNOFILE=777\nEnvironment="GUEST=my %i"\nNice=1\nMemoryMax=90%'):
@@ -106,11 +116,7 @@ def test_the_memory_comes_back_from_a_target_that_cannot_resume(hosts, fault):
 def test_a_named_receiver_outlasts_its_runner_and_the_source(hosts):
     source = settle(hosts)
     target = others(source)[0]
-    hold = "ExecStopPost=sh -c 'rm /run/unreleased; sleep 60'"
-    hosts.shell(source, "touch /run/unreleased")
-    with drop_in(hosts, source, hold):
-        move(hosts, target, "--no-wait")
-        hosts.wait("the source has ended", lambda: not hosts.node(source).path("/run/unreleased").exists(), 30)
+    with releasing(hosts, source, target, 60):
         hosts.shell(target, "systemctl kill --signal=KILL totemd-services")
         hosts.node(source).kill()
         assert LIVE in last_start(hosts, settle(hosts))
@@ -122,6 +128,15 @@ def test_the_guest_runs_on_if_the_command_that_copies_is_killed(hosts):
     with copying(hosts, others(source)[0]):
         hosts.shell(source, f"for p in $(cat {runner}); do ! grep -qzx migrate /proc/$p/cmdline || kill -9 $p; done")
         assert settle(hosts) == source
+
+
+def test_the_memory_outlasts_a_poweroff_of_all_hosts_after_the_source_has_ended(hosts):
+    source = settle(hosts)
+    with releasing(hosts, source, others(source)[0], 5):
+        for node in hosts.nodes:
+            node.begin_poweroff()
+        hosts.wait("all hosts are off", lambda: sum(node.finish_poweroff() for node in hosts.nodes) == len(NAMES), 60)
+        assert "from its saved state" in last_start(hosts, settle(hosts))
 
 
 def test_a_clean_shutdown_of_the_host_migrates_first(hosts):

@@ -209,9 +209,9 @@ class Systemd:
 
     # Requests
 
-    async def start(self, name: str) -> None:
+    async def start(self, name: str, mode: str = "replace") -> None:
         """Queue a start job."""
-        await self._bus.call(MANAGER, "StartUnit", "ss", name, "replace")
+        await self._bus.call(MANAGER, "StartUnit", "ss", name, mode)
 
     def start_soon(self, name: str) -> None:
         """Like `start`, without waiting for systemd's answer."""

@@ -113,6 +113,27 @@ class UnitGroup:
                 return
         await before_next()
 
+    async def start_despite_shutdown(self, before_next: Callable[[], Awaitable[None]]) -> None:
+        """Like `start`, on a host that is shutting down. systemd then starts a unit only without its dependencies."""
+        await self.wait_for_systemd()
+        for state in self.states.values():
+            state.forget()
+        needed = self.scope.reach(self.scope.start_order, lambda unit: unit.pulls) & self.states.keys()
+        for name in [unit.name for unit in reversed(self.scope.stop_order()) if unit.name in needed]:
+            if not self.states[name].is_down:
+                continue
+            await self.supervised.guard()
+            await self.supervised.refuse_second_copy([name])
+            await before_next()
+            await self._systemd.start(name, _AT_ONCE)
+            await self._wait_for_job(name)
+            if self.states[name].job_failure:
+                raise OSError(await self.describe_failure(name))
+        await before_next()
+
+    async def _wait_for_job(self, name: str) -> None:
+        await self._wait_until(lambda: not self.states[name].has_job)
+
     async def _guard_payloads(self, name: str) -> None:
         """Claim what a unit's start will hand to other supervisors, which remember it from their first moment."""
         await self.supervised.guard()

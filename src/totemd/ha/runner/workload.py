@@ -641,7 +641,11 @@ class SystemdWorkload:
             self._owes_addresses = self._definition.address_last and not self._addresses.remains()
             if not self._owes_addresses:
                 self._add_addresses()
-            await self._group.start(self._stopper.kept, self._watch_mounts)
+            # A guest's memory would end with this host, and only a guest that has resumed can be saved.
+            if self.transfer.has_receiver and await self._systemd.is_shutting_down():
+                await self._group.start_despite_shutdown(self._watch_mounts)
+            else:
+                await self._group.start(self._stopper.kept, self._watch_mounts)
             self.guests.note_started()
             with SHORTAGES.tolerated():
                 self._presence.record()
