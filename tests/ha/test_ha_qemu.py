@@ -87,6 +87,10 @@ class Model:
             self.world.resumed.append(self.memory)
         self._work()
 
+    def ask(self, command):
+        assert command == "quit"
+        self.end()
+
     def announce(self):
         assert self.memory
 

@@ -295,7 +295,7 @@ class Guest:
     def migrate(
         self, qemu: Qemu, token: int, source: NodeId, target: NodeId, report: Callable[[Progress], None]
     ) -> None:
-        """Copy the guest into a receiver, and end QEMU. After an error or a kill, `sending.recover` must follow.
+        """Copy the guest into a receiver, and tell QEMU to end. `sending.recover` must follow an error or a kill.
 
         Raises Immovable, OperatorError, OSError or TotemdClientError.
         """
@@ -337,7 +337,11 @@ class Guest:
         self._check_unchanged(qemu, opened)
         runtime.commit(self._directory, Commitment.ENDING)
         (self._directory / "left").write_text(f"{self._name} has copied its memory to node {target}\n")
-        qemu.end()
+        # The unit's stop begins while QEMU frees its memory, and waits for that.
+        try:
+            qemu.ask("quit")
+        except OSError:
+            qemu.end()
         report(Progress(Phase.RELEASING))
 
     def _check_unchanged(self, qemu: Qemu, opened: Sequence[drives.Drive]) -> None:
