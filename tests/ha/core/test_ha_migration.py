@@ -57,7 +57,7 @@ class Guest(Workload):
         self.condition = State.STOPPED
 
     def start(self, token):
-        assert not self.node.runner.shutdown.is_going, "systemd would refuse"
+        assert self.transfer.has_receiver or not self.node.runner.shutdown.is_going, "systemd would refuse"
         super().start(token)
         self.condition = self.after_start
         self.report(pause_s=0.0)
@@ -358,6 +358,16 @@ def test_maintenance_does_not_leave_a_guest_on_a_host_that_has_begun_to_reboot()
     site.source.halt()
     assert site.run() == []
     assert site.source.purpose is Purpose.SHUTDOWN
+
+
+def test_a_target_that_reboots_with_all_others_resumes_the_guest_to_save_it():
+    site = copying()
+    for nodeid in site.nodes:
+        site.reboot(nodeid)
+    site.source.complete()
+    assert site.run() == []
+    assert not site.guest(3).transfer.has_receiver
+    assert site.guest(3).purpose is Purpose.SHUTDOWN
 
 
 def test_a_cluster_shutdown_saves_at_once():

@@ -25,6 +25,12 @@ def resuming(migration: Migration) -> Migration:
     return replace(migration, progress=replace(migration.progress, phase=Phase.RESUMING))
 
 
+def _has_rescuer(situation: Situation, placement: Placement) -> bool:
+    """Return whether a host that stays up may run the service."""
+    staying = placement.fitness.keys() - situation.going_hosts
+    return any(placement.ban(nodeid) in ("", DRAINED) for nodeid in staying)
+
+
 class Arrival:
     """One node's part in a migration that another tenure has begun."""
 
@@ -82,7 +88,8 @@ class Arrival:
         is_target = has_receiver and self.migration.target == self._me.nodeid
         is_resuming = is_target or self._copy.state is State.STARTING or self._must_rescue(situation, placement)
         is_due = is_resuming and not self._released.reached(URGENT_S)
-        can_start = is_able and self._me.nodeid not in situation.going_hosts
+        is_last_resort = is_target and not _has_rescuer(situation, placement)
+        can_start = is_able and (is_last_resort or self._me.nodeid not in situation.going_hosts)
         self.is_urgent = is_under_way and can_start and (is_due or self._must_take_back(situation, placement))
 
         would_abandon = has_receiver and situation.leaving is not None

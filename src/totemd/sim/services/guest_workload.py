@@ -268,7 +268,7 @@ class GuestWorkload(SimulatedWorkload):
     def _start(self, token: int, *, runs_on: bool) -> Steps[None]:
         result = State.RUNNING
         try:
-            if self._systemd.is_stopping:
+            if self._systemd.is_stopping and not self.transfer.has_receiver:
                 raise _Failure("the host is shutting down")
             if not runs_on:
                 yield from self._resume(token)

@@ -61,7 +61,7 @@ class Systemd:
         self.has_disk = False
         self.has_guest = False
         self.is_stopping = False
-        """Whether the host shuts down, so that a guest cannot start."""
+        """Whether the host shuts down, so that a guest can start only from its receiver."""
         self.escapes = False
         """Whether the services' processes are outside their units, so that only an orderly stop ends them."""
         self.fails_until = self.jammed_until = self.check_fails_until = 0.0
