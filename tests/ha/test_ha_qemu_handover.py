@@ -32,9 +32,11 @@ from totemd.ha.runner.guests.qemu import (
     runtime,
     sending,
     settings,
+    sharing,
     transfer,
 )
 from totemd.ha.runner.guests.qemu.diskless import Immovable
+from totemd.ha.runner.guests.qemu.drives import Drive
 from totemd.ha.runner.guests.qemu.orders import KeyShare, Order, Reply, Step, Verdict
 from totemd.ha.runner.guests.qemu.process import QemuError
 from totemd.ha.runner.guests.qemu.trial import Provided
@@ -90,6 +92,7 @@ class Nodes(World):
         self.receivers = {}
         self.keepers = {}
         self.answers = {}
+        self.elsewhere = {}
         self.fails_to_attach = False
         self.steps_left = -1
         self.put = self._killable(files.put)
@@ -187,6 +190,9 @@ class Nodes(World):
     def ask(self, nodeid, order, timeout_s):
         if order.step in self.answers:
             return Reply(self.answers[order.step], "a fault")
+        if order.step is Step.LOOK:
+            self.qemu.unpause()
+            return Reply(marks=sharing.look(replace(order, **self.elsewhere)))
         asker = self.here.nodeid
         self.here.nodeid = nodeid
         try:
@@ -347,6 +353,37 @@ def test_memory_that_even_the_source_cannot_attach_becomes_a_saved_state(nodes):
     with pytest.raises(OperatorError, match="no such image"):
         nodes.start_on(SOURCE)
     assert nodes.start_on(3)
+
+
+def restart_without_state_directory(nodes):
+    nodes.qemu.end()
+    nodes.top = nodes.disk
+    nodes.files.put("/guests/vm.qemu", b"kvm")
+    nodes.start()
+
+
+def test_a_guest_without_a_state_directory_moves_live_and_is_never_saved(nodes):
+    restart_without_state_directory(nodes)
+    nodes.migrate()
+    nodes.fails_to_attach = True
+    with pytest.raises(OperatorError, match="no such image"):
+        nodes.start_on(SOURCE)
+    assert runs.read_note(nodes, "vm")[0].holder.nodeid == SOURCE
+    nodes.fails_to_attach = False
+    assert nodes.start_on(3)
+
+
+def test_without_a_state_directory_the_target_must_be_seen_to_have_the_same_images(nodes):
+    restart_without_state_directory(nodes)
+    nodes.elsewhere = {"drives": (Drive("disk", (__file__,), is_disk=True),), "written": (__file__,)}
+    with pytest.raises(Immovable, match="another file"):
+        nodes.migrate()
+    nodes.answers[Step.LOOK] = Verdict.SILENT
+    with pytest.raises(Immovable, match="cannot examine"):
+        nodes.migrate()
+    nodes.disk_name = "nbd://localhost/vm"
+    with pytest.raises(Immovable, match="network disk"):
+        nodes.migrate()
 
 
 def test_copied_memory_does_not_meet_a_changed_disk(nodes):

@@ -25,12 +25,12 @@ def booted():
 
 @pytest.fixture
 def hosts(booted, tmp_path):
-    boot = booted.reports()[-1].boot
+    booted.expected_boot = booted.reports()[-1].boot
     yield booted
     booted.save_journals(tmp_path)
     settle(booted)
     booted.check()
-    assert booted.reports()[-1].boot == boot
+    assert booted.reports()[-1].boot == booted.expected_boot
     assert booted.lasting_leftovers() == []
 
 
@@ -143,3 +143,19 @@ def test_a_clean_shutdown_of_the_host_migrates_first(hosts):
     source = settle(hosts)
     hosts.node(source).stop()
     assert LIVE in last_start(hosts, settle(hosts))
+
+
+def test_without_a_state_directory_a_guest_moves_live_unless_each_node_has_its_own_image(hosts):
+    def redefine(edit):
+        hosts.shell(NAMES[0], f"sed -i '{edit}' /etc/totemd/shared/guests/vm1.qemu && totemctl service restart vm1")
+        return others(settle(hosts))[0]
+
+    for name in NAMES:
+        hosts.shell(name, "truncate -s 1M /lab/shared/data.raw /opt/data.raw")
+    target = redefine("/^StateDirectory/d; $a -drive file=/lab/shared/data.raw,format=raw,if=virtio")
+    assert "moved live" in move(hosts, target, "--live")
+    target = redefine("s,/lab/shared/data,/opt/data,")
+    assert "/opt/data.raw is another file" in move(hosts, target, "--dry-run")
+    assert "/opt/data.raw is another file" in move(hosts, target)
+    assert hosts.wait_for_guest() == target
+    hosts.expected_boot += 3

@@ -373,7 +373,7 @@ class RunnerProcess:
             guests = workload.guests
             await guests.examine(afresh=True)
             units = replace(units, warnings=units.warnings + guests.warnings, qemu_version=guests.qemu_version)
-            why_not_live, why_not_saved = await guests.obstacles()
+            why_not_live, why_not_saved = await guests.obstacles(name)
             units = replace(units, why_not_live=why_not_live, why_not_saved=why_not_saved)
         check_failure = ""
         if definition.followed_url and (not definition.allow or self._me.nodeid in definition.allow):

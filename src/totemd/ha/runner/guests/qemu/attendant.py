@@ -10,7 +10,7 @@ from typing import Final
 
 import trio
 
-from totemd.client import TotemdClientError
+from totemd.client import TotemdClientError, blocking
 from totemd.client._files import files_at
 from totemd.errors import OperatorError
 from totemd.ha.core.documents import InvalidDocument, decode
@@ -30,6 +30,7 @@ from totemd.ha.runner.guests.qemu import (
     runtime,
     sending,
     settings,
+    sharing,
     trial,
 )
 from totemd.ha.runner.guests.qemu.diskless import Immovable
@@ -150,12 +151,12 @@ class Attendant:
 
     # Live migration
 
-    async def obstacles(self) -> tuple[str, str]:
-        """Return why the guests cannot move live from this node, or to it, and why they cannot be saved here."""
+    async def obstacles(self, name: str) -> tuple[str, str]:
+        """Return why the service `name` cannot move live from this node, or to it, and why it cannot be saved here."""
         why_not_live = _SEVERAL if len(self.units) > 1 else ""
         why_not_saved = ""
         for guest in self.units.values():
-            live, saved = await guest.obstacles(self._service(), self._provided)
+            live, saved = await guest.obstacles(name, self._service(), self._provided)
             why_not_live = why_not_live or live
             why_not_saved = why_not_saved or saved
         return why_not_live, why_not_saved
@@ -216,9 +217,11 @@ class Attendant:
         return report
 
     async def receive(self, order: Order) -> Reply:
-        """Start the receiver that another node asks for. Raises OperatorError, OSError or TotemdClientError."""
+        """Look at the images, or start a receiver. Raises OperatorError, OSError or TotemdClientError."""
         if receiver_unit.of_guest(order.guest) not in self.units:
             raise Immovable(f"{order.guest} is not part of the service there")
+        if order.step is Step.LOOK:
+            return Reply(marks=await in_thread(sharing.look, order, self._provided.mounts, abandon_on_cancel=True))
         try:
             # A trial may have the guest's ports.
             async with _TRIALS:
@@ -243,13 +246,19 @@ async def answer(attendant: Attendant | None, order: Order) -> Reply:
     try:
         if order.step in (Step.CONFIRM, Step.FORWARD):
             return await reception.relay(order)
-        if order.step is Step.OPEN and attendant:
+        if order.step in (Step.LOOK, Step.OPEN) and attendant:
             return await attendant.receive(order)
     except Immovable as error:
         return Reply(Verdict.IMPOSSIBLE, str(error))
     except (OperatorError, OSError, TotemdClientError) as error:
         return Reply(Verdict.FAILED, str(error))
     return Reply(Verdict.FAILED, "its totemd-services is not ready")
+
+
+def _other_members() -> Iterator[NodeId]:
+    with blocking.connect(name="totemd-services", timeout_s=_ANSWER_S) as daemon:
+        nodes = daemon.nodes()
+    yield from (node.nodeid for node in nodes if node.state == "member" and not node.local)
 
 
 def _last_line(output: bytearray) -> str:
@@ -298,25 +307,28 @@ class _Guest:
             qemu.silence_s = _ANSWER_S
             yield qemu
 
-    async def obstacles(self, service: Definition, provided: trial.Provided) -> tuple[str, str]:
+    async def obstacles(self, name: str, service: Definition, provided: trial.Provided) -> tuple[str, str]:
         try:
-            return await in_thread(self._obstacles, service, provided, abandon_on_cancel=True, limiter=self._thread)
+            return await in_thread(
+                self._obstacles, name, service, provided, abandon_on_cancel=True, limiter=self._thread
+            )
         except BlockingIOError:
             # The guest is starting or moving. The next move finds out for itself.
             return "", ""
         except (OperatorError, OSError, TotemdClientError) as error:
             return str(error), ""
 
-    def _obstacles(self, service: Definition, provided: trial.Provided) -> tuple[str, str]:
+    def _obstacles(self, name: str, service: Definition, provided: trial.Provided) -> tuple[str, str]:
         if not self.directory.exists():
             receiver_unit.read_inherited(self.name)
             if not self.has_receiver:
                 reception.admit(self.name, service, provided)
             return "", ""
         with self._connected() as qemu, files_at(None, "guest", _ANSWER_S) as files:
-            guest = Guest(self.name, self.directory, files, "")
+            guest = Guest(self.name, self.directory, files, name)
             running = runtime.read_started(self.directory).settings
-            why_not_live = guest.why_not_live(qemu) or diskless.obstacle(running, provided, diskless.describe(qemu))
+            why_not_live = guest.why_not_live(qemu, _other_members())
+            why_not_live = why_not_live or diskless.obstacle(running, provided, diskless.describe(qemu))
             return why_not_live, guest.why_not_saved(qemu)
 
     async def examine(self, provided: trial.Provided, *, afresh: bool) -> None:

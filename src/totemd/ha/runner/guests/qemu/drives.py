@@ -54,10 +54,11 @@ def is_url(name: str) -> bool:
 
 def marked(drives: Sequence[Drive]) -> tuple[Drive, ...]:
     """Return the drives with their marks. Raises OSError."""
-    return tuple(replace(drive, marks=tuple(_mark(drive, image) for image in drive.images)) for drive in drives)
+    return tuple(replace(drive, marks=tuple(mark(drive, image) for image in drive.images)) for drive in drives)
 
 
-def _mark(drive: Drive, image: str) -> str:
+def mark(drive: Drive, image: str) -> str:
+    """Return the mark of one of a drive's images. Raises OSError."""
     # Firmware travels with the memory, so nodes may have different releases of it.
     if is_url(image) or "flash" in drive.device:
         return ""

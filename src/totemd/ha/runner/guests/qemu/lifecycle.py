@@ -6,7 +6,7 @@ when a new QEMU is ready to execute the guest.
 
 import os
 import signal
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import ExitStack, closing, suppress
 from functools import partial
 from pathlib import Path
@@ -31,6 +31,7 @@ from totemd.ha.runner.guests.qemu import (
     runtime,
     sending,
     settings,
+    sharing,
     state,
     transfer,
 )
@@ -282,15 +283,26 @@ class Guest:
         note = Note(started.run, started.new_images(qemu.drives()))
         return self._doubt(qemu, started, note) or self._obstacle(qemu, started, note)
 
-    def why_not_live(self, qemu: Qemu) -> str:
-        """Return why this QEMU cannot migrate to any node, or "". Raises OSError."""
-        if obstacle := self.why_not_saved(qemu):
+    def why_not_live(self, qemu: Qemu, targets: Iterable[NodeId]) -> str:
+        """Return why this QEMU can migrate to none of these nodes, or "". Raises OSError or OperatorError."""
+        started = runtime.read_started(self._directory)
+        note = Note(started.run, started.new_images(qemu.drives()))
+        if obstacle := self._doubt(qemu, started, note) or self._obstacle(qemu, started, note):
             return obstacle
-        if runtime.read_started(self._directory).new_images(qemu.drives()):
+        if note.images:
             return "it writes to other images than at its start"
         if qemu.status() != "running":
             return "it is paused"
-        return transfer.obstacle(qemu)
+        if obstacle := transfer.obstacle(qemu):
+            return obstacle
+        for target in () if started.settings.state_directory else targets:
+            try:
+                obstacle = sharing.obstacle(qemu, self._service, self._name, target, self._ask)
+            except OSError as error:
+                return f"its disks cannot be examined: {error}"
+            if not obstacle:
+                break
+        return obstacle
 
     def migrate(
         self, qemu: Qemu, token: int, source: NodeId, target: NodeId, report: Callable[[Progress], None]
@@ -301,7 +313,7 @@ class Guest:
         """
         if not sending.recover(self._files, self._name, self._directory, qemu):
             raise OperatorError("its previous migration cannot be taken back yet")
-        if obstacle := self.why_not_live(qemu):
+        if obstacle := self.why_not_live(qemu, [target]):
             raise Immovable(obstacle)
         started = runtime.read_started(self._directory)
         digest = started.settings.digest

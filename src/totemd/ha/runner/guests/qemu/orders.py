@@ -9,6 +9,7 @@ from totemd.client import TotemdClientError, blocking, requests
 from totemd.errors import OperatorError
 from totemd.ha.core.documents import decode, encode
 from totemd.ha.runner.guests import definition
+from totemd.ha.runner.guests.qemu.drives import Drive
 from totemd.ids import NodeId
 from totemd.record import record
 from totemd.services.questions.topics import RECEIVER, Failure
@@ -20,6 +21,8 @@ CONFIRM_S: Final = 3.0
 
 
 class Step(StrEnum):
+    LOOK = "look"
+    """Describe the guest's images. This needs no receiver."""
     OPEN = "open"
     """Start the receiver that the note invites, and wait for a stream."""
     CONFIRM = "confirm"
@@ -59,6 +62,9 @@ class Order:
     public_key: str = ""
     paused_at: float = 0.0
     """For CONFIRM, when the guest stopped, on the receiver's clock."""
+    drives: tuple[Drive, ...] = ()
+    written: tuple[str, ...] = ()
+    """For LOOK, those images of the `drives` that the guest can write."""
 
     def validate(self) -> None:
         """Raise OperatorError if the guest's name is not allowed."""
@@ -74,6 +80,7 @@ class Reply:
     public_key: str = ""
     now: float = 0.0
     """The receiver's clock."""
+    marks: tuple[str, ...] = ()
 
 
 Ask: TypeAlias = Callable[[NodeId, Order, float], Reply]

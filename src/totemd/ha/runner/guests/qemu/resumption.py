@@ -154,7 +154,7 @@ class InReceiver:
 
     def _save_at_source(self, qemu: Qemu) -> None:
         """Turn the memory into a saved state, once it has come back and even its source cannot use it as it is."""
-        if self._note.holder.nodeid != self._note.source:
+        if self._note.holder.nodeid != self._note.source or not self.settings.state_directory:
             return
         saved = StateFile(Path(self.settings.state_directory), self._name, self._note.run)
         try:
