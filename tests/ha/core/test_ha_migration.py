@@ -365,7 +365,7 @@ def test_a_target_that_reboots_with_all_others_resumes_the_guest_to_save_it():
     for nodeid in site.nodes:
         site.reboot(nodeid)
     site.source.complete()
-    assert site.run() == []
+    assert site.run() == [3]
     assert not site.guest(3).transfer.has_receiver
     assert site.guest(3).purpose is Purpose.SHUTDOWN
 
