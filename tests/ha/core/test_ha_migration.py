@@ -266,6 +266,19 @@ def test_a_move_under_way_takes_room_on_its_target():
     assert site.guest(1, waiting).condition is State.RUNNING
 
 
+def test_a_copy_begins_only_once_the_plan_can_count_its_target(monkeypatch):
+    site = Site()
+    site.put(POLICY, encode(Policy(drained=(1,))))
+    site.run(0.1, steps=1)
+    with monkeypatch.context() as slow_reads:
+        slow_reads.setattr(Runner, "observe", lambda *_: None)
+        site.run()
+        assert site.record.migration.is_under_way
+        assert not site.copies
+    site.run()
+    assert site.copies == {"web": 2}
+
+
 def test_beside_the_previous_release_a_move_saves_and_resumes():
     site = Site(old_node=3)
     site.request(2, Manner.LIVE)
