@@ -1,8 +1,9 @@
 """Measure the pause of a guest in live moves, beside bare QEMU and save and resume (needs root; about ten minutes).
 
-The guest fills its memory, keeps changing it, writes to its disk, and echoes on one TCP connection. A pause is the
-longest time during a move without one of its 100 ticks a second. Bare QEMU migrates between the same booted hosts,
-with TLS, and with the disk open on both. TOTEMD_LAB_PYTHON selects the build of totemd.
+The guest fills its memory, keeps changing it, writes to its disk, and echoes on one TCP connection. It ticks 100 times
+a second. The pause lasts from its last tick on the source to its first on the target; a stall is any other gap in a
+move. Bare QEMU migrates between the same booted hosts, with TLS, and with the disk open on both.
+TOTEMD_LAB_PYTHON selects the build of totemd.
 Exits with 1 if a move is not live, harms the guest or its connection, or if the pauses miss their targets.
 """
 
@@ -38,6 +39,7 @@ ABSENT_NETWORK = "203.0.113.0/24"
 
 class Timing(NamedTuple):
     pause_s: float
+    stall_s: float
     echo_s: float
     """The client's longest wait, which TCP's retransmission timer rounds up."""
     total_s: float
@@ -55,9 +57,12 @@ def time_moves(hosts: GuestHosts, move: Callable[[GuestHosts, str], None], count
         if not hosts.is_connected():
             raise Violation("broken connection", f"after a move to {target}")
         ended = time.monotonic()
-        arrived = next(sighting.at for sighting in hosts.sightings(began) if target in sighting.ticking)
-        pause_s = hosts.longest_pause_s(began)
-        timings.append(Timing(pause_s, longest_gap_s(hosts.echoes(began), began, ended), arrived - began))
+        ticks = [sighting for sighting in hosts.sightings(began) if sighting.ticking]
+        before = [tick.at for tick in ticks if target not in tick.ticking]
+        after = [tick.at for tick in ticks if target in tick.ticking]
+        stall_s = max(longest_gap_s(before, began, before[-1]), longest_gap_s(after, after[0], ended))
+        echo_s = longest_gap_s(hosts.echoes(began), began, ended)
+        timings.append(Timing(after[0] - before[-1], stall_s, echo_s, after[0] - began))
     check_reports(hosts.reports())
     return timings
 
@@ -94,8 +99,8 @@ def move_bare(hosts: GuestHosts, target: str) -> None:
 
 
 def print_row(memory_mib: int, method: str, timings: list[Timing]) -> None:
-    pauses, echoes, totals = zip(*timings, strict=True)
-    figures = f"{median(pauses):.2f} | {max(pauses):.2f} | {max(echoes):.2f} | {median(totals):.1f}"
+    pauses, stalls, echoes, totals = zip(*timings, strict=True)
+    figures = f"{median(pauses):.2f} | {max(pauses):.2f} | {max(stalls):.2f} | {max(echoes):.2f} | {median(totals):.1f}"
     print(f"| {memory_mib} | {method} | {len(timings)} | {figures} |", flush=True)
 
 
@@ -136,8 +141,8 @@ def main() -> int:
         parser.error("needs root")
     # Remove the hosts also when timeout(1) ends the run.
     signal.signal(signal.SIGTERM, signal.default_int_handler)
-    print("| MiB | method | moves | median pause, s | worst pause, s | worst wait for an echo, s | median move, s |")
-    print("|---|---|---|---|---|---|---|")
+    print("| MiB | method | moves | median pause, s | worst, s | worst stall, s | worst echo, s | median move, s |")
+    print("|---|---|---|---|---|---|---|---|")
     failures = []
     with ExitStack() as stack:
         image = snapshot(stack)
