@@ -107,7 +107,8 @@ exec unshare --cgroup sh -ec '
         dpkg --purge --force-depends --no-triggers "$package"
     done
     systemd-sysusers /lab/source/packaging/sysusers.d/totemd.conf
-    export SYSTEMD_UNIT_PATH=/etc/systemd/system:/run/systemd/system:/usr/local/lib/systemd/system:/lab/units
+    SYSTEMD_UNIT_PATH=/run/systemd/transient:/etc/systemd/system:/run/systemd/system
+    export SYSTEMD_UNIT_PATH=$SYSTEMD_UNIT_PATH:/usr/local/lib/systemd/system:/lab/units
     $ATTACH
     eval "$PREPARE"
     [ -z "$ENABLED" ] || systemctl enable $ENABLED
