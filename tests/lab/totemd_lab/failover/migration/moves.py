@@ -109,5 +109,8 @@ class Move:
 
     def held(self) -> AbstractContextManager[None]:
         """Keep the move from its next step, as a slow host would. Most phases are shorter than a command."""
-        node = self.target if self.stage() >= Stage.RESUMING else self.source
-        return suspended(find(node, "*.service", STEP_COMMANDS))
+        pids = find(self.source, "*.service", STEP_COMMANDS)
+        # The source's command may have ended by then.
+        if self.stage() >= Stage.RELEASING:
+            pids += find(self.target, "*.service", STEP_COMMANDS)
+        return suspended(pids)
