@@ -5,6 +5,8 @@ from types import SimpleNamespace
 
 import pytest
 
+from totemd.admin import services
+from totemd.admin.errors import CommandError
 from totemd.admin.nodes import evacuation
 from totemd.client._decoding import decode as decode_reply
 from totemd.client.errors import Refused
@@ -12,19 +14,21 @@ from totemd.client.records import Node, decode_status
 from totemd.ha.admin import operations
 from totemd.ha.admin.access import Access
 from totemd.ha.core.documents import decode, encode
-from totemd.ha.core.migration import Manner, Migration, Phase, Progress
+from totemd.ha.core.migration import Ending, Manner, Migration, Phase, Progress
 from totemd.ha.core.model import (
     DEFINITIONS,
+    MOVE_REFUSED,
     NODES,
     OWNERS,
     POLICY,
     Assessment,
+    Caveat,
     Definition,
     NodeReport,
     Policy,
     Resources,
 )
-from totemd.ha.core.ownership import OwnerRecord
+from totemd.ha.core.ownership import Contender, OwnerRecord
 from totemd.ha.core.snapshot import Snapshot
 from totemd.ha.status import View
 from totemd.record import replace
@@ -47,6 +51,11 @@ class Files(Access):
     def edit(self, kind, path, **changes):
         version, data = self.contents[path]
         self.contents[path] = version + 1, encode(replace(decode(kind, data), **changes))
+
+    def reports(self, nodeid, **changes):
+        path = f"{NODES}/{nodeid}"
+        (fitness,) = decode(NodeReport, self.contents[path][1]).services
+        self.edit(NodeReport, path, services=(replace(fitness, **changes),))
 
     def copies(self, phase=Phase.COPYING, remaining_mib=50):
         self.edit(
@@ -101,7 +110,7 @@ def test_a_dry_run_says_how_and_why_and_live_refuses_a_fallback(admin, files, so
         assert planned.text.isprintable()
         if method in ("saved", "shutdown"):
             with pytest.raises(Refused, match=f"cannot move live, because {reason}"):
-                operation(subject, live=True)
+                operation(subject, manner=Manner.LIVE)
     assert files.contents == before
 
 
@@ -111,19 +120,71 @@ def test_live_is_refused_where_an_older_runner_would_ignore_it(admin, files):
     files.refusal = "needs 0.5"
     for operation, subject in ((admin.move, NAME), (admin.drain, 1)):
         with pytest.raises(Refused, match="needs"):
-            operation(subject, live=True)
+            operation(subject, manner=Manner.LIVE)
 
 
 def test_live_is_stored_with_the_request_and_ends_with_the_drain(admin, files):
     assert admin.move(NAME, 2).changed
-    assert admin.move(NAME, 2, live=True).changed
-    assert not admin.move(NAME, 2, live=True).changed
+    assert admin.move(NAME, 2, manner=Manner.LIVE).changed
+    assert not admin.move(NAME, 2, manner=Manner.LIVE).changed
     assert files.view().snapshot.definitions[NAME].manner is Manner.LIVE
-    for live, stored in ((True, (1,)), (False, ()), (True, (1,))):
-        assert admin.drain(1, live=live).changed
-        assert files.view().snapshot.policy == Policy(False, (1,), stored)
+    for manner in (Manner.LIVE, Manner.ANY, Manner.SAVE, Manner.LIVE):
+        assert admin.drain(1, manner=manner).changed
+        assert files.view().snapshot.policy.drains() == {1: manner}
     admin.undrain(1)
     assert files.contents[POLICY][1] == encode(Policy())
+
+
+@pytest.mark.parametrize(
+    ("source", "method"),
+    [(Assessment(), "saved"), (Assessment(why_not_saved="full"), "shutdown"), (Assessment(problem="busy"), "unknown")],
+)
+def test_a_save_is_forecast_and_needs_no_new_release(admin, files, source, method):
+    files.answers[1] = source
+    files.refusal = "needs 0.5"
+    for operation, subject in ((admin.move, NAME), (admin.drain, 1)):
+        (planned,) = operation(subject, manner=Manner.SAVE).plan
+        assert planned.method == method
+        assert "live" not in planned.text
+
+
+def test_the_operations_take_save_but_not_together_with_live(admin):
+    session = SimpleNamespace(services=admin)
+    for operation, subject in ((services.move_service, NAME), (services.drain_node, "n1")):
+        assert operation.function(session, subject, save=True, dry_run=True).plan[0].method == "saved"
+        with pytest.raises(CommandError, match="not both"):
+            operation.function(session, subject, save=True, live=True, dry_run=True)
+
+
+def test_a_drain_with_save_also_applies_to_a_move_under_way(admin, files):
+    admin.move(NAME, 2)
+    files.copies()
+    assert admin.drain(1, manner=Manner.SAVE).plan[0].method == "unknown"
+    assert files.view().placement(NAME).manner is Manner.SAVE
+    assert files.view().placement(NAME).target == 2
+    assert not admin.drain(1, manner=Manner.SAVE).changed
+
+
+@pytest.mark.parametrize("command", [f"service move {NAME} n2", "node drain n1"])
+@pytest.mark.parametrize("may_help", [True, False])
+def test_a_failed_copy_names_the_command_that_saves(admin, files, command, may_help):
+    change = admin.move(NAME) if "move" in command else admin.drain(1)
+    stayed = Migration(1, 2, ending=Ending.STAYED, reason="too slow", save_may_help=may_help)
+    files.edit(
+        OwnerRecord, f"{OWNERS}/{NAME}", migration=stayed, request=files.view().snapshot.definitions[NAME].request
+    )
+    files.reports(1, warnings=(Caveat(f"{MOVE_REFUSED}:{NAME}", "too slow"),))
+    with pytest.raises(Refused) as refusal:
+        change.pending(files.view())
+    assert (f"`totemctl {command} --save`" in str(refusal.value)) == may_help
+
+
+def test_a_stop_is_not_complete_while_a_receiver_could_resume_the_guest(admin, files):
+    change = admin.stop(NAME)
+    files.edit(OwnerRecord, f"{OWNERS}/{NAME}", owner=Contender("", 1, ""))
+    assert not change.pending(files.view())
+    files.reports(2, has_receiver=True)
+    assert "live move" in change.pending(files.view())
 
 
 def test_a_move_can_be_cancelled_until_the_source_has_ended(admin, files):
@@ -147,7 +208,7 @@ def test_a_takeover_keeps_the_migration_for_the_target(admin, files):
 
 
 def test_emptying_a_node_for_its_shutdown_keeps_a_live_drain_live(admin, files):
-    admin.drain(1, live=True)
+    admin.drain(1, manner=Manner.LIVE)
     session = SimpleNamespace(progress=print, warn=print)
     with ExitStack() as until, pytest.raises(Refused, match="not finished"):
         evacuation._drain(session, admin, files.view(), 1, 0, until)

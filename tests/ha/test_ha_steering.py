@@ -54,9 +54,9 @@ def test_only_the_target_and_the_drained_nodes_are_free():
     assert steers(MakeDirectory(OWNERS, True), KEEP, Put(PATH, encode(replace(WEB, request=6, restart=6)), 4))
     free = {key for key, new in variations(asdict(MOVED)) if steers(KEEP, Put(PATH, encode(new), 4))}
     assert free == {"target", "manner"}
-    policy = Policy(drained_live=(2,))
+    policy = Policy(drained_live=(2,), drained_save=(3,))
     free = {key for key, new in variations(asdict(policy)) if steers(Put(POLICY, encode(new), 3))}
-    assert free == {"drained", "drained_live"}
+    assert free == {"drained", "drained_live", "drained_save"}
 
 
 def test_no_other_step_passes_beside_a_move():
@@ -69,6 +69,7 @@ def test_no_other_step_passes_beside_a_move():
         Put(PATH, data, 4, lock="lease", token=1),
         Put(POLICY, encode(Policy(drained=tuple(range(5000)))), 3),
         Put(POLICY, encode(Policy(drained_live=tuple(range(5000)))), 3),
+        Put(POLICY, encode(Policy(drained_save=tuple(range(5000)))), 3),
         MakeDirectory(OWNERS, True, Rights(0o777)),
         MakeDirectory("/x", True),
         MakeLink("/x", "y"),

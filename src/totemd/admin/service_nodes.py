@@ -101,7 +101,12 @@ def renumbered(items: Iterable[Item], new_ids: Mapping[NodeId, NodeId]) -> list[
         if old is None:
             return item
         if isinstance(old, Policy):
-            new: Definition | Policy = replace(old, drained=known(old.drained), drained_live=known(old.drained_live))
+            new: Definition | Policy = replace(
+                old,
+                drained=known(old.drained),
+                drained_live=known(old.drained_live),
+                drained_save=known(old.drained_save),
+            )
         else:
             allow = known(old.allow) or ((NOBODY,) if old.allow else ())
             # A move or adoption that was under way ended with the cluster's run-time state.

@@ -14,6 +14,7 @@ from totemd.ha.admin import Proposal, find_service, order, own_shell
 from totemd.ha.admin.moves import PlannedMove, outcomes
 from totemd.ha.admin.preview import Preview, warning_lines
 from totemd.ha.core.failback import FAILBACK_S
+from totemd.ha.core.migration import Manner
 from totemd.ha.host_files import hold_path
 from totemd.ha.settings import BY_KEY, Kind, Settings
 from totemd.ha.status import Overview, View, about_unfenced, by_text, failure_logs
@@ -26,6 +27,7 @@ Wait: TypeAlias = Annotated[float, Field("Seconds to wait for the result; 0 mean
 _Target: TypeAlias = Annotated[str | None, Field("Name or id of the node", 1, 255, api_name="nodeid")]
 _Show: TypeAlias = Annotated[Callable[[Preview], None], Field("Receives the preview before any change", local=True)]
 _Live: TypeAlias = Annotated[bool, Field("Move virtual machines live or not at all", in_query=True)]
+_Save: TypeAlias = Annotated[bool, Field("Save and resume virtual machines instead of moving them live", in_query=True)]
 _DryRun: TypeAlias = Annotated[bool, Field("Only say how each service would move", in_query=True)]
 Risk: TypeAlias = Literal["unfenced-disk"] | None
 
@@ -102,6 +104,14 @@ def _finish(
         change.plan,
         moved,
     )
+
+
+def _manner(*, live: bool, save: bool) -> Manner:
+    if live and save:
+        raise CommandError("choose either a live move or a save, not both", "invalid")
+    if live:
+        return Manner.LIVE
+    return Manner.SAVE if save else Manner.ANY
 
 
 def _rehearsed(view: View, change: Change, affected: Sequence[str]) -> ServiceChange:
@@ -278,6 +288,7 @@ def move_service(
     node: _Target = None,
     wait_s: Wait = WAIT_S,
     live: _Live = False,
+    save: _Save = False,
     dry_run: _DryRun = False,
 ) -> ServiceChange:
     """Move a service to another node: by default the most suitable one."""
@@ -286,7 +297,7 @@ def move_service(
         session.announce("service_steer", f"requested a move of service {name} to {target}")
     before = session.services.view()
     nodeid = 0 if node is None else _nodeid(before, node)
-    change = session.services.move(name, nodeid, live=live, dry_run=dry_run)
+    change = session.services.move(name, nodeid, manner=_manner(live=live, save=save), dry_run=dry_run)
     if dry_run:
         return _rehearsed(before, change, [name])
 
@@ -453,12 +464,17 @@ def _maintenance(session: Session, name: str | None, wait_s: float, *, on: bool)
     )
 )
 def drain_node(
-    session: Session, node: NodeName, wait_s: Wait = WAIT_S, live: _Live = False, dry_run: _DryRun = False
+    session: Session,
+    node: NodeName,
+    wait_s: Wait = WAIT_S,
+    live: _Live = False,
+    save: _Save = False,
+    dry_run: _DryRun = False,
 ) -> ServiceChange:
     """Move all services off a node, and keep them off."""
     view = session.services.view()
     nodeid = _nodeid(view, node, "not_found")
-    change = session.services.drain(nodeid, live=live, dry_run=dry_run)
+    change = session.services.drain(nodeid, manner=_manner(live=live, save=save), dry_run=dry_run)
     if dry_run:
         return _rehearsed(view, change, view.owned_by(nodeid))
     advice = f"{view.label(nodeid)} is drained until `totemctl node undrain`."

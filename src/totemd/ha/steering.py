@@ -42,8 +42,10 @@ def _steers(tree: Tree, step: Put) -> bool:
     if path == POLICY:
         policy = decode(Policy, found.data) if found else Policy()
         wanted = decode(Policy, step.data)
-        steered = replace(policy, drained=wanted.drained, drained_live=wanted.drained_live)
-        is_bounded = max(len(wanted.drained), len(wanted.drained_live)) <= REMOVED_NODES_MAX
+        steered = replace(
+            policy, drained=wanted.drained, drained_live=wanted.drained_live, drained_save=wanted.drained_save
+        )
+        is_bounded = max(len(wanted.drained), len(wanted.drained_live), len(wanted.drained_save)) <= REMOVED_NODES_MAX
         return is_bounded and not policy.maintenance and step.data == encode(steered)
     if found is None:
         return False

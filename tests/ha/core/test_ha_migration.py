@@ -119,8 +119,8 @@ class Site(RunnerWorld):
         self.put(f"{DEFINITIONS}/web", encode(old.requested(old, 0, target, restarts=restarts, manner=manner)))
         return self.run()
 
-    def drain(self, *nodeids, live=False):
-        self.put(POLICY, encode(Policy(drained=nodeids, drained_live=nodeids if live else ())))
+    def drain(self, *nodeids, manner=Manner.ANY):
+        self.put(POLICY, encode(Policy().with_drains(dict.fromkeys(nodeids, manner))))
         return self.run()
 
     def reboot(self, nodeid):
@@ -260,7 +260,7 @@ def test_a_move_under_way_takes_room_on_its_target():
     site = Site("a", memory_mib=1500, allow=(1, 2))
     site.add("big", memory_mib=2000, prefer=(2,))
     site.run()
-    site.drain(1, live=True)
+    site.drain(1, manner=Manner.LIVE)
     (waiting,) = {"web", "a"} - site.copies.keys()
     assert "n2 has no room for another 1500 MiB" in site.snapshot.owners[waiting].reason
     assert site.guest(1, waiting).condition is State.RUNNING
@@ -291,7 +291,7 @@ def test_beside_the_previous_release_a_move_saves_and_resumes():
 
 def test_a_guest_that_cannot_migrate_is_saved_unless_the_drain_forbids_it():
     site = Site()
-    site.drain(1, live=True)
+    site.drain(1, manner=Manner.LIVE)
     site.source.halt(is_impossible=True)
     site.assert_stays("details")
     site.drain(1)
@@ -317,6 +317,29 @@ def test_after_a_failure_or_a_cancellation_the_guest_stays_unless_its_host_goes(
     else:
         site.wait(3 * FAILBACK_S)
         site.assert_stays(end)
+        assert site.record.migration.save_may_help == (end != "cancelled")
+
+
+@pytest.mark.parametrize("cause", ["move", "drain"])
+@pytest.mark.parametrize("copy", ["none", "running", "failing", "failed"])
+def test_a_save_moves_the_guest_whatever_became_of_its_copy(cause, copy):
+    site = Site()
+    if copy != "none":
+        CAUSES[cause](site)
+    if copy in ("failing", "failed"):
+        site.source.halt()
+    if copy == "failed":
+        site.assert_stays("details")
+    started = site.request(2, Manner.SAVE) if cause == "move" else site.drain(1, manner=Manner.SAVE)
+    if copy == "running":
+        assert site.source.is_interrupted
+        site.source.halt()
+        started = site.run()
+    assert started == [2]
+    assert site.source.purpose is Purpose.MOVE
+    assert site.record.migration.ending is Ending.NOT_LIVE
+    site.drain(2)
+    assert site.guest(2).target, "the next move is live again"
 
 
 def test_a_drained_node_keeps_its_guests_when_their_only_target_dies():
@@ -564,7 +587,7 @@ def test_a_guest_that_keeps_starting_moves_by_a_stop():
 
 def test_a_failed_guest_leaves_even_a_node_that_is_drained_live():
     site = Site(old_node=3)
-    site.drain(1, live=True)
+    site.drain(1, manner=Manner.LIVE)
     site.source.after_start = State.FAILED
     site.source.condition = State.FAILED
     assert site.run()[-1] == 2

@@ -114,7 +114,7 @@ def _drain(
     if not (view.owned_by(nodeid) and view.ring.quorate and nodeid in view.present.values()):
         return view
     session.progress(f"moving the highly available services off {view.label(nodeid)}")
-    draining = admin.drain(nodeid, live=nodeid in view.snapshot.policy.drained_live)
+    draining = admin.drain(nodeid, manner=view.snapshot.policy.manner_of(nodeid))
     is_new_drain = draining.changed and nodeid not in view.snapshot.policy.drained
     warn_of_fallbacks(session, draining)
     if is_new_drain and is_leaving:

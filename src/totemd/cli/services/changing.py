@@ -44,8 +44,8 @@ def _move(
     arguments: Namespace, begin: Operation[..., ServiceChange], cancel: Operation[..., ServiceChange], command: str
 ) -> int:
     if arguments.cancel:
-        if arguments.live or arguments.dry_run:
-            raise WrongUsage("--cancel cannot be combined with --live or --dry-run")
+        if arguments.live or arguments.save or arguments.dry_run:
+            raise WrongUsage("--cancel cannot be combined with --live, --save or --dry-run")
         return _run(arguments, cancel)
     if arguments.dry_run:
         with open_session(arguments) as session:

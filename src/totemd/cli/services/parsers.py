@@ -41,7 +41,7 @@ Each service has these keys:
   waits_for         the services that must run before it can start
   has_guests        whether it has a virtual machine
   migration         null, or that machine's current or last move:
-                    {source, target, request, pause_s, reason,
+                    {source, target, request, pause_s, reason, save_may_help,
                      ending: "" (under way), live, not-live or stayed,
                      progress: {phase, total_mib, remaining_mib, rate_mbit,
                                 throttle_percent}}
@@ -283,7 +283,13 @@ def _add_change_command(
         help=f"how long to wait for the result (default: {default})",
     )
     if cancel:
-        parser.add_argument("--live", action="store_true", help="refuse if a virtual machine cannot move live")
+        manner = parser.add_mutually_exclusive_group()
+        manner.add_argument("--live", action="store_true", help="refuse if a virtual machine cannot move live")
+        manner.add_argument(
+            "--save",
+            action="store_true",
+            help="do not move live: save and resume a virtual machine, or reboot one that cannot be saved",
+        )
         parser.add_argument("--dry-run", action="store_true", help="only say how each service would move, and why")
         parser.add_argument("--cancel", action="store_true", help=cancel)
     add_files_socket(parser)

@@ -2,12 +2,13 @@
 
 from collections.abc import Iterable, Iterator, Mapping
 from enum import StrEnum
+from shlex import quote
 from typing import Final
 
 from totemd.client.errors import Refused
 from totemd.errors import printable
 from totemd.ha.core.departure import has_guests, why_not_live
-from totemd.ha.core.migration import REVERSIBLE, Ending, Migration
+from totemd.ha.core.migration import REVERSIBLE, Ending, Manner, Migration
 from totemd.ha.core.model import MOVE_REFUSED, Assessment
 from totemd.ha.core.plan import Destination
 from totemd.ha.status import View
@@ -25,6 +26,7 @@ class MoveMethod(StrEnum):
     UNKNOWN = "unknown"
 
 
+_NO_ANSWER: Final = Assessment(problem="it has not answered")
 _WORDS: Final = {
     MoveMethod.LIVE: "moves live to",
     MoveMethod.SAVED: "is saved, and resumes on",
@@ -45,25 +47,32 @@ class PlannedMove:
     text: str
 
 
-def forecast(view: View, name: str, destination: Destination, answers: Mapping[NodeId, Assessment]) -> PlannedMove:
+def forecast(
+    view: View, name: str, destination: Destination, answers: Mapping[NodeId, Assessment], manner: Manner
+) -> PlannedMove:
     """Conclude from the nodes' reports and answers. The owner decides again when it moves the service."""
-    method, reason = _method(view, name, destination, answers)
+    method, reason = _method(view, name, destination, answers, manner)
     reason = printable(reason)
-    text = f"{name} {_WORDS[method]} {view.label(destination.nodeid)}"
+    words = _WORDS[method]
+    if method is MoveMethod.UNKNOWN and manner is Manner.SAVE:
+        words = "is either saved or shut down, and moves to"
+    text = f"{name} {words} {view.label(destination.nodeid)}"
     if reason:
         text += f", because {reason}"
     return PlannedMove(name, destination.nodeid, method, reason, text)
 
 
 def _method(
-    view: View, name: str, destination: Destination, answers: Mapping[NodeId, Assessment]
+    view: View, name: str, destination: Destination, answers: Mapping[NodeId, Assessment], manner: Manner
 ) -> tuple[MoveMethod, str]:
     placement = view.placement(name)
     if not has_guests(placement):
         return MoveMethod.RESTART, ""
     if not placement.owner:
         return MoveMethod.UNKNOWN, "it runs on no node now"
-    source = answers.get(placement.owner, Assessment())
+    source = answers.get(placement.owner, _NO_ANSWER)
+    if manner is Manner.SAVE:
+        return _method_without_copy(view, name, source)
     target = answers.get(destination.nodeid, Assessment())
     obstacle = source.why_not_live or why_not_live(placement, destination, view.label)
     if target.why_not_live and not obstacle:
@@ -73,10 +82,33 @@ def _method(
     if obstacle:
         return MoveMethod.SAVED, obstacle
     for nodeid in (placement.owner, destination.nodeid):
-        answer = answers.get(nodeid, Assessment(problem="it has not answered"))
+        answer = answers.get(nodeid, _NO_ANSWER)
         if answer.problem:
             return MoveMethod.UNKNOWN, f"{view.label(nodeid)} cannot tell: {answer.problem}"
     return MoveMethod.LIVE, ""
+
+
+def _method_without_copy(view: View, name: str, source: Assessment) -> tuple[MoveMethod, str]:
+    if source.why_not_saved:
+        return MoveMethod.SHUTDOWN, source.why_not_saved
+    if view.migration(name).is_under_way:
+        return MoveMethod.UNKNOWN, "it cannot be examined during its live move"
+    if source.problem:
+        return MoveMethod.UNKNOWN, f"{view.label(view.placement(name).owner)} cannot tell: {source.problem}"
+    return MoveMethod.SAVED, ""
+
+
+def save_advice(view: View, name: str, target: NodeId = 0) -> str:
+    """Return what to append to the error about a guest that has stayed, if `--save` may move it."""
+    migration = view.migration(name)
+    if not migration.save_may_help:
+        return ""
+    names = {node.nodeid: quote(node.name) for node in view.nodes if node.name}
+    subject = f"{name} {names.get(target, target)}" if target else name
+    commands = f"`totemctl service move {subject} --save`"
+    if migration.source in view.snapshot.policy.drained:
+        commands += f" or `totemctl node drain {names.get(migration.source, migration.source)} --save`"
+    return f"; {commands} saves and resumes it instead, or reboots it if it cannot be saved"
 
 
 def check_live(plan: Iterable[PlannedMove]) -> None:

@@ -39,7 +39,6 @@ from totemd.ha.core.model import (
     UNFENCED_DISK,
     UNOBSERVED,
     Definition,
-    Policy,
 )
 from totemd.ha.core.ownership import FROZEN, UNFENCED, OwnerRecord
 from totemd.ha.core.states import State
@@ -270,15 +269,11 @@ class Admin:
 
         return self._settle(name, decide)
 
-    def move(self, name: str, nodeid: NodeId = 0, *, live: bool = False, dry_run: bool = False) -> Operation:
-        """Move a service to a node, by default to the best other one. This does not pin the service to that node.
-
-        With `live`, its guests move live or not at all.
-        """
+    def move(self, name: str, nodeid: NodeId = 0, *, manner: Manner = Manner.ANY, dry_run: bool = False) -> Operation:
+        """Move a service to a node, by default to the best other one. This does not pin the service to that node."""
         target = nodeid
         source = 0
         plan: list[PlannedMove] = []
-        manner = Manner.LIVE if live else Manner.ANY
         self._wait_for_report(name, nodeid)
         answers = try_guests(self._access, self.view(), [name], nodeid).get(name, {})
 
@@ -287,7 +282,7 @@ class Admin:
             definition, service, placement = changeable(view, name), view.service(name), view.placement(name)
             if not definition.started:
                 raise Refused("invalid", f"{name} is stopped: run `totemctl service start {name}` first")
-            if live:
+            if manner is Manner.LIVE:
                 require(view, LIVE_MIGRATION)
                 if not service.has_guests:
                     raise Refused("invalid", f"{name} cannot move live, because it has no unit ha-qemu@NAME.service")
@@ -303,8 +298,8 @@ class Admin:
                 raise Refused("invalid", f"cannot move {name} to {obstacle(service, target)}")
             check_startable(view, name)
             if destination := view.destinations([name], target).get(name):
-                plan.append(moves.forecast(view, name, destination, answers))
-            if live:
+                plan.append(moves.forecast(view, name, destination, answers, manner))
+            if manner is Manner.LIVE:
                 moves.check_live(plan)
             return request(view, name, definition, target, manner=manner)
 
@@ -318,10 +313,13 @@ class Admin:
                 return text
             migration = view.migration(name)
             has_stayed = migration.ending is Ending.STAYED and migration.target == target
+            advice = moves.save_advice(view, name, target)
             if has_stayed and migration.reason in service.reason:
-                raise failure(service)
+                raise failure(service, advice)
             if has_stayed:
-                raise failure(service, f"; it has not moved to {view.label(target)}, because {migration.reason}")
+                raise failure(
+                    service, f"; it has not moved to {view.label(target)}, because {migration.reason}{advice}"
+                )
             raise failure(service, f"; it is not on {obstacle(service, target)}")
 
         return Operation(moving.changed, pending, plan=tuple(plan), source=source)
@@ -390,10 +388,10 @@ class Admin:
 
         return Operation(bool(self._access.write(decide)), partial(why_pending, name, 0))
 
-    def drain(self, nodeid: NodeId, *, live: bool = False, dry_run: bool = False) -> Operation:
+    def drain(self, nodeid: NodeId, *, manner: Manner = Manner.ANY, dry_run: bool = False) -> Operation:
         """Move all services off a node, and keep them off. Raise Refused if a service could run nowhere else.
 
-        With `live`, guests move live or not at all. A repeat tries the moves again that the node has given up.
+        A repeat tries the moves again that the node has given up.
         """
         before = self.view()
         moved = before.owned_by(nodeid)
@@ -401,29 +399,26 @@ class Admin:
         answers = try_guests(self._access, before, moved)
 
         def decide(view: View) -> Writes:
-            if live:
+            if manner is Manner.LIVE:
                 require(view, LIVE_MIGRATION)
             moved[:] = view.owned_by(nodeid)
             plan.clear()
             defined = sorted(view.snapshot.definitions.keys() & moved)
-            refused = [name for name in defined if moves.is_refused(view, name)]
-            policy = _with_drain(view.snapshot.policy, nodeid, is_drained=True, live=live)
-            if policy == view.snapshot.policy and not refused:
+            requests = _requests_for_drain(view, defined, manner)
+            policy = view.snapshot.policy.with_drains(view.snapshot.policy.drains() | {nodeid: manner})
+            if policy == view.snapshot.policy and not requests:
                 return {}
             destinations = view.destinations(defined)
             for name in moved:
                 check_not_frozen(view, name)
                 if changeable(view, name).started:
                     successor(view, name, destinations)
-                    plan.append(moves.forecast(view, name, destinations[name], answers.get(name, {})))
+                    plan.append(moves.forecast(view, name, destinations[name], answers.get(name, {}), manner))
                 if view.placement(name).runs:
                     check_startable(view, name)
-            if live:
+            if manner is Manner.LIVE:
                 moves.check_live(plan)
-            writes: Writes = {POLICY: policy}
-            for name in refused:
-                writes = {**writes, **request(view, name, changeable(view, name))}
-            return writes
+            return {POLICY: policy, **requests}
 
         if dry_run:
             return Operation(self._access.rehearse(decide), plan=tuple(plan))
@@ -434,7 +429,9 @@ class Admin:
         """Let a drained node run services again. A service moves there only for failback, or to be apart."""
 
         def decide(view: View) -> Writes:
-            policy = _with_drain(view.snapshot.policy, nodeid, is_drained=False)
+            drains = view.snapshot.policy.drains()
+            drains.pop(nodeid, None)
+            policy = view.snapshot.policy.with_drains(drains)
             return {} if policy == view.snapshot.policy else {POLICY: policy}
 
         return Operation(bool(self._access.write(decide)))
@@ -492,14 +489,17 @@ class Admin:
         return Operation(bool(version), partial(why_pending, name, version))
 
 
-def _with_drain(policy: Policy, nodeid: NodeId, *, is_drained: bool, live: bool = False) -> Policy:
-    drained = set(policy.drained) - {nodeid}
-    drained_live = drained.intersection(policy.drained_live)
-    if is_drained:
-        drained.add(nodeid)
-    if live:
-        drained_live.add(nodeid)
-    return replace(policy, drained=tuple(sorted(drained)), drained_live=tuple(sorted(drained_live)))
+def _requests_for_drain(view: View, names: Collection[str], manner: Manner) -> Writes:
+    """Return the requests that retry refused moves, and that give the drain's manner to moves under way."""
+    writes: Writes = {}
+    for name in names:
+        placement = view.placement(name)
+        is_moving = placement.target not in (0, placement.owner) and placement.definition.started
+        if moves.is_refused(view, name):
+            writes = {**writes, **request(view, name, changeable(view, name))}
+        elif is_moving and manner not in (Manner.ANY, placement.manner):
+            writes = {**writes, **request(view, name, changeable(view, name), placement.target, manner=manner)}
+    return writes
 
 
 def _why_not_empty(nodeid: NodeId, moved: Collection[str], view: View) -> str:

@@ -5,7 +5,7 @@ from typing import Final
 
 from totemd.client.errors import Refused
 from totemd.ha.admin.access import Writes
-from totemd.ha.admin.moves import is_refused
+from totemd.ha.admin.moves import is_refused, save_advice
 from totemd.ha.admin.order import holdup
 from totemd.ha.core.migration import Manner
 from totemd.ha.core.model import (
@@ -116,7 +116,11 @@ def why_pending(name: str, written: int, view: View) -> str:
     """
     definition, service, found = changeable(view, name), view.service(name), view.held(name)
     if not definition.started:
-        return "" if service.state == State.STOPPED else summary(service)
+        if service.state != State.STOPPED:
+            return summary(service)
+        # MIG-5: the guest may yet resume in order to shut down, and so write to its disks.
+        has_receiver = any(report.has_receiver for report in view.placement(name).fitness.values())
+        return f"waiting for the live move of {name} to end" if has_receiver else ""
     if any(node.failures and view.snapshot.report_versions[node.nodeid] < written for node in service.nodes):
         return f"waiting for the nodes to reset the failure counts of {name}"
     if view.awaits_check(name) or (service.waits_for and holdup(view, definition)):
@@ -131,7 +135,7 @@ def why_pending(name: str, written: int, view: View) -> str:
     done = found.request == definition.request and owner in placement.fitness
     if done and placement.ban(owner):
         if is_refused(view, name):
-            raise failure(service, f"; `totemctl service move {name}` tries again")
+            raise failure(service, f"; `totemctl service move {name}` tries again{save_advice(view, name)}")
         done = False
     # Until the owner has given up the addresses, a check that fails there has not had its effect.
     done = done and not placement.fitness[owner].check_fails

@@ -64,7 +64,9 @@ class Arrival:
         if transfer.pause_s and is_back:
             target = self._host.label(self.migration.target)
             cause = f"{target} did not resume it, and it came back after a pause of {transfer.pause_s:.2f} s"
-            self._result = replace(self.migration, ending=Ending.STAYED, pause_s=transfer.pause_s, reason=cause)
+            self._result = replace(
+                self.migration, ending=Ending.STAYED, pause_s=transfer.pause_s, reason=cause, save_may_help=True
+            )
         elif transfer.pause_s:
             self._result = replace(self.migration, target=self._me.nodeid, ending=Ending.LIVE, pause_s=transfer.pause_s)
         else:

@@ -28,6 +28,7 @@ LEAVING_S: Final = 600.0
 """How long a runner that leaves migrates, before it saves the other guests. systemd forces a reboot after 30 min."""
 
 _CANCELLED: Final = "an administrator cancelled the move"
+_SAVE_REQUESTED: Final = "an administrator asked for a save"
 _NO_NODE: Final = "no other node can run it"
 _WORKING: Final = FOREIGN | {State.STARTING, State.RUNNING, State.PAUSED}
 
@@ -85,7 +86,7 @@ class Departure:
         self._stop: Stop | None = None
         """The stop for which the host was told to migrate."""
         self._interruption = ""
-        self._is_drained_live = False
+        self._drain_manner = Manner.ANY
         self._phase = Phase.PREPARING
         """As of the last step. `migration` follows with a delay."""
         self._progress_due_at = 0.0
@@ -137,9 +138,9 @@ class Departure:
 
     def review(self, situation: Situation, placement: Placement) -> None:
         """Follow the host's progress, and deal with a stop for a move that has left the service here."""
-        if self._is_drained_live and not placement.is_drained_live:
+        if placement.drain_manner not in (self._drain_manner, Manner.LIVE):
             self._incidents.forget_refusal()
-        self._is_drained_live = placement.is_drained_live
+        self._drain_manner = placement.drain_manner
         self._situation = situation
         self._placement = placement
         self._leaving.run_if(situation.leaving)
@@ -162,7 +163,8 @@ class Departure:
             self._end(Ending.STAYED, cause)
             self._enter(_Stage.WAITING)
         else:
-            self._give_up(cause, may_save=workload.transfer.is_impossible)
+            self._give_up(cause, may_save=workload.transfer.is_impossible or self._placement.manner is Manner.SAVE)
+            self.migration = replace(self.migration, save_may_help=self.migration.ending is Ending.STAYED)
 
     def _follow_progress(self) -> None:
         progress = self._copy.workload.transfer.progress
@@ -197,7 +199,7 @@ class Departure:
         """Keep the guests here, or let an ordinary stop move them (MIG-4)."""
         situation = self._situation
         must_leave = situation.leaving or situation.is_ending or self._process.me.nodeid in situation.going_hosts
-        if must_leave or (may_save and not self._placement.is_live_only):
+        if must_leave or (may_save and self._placement.manner is not Manner.LIVE):
             self._end(Ending.NOT_LIVE, cause)
             self._enter(_Stage.NOT_LIVE)
         else:
@@ -256,7 +258,9 @@ class Departure:
             return f"{label(target)} can no longer take it: {placement.obstacle(target)}"
         if stop is None:
             return "the move was called off"
-        return "" if is_wanted else stop.reason
+        if not is_wanted:
+            return stop.reason
+        return _SAVE_REQUESTED if placement.manner is Manner.SAVE else ""
 
     def _hurry(self) -> str:
         """Return why a runner that is leaving cannot wait for a migration, or ""."""
@@ -273,6 +277,8 @@ class Departure:
         state = self._copy.state
         if is_cancelled:
             self._give_up(_CANCELLED, may_save=False)
+        elif self._placement.manner is Manner.SAVE:
+            self._give_up(_SAVE_REQUESTED, may_save=True)
         elif hurry := self._hurry():
             self._give_up(hurry, may_save=True)
         elif state is State.STARTING:

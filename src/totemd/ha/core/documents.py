@@ -29,6 +29,7 @@ _OMITTED_IF_DEFAULT: Final = (
     "blame",
     "disks_to_fence",
     "drained_live",
+    "drained_save",
     "escapes",
     "fencing",
     "fixed_startup",

@@ -22,6 +22,8 @@ class Manner(StrEnum):
     """Move live where that can work, and otherwise save and resume."""
     LIVE = "live"
     """Move live or not at all."""
+    SAVE = "save"
+    """Move by an ordinary stop, even if a migration could work or has begun."""
     CANCEL = "cancel"
     """End the migration that is under way, and stay."""
 
@@ -93,6 +95,8 @@ class Migration:
     """How long the guest stood still, if it has continued from a receiver."""
     reason: str = ""
     """Why it has not moved live. This follows "because"."""
+    save_may_help: bool = False
+    """Whether the copy or the receiver has failed, neither of which a move with `Manner.SAVE` needs."""
 
     @property
     def is_under_way(self) -> bool:

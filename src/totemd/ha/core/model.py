@@ -23,7 +23,7 @@ A request for a unit's log lines uses such a directory too, with `log-question` 
 """
 
 import re
-from collections.abc import Collection
+from collections.abc import Collection, Mapping
 from contextlib import suppress
 from enum import StrEnum
 from ipaddress import ip_address, ip_interface, ip_network
@@ -482,6 +482,25 @@ class Policy:
     drained: tuple[NodeId, ...] = ()
     drained_live: tuple[NodeId, ...] = ()
     """Those of the drained nodes whose guests leave live or not at all."""
+    drained_save: tuple[NodeId, ...] = ()
+    """Those whose guests leave by an ordinary stop."""
+
+    def manner_of(self, nodeid: NodeId) -> Manner:
+        """Return how a node was drained; ANY if it is not."""
+        if nodeid not in self.drained:
+            return Manner.ANY
+        if nodeid in self.drained_live:
+            return Manner.LIVE
+        return Manner.SAVE if nodeid in self.drained_save else Manner.ANY
+
+    def drains(self) -> dict[NodeId, Manner]:
+        return {nodeid: self.manner_of(nodeid) for nodeid in self.drained}
+
+    def with_drains(self, drains: Mapping[NodeId, Manner]) -> "Policy":
+        drained = tuple(sorted(drains))
+        live = tuple(nodeid for nodeid in drained if drains[nodeid] is Manner.LIVE)
+        save = tuple(nodeid for nodeid in drained if drains[nodeid] is Manner.SAVE)
+        return replace(self, drained=drained, drained_live=live, drained_save=save)
 
 
 @record

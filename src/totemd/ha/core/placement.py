@@ -7,7 +7,7 @@ import shlex
 from collections.abc import Iterable, Mapping
 from typing import Final
 
-from totemd.ha.core.migration import NO_MIGRATION, Manner
+from totemd.ha.core.migration import NO_MIGRATION
 from totemd.ha.core.model import CUT_OFF, MISSING, PORT_TAKEN, UNGUARDED, UNOBSERVED, UNSTARTABLE, Definition, Fitness
 from totemd.ha.core.observation import (
     UNEXAMINED,
@@ -166,9 +166,9 @@ class Placement:
         is_with_source = found is not None and found.owner.nodeid == self.migration.source
         self.heir = self.migration.target if is_with_source and self._awaits_target() else 0
         """The node that gets the guests' memory, and so the service, even if it is drained (MIG-5); 0 if none."""
-        self.is_drained_live = self.host in self._drained and self.host in snapshot.policy.drained_live
-        self.is_live_only = definition.manner is Manner.LIVE if self.target else self.is_drained_live
-        """Whether the administrator would rather keep the guests where they are than save them."""
+        self.drain_manner = snapshot.policy.manner_of(self.host)
+        self.manner = definition.manner if self.target else self.drain_manner
+        """How the administrator wants the guests to leave."""
         self.awaited: list[str] = []
         """Once planned, those of the services in `Definition.after` that do not run."""
         self.dependents: set[NodeId] = set()
