@@ -150,15 +150,17 @@ class GuestWorkload(SimulatedWorkload):
         is_abandoned = now >= overdue_at and not receiver.is_confirmed
         if self._guests.has_store(receiver.nodeid):
             mention = machine.note.mention(receiver)
-            is_latest = machine.note.run == machine.run
-            superseded_at = inf if is_latest else min(superseded_at, now)
+            is_awaited = machine.note.run == machine.run and self._guests.is_in_use(self._name)
+            superseded_at = inf if is_awaited else min(superseded_at, now)
             has_source_left = bool(token) and not self._guests.is_owner(self._name, token)
-            is_abandoned |= has_source_left or not is_latest
+            is_abandoned |= has_source_left or not is_awaited
         superseded_s = max(0.0, now - superseded_at)
         if handover.receiver_ends(
             mention, is_confirmed=receiver.is_confirmed, is_abandoned=is_abandoned, superseded_s=superseded_s
         ):
             machine.trace(f"the receiver on node {receiver.nodeid} ends")
+            if receiver is machine.state.holder and not self._guests.is_in_use(self._name):
+                machine.shut_down(receiver)
             machine.end(receiver)
         self._sim.at(now + CHECK_S, self._keep, receiver, token, overdue_at, superseded_at)
 

@@ -83,14 +83,24 @@ class Guests:
         lives = self._lives[first], self._lives[second]
         return all(life.alive for life in lives) and lives[0].node.ring.ring == lives[1].node.ring.ring
 
-    def is_owner(self, name: str, token: int) -> bool:
-        """Make a consistent read of the owner record."""
+    def _read_consistently(self) -> Snapshot:
         stores = filter(is_writable, self._files.current_stores())
         self._snapshot = read(max(stores, key=lambda store: store.replica.reads.view.version), self._snapshot)
-        stored = self._snapshot.owners.get(name)
+        return self._snapshot
+
+    def is_in_use(self, name: str) -> bool:
+        snapshot = self._read_consistently()
+        definition = snapshot.definitions.get(name)
+        stored = snapshot.owners.get(name)
+        is_owned = stored is not None and bool(stored.owner.instance)
+        return definition is not None and (definition.started or is_owned)
+
+    def is_owner(self, name: str, token: int) -> bool:
+        snapshot = self._read_consistently()
+        stored = snapshot.owners.get(name)
         if stored is None or not stored.owner.instance:
             return False
-        return token == (stored.token or self._snapshot.versions[f"{OWNERS}/{name}"])
+        return token == (stored.token or snapshot.versions[f"{OWNERS}/{name}"])
 
     def unit_ended(self, nodeid: NodeId, name: str) -> None:
         machine = self.machines.get(name)

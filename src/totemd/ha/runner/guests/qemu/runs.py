@@ -118,8 +118,18 @@ def is_latest(files: Files, name: str, run: Run) -> bool:
 
 
 def has_service(files: Files, service: str) -> bool:
-    """Raises TotemdClientError."""
-    return _get(files, f"{DEFINITIONS}/{service}") is not None
+    """Return whether the service exists, and is started or still has an owner. Raises TotemdClientError."""
+    defined = _get(files, f"{DEFINITIONS}/{service}")
+    if defined is None:
+        return False
+    try:
+        if decode(Definition, defined.data or b"").started:
+            return True
+        owned = _get(files, f"{OWNERS}/{service}")
+        return owned is not None and bool(decode(OwnerRecord, owned.data or b"").owner.instance)
+    except InvalidDocument:
+        # A damaged file must not cost a guest its memory.
+        return True
 
 
 def write_note(files: Files, name: str, note: Note) -> bool:
