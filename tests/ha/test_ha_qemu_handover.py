@@ -33,6 +33,7 @@ from totemd.ha.runner.guests.qemu import (
     sending,
     settings,
     sharing,
+    state,
     transfer,
 )
 from totemd.ha.runner.guests.qemu.diskless import Immovable
@@ -386,6 +387,28 @@ def test_without_a_state_directory_the_target_must_be_seen_to_have_the_same_imag
         nodes.migrate()
 
 
+def test_memory_that_has_not_run_in_a_newer_qemu_can_come_back(nodes, monkeypatch):
+    monkeypatch.setattr(Receiver, "version", lambda qemu: (10, 0) if qemu.pid == TARGET else nodes.version)
+    nodes.migrate()
+    assert nodes.start_on(SOURCE)
+
+
+def test_a_receiver_that_is_no_longer_named_passes_nothing_on(nodes):
+    nodes.migrate_until(NAMED)
+    ident = runs.read_note(nodes, "vm")[0].holder.ident
+    assert nodes.recover()
+    assert nodes.ask(TARGET, Order(Step.FORWARD, "vm", "vm", ident), 1).verdict is Verdict.FAILED
+    assert not runs.read_note(nodes, "vm")[0].holder.ident
+
+
+def test_the_target_drops_its_cache_of_a_disk_before_qemu_opens_that(nodes, monkeypatch):
+    nodes.migrate()
+    users_at_drops = []
+    monkeypatch.setattr(state, "drop_cached_pages", lambda descriptor: users_at_drops.append(nodes.qemu))
+    assert nodes.start_on(TARGET)
+    assert users_at_drops == [None]
+
+
 def test_copied_memory_does_not_meet_a_changed_disk(nodes):
     nodes.migrate()
     nodes.disk.write_bytes(b"something else")
@@ -450,6 +473,8 @@ def test_without_the_note_a_receiver_ends_only_if_it_cannot_be_named(is_confirme
 def test_only_the_two_ends_have_the_key():
     source, target, bystander = (KeyShare() for _ in range(3))
     assert source.derive(target.public_key) == target.derive(source.public_key) != bystander.derive(source.public_key)
+    bystander.public_key = target.public_key
+    assert bystander.derive(source.public_key) != target.derive(source.public_key)
     for unusable in ("", "xy", "00" * 32):
         with pytest.raises(OperatorError, match="unusable"):
             source.derive(unusable)
@@ -471,6 +496,17 @@ def test_the_target_needs_room_and_an_address_of_its_own():
     assert reception.choose_address(apart, ["10.0.0.1"], assigned) == "192.0.2.1"
     with pytest.raises(Immovable, match="no address"):
         reception.choose_address(apart, ["10.0.0.1"], assigned[:-1])
+
+
+def test_a_receiver_does_not_create_the_tap_device_of_another_program():
+    command = ["kvm", "-nic", "tap,ifname=vm0,script=no", "-nic", "tap,ifname=vm1", "-nic", "tap,script=no"]
+    reception.check_taps(command, ["vm0"])
+    with pytest.raises(Immovable, match="no tap device vm0"):
+        reception.check_taps(command, ["lo"])
+
+
+def test_a_copy_of_the_previous_unit_allows_a_receiver():
+    assert receiver_unit.inherited("vm", "[Service]\nExecStart=totemd-services qemu start %i\nNice=1\n") == ["Nice=1"]
 
 
 def test_a_receiver_inherits_limits_and_environment():
@@ -519,6 +555,7 @@ import os, pathlib, subprocess, sys
 from totemd.ha.runner.guests.qemu import head_start
 
 def move(pids, unit, member):
+    assert (pids, unit) == ([os.getpid()], "ha-qemu@vm.service")
     if sys.argv[1] == "dead":
         os._exit(1)
     if sys.argv[1] == "stopped":

@@ -272,9 +272,39 @@ def test_a_receiver_must_have_no_image_open(tmp_path):
 @pytest.mark.parametrize("change", [attachment.attach, attachment.detach])
 def test_only_a_complete_receiver_has_its_images_changed(tmp_path, status, change):
     qemu = Scripted(tmp_path, status=status)
-    assert transfer.has_arrived(qemu) is (status != "inmigrate")
     with pytest.raises(QemuError, match=status):
         change(qemu, planned("-hda /a", DISK))
+
+
+@pytest.mark.parametrize("status", ["running", "guest-panicked"])
+def test_only_a_receiver_that_can_become_the_guest_is_confirmed(tmp_path, status):
+    assert transfer.has_arrived(Scripted(tmp_path, status="paused"))
+    assert not transfer.has_arrived(Scripted(tmp_path, status="inmigrate"))
+    with pytest.raises(QemuError, match=status):
+        transfer.has_arrived(Scripted(tmp_path, status=status))
+
+
+def test_a_receiver_takes_only_an_encrypted_stream(tmp_path, connection):
+    qemu = Scripted(tmp_path, status="inmigrate")
+    transfer.receive(qemu, connection, KEY)
+    assert qemu.asked["migrate-set-parameters"]["tls-creds"] == qemu.asked["object-add"]["id"]
+    assert not (tmp_path / "keys.psk").stat().st_mode & 0o077
+    assert channel._greeting(KEY).hex() not in (tmp_path / "keys.psk").read_text()
+
+
+def test_an_image_of_another_size_is_not_attached(tmp_path, monkeypatch):
+    slot = Slot("", "/vda", "top", 512)
+    monkeypatch.setattr(attachment, "describe", lambda qemu: Layout((Slot("", "/vda", "top", 1024),)))
+    monkeypatch.setattr(attachment, "detach", lambda qemu, plan: None)
+    with pytest.raises(QemuError, match="has 1024 bytes here"):
+        attachment.attach(Scripted(tmp_path, status="paused"), planned("""-blockdev '{"node-name":"top"}'""", slot))
+
+
+@pytest.mark.parametrize("is_persistent", [False, True])
+def test_an_image_that_changes_when_it_is_opened_does_not_move_live(tmp_path, is_persistent):
+    qemu = Scripted(tmp_path)
+    qemu.replies["query-named-block-nodes"] = [{"ro": False, "dirty-bitmaps": [{"persistent": is_persistent}]}]
+    assert ("bitmap" in transfer.obstacle(qemu)) is is_persistent
 
 
 def test_a_process_has_not_ended_while_a_thread_is_left(tmp_path):

@@ -217,6 +217,7 @@ def test_needrestart_skips_the_guests_and_the_runner_and_keeps_its_own_exemption
             print "$unit " if grep { $unit =~ /$_/ && !$nrconf{override_rc}{$_} } keys %{$nrconf{override_rc}};
         }"""
     guests = [file.name.replace("@", "@a") for file in PACKAGING.glob("systemd/ha-*") if "cleanup" not in file.name]
+    guests.append("ha-qemu-receiver-a.service")
     skipped = [*guests, "totemd-services.service", "totemd-files-mount.service", "dbus.service"]
     text = (tmp_path / "etc/needrestart/conf.d/totemd.conf").read_text()
     words = ["perl", "-e", program, *skipped, "haproxy.service", "totemd-web.service"]

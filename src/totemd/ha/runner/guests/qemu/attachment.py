@@ -85,7 +85,7 @@ def attach(qemu: Qemu, plan: Plan) -> None:
     # An earlier call may have been killed, and the first placeholders have the names that -blockdev needs.
     if plan.blockdevs or has_images(qemu):
         detach(qemu, plan)
-    _require_stopped_guest(qemu)
+    require_stopped_guest(qemu)
     try:
         _open_images(qemu, plan)
         for chardev in plan.chardevs:
@@ -103,7 +103,7 @@ def attach(qemu: Qemu, plan: Plan) -> None:
 
 def detach(qemu: Qemu, plan: Plan) -> None:
     """Close whatever `attach` has opened. The guest must not have run since."""
-    _require_stopped_guest(qemu)
+    require_stopped_guest(qemu)
     for medium in plan.media:
         with _carried(qemu, f"if=none,{medium.slot.placeholder}") as node:
             _insert(qemu, medium.slot, node)
@@ -118,7 +118,8 @@ def detach(qemu: Qemu, plan: Plan) -> None:
         raise QemuError("QEMU keeps an image open")
 
 
-def _require_stopped_guest(qemu: Qemu) -> None:
+def require_stopped_guest(qemu: Qemu) -> None:
+    """Raise QemuError unless a receiver is in a state in which it can be given the images."""
     status = qemu.status()
     if status not in ("paused", "postmigrate", "io-error"):
         raise QemuError(f"the receiver's state in QEMU is {status}")

@@ -183,7 +183,7 @@ class Keeper:
         handover.invite(note, version)
         try:
             with closing(Qemu(self._directory, self._pid)) as qemu:
-                handover.copy(qemu, self._opening.digest, 0, lambda _: None)
+                handover.copy(qemu, self._opening.qemu_version, self._opening.digest, 0, lambda _: None)
             handover.confirm(self._arrival.paused_at, ANSWER_S)
             handover.name(note)
         except BaseException:

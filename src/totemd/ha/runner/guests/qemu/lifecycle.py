@@ -339,7 +339,7 @@ class Guest:
         handover = sending.Handover(self._files, self._ask, self._service, self._name, target)
         runtime.commit(self._directory, Commitment.COPYING)
         handover.invite(Note(started.run), version)
-        paused_at = handover.copy(qemu, digest, token, lambda copied: report(_progress(copied)))
+        paused_at = handover.copy(qemu, qemu.version(), digest, token, lambda copied: report(_progress(copied)))
         qemu.silence_s = orders.CONFIRM_S
         header = encode(describe()).decode().rstrip()
         handover.confirm(paused_at)

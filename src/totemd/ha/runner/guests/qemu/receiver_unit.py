@@ -26,7 +26,8 @@ _OF_THE_UNIT: Final = re.compile(
     r"|Type|PIDFile|SuccessExitStatus|IPAccounting"
 )
 """Settings that leave QEMU's process as it is."""
-_PLAIN_START: Final = re.compile(r"sh -c '.*; exec totemd-services qemu start %i'")
+_PLAIN_START: Final = re.compile(r"sh -c '.*; exec totemd-services qemu start %i'|totemd-services qemu start %i")
+"""The second form is in an administrator's copy of the unit of release 0.4.0."""
 _SLICE: Final = r"system-ha\x2dqemu.slice"
 """Where systemd puts the guests' units. Memory stays charged to the unit that has allocated it, and to its slice."""
 

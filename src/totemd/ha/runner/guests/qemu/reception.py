@@ -15,7 +15,7 @@ from totemd.ha.core.handover import Mention
 from totemd.ha.core.memory import MIB, format_mib
 from totemd.ha.core.model import Definition
 from totemd.ha.runner.guests.memory import memory_mib
-from totemd.ha.runner.guests.qemu import diskless, receiver_unit, runs, runtime, settings
+from totemd.ha.runner.guests.qemu import diskless, options, receiver_unit, runs, runtime, settings
 from totemd.ha.runner.guests.qemu.diskless import Immovable
 from totemd.ha.runner.guests.qemu.keeper import MESSAGE_BYTES_MAX, STORE_S, Assignment
 from totemd.ha.runner.guests.qemu.orders import Order, Reply, Verdict
@@ -32,6 +32,7 @@ def admit(name: str, service: Definition, provided: Provided) -> Assignment:
     wanted = settings.read(name, wait_s=0)
     if obstacle := diskless.obstacle(wanted, provided):
         raise Immovable(obstacle)
+    check_taps(wanted.command, [interface for _, interface in socket.if_nameindex()])
     _, available_bytes = usage.memory()
     check_room(wanted.command, available_bytes)
     with blocking.connect(name="totemd-services", timeout_s=STORE_S) as daemon:
@@ -40,6 +41,17 @@ def admit(name: str, service: Definition, provided: Provided) -> Assignment:
     lasting_first = sorted(netlink.assignments(), key=lambda assigned: not assigned.flags & _PERMANENT)
     address = choose_address(service, on_ring, (str(ip_address(assigned.packed)) for assigned in lasting_first))
     return Assignment(wanted, provided, address, service.migration_timeout_s)
+
+
+def check_taps(command: Sequence[str], interfaces: Sequence[str]) -> None:
+    """Raise Immovable if a tap device is left to another program, which could not create it once a receiver has."""
+    for option in options.split(command[1:]):
+        value = option.value or ""
+        if option.name in ("netdev", "nic", "net") and options.is_scripted_tap(value):
+            given = options.properties(value, "type")
+            tap = given.get("ifname")
+            if tap and given.get("script") in ("no", "") and tap not in interfaces:
+                raise Immovable(f"it has no tap device {tap} yet; create that at boot, or set it up with script=")
 
 
 def check_room(command: Sequence[str], available_bytes: int | None) -> None:

@@ -40,8 +40,10 @@ class Handover:
         invitation = replace(note, invited=self._order.ident)
         self._version = runs.swap_note(self._files, self._order.guest, invitation, version)
 
-    def copy(self, qemu: Qemu, digest: str, token: int, report: Callable[[transfer.Progress], None]) -> float:
-        """Copy all memory into a new receiver. Return when the guest stopped."""
+    def copy(
+        self, qemu: Qemu, version: tuple[int, ...], digest: str, token: int, report: Callable[[transfer.Progress], None]
+    ) -> float:
+        """Copy all memory into a new receiver. Return when the guest stopped. It last ran in this `version` of QEMU."""
         assert self._version
         service = runs.read_service(self._files, self._order.service)
         share = KeyShare()
@@ -49,7 +51,7 @@ class Handover:
             self._order,
             token=token,
             digest=digest,
-            qemu_version=qemu.version(),
+            qemu_version=version,
             layout=encode(diskless.describe(qemu)).decode().rstrip(),
             public_key=share.public_key,
         )

@@ -21,6 +21,7 @@ from totemd.ha.runner.guests.qemu.process import CHUNK_BYTES, Qemu
 from totemd.ha.runner.guests.qemu.runs import IDENT, Run
 from totemd.ha.runner.guests.qemu.settings import Settings
 from totemd.host.clock import boot_time
+from totemd.host.portability import drop_cached_pages
 from totemd.host.resources import read_boot_id
 from totemd.record import record, replace
 from totemd.services.questions.clocks import Reading, time_between
@@ -79,13 +80,15 @@ class Header:
 
 
 def examine_disk(path: str) -> Disk:
-    """Flush a disk, and return its stamp. Raises OSError."""
+    """Flush a disk, drop its cached pages, and return its stamp. Raises OSError."""
     if is_url(path):
         return Disk(path, "")
     # NFS refreshes a file's times when it is opened.
     descriptor = os.open(path, os.O_RDONLY | os.O_NONBLOCK)
     try:
         os.fsync(descriptor)
+        # A receiver reads an image's tables only once, and this node may have cached them before another one wrote.
+        drop_cached_pages(descriptor)
         found = os.fstat(descriptor)
     finally:
         os.close(descriptor)

@@ -79,6 +79,10 @@ def obstacle(qemu: Qemu) -> str:
     """Return why QEMU cannot copy the memory of this guest while it runs, or ""."""
     if reasons := qemu.ask("query-migrate").get("blocked-reasons"):
         return f"QEMU cannot migrate it: {reasons[0]}"
+    # QEMU marks such an image as it opens it, and the image would no longer match the memory's record of it.
+    for node in qemu.ask("query-named-block-nodes"):
+        if not node["ro"] and any(bitmap["persistent"] for bitmap in node.get("dirty-bitmaps", ())):
+            return "one of its images has a persistent dirty bitmap"
     if qemu.ask("query-kvm")["enabled"]:
         return ""
     return emulation_fault(qemu.version(), [backend["size"] for backend in qemu.ask("query-memdev")])
@@ -113,12 +117,14 @@ def receive(qemu: Qemu, connection: socket.socket, key: bytes) -> None:
 
 
 def has_arrived(qemu: Qemu, wait_s: float = 0) -> bool:
-    """Return whether a QEMU has loaded all memory. Raise QemuError if it has exited."""
+    """Return whether a QEMU has loaded all memory. Raise QemuError if it has exited, or cannot become the guest."""
     deadline = time.monotonic() + wait_s
     while qemu.status() == "inmigrate":
         if time.monotonic() >= deadline:
             return False
         time.sleep(_POLL_S)
+    # The source must not end if, for example, `cont` on a monitor has let the receiver run without disks.
+    attachment.require_stopped_guest(qemu)
     if (qemu.directory / _KEY_FILE).exists():
         _forget_key(qemu)
     return True
