@@ -387,6 +387,16 @@ def test_without_a_state_directory_the_target_must_be_seen_to_have_the_same_imag
         nodes.migrate()
 
 
+def test_without_a_state_directory_a_guest_boots_from_an_image_that_is_made_for_each_start(nodes):
+    restart_without_state_directory(nodes)
+    nodes.migrate()
+    nodes.disk.write_bytes(b"a new image")
+    # Unlike a process, the thread of a keeper cannot be ended while it lends its receiver.
+    nodes.end_receiver = lambda nodeid: None
+    assert not nodes.start_on(TARGET)
+    del nodes.end_receiver
+
+
 def test_memory_that_has_not_run_in_a_newer_qemu_can_come_back(nodes, monkeypatch):
     monkeypatch.setattr(Receiver, "version", lambda qemu: (10, 0) if qemu.pid == TARGET else nodes.version)
     nodes.migrate()

@@ -14,7 +14,7 @@ from pathlib import Path
 import pytest
 
 from totemd.ha.core.documents import decode, encode
-from totemd.ha.runner.guests.qemu import attachment, channel, diskless, transfer
+from totemd.ha.runner.guests.qemu import attachment, channel, diskless, state, transfer
 from totemd.ha.runner.guests.qemu.process import Qemu, QemuError
 from totemd.ha.runner.guests.qemu.settings import Settings
 from totemd.ha.runner.guests.qemu.trial import Provided
@@ -101,6 +101,11 @@ class Hosts:
 
     def snapshot(self, qemu, name):
         qemu.ask("blockdev-snapshot-sync", {"device": "virtio0", "snapshot-file": str(self.mount / name)})
+
+    def loop_device(self, image):
+        device = subprocess.check_output(["losetup", "--find", "--show", image], text=True).strip()
+        self.stack.callback(subprocess.run, ["losetup", "--detach", device], check=True)
+        return device
 
     def reports(self):
         return guest.parse_reports((self.mount / "log").read_text())
@@ -228,10 +233,30 @@ def test_a_moved_guest_is_like_one_that_was_started_there(hosts, name):
 
 
 def test_a_block_device_moves(hosts):
-    device = subprocess.check_output(["losetup", "--find", "--show", hosts.mount / "boot.raw"], text=True).strip()
-    hosts.stack.callback(subprocess.run, ["losetup", "--detach", device], check=True)
+    device = hosts.loop_device(hosts.mount / "boot.raw")
     moved = hosts.move(hosts.boot(f"-drive file={device},format=raw,if=virtio,cache=none"))
     assert moved.writable_disks() == [device]
+
+
+def test_a_target_does_not_use_what_it_has_cached_of_a_shared_block_device(hosts):
+    maker = hosts.launch()
+    hosts.snapshot(maker, "top.qcow2")
+    maker.end()
+    image = hosts.mount / "top.qcow2"
+    os.truncate(image, 8 * MIB)
+    # Like two hosts, two loop devices have a cache each. It lasts while any program has the device open.
+    on_source = hosts.loop_device(image)
+    on_target = hosts.loop_device(image)
+    hosts.stack.enter_context(Path(on_target).open("rb")).read()  # noqa: SIM115
+    disk = hosts.mount / "disk"
+    disk.symlink_to(on_source)
+    source = hosts.boot("-drive file=@/disk,format=qcow2,if=virtio")
+    receiver, plan = hosts.copy(source)
+    source.end()
+    disk.unlink()
+    disk.symlink_to(on_target)
+    state.drop_cache(str(disk))
+    hosts.resume(receiver, plan)
 
 
 def test_a_moved_disk_can_grow_and_have_a_snapshot(hosts):

@@ -19,7 +19,7 @@ from totemd.ha.runner.guests.qemu.orders import ANSWER_S, Ask, Order, Reply, Ste
 from totemd.ha.runner.guests.qemu.process import Qemu
 from totemd.ha.runner.guests.qemu.runs import Note, Run
 from totemd.ha.runner.guests.qemu.settings import Settings
-from totemd.ha.runner.guests.qemu.state import Header, Obsolete, StateFile, Unusable
+from totemd.ha.runner.guests.qemu.state import Header, Obsolete, StateFile, Unusable, drop_cache
 from totemd.host.clock import boot_time
 from totemd.host.resources import read_boot_id
 from totemd.record import replace
@@ -132,6 +132,9 @@ class InReceiver:
         return time.monotonic() - self._arrival.paused_at
 
     def open(self, undo: ExitStack) -> Qemu:
+        # QEMU reads an image's tables as it attaches it, and not again when the guest continues.
+        for disk in self.header.disks:
+            drop_cache(disk.path)
         directory = runtime.receiver_directory(self._name)
         qemu = Qemu(directory, runtime.read_pid(directory))
         pids = {qemu.pid, *cgroups.processes(receiver_unit.name_of(self._name))} - {self._arrival.keeper_pid}

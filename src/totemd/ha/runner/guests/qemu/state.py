@@ -80,19 +80,24 @@ class Header:
 
 
 def examine_disk(path: str) -> Disk:
-    """Flush a disk, drop its cached pages, and return its stamp. Raises OSError."""
+    """Flush a disk, and return its stamp. Raises OSError."""
     if is_url(path):
         return Disk(path, "")
     # NFS refreshes a file's times when it is opened.
     descriptor = os.open(path, os.O_RDONLY | os.O_NONBLOCK)
     try:
         os.fsync(descriptor)
-        # A receiver reads an image's tables only once, and this node may have cached them before another one wrote.
-        drop_cached_pages(descriptor)
         found = os.fstat(descriptor)
     finally:
         os.close(descriptor)
     return Disk(path, f"{found.st_size} {found.st_mtime_ns} {found.st_ctime_ns}" if stat.S_ISREG(found.st_mode) else "")
+
+
+def drop_cache(path: str) -> None:
+    """Forget what this node has read from a disk, to which another one may have written since. Raises OSError."""
+    if not is_url(path):
+        with open(os.open(path, os.O_RDONLY | os.O_NONBLOCK), "rb") as file:
+            drop_cached_pages(file.fileno())
 
 
 def _sync(directory: Path) -> None:
@@ -232,6 +237,9 @@ def check(header: Header, wanted: Settings, service: Definition, clocks: Sequenc
     stayed_started |= not service.started and header.age_s(clocks) < FINISH_S
     for disk in header.disks:
         if examine_disk(disk.path) != disk:
+            # Such a guest may get a new image before each start, and would otherwise start nowhere.
+            if not wanted.state_directory:
+                raise Obsolete(f"{disk.path} has changed since its memory was copied")
             raise Unusable(f"{disk.path} has changed since its state was saved")
         if not disk.stamp and header.age_s(clocks) > wanted.state_timeout_s:
             raise Obsolete(f"its state is over {wanted.state_timeout_s} s old, and {disk.path} may have changed since")
