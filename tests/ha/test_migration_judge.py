@@ -16,6 +16,7 @@ from totemd_lab.judges.guests import (
     check_copies,
     check_move,
     check_reports,
+    parse_rings,
     permitted,
 )
 from totemd_lab.judges.services import Violation
@@ -113,6 +114,17 @@ SHUT_DOWN = replace(BOOTED, reports=reports("count 1 5, clean 1 5, found 1 5, co
 )
 def test_what_a_disturbance_may_cost(harm, stage, seen, expected):
     assert verdict(check_move, permitted(harm, stage, stage), seen) == expected
+
+
+@pytest.mark.parametrize(
+    ("rings", "expected"),
+    [([], "cold boot"), (["1, 2, 3"], "cold boot"), (["2, 3"], "cold boot"), (["1, 3", "1, 2, 3"], "fine")],
+)
+def test_a_cut_explains_a_boot_only_if_its_victim_has_left_the_ring(rings, expected):
+    allowance = replace(permitted(Harm.TARGET, Stage.RELEASING, Stage.RELEASING), must_have_left=2)
+    log = "".join(f"[TOTEM] ring 1.d formed: members {members}; node 2 joins\n" for members in rings)
+    assert verdict(check_move, allowance, replace(BOOTED, rings=parse_rings(log))) == expected
+    assert verdict(check_move, allowance, MOVED) == "fine"
 
 
 def test_a_move_may_outlast_a_brief_fault():

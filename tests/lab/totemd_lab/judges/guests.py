@@ -1,6 +1,7 @@
 """Judges the moves of the counting guest by what it prints, and by what QEMU and the kernel show. No IO."""
 
-from collections.abc import Iterable, Sequence
+import re
+from collections.abc import Collection, Iterable, Sequence
 from dataclasses import dataclass
 from enum import Enum, IntEnum, auto
 from typing import NamedTuple
@@ -41,7 +42,7 @@ class Harm(Enum):
     SOURCE = auto()
     """Its QEMU, its host, its quorum, or the runner, without which an owner must end its services."""
     TARGET = auto()
-    """Its receiver, which is a QEMU and its keeper, its host or its quorum."""
+    """Its QEMU, its host or its quorum."""
     TARGET_RUNNER = auto()
     DISK = auto()
     """The target cannot mount or attach it."""
@@ -71,6 +72,8 @@ class Allowance:
     must_run: bool
     """Whether it must go on anywhere, without waiting for a repair."""
     may_shut_down: bool
+    must_have_left: int | None = None
+    """The id of a node that was only frozen or cut off. That explains a boot only if a ring has formed without it."""
 
 
 @dataclass(frozen=True)
@@ -86,10 +89,17 @@ class Aftermath:
     """Receivers, and other QEMU processes besides the guest's."""
     is_connected: bool = True
     """Whether the TCP connection from before the move still works."""
+    rings: Sequence[Collection[int]] = ()
+    """The members of each ring that the third node has formed."""
 
     @property
     def boots(self) -> int:
         return self.reports[-1].boot - self.reports[0].boot
+
+
+def parse_rings(log: str) -> list[set[int]]:
+    """Return the members of each ring in a daemon's log."""
+    return [set(map(int, members.split(", "))) for members in re.findall(r"formed: members (\d+(?:, \d+)*)", log)]
 
 
 def check_reports(reports: Iterable[Report]) -> None:
@@ -151,6 +161,9 @@ def check_move(allowance: Allowance, seen: Aftermath) -> None:
     permitted_boots = 1 if allowance.may_boot_cold or allowance.may_shut_down else 0
     if seen.boots > permitted_boots:
         raise Violation("cold boot", f"{seen.boots} boots, of which the disturbance explains {permitted_boots}")
+    suspect = allowance.must_have_left
+    if seen.boots and suspect is not None and all(suspect in members for members in seen.rings):
+        raise Violation("cold boot", f"node {suspect} has never left the ring")
     if allowance.must_stay and not seen.has_stayed:
         raise Violation("wrong node", "after an early failure, the guest did not go on at the source")
     if allowance.must_run and not seen.ran_before_repair:

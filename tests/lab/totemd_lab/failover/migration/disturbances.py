@@ -40,6 +40,8 @@ class Disturbance:
     phases: tuple[Stage, ...] = PHASES
     may_reset: bool = False
     """Whether the victim's watchdog may expire."""
+    only_isolates: bool = False
+    """Whether it does its harm only if it lasts until the victim has left the ring."""
 
     def victim(self, move: Move) -> BootedNode:
         return {"source": move.source, "target": move.target, "third": move.third}[self.side]
@@ -170,8 +172,8 @@ def _failures_of(side: str, host: Harm, runner: Harm) -> dict[str, Disturbance]:
         # A runner reaches the others through its store.
         f"cut-{side}-runner": Disturbance(partial(_frozen, "store"), side, lasts_s=8),
         f"kill-{side}-host": lasting(_powered_off, harm=host),
-        f"freeze-{side}-host": lasting(_host_frozen, harm=host, may_reset=True),
-        f"cut-{side}-host": lasting(_cut_off, harm=host),
+        f"freeze-{side}-host": lasting(_host_frozen, harm=host, may_reset=True, only_isolates=True),
+        f"cut-{side}-host": lasting(_cut_off, harm=host, only_isolates=True),
         f"drain-{side}": Disturbance(_drained, side),
         f"reboot-{side}": Disturbance(_rebooted, side),
     }
@@ -186,8 +188,8 @@ DISTURBANCES = {
     "freeze-target-qemu": Disturbance(partial(_frozen, "qemu"), "target", Harm.TRANSFER, MIGRATION_TIMEOUT_S + 5),
     "cut-stream": Disturbance(_stream_cut, "target", Harm.STREAM, _OUTAGE_S, EARLY),
     "kill-source-command": Disturbance(partial(_killed, "command"), "source", Harm.TRANSFER, phases=PHASES[:-1]),
-    "kill-target-keeper": Disturbance(partial(_killed, "keeper"), "target", Harm.TARGET),
-    "lose-quorum": Disturbance(_all_cut_off, "source", Harm.QUORUM, 10),
+    "kill-target-keeper": Disturbance(partial(_killed, "keeper"), "target", Harm.TRANSFER),
+    "lose-quorum": Disturbance(_all_cut_off, "source", Harm.QUORUM, 10, only_isolates=True),
     "fail-mount": Disturbance(_unmountable, "target", Harm.DISK, _OUTAGE_S, (Stage.COPYING, Stage.RELEASING)),
     "fail-attach": Disturbance(_read_only, "target", Harm.DISK, _OUTAGE_S, (Stage.COPYING, Stage.RELEASING)),
     "move-on": Disturbance(partial(_typed, "service move vm1 {} --no-wait"), "third"),

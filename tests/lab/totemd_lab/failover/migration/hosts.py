@@ -15,7 +15,7 @@ from totemd_lab.booted import NAMES, BootedCluster, BootedNode, Image
 from totemd_lab.booted.shared_disk import DEVICE, mount_unit
 from totemd_lab.booted.watchdog import Watchdog
 from totemd_lab.judges import probes
-from totemd_lab.judges.guests import Sighting, check_copies, check_reports
+from totemd_lab.judges.guests import Sighting, check_copies, check_reports, parse_rings
 from totemd_lab.judges.services import Violation
 from totemd_lab.judges.writes import longest_gap_s, read_reports
 from totemd_lab.places import Bridge, LabError, Machine, Namespace, Process, run
@@ -136,6 +136,10 @@ class GuestHosts(BootedCluster):
 
     def reports(self) -> list[guest.Report]:
         return guest.parse_reports((self.shared / "vm1.log").read_text(errors="replace"))
+
+    def rings(self, name: str, since: float) -> list[set[int]]:
+        """Return the members of each ring that a host has formed since a time of day."""
+        return parse_rings(self.shell(name, f"journalctl --identifier=totemd --output=cat --since=@{since:.3f}"))
 
     def sightings(self, since: float = 0) -> list[Sighting]:
         if not self._probe.running():

@@ -6,7 +6,7 @@ import time
 from collections import Counter
 from collections.abc import Sequence
 from contextlib import ExitStack
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from fnmatch import fnmatch
 from itertools import takewhile
 from math import inf
@@ -165,6 +165,7 @@ def _play_event(hosts: GuestHosts, event: Event, coverage: Coverage) -> Violatio
     first_report = len(hosts.reports()) - 1
     disturbance = DISTURBANCES[event.case.name]
     _say(f"{event.case}, from {source} to {target}")
+    began = time.time()
     with ExitStack() as stack:
         move = Move(stack, hosts, source, target)
         if not move.reach(event.case.phase):
@@ -183,7 +184,9 @@ def _play_event(hosts: GuestHosts, event: Event, coverage: Coverage) -> Violatio
     reports = hosts.reports()[first_report:]
     has_booted = reports[0].boot != reports[-1].boot
     leftovers = hosts.lasting_leftovers()
-    seen = Aftermath(reports, has_stayed, bool(before_repair), leftovers, not has_booted and hosts.is_connected())
+    is_connected = not has_booted and hosts.is_connected()
+    rings = hosts.rings(move.third.name, began)
+    seen = Aftermath(reports, has_stayed, bool(before_repair), leftovers, is_connected, rings)
     pause_s = hosts.longest_pause_s(move.began)
     _say(f"    after {pause_s:.1f} s, the guest {'has booted' if has_booted else 'goes on'} on {owner}")
     hosts.check()
@@ -213,7 +216,10 @@ def _strike(repair: ExitStack, move: Move, event: Event) -> tuple[Stage | None, 
     is_lasting = event.repair_s > disturbance.lasts_s
     span = latest if latest is earliest else f"{earliest} to {latest}"
     _say(f"    hit: {span}" + ("" if is_lasting else f", for {event.repair_s:.1f} s"))
-    return latest, permitted(disturbance.harm, earliest, latest, is_lasting=is_lasting)
+    allowance = permitted(disturbance.harm, earliest, latest, is_lasting=is_lasting)
+    if disturbance.only_isolates:
+        allowance = replace(allowance, must_have_left=disturbance.victim(move).nodeid)
+    return latest, allowance
 
 
 def _await_reaction(move: Move, event: Event, allowance: Allowance) -> None:
