@@ -103,7 +103,7 @@ class Nodes(World):
         patch(receiver_unit, "start", self._start_keeper)
         patch(receiver_unit, "stop", lambda name: self.end_receiver(self.here.nodeid))
         patch(receiver_unit, "move", self._move)
-        patch(keeper.cgroups, "processes", self._processes)
+        patch(receiver_unit.cgroups, "processes", self._processes)
         patch(keeper, "os", Patched(os, getpid=lambda: NO_PID))
         patch(keeper, "LOOK_S", 60)
         patch(resumption, "RETRY_S", 0)
@@ -160,10 +160,11 @@ class Nodes(World):
             stream.settimeout(30)
             qemu.memory = stream.recv(100)
 
-    def _start_keeper(self, name):
+    def _start_keeper(self, name, is_successor=False):
         nodeid = self.here.nodeid
         directory = runtime.receiver_directory(name)
-        directory.mkdir()
+        directory.mkdir(exist_ok=is_successor)
+        (directory / "orders").unlink(missing_ok=True)
         door = socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET)
         door.bind(str(directory / "orders"))
         door.listen()
@@ -171,15 +172,31 @@ class Nodes(World):
 
         def serve():
             self.here.nodeid = nodeid
-            with door:
-                made.serve(door)
-            shutil.rmtree(directory)
+            with suppress(Crash):
+                with door:
+                    if not is_successor or made.take_over():
+                        made.serve(door)
+                shutil.rmtree(directory)
 
         self.keepers[nodeid] = made, threading.Thread(target=serve, daemon=True)
         self.keepers[nodeid][1].start()
 
     def end_receiver(self, nodeid):
         self.receivers.pop(nodeid, None)
+        self._join_keeper(nodeid)
+
+    def kill_keeper(self):
+        def crash(*_, **__):
+            raise Crash
+
+        self.keepers[TARGET][0]._take_turn = crash
+        self._join_keeper(TARGET)
+
+    def restart_keeper(self):
+        self.here.nodeid = TARGET
+        self._start_keeper("vm", is_successor=True)
+
+    def _join_keeper(self, nodeid):
         if nodeid in self.keepers:
             with suppress(OSError), socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as knock:
                 knock.connect(str(self.directory / f"{nodeid}/orders"))
@@ -354,6 +371,44 @@ def test_memory_that_even_the_source_cannot_attach_becomes_a_saved_state(nodes):
     with pytest.raises(OperatorError, match="no such image"):
         nodes.start_on(SOURCE)
     assert nodes.start_on(3)
+
+
+def test_the_target_resumes_a_guest_whose_keeper_was_killed(nodes):
+    nodes.migrate()
+    nodes.kill_keeper()
+    assert nodes.start_on(TARGET)
+    assert not keeper.Keeper("vm", nodes, nodes.ask).take_over()
+
+
+def test_another_node_waits_for_the_successor_of_a_killed_keeper(nodes):
+    nodes.migrate()
+    nodes.kill_keeper()
+    ident = runs.read_note(nodes, "vm")[0].holder.ident
+    assert nodes.ask(TARGET, Order(Step.FORWARD, "vm", "vm", ident), 1).verdict is Verdict.SILENT
+    nodes.restart_keeper()
+    assert nodes.start_on(3)
+
+
+def test_a_successor_waits_for_a_start_that_has_the_receiver(nodes, monkeypatch):
+    def attach(qemu, plan):
+        nodes.restart_keeper()
+        nodes.keepers[TARGET][1].join(0.1)
+        raise QemuError("no such image")
+
+    nodes.migrate()
+    nodes.kill_keeper()
+    with monkeypatch.context() as broken:
+        broken.setattr(attachment, "attach", attach)
+        with pytest.raises(OperatorError, match="no such image"):
+            nodes.start_on(TARGET)
+    assert nodes.start_on(3)
+
+
+def test_an_unconfirmed_receiver_ends_with_its_keeper(nodes):
+    nodes.migrate_until(COPIED)
+    nodes.kill_keeper()
+    nodes.here.nodeid = TARGET
+    assert not keeper.Keeper("vm", nodes, nodes.ask).take_over()
 
 
 def restart_without_state_directory(nodes):

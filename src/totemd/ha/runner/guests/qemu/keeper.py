@@ -1,6 +1,7 @@
 """The main process of a receiver's unit. It starts QEMU, obeys orders, and exits when the memory is not needed.
 
-It depends on no runner. When it exits, systemd ends a QEMU that no start has taken, and removes the directory.
+It depends on no runner. When it exits, its unit ends a QEMU that no start has taken, and removes the directory.
+If it is killed, systemd starts a successor, which goes on from the `Arrival`.
 """
 
 import os
@@ -18,7 +19,6 @@ from totemd.errors import OperatorError, printable
 from totemd.ha.core.documents import decode, encode
 from totemd.ha.core.handover import Mention, receiver_ends
 from totemd.ha.host_files import update
-from totemd.ha.runner import cgroups
 from totemd.ha.runner.guests.qemu import (
     attachment,
     channel,
@@ -37,7 +37,7 @@ from totemd.ha.runner.guests.qemu.sending import Handover
 from totemd.ha.runner.guests.qemu.settings import Settings
 from totemd.ha.runner.guests.qemu.trial import Provided
 from totemd.host.service_manager import notify_service_manager
-from totemd.record import record
+from totemd.record import record, replace
 
 MESSAGE_BYTES_MAX: Final = 1 << 17
 LOOK_S: Final = 0.5
@@ -60,11 +60,23 @@ class Assignment:
 class Arrival:
     """What the keeper leaves there once all memory has arrived."""
 
-    ident: str
+    opening: Order
     settings: Settings
     plan: Plan
-    keeper_pid: int
+    pids: tuple[int, ...]
+    """QEMU and its helpers."""
+    parent_pid: int
+    """The first keeper."""
     paused_at: float
+
+
+def read_arrival(name: str) -> Arrival | None:
+    """Return None unless a confirmed QEMU waits in the receiver's unit. Call it in a `receiver_turn`."""
+    directory = runtime.receiver_directory(name)
+    with suppress(FileNotFoundError):
+        if runtime.read_pid(directory) in receiver_unit.processes(name):
+            return decode(Arrival, (directory / "arrival").read_bytes())
+    return None
 
 
 def main(name: str, start: Callable[[], object]) -> None:
@@ -72,13 +84,20 @@ def main(name: str, start: Callable[[], object]) -> None:
     directory = runtime.receiver_directory(name)
     if os.environ.get("RUNTIME_DIRECTORY") != str(directory):
         raise OperatorError("only the cluster runs this command; use: totemctl service move")
-    head_start.offer(name, directory, start)
+    is_successor = (directory / receiver_unit.END_SCRIPT).exists()
+    if is_successor:
+        (directory / "orders").unlink(missing_ok=True)
+    else:
+        receiver_unit.write_end_script(name)
+        head_start.offer(name, directory, start)
     with socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as door, files_at(None, "receiver", STORE_S) as files:
         door.bind(str(directory / "orders"))
         door.listen()
         notify_service_manager("READY=1")
         os.environ.pop("NOTIFY_SOCKET", None)
-        Keeper(name, files, orders.ask).serve(door)
+        keeper = Keeper(name, files, orders.ask)
+        if not is_successor or keeper.take_over():
+            keeper.serve(door)
 
 
 class Keeper:
@@ -98,20 +117,40 @@ class Keeper:
         self._overdue_at = inf
         self._superseded_at = inf
 
+    def take_over(self) -> bool:
+        """Go on in place of a killed keeper. Return False if that has left no confirmed receiver."""
+        with runtime.receiver_turn(self._name):
+            self._arrival = read_arrival(self._name)
+            if self._arrival is None:
+                return False
+            self._opening = self._arrival.opening
+            self._pid = runtime.read_pid(self._directory)
+            # That keeper may have been passing the memory on.
+            with suppress(OSError), closing(Qemu(self._directory, self._pid)) as qemu:
+                transfer.abort(qemu)
+        return True
+
     def serve(self, door: socket.socket) -> None:
         """Return when the receiver is to end, or has become the guest."""
-        wait_s = CONNECT_S
         while True:
-            # The guest stands still after the confirmation, so the store is not read between orders.
-            if select.select([door], [], [], wait_s)[0]:
-                with suppress(OSError), door.accept()[0] as asker:
-                    self._answer(asker)
-            elif self._pid and self.is_unwanted():
-                return
-            with suppress(OSError, MemoryError):
-                if self._pid not in cgroups.processes(receiver_unit.name_of(self._name)):
+            has_order = bool(select.select([door], [], [], LOOK_S if self._pid else CONNECT_S)[0])
+            with runtime.receiver_turn(self._name):
+                if not self._take_turn(door, has_order=has_order):
+                    (self._directory / "arrival").unlink(missing_ok=True)
                     return
-            wait_s = LOOK_S
+
+    def _take_turn(self, door: socket.socket, *, has_order: bool) -> bool:
+        """Return whether the receiver goes on."""
+        with suppress(OSError, MemoryError):
+            if self._pid and self._pid not in receiver_unit.processes(self._name):
+                return False
+        # The guest stands still after the confirmation, so the store is not read between orders.
+        if has_order:
+            with suppress(OSError), door.accept()[0] as asker:
+                self._answer(asker)
+        elif self._pid and self.is_unwanted():
+            return False
+        return bool(self._pid)
 
     def _answer(self, asker: socket.socket) -> None:
         asker.settimeout(CONNECT_S)
@@ -131,20 +170,15 @@ class Keeper:
         elif order.step is Step.CONFIRM:
             self._confirm(order)
             asker.send(encode(Reply()))
-        elif order.step is Step.FORWARD:
-            # An order that has waited behind another may have lost its asker.
-            if not select.select([asker], [], [], 0)[0]:
-                self._forward(order)
-                asker.send(encode(Reply()))
-        elif order.step is Step.LEND:
+        # An order that has waited behind another may have lost its asker.
+        elif order.step is Step.FORWARD and not select.select([asker], [], [], 0)[0]:
+            self._forward(order)
             asker.send(encode(Reply()))
-            asker.settimeout(None)
-            asker.recv(1)
 
     def _open(self, order: Order, asker: socket.socket) -> None:
         assignment = decode(Assignment, (self._directory / "assignment").read_bytes())
         layout = decode(Layout, order.layout.encode())
-        self._opening = order
+        self._opening = replace(order, layout="")
         self._assignment = assignment
         self._plan = diskless.plan(
             assignment.settings, assignment.provided, layout, self._directory, runtime.DIRECTORIES / self._name
@@ -165,11 +199,14 @@ class Keeper:
         self._overdue_at = time.monotonic() + assignment.timeout_s + ANSWER_S
 
     def _confirm(self, order: Order) -> None:
+        if self._arrival:
+            return
         with closing(Qemu(self._directory, self._pid)) as qemu:
             qemu.silence_s = CONFIRM_S
             if not transfer.has_arrived(qemu, CONFIRM_S):
                 raise OperatorError("its QEMU has not got all memory")
-        arrival = Arrival(order.ident, self._assignment.settings, self._plan, os.getpid(), order.paused_at)
+        pids = tuple(receiver_unit.processes(self._name) - {os.getpid()})
+        arrival = Arrival(self._opening, self._assignment.settings, self._plan, pids, os.getpid(), order.paused_at)
         update(self._directory / "arrival", encode(arrival).decode())
         self._arrival = arrival
         # The sender relies on this receiver from now on, however long it takes to name it.

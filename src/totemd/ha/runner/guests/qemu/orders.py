@@ -29,8 +29,6 @@ class Step(StrEnum):
     """Say that all memory has arrived."""
     FORWARD = "forward"
     """Hand the memory over to the asking node."""
-    LEND = "lend"
-    """Leave QEMU to a start on the same host, until that disconnects."""
 
 
 class Verdict(StrEnum):

@@ -4,14 +4,16 @@ A process keeps its limits and environment when it changes units. So this unit g
 """
 
 import re
+import shlex
 import subprocess
-from collections.abc import Iterable, Iterator
+import time
+from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 from totemd.admin.service_units import systemctl
-from totemd.ha.host_files import SHUTDOWN_UNIT
+from totemd.ha.host_files import SHUTDOWN_UNIT, update
 from totemd.ha.runner import cgroups
 from totemd.ha.runner.guests.qemu import runtime
 from totemd.ha.runner.guests.qemu.diskless import Immovable
@@ -30,6 +32,21 @@ _PLAIN_START: Final = re.compile(r"sh -c '.*; exec totemd-services qemu start %i
 """The second form is in an administrator's copy of the unit of release 0.4.0."""
 _SLICE: Final = r"system-ha\x2dqemu.slice"
 """Where systemd puts the guests' units. Memory stays charged to the unit that has allocated it, and to its slice."""
+
+END_SCRIPT: Final = "end"
+# systemd can kill a unit's processes either at each exit of its main process or never, so this script does it.
+_END: Final = """\
+case $SERVICE_RESULT in signal | core-dump) exit ;; esac
+for signal in TERM 0 0 0 0 0 0 0 0 0 KILL KILL KILL KILL KILL KILL KILL KILL KILL KILL; do
+    others=
+    while read -r pid; do [ "$pid" = $$ ] || others="$others $pid"; done <{processes}
+    [ -n "$others" ] || exit 0
+    kill -s $signal $others 2>/dev/null
+    sleep 0.2
+done
+"""
+_RESTART_S: Final = 10.0
+_POLL_S: Final = 0.05
 
 
 def name_of(guest: str) -> str:
@@ -85,7 +102,14 @@ def start(guest: str) -> None:
         # At a host's shutdown, the runner may yet have to resume the guest.
         f"Before={SHUTDOWN_UNIT}",
         "TimeoutStartSec=30s",
-        "TimeoutStopSec=2s",
+        "TimeoutStopSec=10s",
+        # QEMU may have the guest's only memory, so it outlasts a keeper that is killed.
+        "Restart=on-abort",
+        "StartLimitIntervalSec=0",
+        "KillMode=process",
+        "OOMPolicy=continue",
+        "RuntimeDirectoryPreserve=restart",
+        f"ExecStopPost=-/bin/sh {runtime.receiver_directory(guest) / END_SCRIPT}",
         # This shows its messages in the log of the guest's unit.
         f"LogExtraFields=OBJECT_SYSTEMD_UNIT={of_guest(guest)}",
     ]
@@ -101,16 +125,48 @@ def stop(guest: str) -> None:
     """End the guest's receiver on this host, if there is one."""
     if runtime.receiver_directory(guest).exists():
         systemctl("stop", "--job-mode=ignore-dependencies", name_of(guest))
+        # A stop between two keepers runs no script.
+        for cgroup in cgroups.find([name_of(guest)]):
+            cgroups.kill(cgroup)
+
+
+def write_end_script(guest: str) -> None:
+    """Have the unit's processes end with it. Raises OSError."""
+    script = _END.format(processes=shlex.quote(str(_process_list(name_of(guest)))))
+    update(runtime.receiver_directory(guest) / END_SCRIPT, script)
+
+
+def processes(guest: str) -> set[int]:
+    return cgroups.processes(name_of(guest))
+
+
+def take_back(guest: str, pids: Collection[int]) -> None:
+    """Move processes into the receiver's unit, which may have no cgroup between two keepers. Raises OSError."""
+    deadline = time.monotonic() + _RESTART_S
+    while True:
+        try:
+            move(pids, name_of(guest), min(processes(guest), default=0))
+        except OSError:
+            if time.monotonic() > deadline:
+                raise
+            time.sleep(_POLL_S)
+        else:
+            return
+
+
+def _process_list(unit: str) -> Path:
+    directories = cgroups.find([unit])
+    if len(directories) != 1:
+        raise OSError(f"cannot find the cgroup of {unit}")
+    return Path(*directories, "cgroup.procs")
 
 
 def move(pids: Iterable[int], unit: str, member: int) -> None:
     """Move processes into the unit in which the process `member` runs. Raises OSError."""
-    directories = cgroups.find([unit])
-    if len(directories) != 1:
-        raise OSError(f"cannot find the cgroup of {unit}")
+    process_list = _process_list(unit)
     for pid in pids:
         try:
-            Path(*directories, "cgroup.procs").write_text(str(pid))
+            process_list.write_text(str(pid))
         except ProcessLookupError:
             continue
         # Version 1 has further hierarchies, which a kill does not need.

@@ -2,6 +2,7 @@
 
 import socket
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from ipaddress import ip_address, ip_interface, ip_network
 from typing import Final
 
@@ -94,11 +95,16 @@ def prepare(order: Order, service: Definition, provided: Provided) -> None:
 
 async def relay(order: Order) -> Reply:
     """Return the keeper's reply. Raises OSError or OperatorError."""
-    with trio.socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as keeper:
-        try:
-            await keeper.connect(str(runtime.receiver_directory(order.guest) / "orders"))
-        except (FileNotFoundError, ConnectionRefusedError):
-            return Reply(Verdict.GONE, "its receiver has ended")
+    directory = runtime.receiver_directory(order.guest)
+    with (
+        suppress(FileNotFoundError, ConnectionError),
+        trio.socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET) as keeper,
+    ):
+        await keeper.connect(str(directory / "orders"))
         await keeper.send(encode(order))
-        data = await keeper.recv(MESSAGE_BYTES_MAX)
-    return decode(Reply, data) if data else Reply(Verdict.SILENT, "its receiver has not answered")
+        if data := await keeper.recv(MESSAGE_BYTES_MAX):
+            return decode(Reply, data)
+    # A confirmed receiver gets a new keeper.
+    if (directory / "arrival").exists():
+        return Reply(Verdict.SILENT, "its receiver has not answered")
+    return Reply(Verdict.GONE, "its receiver has ended")

@@ -2,7 +2,6 @@
 
 import os
 import signal
-import socket
 import time
 from collections.abc import Callable
 from contextlib import ExitStack, closing, suppress
@@ -10,12 +9,12 @@ from pathlib import Path
 from typing import Final, Protocol
 
 from totemd.client._files import Files
-from totemd.ha.core.documents import decode, encode
+from totemd.ha.core.documents import decode
 from totemd.ha.core.handover import Start, Whereabouts, choose_start
 from totemd.ha.runner import cgroups
 from totemd.ha.runner.guests.qemu import attachment, receiver_unit, runs, runtime
-from totemd.ha.runner.guests.qemu.keeper import MESSAGE_BYTES_MAX, Arrival
-from totemd.ha.runner.guests.qemu.orders import ANSWER_S, Ask, Order, Reply, Step, Verdict
+from totemd.ha.runner.guests.qemu.keeper import Arrival, read_arrival
+from totemd.ha.runner.guests.qemu.orders import ANSWER_S, Ask, Order, Step, Verdict
 from totemd.ha.runner.guests.qemu.process import Qemu
 from totemd.ha.runner.guests.qemu.runs import Note, Run
 from totemd.ha.runner.guests.qemu.settings import Settings
@@ -137,7 +136,7 @@ class InReceiver:
             drop_cache(disk.path)
         directory = runtime.receiver_directory(self._name)
         qemu = Qemu(directory, runtime.read_pid(directory))
-        pids = {qemu.pid, *cgroups.processes(receiver_unit.name_of(self._name))} - {self._arrival.keeper_pid}
+        pids = {qemu.pid, *receiver_unit.processes(self._name).intersection(self._arrival.pids)}
         undo.callback(self._give_back, qemu, pids)
         # The kill at the deadline must reach whatever has the disks open.
         receiver_unit.move(pids, receiver_unit.of_guest(self._name), os.getpid())
@@ -150,7 +149,7 @@ class InReceiver:
                 # The runner must not take it for the running guest.
                 (self._directory / "qmp").unlink(missing_ok=True)
                 attachment.detach(qemu, self._arrival.plan)
-                receiver_unit.move(pids, receiver_unit.name_of(self._name), self._arrival.keeper_pid)
+                receiver_unit.take_back(self._name, pids)
                 self._save_at_source(qemu)
                 return
         qemu.end()
@@ -185,11 +184,13 @@ class InReceiver:
         with suppress(OSError):
             (self._directory / "pause").write_text(f"{pause_s}\n")
         # systemd supervises only its own children, which QEMU becomes when the keeper has exited.
+        parent = self._arrival.parent_pid
         with suppress(OSError):
-            os.kill(self._arrival.keeper_pid, signal.SIGTERM)
-            deadline = time.monotonic() + KEEPER_EXIT_S
-            while cgroups.start_time(self._arrival.keeper_pid) and time.monotonic() < deadline:
-                time.sleep(_POLL_S)
+            if parent in receiver_unit.processes(self._name):
+                os.kill(parent, signal.SIGTERM)
+                deadline = time.monotonic() + KEEPER_EXIT_S
+                while cgroups.start_time(parent) and time.monotonic() < deadline:
+                    time.sleep(_POLL_S)
         return f"from its copied memory, after a pause of {pause_s:.2f} s"
 
 
@@ -204,10 +205,10 @@ def fetch(
     known_since = time.monotonic()
     failed_pulls = 0
     while True:
-        order = Order(Step.LEND, service, name, note.holder.ident)
+        order = Order(Step.FORWARD, service, name, note.holder.ident)
         if arrival := _borrow(order, loans):
             return note, arrival
-        reply = ask(note.holder.nodeid, replace(order, step=Step.FORWARD), ANSWER_S)
+        reply = ask(note.holder.nodeid, order, ANSWER_S)
         # Reading the note waits for quorum, which says nothing about the other node.
         answered_at = time.monotonic()
         asked = note
@@ -232,16 +233,10 @@ def fetch(
 
 
 def _borrow(order: Order, loans: ExitStack) -> Arrival | None:
-    directory = runtime.receiver_directory(order.guest)
-    with suppress(FileNotFoundError, ConnectionError), ExitStack() as attempt:
-        arrival = decode(Arrival, (directory / "arrival").read_bytes())
-        if arrival.ident != order.ident:
-            return None
-        keeper = attempt.enter_context(socket.socket(socket.AF_UNIX, socket.SOCK_SEQPACKET))
-        keeper.connect(str(directory / "orders"))
-        keeper.send(encode(order))
-        data = keeper.recv(MESSAGE_BYTES_MAX)
-        if data and decode(Reply, data).verdict is Verdict.DONE:
+    with suppress(FileNotFoundError), ExitStack() as attempt:
+        attempt.enter_context(runtime.receiver_turn(order.guest))
+        arrival = read_arrival(order.guest)
+        if arrival and arrival.opening.ident == order.ident:
             loans.push(attempt.pop_all())
             return arrival
     return None

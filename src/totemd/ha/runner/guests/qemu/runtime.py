@@ -1,6 +1,7 @@
 """What the commands of a guest's unit and the runner share on one host."""
 
 import fcntl
+import os
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from pathlib import Path
@@ -51,6 +52,17 @@ class Report:
 def receiver_directory(name: str) -> Path:
     """Return the directory that exists while this host has a receiver for the guest."""
     return DIRECTORIES / f"{name}.receiver"
+
+
+@contextmanager
+def receiver_turn(name: str) -> Iterator[None]:
+    """Wait until no keeper or start uses the guest's receiver, and exclude them. Raises OSError."""
+    descriptor = os.open(receiver_directory(name), os.O_RDONLY)
+    try:
+        fcntl.flock(descriptor, fcntl.LOCK_EX)
+        yield
+    finally:
+        os.close(descriptor)
 
 
 def commit(directory: Path, commitment: Commitment) -> None:
