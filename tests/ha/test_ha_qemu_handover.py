@@ -452,6 +452,16 @@ def test_without_a_state_directory_a_guest_boots_from_an_image_that_is_made_for_
     del nodes.end_receiver
 
 
+@pytest.mark.parametrize(("error", "cause"), [(QemuError, "has failed"), (Immovable, "cannot receive")])
+def test_a_receiver_that_dies_at_its_start_is_no_reason_to_save_the_guest(nodes, monkeypatch, error, cause):
+    def launch(plan):
+        raise error("QEMU has exited")
+
+    monkeypatch.setattr(attachment, "launch", launch)
+    with pytest.raises(OperatorError, match=f"the target {cause}"):
+        nodes.migrate()
+
+
 def test_memory_that_has_not_run_in_a_newer_qemu_can_come_back(nodes, monkeypatch):
     monkeypatch.setattr(Receiver, "version", lambda qemu: (10, 0) if qemu.pid == TARGET else nodes.version)
     nodes.migrate()

@@ -384,7 +384,7 @@ def test_a_copy_to_a_frozen_receiver_is_aborted_after_its_sender_was_killed(host
 def test_a_receiver_that_cannot_start_says_why(hosts):
     source = hosts.launch()
     hosts.settings = Settings((*hosts.settings.command, "-cpu", "abacus"))
-    with pytest.raises(QemuError, match="CPU model 'abacus'"):
+    with pytest.raises(diskless.Immovable, match="CPU model 'abacus'"):
         hosts.receiver(source)
 
 

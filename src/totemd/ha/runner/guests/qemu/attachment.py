@@ -44,11 +44,11 @@ def launch(plan: Plan) -> Qemu:
 
 
 def _raise_complaint(plan: Plan) -> None:
-    """Repeat a failed launch to read its messages, which have gone to the journal."""
+    """Repeat a failed launch to read its messages, which have gone to the journal. Raises Immovable."""
     try:
         trial.build_machine(Path(plan.directory), plan.command, ())
     except OperatorError as complaint:
-        raise QemuError(str(complaint)) from None
+        raise Immovable(str(complaint)) from None
 
 
 def verify(qemu: Qemu, plan: Plan) -> None:

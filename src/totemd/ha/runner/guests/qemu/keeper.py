@@ -32,7 +32,7 @@ from totemd.ha.runner.guests.qemu import (
 )
 from totemd.ha.runner.guests.qemu.diskless import Immovable, Layout, Plan
 from totemd.ha.runner.guests.qemu.orders import ANSWER_S, CONFIRM_S, Ask, KeyShare, Order, Reply, Step, Verdict
-from totemd.ha.runner.guests.qemu.process import Qemu
+from totemd.ha.runner.guests.qemu.process import Qemu, QemuError
 from totemd.ha.runner.guests.qemu.sending import Handover
 from totemd.ha.runner.guests.qemu.settings import Settings
 from totemd.ha.runner.guests.qemu.trial import Provided
@@ -193,6 +193,9 @@ class Keeper:
                 offer = Reply(Verdict.DONE, "", assignment.address, listener.port, share.public_key, time.monotonic())
                 asker.send(encode(offer))
                 transfer.receive(qemu, listener.accept(key, CONNECT_S), key)
+        except QemuError:
+            # A QEMU that was killed or is silent may work next time, so the guest stays instead of being saved.
+            raise
         except (OSError, OperatorError) as error:
             raise Immovable(str(error)) from None
         self._pid = qemu.pid

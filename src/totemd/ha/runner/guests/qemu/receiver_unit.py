@@ -118,7 +118,8 @@ def start(guest: str) -> None:
     command += ["totemd-services", "qemu", "receive", guest]
     done = subprocess.run(command, stdin=subprocess.DEVNULL, capture_output=True, text=True, check=False)
     if done.returncode:
-        raise Immovable(f"systemd does not start {name_of(guest)}: {' '.join(done.stderr.split())}")
+        cause = " ".join(done.stderr.split()) or "see its journal on that node"
+        raise Immovable(f"systemd does not start {name_of(guest)}: {cause}")
 
 
 def stop(guest: str) -> None:
