@@ -255,7 +255,9 @@ class Departure:
         if hurry := self._hurry():
             return hurry
         if target and target not in placement.candidates and not placement.is_undecided(target):
-            return f"{label(target)} can no longer take it: {placement.obstacle(target)}"
+            is_member = target in self._situation.lease.members
+            obstacle = placement.obstacle(target) if is_member else "it has left the ring"
+            return f"{label(target)} can no longer take it: {obstacle}"
         if stop is None:
             return "the move was called off"
         if not is_wanted:
