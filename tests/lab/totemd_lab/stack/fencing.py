@@ -99,10 +99,12 @@ def measure_failover(lab: NamespaceCluster, fault: Fault) -> Failover:
         victim = _place_resource(hosts, on_dc=fault.on_dc)
         survivors = [host for host in hosts if host is not victim]
         if fault.crash:
+            # The signal acts at once, but waiting for the exit can take seconds on a busy machine.
+            fault_at = time.time()
             victim.node.kill()
         else:
             lab.hold(faults.firewalled(victim.node))
-        fault_at = time.time()
+            fault_at = time.time()
 
         def finished() -> bool:
             for host in hosts:
