@@ -1,12 +1,13 @@
 """The drain that moves services off a node ends with that node's removal, although the ring changes meanwhile."""
 
 from types import SimpleNamespace
-from unittest.mock import Mock
+from unittest.mock import MagicMock, Mock
 
 import pytest
 
 from totemd.admin.nodes import evacuation
 from totemd.client.errors import ConnectionLost, Refused
+from totemd.ha.core.model import Policy
 
 
 @pytest.mark.parametrize("failures", [0, 1, 5, 1000])
@@ -14,6 +15,9 @@ from totemd.client.errors import ConnectionLost, Refused
 def test_the_drain_ends_or_the_user_is_told(monkeypatch, error, failures):
     clock, drained, warnings = [0], set(), []
     view = Mock(present={"tope": 3}, snapshot=Mock(definitions={}), ring=Mock(nodeid=1, quorate=True))
+    view.snapshot.policy = Policy()
+    view.owned_by.return_value = ["web"]
+    view.service.return_value.has_guests = False
 
     def sleep(_):
         clock[0] += 1
@@ -25,7 +29,7 @@ def test_the_drain_ends_or_the_user_is_told(monkeypatch, error, failures):
         drained.remove(nodeid)
 
     admin = Mock(view=lambda: view, wait=lambda *_: view, undrain=undrain)
-    admin.drain = lambda nodeid: drained.add(nodeid) or Mock(changed=True)
+    admin.drain = lambda nodeid, manner: drained.add(nodeid) or MagicMock(changed=True)
     monkeypatch.setattr(evacuation, "time", SimpleNamespace(monotonic=lambda: clock[0], sleep=sleep))
     monkeypatch.setattr(evacuation, "_inspect", lambda _: (admin, view))
     monkeypatch.setattr(evacuation, "find_node", lambda *_: Mock(local=False, nodeid=3))

@@ -302,8 +302,21 @@ def test_a_busy_guest_is_slowed_and_stays_at_the_time_limit(site):
     with further_guest(site, "busy", "tope", limits, filled_mib=3, dirty_mib_per_s=200):
         output = site.shell("hake", "! totemctl service move busy")
         assert re.search(r"busy is running on tope.*time limit of 25 s.*slowed by \d+ %", output), output
+        advice = re.search(r"totemctl service move [\w ]*--save", output)[0]
+        assert "is saved, and resumes" in site.shell("hake", f"{advice} 2>&1")
         site.shell("hake", "totemctl service set busy --clear migration-bandwidth --clear migration-timeout")
         assert "moved live" in site.shell("hake", "totemctl service move busy")
+
+
+def test_a_drain_saves_on_request_and_the_next_move_is_live_again(site):
+    name = "db-2_b"
+    with further_guest(site, name, "ling", ""):
+        site.shell("hake", "totemctl node drain ling --save && totemctl node undrain ling")
+        service = site.service(name)
+        assert service["migration"]["ending"] == "not-live"
+        assert "resumed from its saved state" in site.shell(service["node"], f"journalctl -u ha-qemu@{name}")
+        site.shell("hake", f"totemctl service move {name} ling")
+        assert site.has_moved_live(service["node"], name)
 
 
 def wrapped(line):
