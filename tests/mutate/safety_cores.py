@@ -63,7 +63,7 @@ CORES = {
     "supervisors": Core("ha/runner/supervisors", "ha/test_ha_supervisors.py"),
     "copy": Core(
         "ha/runner/guests/qemu/diskless.py ha/runner/guests/qemu/transfer.py",
-        "ha/test_ha_qemu_transfer.py",
+        "ha/test_ha_qemu.py",
         "ha/test_ha_qemu_transfer.py",
     ),
     "version": Core(

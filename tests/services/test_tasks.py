@@ -212,7 +212,7 @@ def test_a_fault_of_the_only_member_with_the_result_at_any_step_grants_no_claim(
         _, replies = cluster.begin(1)
         cluster.deliver(NODES, delivered)
         if fault == "loses its reply":
-            cluster.nodes[3].host.multicast = lambda message, safe: True
+            cluster.nodes[3].host.multicast = lambda message, **_: True
             cluster.queues[3].clear()
             cluster.settle()
         elif fault == "leaves":

@@ -36,7 +36,7 @@ class Host:
     def now(self):
         return self.cluster.now
 
-    def multicast(self, message, *, safe=False):
+    def multicast(self, message, *, safe=False, needs_confirmation=True):
         if len(self.cluster.queues[self.nodeid]) >= self.cluster.room:
             return False
         self.cluster.queues[self.nodeid].append(message)
