@@ -303,7 +303,7 @@ def test_a_busy_guest_is_slowed_and_stays_at_the_time_limit(site):
         output = site.shell("hake", "! totemctl service move busy")
         assert re.search(r"busy is running on tope.*time limit of 25 s.*slowed by \d+ %", output), output
         advice = re.search(r"totemctl service move [\w ]*--save", output)[0]
-        assert "is saved, and resumes" in site.shell("hake", f"{advice} 2>&1")
+        assert "an administrator asked for a save" in site.shell("hake", advice)
         site.shell("hake", "totemctl service set busy --clear migration-bandwidth --clear migration-timeout")
         assert "moved live" in site.shell("hake", "totemctl service move busy")
 
