@@ -102,14 +102,14 @@ def accept_data_loss(arguments: Namespace) -> int:
 
 def _run(arguments: Namespace, operation: Operation[..., ServiceChange], **further: object) -> int:
     with open_session(arguments) as session:
-        session.is_patient = arguments.timeout is None
+        # As in argparse, identity tells the default from an equal value that was typed.
+        session.is_patient = arguments.timeout is TIMEOUT_S
         return print_change(arguments, call(operation, session, arguments, wait_s=wait_of(arguments), **further))
 
 
 def wait_of(arguments: Namespace) -> float:
     """Return the `wait_s` of an operation. With `--timeout 0`, it still looks once whether the change is complete."""
-    timeout_s = TIMEOUT_S if arguments.timeout is None else float(arguments.timeout)
-    return 0.0 if arguments.no_wait else max(timeout_s, sys.float_info.min)
+    return 0.0 if arguments.no_wait else max(float(arguments.timeout), sys.float_info.min)
 
 
 def _summaries(statuses: Sequence[ServiceStatus]) -> list[str]:

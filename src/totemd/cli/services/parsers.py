@@ -279,7 +279,7 @@ def _add_change_command(
         "--timeout",
         metavar="TIME",
         type=seconds,
-        default=None if cancel else TIMEOUT_S,
+        default=TIMEOUT_S,
         help=f"how long to wait for the result (default: {default})",
     )
     if cancel:
