@@ -1,4 +1,4 @@
-"""Measure the pause of a guest in live moves, beside bare QEMU and save and resume (needs root; about ten minutes).
+"""Measure the pause of a guest in live moves, beside bare QEMU and save and resume (needs root; about 20 minutes).
 
 The guest fills its memory, keeps changing it, writes to its disk, and echoes on one TCP connection. It ticks 100 times
 a second. The pause lasts from its last tick on the source to its first on the target; a stall is any other gap in a
