@@ -1,7 +1,7 @@
 """Run the procedures of docs/clusters.md, command by command, against daemons on loopback, without root.
 
 A host is a directory with a loopback address and a `bin` that comes first in PATH. Its `totemctl` is the real one,
-pointed at the host's files; `systemctl`, `poweroff` and `poweron` start, stop and kill its daemon. Each command runs in
+pointed at the host's files; `systemctl`, `poweroff` and `boot` control its daemon. Each command runs in
 a shell, and its output must match the page. Read-only commands are retried until it does, because detecting a power
 loss takes time.
 """
@@ -19,7 +19,7 @@ from pathlib import Path
 
 import pytest
 
-from totemd_lab.console import Step, steps
+from totemd_lab.console import SWITCH_ON, Step, steps
 from totemd_lab.network.reservations import reserve_network, reserve_port
 from totemd_lab.places import SLOWNESS
 
@@ -36,7 +36,7 @@ TOTEMCTL = """\
 cd {home}
 case "$1 $2" in
 "cluster create") set -- "$@" --address {address} --node-name {name} --mcast-port {port} --token-ms 300 {files} ;;
-"cluster join") set -- "$@" --address {address} --node-name {name} --start {home}/bin/poweron {files} ;;
+"cluster join") set -- "$@" --address {address} --node-name {name} --start {home}/bin/boot {files} ;;
 "cluster separate")
     set -- "$@" --config {home}/etc/corosync.conf --state-dir {home}/state
     # What it proposes names them; on a machine of its own nobody has to.
@@ -46,7 +46,7 @@ case "$1 $2" in
 esac
 exec {python} -m totemd.cli.ctl "$@"
 """
-POWERON = """\
+BOOT = """\
 #!/bin/sh
 cd {home}
 setsid {python} -m totemd.cli.daemon {daemon} </dev/null >>log 2>&1 &
@@ -63,7 +63,7 @@ rm {home}/pid
 SYSTEMCTL = """\
 #!/bin/sh
 case "$1 $2" in
-"enable --now" | start*) {home}/bin/poweron ;;
+"enable --now" | start*) {home}/bin/boot ;;
 stop*) {home}/bin/halt ;;
 *) exit 1 ;;
 esac
@@ -102,7 +102,7 @@ class Machines:
         }
         programs = {
             "totemctl": TOTEMCTL,
-            "poweron": POWERON,
+            "boot": BOOT,
             "systemctl": SYSTEMCTL,
             "poweroff": POWEROFF.replace("{signal}", "KILL"),
             "halt": POWEROFF.replace("{signal}", "TERM"),
@@ -117,7 +117,8 @@ class Machines:
         A command that ends in & keeps running in the background.
         """
         home = self.home(step.host)
-        command = step.command.replace("/etc/corosync/", f"{home}/etc/")
+        command = "boot" if step.command == SWITCH_ON else step.command
+        command = command.replace("/etc/corosync/", f"{home}/etc/")
         command = command.replace("198.51.100.", f"{self.further_network}.")
         environment = {
             **os.environ,

@@ -8,7 +8,7 @@ import pytest
 
 from totemd.client import open_files
 from totemd.seal.keys import KeyRing
-from totemd_lab.console import steps
+from totemd_lab.console import SWITCH_ON, steps
 from totemd_lab.loopback import Witness, settled, ticket, wait_for_state
 from totemd_lab.places import SLOWNESS
 from totemd_lab.waiting import wait_for
@@ -55,7 +55,7 @@ class Site:
         for step in commands:
             if step.command == "poweroff":
                 self.power_off(step.host)
-            elif step.command == "poweron":
+            elif step.command == SWITCH_ON:
                 self.host(step.host).start()
                 self.host(step.host).store.start()
             elif step.command.split()[2] in ("status", "nodes"):

@@ -4,6 +4,9 @@ import re
 from dataclasses import dataclass, field
 from pathlib import Path
 
+SWITCH_ON = "(switch on)"
+"""The command of a step that the reader does not type, written as `(switch hake on)`."""
+
 
 @dataclass
 class Step:
@@ -61,6 +64,9 @@ def blocks(page: Path, heading: str = "") -> list[list[Step]]:
         elif fence == "```console" and (prompt := re.match(r"([a-z]+)# (.*)", line)):
             block.append(Step(number, prompt[1], prompt[2], prose=prose))
             prose, in_document = "", line.endswith("<<'EOF'")
+        elif fence == "```console" and (switch := re.fullmatch(r"\(switch ([a-z]+) on\)", line)):
+            block.append(Step(number, switch[1], SWITCH_ON, prose=prose))
+            prose = ""
         elif block and (exit_status := re.fullmatch(r"\(exit status (\d+)\)", line)):
             block[-1].status = int(exit_status[1])
         elif block:
