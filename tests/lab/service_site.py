@@ -215,12 +215,12 @@ class FakeHost:
     async def _log(self, inquiry):
         return LogAnswer((f"{inquiry.unit} on node {self.node.nodeid}\x1b",))
 
-    async def _assess(self, name, definition):
+    async def _assess(self, inquiry):
         if "mute" in self.faults:
             await anyio.sleep_forever()
         if "buggy" in self.faults:
             raise RuntimeError("a bug")
-        return assessment(self.faults, definition.resources)
+        return assessment(self.faults, inquiry.definition.resources)
 
     def write(self, path, data, *rest):
         self.files.write(path, data, *rest)

@@ -6,6 +6,7 @@ import tarfile
 import time
 from contextlib import contextmanager, suppress
 from datetime import datetime
+from tempfile import NamedTemporaryFile
 
 from operation_rows import Row
 from rows_nodes import service_admin, third_node
@@ -125,6 +126,18 @@ def service(*, faults=(), before=lambda admin: None, defined=True, **settings):
     return scene
 
 
+def with_file(content, inner):
+    """Return the scene `inner` with a local file."""
+
+    @contextmanager
+    def scene(cluster):
+        with inner(cluster) as values, NamedTemporaryFile(buffering=0) as file:
+            file.write(content)
+            yield {**values, "file": file.name}
+
+    return scene
+
+
 def holds(condition):
     """Expect `condition(view, the service's status or None, the scene's values)` right after the operation."""
 
@@ -149,6 +162,7 @@ AUTHOR = "root on hake"
 APP = "/services/app"
 ADD, SETTINGS = "service add app --unit app --prefer ling --grace 60", {"units": ["app"], "prefer": ["ling"]}
 SETTINGS |= {"grace_s": 60}
+TOML = b'[service.app]\nunit = "app"\nprefer = "ling"\ngrace = 60'
 RECORD, LIVE = f"{OWNERS}/app", (1, 403, "on two nodes")
 NEW, RUNNING = ("file", 0o600, SOURCE), service()
 STOPPED = service(before=lambda admin: admin.stop("app"))
@@ -201,6 +215,8 @@ ADMIN_FILES = (
 SERVICES = (
     ("put_service", ADD, f"PUT {APP}", SETTINGS, service(defined=False), runs_on("ling"), "there is no quorum"),
     ("put_service", f"{ADD} --dry-run", f"PUT {APP}?dry_run=true", SETTINGS, service(defined=False), IS_GONE),
+    ("apply_services", "service apply {file}", "POST /service-file", TOML, with_file(TOML, service(defined=False)), runs_on("ling"), "there is no quorum"),
+    ("apply_services", "service apply {file} --dry-run", "POST /service-file?dry_run=true", TOML, with_file(TOML, service(defined=False)), IS_GONE),
     ("set_service", "service set app --check-failures 7", f"PATCH {APP}", {"check_failures": 7}, RUNNING, holds(lambda _, app, v: app.definition.supervision.check_failures == 7), "there is no quorum"),
     ("start_service", "service start app", f"POST {APP}/start", None, STOPPED, runs_on("hake")),
     ("stop_service", "service stop app", f"POST {APP}/stop", None, RUNNING, holds(lambda _, app, v: app.state == "stopped")),
@@ -227,6 +243,7 @@ WARNINGS = (
 )  # fmt: skip
 
 REFUSALS = (
+    ("apply_services", "admin", "service apply {file}", "POST /service-file", b"\nx", with_file(b"\nx", tree), (1, 422, "line 2: invalid TOML")),
     ("put_file", "operator", f"files put {RECORD} /dev/null", f"PUT /files{RECORD}", b"", RUNNING, LIVE),
     ("delete_file", "operator", "files rm -r /totemd-services", "DELETE /files/totemd-services?recursive=true", None, RUNNING, LIVE),
     ("restore_file", "admin", f"files restore --version {{old}} {RECORD}", f"POST /file-versions{RECORD}?version={{old}}", None, RUNNING, LIVE),
@@ -260,6 +277,16 @@ ROWS = (
         None,
         stopped_replica,
         lambda cluster, *_: len(replicas(cluster)) == 2,
+        slow=True,
+    ),
+    Row(
+        "export_services",
+        "viewer",
+        "service export",
+        "GET /service-file",
+        None,
+        RUNNING,
+        lambda cluster, values, result: 'prefer = ["hake", "ling"]' in result["toml"],
         slow=True,
     ),
     *(Row(name, "oncall" if name in STEERING else "admin", *rest, slow=True) for name, *rest in (*SERVICES, *WARNINGS)),

@@ -37,6 +37,7 @@ AREAS: Final[dict[str, tuple[str, ...]]] = {
     ),
     "services": (
         "services",
+        "service_files",
         "disasters.lost_disk",
     ),
 }

@@ -16,7 +16,7 @@ from totemd.ha.admin.preview import Preview, warning_lines
 from totemd.ha.core.failback import FAILBACK_S
 from totemd.ha.core.migration import Manner
 from totemd.ha.host_files import hold_path
-from totemd.ha.settings import BY_KEY, Kind, Settings
+from totemd.ha.settings import BY_KEY, Kind, Settings, canonical
 from totemd.ha.status import Overview, View, about_unfenced, by_text, failure_logs
 from totemd.ids import NodeId
 from totemd.limits import EARLIER_SERVICES_MAX
@@ -91,12 +91,12 @@ def _finish(
         text = f"the change was saved, but it is not known whether the nodes have carried it out: {error}"
         raise Refused("open", text) from None
     affected = tuple(affected)
-    for text in (*warnings(view), *_waiting(view, affected)):
+    for text in (*warnings(view), *waiting_warnings(view, affected)):
         session.warn(text)
     moved = tuple(outcomes(before, view, affected)) if before else ()
     return ServiceChange(
         change.changed,
-        _overview(view, affected),
+        bounded_overview(view, affected),
         change.preview,
         affected,
         advice,
@@ -115,7 +115,7 @@ def _manner(*, live: bool, save: bool) -> Manner:
 
 
 def _rehearsed(view: View, change: Change, affected: Sequence[str]) -> ServiceChange:
-    return ServiceChange(change.changed, _overview(view, affected), affected=tuple(affected), plan=change.plan)
+    return ServiceChange(change.changed, bounded_overview(view, affected), affected=tuple(affected), plan=change.plan)
 
 
 def warn_of_fallbacks(session: Session, change: Change) -> None:
@@ -125,7 +125,8 @@ def warn_of_fallbacks(session: Session, change: Change) -> None:
             session.warn(move.text)
 
 
-def _overview(view: View, affected: Iterable[str]) -> Overview:
+def bounded_overview(view: View, affected: Iterable[str]) -> Overview:
+    """Return the overview that `ServiceChange` describes."""
     if len(view.names) <= EARLIER_SERVICES_MAX:
         return view.overview()
     overview = view.overview(sorted(set(affected).intersection(view.names)))
@@ -134,7 +135,8 @@ def _overview(view: View, affected: Iterable[str]) -> Overview:
     return replace(overview, services=tuple(replace(service, nodes=()) for service in overview.services))
 
 
-def _waiting(view: View, names: Iterable[str]) -> Iterator[str]:
+def waiting_warnings(view: View, names: Iterable[str]) -> Iterator[str]:
+    """Say which of these services depend on one that cannot start."""
     for name in names:
         found = view.snapshot.definitions.get(name)
         if found and found.started and (cause := order.holdup(view, found)):
@@ -187,20 +189,27 @@ def _define(session: Session, proposal: Proposal, wait_s: float, show: Callable[
 
     def previewed(preview: Preview) -> None:
         show(preview)
-        for text in _preview_warnings(name, preview, forced=proposal.force):
-            session.warn(text)
-        kept = {unit.name for node in preview.nodes for unit in node.units}.union(settings.get("shared") or ())
-        if (released := _mounts(before, name) - kept) and not all(node.unchecked for node in preview.nodes):
-            session.warn(_about_holds(name, released))
-        for node in preview.nodes:
-            if session.is_local and node.nodeid == before.ring.nodeid:
-                own_shell.check(name, node.stops)
+        review_preview(session, before, name, preview, settings.get("shared") or (), forced=proposal.force)
 
-    settings = dict(_spelled_out(before, proposal.settings))
+    settings = {key: spelled_out(before, key, value) for key, value in proposal.settings.items()}
     change = admin.define(replace(proposal, settings=settings), previewed, session.progress)
     if proposal.dry_run:
         return _finish(session, change, 0, [name])
-    return _finish(session, change, wait_s, [name], "", lambda view: _final_warnings(view, name, waited=wait_s > 0))
+    return _finish(session, change, wait_s, [name], "", lambda view: final_warnings(view, name, waited=wait_s > 0))
+
+
+def review_preview(
+    session: Session, view: View, name: str, preview: Preview, shared: Iterable[str], *, forced: bool, prefix: str = ""
+) -> None:
+    """Give a preview's warnings, after `prefix`. Raise Refused if the change would end the caller's shell."""
+    for text in _preview_warnings(name, preview, forced=forced):
+        session.warn(prefix + text)
+    kept = {unit.name for node in preview.nodes for unit in node.units}.union(shared)
+    if (released := _mounts(view, name) - kept) and not all(node.unchecked for node in preview.nodes):
+        session.warn(_about_holds(name, released))
+    for node in preview.nodes:
+        if session.is_local and node.nodeid == view.ring.nodeid:
+            own_shell.check(name, node.stops)
 
 
 def _mounts(view: View, name: str) -> set[str]:
@@ -217,19 +226,13 @@ def _about_holds(name: str, mounts: Iterable[str]) -> str:
     )
 
 
-def _spelled_out(view: View, settings: Settings) -> Iterator[tuple[str, Any]]:
-    """Yield the settings with full unit names, and with node ids instead of names."""
-    for key, value in settings.items():
-        kind = None if value is None else BY_KEY[key].kind
-        if kind is Kind.UNITS:
-            yield key, tuple(unit if "." in unit else f"{unit}.service" for unit in value)
-        elif kind in (Kind.RANKING, Kind.NODES):
-            nodeids = dict.fromkeys(_nodeid(view, node) for node in value)
-            yield key, tuple(sorted(nodeids) if kind is Kind.NODES else nodeids)
-        elif kind is Kind.SERVICES:
-            yield key, tuple(sorted(set(value)))
-        else:
-            yield key, tuple(value) if isinstance(value, list) else value
+def spelled_out(view: View, key: str, value: Any) -> Any:
+    """Return a setting's value with full unit names, and with node ids instead of names."""
+    if value is None:
+        return None
+    if BY_KEY[key].kind in (Kind.RANKING, Kind.NODES):
+        value = [_nodeid(view, node) for node in value]
+    return canonical(key, value)
 
 
 def _preview_warnings(name: str, preview: Preview, *, forced: bool) -> Iterator[str]:
@@ -241,7 +244,8 @@ def _preview_warnings(name: str, preview: Preview, *, forced: bool) -> Iterator[
         yield from (f"on {line}" for line in warning_lines(allowed, acknowledged=False))
 
 
-def _final_warnings(view: View, name: str, *, waited: bool) -> Iterator[str]:
+def final_warnings(view: View, name: str, *, waited: bool) -> Iterator[str]:
+    """Yield the warnings about a service whose definition was just stored."""
     service = find_service(view, name)
     allow = service.definition.allow if service.definition else ()
     allowed = [node for node in service.nodes if waited and (not allow or node.nodeid in allow)]
@@ -270,7 +274,9 @@ def start_service(session: Session, name: Name, wait_s: Wait = WAIT_S) -> Servic
 def stop_service(session: Session, name: Name, wait_s: Wait = WAIT_S) -> ServiceChange:
     """Stop a service until it is started again."""
     change = session.services.stop(name)
-    return _finish(session, change, wait_s, [name], "", lambda view: _waiting(view, order.dependents(view, name)))
+    return _finish(
+        session, change, wait_s, [name], "", lambda view: waiting_warnings(view, order.dependents(view, name))
+    )
 
 
 @operation(
@@ -371,14 +377,19 @@ def remove_service(session: Session, name: Name, stop: bool = False, wait_s: Wai
             raise
     removal = admin.remove(name)
     advice = f"Removed service {name}." if removal.changed else f"There is no service {name!r}."
+    return _finish(session, removal, 0, (), "\n".join([advice, *removal_advice(view, name)]))
+
+
+def removal_advice(view: View, name: str) -> list[str]:
+    """Say what becomes of a service's units once it is removed."""
+    lines = []
+    definition = view.snapshot.definitions.get(name)
     if definition and (units := definition.resources.units):
-        advice += (
-            f"\nIts units stay stopped. To run them by hand, on one node: systemctl start {shlex.join(units)}"
-            "\nUnits that are enabled will start at boot again, on every node."
-        )
+        lines.append(f"Its units stay stopped. To run them by hand, on one node: systemctl start {shlex.join(units)}")
+        lines.append("Units that are enabled will start at boot again, on every node.")
     if mounts := _mounts(view, name):
-        advice += f"\nBut {_about_holds(name, mounts)}"
-    return _finish(session, removal, 0, (), advice)
+        lines.append(f"But {_about_holds(name, mounts)}")
+    return lines
 
 
 @operation(

@@ -3,13 +3,15 @@
 A row describes the field of the same name in `Definition` or one of its parts, which gives its type and default.
 """
 
+import re
 from collections.abc import Callable, Collection, Iterator, Mapping
 from dataclasses import fields
 from enum import Enum
 from typing import Any, Final, TypeAlias
 
+from totemd.ha.core.documents import InvalidDocument
 from totemd.ha.core.memory import format_mib
-from totemd.ha.core.model import Definition, Fencing, Resources
+from totemd.ha.core.model import FOLLOWS_COMMAND, Definition, Fencing, Resources
 from totemd.record import record, replace
 from totemd.releases import Release
 
@@ -167,6 +169,37 @@ def with_values(definition: Definition, values: Mapping[str, Any]) -> Definition
 
 
 DEFAULTS: Final = settings_of(BLANK)
+
+_MEANT_AS_URL: Final = re.compile(r"\s*([\w.-]*:|\[[\da-fA-F]*:|\w[\w.-]*/|//|(localhost|https?|tcp|\d[\d.]*)?$)")
+"""How a URL begins, even a mistyped one, and no command does."""
+
+
+def with_implied(settings: Settings) -> Settings:
+    """Add the settings that --startup-time and --follow COMMAND stand for. Raise InvalidDocument if they conflict."""
+    complete = dict(settings)
+    if "startup_s" in settings and settings.get("fixed_startup") is None:
+        complete["fixed_startup"] = settings["startup_s"] == DEFAULTS["startup_s"]
+    follow = settings.get("follow")
+    if follow and follow != FOLLOWS_COMMAND and not _MEANT_AS_URL.match(follow):
+        if settings.get("check_command"):
+            raise InvalidDocument("a service has only one command: join those of --follow and --check-command with &&")
+        complete["follow"] = FOLLOWS_COMMAND
+        complete["check_command"] = follow
+    return complete
+
+
+def canonical(key: str, value: Any) -> Any:
+    """Return a value as it is stored: with full unit names, and with sets in order. Nodes must be given by id."""
+    match BY_KEY[key].kind:
+        case Kind.UNITS:
+            return tuple(unit if "." in unit else f"{unit}.service" for unit in value)
+        case Kind.NODES | Kind.SERVICES:
+            return tuple(sorted(set(value)))
+        case Kind.RANKING:
+            return tuple(dict.fromkeys(value))
+        case Kind.LIST:
+            return tuple(value)
+    return value
 
 
 def explained(setting: Setting) -> str:

@@ -230,6 +230,13 @@ class View:
         self.names = sorted({*snapshot.definitions, *(name for above, _, name in paths if above == DEFINITIONS)})
         """The names of all services, including those with an invalid definition."""
 
+    def with_definitions(self, definitions: Mapping[str, Definition]) -> "View":
+        """Return a forecast of this view with only these services, for checks and placement."""
+        snapshot = self.snapshot.with_definitions(definitions)
+        forecast = View(snapshot, self.ring, self.nodes, self.present, self._read_only)
+        forecast.announced = self.announced
+        return forecast
+
     def _find_too_old(self) -> set[NodeId]:
         too_old = set()
         for program in self.version.programs:

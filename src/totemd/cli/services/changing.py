@@ -112,7 +112,7 @@ def wait_of(arguments: Namespace) -> float:
     return 0.0 if arguments.no_wait else max(float(arguments.timeout), sys.float_info.min)
 
 
-def _summaries(statuses: Sequence[ServiceStatus]) -> list[str]:
+def summary_lines(statuses: Sequence[ServiceStatus]) -> list[str]:
     """Return a line for each service. Many that run or are stopped share a line."""
     if len(statuses) <= NAMES_MAX:
         return [summary(service) for service in statuses]
@@ -130,7 +130,7 @@ def print_change(arguments: Namespace, done: ServiceChange, text: str = "") -> i
     """Print the state of the services that a change affects, or `text`. With --no-wait, say that it was submitted."""
     affected = set(done.affected)
     overview = replace(done.overview, services=tuple(s for s in done.overview.services if s.name in affected))
-    summaries = _summaries(overview.services)
+    summaries = summary_lines(overview.services)
     outcomes = [outcome for outcome in done.outcomes if not _is_told(outcome, summaries)]
     state = "\n".join(filter(None, [done.advice, *summaries, *outcomes]))
     if not done.changed:

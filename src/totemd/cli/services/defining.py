@@ -1,22 +1,17 @@
 """`totemctl service add` and `set`."""
 
-import re
 from argparse import Namespace
 from collections.abc import Callable, Iterator
 from functools import partial
-from typing import Final
 
 from totemd.admin.services import ServiceChange, put_service, set_service
 from totemd.cli.services.changing import print_change, wait_of
 from totemd.cli.services.showing import open_session, unit_lines
 from totemd.ha.admin.preview import Preview
-from totemd.ha.core.model import FOLLOWS_COMMAND
-from totemd.ha.settings import DEFAULTS, Settings
+from totemd.ha.core.documents import InvalidDocument
+from totemd.ha.settings import DEFAULTS, Settings, with_implied
 from totemd.ha.status import by_text
 from totemd.presentation.terminal.command_line import WrongUsage
-
-_MEANT_AS_URL: Final = re.compile(r"\s*([\w.-]*:|\[[\da-fA-F]*:|\w[\w.-]*/|//|(localhost|https?|tcp|\d[\d.]*)?$)")
-"""How a URL begins, even a mistyped one, and no command does."""
 
 
 def add(arguments: Namespace) -> int:
@@ -39,28 +34,17 @@ def set_(arguments: Namespace) -> int:
     return _define(arguments, set_service, cleared)
 
 
-def _with_implied(settings: Settings) -> Settings:
-    """Add the settings that --startup-time and --follow COMMAND stand for."""
-    complete = dict(settings)
-    if "startup_s" in settings and settings.get("fixed_startup") is None:
-        complete["fixed_startup"] = settings["startup_s"] == DEFAULTS["startup_s"]
-    follow = settings.get("follow")
-    if follow and follow != FOLLOWS_COMMAND and not _MEANT_AS_URL.match(follow):
-        if settings.get("check_command"):
-            raise WrongUsage("a service has only one command: join those of --follow and --check-command with &&")
-        complete["follow"] = FOLLOWS_COMMAND
-        complete["check_command"] = follow
-    return complete
-
-
 def _define(arguments: Namespace, operation: Callable[..., ServiceChange], base: Settings) -> int:
     def show(preview: Preview) -> None:
-        for line in () if arguments.json else _effects(preview):
+        for line in () if arguments.json else preview_lines(preview):
             print(line, flush=True)
 
     name, dry_run = arguments.name, arguments.dry_run
     given = {key: value for key in DEFAULTS if (value := getattr(arguments, key)) is not None}
-    settings = _with_implied({**base, **given})
+    try:
+        settings = with_implied({**base, **given})
+    except InvalidDocument as error:
+        raise WrongUsage(str(error)) from None
     with open_session(arguments) as session:
         options = {"force": arguments.force, "dry_run": dry_run, "wait_s": wait_of(arguments), "show": show}
         done = operation(session, name, settings, acknowledge=arguments.acknowledge, **options)
@@ -68,7 +52,8 @@ def _define(arguments: Namespace, operation: Callable[..., ServiceChange], base:
     return print_change(arguments, done, text if dry_run else "")
 
 
-def _effects(preview: Preview) -> Iterator[str]:
+def preview_lines(preview: Preview) -> Iterator[str]:
+    """Say what the nodes expect of a definition."""
     yield from (f"Manages on {line}" for line in unit_lines(preview.nodes))
     if preview.addresses:
         yield f"Adds on the owner: {', '.join(preview.addresses)}"

@@ -33,6 +33,7 @@ from totemd.ha.status import (
 from totemd.ha.survival import Replica
 from totemd.ha.trust import root_only
 from totemd.ids import NodeId
+from totemd.limits import FILES_STEPS_MAX
 from totemd.releases import is_too_old
 
 PAUSE_MAX_S: Final = 2.0
@@ -42,6 +43,8 @@ CONFLICTS_S: Final = 30.0
 """How long a write is retried while it conflicts with other clients' changes."""
 
 _DIRECTORIES: Final = (ROOT, DEFINITIONS, OWNERS, NODES)
+WRITES_MAX: Final = FILES_STEPS_MAX - len(_DIRECTORIES) - 1
+"""The number of files that `Access.write` can change beside the policy."""
 
 Writes: TypeAlias = Mapping[str, Definition | Policy | OwnerRecord | None]
 """A set of changes to the replicated files: maps each path to its new content, or to None to delete it."""

@@ -9,6 +9,7 @@ from totemd.ha.admin.inquiry import assessed
 from totemd.ha.admin.preview import Preview, conclude
 from totemd.ha.admin.requests import changeable, log_removals, request
 from totemd.ha.admin.settings import applied, needs_inquiry, same_parts, validate, validate_change
+from totemd.ha.core.migration import Manner
 from totemd.ha.core.model import (
     DEFINITIONS,
     OWNERS,
@@ -62,14 +63,7 @@ def submit(
         if needs_inquiry(checked, new) and needs_inquiry(old, new):
             raise Refused("conflict", f"someone else has changed service {name} meanwhile: try again")
         new = storage.with_disks_to_fence(view, name, new, answers)
-        writes = dict(log_removals(view, name))
-        if preview and preview.adopt and name not in view.names and not view.held(name):
-            # The running copy has no deadline yet, so no other node may start the service until it is adopted.
-            path, new = f"{OWNERS}/{name}", replace(new, adopt=preview.adopt)
-            writes[path] = reservation(new.adopt, new.terms, previous=view.snapshot.versions.get(path, 0))
-        # File versions only rise, so no report about an earlier service of this name has this revision.
-        revision = max(view.snapshot.versions.values(), default=0) + 1
-        return {**writes, **request(view, name, replace(new, revision=revision))}
+        return definition_writes(view, name, new, preview)
 
     if proposal.dry_run or needs_inquiry(view.snapshot.definitions.get(name), checked):
         answers = assessed(access, view, Inquiry(name, checked), report)
@@ -87,6 +81,20 @@ def submit(
             raise Refused("failed", f"nothing was changed: {'; '.join(preview.refusals)}; --force overrides this")
     version = 0 if proposal.dry_run else access.write(decide)
     return Submission(proposal.dry_run or bool(version), version, preview)
+
+
+def definition_writes(view: View, name: str, new: Definition, preview: Preview | None, target: NodeId = 0) -> Writes:
+    """Return the writes that store a checked definition. `target` is that of a move which is to go on."""
+    writes = dict(log_removals(view, name))
+    if preview and preview.adopt and name not in view.names and not view.held(name):
+        # The running copy has no deadline yet, so no other node may start the service until it is adopted.
+        path = f"{OWNERS}/{name}"
+        new = replace(new, adopt=preview.adopt)
+        writes[path] = reservation(new.adopt, new.terms, previous=view.snapshot.versions.get(path, 0))
+    # File versions only rise, so no report about an earlier service of this name has this revision.
+    revision = max(view.snapshot.versions.values(), default=0) + 1
+    manner = new.manner if target else Manner.ANY
+    return {**writes, **request(view, name, replace(new, revision=revision), target, manner=manner)}
 
 
 def _definition(view: View, proposal: Proposal, answers: Mapping[NodeId, Assessment]) -> Definition | None:

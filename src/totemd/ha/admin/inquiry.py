@@ -1,12 +1,14 @@
 """Asks the nodes what a proposed definition would do, or what a unit has logged. `ha.runner.inquiries` answers."""
 
 import time
-from collections.abc import Callable, Collection, Iterable
-from contextlib import suppress
+from collections.abc import Callable, Collection, Iterable, Sequence
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack, suppress
+from queue import SimpleQueue
 from typing import Final
 
 from totemd.client import requests
-from totemd.client.blocking import ANSWER_TIMEOUT_S
+from totemd.client.blocking import ANSWER_TIMEOUT_S, BlockingClient
 from totemd.client.errors import Refused
 from totemd.ha.admin.access import Access, pause
 from totemd.ha.core.documents import InvalidDocument, decode, encode
@@ -22,6 +24,8 @@ LOG_S: Final = 20.0
 """How long a runner may take to start and read a unit's log."""
 REPORTED_S: Final = 3.0
 """How long to wait for a node's report to say what its answer has said."""
+PARALLEL_MAX: Final = 4
+"""How many inquiries one command has open. Most of their time goes to waiting for the answer to an address probe."""
 
 
 def _ask(access: Access, topic: str, data: bytes, nodes: Iterable[NodeId], timeout_s: float) -> dict[NodeId, Answer]:
@@ -64,6 +68,37 @@ def assessed(
         for nodeid, one in answers.items()
         if one.failure not in tuple(Failure)
     }
+
+
+def assess_all(
+    access: Access,
+    connect: Callable[[], BlockingClient],
+    report: Callable[[str], None],
+    view: View,
+    inquiries: Sequence[Inquiry],
+) -> dict[str, dict[NodeId, Assessment]]:
+    """Return the answers by service. `connect` opens a further connection to the daemon."""
+    idle: SimpleQueue[Access] = SimpleQueue()
+
+    def ask(inquiry: Inquiry) -> dict[NodeId, Assessment]:
+        connection = idle.get()
+        try:
+            return assessed(connection, view, inquiry, lambda _: None)
+        finally:
+            idle.put(connection)
+
+    answers: dict[str, dict[NodeId, Assessment]] = {}
+    with ExitStack() as stack:
+        for _ in inquiries[:PARALLEL_MAX]:
+            idle.put(Access(stack.enter_context(connect()), access.files))
+        threads = ThreadPoolExecutor(PARALLEL_MAX)
+        # After an interrupt, closing the connections ends the threads.
+        stack.callback(threads.shutdown, wait=False, cancel_futures=True)
+        results = threads.map(ask, inquiries)
+        for number, inquiry in enumerate(inquiries, 1):
+            report(f"waiting for the nodes to examine {inquiry.name} ({number} of {len(inquiries)})")
+            answers[inquiry.name] = next(results)
+    return answers
 
 
 def try_guests(

@@ -9,9 +9,11 @@ from totemd.client import Files
 from totemd.client.blocking import BlockingClient
 from totemd.client.errors import CannotConnect, ConnectionLost, Refused
 from totemd.ha.admin import moves, own_shell, storage
-from totemd.ha.admin.access import Access, Writes, check_not_frozen, pause
+from totemd.ha.admin.access import WRITES_MAX, Access, Writes, check_not_frozen, pause
+from totemd.ha.admin.applying import submit_file
 from totemd.ha.admin.defining import Proposal, submit
-from totemd.ha.admin.inquiry import try_guests
+from totemd.ha.admin.file_plan import FilePlan, FileProposal
+from totemd.ha.admin.inquiry import assess_all, try_guests
 from totemd.ha.admin.moves import PlannedMove
 from totemd.ha.admin.order import check_startable, check_unneeded
 from totemd.ha.admin.preview import Preview
@@ -20,12 +22,13 @@ from totemd.ha.admin.requests import (
     check_movable,
     failure,
     find_service,
-    log_removals,
+    is_at_rest,
     obstacle,
+    removal,
     request,
     require,
+    stop_request,
     successor,
-    summary,
     why_pending,
 )
 from totemd.ha.core.migration import LIVE_MIGRATION, Ending, Manner, Migration
@@ -163,16 +166,62 @@ class Admin:
         done = submit(self._access, proposal, show, report)
         if proposal.dry_run:
             return Operation(done.changes, preview=done.preview)
-        name, version, until = proposal.name, done.version, time.monotonic() + REPORTS_S
+        pending = partial(_why_not_in_effect, proposal.name, done.version, time.monotonic() + REPORTS_S)
+        return Operation(done.changes, pending, done.preview)
+
+    def apply(
+        self,
+        proposal: FileProposal,
+        connect: Callable[[], BlockingClient],
+        show: Callable[[FilePlan], None],
+        report: Callable[[str], None],
+    ) -> tuple[FilePlan, Operation]:
+        """Like `define`, for all services of a file. The caller passes `FilePlan.stopping` to `remove_once_stopped`."""
+        plan, version = submit_file(self._access, proposal, partial(assess_all, self._access, connect, report), show)
+        until = time.monotonic() + REPORTS_S
 
         def pending(view: View) -> str:
-            changeable(view, name)
-            silent = sorted(view.members - view.placement(name).fitness.keys())
-            if version and silent and time.monotonic() < until:
-                return f"waiting for {view.short_label(*silent)} to examine {name}"
-            return why_pending(name, version, view)
+            failures = []
+            for name in plan.requested():
+                try:
+                    if text := _why_not_in_effect(name, version, until, view):
+                        return text
+                except Refused as error:
+                    failures.append(error.message)
+            if failures:
+                raise Refused("failed", "\n".join(failures))
+            return ""
 
-        return Operation(done.changes, pending, done.preview)
+        return plan, Operation(bool(plan.changed or plan.pruned), pending)
+
+    def remove_once_stopped(self, names: Collection[str], timeout_s: float, report: Callable[[str], None]) -> None:
+        """Wait for the requested stop of these services, and delete them."""
+
+        def remaining(view: View) -> list[str]:
+            return [name for name in names if name in view.names]
+
+        def pending(view: View) -> str:
+            causes = (why_pending(name, 0, view) for name in remaining(view))
+            return next(filter(None, causes), "")
+
+        def decide(view: View) -> Writes:
+            writes: Writes = {}
+            for name in remaining(view):
+                if not is_at_rest(view, name):
+                    raise failure(view.service(name))
+                check_unneeded(view, name, names)
+                extended = {**writes, **removal(view, name)}
+                if len(extended) > WRITES_MAX:
+                    break
+                writes = extended
+            return writes
+
+        if names:
+            self.wait(Operation(True, pending), timeout_s, report)
+        # Each transaction removes at least one.
+        for _ in names:
+            if not self._access.write(decide):
+                break
 
     def add(self, name: str, settings: Definition, *, replaces: bool = False) -> Operation:
         """Call `define` with all settings of a definition."""
@@ -256,18 +305,7 @@ class Admin:
 
     def stop(self, name: str) -> Operation:
         """Stop a service until it is started again."""
-
-        def decide(view: View) -> Writes:
-            tolerated = State.LOST
-            is_blocked = find_service(view, name).state == State.BLOCKED
-            if is_blocked and view.placement(name).has_never_run:
-                # Otherwise each cleanup would lead to the next start, which blocks again.
-                tolerated = State.BLOCKED
-            definition = changeable(view, name, despite=tolerated)
-            stopped = replace(definition, started=False, started_since=0)
-            return {f"{DEFINITIONS}/{name}": stopped} if definition.started else {}
-
-        return self._settle(name, decide)
+        return self._settle(name, partial(stop_request, name=name))
 
     def move(self, name: str, nodeid: NodeId = 0, *, manner: Manner = Manner.ANY, dry_run: bool = False) -> Operation:
         """Move a service to a node, by default to the best other one. This does not pin the service to that node."""
@@ -356,10 +394,7 @@ class Admin:
             if name not in view.names:
                 return {}
             check_unneeded(view, name)
-            if view.held(name):
-                raise Refused("invalid", f"only a stopped service can be removed, but {summary(view.service(name))}")
-            paths = view.snapshot.versions.keys() & {f"{DEFINITIONS}/{name}", f"{OWNERS}/{name}"}
-            return {**dict.fromkeys(paths), **log_removals(view, name)}
+            return removal(view, name)
 
         return Operation(bool(self._access.write(decide)))
 
@@ -487,6 +522,15 @@ class Admin:
         """
         version = self._access.write(decide)
         return Operation(bool(version), partial(why_pending, name, version))
+
+
+def _why_not_in_effect(name: str, version: int, until: float, view: View) -> str:
+    """Return what a new definition waits for. The members have `until` to report on it."""
+    changeable(view, name)
+    silent = sorted(view.members - view.placement(name).fitness.keys())
+    if version and silent and time.monotonic() < until:
+        return f"waiting for {view.short_label(*silent)} to examine {name}"
+    return why_pending(name, version, view)
 
 
 def _requests_for_drain(view: View, names: Collection[str], manner: Manner) -> Writes:

@@ -1,5 +1,7 @@
 """What the order between services (`Definition.after`) means for an administrator's requests. No IO."""
 
+from collections.abc import Collection
+
 from totemd.client.errors import Refused
 from totemd.ha.core.model import Definition
 from totemd.ha.core.states import State
@@ -25,10 +27,12 @@ def dependents(view: View, name: str) -> list[str]:
     return sorted(other for other, one in view.snapshot.definitions.items() if name in one.after and other != name)
 
 
-def check_unneeded(view: View, name: str) -> None:
-    """Raise Refused if the service exists, and others start after it."""
+def check_unneeded(view: View, name: str, leaving: Collection[str] = ()) -> None:
+    """Raise Refused if the service exists, and others than those `leaving` with it start after it."""
     commands = []
     for other in dependents(view, name) if name in view.names else ():
+        if other in leaving:
+            continue
         kept = " ".join(f"--after {one}" for one in view.snapshot.definitions[other].after if one != name)
         commands.append(f"`totemctl service set {other} {kept or '--clear after'}`")
     if commands:

@@ -11,6 +11,7 @@ from totemd.ha.core.migration import Manner
 from totemd.ha.core.model import (
     DEFINITIONS,
     LOGS,
+    OWNERS,
     Definition,
 )
 from totemd.ha.core.plan import Destination
@@ -18,6 +19,7 @@ from totemd.ha.core.states import State
 from totemd.ha.status import ServiceStatus, View, failure_logs, problems
 from totemd.ids import NodeId
 from totemd.naming import abbreviated
+from totemd.record import replace
 from totemd.releases import Feature
 
 _STATES_NEEDING_REPAIR: Final = (State.BLOCKED, State.LOST, State.INVALID)
@@ -75,6 +77,32 @@ def request(
     found, stored = view.snapshot.owners.get(name), view.snapshot.definitions.get(name)
     new = definition.requested(stored, found.request if found else 0, target, restarts=restarts, manner=manner)
     return {f"{DEFINITIONS}/{name}": new}
+
+
+def stop_request(view: View, name: str) -> Writes:
+    """Return the write that stops a service until it is started again."""
+    tolerated = State.LOST
+    is_blocked = find_service(view, name).state == State.BLOCKED
+    if is_blocked and view.placement(name).has_never_run:
+        # Otherwise each cleanup would lead to the next start, which blocks again.
+        tolerated = State.BLOCKED
+    definition = changeable(view, name, despite=tolerated)
+    stopped = replace(definition, started=False, started_since=0)
+    return {f"{DEFINITIONS}/{name}": stopped} if definition.started else {}
+
+
+def is_at_rest(view: View, name: str) -> bool:
+    """Return whether an administrator has stopped a service, and that stop is complete."""
+    is_stopped = view.service(name).state == State.STOPPED and not view.held(name)
+    return is_stopped and not why_pending(name, 0, view)
+
+
+def removal(view: View, name: str) -> Writes:
+    """Return the writes that delete a service. Raise Refused if a node has it."""
+    if view.held(name):
+        raise Refused("invalid", f"only a stopped service can be removed, but {summary(view.service(name))}")
+    paths = view.snapshot.versions.keys() & {f"{DEFINITIONS}/{name}", f"{OWNERS}/{name}"}
+    return {**dict.fromkeys(paths), **log_removals(view, name)}
 
 
 def check_movable(view: View, name: str) -> None:

@@ -3,7 +3,7 @@
 from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from ipaddress import ip_address
-from itertools import permutations
+from itertools import product
 
 from totemd.client.errors import Refused
 from totemd.ha.admin.order import check_acyclic
@@ -12,6 +12,7 @@ from totemd.ha.core.documents import InvalidDocument, decode, encode
 from totemd.ha.core.model import (
     FOLLOWS_COMMAND,
     Definition,
+    same_resources,
     validate_name,
 )
 from totemd.ha.core.ownership import AUTOMATIC, FOLLOWING, UNFENCED
@@ -30,7 +31,6 @@ from totemd.ha.settings import (
 from totemd.ha.status import View
 from totemd.limits import EARLIER_SERVICES_MAX
 from totemd.naming import abbreviated
-from totemd.record import replace
 from totemd.releases import Feature, Release
 
 
@@ -61,7 +61,7 @@ def applied(
 
 def same_parts(old: Definition, new: Definition) -> bool:
     """Return whether both definitions manage the same things, so that the change needs no restart."""
-    return replace(old.resources, check=new.resources.check) == new.resources
+    return same_resources(old.resources, new.resources)
 
 
 def needs_inquiry(old: Definition | None, new: Definition) -> bool:
@@ -93,30 +93,34 @@ def _new_features(old: Definition | None, new: Definition) -> Iterator[Feature]:
         yield Feature("--follow with units", Release(0, 5))
 
 
-def _check_named_services(view: View, name: str, new: Definition, setting: Setting) -> None:
+def _check_named_services(view: View, name: str, new: Definition, setting: Setting, future: View) -> None:
     before, named = (settings_of(one)[setting.key] for one in (view.snapshot.definitions.get(name, BLANK), new))
     if name in named:
         relation = setting.option.replace("-", " ")
         raise Refused("invalid", f"{name} cannot run {relation} itself: name another service in --{setting.option}")
     # A service that was named earlier may have been removed since.
-    if unknown := sorted(set(named) - {*view.names, *before}):
-        others = abbreviated(one for one in view.names if one != name) or "none"
+    if unknown := sorted(set(named) - {*future.names, *before}):
+        others = abbreviated(one for one in future.names if one != name) or "none"
         raise Refused("invalid", f"there is no service {unknown[0]!r} for --{setting.option}; others: {others}")
 
 
-def validate_change(view: View, name: str, new: Definition) -> None:
-    """Raise Refused if the cluster's current state does not allow the service to get the definition `new`."""
+def validate_change(view: View, name: str, new: Definition, future: View | None = None) -> None:
+    """Raise Refused if the cluster's current state does not allow the service to get the definition `new`.
+
+    `future` has the other services, if they change in the same transaction.
+    """
+    future = future or view
     old = view.snapshot.definitions.get(name)
     for feature in _new_features(old, new):
         require(view, feature)
-    if len({name, *view.snapshot.definitions}) > EARLIER_SERVICES_MAX:
+    if len({name, *future.snapshot.definitions}) > EARLIER_SERVICES_MAX:
         require(view, Feature(f"more than {EARLIER_SERVICES_MAX} services", Release(0, 5)))
-    if old is None and (others := lookalikes(name, view.names)):
+    if old is None and (others := lookalikes(name, future.names)):
         raise Refused("invalid", f"the name {name} has the same checksum as service {others[0]}: choose another")
     for setting in SETTINGS:
         if setting.kind is Kind.SERVICES:
-            _check_named_services(view, name, new, setting)
-    check_acyclic(view, name, new)
+            _check_named_services(view, name, new, setting, future)
+    check_acyclic(future, name, new)
     if old is not None:
         changeable(view, name)
         # An absent owner may still use the dropped parts, and another service could start them at once.
@@ -126,14 +130,15 @@ def validate_change(view: View, name: str, new: Definition) -> None:
             raise Refused("invalid", f"{text}: wait for the takeover, or run `totemctl service stop {name}`")
 
 
-def validate(view: View, name: str, settings: Definition) -> None:
+def validate(view: View, name: str, settings: Definition, future: View | None = None) -> None:
     """Raise Refused if a definition is malformed, or conflicts with the nodes or with other services."""
+    future = future or view
     try:
         validate_name(name)
         settings.terms.validate()
         settings.supervision.validate()
         decode(Definition, encode(settings))
-        view.snapshot.check_room(name, settings.resources)
+        future.snapshot.check_room(name, settings.resources)
     except InvalidDocument as error:
         raise Refused("invalid", str(error)) from None
     known = {node.nodeid for node in view.nodes}
@@ -150,10 +155,13 @@ def validate(view: View, name: str, settings: Definition) -> None:
     if settings.address_last and not (settings.resources.units and settings.resources.addresses):
         raise Refused("invalid", "--address-last needs both --unit and --address")
     fenced = {
-        key: one.terms for key, one in {**view.snapshot.definitions, name: settings}.items() if one.terms.watchdog_s
+        key: one.terms for key, one in {**future.snapshot.definitions, name: settings}.items() if one.terms.watchdog_s
     }
-    for (short, terms), (slow, other) in permutations(fenced.items(), 2):
-        if name in (short, slow) and terms.watchdog_s < other.stop_s + 1:
+    sharers = fenced if name in fenced else {}
+    for short, slow in (*product(sharers, [name]), *product([name], sharers)):
+        terms = fenced[short]
+        other = fenced[slow]
+        if terms.watchdog_s < other.stop_s + 1:
             raise Refused(
                 "invalid",
                 f"the --watchdog timeout of service {short} ({terms.watchdog_s} s) must be "

@@ -3,7 +3,7 @@
 from math import inf
 from typing import Final
 
-from totemd.ha.core.model import MOVE_REFUSED, Caveat
+from totemd.ha.core.model import LATE_STOP, MOVE_REFUSED, Caveat
 from totemd.ha.core.timer import Stopwatch, Timer
 from totemd.record import record
 
@@ -17,7 +17,6 @@ QUICK_RESORT_S: Final = 3.0
 FORGIVEN_S: Final = 120.0
 """A service can fail for want of another one this long before the cluster sees that the other is down."""
 STRAY_WARNING_S: Final = 3600.0
-LATE_STOP: Final = "late-stop"
 
 
 @record

@@ -98,6 +98,8 @@ STALLED_STANDBY: Final = "stalled-standby"
 # The kinds of warning about a copy that was stopped, and about a node that cannot tell whether it has one.
 STRAY_COPY: Final = "stray"
 UNOBSERVED: Final = "unobserved"
+LATE_STOP: Final = "late-stop"
+"""The warning that an old owner has missed its deadline."""
 
 FOLLOWS_COMMAND: Final = "check-command"
 """As `Definition.follow`, this follows only the check command. The stores of all releases keep tokens from that."""
@@ -135,6 +137,11 @@ def is_runtime_state(path: str) -> bool:
 def is_transient(path: str) -> bool:
     """Return whether `path` belongs to an inquiry or a failure log, which backups leave out."""
     return f"{path}/".startswith((f"{INQUIRIES}/", f"{LOGS}/"))
+
+
+def is_momentary(warning: str) -> bool:
+    """Return whether a warning concerns one incident, so that its acknowledgement is a command and not a setting."""
+    return warning.partition(":")[0] in (UNOBSERVED, STRAY_COPY, LATE_STOP, DIFFERING_DISKS, OVERWRITTEN_DISK)
 
 
 def validate_name(name: str) -> None:
@@ -194,6 +201,11 @@ class Resources:
     def exclusive(self) -> set[str]:
         """The unit names and IP addresses, none of which may belong to a second service."""
         return {*self.units, *(str(ip_interface(address).ip) for address in self.addresses)}
+
+
+def same_resources(old: Resources, new: Resources) -> bool:
+    """Return whether at most the check differs, so that the change needs no restart."""
+    return old is new or replace(old, check=new.check) == new
 
 
 def _unit_advice(unit: str) -> str:
@@ -438,11 +450,32 @@ class Definition:
 
 
 @record
+class Neighbour:
+    """The units that another service gets in the same change. A service that is removed has none."""
+
+    name: str
+    units: tuple[str, ...] = ()
+    shared: tuple[str, ...] = ()
+
+    @property
+    def resources(self) -> Resources:
+        return Resources(self.units, shared=self.shared)
+
+    def validate(self) -> None:
+        """Raise InvalidDocument if a name is malformed."""
+        validate_name(self.name)
+        if self.units:
+            self.resources.validate()
+
+
+@record
 class Inquiry:
     """A question to all nodes: what would this definition of the service `name` do?"""
 
     name: str
     definition: Definition
+    beside: tuple[Neighbour, ...] = ()
+    """Release 0.4.0 ignores these."""
 
     def validate(self) -> None:
         """Raise InvalidDocument if the name is not allowed."""
@@ -594,6 +627,8 @@ class Assessment:
     """Why the guests that run here cannot move live, or else why this node cannot receive them. Follows "because"."""
     why_not_saved: str = ""
     """Why the guests that run here cannot be saved. Follows "because"."""
+    mounted_disks: tuple[str, ...] = ()
+    """The devices and images that `units` mount."""
 
 
 @record

@@ -10,10 +10,11 @@ from totemd.ha.core.documents import encode
 from totemd.ha.core.examination import Examination, was_examined
 from totemd.ha.core.failback import Failback
 from totemd.ha.core.following import FollowedCheck
-from totemd.ha.core.incidents import LATE_STOP, Incidents
+from totemd.ha.core.incidents import Incidents
 from totemd.ha.core.local_copy import LocalCopy
 from totemd.ha.core.migration import Migration
 from totemd.ha.core.model import (
+    LATE_STOP,
     OWNERS,
     STALLED_STANDBY,
     STRAY_COPY,
@@ -21,7 +22,7 @@ from totemd.ha.core.model import (
     Caveat,
     Definition,
     Fitness,
-    Resources,
+    same_resources,
 )
 from totemd.ha.core.observation import Ability, Activity, Observation, combine, unlikely
 from totemd.ha.core.ownership import (
@@ -81,11 +82,6 @@ _UNASSIGNED: Final = Stop(Purpose.DEADLINE, "the service is no longer assigned t
 _NO_QUORUM: Final = Stop(
     Purpose.DEADLINE, "the service had to stop because its node could not confirm quorum within the grace period"
 )
-
-
-def _same_parts(old: Resources, new: Resources) -> bool:
-    """Return whether at most the check differs, so that the change needs no restart."""
-    return old is new or replace(old, check=new.check) == new
 
 
 class Service:
@@ -184,7 +180,7 @@ class Service:
         if definition.request != old.request:
             self._requested_at = now
             self._incidents.reset()
-        if not _same_parts(old.resources, definition.resources):
+        if not same_resources(old.resources, definition.resources):
             self._examination = Examination(self._me.nodeid, self._timer)
         if definition != old:
             self.workload.configure(definition)
@@ -300,7 +296,7 @@ class Service:
         return is_active and not self._in_maintenance(situation)
 
     def _is_outdated(self) -> bool:
-        return not _same_parts(self.workload.resources, self.definition.resources)
+        return not same_resources(self.workload.resources, self.definition.resources)
 
     def _must_restart(self) -> bool:
         return self.definition.restart > self._restarted and self.state in SUPERVISED | FOREIGN

@@ -1,6 +1,7 @@
 """Parses all files of the highly available services into one view."""
 
 from collections.abc import Iterable, Mapping
+from copy import copy
 from typing import TypeAlias
 
 from totemd.ha.core.documents import InvalidDocument, decode
@@ -155,12 +156,27 @@ class Snapshot:
         return {tester: one for tester, report in reports for one in report.devices if (one.nodeid, one.version) == key}
 
     def _conflict(self, name: str, parts: list[str]) -> str:
-        if name not in self.definitions and len(self.definitions) >= SERVICES_MAX:
+        others = len(self.definitions) - (name in self.definitions)
+        if others >= SERVICES_MAX:
             return f"a cluster can have at most {SERVICES_MAX} services"
         for part in parts:
             if self._users.get(part, name) != name:
                 return f"{part} already belongs to service {self._users[part]}"
         return ""
+
+    def user_of(self, part: str) -> str:
+        """Return the service that lists a unit or IP address, or ""."""
+        return self._users.get(part, "")
+
+    def with_definitions(self, definitions: Mapping[str, Definition]) -> "Snapshot":
+        """Return a forecast with only these services. `check_room` refuses the later of two that conflict."""
+        forecast = copy(self)
+        forecast.definitions = dict(definitions)
+        forecast._users = {}
+        for name, definition in definitions.items():
+            for part in definition.resources.exclusive:
+                forecast._users.setdefault(part, name)
+        return forecast
 
     def check_room(self, name: str, resources: Resources) -> None:
         """Raise InvalidDocument if there would be too many services, or if another one has a part of `resources`."""

@@ -59,7 +59,7 @@ class Inquiries:
         daemon_socket: Socket,
         socket: Socket,
         nodeid: NodeId,
-        assess: Callable[[str, Definition], Awaitable[Assessment]],
+        assess: Callable[[Inquiry], Awaitable[Assessment]],
         stored: Callable[[str], Definition],
         read_log: Callable[[LogInquiry], Awaitable[LogAnswer]],
         changed: Callable[[], object],
@@ -178,7 +178,7 @@ class Inquiries:
             limit_s = ASSESS_S + time_for_agents_s(inquiry.definition.resources.units)
             cause = f"it took more than {limit_s:g} s"
             with anyio.move_on_after(limit_s):
-                return encode(await self._assess(inquiry.name, inquiry.definition))
+                return encode(await self._assess(inquiry))
         except Exception as error:
             # A question must never end the runner, whose services would be killed.
             cause = str(error) or repr(error)

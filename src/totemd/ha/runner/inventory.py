@@ -12,7 +12,7 @@ import trio
 
 from totemd.files import MOUNT_UNIT
 from totemd.ha import host_files
-from totemd.ha.core.model import Resources
+from totemd.ha.core.model import Neighbour, Resources
 from totemd.ha.mounts import holds
 from totemd.ha.runner import escapes
 from totemd.ha.runner.bus import SILENCE_MAX_S, Silent
@@ -240,10 +240,17 @@ class Inventory:
         self._progress.set()
         self._progress = trio.Event()
 
-    async def preview(self, name: str, resources: Resources) -> tuple[Scope, list[str]]:
+    async def preview(
+        self, name: str, resources: Resources, beside: Collection[Neighbour] = ()
+    ) -> tuple[Scope, list[str]]:
         """Return the scope that a definition would have, and the conflicts that it would cause for other services."""
-        requests = [request for request in await self._requests() if request.name != name]
-        requests.append(Request(name, resources, (await self._guarded()).get(name, ())))
+        replaced = {name, *(other.name for other in beside)}
+        requests = [request for request in await self._requests() if request.name not in replaced]
+        guarded = await self._guarded()
+        requests += [
+            Request(other.name, other.resources, guarded.get(other.name, ())) for other in beside if other.units
+        ]
+        requests.append(Request(name, resources, guarded.get(name, ())))
         # Unit files are often installed just before a service is added, so only other services' units are cached.
         taken = {unit for other, scope in self._scopes.items() if other != name for unit in scope.members}
         self._units = {key: unit for key, unit in self._units.items() if unit.name in taken or unit.is_special}

@@ -25,7 +25,7 @@ from totemd.files.reserved import RUNNER_ROLE
 from totemd.ha import host_files
 from totemd.ha.core.check_times import Standbys, standbys_of
 from totemd.ha.core.memory import capacity_mib
-from totemd.ha.core.model import DEFINITIONS, ROOT, RUNNERS, Assessment, Definition, LogAnswer, LogInquiry
+from totemd.ha.core.model import DEFINITIONS, ROOT, RUNNERS, Assessment, Definition, Inquiry, LogAnswer, LogInquiry
 from totemd.ha.core.ownership import Contender, Done, LeaseState
 from totemd.ha.core.placement import SHUTTING_DOWN
 from totemd.ha.core.ports import Answered, Purpose
@@ -357,11 +357,13 @@ class RunnerProcess:
         self._to_kill.append(footprint)
         self._wake()
 
-    async def _assess(self, name: str, definition: Definition) -> Assessment:
+    async def _assess(self, inquiry: Inquiry) -> Assessment:
+        name = inquiry.name
+        definition = inquiry.definition
         resources, current = definition.resources, self._runner.services.get(name)
         known = current.definition.resources.addresses if current else ()
         try:
-            units = await review.assess(self._inventory, name, definition)
+            units = await review.assess(self._inventory, name, definition, inquiry.beside)
         except OSError as error:
             units = Assessment(problem=f"cannot examine the units: {error}")
         addresses = await self._network.assess(resources.addresses, resources.interface, known)

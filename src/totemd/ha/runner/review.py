@@ -8,7 +8,17 @@ from urllib.parse import urlsplit
 import trio
 
 from totemd.errors import OperatorError
-from totemd.ha.core.model import ASKS_ITSELF, ESCAPES, MOUNT, UNSTARTABLE, Assessment, Caveat, Definition, Supervision
+from totemd.ha.core.model import (
+    ASKS_ITSELF,
+    ESCAPES,
+    MOUNT,
+    UNSTARTABLE,
+    Assessment,
+    Caveat,
+    Definition,
+    Neighbour,
+    Supervision,
+)
 from totemd.ha.core.observation import Observation, combine
 from totemd.ha.core.templates import time_for_agents_s
 from totemd.ha.definitions import StoreUnavailable
@@ -75,10 +85,12 @@ def weigh_obstacles(probed: Mapping[str, Observation]) -> tuple[str, list[Caveat
     return combine(*certain).obstacle, forecasts
 
 
-async def assess(inventory: Inventory, name: str, definition: Definition) -> Assessment:
+async def assess(
+    inventory: Inventory, name: str, definition: Definition, beside: Collection[Neighbour] = ()
+) -> Assessment:
     """Work out what managing a definition's units would do here, without changing anything. Raises OSError."""
     systemd, has_watchdog = inventory.systemd, bool(definition.terms.watchdog_s)
-    scope, objections = await inventory.preview(name, definition.resources)
+    scope, objections = await inventory.preview(name, definition.resources, beside)
     members = [member.unit for member in scope.members.values() if not member.unit.is_template]
     dependents = await _dependents(inventory, members)
     states = await systemd.refresh(unit.name for unit in (*members, *dependents))
@@ -133,6 +145,7 @@ async def assess(inventory: Inventory, name: str, definition: Definition) -> Ass
         shared_disks = await in_thread(drivers.identities, scope.members, abandon_on_cancel=True)
     return Assessment(
         shared_disks=shared_disks,
+        mounted_disks=tuple(unit.source for unit in members if unit.is_disk),
         problem=next(iter((*scope.problems, *(fault.text for fault in faults))), obstacle),
         objections=(*scope.conflicts, *objections),
         hazards=(*hazards, *(fault.text for fault in faults if fault.is_unsafe)),

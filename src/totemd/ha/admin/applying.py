@@ -1,0 +1,126 @@
+"""Applies a file of services: asks the nodes about the new definitions, and stores them in one transaction."""
+
+from collections import defaultdict
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from typing import Final, TypeAlias
+
+from totemd.client.errors import Refused
+from totemd.ha.admin.access import Access, Writes
+from totemd.ha.admin.file_plan import Answers, FilePlan, FileProposal, same_settings
+from totemd.ha.admin.requests import is_at_rest
+from totemd.ha.core.model import Assessment, Definition, Inquiry, Neighbour
+from totemd.ha.settings import BLANK
+from totemd.ha.status import View
+from totemd.ids import NodeId
+from totemd.naming import abbreviated
+from totemd.releases import Feature, Release
+
+Ask: TypeAlias = Callable[[View, Sequence[Inquiry]], Answers]
+
+_TOGETHER: Final = Feature("examining several services together", Release(0, 5))
+
+
+def submit_file(
+    access: Access, proposal: FileProposal, ask: Ask, show: Callable[[FilePlan], None]
+) -> tuple[FilePlan, int]:
+    """Return the plan that was carried out, and the version of its write, or 0. `show` gets the plan beforehand."""
+    first = FilePlan(access.current_view(), proposal, {})
+    answers = _examine(first, proposal, ask)
+
+    def replan(view: View) -> FilePlan:
+        plan = FilePlan(view, proposal, answers)
+        _check_undisturbed(first, plan)
+        return plan
+
+    def decide(view: View) -> Writes:
+        nonlocal plan
+        plan = replan(view)
+        _check_objections(plan, proposal)
+        return plan.writes
+
+    plan = replan(access.current_view()) if answers else first
+    show(plan)
+    _check_objections(plan, proposal)
+    access.review(plan.view, plan.writes)
+    if proposal.dry_run or not plan.writes:
+        return plan, 0
+    version = access.write(decide)
+    return plan, version
+
+
+def _check_undisturbed(first: FilePlan, plan: FilePlan) -> None:
+    """Refuse to overwrite a change that was made meanwhile. The same file, applied in parallel, leaves none to make."""
+    expected = {*first.changed, *first.pruned}.difference(plan.unexamined())
+    for name in (*plan.changed, *plan.pruned):
+        before = first.view.snapshot.definitions.get(name)
+        if name not in expected or not same_settings(before, plan.view.snapshot.definitions.get(name)):
+            text = f"nothing was changed, because someone else has changed service {name} meanwhile: try again"
+            raise Refused("conflict", text)
+
+
+def _check_objections(plan: FilePlan, proposal: FileProposal) -> None:
+    errors = []
+    for name, preview in plan.previews.items():
+        if preview.refusals:
+            errors.append((name, f"{'; '.join(preview.refusals)}; --force overrides this"))
+    if errors and not proposal.force:
+        raise proposal.refusal("failed", errors)
+
+
+def _examine(plan: FilePlan, proposal: FileProposal, ask: Ask) -> Answers:
+    """Ask about each service by itself, and again beside those with which it shares a unit or a disk.
+
+    Sending the whole file with each question would make the nodes' work grow with the square of its size.
+    """
+    view = plan.view
+    definitions = plan.unexamined()
+    if not definitions:
+        return {}
+    renewed = {name for name in (*definitions, *plan.pruned) if _has_other_units(plan, name)}
+    givers = {name for name in renewed if name in view.snapshot.definitions and is_at_rest(view, name)}
+
+    def inquiry(name: str, others: set[str]) -> Inquiry:
+        beside = (_neighbour(other, definitions.get(other, BLANK)) for other in sorted(others - {name}))
+        return Inquiry(name, definitions[name], tuple(beside))
+
+    answers = ask(view, [inquiry(name, givers) for name in definitions])
+    refusal = view.version.refusal(_TOGETHER)
+    related = _related({name: answers[name] for name in answers.keys() & renewed}, knows_disks=not refusal)
+    if related and refusal:
+        name = min(related)
+        text = f"it may share a unit or disk with {abbreviated(sorted(related[name]))}, and {refusal}"
+        raise proposal.refusal("invalid", [(name, f"{text}. Until then, add these services one at a time")])
+    return {**answers, **ask(view, [inquiry(name, others | givers) for name, others in related.items()])}
+
+
+def _neighbour(name: str, definition: Definition) -> Neighbour:
+    return Neighbour(name, definition.resources.units, definition.resources.shared)
+
+
+def _has_other_units(plan: FilePlan, name: str) -> bool:
+    old = plan.view.snapshot.definitions.get(name, BLANK)
+    return _neighbour(name, old) != _neighbour(name, plan.changed.get(name, BLANK))
+
+
+def _related(answers: Answers, *, knows_disks: bool) -> dict[str, set[str]]:
+    """Return, by service, the others that claim one of its units or disks on some node."""
+    claimants = defaultdict(set)
+    for name, by_node in answers.items():
+        for claim in _claims(by_node, knows_disks=knows_disks):
+            claimants[claim].add(name)
+    related: dict[str, set[str]] = defaultdict(set)
+    for names in claimants.values():
+        if len(names) > 1:
+            for name in names:
+                related[name] |= names - {name}
+    return related
+
+
+def _claims(answers: Mapping[NodeId, Assessment], *, knows_disks: bool) -> Iterator[tuple[NodeId, str]]:
+    for nodeid, answer in answers.items():
+        for source in answer.mounted_disks:
+            yield nodeid, source
+        for unit in answer.units:
+            yield nodeid, unit.name
+            if unit.disk and not knows_disks:
+                yield nodeid, "any disk"

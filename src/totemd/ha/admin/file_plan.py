@@ -1,0 +1,313 @@
+"""Works out what a file of services would change, and checks the state that would result. No IO."""
+
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
+from enum import StrEnum
+from typing import TypeAlias
+
+from totemd.client.errors import Refused
+from totemd.ha.admin import storage
+from totemd.ha.admin.access import WRITES_MAX, Writes, check_writable
+from totemd.ha.admin.defining import definition_writes
+from totemd.ha.admin.preview import Preview, conclude
+from totemd.ha.admin.requests import is_at_rest, removal, stop_request
+from totemd.ha.admin.settings import applied, needs_inquiry, validate, validate_change
+from totemd.ha.core.model import DEFINITIONS, MOUNT, UNFENCED_DISK, Assessment, Definition, is_momentary, same_resources
+from totemd.ha.service_file.reading import ServiceFile, describe_errors
+from totemd.ha.service_file.writing import written_settings
+from totemd.ha.settings import BLANK, DEFAULTS, SETTINGS, canonical, settings_of
+from totemd.ha.status import View
+from totemd.ids import NodeId
+from totemd.record import record, replace
+
+Answers: TypeAlias = Mapping[str, Mapping[NodeId, Assessment]]
+"""What the nodes have said about each service."""
+
+
+class ServiceAction(StrEnum):
+    """What happens to a service's definition."""
+
+    ADD = "add"
+    CHANGE = "change"
+    REMOVE = "remove"
+
+
+class ServiceEffect(StrEnum):
+    """What happens to a service's units and addresses."""
+
+    NONE = "none"
+    START = "start"
+    ADOPT = "adopt"
+    RESTART = "restart"
+    MOVE = "move"
+    MAY_MOVE = "may-move"
+    STOP = "stop"
+
+
+@record
+class SettingDifference:
+    """A key of the file, with its values as TOML. None stands for the default."""
+
+    key: str
+    old: str | None
+    new: str | None
+
+
+@record
+class ServiceDifference:
+    """What a file changes about one service. `node` is where the service runs now, if anywhere."""
+
+    name: str
+    action: ServiceAction
+    effect: ServiceEffect
+    node: str | None
+    settings: tuple[SettingDifference, ...]
+
+
+@record
+class FileProposal:
+    """A file, with nodes by id, and how to apply it."""
+
+    file: ServiceFile
+    prune: bool = False
+    force: bool = False
+    dry_run: bool = False
+    is_token: bool = False
+
+    def refusal(self, code: str, errors: list[tuple[str, str]]) -> Refused:
+        """Return one error for pairs of a service of the file and a complaint."""
+        located = [(self.file.services[name].line_for(text), f"service {name}: {text}") for name, text in errors]
+        return Refused(code, f"nothing was changed:\n{describe_errors(self.file.source, located)}")
+
+
+class FilePlan:
+    """The changes that bring the services of `view` in line with a file. Raises Refused if they are not allowed."""
+
+    def __init__(self, view: View, proposal: FileProposal, answers: Answers) -> None:
+        self.view = view
+        self._proposal = proposal
+        self._services = proposal.file.services
+        self._stored = view.snapshot.definitions
+        self._answers = answers
+        self._errors: list[tuple[str, Refused]] = []
+        self.unlisted = [name for name in view.names if name not in self._services]
+        self.pruned = self.unlisted if proposal.prune else []
+        self.stopping = [name for name in self.pruned if name in self._stored and not is_at_rest(view, name)]
+        """The pruned services that keep their definitions until they have stopped."""
+        self.changed = self._changed_definitions()
+        self.previews: dict[str, Preview] = {}
+        self.writes = dict(self._pruning())
+        self._future = self._future_view()
+        for name in self._services:
+            with self._collecting(name):
+                self._check_references(name)
+                if name in self.changed:
+                    self._check(name)
+                    self.writes.update(self._definition_writes(name))
+        if self._errors:
+            raise proposal.refusal(self._errors[0][1].code, [(name, error.message) for name, error in self._errors])
+        if len(self.writes) > WRITES_MAX:
+            raise Refused(
+                "invalid",
+                f"nothing was changed: this needs {len(self.writes)} writes, and one transaction holds {WRITES_MAX}; "
+                "add, change or remove some of the services first, and then apply the whole file",
+            )
+
+    @contextmanager
+    def _collecting(self, name: str) -> Iterator[None]:
+        try:
+            yield
+        except Refused as error:
+            self._errors.append((name, error))
+
+    # The definitions
+
+    def _changed_definitions(self) -> dict[str, Definition]:
+        drafts = {name: applied(written.settings, None) for name, written in self._services.items()}
+        final = drafts if self._proposal.prune else self._stored | drafts
+        with_watchdog = [definition for definition in final.values() if definition.terms.watchdog_s]
+        changed = {}
+        for name, draft in drafts.items():
+            old = self._stored.get(name)
+            stateful = storage.is_stateful(self.view, name, draft, self._answers.get(name, {}))
+            new = applied(self._settings(name), old, with_watchdog, stateful=stateful)
+            new = replace(new, acknowledged=self._acknowledged(name, new))
+            if not same_settings(old, new):
+                changed[name] = new
+        return changed
+
+    def _settings(self, name: str) -> dict[str, object]:
+        """Return the settings to replace. The order or spelling in which a list was stored is no difference."""
+        settings = {**dict.fromkeys(DEFAULTS), **self._services[name].settings}
+        for key, value in settings_of(self._stored.get(name, BLANK)).items():
+            if isinstance(value, tuple) and canonical(key, value) == (settings[key] or ()):
+                del settings[key]
+        return settings
+
+    def _acknowledged(self, name: str, new: Definition) -> tuple[str, ...]:
+        before = self._stored.get(name, BLANK).acknowledged
+        warnings = {*self._services[name].acknowledged, *filter(is_momentary, before)}
+        if UNFENCED_DISK in warnings:
+            warnings.remove(UNFENCED_DISK)
+            warnings.update(warning for warning in before if warning.startswith(f"{MOUNT}:"))
+            warnings.update(storage.mount_warnings(self.view, name, new, self._answers.get(name, {})))
+        return tuple(sorted(warnings))
+
+    def _future_view(self) -> View:
+        replaced = {*self.changed, *self.pruned}
+        # The changed ones come last, so that a conflict is reported at their lines.
+        definitions = {name: stored for name, stored in self._stored.items() if name not in replaced}
+        definitions |= {name: replace(self._stored[name], started=False) for name in self.stopping}
+        return self.view.with_definitions(definitions | self.changed)
+
+    # The checks
+
+    def _check_references(self, name: str) -> None:
+        new = self._future.snapshot.definitions[name]
+        new_partners = set(new.apart_from).difference(self._stored.get(name, BLANK).apart_from)
+        for option, others in (("--after", set(new.after)), ("--apart-from", new_partners)):
+            if gone := others.intersection(self.pruned):
+                raise Refused("invalid", f"{option} names {min(gone)}, which --prune would remove")
+
+    def _check(self, name: str) -> None:
+        old = self._stored.get(name, BLANK)
+        new = self.changed[name]
+        if self._proposal.is_token:
+            _check_token(old, new)
+        if new.resources.interface not in ("", old.resources.interface) and not new.resources.addresses:
+            raise Refused("invalid", "--interface needs --address")
+        for warning in new.acknowledged:
+            if ":" not in warning and warning not in old.acknowledged:
+                text = f"--acknowledge takes {UNFENCED_DISK} or an id from `totemctl service status`, not {warning!r}"
+                raise Refused("invalid", text)
+        for part in sorted(new.resources.exclusive - old.resources.exclusive):
+            self._check_handover(part)
+        validate(self.view, name, new, self._future)
+        validate_change(self.view, name, new, self._future)
+        check_writable(self.view, [f"{DEFINITIONS}/{name}"])
+
+    def _check_handover(self, part: str) -> None:
+        """Nothing orders one service's stop before another's start, so the part could be active on two nodes."""
+        giver = self.view.snapshot.user_of(part)
+        is_dropped = giver in self.changed and part not in self.changed[giver].resources.exclusive
+        if (is_dropped or giver in self.pruned) and not is_at_rest(self.view, giver):
+            text = f"{part} can be taken from service {giver} only while that is stopped"
+            raise Refused("invalid", f"{text}: first run `totemctl service stop {giver}`")
+
+    # The writes
+
+    def _pruning(self) -> Writes:
+        if self.pruned and not self._services:
+            text = f"{self._proposal.file.source} defines no service, so --prune would remove them all"
+            raise Refused("invalid", f"nothing was changed: {text}; to do that, use `totemctl service remove`")
+        writes: Writes = {}
+        for name in self.pruned:
+            decide = stop_request if name in self.stopping else removal
+            try:
+                check_writable(self.view, [f"{DEFINITIONS}/{name}"])
+                writes = {**writes, **decide(self.view, name)}
+            except Refused as error:
+                raise Refused(error.code, f"nothing was changed: cannot remove {name}: {error.message}") from None
+        return writes
+
+    def _definition_writes(self, name: str) -> Writes:
+        view = self.view
+        old = self._stored.get(name)
+        new = self.changed[name]
+        path = f"{DEFINITIONS}/{name}"
+        if old and self._only_acknowledges(name):
+            # Like `service acknowledge`, this is no request, which would resume a suspended service.
+            return {path: storage.with_mode(view, replace(old, acknowledged=new.acknowledged), view.fenceable)}
+        if needs_inquiry(old, new) and name not in self._answers:
+            # This only counts towards WRITES_MAX. `unexamined` keeps it from being stored.
+            return {path: new}
+        answers = storage.with_fence_devices(view, new, self._answers.get(name, {}))
+        new = storage.with_disks_to_fence(view, name, new, answers)
+        if needs_inquiry(old, new):
+            self.previews[name] = conclude(view, name, new, answers)
+        target = view.placement(name).target if old else 0
+        return definition_writes(view, name, new, self.previews.get(name), target)
+
+    def _only_acknowledges(self, name: str) -> bool:
+        return name in self._stored and settings_of(self._stored[name]) == settings_of(self.changed[name])
+
+    def requested(self) -> list[str]:
+        """Return the changed services on which the runners have to act."""
+        return [name for name in self.changed if not self._only_acknowledges(name)]
+
+    def unexamined(self) -> dict[str, Definition]:
+        """Return the definitions about which the nodes have yet to be asked."""
+        unexamined = {}
+        for name, new in self.changed.items():
+            old = self._stored.get(name)
+            # The default times depend on the units, of which the nodes' reports may not tell yet.
+            has_other_times = old and (old.terms.grace_s, old.terms.stop_s) != (new.terms.grace_s, new.terms.stop_s)
+            if name not in self._answers and (needs_inquiry(old, new) or has_other_times):
+                unexamined[name] = new
+        return unexamined
+
+    # The description
+
+    def differences(self, node_names: Mapping[NodeId, str]) -> Iterator[ServiceDifference]:
+        """Yield what changes, in the order of the file, and then what is removed."""
+        for name in (*self.changed, *self.pruned):
+            before = written_settings(self._stored[name], node_names) if name in self._stored else {}
+            after = written_settings(self.changed[name], node_names) if name in self.changed else {}
+            keys = [key for key in after | before if before.get(key) != after.get(key)]
+            settings = tuple(SettingDifference(key, before.get(key), after.get(key)) for key in keys)
+            nodeid = self._node_of(name)
+            node = self.view.label(nodeid) if nodeid else None
+            yield ServiceDifference(name, self._action(name), self._effect(name, nodeid), node, settings)
+
+    def displaced(self) -> list[str]:
+        """Return the unchanged services that will move because of the changes to others."""
+        names = sorted(self._stored.keys() - {*self.changed, *self.pruned})
+        moving = [name for name in names if self._future.placement(name).reason_to_move]
+        return [name for name in moving if not self.view.placement(name).reason_to_move]
+
+    def _node_of(self, name: str) -> NodeId | None:
+        if held := self.view.held(name):
+            return held.owner.nodeid
+        return self.previews[name].adopt if name in self.previews else None
+
+    def _action(self, name: str) -> ServiceAction:
+        if name not in self.changed:
+            return ServiceAction.REMOVE
+        return ServiceAction.CHANGE if name in self.view.names else ServiceAction.ADD
+
+    def _effect(self, name: str, nodeid: NodeId | None) -> ServiceEffect:
+        """Ask the functions by which the runners decide."""
+        old = self._stored.get(name)
+        new = self.changed.get(name)
+        if new is None:
+            return ServiceEffect.STOP if nodeid else ServiceEffect.NONE
+        if not new.started or self._only_acknowledges(name):
+            return ServiceEffect.NONE
+        if not nodeid:
+            return ServiceEffect.START
+        if old is None:
+            # Only the runners know the last valid form of a damaged definition.
+            return ServiceEffect.RESTART if self.view.held(name) else ServiceEffect.ADOPT
+        placement = self._future.placement(name)
+        if placement.ban(nodeid) or placement.reason_to_move:
+            return ServiceEffect.MOVE
+        if not same_resources(old.resources, new.resources):
+            return ServiceEffect.RESTART
+        has_other_command = new.supervision.check_command != old.supervision.check_command
+        if new.follow and (new.follow != old.follow or has_other_command):
+            return ServiceEffect.MAY_MOVE
+        return ServiceEffect.NONE
+
+
+def same_settings(old: Definition | None, new: Definition | None) -> bool:
+    """Return whether both would be exported alike. None stands for a service that does not exist."""
+    if old is None or new is None:
+        return old is new
+    return written_settings(old, {}) == written_settings(new, {})
+
+
+def _check_token(old: Definition, new: Definition) -> None:
+    """The store enforces this, but names no line, and does not see a dry run."""
+    for setting in SETTINGS:
+        if setting.root_only and settings_of(old)[setting.key] != settings_of(new)[setting.key]:
+            raise Refused("access", f"only root on a node may set, change or clear --{setting.option}")

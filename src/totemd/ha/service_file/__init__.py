@@ -1,0 +1,1 @@
+"""The TOML file of `totemctl service export` and `apply`. Its keys derive from the table of settings. No IO."""

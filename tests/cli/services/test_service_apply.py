@@ -1,0 +1,85 @@
+"""`totemctl service export` and `apply`, and saved definitions, with real stores and the runners' real core."""
+
+import json
+
+import pytest
+
+from totemd.client import open_files
+from totemd.ha.core.model import DEFINITIONS
+from totemd_lab.loopback import retry_until
+
+pytestmark = [pytest.mark.realtime, pytest.mark.forked, pytest.mark.slow]
+
+WEB = '[service.web]\nunit = "nginx"\nprefer = "hake, ling"\ngrace = "1m"\n'
+DB = '[service.db]\nunit = "db"\ngrace = "1m"\n'
+
+
+@pytest.fixture
+def apply(site, tmp_path):
+    def run(text, options="", status=0):
+        (tmp_path / "s.toml").write_text(text)
+        return site.ctl(f"service apply {tmp_path}/s.toml --timeout 30 {options}", status)
+
+    return run
+
+
+def test_a_file_adds_changes_and_prunes_as_it_has_predicted(site, apply):
+    both = f'{WEB}after = "db"\n{DB}'
+    assert "s.toml, line 9: prefre: unknown setting; did you mean prefer?" in apply(f"{both}prefre = 1", status=1).err
+    assert "Add web, which starts" in apply(both, "--dry-run").out
+    assert not site.services()
+    assert "web is running on hake" in apply(both).out
+    for text in (both, site.ctl("service export").out):
+        assert not json.loads(apply(text, "--json --prune").out)["changed"]
+    workload = site.hake.workloads["web"]
+    out = apply(WEB).out
+    assert 'Change web, which keeps running on hake:\n  - after = ["db"]\n' in out
+    assert "kept without --prune: db" in out
+    assert workload.stops == 0
+    out = apply(f'{WEB}address = "192.0.2.10/24"', "--prune").out
+    assert "Change web, which restarts on hake" in out
+    assert "Remove db, which stops on" in out
+    assert (workload.stops, site.active(), site.active("db"), list(site.services())) == (1, ["hake"], [], ["web"])
+
+
+def test_a_service_that_fails_to_stop_is_not_pruned(site, apply):
+    apply(WEB + DB)
+    site.hake.faults.add("hangs")
+    assert "the file was applied, but not all services were removed" in apply(DB, "--prune", 1).err
+    assert site.services()["web"]["state"] == "blocked"
+    site.hake.faults.clear()
+    retry_until("the stop", lambda: site.services()["web"]["state"] == "stopped")
+    apply(DB, "--prune")
+    assert list(site.services()) == ["db"]
+
+
+def test_a_damaged_definition_is_not_exported_and_a_file_repairs_it(site, apply):
+    apply(WEB)
+    site.ctl(f"files put {DEFINITIONS}/web /dev/null")
+    assert "nothing was exported" in site.ctl("service export", 1).err
+    assert "web is running on hake" in apply(WEB).out
+
+
+@pytest.mark.parametrize("way", ["put", "restore", "mv", "put -r"])
+def test_a_saved_definition_repeats_neither_a_move_nor_a_start(site, tmp_path, way):
+    path = f"{DEFINITIONS}/web"
+    site.changes("service add web --unit nginx --prefer hake --grace 60")
+    site.changes("service move web ling")
+    with open_files(site.tope.store.socket) as files:
+        saved = files.get(path)
+    (tmp_path / "web").write_bytes(saved.data)
+    (tmp_path / "web").chmod(0o644)
+    commands = {
+        "put": [f"put {path} {tmp_path}/web"],
+        "restore": [f"restore --version {saved.version} {path}"],
+        "mv": [f"put /saved {tmp_path}/web", f"mv /saved {path}"],
+        "put -r": [f"put -r {DEFINITIONS} {tmp_path}"],
+    }
+    for command, expected in (("move web tope", ["tope"]), ("stop web", [])):
+        site.changes("service set web --check-failures 9")
+        site.changes(f"service {command}")
+        for words in commands[way]:
+            site.ctl(f"files {words}")
+        # This finds the old setting, and waits until the runners have acted on the definition.
+        assert not site.changes("service set web --check-failures 3")
+        assert site.active() == expected

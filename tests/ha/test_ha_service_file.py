@@ -1,0 +1,332 @@
+"""The file of services: its format, and what applying it decides."""
+
+import re
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from totemd.admin.errors import CommandError
+from totemd.admin.service_files import node_names, with_node_ids
+from totemd.client.errors import Refused
+from totemd.ha.admin import Admin, file_plan
+from totemd.ha.admin.applying import submit_file
+from totemd.ha.admin.file_plan import FileProposal
+from totemd.ha.core.documents import InvalidDocument, encode
+from totemd.ha.core.migration import Manner
+from totemd.ha.core.model import (
+    DEFINITIONS,
+    NODES,
+    OWNERS,
+    Assessment,
+    Fitness,
+    ManagedUnit,
+    Neighbour,
+    NodeReport,
+)
+from totemd.ha.core.ownership import AUTOMATIC, FOLLOWING, MANUAL, UNFENCED, Contender, OwnerRecord
+from totemd.ha.core.snapshot import Snapshot
+from totemd.ha.service_file.reading import parse
+from totemd.ha.service_file.writing import export
+from totemd.ha.settings import BLANK, DEFAULTS, settings_of, with_values
+from totemd.ha.status import View
+from totemd.releases import ClusterVersion, ProgramVersion
+from totemd.written import decode_text
+
+NAMES = {1: "hake", 2: "ling", 3: "1"}
+WEB = '[service.web]\nunit = "web"\n'
+DB = '[service.db]\nunit = "db"\n'
+
+
+class Cluster:
+    """The services' files in memory. It stands in for `Access`, and for the nodes that are asked."""
+
+    def __init__(self, version="0.5.0"):
+        self.version = version
+        self.documents = {}
+        self.transactions = []
+        self.inquiries = []
+        self.objections = ()
+
+    def define(self, name, on=0, **values):
+        definition = with_values(BLANK, {"units": (f"{name}.service",), **values})
+        self.documents[f"{DEFINITIONS}/{name}"] = definition
+        self.documents.pop(f"{OWNERS}/{name}", None)
+        if on:
+            owner = Contender(f"runner{on}", on)
+            self.documents[f"{OWNERS}/{name}"] = OwnerRecord(owner, definition.terms, state="running")
+
+    @property
+    def definitions(self):
+        return {Path(path).name: stored for path, stored in self.documents.items() if path.startswith(DEFINITIONS)}
+
+    def view(self):
+        fitness = tuple(Fitness(name, stored.revision) for name, stored in self.definitions.items())
+        files = {path: (1, encode(document)) for path, document in self.documents.items()}
+        for nodeid in NAMES:
+            files[f"{NODES}/{nodeid}"] = (
+                1,
+                encode(NodeReport(f"runner{nodeid}", services=fitness, version=self.version)),
+            )
+        nodes = [SimpleNamespace(nodeid=nodeid, name=name, address="", links=()) for nodeid, name in NAMES.items()]
+        ring = SimpleNamespace(nodeid=1, members=nodes, quorate=True, quorum_overlap="", witness=None)
+        ring.cluster_version = ClusterVersion.of([ProgramVersion(2, "ling", "totemd", self.version, is_present=True)])
+        view = View(Snapshot(files), ring, nodes, {f"runner{nodeid}": nodeid for nodeid in NAMES}, "")
+        view.obstacle_without = lambda *_: None
+        return view
+
+    current_view = view
+
+    def review(self, view, writes):
+        pass
+
+    def write(self, decide):
+        writes = decide(self.view())
+        if not writes:
+            return 0
+        self.transactions.append(writes)
+        self.documents = {path: document for path, document in (self.documents | writes).items() if document}
+        return len(self.transactions)
+
+    def _ask(self, view, inquiries):
+        self.inquiries += inquiries
+        return {inquiry.name: dict.fromkeys(NAMES, self._assess(inquiry.definition)) for inquiry in inquiries}
+
+    def _assess(self, definition):
+        units = [ManagedUnit(unit, disk=unit.startswith("sd")) for unit in definition.resources.units]
+        units += [ManagedUnit("helper.service") for unit in units if unit.name.startswith("needy")]
+        disks = tuple(unit.name[:3] for unit in units if unit.disk)
+        return Assessment(objections=self.objections, units=tuple(units), mounted_disks=disks)
+
+    def apply(self, text, meanwhile=lambda: None, **options):
+        """Return the effect on each service that differs."""
+        file = with_node_ids(self.view(), parse(decode_text(text.encode(), "f"), "f"))
+        self.plan, _ = submit_file(self, FileProposal(file, **options), self._ask, lambda _: meanwhile())
+        return {difference.name: difference.effect for difference in self.plan.differences({})}
+
+    def refuses(self, text, message, **options):
+        count = len(self.transactions)
+        with pytest.raises((Refused, InvalidDocument, CommandError), match=message):
+            self.apply(text, **options)
+        assert len(self.transactions) == count
+
+
+@pytest.fixture
+def cluster():
+    return Cluster()
+
+
+def tuples(*choices):
+    return st.lists(st.sampled_from(choices), max_size=3, unique=True).map(tuple)
+
+
+TEXT = st.text(st.sampled_from("\"'\\#[]{}= \ufffd") | st.characters(categories=("L", "N", "P", "S")), max_size=12)
+BY_TYPE = {bool: st.booleans(), float: st.floats(20, 500) | st.just(120.0), int: st.integers(1, 1000)}
+VALUES = {key: BY_TYPE.get(type(default)) for key, default in DEFAULTS.items()} | {
+    "units": tuples("a\\x2db.mount", "ha-qemu@vm.service", "x" * 200 + ".timer").map(lambda more: ("a.service", *more)),
+    "addresses": tuples("192.0.2.10/24", "2001:DB8:0::1/64"),
+    "shared": tuples("z.target", "b.service"),
+    "check": st.just('http://a/"#x'),
+    "check_command": TEXT.map("x{}".format),
+    "follow": st.sampled_from(["HTTP://a/", "check-command"]),
+    "interface": st.just("eth0.1"),
+    "fencing": st.sampled_from(["none", "power"]),
+    "migration_network": st.just("10.0.0.0/8"),
+    "watchdog_s": st.integers(501, 3600),
+    "memory_mib": st.sampled_from([1, 1024, 1 << 30]),
+    **dict.fromkeys(("prefer", "allow"), st.lists(st.sampled_from([1, 2, 3, 9, 2**32]), max_size=4).map(tuple)),
+    **dict.fromkeys(("after", "apart_from"), tuples("gone", "away")),
+    "acknowledged": tuples("mount:a.mount", "unobserved:2", "missing:/a b,\x1b\n", "old"),
+    "mode": st.sampled_from([AUTOMATIC, MANUAL, FOLLOWING, UNFENCED]),
+    **dict.fromkeys(("started", "maintenance"), st.booleans()),
+    **dict.fromkeys(("request", "target", "restart"), st.integers(0, 3)),
+}
+
+
+@given(st.fixed_dictionaries({}, optional=VALUES) | st.fixed_dictionaries(VALUES), st.sampled_from(["0.4.0", "0.5.0"]))
+def test_applying_an_export_changes_nothing(values, version):
+    """The definitions of earlier releases lack some fields, and need not pass today's checks for a change."""
+    if values.get("follow") == "check-command":
+        values.setdefault("check_command", "true")
+    cluster = Cluster(version)
+    cluster.define("web", **values)
+    view = cluster.view()
+    text = export(view.snapshot.definitions, node_names(view))
+    assert cluster.apply(text, prune=True, is_token=True) == {}
+    assert not cluster.transactions
+    read = DEFAULTS | parse(export(cluster.definitions, {}), "f").services["web"].settings
+    for key, value in settings_of(cluster.definitions["web"]).items():
+        assert read[key] == (tuple(sorted(value)) if key in ("after", "apart_from") else value)
+
+
+def test_no_truncated_export_changes_anything(cluster):
+    cluster.define("db")
+    cluster.define("web", watchdog_s=30)
+    text = export(cluster.definitions, {}).rstrip()
+    for length in range(0, len(text), 3):
+        cluster.refuses(text[:length], "cut off|defines no service", prune=True)
+
+
+@pytest.mark.parametrize(
+    ("line", "message"),
+    [
+        ('adress = "192.0.2.1/24"', "did you mean address"),
+        ('address = "192.0.2.1"', "prefix length"),
+        ("grace = 10s", "invalid TOML"),
+        ('grace = "1h30"', "a time like"),
+        ("grace = nan", "too large"),
+        ("watchdog = true", "number of seconds"),
+        ("watchdog = 10.5", "whole number"),
+        ("check-failures = 0", "1 to 1000"),
+        ('failback = "no"', "true or false"),
+        ("failback = true", "needs --prefer"),
+        ('units = "b"', "already set in line 8"),
+        ('unit = "b"', "several values"),
+        ("started = false", "no live state"),
+        ('prefer = ["cod"]', "not a node"),
+        ("prefer = [true]", "expected a list"),
+        ("allow = 9", "not in this cluster"),
+        ('after = "cod"', "no service 'cod'"),
+        ('interface = "eth0"', "needs --address"),
+        ('address = "192.0.2.9/25"', "belongs to service db"),
+        ('acknowledge = "unobserved:2"', "one incident"),
+        ('acknowledge = "unfenced"', "takes unfenced-disk"),
+        ("[services.x]", "service.web"),
+        ('[service."a\\u001b"]', "invalid name"),
+        ("[service.empty]", "needs 1 to"),
+    ],
+)
+def test_an_error_names_its_line_and_changes_nothing(cluster, line, message):
+    decoys = '[service]\ndb.check-command = """\n[service.web] \\" #"""\ndb."address" = [ # ]\n"192.0.2.9/24",\n]\n'
+    cluster.refuses(f"{decoys}{WEB}{line}\n", f"f, line 9: .*{message}")
+
+
+def test_the_manuals_file_is_stored_in_one_transaction(cluster):
+    page = (Path(__file__).parents[2] / "docs/services-in-a-file.md").read_text()
+    text = re.search(r"(?s)```toml\n(.*?)```", page)[1].replace('"hake"', "1")
+    assert set(cluster.apply(text, dry_run=True).values()) == {"start"}
+    assert not cluster.transactions
+    assert cluster.apply(text).keys() == cluster.definitions.keys() == {"web", "shop", "vm1"}
+    assert cluster.apply(text) == {}
+    assert len(cluster.transactions) == 1
+
+
+def test_omitted_settings_get_the_defaults_that_suit_the_whole_file(cluster):
+    cluster.define("vm", units=("ha-qemu@vm.service",), check="tcp://a:1", prefer=(2,))
+    text = f'[service.vm]\nunit = "ha-qemu@vm"\nwatchdog = 30\n{DB}watchdog = 6\n[service.nfs]\nunit = "nfs.mount"'
+    cluster.apply(text)
+    expected = {"units": ("ha-qemu@vm.service",), "watchdog_s": 30, "grace_s": 10, "stop_s": 5}
+    assert settings_of(cluster.definitions["vm"]) == DEFAULTS | expected
+    assert cluster.definitions["nfs"].terms == BLANK.terms
+    assert cluster.apply(text) == {}
+
+
+def test_services_are_checked_against_each_other_as_they_will_be(cluster):
+    cluster.apply(f'{WEB}after = "db"\n{DB}')
+    cluster.apply(f'{DB}after = "web"\n{WEB}')
+    cluster.refuses(f'{WEB}after = "db"', "cycle")
+    cluster.refuses(f'{DB}after = "web"', "line 3.*--prune would remove", prune=True)
+    cluster.refuses(f"{WEB}watchdog = 5\n{DB}watchdog = 30\nstop-timeout = 9", "which they share")
+
+
+@pytest.mark.parametrize(
+    ("lines", "effect"),
+    [
+        ('check = "tcp://a:1"', "none"),
+        ("prefer = 2", "none"),
+        ('address = "192.0.2.1/24"', "restart"),
+        ("allow = 2", "move"),
+        ("prefer = 2\nfailback = true", "move"),
+        ('follow = "test -e /x"', "may-move"),
+    ],
+)
+def test_the_effect_on_a_running_service(cluster, lines, effect):
+    cluster.define("web", on=1)
+    assert cluster.apply(WEB + lines) == {"web": effect}
+
+
+def test_live_state_stays(cluster):
+    cluster.define("db", started=False, acknowledged=("unobserved:2", "frozen:a"))
+    cluster.define("web", on=1, request=1, target=2, manner=Manner.LIVE)
+    cluster.apply(f"{WEB}memory = 1\n{DB}memory = 1")
+    assert (cluster.definitions["db"].started, cluster.definitions["db"].acknowledged) == (False, ("unobserved:2",))
+    assert (cluster.definitions["web"].target, cluster.definitions["web"].manner) == (2, Manner.LIVE)
+    cluster.define("web", on=1, target=2)
+    cluster.apply(f"{WEB}memory = 1")
+    assert cluster.definitions["web"].target == 0
+    cluster.define("web", maintenance=True)
+    cluster.refuses(f"{WEB}memory = 1", "maintenance is on", dry_run=True)
+    cluster.refuses(DB, "maintenance is on", prune=True, dry_run=True)
+
+
+def test_a_disk_needs_fencing_or_an_acknowledgement(cluster):
+    text = '[service.db]\nunit = "sda.mount"\n'
+    for line, mode in (("", UNFENCED), ('acknowledge = "unfenced-disk"', AUTOMATIC), ("", UNFENCED)):
+        assert cluster.apply(text + line)
+        assert (cluster.definitions["db"].terms.mode, cluster.definitions["db"].request) == (mode, 1)
+        assert not cluster.apply(text + line)
+
+
+def test_a_part_passes_only_from_a_stopped_service(cluster):
+    swap = '[service.web]\nunit = "db"\n[service.db]\nunit = "web"'
+    cluster.define("web", started=False)
+    for state in ({"on": 1}, {}, {"on": 1, "started": False}):
+        cluster.define("db", **state)
+        cluster.refuses(swap, "line 2.*service stop db", force=True)
+        cluster.refuses('[service.renamed]\nunit = "db"', "service stop db", prune=True)
+    cluster.define("db", started=False)
+    assert cluster.apply(swap) == {"web": "none", "db": "none"}
+    assert cluster.inquiries[0].beside == (Neighbour("db", ("web.service",)),)
+
+
+def test_a_pruned_service_is_deleted_only_once_it_has_stopped(cluster):
+    admin = Admin(None, None)
+    admin._access = cluster
+    cluster.define("web")
+    cluster.define("db", on=1)
+    cluster.define("idle", started=False, after=("db",))
+    assert cluster.apply(WEB) == {}
+    assert cluster.apply(WEB, prune=True) == {"db": "stop", "idle": "none"}
+    assert {name: stored.started for name, stored in cluster.definitions.items()} == {"web": True, "db": False}
+    for state in ({"on": 1, "started": False}, {"on": 1}, {"after": ("idle",)}):
+        cluster.define("idle", started=False)
+        cluster.define("db", **state)
+        with pytest.raises(Refused):
+            admin.remove_once_stopped(["db"], 0, print)
+    cluster.define("db", started=False)
+    admin.remove_once_stopped(cluster.plan.stopping, 0, print)
+    assert "db" not in cluster.definitions
+
+
+def test_a_concurrent_change_is_not_overwritten(cluster):
+    text = f"{WEB}memory = 1"
+    cluster.define("web")
+    cluster.refuses(text, "someone else", meanwhile=lambda: cluster.define("web", memory_mib=2))
+    cluster.refuses(text, "someone else", meanwhile=lambda: cluster.define("db"), prune=True)
+    cluster.apply(text, meanwhile=lambda: cluster.define("web", memory_mib=2, started=False))
+    assert not cluster.definitions["web"].started
+    assert cluster.apply(WEB, meanwhile=lambda: cluster.define("web")) == {}
+
+
+def test_the_refusals_of_a_single_change_apply(cluster, monkeypatch):
+    cluster.define("db", check_command="true")
+    for text in (DB, f'{WEB}check-command = "id"', f'{WEB}follow = "id -u"'):
+        cluster.refuses(text, "only root", is_token=True, dry_run=True)
+    Cluster("0.4.0").refuses(f"{WEB}memory = 1", "line 3.*--memory")
+    cluster.objections = ("ssh would stop",)
+    cluster.refuses(WEB + DB, "line 1.*ssh would stop")
+    cluster.refuses(WEB, "ssh would stop", dry_run=True)
+    monkeypatch.setattr(file_plan, "WRITES_MAX", 1)
+    cluster.refuses(WEB + DB, "one transaction", force=True)
+    assert cluster.apply(WEB, force=True)
+
+
+@pytest.mark.parametrize("units", [("needy1", "needy2"), ("sda-x.mount", "sda-y.mount")])
+def test_new_services_with_something_in_common_are_examined_together(cluster, units):
+    text = WEB + '[service.a]\nunit = "{}"\n[service.b]\nunit = "{}"'.format(*units)
+    cluster.apply(text)
+    pairs = {(inquiry.name, other.name) for inquiry in cluster.inquiries for other in inquiry.beside}
+    assert pairs == {("a", "b"), ("b", "a")}
+    Cluster("0.4.0").refuses(text, "one at a time")
