@@ -5,6 +5,7 @@ The store runs these checks through its `Hooks`, so they cover totemctl, the HTT
 - Live state (owner records, node reports and failure logs) belongs to the runners. Any other change to an owner
   record, even a chmod, makes the owner stop its service (OWN-9), and can start it on two nodes.
 - An admin token is root in the shared files, but a check command runs as root on the hosts, so no token may set one.
+- A saved copy of a definition must not repeat the commands in it (`put_back`).
 """
 
 import json
@@ -18,6 +19,7 @@ from totemd.files.core.state import State
 from totemd.files.core.steps import CheckVersion, MakeDirectory, MakeLink, Put, Remove, Rename, SetRights, Step
 from totemd.files.core.tree import Tree
 from totemd.files.reserved import Writers, reserved_for
+from totemd.ha import put_back
 from totemd.ha.core.documents import InvalidDocument, decode
 from totemd.ha.core.model import DEFINITIONS, INQUIRIES, LOGS, OWNERS, POLICY, ROOT
 from totemd.ha.core.ownership import RESERVED, OwnerRecord
@@ -33,9 +35,11 @@ Names = tuple[str, ...]
 def guarded(state: State, steps: Sequence[Step], *, is_token: bool, may_add_check: bool = False) -> tuple[Step, ...]:
     """Return the steps of a client other than a runner in a form that is safe for the services, or raise FileError."""
     admitted: list[Step] = []
-    needs_no_service = False
+    rests_on_services = False
+    written: dict[Names, bytes] = {}
     for step in steps:
         places = [_names(state, target) for target in targets_of(step)]
+        corrections: list[Put] = []
         if any(names[:1] == _ROOT for names in places):
             try:
                 step = _for_client(state, admitted, step, places, is_token=is_token, is_unused=False)
@@ -43,10 +47,19 @@ def guarded(state: State, steps: Sequence[Step], *, is_token: bool, may_add_chec
                 if not _is_unused(state.tree):
                     raise
                 step = _for_client(state, admitted, step, places, is_token=is_token, is_unused=True)
-                needs_no_service = True
+                rests_on_services = True
+            if put_back.holds_definitions(places[-1]) and not _may_command(admitted):
+                if isinstance(step, Put):
+                    step = replace(step, data=put_back.content_for(state.tree, places[0], step.data))
+                elif isinstance(step, Rename):
+                    corrections.extend(put_back.corrections(state.tree, places[0], places[1], written))
+                rests_on_services |= isinstance(step, Put | Rename)
+        if isinstance(step, Put):
+            written[places[0]] = step.data
         admitted.append(_for_token(state.tree, step) if is_token else step)
-    if needs_no_service and may_add_check:
-        # A service may be added before this change is applied. That rewrites the policy.
+        admitted.extend(corrections)
+    if rests_on_services and may_add_check:
+        # A service may be added, or get a command, before this change is applied. That rewrites the policy.
         policy = state.tree.find(POLICY)
         admitted.insert(0, CheckVersion(POLICY, policy.version if policy else 0))
     return tuple(admitted)
@@ -103,6 +116,12 @@ def _for_client(
 def _is_service_operation(earlier: Sequence[Step]) -> bool:
     """The service operations of all releases begin with a compare-and-swap of the policy."""
     return any(isinstance(step, Put) and step.target == POLICY and step.if_version is not None for step in earlier)
+
+
+def _may_command(earlier: Sequence[Step]) -> bool:
+    """A restore may swap the policy too, but only a service operation first creates the directory of the owners."""
+    creates_owners = any(isinstance(step, MakeDirectory) and step.path == OWNERS for step in earlier)
+    return creates_owners and _is_service_operation(earlier)
 
 
 def split_service_operation(steps: Sequence[Step]) -> tuple[list[str], tuple[Step, ...]]:

@@ -469,7 +469,9 @@ class SharedFile:
                 draft.unconfirmed_commits.append(fingerprint_of(data))
             if error.errno != ERRNOS["conflict"]:
                 raise
-            self._rebase(draft)
+            # Without a base, the conflict is with a condition that the store has added, as for a service's definition.
+            if draft.base is not None:
+                self._rebase(draft)
             return False
         mtime_ns = draft.written_ns if draft.mtime_ns is None else draft.mtime_ns
         snapshot = self.adopt(self._entry.with_content(version, len(data), mtime_ns, draft.written_ns), data)

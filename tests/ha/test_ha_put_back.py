@@ -1,0 +1,72 @@
+"""A saved copy of a definition brings back its settings, but none of its commands (OWN-37)."""
+
+from itertools import count
+
+import pytest
+
+from totemd.files.core.state import State
+from totemd.files.core.steps import CheckVersion, MakeDirectory, Put, Rename
+from totemd.files.core.tree import Rights
+from totemd.ha.core.documents import decode, encode
+from totemd.ha.core.migration import Manner
+from totemd.ha.core.model import DEFINITIONS, OWNERS, POLICY, ROOT, Definition, Resources
+from totemd.ha.core.ownership import Blame, Contender, OwnerRecord, Terms
+from totemd.ha.file_guard import guarded
+from totemd.record import replace
+
+PATH = f"{DEFINITIONS}/web"
+SETTINGS = Definition(Resources(("a.service",)), prefer=(3,), acknowledged=("frozen:a",))
+SAVED = replace(SETTINGS, request=4, target=2, restart=3, manner=Manner.SAVE, adopt=1, started_since=1)
+SAVED = replace(SAVED, acknowledged=("frozen:a", "unobserved:2"))
+DATA = encode(SAVED)
+SWAP = Put(POLICY, b"{}", 0)
+WAYS = {
+    "put": [Put(PATH, DATA)],
+    "restore with the policy": [SWAP, Put(PATH, DATA)],
+    "rename": [Rename("/saved/definitions/web", PATH)],
+    "put and rename": [Put("/new", DATA), Rename("/new", PATH)],
+    "directory": [Rename(DEFINITIONS, "/old"), Rename("/saved/definitions", DEFINITIONS)],
+}
+
+
+def state_with(files):
+    state = State()
+    versions = count(10)
+    for path in (ROOT, DEFINITIONS, OWNERS, "/saved", "/saved/definitions"):
+        state.tree.make_directory(path, next(versions), 0, Rights(0o755))
+    for path, document in {"/saved/definitions/web": SAVED, **files}.items():
+        state.tree.put(path, encode(document), next(versions), 0, Rights(0o644), if_version=0)
+    return state
+
+
+def stored(state, steps, is_token=False):
+    last = guarded(state, steps, is_token=is_token)[-1]
+    return decode(Definition, last.data) if isinstance(last, Put) else SAVED
+
+
+@pytest.mark.parametrize("way", WAYS)
+def test_the_commands_in_force_stay(way):
+    commands = {"request": 9, "target": 1, "started": False, "maintenance": True}
+    state = state_with({PATH: Definition(Resources(("b.service",)), acknowledged=("stray:web",), **commands)})
+    assert stored(state, WAYS[way]) == replace(SETTINGS, acknowledged=("frozen:a", "stray:web"), **commands)
+    assert guarded(state, WAYS[way], is_token=False, may_add_check=True)[0] == CheckVersion(POLICY, 0)
+
+
+def test_the_mount_and_tokens_are_treated_alike():
+    state = state_with({PATH: SETTINGS})
+    assert stored(state, [Put(state.tree.find(PATH).ident, DATA)]) == SETTINGS
+    assert stored(state, WAYS["put"], is_token=True) == SETTINGS
+
+
+def test_a_deleted_definition_returns_without_a_request():
+    for blame, request in ((Blame(), 7), (Blame(1, "", 8, suspends=True), 8)):
+        state = state_with({f"{OWNERS}/web": OwnerRecord(Contender(), Terms(), request=7, blame=blame)})
+        assert stored(state, WAYS["put"]) == replace(SETTINGS, request=request)
+    assert stored(state_with({}), [Rename("/saved", ROOT)]).target == 0
+
+
+def test_service_operations_and_other_files_are_left_alone():
+    state = state_with({PATH: SETTINGS})
+    operation = MakeDirectory(OWNERS, may_exist=True), SWAP, Put(PATH, DATA)
+    for steps in (operation, (Put(f"{PATH}~", DATA),), (Put("/web", DATA),), (Put(PATH, b"{"),)):
+        assert guarded(state, steps, is_token=False) == steps
