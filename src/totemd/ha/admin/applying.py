@@ -32,13 +32,14 @@ def submit_file(
         _check_undisturbed(first, plan)
         return plan
 
+    plan = replan(access.current_view()) if answers else first
+
     def decide(view: View) -> Writes:
         nonlocal plan
         plan = replan(view)
         _check_objections(plan, proposal)
         return plan.writes
 
-    plan = replan(access.current_view()) if answers else first
     show(plan)
     _check_objections(plan, proposal)
     access.review(plan.view, plan.writes)
