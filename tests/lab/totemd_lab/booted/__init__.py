@@ -4,6 +4,7 @@ The root file system is an in-memory overlay on the real host's, so all installe
 available and the real host is not modified. systemd gets only the units it needs, not the real host's. The daemon's
 interpreter and packages are under /lab, where an unprivileged user can read them. With
 `Image.own_hardware`, the overlay's upper layer is a disk instead; see `hardware`.
+Under tests/lab/on-debian13, the "real host" is Debian 13.
 """
 
 from totemd_lab.booted.cluster import NETWORK, BootedCluster
