@@ -247,11 +247,15 @@ LIMITS: Final[Sequence[tuple[str, str, str]]] = (
     (
         "Clients of the native socket",
         "CLIENTS_MAX",
-        "fewer if the daemon's open file limit is too low; 16 more for processes that have fewer than 4",
+        "fewer if the daemon's open file limit is low; 16 more are reserved for processes with under 4 connections",
     ),
     ("Clients of corosync's libraries", "QB_CLIENTS_MAX", "each uses 3 MiB of shared memory"),
     ("Subscriptions and groups per connection", "SUBSCRIPTIONS_MAX", ""),
-    ("Remembered change ids", "TASKS_KEPT_MAX", "for an hour; compressed results of 128 KiB each, and 2 MiB in all"),
+    (
+        "Remembered [change ids](http-api.md#repeating-a-change)",
+        "TASKS_KEPT_MAX",
+        "each is kept for an hour; its compressed result may take 128 KiB, and all results 2 MiB",
+    ),
     ("API tokens", "API_TOKENS_MAX", "not counting revoked ones; an expired token is kept for at least a day"),
     (
         "Connections of read-only users",
@@ -394,16 +398,16 @@ def limits_page() -> str:
     lines += ["All ports except the last are used between the nodes, on their ring addresses.", ""]
     lines += [*table(("port", "used for", "changed by"), ports), ""]
     lines += [
-        "As root, `totemctl doctor` prints the command that opens the cluster's ports in this host's firewalld, ufw or",
-        "nftables. firewalld's service `high-availability` is not enough for a join. Advice about another host has",
-        "commands for ufw and for firewalld's default zone; add `--zone` for another one.",
+        "To open these ports in [firewalld, ufw or nftables](firewall.md#firewalld-ufw-and-other-rules), run",
+        "`totemctl doctor` as root on each host, and then the command that it prints. A command that is printed for",
+        "another host uses firewalld's default zone: add `--zone` if that host's interface is in a different zone.",
         "",
         "Local clients connect to `/run/totemd/totemd.sock`, and to `/run/totemd-files/files.sock` for the shared",
         "files. corosync's libraries use their own sockets.",
         "",
         "## Limits",
         "",
-        "The shared files have [their own limits](files.md#limits).",
+        "[Shared files](files.md#limits) and [services](service-reference.md#limits) have their own limits.",
         "",
     ]
     rows = [(what, limit_text(name), remark) for what, name, remark in LIMITS]
