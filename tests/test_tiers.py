@@ -53,9 +53,19 @@ def collected(*arguments):
 
 @pytest.mark.slow
 def test_the_full_tier_runs_every_test_once():
-    tests = [test for arguments in pytest_arguments("--full") for test in collected(*arguments)]
+    commands = pytest_arguments("--full")
+    (repetition,) = pytest_arguments("--part", "debian13")
+    commands.remove(repetition)
+    tests = [test for arguments in commands for test in collected(*arguments)]
     assert sorted(tests) == sorted(collected())
     assert {ROOT / test.partition("::")[0] for test in tests} == set(ROOT.glob("tests/**/test_*.py"))
+
+
+@pytest.mark.slow
+def test_debian_13_gets_the_package_the_tutorials_and_the_migration():
+    (arguments,) = pytest_arguments("--part", "debian13")
+    files = {Path(test.partition("::")[0]).stem for test in collected(*arguments)}
+    assert {"test_deb", "test_admin_tutorial", "test_services_tutorial", "test_migration"} <= files
 
 
 @pytest.mark.slow

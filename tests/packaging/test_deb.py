@@ -197,6 +197,7 @@ def wait_for_all(machine: BootedNode) -> None:
     assert wait_until(lambda: set(NAMES) <= set(members(machine)), PATIENCE_S), machine.journal()
 
 
+@pytest.mark.debian13
 def test_package_contents(packages: dict[str, Path], tmp_path: Path) -> None:
     fields = dict(re.findall(r"^ ([A-Z]\S+): (.*)$", ran("dpkg-deb", "--info", packages["totemd"]), re.MULTILINE))
     assert fields["Architecture"] == ran("dpkg", "--print-architecture").strip()
@@ -265,6 +266,7 @@ def look_at_the_page(machine: BootedNode) -> None:
     assert '"openapi"' in api("GET", "/api/v1/openapi.json")
 
 
+@pytest.mark.debian13
 def test_three_nodes_from_installation_to_purge(packages: dict[str, Path], room: BootedCluster) -> None:
     machines = [boot(room, number, 0) for number in (1, 2, 3)]
     for machine in machines:
@@ -308,6 +310,7 @@ def test_three_nodes_from_installation_to_purge(packages: dict[str, Path], room:
     first.must("totemctl", "status")
 
 
+@pytest.mark.debian13
 def test_an_ordinary_user_programs_with_the_installed_client(packages: dict[str, Path], room: BootedCluster) -> None:
     machine = boot(room, 1, 0)
 
@@ -352,6 +355,7 @@ def test_an_ordinary_user_programs_with_the_installed_client(packages: dict[str,
     machine.must("sh", "-c", "! test -e /usr/lib/totemd && ! test -e /usr/share/totemd")
 
 
+@pytest.mark.debian13
 def test_package_replaces_corosync(packages: dict[str, Path], room: BootedCluster) -> None:
     machine = boot(room, 1, 1)
     both = [put(machine, packages[name]) for name in ("totemd", "totemd-corosync")]

@@ -14,7 +14,7 @@ from totemd_lab.failover.debian import DebianServers
 from totemd_lab.judges.holders import Programs
 from totemd_lab.requirements import require
 
-pytestmark = [pytest.mark.root, pytest.mark.systemd]
+pytestmark = [pytest.mark.root, pytest.mark.systemd, pytest.mark.debian13]
 
 URLS = {"web": "http://192.0.2.10:8080/", "app": "http://192.0.2.11:8081/"}
 UNITS = {"web": "ha-nspawn@web.service", "app": "ha-podman@app.service"}

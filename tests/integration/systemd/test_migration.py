@@ -19,7 +19,7 @@ from totemd_lab.stack.pacemaker import INSTALLED
 from totemd_lab.upstream import again_when_a_real_node_aborts
 from totemd_lab.waiting import wait_until
 
-pytestmark = [pytest.mark.root, pytest.mark.corosync, pytest.mark.installs, pytest.mark.forked]
+pytestmark = [pytest.mark.root, pytest.mark.corosync, pytest.mark.installs, pytest.mark.forked, pytest.mark.debian13]
 
 STEP_S = 60.0
 """Time allowed for a busy host to replace a node's daemon."""

@@ -93,6 +93,7 @@ def install_package(machine: BootedNode) -> None:
     machine.run("deb-systemd-invoke", "start", "corosync.service", timeout_s=60)
 
 
+@pytest.mark.debian13
 def test_nothing_starts_corosync_beside_totemd(room: BootedCluster) -> None:
     machine = boot(room, 1, 1, "totemd.service")
     machine.wait_active("totemd.service")
@@ -142,6 +143,7 @@ def test_a_unit_alias_does_not_start_a_second_daemon(room: BootedCluster) -> Non
     assert is_totemd(machine, "corosync.service")
 
 
+@pytest.mark.debian13
 def test_totemd_runs_as_corosync_service(room: BootedCluster) -> None:
     """Uses the same commands as pcs, an administrator and the package's scripts."""
     machine = boot(room, 1, 1, "totemd.service", "guest.service")
@@ -214,6 +216,7 @@ def test_the_quorum_device_starts_and_stops_with_totemd(room: BootedCluster) -> 
     assert running(machine, "corosync-qdevice.service") == ("", "0")
 
 
+@pytest.mark.debian13
 def test_pacemaker_moves_a_resource(room: BootedCluster) -> None:
     machines = [boot(room, number, 2) for number in (1, 2)]
     for machine in machines:

@@ -129,6 +129,7 @@ def site(typed):
     assert not any(watchdog.expired for watchdog in typed.watchdogs)
 
 
+@pytest.mark.debian13
 def test_the_owner_keeps_its_restart_policies_and_has_no_warning(site):
     site.gather("hake", SERVICES)
     site.shell("hake", "systemctl restart docker")
@@ -137,6 +138,7 @@ def test_the_owner_keeps_its_restart_policies_and_has_no_warning(site):
     assert "unguarded" not in site.ctl("service status", check=False)
 
 
+@pytest.mark.debian13
 def test_a_former_owner_boots_without_a_copy_even_if_its_runner_does_not_come_up(site):
     hake = site.node("hake")
     site.shell("hake", "virsh dumpxml news >/tmp/news.xml && virsh 'define /tmp/news.xml; autostart news'")
@@ -158,6 +160,7 @@ def test_a_former_owner_boots_without_a_copy_even_if_its_runner_does_not_come_up
     site.wait_for_runner("hake")
 
 
+@pytest.mark.debian13
 def test_a_copy_that_is_started_by_hand_is_stopped_or_refused(typed):
     typed.gather("ling", SERVICES)
     before = list(map(typed.judge.now, SERVICES | BYSTANDERS))
@@ -170,6 +173,7 @@ def test_a_copy_that_is_started_by_hand_is_stopped_or_refused(typed):
     assert "the docker container blog" in health
 
 
+@pytest.mark.debian13
 def test_a_stop_ends_what_the_unit_leaves_also_for_the_next_dockerd(site):
     site.for_each("service stop {}", SERVICES)
     assert not any(map(site.hosts_of, SERVICES))
@@ -178,6 +182,7 @@ def test_a_stop_ends_what_the_unit_leaves_also_for_the_next_dockerd(site):
     site.for_each("service start {}", SERVICES)
 
 
+@pytest.mark.debian13
 def test_a_clean_shutdown_saves_only_other_guests(site):
     site.gather("hake", SERVICES)
     site.shell("hake", "systemctl start libvirt-guests")

@@ -167,6 +167,7 @@ def test_the_example_is_the_definition_of_the_page():
 
 
 @pytest.mark.parametrize("method", ["live", "saved"])
+@pytest.mark.debian13
 def test_the_counter_goes_on_after_a_move_a_drain_and_a_reboot(site, method):
     is_live = method == "live"
     node, boot = site.redefine("" if is_live else SAVED)
@@ -613,6 +614,7 @@ def test_a_trial_leaves_the_files_of_the_running_guest_alone(site):
     site.redefine()
 
 
+@pytest.mark.debian13
 def test_a_guest_that_is_cut_off_boots_cold_on_another_node(site):
     node, boot = site.counts_on(*NAMES)
     with faults.cut_off(site, site.node(node)):

@@ -44,7 +44,7 @@ INSTALLED = next(Path(PYTHON).parents[1].glob("lib/python*/site-packages"), site
 BOOT = """\
 set -e
 echo 0 >"$CGROUP/cgroup.procs"
-mkdir -p "$WORK/upper" "$WORK/work" "$WORK/root"
+mkdir -p "$WORK/upper" "$WORK/work" "$WORK/root" "$WORK/volume"
 mount -t overlay lab -o "lowerdir=/,upperdir=$WORK/upper,workdir=$WORK/work" "$WORK/root"
 cd "$WORK/root"
 mkdir -p lab
@@ -55,6 +55,8 @@ mount --rbind "$SOFTWARE$SOURCE" lab/source
 mount --rbind "$SOFTWARE$INSTALLED" lab/installed
 mount --rbind "$SOFTWARE$PACKAGES" lab/packages
 mount --rbind "$OUT" lab/out
+# A part of the disk outside the overlay, which cannot hold the upper layers of containers.
+mount --bind --mkdir "$WORK/volume" lab/volume
 [ -z "$SHARED" ] || mount --bind --mkdir "$SHARED" lab/shared
 cp -r "$GIVEN/." lab/
 mount -t proc proc proc

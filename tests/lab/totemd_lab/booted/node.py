@@ -86,7 +86,7 @@ class BootedNode(Host):
                 thaw.callback(self.resume)
                 if not wait_until(lambda: "frozen 1" in (self.cgroup / "cgroup.events").read_text(), PATIENCE_S, 0.005):
                     raise LabError("the host does not freeze")
-            self._tar("--create", "--sparse", f"--file={archive}", "upper", "installed")
+            self._tar("--create", "--sparse", f"--file={archive}", "upper", "volume", "installed")
 
     def restore_disk(self, archive: Path) -> None:
         """Replace the disk of a host that is off with one from `copy_disk`."""

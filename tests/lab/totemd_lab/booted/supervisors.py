@@ -15,10 +15,15 @@ chroot . /bin/busybox --install -s /bin
 echo "hello from $(cat /etc/hostname)" >www/index.html
 tar -c . | {engine} import - {image}
 """
-# The hosts' disks are overlays, their cgroups may have no controllers, and crun needs CAP_SYS_RESOURCE.
-_PODMAN = {
-    "storage.conf": '[storage]\ndriver="vfs"\nrunroot="/run/containers/storage"\n'
-    'graphroot="/var/lib/containers/storage"\n',
+_PODMAN_STORAGE = '[storage]\ndriver="{}"\nrunroot="/run/containers/storage"\ngraphroot="{}/containers/storage"\n'
+# The hosts' cgroups may have no controllers, and the default ulimits need CAP_SYS_RESOURCE.
+_PODMAN_WITH_CRUN = {
+    "storage.conf": _PODMAN_STORAGE.format("overlay", "/lab/volume"),
+    "containers.conf": '[containers]\npids_limit=0\ndefault_ulimits=["nofile=1024:1024", "nproc=4096:4096"]\n'
+    '[engine]\nruntime="crun"\n',
+}
+_PODMAN_WITH_RUNC = {
+    "storage.conf": _PODMAN_STORAGE.format("vfs", "/var/lib"),
     "containers.conf": '[containers]\npids_limit=0\n[engine]\nruntime="runc"\n',
 }
 _DOCKER = {"storage-driver": "vfs", "iptables": False}
@@ -52,10 +57,12 @@ def install_docker(host: BootedNode) -> None:
 
 
 def install_podman(host: BootedNode) -> None:
-    """Install podman and systemd-nspawn."""
+    """Install systemd-nspawn and podman. To cover both runtimes, Debian 12 gets runc, and later releases crun."""
     # An upgrade of what the host has, such as systemd, would bring back the real host's units.
     host.install("containers", upgrade=False)
-    for name, text in _PODMAN.items():
+    is_debian12 = host.must("cat", "/etc/debian_version").startswith("12.")
+    settings = _PODMAN_WITH_RUNC if is_debian12 else _PODMAN_WITH_CRUN
+    for name, text in settings.items():
         host.write(f"/etc/containers/{name}", text)
 
 
