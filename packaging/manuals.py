@@ -130,7 +130,11 @@ def _own_options(command: Command) -> list[argparse.Action]:
     """Return the options to document for a command, without --help and those that its man page lists only once."""
     has_common = command.words[0] == "totemctl" and len(command.words) > 1 and command.words[-1] != "cluster"
     common = ("-h", "--socket", "--json") if has_common else ("-h",)
-    return [action for action in command.options() if action.option_strings[0] not in common]
+    return [
+        action
+        for action in command.options()
+        if action.option_strings[0] not in common and action.help != argparse.SUPPRESS
+    ]
 
 
 def _takes_value(action: argparse.Action) -> bool:

@@ -33,7 +33,7 @@ from totemd.diagnosis.health.metrics import GAUGES
 from totemd.firewall.traffic import MIGRATION
 from totemd.node.reporting.metrics import METRICS, description
 from totemd.presentation.terminal.command_line import CHANGE_EXIT_HELP, EXIT_HELP, FILES_EXIT_HELP
-from totemd.spellings import OLD_SPELLINGS
+from totemd.spellings import ALIASES, OLD_SPELLINGS
 from totemd.web.paths import PORT as PAGE_PORT
 
 DOCS: Final = Path(__file__).parents[1] / "docs"
@@ -494,7 +494,7 @@ This page is generated from `--help`, as the man pages are. [`totemctl`](#totemc
 
 ## Common options
 
-`--socket` and `--json` are listed under `totemctl`, and also work after every subcommand. For `totemctl files` and
+`--socket`, `--json` and `--change-id` may stand before or after the subcommand. For `totemctl files` and
 `totemctl lock`, `--socket` names the store's socket (default: `$TOTEMD_FILES_SOCKET` or
 `/run/totemd-files/files.sock`). The following options apply to the commands whose synopsis names them.
 
@@ -503,12 +503,22 @@ This page is generated from `--help`, as the man pages are. [`totemctl`](#totemc
 A duration may have units, here and in the API, the web UI and definitions: `500ms`, `90s`, `1h30m`, `3d`, `2w`.
 A plain number is in seconds, unless the name says `ms`.
 
+If you repeat an option that takes one value, such as `--interface`, the command uses the last value and prints a
+warning. With `--json`, it prints that warning only after it has succeeded.
+
 ## Exit statuses
 
 Every command exits with 64 after a usage error. The general statuses apply to each `totemctl` command that states no
 others.
 
 {statuses}
+
+## Aliases
+
+`totemctl help service add` and `totemctl service help add` mean `totemctl service add --help`, and likewise for every
+command. `totemctl version` means `totemctl --version`. These commands have further names, with the same options:
+
+{aliases}
 
 ## Old spellings
 
@@ -563,11 +573,6 @@ def argument_row(action: argparse.Action, command: manuals.Command) -> tuple[str
     return name, markdown_text(" ".join(manuals._help(action, command.parser).split()))
 
 
-def listed_options(command: manuals.Command) -> list[argparse.Action]:
-    """Return the options of a command that the reference shows."""
-    return [action for action in manuals._own_options(command) if action.help != argparse.SUPPRESS]
-
-
 def command_link(command: manuals.Command, first_word: int = 1) -> str:
     """Return a link to a command's section, which names the command from `first_word` on."""
     return f"[`{' '.join(command.words[first_word:] or command.words)}`](#{'-'.join(command.words)})"
@@ -618,9 +623,9 @@ def argument_blocks(
 def command_section(command: manuals.Command, common: Sequence[tuple[str, str]], described: Described) -> Iterator[str]:
     """Yield the Markdown blocks that describe one command. The options in `common` appear only in its synopsis."""
     parser, name = command.parser, " ".join(command.words)
-    options = [action for action in listed_options(command) if argument_row(action, command) not in common]
+    options = [action for action in manuals._own_options(command) if argument_row(action, command) not in common]
     synopsis = [name, "[OPTIONS]"] if options else [name]
-    synopsis += [f"[{argument_name(action)}]" for action in listed_options(command) if action not in options]
+    synopsis += [f"[{argument_name(action)}]" for action in manuals._own_options(command) if action not in options]
     for action in command.positionals():
         optional = action.nargs in ("?", "*")
         word = argument_name(action) + (" ..." if action.nargs in ("*", "+") else "")
@@ -647,11 +652,13 @@ def commands_page() -> str:
         for name in ("totemctl", "totemd", "totemd-files", "totemd-services")
         for command in programs[name].walk()
     ]
-    uses = Counter(argument_row(action, command) for command in commands for action in listed_options(command))
+    uses = Counter(argument_row(action, command) for command in commands for action in manuals._own_options(command))
     common = sorted(row for row, count in uses.items() if count >= COMMON_FROM)
     statuses = [(kind, " ".join(USAGE_STATUS.sub("", text).split()[2:])) for kind, text in EXIT_STATUSES.items()]
     spellings = [(f"`{old}`", f"[`{new}`](#totemctl-{new.replace(' ', '-')})") for new, old in OLD_SPELLINGS.items()]
+    aliases = [(f"`{name}`", ", ".join(f"`{alias}`" for alias in others)) for name, others in ALIASES.items()]
     head = COMMANDS_HEAD.format(
+        aliases="\n".join(table(("command", "aliases"), aliases)),
         options="\n".join(table(("option", "description"), common)),
         statuses="\n".join(table(("kind", "statuses"), statuses)),
         spellings="\n".join(table(("old spelling", "command"), spellings)),

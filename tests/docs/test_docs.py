@@ -52,7 +52,7 @@ def test_each_option_is_described_in_its_section_or_one_link_away() -> None:
     sections = {heading.replace(" ", "-"): text for heading, text in zip(parts[1::2], parts[2::2], strict=True)}
     for command in (command for program in manuals.programs().values() for command in program.walk()):
         own = sections["-".join(command.words)]
-        for action in pages.listed_options(command):
+        for action in manuals._own_options(command):
             flag = action.option_strings[-1]
             places = ["Common-options", *re.findall(rf"`{flag}`.* as for .*\(#(.*)\)", own)]
             assert flag in own, command.words

@@ -1,11 +1,14 @@
 """The current programs accept every command line and configuration that the released ones accepted."""
 
 import json
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 import pytest
 
+from totemd.cli.ctl import build_parser
+from totemd.presentation.terminal.command_line import Parser
 from totemd.spellings import OLD_SPELLINGS
 from totemd_lab.configuration import Member, RingSettings, corosync_conf
 from totemd_lab.released import PRESENT, Installed
@@ -57,6 +60,24 @@ def test_released_options_and_arguments_still_parse(released: Installed) -> None
         assert before["options"]
         found += lost(before, understood(PRESENT, program, *GROUPS), program)
     assert not found, "\n".join(found)
+
+
+def lost_abbreviations(before: dict[str, Any], parser: Parser) -> Iterator[str]:
+    """Yield each abbreviation that meant one option, and is now ambiguous or means another."""
+    for option in before["options"]:
+        for prefix in (option[:length] for length in range(3, len(option))):
+            if sum(other.startswith(prefix) for other in before["options"]) > 1:
+                continue
+            meant = [match[1] for match in parser._get_option_tuples(prefix)]
+            if meant != [option] or prefix in parser._option_string_actions:
+                yield f"{parser.prog} {prefix}: was {option}, now {meant}"
+    for name, command in before["commands"].items():
+        yield from lost_abbreviations(command, parser.subcommands()[name])
+
+
+def test_released_abbreviations_keep_their_meaning(released: Installed) -> None:
+    lines = sorted(set(lost_abbreviations(understood(released, "totemctl", *GROUPS), build_parser())))
+    assert not lines, "\n".join(lines)
 
 
 def test_the_comparison_reaches_every_group_of_commands(previous_release: Installed) -> None:

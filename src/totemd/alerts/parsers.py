@@ -16,6 +16,13 @@ def add_alerts(alerts: argparse.ArgumentParser, common: argparse.ArgumentParser)
     alerts.set_defaults(target="alerts.command:alerts")
     _add_directory(alerts, default=DIRECTORY)
     actions = Commands(alerts, common, "actions", required=False)
+    listing = actions.add(
+        "list",
+        "alerts.command:alerts",
+        "list the alert handlers (the default)",
+        epilog="Exit status: 0 all handlers can run, 1 some cannot, or error, 64 usage error, 130 interrupted.",
+    )
+    _add_directory(listing)
     test = actions.add(
         "test",
         "alerts.command:test",

@@ -38,15 +38,22 @@ from totemd.presentation.terminal.command_line import (
     seconds,
 )
 from totemd.presentation.terminal.once import Once
-from totemd.spellings import OLD_SPELLINGS
+from totemd.spellings import ALIASES, OLD_SPELLINGS
 
 _EPILOG: Final = f"""\
+--socket, --json and --change-id may stand before or after the command.
+
 examples:
-  totemctl cluster status          membership, votes and quorum of this node
+  totemctl cluster create sea      create the cluster "sea" on the first host
+  totemctl cluster invite          print a ticket for another host
+  totemctl cluster join            on that host: join, with the ticket
+  totemctl cluster status          show the members, votes and quorum
+  totemctl service add web --unit nginx.service --address 192.0.2.10/24
+                                   keep nginx and an address on one node
+  totemctl why                     explain the current problem
   totemctl --json cluster status | jq .quorate
                                    print whether this node has quorum
-  totemctl watch                   follow nodes that come and go, until Ctrl-C
-  totemctl cpg send chat 'hello'   send a message to the group "chat"
+  totemctl help service add        show the help of a command
   totemctl demo                    run a three-node cluster on this host
 
 {EXIT_HELP}
@@ -65,8 +72,11 @@ CLUSTER_EPILOG: Final = f"""\
 {_CLUSTER_EXIT_HELP}
 
 examples:
+  totemctl cluster create sea
+                              create the cluster "sea" on the first host
+  totemctl cluster invite     print a ticket for another host
+  totemctl cluster join       on that host: join, with the ticket
   totemctl cluster status     show the cluster's configuration and quorum
-  totemctl cluster invite     issue a ticket for a new node
   totemctl cluster wait-quorum -- start-guests
                               run a command once there is quorum"""
 
@@ -177,13 +187,19 @@ _NODE_GROUPS: Final = {
     "change": ("set", "votes", "remove"),
 }
 
-_NEED_NODE_COMMANDS: Final = frozenset({"node", *(old.split()[0] for old in OLD_SPELLINGS.values())})
+_UNLISTED: Final = {
+    "cluster node": "node",
+    **{old: command for command, old in OLD_SPELLINGS.items()},
+    **{alias: command for command, aliases in ALIASES.items() for alias in aliases},
+}
+"""The command that each old spelling and alias stands for."""
 
 
 def build_parser(words: Collection[str] | None = None, *, old_spellings: bool = True) -> Parser:
     """Build the argument parser of `totemctl`.
 
     Pass the command-line arguments as `words` to skip building large subcommands that are not needed.
+    Without `old_spellings`, the parser lacks the aliases too.
     """
     # The parsers of `cluster`, `files`, `web` and `alerts` are large, so skipping them speeds up startup.
     parser = Parser(
@@ -193,23 +209,19 @@ def build_parser(words: Collection[str] | None = None, *, old_spellings: bool = 
         formatter_class=partial(GroupedHelp, groups=_COMMAND_GROUPS),
         parents=[common_options(default=True)],
     )
-    parser.add_argument(
-        "--change-id",
-        metavar="ID",
-        help="run the command once: a repeat with this ID, on any node, gets the first result. "
-        "A named input file must have the same content; pipes, standard input and directories are not compared",
-    )
     parser.add_argument("--version", action=Version, const="totemctl")
     common = common_options(default=False)
     commands = Commands(parser, common, "commands", dest="first_word")
     _add_ring_commands(commands)
     if next((word for word in words or () if word != "--json"), "") in ("status", "health", "why"):
         return parser
+    if words is not None:
+        words = _with_meant_groups(words)
     _add_cpg_commands(commands, common)
     _add_cmap_commands(commands, common)
     _add_daemon_commands(commands)
-    cluster = _add_cluster_commands(commands, common, fill=words is None or "cluster" in words)
-    node = _add_node_commands(commands, common, fill=words is None or not _NEED_NODE_COMMANDS.isdisjoint(words))
+    _add_cluster_commands(commands, common, fill=words is None or "cluster" in words)
+    _add_node_commands(commands, common, fill=words is None or "node" in words)
     _add_service_commands(commands, common, fill=words is None or "service" in words)
     _add_fence_commands(commands, common, fill=words is None or "fence" in words)
     _add_firewall_commands(commands, common, fill=words is None or "firewall" in words)
@@ -219,20 +231,26 @@ def build_parser(words: Collection[str] | None = None, *, old_spellings: bool = 
     _add_alerts(commands, common, fill=words is None or "alerts" in words)
     _add_witness_commands(commands, fill=words is None or "witness" in words)
     _add_offline_commands(commands)
-    if old_spellings and node:
-        _add_old_spellings(commands, cluster, node)
+    if old_spellings:
+        _add_unlisted(parser)
     return parser
 
 
-def _add_old_spellings(commands: Commands, cluster: Commands | None, node: Commands) -> None:
-    """Let each old spelling reach the parser of the current one, so that the two cannot differ."""
-    for current, old in OLD_SPELLINGS.items():
-        match old.split():
-            case [name]:
-                commands.add_unlisted(name, node[name])
-            case ["cluster", name, *_] if cluster:
-                # `cluster node` leads to the whole group.
-                cluster.add_unlisted(name, node[name] if current == f"node {name}" else commands[name])
+def _with_meant_groups(words: Collection[str]) -> set[str]:
+    """Return `words`, and the first word of each command of which they may be another spelling."""
+    typed = set(words)
+    return typed | {command.split()[0] for other, command in _UNLISTED.items() if typed.issuperset(other.split())}
+
+
+def _add_unlisted(parser: Parser) -> None:
+    """Let each other spelling reach the command's own parser, so that the two cannot differ."""
+    for other, command in _UNLISTED.items():
+        *group_words, name = other.split()
+        group = parser.find(group_words)
+        meant = parser.find(command.split())
+        if group and meant:
+            added = group.subcommands().setdefault(name, meant)
+            assert added is meant, other
 
 
 def _add_ring_commands(commands: Commands) -> None:
@@ -674,7 +692,7 @@ examples:
     )
 
 
-def _add_cluster_commands(commands: Commands, common: argparse.ArgumentParser, *, fill: bool) -> Commands | None:
+def _add_cluster_commands(commands: Commands, common: argparse.ArgumentParser, *, fill: bool) -> None:
     cluster = commands.add(
         "cluster",
         None,
@@ -684,32 +702,29 @@ def _add_cluster_commands(commands: Commands, common: argparse.ArgumentParser, *
         CLUSTER_EPILOG,
     )
     if not fill:
-        return None
+        return
     from totemd.cli.cluster.parsers import add_commands
 
     cluster.formatter_class = partial(GroupedHelp, groups=_CLUSTER_GROUPS)
-    actions = Commands(cluster, common, "actions")
-    add_commands(actions, common)
-    return actions
+    add_commands(Commands(cluster, common, "actions"), common)
 
 
-def _add_node_commands(commands: Commands, common: argparse.ArgumentParser, *, fill: bool) -> Commands | None:
+def _add_node_commands(commands: Commands, common: argparse.ArgumentParser, *, fill: bool) -> None:
     node = commands.add(
         "node",
         None,
         "drain, pause, stop, change or remove a node",
-        "Inspect, maintain, change or remove one node. `pause`, `shutdown` and `renew-session` act on the node that "
-        "runs them. `totemctl cluster nodes` lists the nodes, and `totemctl cluster join` adds one.",
+        "Inspect, maintain, change or remove one node. `pause` and `shutdown` act on this node unless you name "
+        "another; `renew-session` always acts on this node. "
+        "`totemctl cluster nodes` lists the nodes, and `totemctl cluster join` adds one.",
         _NODE_EPILOG,
     )
     if not fill:
-        return None
+        return
     from totemd.cli.cluster.node.parsers import add_commands
 
     node.formatter_class = partial(GroupedHelp, groups=_NODE_GROUPS)
-    actions = Commands(node, common, "actions")
-    add_commands(actions)
-    return actions
+    add_commands(Commands(node, common, "actions"))
 
 
 def _add_files_commands(commands: Commands, *, fill: bool) -> None:
@@ -994,6 +1009,8 @@ def main(argv: Sequence[str] | None = None) -> int:
     """Run one command and return its exit status. User errors print one line on stderr, never a traceback."""
     prepare_streams()
     words = sys.argv[1:] if argv is None else list(argv)
+    if words == ["version"]:
+        words = ["--version"]
     # Look for --json before parsing, which may fail. Arguments after -- belong to another program.
     as_json = "--json" in takewhile("--".__ne__, words)
     arguments = argparse.Namespace(first_word=None)
@@ -1004,8 +1021,10 @@ def main(argv: Sequence[str] | None = None) -> int:
         return status
 
     try:
-        build_parser(words).parse_args(words, arguments)
+        warnings = build_parser(words).read(words, arguments)
         as_json = arguments.json
+        if warnings and not as_json:
+            sys.stderr.write(warnings)
         module, function = arguments.target.split(":")
         handler = getattr(import_module(f"totemd.{module}"), function)
         if module.startswith("admin."):
@@ -1015,6 +1034,9 @@ def main(argv: Sequence[str] | None = None) -> int:
         once = arguments.observer = Once(arguments, words)
         status = once.run(partial(handler, arguments))
         sys.stdout.flush()
+        # After a failure, scripts expect only the error's object on standard error.
+        if warnings and as_json and status == 0:
+            sys.stderr.write(warnings)
         return status
     except TotemdError as error:
         status = int(getattr(error, "exit_status", EXIT_ERROR))

@@ -28,6 +28,7 @@ from totemd.host.start_error import clear_start_error, note_start_error
 from totemd.host.state import DEFAULT_STATE_DIR as DEFAULT_STATE_DIR
 from totemd.presentation.terminal.command_line import (
     Help,
+    Parser,
     Version,
     flush_or_discard_output,
     os_error_text,
@@ -90,7 +91,7 @@ another node, or removed from the cluster
 """
 
 
-class _Parser(argparse.ArgumentParser):
+class _Parser(Parser):
     def error(self, message: str) -> NoReturn:
         self.print_usage(sys.stderr)
         print(f"totemd: {message} (see totemd --help)", file=sys.stderr)
@@ -102,7 +103,7 @@ def main(arguments: list[str] | None = None) -> int:
     prepare_streams()
     try:
         parser = _parser()
-        options = parser.parse_args(arguments)
+        options = parser.read_and_warn(arguments)
         if options.json and not options.test:
             parser.error("--json needs -t")
         status = _run(options)
@@ -321,7 +322,7 @@ def _check_version(configuration: Configuration, options: argparse.Namespace) ->
     return [text]
 
 
-def _parser() -> argparse.ArgumentParser:
+def _parser() -> Parser:
     parser = _Parser(
         prog="totemd",
         description="Form a ring with the other nodes in corosync.conf, order messages, and provide quorum.",

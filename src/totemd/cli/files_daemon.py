@@ -76,7 +76,7 @@ examples:
 Exit status: 0 success, 1 error, 64 usage error"""
 
 
-def _parser() -> argparse.ArgumentParser:
+def _parser() -> Parser:
     parser = Parser(
         prog="totemd-files",
         description="Maintain and mount this node's replica of the shared files.",
@@ -164,7 +164,7 @@ def main() -> int:
     """Run `totemd-files` and return its exit status."""
     prepare_streams()
     try:
-        arguments = _parser().parse_args()
+        arguments = _parser().read_and_warn()
         return {"serve": _serve, "mount": _mount, "guard": _guard}[arguments.command](arguments)
     except WrongUsage as error:
         print(f"{error.usage}totemd-files: {error}", file=sys.stderr)

@@ -6,7 +6,7 @@ from pathlib import Path
 from typing import Final
 
 from totemd.limits import WITNESS_CLUSTERS_MAX, WITNESS_PORT_DEFAULT
-from totemd.presentation.terminal.command_line import CHANGE_EXIT_HELP, Commands, add_timeout, number
+from totemd.presentation.terminal.command_line import CHANGE_EXIT_HELP, Commands, add_change_id, add_timeout, number
 
 STATE_DIR: Final = Path("/var/lib/totemd-witness")
 
@@ -20,6 +20,7 @@ def add_host_commands(witness: argparse.ArgumentParser) -> None:
     common.add_argument(
         "--state-dir", metavar="DIR", type=Path, default=STATE_DIR, help=f"state directory (default: {STATE_DIR})"
     )
+    add_change_id(common, default=False)
     actions = Commands(witness, common, "actions")
     _add_join(actions)
     actions.add(

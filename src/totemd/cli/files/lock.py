@@ -20,13 +20,12 @@ from typing import Final
 
 from totemd.cli.files import cgroups, descendants, supervisor
 from totemd.cli.files.command import connected
-from totemd.cli.files.lock_parser import add_lock_options
 from totemd.cli.files.supervisor import KILL_SHARE, PASSED_ON, TERM_SHARE, TERMINALS, Failure, Job
 from totemd.client import Lease, LockLost
 from totemd.client.errors import Refused
 from totemd.host.clock import sleep_s
 from totemd.presentation.terminal.command import CommandError
-from totemd.presentation.terminal.command_line import Parser, WrongUsage, common_options
+from totemd.presentation.terminal.command_line import WrongUsage
 
 TAKEN: Final = 75
 """The exit status of `totemctl lock` if another client holds the lock (EX_TEMPFAIL from sysexits.h)."""
@@ -86,15 +85,8 @@ def lock(arguments: Namespace) -> int:
 
 
 def _command(arguments: Namespace) -> list[str]:
-    """Return the COMMAND of `totemctl lock NAME [OPTIONS] -- COMMAND`, and parse the OPTIONS into `arguments`."""
+    """Return the COMMAND of `totemctl lock NAME [OPTIONS] -- COMMAND`."""
     words: list[str] = arguments.command
-    if words and words[0] != "--" and words[0].startswith("-"):
-        if "--" not in words:
-            raise WrongUsage('missing "--" before the command to run; usage: totemctl lock NAME [OPTIONS] -- COMMAND')
-        parser = Parser(prog="totemctl lock", parents=[common_options(default=False)], add_help=False)
-        add_lock_options(parser, default=False)
-        parser.parse_args(words[: words.index("--")], arguments)
-        words = words[words.index("--") :]
     words = words[1:] if words[:1] == ["--"] else words
     if not words or not words[0]:
         raise WrongUsage("the command to run is missing: totemctl lock NAME -- COMMAND")

@@ -1,8 +1,26 @@
 """The command-line parser and help text for `totemctl lock`."""
 
 import argparse
+from typing import Any
 
 from totemd.durations import Duration
+from totemd.presentation.terminal.command_line import Parser, WrongUsage, common_options
+
+
+class _OptionsAndCommand(argparse.Action):
+    """Reads what follows the lock's name: further options, and the command."""
+
+    def __call__(self, parser: object, namespace: argparse.Namespace, words: Any, option: object = None) -> None:
+        if words and words[0] != "--" and words[0].startswith("-"):
+            if "--" not in words:
+                usage = "totemctl lock NAME [OPTIONS] -- COMMAND"
+                raise WrongUsage(f'missing "--" before the command to run; usage: {usage}')
+            options = Parser(prog="totemctl lock", parents=[common_options(default=False)], add_help=False)
+            add_lock_options(options, default=False)
+            end = words.index("--")
+            options.parse_args(words[:end], namespace)
+            words = words[end:]
+        namespace.command = words
 
 
 def add_lock(lock: argparse.ArgumentParser) -> None:
@@ -14,7 +32,11 @@ def add_lock(lock: argparse.ArgumentParser) -> None:
         help="the lock's name; unless you are root, it must begin with your user name and a slash",
     )
     lock.add_argument(
-        "command", metavar="-- COMMAND ...", nargs=argparse.REMAINDER, help="the command to run while holding the lock"
+        "command",
+        metavar="-- COMMAND ...",
+        nargs=argparse.REMAINDER,
+        action=_OptionsAndCommand,
+        help="the command to run while holding the lock",
     )
 
 

@@ -72,7 +72,7 @@ example:
     )
     ls = commands.add("ls", "cli.files.reading:ls", "list a directory", epilog=EXIT)
     ls.add_argument("-l", "--long", action="store_true", help="show mode, owner, group, size, time, version and lease")
-    ls.add_argument("-r", "--recursive", action="store_true", help="include subdirectories")
+    ls.add_argument("-r", "-R", "--recursive", action="store_true", help="include subdirectories")
     _add_consistent(ls)
     _add_top(ls)
     get = commands.add(
@@ -107,6 +107,11 @@ examples:
     _add_consistent(get)
     add_path(get)
     get.add_argument("file", metavar="FILE", nargs="?", help="the local destination (default: standard output)")
+    # As an alias of `get`, `cat A B` would overwrite the local file B.
+    cat = commands.add("cat", "cli.files.reading:get", "print a shared file", epilog=EXIT)
+    cat.set_defaults(file=None, recursive=False, version=None)
+    _add_consistent(cat)
+    add_path(cat)
 
 
 def _add_watch(commands: Commands) -> None:

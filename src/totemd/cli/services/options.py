@@ -6,7 +6,7 @@ from typing import Any, Final
 from totemd.durations import Duration, unit_of
 from totemd.ha.core.memory import parse_mib
 from totemd.ha.core.model import UNFENCED_DISK
-from totemd.ha.settings import SETTINGS, Kind, explained
+from totemd.ha.settings import BY_KEY, SETTINGS, Kind, explained
 from totemd.presentation.terminal.command_line import number, seconds
 
 
@@ -39,6 +39,9 @@ _HINTS: Final = {"append": "; repeat the option for each", "extend": "; separate
 
 def add_settings(parser: ArgumentParser) -> None:
     """Add an option for each setting, and those that say how to store them."""
+    parser.usage = "%(prog)s NAME [OPTIONS]"
+    titles = dict.fromkeys(setting.group for setting in SETTINGS)
+    groups = {title: parser.add_argument_group(title.lower() or "units, addresses and checks") for title in titles}
     for setting in SETTINGS:
         details: dict[str, Any] = _ARGUMENTS[setting.kind] | ({"metavar": setting.metavar} if setting.metavar else {})
         if setting.kind is Kind.COUNT and unit_of(setting.key):
@@ -50,8 +53,8 @@ def add_settings(parser: ArgumentParser) -> None:
         text = explained(setting) + _HINTS.get(details.get("action", ""), "")
         if setting.kind is Kind.MEMORY:
             text += "; a size such as 4G works too"
-        parser.add_argument(f"--{setting.option}", dest=setting.key, default=None, help=text, **details)
-    parser.add_argument(
+        groups[setting.group].add_argument(f"--{setting.option}", dest=setting.key, default=None, help=text, **details)
+    groups[BY_KEY["fencing"].group].add_argument(
         "--acknowledge",
         choices=[UNFENCED_DISK],
         help="let a disk without fencing fail over automatically, although two nodes write to it if an unmount hangs",

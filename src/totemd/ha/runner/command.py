@@ -1,6 +1,5 @@
 """The command-line entry point of `totemd-services`, the process that runs highly available services."""
 
-import argparse
 import atexit
 import os
 import signal
@@ -48,7 +47,7 @@ _COMMANDS: Final = {
 }
 
 
-def build_parser() -> argparse.ArgumentParser:
+def build_parser() -> Parser:
     """Return the parser of the command line."""
     description = "Run the cluster's highly available services on this node."
     parser = Parser(prog="totemd-services", description=description, epilog=EXAMPLES, formatter_class=Help)
@@ -91,7 +90,7 @@ def main() -> int:
     """Run `totemd-services` and return its exit status."""
     prepare_streams()
     try:
-        arguments = build_parser().parse_args()
+        arguments = build_parser().read_and_warn()
         if os.geteuid():
             raise OperatorError("this command needs root")
         if arguments.command == "run":

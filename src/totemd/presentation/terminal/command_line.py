@@ -11,11 +11,13 @@ import os
 import sys
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
-from typing import Final, NoReturn
+from contextvars import ContextVar
+from typing import Any, Final, NoReturn
 
 from totemd import __version__, limits
 from totemd.durations import Duration
 from totemd.errors import TotemdError, printable, printable_lines
+from totemd.spellings import LATER_OPTIONS, SHORT_OPTIONS
 
 EXIT_OK: Final = 0
 EXIT_ERROR: Final = 1
@@ -122,11 +124,96 @@ class WrongUsage(TotemdError):
         self.usage = usage
 
 
+_given: Final[ContextVar[dict[tuple[str, str], list[object]]]] = ContextVar("given")
+"""The values of the options on the command line that is being read. argparse shares no state with its subparsers."""
+
+
 class Parser(argparse.ArgumentParser):
-    """An argument parser that raises WrongUsage with a pointer to --help instead of exiting."""
+    """An argument parser that raises WrongUsage with a pointer to --help instead of exiting.
+
+    It also understands the word `help`, and notices when an option's value replaces an earlier one.
+    """
 
     def error(self, message: str) -> NoReturn:
         raise WrongUsage(f"{message} (see {self.prog} --help)", self.format_usage())
+
+    def add_argument(self, *names: str, **details: Any) -> argparse.Action:
+        if names[0] in SHORT_OPTIONS:
+            names = (SHORT_OPTIONS[names[0]], *names)
+        return super().add_argument(*names, **details)
+
+    def read(self, words: Sequence[str] | None, arguments: argparse.Namespace) -> str:
+        """Parse `words` into `arguments`, and return a line of warning for each option that has lost a value.
+
+        That is not an error, because scripts override their own defaults by repeating an option.
+        """
+        given: dict[tuple[str, str], list[object]] = {}
+        token = _given.set(given)
+        try:
+            self.parse_args(words, arguments)
+        finally:
+            _given.reset(token)
+        warnings = ""
+        for (_, option), values in given.items():
+            if any(value != values[-1] for value in values):
+                # The values may be secret.
+                warnings += f"{self.prog}: warning: {option} takes one value, so only the last {option} is used\n"
+        return warnings
+
+    def read_and_warn(self, words: Sequence[str] | None = None) -> argparse.Namespace:
+        """Return the parsed command line, and print its warnings."""
+        arguments = argparse.Namespace()
+        if warnings := self.read(words, arguments):
+            sys.stderr.write(warnings)
+        return arguments
+
+    def parse_known_args(self, args: Any = None, namespace: Any = None) -> Any:
+        arguments, unknown = super().parse_known_args(args, namespace)
+        if unknown == ["help"]:
+            self._exit_with_help(())
+        return arguments, unknown
+
+    def subcommands(self) -> "dict[str, Parser]":
+        """Return the parser of each subcommand. One that the caller adds is accepted, but not listed in the help."""
+        for action in self._actions:
+            if isinstance(action, argparse._SubParsersAction):
+                return action.choices
+        return {}
+
+    def find(self, words: Sequence[str]) -> "Parser | None":
+        """Return the parser of the subcommand that `words` name."""
+        if not words:
+            return self
+        child = self.subcommands().get(words[0])
+        return child and child.find(words[1:])
+
+    def _exit_with_help(self, words: Sequence[str]) -> NoReturn:
+        children = self.subcommands()
+        if words and children:
+            if words[0] not in children:
+                self.error(f"there is no command {words[0]!r}")
+            children[words[0]]._exit_with_help(words[1:])
+        self.print_help()
+        self.exit()
+
+    def _get_values(self, action: argparse.Action, arg_strings: list[str]) -> Any:
+        if isinstance(action, argparse._SubParsersAction) and arg_strings[:1] == ["help"]:
+            self._exit_with_help([word for word in arg_strings if word != "help" and not word.startswith("-")])
+        value = super()._get_values(action, arg_strings)
+        if action.option_strings and not isinstance(action, argparse._AppendAction):
+            # A command's --socket may be that of another program than the global --socket.
+            scope = self.prog if action.dest == "socket" else ""
+            _given.get({}).setdefault((scope, action.option_strings[-1]), []).append(value)
+        return value
+
+    def _get_option_tuples(self, option_string: str) -> list[Any]:
+        matches = super()._get_option_tuples(option_string)
+        remaining = matches
+        for later in LATER_OPTIONS:
+            remaining = [match for match in remaining if later.isdisjoint(match[0].option_strings)]
+            if len(remaining) == 1:
+                return remaining
+        return matches
 
     def _check_value(self, action: argparse.Action, value: object) -> None:
         # argparse would also suggest the unlisted commands.
@@ -231,13 +318,6 @@ class Commands:
         self._common = common
         self._commands = parser.add_subparsers(title=title, metavar="COMMAND", required=required, dest=dest)
 
-    def __getitem__(self, name: str) -> argparse.ArgumentParser:
-        return self._commands.choices[name]
-
-    def add_unlisted(self, name: str, parser: argparse.ArgumentParser) -> None:
-        """Accept `name` for the existing `parser`, without listing it in the help."""
-        self._commands.choices[name] = parser
-
     def add(
         self,
         name: str,
@@ -250,7 +330,7 @@ class Commands:
         """Add a subcommand and return its parser.
 
         `target` names the handler as `module:function`. `brief` is the one-line help, and `text` the full description.
-        The subcommand inherits the options of the parser `common`, by default --socket and --json.
+        The subcommand inherits the options of the parser `common`, by default the global options.
         """
         has_exit_help = target == "cli.commands_ring:status" or "Exit status:" in epilog
         parser: argparse.ArgumentParser = self._commands.add_parser(
@@ -273,7 +353,7 @@ def common_options(
     variable: str = "TOTEMD_SOCKET",
     socket: str = "/run/totemd/totemd.sock",
 ) -> argparse.ArgumentParser:
-    """Return an argparse parent parser that defines --socket and --json.
+    """Return an argparse parent parser that defines the global options: --socket, --json and --change-id.
 
     Pass `default=True` for the main parser and False for subcommands, so that the options work both before and after a
     subcommand. The other arguments appear only in the help for --socket.
@@ -292,7 +372,20 @@ def common_options(
         default=False if default else argparse.SUPPRESS,
         help="print JSON; commands that stream events print one object per line",
     )
+    add_change_id(common, default=default)
     return common
+
+
+def add_change_id(parser: argparse.ArgumentParser, *, default: bool) -> None:
+    """Add --change-id. Only the main parser, which has the default, describes it."""
+    text = (
+        "run the command once: a repeat with this ID, on any node, gets the first result. "
+        "A named input file must have the same content; pipes, standard input and directories are not compared"
+    )
+    if default:
+        parser.add_argument("--change-id", metavar="ID", help=text)
+    else:
+        parser.add_argument("--change-id", metavar="ID", default=argparse.SUPPRESS, help=argparse.SUPPRESS)
 
 
 def add_timeout(parser: argparse.ArgumentParser, default_s: float = 60.0) -> None:
