@@ -54,6 +54,7 @@ def test_no_harmful_meaning_is_guessed(parser, line):
         ("service --change-id=k stop web", "--change-id k service stop web"),
         ("lock a --change-id k -- true", "--change-id k lock a --wait 0 -- true"),
         ("why --c /a", "why --config /a"),
+        ("service set a --sta 5", "service set a --startup-time 5"),
         ("--ch k status", "--change-id k status"),
     ],
 )

@@ -75,8 +75,9 @@ def lost_abbreviations(before: dict[str, Any], parser: Parser) -> Iterator[str]:
         yield from lost_abbreviations(command, parser.subcommands()[name])
 
 
-def test_released_abbreviations_keep_their_meaning(released: Installed) -> None:
-    lines = sorted(set(lost_abbreviations(understood(released, "totemctl", *GROUPS), build_parser())))
+def test_released_abbreviations_keep_their_meaning(previous_release: Installed) -> None:
+    """A new option that takes one away belongs in LATER_OPTIONS."""
+    lines = sorted(set(lost_abbreviations(understood(previous_release, "totemctl", *GROUPS), build_parser())))
     assert not lines, "\n".join(lines)
 
 

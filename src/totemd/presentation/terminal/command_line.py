@@ -208,12 +208,8 @@ class Parser(argparse.ArgumentParser):
 
     def _get_option_tuples(self, option_string: str) -> list[Any]:
         matches = super()._get_option_tuples(option_string)
-        remaining = matches
-        for later in LATER_OPTIONS:
-            remaining = [match for match in remaining if later.isdisjoint(match[0].option_strings)]
-            if len(remaining) == 1:
-                return remaining
-        return matches
+        older = [match for match in matches if LATER_OPTIONS.isdisjoint(match[0].option_strings)]
+        return older if len(older) == 1 else matches
 
     def _check_value(self, action: argparse.Action, value: object) -> None:
         # argparse would also suggest the unlisted commands.
