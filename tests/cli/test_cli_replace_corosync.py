@@ -7,6 +7,7 @@ import pytest
 
 from totemd.cli import replace_corosync as module
 from totemd.cli.corosync_stack import Votes
+from totemd.daemon.clients import qb_memory
 from totemd.presentation.terminal.command import CommandError
 
 pytestmark = pytest.mark.realtime
@@ -39,8 +40,8 @@ def machine(monkeypatch):
     assert [signal.getsignal(number) for number in (signal.SIGHUP, signal.SIGTERM)] == handlers
 
 
-def run(*, undo=False):
-    return module.replace_corosync(Namespace(undo=undo, now=True, force=True, json=False))
+def run(*, undo=False, now=True):
+    return module.replace_corosync(Namespace(undo=undo, now=now, force=True, json=False))
 
 
 def test_stopped_units_are_restarted_even_if_output_is_closed(machine, monkeypatch):
@@ -81,3 +82,20 @@ def test_failed_daemon_start_suggests_a_working_undo(machine, monkeypatch):
     monkeypatch.setattr(module, "votes", lambda: None)
     assert run(undo=True) == 0
     assert machine[-1] == ("start", *UNITS)
+
+
+@pytest.mark.parametrize("now", [False, True])
+def test_a_host_on_which_pacemaker_could_not_connect_keeps_corosync(machine, monkeypatch, now):
+    monkeypatch.setattr(qb_memory, "FUTEX_NUMBER", -1)
+    with pytest.raises(CommandError, match="nothing was changed, because pacemaker"):
+        run(now=now)
+    assert machine == []
+
+
+def test_such_a_host_that_has_switched_already_can_upgrade_and_switch_back(machine, monkeypatch):
+    monkeypatch.setattr(qb_memory, "FUTEX_NUMBER", -1)
+    monkeypatch.setattr(module, "replaces_corosync", lambda: True)
+    monkeypatch.setattr(module, "print_result", lambda arguments: None)
+    run(now=False)
+    run(now=False, undo=True)
+    assert machine == [("take",), ("give",)]

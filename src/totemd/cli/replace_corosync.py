@@ -22,6 +22,7 @@ from totemd.admin.service_units import (
     systemctl,
 )
 from totemd.cli.corosync_stack import Resources, Votes, check_no_locks, resources, votes
+from totemd.daemon.clients.qb_memory import check_semaphore_support
 from totemd.daemon.managed.node_files import PUBLIC, write_file
 from totemd.daemon.start_files import check_key
 from totemd.errors import MachineError, OperatorError
@@ -39,12 +40,26 @@ POLL_S: Final = 0.5
 
 def replace_corosync(arguments: Namespace) -> int:
     """Run `totemctl replace-corosync [--undo] [--now]`."""
+    # Every upgrade runs this command on a node that has switched already, and must not fail there.
+    if not arguments.undo and not replaces_corosync():
+        _check_clients_can_connect()
     change = _restore_corosync if arguments.undo else _install_replacement
     if arguments.now:
         _replace_now(arguments, change)
     else:
         print_result(arguments, **change())
     return 0
+
+
+def _check_clients_can_connect() -> None:
+    """Raise CommandError if the daemon could not serve corosync's libraries on this host."""
+    try:
+        check_semaphore_support()
+    except MachineError as error:
+        raise CommandError(
+            f"nothing was changed, because pacemaker and corosync's tools could not connect to totemd here: {error}. "
+            "Keep corosync on this node"
+        ) from None
 
 
 def _replace_now(arguments: Namespace, change: Callable[[], dict[str, Any]]) -> None:

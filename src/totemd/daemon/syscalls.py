@@ -5,21 +5,20 @@ The compiled build replaces the frequent ones with faster C versions from _sysca
 
 import ctypes
 import os
-import platform
 import socket
-import sys
 import time
 from functools import lru_cache
 from importlib import import_module
 from typing import Final, TypeVar
 
 from totemd.daemon.net.segments import CONTROL_SIZE, segmentation, split
+from totemd.host.architecture import ARCHITECTURE
 from totemd.limits import DATAGRAM_SIZE_MAX
 
 # The daemon expects a semaphore's count in its first word. That holds on 64-bit little-endian architectures, so only
 # those are listed.
 _FUTEX_NUMBERS: Final = {"x86_64": 202, "aarch64": 98, "riscv64": 98, "loongarch64": 98, "ppc64le": 221}
-FUTEX_NUMBER: Final = _FUTEX_NUMBERS.get(platform.machine(), -1) if sys.maxsize > 1 << 32 else -1
+FUTEX_NUMBER: Final = _FUTEX_NUMBERS.get(ARCHITECTURE, -1)
 """The system call number of futex(2), or -1 on an unsupported CPU architecture."""
 FUTEX_STEP_MAX: Final = 2047
 """The largest amount that one futex(2) call can add to or subtract from a word."""

@@ -18,12 +18,14 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from totemd.host.architecture import IOCTL_READ, IOCTL_WRITE
+
 O_DIRECT: Final[int] = getattr(os, "O_DIRECT", 0)
 O_PATH: Final[int] = getattr(os, "O_PATH", os.O_RDONLY)
 
 # These numbers are part of the kernel's interface.
-_FS_IOC_GETFLAGS: Final = 0x80006601 | struct.calcsize("l") << 16
-_FS_IOC_SETFLAGS: Final = 0x40006602 | struct.calcsize("l") << 16
+_FS_IOC_GETFLAGS: Final = IOCTL_READ | 0x6601 | struct.calcsize("l") << 16
+_FS_IOC_SETFLAGS: Final = IOCTL_WRITE | 0x6602 | struct.calcsize("l") << 16
 _FS_IMMUTABLE_FL: Final = 0x10
 CLOCK_BOOTTIME: Final[int] = getattr(time, "CLOCK_BOOTTIME", 7)
 CLOCK_MONOTONIC_RAW: Final[int] = getattr(time, "CLOCK_MONOTONIC_RAW", 4)

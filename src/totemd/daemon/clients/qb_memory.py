@@ -14,7 +14,6 @@ The daemon uses system calls instead, which are safe on a truncated file:
 import ctypes
 import mmap
 import os
-import platform
 import shutil
 import stat
 import sys
@@ -26,6 +25,7 @@ from typing import Final
 from totemd.daemon.syscalls import FUTEX_NUMBER, FUTEX_STEP_MAX, futex_add, futex_clear
 from totemd.errors import BadRing, MachineError
 from totemd.host.access_lists import ENTER, READ, WRITE, allow_user
+from totemd.host.architecture import ARCHITECTURE
 from totemd.host.portability import anonymous_file
 from totemd.ipc.libqb import ring
 from totemd.ipc.libqb.counters import Counter
@@ -37,7 +37,7 @@ DIRECTORY_PREFIX: Final = "qb-"
 BASE_NAME: Final = "qb"
 DIRECTIONS: Final = ("request", "response", "event")
 
-PAGE_SIZE = max(mmap.PAGESIZE, 16384) if platform.machine().startswith("ppc") else mmap.PAGESIZE
+PAGE_SIZE = max(mmap.PAGESIZE, 16384) if ARCHITECTURE.startswith("ppc") else mmap.PAGESIZE
 """The page size in bytes to which libqb aligns its ring buffers. On PowerPC it is at least 16 KiB."""
 
 # The bytes before the flag hold a counter that totemd does not need.
@@ -189,7 +189,7 @@ def semaphores_can_be_posted() -> bool:
 def check_semaphore_support() -> None:
     """Raise MachineError if the semaphores shared with libqb clients cannot be updated with futex(2) on this host."""
     if FUTEX_NUMBER < 0 or sys.byteorder != "little":
-        raise MachineError(f"libqb's shared semaphores are not supported on the {platform.machine()} architecture")
+        raise MachineError(f"libqb's shared semaphores are not supported on the {ARCHITECTURE} architecture")
     try:
         _try_semaphore()
     except OSError as error:

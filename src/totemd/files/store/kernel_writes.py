@@ -2,10 +2,10 @@
 
 import ctypes
 import os
-import platform
 from struct import Struct
 from typing import Final
 
+from totemd.host.architecture import ARCHITECTURE
 from totemd.host.portability import RWF_DSYNC
 
 _CALLS: Final = {"x86_64": (206, 207, 208, 209), "aarch64": (0, 1, 4, 2)}
@@ -29,9 +29,9 @@ class KernelWrites:
 
     def __init__(self, bell: int) -> None:
         """Create a Linux AIO context that signals the eventfd `bell` after each write. Raise OSError if unsupported."""
-        calls = _CALLS.get(platform.machine())
+        calls = _CALLS.get(ARCHITECTURE)
         if calls is None:
-            raise OSError(f"asynchronous disk writes are not supported on architecture {platform.machine()}")
+            raise OSError(f"asynchronous disk writes are not supported on architecture {ARCHITECTURE}")
         self._setup, self._destroy, self._events, self._submit = map(ctypes.c_long, calls)
         self._eventfd = bell
         # None of these calls blocks, so there is no need to release the GIL.

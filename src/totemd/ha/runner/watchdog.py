@@ -15,12 +15,13 @@ from pathlib import Path
 from typing import Final
 
 from totemd.ha.host_files import RUN, update
+from totemd.host.architecture import IOCTL_READ
 
 DEVICE: Final = Path("/dev/watchdog0")
 
 WDIOC_SETTIMEOUT: Final = 0xC0045706
 WDIOF_MAGICCLOSE: Final = 0x100
-WDIOC_GETSUPPORT: Final = 0x40285700 if os.uname().machine.startswith(("ppc", "mips", "sparc")) else 0x80285700
+WDIOC_GETSUPPORT: Final = IOCTL_READ | 0x285700
 _INFO: Final = struct.Struct("I4x32s")
 _SECONDS: Final = struct.Struct("i")
 _LOG_RECORDS_MAX: Final = 100_000
