@@ -18,7 +18,8 @@ import markers
 from reporting import FailuresAtOnce, FileTimes
 from totemd_lab import fork_server
 from totemd_lab.network.reservations import release_ports
-from totemd_lab.requirements import require
+from totemd_lab.released import RELEASES, ROOT, NoHistoryError, extract_source
+from totemd_lab.requirements import refuse, require
 
 # No deadline: a busy host must not fail a test. Speed is measured in bench/.
 settings.register_profile("totemd", deadline=None, print_blob=True)
@@ -64,6 +65,17 @@ def _ports() -> Iterator[None]:
 def _compiled_build() -> Iterator[None]:
     yield
     compiled_build.stop()
+
+
+@pytest.fixture(params=["present", *RELEASES[2:]], ids=lambda commit: commit[:7])
+def tutorials(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
+    """The directory of the present manual, and in turn that of each release with tutorials."""
+    if request.param == "present":
+        return ROOT / "docs"
+    try:
+        return extract_source(request.param, tmp_path, "docs") / "docs"
+    except NoHistoryError as error:
+        refuse(str(error))
 
 
 def pytest_addoption(parser: pytest.Parser) -> None:

@@ -12,6 +12,7 @@ import pytest
 from totemd.client import blocking, open_files
 from totemd.daemon.net.host_prober import UNUSED_PORT_OFFSET
 from totemd.testing import Cluster, ClusterError, relay
+from totemd_lab.network.reservations import reserve_port
 from totemd_lab.waiting import wait_until
 
 pytestmark = [pytest.mark.realtime, pytest.mark.libraries]
@@ -150,13 +151,22 @@ def python(*arguments, **environment):
 
 
 @pytest.mark.slow
-def test_the_tutorial_programs_print_what_it_shows():
-    programs = re.findall(r"```python\n([^`]*)```\n\n```text\n([^`]*)```", (DOCS / "tutorial-python.md").read_text())
+def test_the_tutorial_programs_print_what_it_shows(tutorials, tmp_path_factory):
+    # A short name leaves room for the sockets' paths.
+    directory = tmp_path_factory.mktemp("t")
+    page = (tutorials / "tutorial-python.md").read_text()
+    (configuration,) = re.findall(r"```text\n(totem {[^`]*)```", page)
+    (start,) = re.findall(r"```sh\n(export [^`]*)```", page)
+    programs = re.findall(r"```python\n([^`]*)```\n\n```text\n([^`]*)```", page)
     assert len(programs) == 5
-    with Cluster(1) as cluster:
-        for program, output in programs:
-            result = python("-c", program, **cluster.nodes[0].environment)
-            assert (result.stdout, result.stderr) == (output.replace("hake", "node1"), "")
+    (directory / "node.conf").write_text(re.sub(r"mcastport: \d+", f"mcastport: {reserve_port()}", configuration))
+    script = ["trap 'kill %1 %2; wait' EXIT", f"PATH={Path(sys.executable).parent}:$PATH", start]
+    for number, (program, _) in enumerate(programs):
+        (directory / f"{number}.py").write_text(program)
+        script.append(f"python {number}.py 2>&1 | tee {number}.out")
+    subprocess.run(["timeout", "180", "bash", "-eo", "pipefail", "-c", "\n".join(script)], cwd=directory, check=True)
+    for number, (_, output) in enumerate(programs):
+        assert (directory / f"{number}.out").read_text() == output
 
 
 FAILING_TEST = """

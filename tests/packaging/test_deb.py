@@ -94,6 +94,23 @@ StandardOutput=append:/lab/out/ids
 StandardError=journal
 """
 """Appends to a file on the disk, and reports each line. It never syncs, so only a clean unmount keeps all lines."""
+PASSWORD = "correct horse #1"
+AGENT = """\
+#!/bin/sh
+case $1 in
+meta-data) echo '<resource-agent name="Login"><parameters><parameter name="password"/></parameters></resource-agent>' ;;
+monitor) [ -e /run/logged-in ] || exit 7 ;;
+start) touch /run/logged-in && echo "$(date +%s%N) start $OCF_RESKEY_password" >>/lab/out/logins ;;
+stop) ! rm /run/logged-in 2>/dev/null || echo "$(date +%s%N) stop $OCF_RESKEY_password" >>/lab/out/logins ;;
+esac
+"""
+"""A resource agent that reports each start and stop, with the password that it was given."""
+AGENT_FILE = f"""\
+# The web authority of a totemd cluster. Not for API tokens.
+lab:Login
+password="{PASSWORD}"
+"""
+"""The first line is how 0.4.0 marks a secret."""
 BREAK_PYTHON = "mv /usr/bin/python3 /usr/bin/python3.away"
 REPAIR_PYTHON = "mv /usr/bin/python3.away /usr/bin/python3"
 ONLY_PACKAGES = """
@@ -653,6 +670,29 @@ def service_on_a_disk(room, servers, holders):
     print(f"the disk has all {len(lines)} lines")
 
 
+@contextmanager
+def agent_with_a_password(room, servers):
+    """Run the agent. At the end, move it to each server, and check that it always ran once and had its password."""
+    for name in servers:
+        room.shell(name, "install -D /dev/stdin /usr/lib/ocf/resource.d/lab/Login", AGENT)
+    first = servers[0]
+    room.shell(first, "totemctl files mkdir -p /agents && totemctl files put --mode 600 /agents/login.ocf", AGENT_FILE)
+    # The hosts have no watchdog.
+    room.shell(first, f"totemctl service add login --unit ha-ocf@login.service --prefer {first} --force")
+    yield
+    room.wait("the agent runs", lambda: any(room.node(name).path("/run/logged-in").exists() for name in servers))
+    for name in servers:
+        room.shell(name, f"totemctl service move login {name} && test -e /run/logged-in")
+        assert room.shell(name, "totemctl files get /agents/login.ocf") == AGENT_FILE
+        assert "(secret)" in room.shell(name, "totemctl files ls -l /agents")
+        assert PASSWORD not in room.node(name).journal()
+    room.shell(first, "totemctl service stop login")
+    reports = sorted(line for name in servers for line in (room.node(name).out / "logins").read_text().splitlines())
+    actions = [report.partition(" ")[2] for report in reports]
+    assert actions == [f"start {PASSWORD}", f"stop {PASSWORD}"] * (len(actions) // 2)
+    print(f"the agent had its password in all {len(actions)} starts and stops")
+
+
 def with_apt(machine, packages):
     return f"apt-get install --yes {put(machine, packages['totemd'])}"
 
@@ -713,6 +753,7 @@ def test_a_busy_cluster_is_upgraded_node_by_node(packages, build_release, room, 
         for name in servers:
             room.shell(name, "systemctl start write")
         stack.enter_context(service_on_a_disk(room, servers, holders))
+        stack.enter_context(agent_with_a_password(room, servers))
         observer.start_requests()
         settle()
         # Count requests, which start at a fixed rate: on a busy host, gaps between answers exceed a move's anyway.

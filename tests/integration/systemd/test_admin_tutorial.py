@@ -1,10 +1,10 @@
-"""The commands of the administrator's tutorial, run as printed on three booted hosts."""
+"""The commands of the administrator's tutorial of each release, run as printed on three booted hosts."""
 
 import re
 
 import pytest
 
-from totemd_lab.booted import NAMES, ROOT, BootedCluster
+from totemd_lab.booted import NAMES, BootedCluster
 from totemd_lab.console import steps
 from totemd_lab.waiting import wait_until
 
@@ -16,13 +16,13 @@ def job_has_run(host):
     return file.exists() and re.search(r"\d\d:\d\d:\d\d", file.read_text()) is not None
 
 
-def test_the_tutorial_builds_a_cluster_and_fails_a_job_over():
+def test_the_tutorial_builds_a_cluster_and_fails_a_job_over(tutorials):
     outputs = {}
     with BootedCluster(NAMES) as cluster:
         hosts = {host.name: host for host in cluster.nodes}
         for host in cluster.nodes:
             host.add_fuse()
-        for step in steps(ROOT / "docs/tutorial-admin.md"):
+        for step in steps(tutorials / "tutorial-admin.md"):
             host, command = hosts[step.host], step.command
             if command == "totemctl cluster join":
                 cluster.shell(step.host, command, outputs["totemctl cluster invite"], timeout_s=90)

@@ -1,4 +1,4 @@
-"""The commands of docs/tutorial-services.md, run as printed on three booted hosts with Debian's nginx."""
+"""The commands of each release's tutorial-services.md, run as printed on three booted hosts with Debian's nginx."""
 
 import re
 import shutil
@@ -7,7 +7,7 @@ from contextlib import ExitStack
 import pytest
 
 from totemd_lab import faults
-from totemd_lab.booted import NAMES, ROOT
+from totemd_lab.booted import NAMES
 from totemd_lab.console import steps
 from totemd_lab.failover.clusters import WebServers
 from totemd_lab.requirements import refuse
@@ -15,7 +15,7 @@ from totemd_lab.requirements import refuse
 pytestmark = [pytest.mark.root, pytest.mark.systemd]
 
 
-def test_the_tutorial_moves_nginx_between_hosts_without_an_overlap():
+def test_the_tutorial_moves_nginx_between_hosts_without_an_overlap(tutorials):
     if not (shutil.which("nginx") and shutil.which("curl")):
         refuse("needs the packages nginx and curl")
     pages = []
@@ -26,7 +26,7 @@ def test_the_tutorial_moves_nginx_between_hosts_without_an_overlap():
         cluster.create_cluster(NAMES, failure_timeout_s=3)
         cluster.add_subnet()
         cluster.shell("hake", "totemctl files wait")
-        for step in steps(ROOT / "docs/tutorial-services.md"):
+        for step in steps(tutorials / "tutorial-services.md"):
             if off := re.search(r"power off (\w+)", step.prose):
                 assert cluster.observer.wait_for_owner() == off[1]
                 faults.power_off(cluster, cluster.node(off[1]))
