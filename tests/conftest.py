@@ -67,7 +67,9 @@ def _compiled_build() -> Iterator[None]:
     compiled_build.stop()
 
 
-@pytest.fixture(params=["present", *RELEASES[2:]], ids=lambda commit: commit[:7])
+@pytest.fixture(
+    params=[pytest.param("present", marks=pytest.mark.debian13), *RELEASES[2:]], ids=lambda commit: commit[:7]
+)
 def tutorials(request: pytest.FixtureRequest, tmp_path: Path) -> Path:
     """The directory of the present manual, and in turn that of each release with tutorials."""
     if request.param == "present":
