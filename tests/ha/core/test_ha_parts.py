@@ -356,6 +356,7 @@ def test_a_claim_gives_its_true_reason(cluster):
         (2, None, {"memory_mib": 1}, 0, "by memory"),
         (1, replace(released, left_for_shutdown=True), {}, 0, "before the shutdown"),
         (2, None, {"prefer": (2,)}, 0, "preference list"),
+        (2, None, {"prefer": (1, 2), "apart_from": ("db",)}, 0, "apart from"),
         (2, held, {}, 0, "1 was lost"),
         (2, held, {}, 2, "1 gave the service up"),
         (2, released, {}, 0, "a drain"),

@@ -48,6 +48,8 @@ def why_claimed(
 
 
 def _why_chosen(nodeid: NodeId, placement: Placement) -> str:
+    if placement.definition.apart_from:
+        return "the service went to the best eligible node, considering the services that it should be apart from"
     if nodeid in placement.definition.prefer:
         return "the service went to the first available node in its preference list"
     if placement.memory_mib:
