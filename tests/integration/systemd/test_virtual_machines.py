@@ -19,6 +19,7 @@ import pytest
 
 from totemd_lab import faults, guest
 from totemd_lab.booted import NAMES, ROOT, BootedCluster, Image, others
+from totemd_lab.booted.image import is_debian12
 from totemd_lab.console import Step, steps
 from totemd_lab.judges.holders import Programs
 
@@ -36,8 +37,8 @@ ip link add br0 up type bridge
 QEMU = "/usr/bin/qemu-system-x86_64"
 WRAPPER = "/usr/local/bin/qemu-system-x86_64"
 MONITOR = re.search(r"`(-monitor .*?)`", PAGE.read_text())[1]
-SAVED = "-m 1G"
-"""With this option, a move saves and resumes the guest."""
+SAVED = "-m 1G" if is_debian12() else "-readconfig /dev/null"
+"""With this option, a move saves and resumes the guest. A round size has that effect only before QEMU 9."""
 MOVES = int(os.environ.get("TOTEMD_GUEST_MOVES", "14"))
 SEED = int(os.environ.get("TOTEMD_GUEST_SEED", "1"))
 

@@ -1,5 +1,6 @@
 """The software of a booted host, and the script that boots it."""
 
+import platform
 import shutil
 import site
 from dataclasses import dataclass
@@ -144,6 +145,11 @@ class Image:
 
 
 WORK_TREE = Image()
+
+
+def is_debian12() -> bool:
+    """Return whether the hosts inherit Debian 12."""
+    return Path("/etc/debian_version").exists() and platform.freedesktop_os_release().get("VERSION_ID") == "12"
 
 
 def write_given(given: Path, corosync_conf: str, units: dict[str, str]) -> None:

@@ -2,6 +2,7 @@
 
 import json
 
+from totemd_lab.booted.image import is_debian12
 from totemd_lab.booted.node import BootedNode
 
 IMAGE = "localhost/app"
@@ -60,8 +61,7 @@ def install_podman(host: BootedNode) -> None:
     """Install systemd-nspawn and podman. To cover both runtimes, Debian 12 gets runc, and later releases crun."""
     # An upgrade of what the host has, such as systemd, would bring back the real host's units.
     host.install("containers", upgrade=False)
-    is_debian12 = host.must("cat", "/etc/debian_version").startswith("12.")
-    settings = _PODMAN_WITH_RUNC if is_debian12 else _PODMAN_WITH_CRUN
+    settings = _PODMAN_WITH_RUNC if is_debian12() else _PODMAN_WITH_CRUN
     for name, text in settings.items():
         host.write(f"/etc/containers/{name}", text)
 
