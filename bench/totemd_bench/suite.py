@@ -38,6 +38,9 @@ from totemd_lab.faults import lossy, multicast_lost
 from totemd_lab.namespaces import NamespaceCluster
 from totemd_lab.places import LabError
 
+OUT_OF_TIME: Final = ": the time was up before "
+"""In a note, this stands between a ring and the cells that it did not reach."""
+
 FORM_ATTEMPTS: Final = 3
 FAILURES_MAX: Final = 2
 """A ring on which this many steps fail in a row is taken to be stuck, and is replaced."""
@@ -231,7 +234,7 @@ class _Life:
                 if self._late(step):
                     names = ", ".join(step.cell.name for step in self._task.steps[index:])
                     who = f"{self._task.engine.label}, {self._task.nodes} nodes, round {self._task.round + 1}"
-                    self._suite.note(f"{who}: the time was up before {names}")
+                    self._suite.note(f"{who}{OUT_OF_TIME}{names}")
                     break
                 outcome = self._outcome(step)
                 self._suite.keep(self._task, step, outcome)

@@ -1,7 +1,10 @@
 """The tables of --table: their subjects, default options and Markdown form."""
 
+import re
+from collections import Counter
 from collections.abc import Sequence
 from dataclasses import replace
+from itertools import product
 from pathlib import Path
 from typing import Any, Final
 
@@ -22,7 +25,7 @@ from totemd_bench.plan import (
     cell_named,
     choose,
 )
-from totemd_bench.suite import Key, Results
+from totemd_bench.suite import OUT_OF_TIME, Key, Results
 
 SUBJECTS: Final = {"main": (MANAGED, "knet", BASELINE), "cost": (MANAGED, "knet"), "udp": ("udp", BASELINE)}
 """corosync runs last, so that its stalls in the largest ring cannot use up the time of the others."""
@@ -74,7 +77,15 @@ LEGEND: Final = {
 }
 
 LATENCY: Final = ("worst_p50", "worst_p99")
-BURST: Final = ("transfer", "wire_ratio", "port_use", "bystander", "upsets")
+BURST: Final = {
+    "transfer": "time, s",
+    "wire_ratio": "bytes per byte of payload",
+    "port_use": "use of the slowest port, %",
+    "bystander": "bystanders' longest wait, s",
+    "upsets": "changes of ring or quorum",
+}
+"""The heading of each metric of a slow port."""
+
 OTHER: Final = {
     "form": ("time to form, s", ("from_start",)),
     "idle": ("idle CPU, % / RSS, MiB", ("idle_cpu", "rss")),
@@ -135,37 +146,37 @@ def markdown(results: Results, run: dict[str, Any]) -> str:
     cells = choose(key.cell for key in results.rounds)
     paced = [cell for cell in cells if cell.mixed and cell.rate_per_s]
     far = [cell for cell in paced if cell.network.delay_ms >= HOPS_DELAY_MS]
+    ports = [cell for cell in cells if cell.burst]
     scarce = [cell for cell in cells if cell.work == SCARCE]
+    quotas = [cell for cell in scarce if not cell.burst]
     rest = [cell for cell in cells if cell not in scarce and (cell not in paced or cell.network == IDEAL)]
     baseline = BASELINE if report.baseline_of(results) == BASELINE else "the first build or column"
-    legend = f"{LEGEND[run['options']['table']]}\nRatios to {baseline} are in parentheses. "
+    legend = f"{LEGEND[run['options']['table']]}\nA ratio is the figure divided by that of {baseline}. "
     legend += "Clients use libcpg unless marked native. A single sender is the node with the middle id.\n"
     if paced:
         legend += (
             "Latency is taken at the worst node, from the time a message was due. Poisson arrivals, 32 B to 1 kB, "
             f"two groups; rates are totals. Each round of a row has at least {run['options']['samples']} messages.\n"
         )
-    latency = "Latency, p50 / p99 in ms. Delay is one way; loss is per frame and receiver."
+    latency = "### Latency\n\nMedian / p99, in ms. Delay is one way, and loss is per frame and receiver."
     if any(cell.age_s for cell in paced):
-        latency += " A settled ring is older than two minutes; if corosync has no such row, its other one counts."
-    scarcity = (
-        "Slow ports and CPU quotas. Ports: time in s / bytes per byte of payload / use of the slowest port in % /\n"
-        "a bystander's longest wait in s / changes of ring or quorum."
-    )
-    other = "Other work."
+        latency += "\nA settled ring is older than two minutes. Its ratios are to corosync's row for the same work."
+    hops = "### Network hops\n\nThe p99 latency divided by the delay."
+    other = "### Throughput, costs and failover"
     if any((key.cell, key.engine) == ("form", BASELINE) for key in results.rounds):
-        other += " corosync's time to form includes a pause between the starts of its daemons."
+        other += "\n\ncorosync's time to form includes a pause between the starts of its daemons."
     parts = [
-        "".join(f"{line}\n" for line in record.about(run)),
+        "".join(f"- {line}\n" for line in record.about(run)),
         legend,
         _table(results, latency, [(cell, cell.title, LATENCY) for cell in paced]),
         _worst_rows(results, paced),
-        _table(results, "Hops: the p99 divided by the delay.", [(cell, cell.title, ("hops_p99",)) for cell in far]),
         _switch_accuracy(results),
-        _table(results, scarcity, [line for cell in scarce for line in _other_lines(cell)]),
+        _table(results, hops, [(cell, cell.title, ("hops_p99",)) for cell in far], with_ratios=False),
+        _ports_table(results, ports),
+        _table(results, "### CPU quotas", [line for cell in quotas for line in _other_lines(cell)]),
         _table(results, other, [line for cell in rest for line in _other_lines(cell)]),
         _against_before(results, rest),
-        "".join(f"- {line[:400]}\n" for line in (*report.failures(results), *results.notes)),
+        _missing_figures(results),
     ]
     return "\n".join(part for part in parts if part)
 
@@ -174,8 +185,8 @@ def _row_name(key: Key) -> str:
     return f"{key.nodes} nodes, {cell_named(key.cell).title}"
 
 
-def _column_name(engine: str, client: str) -> str:
-    return engine if client == LIBCPG else f"{engine}, {client}"
+def _with_client(name: str, client: str) -> str:
+    return name if client == LIBCPG else f"{name}, {client}"
 
 
 def _worst_rows(results: Results, cells: Sequence[Cell]) -> str:
@@ -188,9 +199,9 @@ def _worst_rows(results: Results, cells: Sequence[Cell]) -> str:
             if found := [(one[name], _row_name(key)) for key, one in ratios.items() if name in one]:
                 ratio, row = max(found)
                 share = name.removeprefix("worst_")
-                lines.append(f"- Worst {share} ratio of {_column_name(*column)}: {ratio:.2f} ({row}).\n")
+                lines.append(f"- Worst {share} ratio of {_with_client(*column)}: {ratio:.2f} ({row}).\n")
         if failed := [_row_name(key) for key in ratios if results.failures(key)]:
-            lines.append(f"- Failed rows of {_column_name(*column)}: {'; '.join(failed)}.\n")
+            lines.append(f"- Failed rows of {_with_client(*column)}: {'; '.join(failed)}.\n")
     return "".join(lines)
 
 
@@ -212,8 +223,6 @@ def _switch_accuracy(results: Results) -> str:
 def _other_lines(cell: Cell) -> list[Line]:
     if cell.mixed and cell.rate_per_s:
         return [(cell, f"{cell.title}: CPU per delivery, us", ("cpu_per_message",))]
-    if cell.burst:
-        return [(cell, cell.title, BURST)]
     if cell.name == QUOTA:
         return [(cell, f"{cell.title}: until one stable ring, s", ("healed",))]
     if cell.name in OTHER:
@@ -246,34 +255,91 @@ def _against_before(results: Results, cells: Sequence[Cell]) -> str:
     return f"Ratios to the earlier build.\n\n{report.aligned([['nodes', 'work', *subjects], *rows])}" if rows else ""
 
 
-def _table(results: Results, caption: str, lines: Sequence[Line]) -> str:
-    keys = [key for key in results.rounds if any(key.cell == cell.name for cell, _, _ in lines)]
-    if not keys:
+def _table(results: Results, caption: str, lines: Sequence[Line], *, with_ratios: bool = True) -> str:
+    """Format a column of figures for each engine, and then a column of ratios for each engine that has any."""
+    measured = [key for key in results.rounds if any(key.cell == cell.name for cell, _, _ in lines)]
+    if not measured:
         return ""
-    columns = list(dict.fromkeys((key.engine, key.client) for key in keys))
-    columns.sort(key=lambda column: column[0] != BASELINE)
-    heads = [_column_name(*column) for column in columns]
-    rows = [
-        [str(nodes), title, *(_field(results, Key(cell.name, nodes, *column), names) for column in columns)]
-        for nodes in sorted({key.nodes for key in keys})
-        for cell, title, names in lines
-        if any((key.cell, key.nodes) == (cell.name, nodes) for key in keys)
-    ]
-    return f"{caption}\n\n{report.aligned([['nodes', 'work', *heads], *rows])}"
+    labels = _engines_of(measured)
+    sizes = sorted({key.nodes for key in measured})
+    clients = dict.fromkeys(key.client for key in measured)
+    heads = ["nodes", "work", *labels]
+    if with_ratios:
+        heads += [f"{label}, ratio" for label in labels]
+    rows = [heads]
+    for nodes, (cell, title, names), client in product(sizes, lines, clients):
+        keys = [Key(cell.name, nodes, label, client) for label in labels]
+        if not any(key in results.rounds for key in keys):
+            continue
+        row = [str(nodes), _with_client(title, client)]
+        row += [_field(results, key, names) for key in keys]
+        if with_ratios:
+            row += [_ratio_field(results, key, names) for key in keys]
+        rows.append(row)
+    return f"{caption}\n\n{report.aligned(_without_empty_columns(rows))}"
+
+
+def _engines_of(keys: Sequence[Key]) -> list[str]:
+    labels = dict.fromkeys(key.engine for key in keys)
+    return sorted(labels, key=lambda label: label != BASELINE)
+
+
+def _without_empty_columns(rows: list[list[str]]) -> list[list[str]]:
+    columns = [column for column in zip(*rows, strict=True) if any(column[1:])]
+    return [list(row) for row in zip(*columns, strict=True)]
+
+
+def _ports_table(results: Results, cells: Sequence[Cell]) -> str:
+    """Give each engine a row of its own, because a slow port has too many metrics for one field."""
+    rows = []
+    for cell in cells:
+        keys = [key for key in results.rounds if key.cell == cell.name]
+        for key in sorted(keys, key=lambda key: (key.nodes, key.engine != BASELINE)):
+            fields = [_field(results, key, (name,)) for name in BURST]
+            rows.append([str(key.nodes), cell.title, _with_client(key.engine, key.client), *fields])
+    if not rows:
+        return ""
+    heads = ["nodes", "work", "daemon", *BURST.values()]
+    return f"### Slow ports\n\n{report.aligned([heads, *rows])}"
 
 
 def _field(results: Results, key: Key, names: Sequence[str]) -> str:
-    found = medians(results.figures(key))
-    if not found:
+    figures = medians(results.figures(key))
+    if not figures:
         return "failed" if results.failures(key) else ""
     scale = 1000 if names == LATENCY else 1
-    text = " / ".join(report.number(found[name] / scale) if name in found else "-" for name in names)
+    text = " / ".join(report.number(figures[name] / scale) if name in figures else "-" for name in names)
+    return f"{text} (some rounds failed)" if results.failures(key) else text
+
+
+def _ratio_field(results: Results, key: Key, names: Sequence[str]) -> str:
     # Times to form are not comparable, because corosync's starts are staggered. Scarcity is judged in absolute terms.
-    ratios = {} if key.cell == "form" or cell_named(key.cell).work == SCARCE else report.ratios(results, key)
-    shown = " / ".join(_ratio_text(ratios[name]) for name in names if name in ratios)
-    text += f" ({shown})" if shown else ""
-    failed = len(results.failures(key))
-    return f"{text}; {failed} of {len(results.rounds[key])} failed" if failed else text
+    if key.cell == "form" or cell_named(key.cell).work == SCARCE:
+        return ""
+    ratios = report.ratios(results, key)
+    return " / ".join(_ratio_text(ratios[name]) for name in names if name in ratios)
+
+
+def _missing_figures(results: Results) -> str:
+    lines = []
+    for key, rounds in results.rounds.items():
+        # A reason begins with its cause. The counters and log lines that follow stay in the saved run.
+        causes = Counter(re.split(r"; |\n| \(sent ", reason)[0][:200] for reason in results.failures(key))
+        for cause, count in causes.items():
+            subject = _with_client(key.engine, key.client)
+            lines.append(f"- {subject}, {_row_name(key)}: {count} of {len(rounds)} rounds failed ({cause}).\n")
+    lines += [f"- {_note_text(note)}.\n" for note in results.notes]
+    return f"### Failed and missing measurements\n\n{''.join(lines)}" if lines else ""
+
+
+def _note_text(note: str) -> str:
+    """Count the steps that a ring had no time for, which its note lists one by one."""
+    ring, _, names = note.partition(OUT_OF_TIME)
+    if not names:
+        return note.partition("\n")[0][:400]
+    skipped = Counter(names.split(", "))
+    counts = ", ".join(f'{count} of "{cell_named(name).title}"' for name, count in skipped.items())
+    return f"{ring}: measurements left out at the run's time limit: {counts}"
 
 
 def _ratio_text(ratio: float) -> str:

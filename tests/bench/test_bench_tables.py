@@ -15,7 +15,7 @@ from totemd_bench import changes, loads, record, tables
 from totemd_bench.figures import worst_node_figures
 from totemd_bench.plan import LIBCPG, MANAGED, Engine, Options, cell_named, expected_s, expected_step_s, schedule
 from totemd_bench.stage import Programs, Ring, RingError
-from totemd_bench.suite import FORM_ATTEMPTS, Key, Results, Suite
+from totemd_bench.suite import FORM_ATTEMPTS, OUT_OF_TIME, Key, Results, Suite
 from totemd_lab.namespaces import TotemdNode
 
 pytestmark = pytest.mark.realtime
@@ -105,7 +105,25 @@ def test_a_settled_row_is_compared_with_the_same_work_on_corosync() -> None:
     results.add(Key("one-100/0.25ms", 32, "corosync", LIBCPG), {"worst_p50": 4000.0, "worst_p99": 8000.0})
     for outcome in ({"worst_p50": 1000.0, "worst_p99": 4000.0}, "stalled"):
         results.add(Key("settled-one-100/0.25ms", 32, MANAGED, LIBCPG), outcome)
-    assert "| 1 / 4 (0.25 / 0.50); 1 of 2 failed |" in markdown(results, "main")
+    shown = markdown(results, "main")
+    assert "| 1 / 4 (some rounds failed) | 0.25 / 0.50 |" in shown
+    assert "1 of 2 rounds failed (stalled)" in shown
+
+
+def test_a_slow_port_has_one_figure_in_each_field() -> None:
+    results = Results()
+    figures = {"transfer": 9.0, "wire_ratio": 1.5, "port_use": 100.0, "upsets": 0.0}
+    results.add(Key("port/1mbit/4096k", 4, MANAGED, LIBCPG), figures)
+    assert "| managed | 9 | 1.5 | 100 | - | 0 |" in markdown(results, "main")
+
+
+def test_missing_figures_are_explained_without_log_lines() -> None:
+    results = Results(notes=[f"knet, 32 nodes{OUT_OF_TIME}idle, idle"])
+    results.add(Key("rate-64", 4, "corosync", LIBCPG), "the group lost a member (sent 0); n4 logged: [TOTEM ]")
+    shown = markdown(results, "main")
+    assert "1 of 1 rounds failed (the group lost a member)." in shown
+    assert "TOTEM" not in shown
+    assert f'2 of "{cell_named("idle").title}"' in shown
 
 
 def test_costs_are_compared_with_corosync_and_with_the_earlier_build() -> None:
@@ -113,7 +131,7 @@ def test_costs_are_compared_with_corosync_and_with_the_earlier_build() -> None:
     for engine, rate in {"knet": 9.0, "knet:before": 10.0, "corosync": 3.0}.items():
         results.add(Key("rate-64", 3, engine, LIBCPG), {"rate": rate})
     beside_corosync, beside_before = markdown(results, "main").split("Ratios to the earlier build")
-    assert "| 3 | 9 (3.00) | 10 (3.33) |" in beside_corosync
+    assert "| 3 | 9 | 10 | 3.00 | 3.33 |" in beside_corosync
     assert "messages/s | 0.90 |" in beside_before
 
 
@@ -121,7 +139,7 @@ def test_builds_are_compared_within_each_subject() -> None:
     results = Results()
     for engine, rate in {"managed:a": 10.0, "managed:b": 20.0, "knet:a": 4.0, "knet:b": 2.0}.items():
         results.add(Key("rate-64", 3, engine, LIBCPG), {"rate": rate})
-    assert "| 10 | 20 (2.00) | 4 | 2 (0.50) |" in markdown(results, "cost")
+    assert "| 10 | 20 | 4 | 2 | 2.00 | 0.50 |" in markdown(results, "cost")
 
 
 @pytest.mark.root
@@ -196,7 +214,8 @@ def test_a_table_replaces_only_its_own_part_of_a_document(tmp_path: Path) -> Non
         assert command.main(["--report", str(file), "--markdown", str(document)]) == command.EXIT_OK
     shown = " ".join(document.read_text().split())
     assert shown.startswith("above <!-- benchmark main: begin -->")
-    assert shown.count("| 2 / 4 | 1 / - (0.50) | failed |") == 2
+    assert shown.count("100/s | 2 / 4 | | failed | |") == 2
+    assert shown.count("100/s, native | | 1 / - | | 0.50 |") == 2
 
 
 @pytest.mark.root
