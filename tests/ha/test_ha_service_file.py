@@ -11,7 +11,7 @@ from hypothesis import strategies as st
 from totemd.admin.errors import CommandError
 from totemd.admin.service_files import node_names, with_node_ids
 from totemd.client.errors import Refused
-from totemd.ha.admin import Admin, file_plan
+from totemd.ha.admin import Admin, access
 from totemd.ha.admin.applying import submit_file
 from totemd.ha.admin.file_plan import FileProposal
 from totemd.ha.core.documents import InvalidDocument, encode
@@ -49,6 +49,7 @@ class Cluster:
         self.transactions = []
         self.inquiries = []
         self.objections = ()
+        self.objections_beside = ()
 
     def define(self, name, on=0, **values):
         definition = with_values(BLANK, {"units": (f"{name}.service",), **values})
@@ -92,13 +93,14 @@ class Cluster:
 
     def _ask(self, view, inquiries):
         self.inquiries += inquiries
-        return {inquiry.name: dict.fromkeys(NAMES, self._assess(inquiry.definition)) for inquiry in inquiries}
+        return {inquiry.name: dict.fromkeys(NAMES, self._assess(inquiry)) for inquiry in inquiries}
 
-    def _assess(self, definition):
-        units = [ManagedUnit(unit, disk=unit.startswith("sd")) for unit in definition.resources.units]
+    def _assess(self, inquiry):
+        units = [ManagedUnit(unit, disk=unit.startswith("sd")) for unit in inquiry.definition.resources.units]
         units += [ManagedUnit("helper.service") for unit in units if unit.name.startswith("needy")]
         disks = tuple(unit.name[:3] for unit in units if unit.disk)
-        return Assessment(objections=self.objections, units=tuple(units), mounted_disks=disks)
+        objections = self.objections_beside if inquiry.beside else self.objections
+        return Assessment(objections=objections, units=tuple(units), mounted_disks=disks)
 
     def apply(self, text, meanwhile=lambda: None, **options):
         """Return the effect on each service that differs."""
@@ -318,15 +320,25 @@ def test_the_refusals_of_a_single_change_apply(cluster, monkeypatch):
     cluster.objections = ("ssh would stop",)
     cluster.refuses(WEB + DB, "line 1.*ssh would stop")
     cluster.refuses(WEB, "ssh would stop", dry_run=True)
-    monkeypatch.setattr(file_plan, "WRITES_MAX", 1)
-    cluster.refuses(WEB + DB, "one transaction", force=True)
+    for limit, value in (("WRITES_MAX", 1), ("MESSAGE_SIZE_MAX", 2000)):
+        monkeypatch.undo()
+        monkeypatch.setattr(access, limit, value)
+        cluster.refuses(WEB + DB, "one transaction", force=True, dry_run=True)
     assert cluster.apply(WEB, force=True)
 
 
 @pytest.mark.parametrize("units", [("needy1", "needy2"), ("sda-x.mount", "sda-y.mount")])
 def test_new_services_with_something_in_common_are_examined_together(cluster, units):
     text = WEB + '[service.a]\nunit = "{}"\n[service.b]\nunit = "{}"'.format(*units)
-    cluster.apply(text)
+    cluster.objections = ("alone",)
+    cluster.objections_beside = ("together",)
+    cluster.refuses(text, "service a: .*alone.*together")
     pairs = {(inquiry.name, other.name) for inquiry in cluster.inquiries for other in inquiry.beside}
     assert pairs == {("a", "b"), ("b", "a")}
     Cluster("0.4.0").refuses(text, "one at a time")
+
+
+def test_no_restart_of_a_service_that_would_wait_for_a_stopped_one(cluster):
+    cluster.define("web", on=1)
+    cluster.define("disk", started=False)
+    cluster.refuses(f'{WEB}shared = "x"\nafter = "db"\n{DB}after = "disk"', "without disk, which is stopped")

@@ -38,7 +38,8 @@ def test_a_new_cluster_gets_its_services_from_a_file(request):
         hosts = [room.boot(number, 2, UNITS, ["totemd.service", "totemd-files.service"]) for number in (1, 2)]
         first, second = hosts
         for host in hosts:
-            sh(host, "totemctl files wait --timeout 80")
+            host.add_fuse()
+            sh(host, "systemctl start totemd-files-mount; totemctl files wait --timeout 80")
 
         assert "tied to helper.service" in apply(first, table("a", "needy1", 1, 1) + table("b", "needy2", 2, 1))
         assert "on the same disk" in apply(first, table("a", "srv-a.mount", 1, 1) + table("b", "srv-b.mount", 2, 1))

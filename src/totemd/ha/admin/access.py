@@ -33,7 +33,7 @@ from totemd.ha.status import (
 from totemd.ha.survival import Replica
 from totemd.ha.trust import root_only
 from totemd.ids import NodeId
-from totemd.limits import FILES_STEPS_MAX
+from totemd.limits import FILES_STEPS_MAX, MESSAGE_SIZE_MAX
 from totemd.releases import is_too_old
 
 PAUSE_MAX_S: Final = 2.0
@@ -217,6 +217,12 @@ class Access:
             if error.code == "access":
                 raise Refused("access", "only root may change the cluster's services") from None
             raise
+
+
+def fits_one_transaction(writes: Writes) -> bool:
+    """Return whether `Access.write` can store all of these. The rest of a frame suffices for the steps' other keys."""
+    size = sum(map(len, writes)) + sum(len(encode(document)) for document in writes.values() if document)
+    return len(writes) <= WRITES_MAX and size <= MESSAGE_SIZE_MAX
 
 
 def check_writable(view: View, paths: Collection[str], *, despite_maintenance: bool = False) -> None:

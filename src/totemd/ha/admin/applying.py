@@ -13,6 +13,7 @@ from totemd.ha.settings import BLANK
 from totemd.ha.status import View
 from totemd.ids import NodeId
 from totemd.naming import abbreviated
+from totemd.record import replace
 from totemd.releases import Feature, Release
 
 Ask: TypeAlias = Callable[[View, Sequence[Inquiry]], Answers]
@@ -91,7 +92,19 @@ def _examine(plan: FilePlan, proposal: FileProposal, ask: Ask) -> Answers:
         name = min(related)
         text = f"it may share a unit or disk with {abbreviated(sorted(related[name]))}, and {refusal}"
         raise proposal.refusal("invalid", [(name, f"{text}. Until then, add these services one at a time")])
-    return {**answers, **ask(view, [inquiry(name, others | givers) for name, others in related.items()])}
+    together = ask(view, [inquiry(name, others | givers) for name, others in related.items()])
+    return {**answers, **{name: _combined(answers[name], together[name]) for name in together}}
+
+
+def _combined(alone: Mapping[NodeId, Assessment], together: Mapping[NodeId, Assessment]) -> dict[NodeId, Assessment]:
+    """Keep the first answers' refusals. Only they saw the units that a running neighbour has yet to give up."""
+    combined = {}
+    for nodeid, answer in together.items():
+        first = alone.get(nodeid, answer)
+        objections = tuple(dict.fromkeys(first.objections + answer.objections))
+        hazards = tuple(dict.fromkeys(first.hazards + answer.hazards))
+        combined[nodeid] = replace(answer, objections=objections, hazards=hazards)
+    return combined
 
 
 def _neighbour(name: str, definition: Definition) -> Neighbour:

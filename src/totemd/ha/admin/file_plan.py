@@ -7,7 +7,7 @@ from typing import TypeAlias
 
 from totemd.client.errors import Refused
 from totemd.ha.admin import storage
-from totemd.ha.admin.access import WRITES_MAX, Writes, check_writable
+from totemd.ha.admin.access import Writes, check_writable, fits_one_transaction
 from totemd.ha.admin.defining import definition_writes
 from totemd.ha.admin.preview import Preview, conclude
 from totemd.ha.admin.requests import is_at_rest, removal, stop_request
@@ -106,10 +106,10 @@ class FilePlan:
                     self.writes.update(self._definition_writes(name))
         if self._errors:
             raise proposal.refusal(self._errors[0][1].code, [(name, error.message) for name, error in self._errors])
-        if len(self.writes) > WRITES_MAX:
+        if not fits_one_transaction(self.writes):
             raise Refused(
                 "invalid",
-                f"nothing was changed: this needs {len(self.writes)} writes, and one transaction holds {WRITES_MAX}; "
+                "nothing was changed, because these changes are too many for one transaction: "
                 "add, change or remove some of the services first, and then apply the whole file",
             )
 
@@ -219,14 +219,22 @@ class FilePlan:
             # Like `service acknowledge`, this is no request, which would resume a suspended service.
             return {path: storage.with_mode(view, replace(old, acknowledged=new.acknowledged), view.fenceable)}
         if needs_inquiry(old, new) and name not in self._answers:
-            # This only counts towards WRITES_MAX. `unexamined` keeps it from being stored.
+            # This only counts towards the transaction's size. `unexamined` keeps it from being stored.
             return {path: new}
         answers = storage.with_fence_devices(view, new, self._answers.get(name, {}))
         new = storage.with_disks_to_fence(view, name, new, answers)
         if needs_inquiry(old, new):
-            self.previews[name] = conclude(view, name, new, answers)
+            self.previews[name] = conclude(view, name, replace(new, after=self._awaited(new)), answers)
         target = view.placement(name).target if old else 0
         return definition_writes(view, name, new, self.previews.get(name), target)
+
+    def _awaited(self, new: Definition) -> tuple[str, ...]:
+        """Return `after`, and what the services that the file adds to it wait for in turn."""
+        awaited = list(new.after)
+        for name in awaited:
+            if name in self.changed and name not in self._stored:
+                awaited += [other for other in self.changed[name].after if other not in awaited]
+        return tuple(awaited)
 
     def _only_acknowledges(self, name: str) -> bool:
         return name in self._stored and settings_of(self._stored[name]) == settings_of(self.changed[name])

@@ -65,7 +65,7 @@ def _toml(value: object) -> str:
 def _escaped(character: str) -> str:
     if character in '"\\':
         return f"\\{character}"
-    # The reader takes a literal U+FFFD for a wrong encoding.
-    if character.isprintable() and character != "\ufffd":
+    # TOML must be UTF-8, whatever the encoding of standard output.
+    if character.isascii() and character.isprintable():
         return character
     return f"\\U{ord(character):08X}"
