@@ -163,6 +163,7 @@ APP = "/services/app"
 ADD, SETTINGS = "service add app --unit app --prefer ling --grace 60", {"units": ["app"], "prefer": ["ling"]}
 SETTINGS |= {"grace_s": 60}
 TOML = b'[service.app]\nunit = "app"\nprefer = "ling"\ngrace = 60'
+OTHER_TOML = TOML.replace(b"app", b"other")
 RECORD, LIVE = f"{OWNERS}/app", (1, 403, "on two nodes")
 NEW, RUNNING = ("file", 0o600, SOURCE), service()
 STOPPED = service(before=lambda admin: admin.stop("app"))
@@ -243,7 +244,7 @@ WARNINGS = (
 )  # fmt: skip
 
 REFUSALS = (
-    ("apply_services", "admin", "service apply {file}", "POST /service-file", b"\nx", with_file(b"\nx", tree), (1, 422, "line 2: invalid TOML")),
+    ("apply_services", "admin", "service apply {file} --prune", "POST /service-file?prune=true", OTHER_TOML, with_file(OTHER_TOML, FROZEN), (1, 422, "cannot remove app")),
     ("put_file", "operator", f"files put {RECORD} /dev/null", f"PUT /files{RECORD}", b"", RUNNING, LIVE),
     ("delete_file", "operator", "files rm -r /totemd-services", "DELETE /files/totemd-services?recursive=true", None, RUNNING, LIVE),
     ("restore_file", "admin", f"files restore --version {{old}} {RECORD}", f"POST /file-versions{RECORD}?version={{old}}", None, RUNNING, LIVE),

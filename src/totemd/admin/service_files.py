@@ -49,10 +49,15 @@ class AppliedServices:
 @operation(Declaration("Export the services", "service export", route="GET /service-file", right="files_get"))
 def export_services(session: Session) -> ExportedServices:
     """Get the settings of all services as TOML, without live state or the files of guests and agents."""
-    if session.store.status()["writable"]:
-        session.store.barrier()
-    else:
+    if not session.store.status()["writable"]:
         session.warn("this node lacks quorum or writable shared files, so the settings may be out of date")
+    else:
+        try:
+            session.store.barrier()
+        except Refused as error:
+            # A viewer may not wait for the latest change, and reads the local replica, as in `service list`.
+            if error.code != "access":
+                raise
     view = session.services.view()
     for name in view.names:
         if name not in view.snapshot.definitions:
