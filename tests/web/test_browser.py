@@ -399,6 +399,40 @@ def test_an_admin_sees_the_log_of_a_failure(page, cluster, hosts):
     hosts[1].faults.clear()
 
 
+def test_the_log_of_any_unit_of_a_service_is_shown(page, cluster, hosts):
+    cluster.api("PUT", "/services/web", {"units": ["php.service", "nginx.service"], "prefer": [2]})
+    log_in(page, cluster, "/services", "oncall")
+    press(page, "Log")
+    page.get_by_label("Unit", exact=True).select_option("php.service")
+    press(page, "Show")
+    page.locator("#action-output", has_text="php.service on node 2").wait_for()
+
+
+def test_the_page_agrees_with_itself_about_drained_nodes(page, cluster, hosts):
+    cluster.api("PUT", "/services/web", {"units": ["nginx.service"], "prefer": [2], "grace_s": 60})
+    log_in(page, cluster, "/services")
+    for button in ("Drain ling", "Drain"):
+        press(page, button)
+    page.locator("#tasks [data-state=done]").wait_for()
+    for button in ("Undrain ling", "Undrain"):
+        press(page, button)
+    with page.expect_request(lambda request: "totemd-after-action" in request.headers) as first_view:
+        press(page, "Close")
+    assert "Drained now: none" in first_view.value.response().text()
+    page.get_by_text("Drained now: none").wait_for()
+    assert "because the node was drained" in page.locator("#service-web").inner_text()
+    assert "is drained" not in page.locator("body").inner_text()
+
+
+def test_a_node_has_one_button_that_stops_its_daemon(page, cluster):
+    log_in(page, cluster, "/node?id=2")
+    assert page.get_by_role("button", name="daemon").all_inner_texts() == ["Shut down the daemon"]
+    page.get_by_text("If the daemon does not shut down").press("Enter")
+    check(page, "last-resort")
+    press(page, "Kill the daemon")
+    assert "without first stopping" in page.locator("#action-risk").inner_text()
+
+
 def test_a_service_is_moved_stopped_and_removed(page, cluster):
     with service_runners(cluster) as (_, _, tope):
         tope.faults.add("missing")
@@ -409,7 +443,6 @@ def test_a_service_is_moved_stopped_and_removed(page, cluster):
         page.locator("#service-web", has_text="localhost/<b>").wait_for()
         check(page, "services")
         press(page, "Log")
-        press(page, "Show")
         page.locator("#action-output", has_text="nginx.service on node 1").wait_for()
         page.keyboard.press("Escape")
         for button, owner in (
@@ -501,6 +534,7 @@ def test_32_nodes_in_a_split(page, tmp_path, capsys):
             page.goto(capsys.readouterr().out.split()[0])
             page.locator("#verdict", has_text="Critical").wait_for()
             assert page.locator("#nodes tbody tr").count() == 32
+            assert page.locator("#node-2 [data-label=Memory]").inner_text() == "unknown"
             ring = page.locator("svg.ring").bounding_box()
             assert ring["y"] + ring["height"] < 900
             check(page, "split")

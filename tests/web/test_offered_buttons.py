@@ -60,7 +60,7 @@ def test_the_buttons_of_operations(cluster):
         for role in API_ROLES:
             accepted = {request for request, body in offered["admin"].items() if is_accepted(role, request, body)}
             assert offered[role].keys() == accepted, role
-    added = {request.rpartition("/")[2] for request in offered["oncall"].keys() - offered["operator"].keys()}
+    added = {re.findall(r"/(\w+)", request)[-1] for request in offered["oncall"].keys() - offered["operator"].keys()}
     assert added == {"restart", "move", "drain", "log"}
 
 

@@ -488,7 +488,7 @@ def drain_node(
     change = session.services.drain(nodeid, manner=_manner(live=live, save=save), dry_run=dry_run)
     if dry_run:
         return _rehearsed(view, change, view.owned_by(nodeid))
-    advice = f"{view.label(nodeid)} is drained until `totemctl node undrain`."
+    advice = f"{view.label(nodeid)} was drained. `totemctl node undrain` lets it run services again."
     return _finish(session, change, wait_s, view.owned_by(nodeid), advice, before=view)
 
 
@@ -499,5 +499,5 @@ def undrain_node(session: Session, node: NodeName) -> ServiceChange:
     # A node may have been removed while it was drained.
     is_listed = node in map(str, view.snapshot.policy.drained)
     nodeid = int(node) if is_listed else _nodeid(view, node, "not_found")
-    advice = f"{view.label(nodeid)} may run services."
+    advice = f"{view.label(nodeid)} was undrained."
     return _finish(session, session.services.undrain(nodeid), 0, view.owned_by(nodeid), advice)

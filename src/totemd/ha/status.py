@@ -33,6 +33,7 @@ from totemd.ha.core.observation import (
 from totemd.ha.core.ownership import FROZEN, RESERVED, OwnerRecord
 from totemd.ha.core.placement import TOO_OLD, Placement
 from totemd.ha.core.plan import Destination, MemoryShortage, destinations, partners_of, plan, shortages
+from totemd.ha.core.reasons import in_retrospect
 from totemd.ha.core.risks import risks_on
 from totemd.ha.core.signals import Signals
 from totemd.ha.core.snapshot import Snapshot
@@ -657,7 +658,7 @@ class View:
 
     def _with_owner(self, name: str, found: OwnerRecord) -> tuple[State, str]:
         # Runners know other nodes only by id.
-        reason = found.reason
+        reason = in_retrospect(found.reason)
         owner, placement = self.label(found.owner.nodeid), self.placement(name)
         # A signal says only that a write is late, which is normal on a slow host.
         cannot_write = found.owner.nodeid in self._absent_stores

@@ -39,7 +39,7 @@ from totemd.web.api import limits
 from totemd.web.api.errors import error_response
 from totemd.web.api.server import Api
 from totemd.web.callers import Caller, bearer_token
-from totemd.web.fields import service_fields, service_rows
+from totemd.web.fields import service_fields, service_rows, unit_choice
 from totemd.web.guard import Guard
 from totemd.web.http.semantics import Semantics
 from totemd.web.logins import Logins
@@ -186,6 +186,9 @@ class Application:
         except TotemdClientError:
             # The daemon cannot verify the session's token. The last known state is still shown, read-only.
             caller = Caller(login.user)
+        # A cached state could contradict the result of the action that the user has just seen.
+        if "totemd-after-action" in request.headers and caller.has_role("oncall"):
+            await self._source.expire_snapshot()
         view = self._views.by_path[request.url.path.removeprefix("/view")]
         try:
             name, content = await view(dict(request.query_params), caller)
@@ -271,6 +274,7 @@ def _templates() -> Environment:
         "abbreviated": abbreviated,
         "node_list": node_list,
         "service_rows": service_rows,
+        "unit_choice": unit_choice,
         "manual_url": manual_url,
         "upload_bytes_max": limits.FILE_BYTES_MAX,
     }

@@ -1,6 +1,6 @@
 """Describes the inputs of the web UI's dialogs. pages/fields.js builds them."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from inspect import Parameter
 from types import NoneType, UnionType
 from typing import Any, Final, Literal, NotRequired, TypedDict, Union, get_args, get_origin
@@ -84,6 +84,12 @@ def service_fields(definition: Definition | None, names: Mapping[int, str]) -> l
             field["choices"] = [(choice, choice) for choice in setting.choices]
         fields.append(field)
     return [*fields, _ACKNOWLEDGE]
+
+
+def unit_choice(units: Sequence[str]) -> Field:
+    """Return the input that selects whose log to show. The unit that starts last is usually the application."""
+    choices = [(unit, unit) for unit in units]
+    return Field(name="unit", kind="choice", label="Unit", location="query", choices=choices, value=units[-1])
 
 
 def service_rows(service: ServiceStatus, overview: Overview, names: Mapping[int, str]) -> list[tuple[str, str]]:

@@ -101,6 +101,11 @@ class QueryCache(Generic[T]):
                 raise self._failure.with_traceback(None)
             return self._answers[0]
 
+    async def expire(self) -> None:
+        """Discard the cached result, also that of a query that is under way."""
+        async with self._lock:
+            self._expires_at = -inf
+
 
 async def _link_matrix(client: Client) -> tuple[LinkMeasurement, ...]:
     return await client.link_matrix() if "link_matrix" in client.welcome.features else ()
@@ -184,6 +189,10 @@ class Source:
     async def seen(self) -> ClusterSnapshot:
         """Return a current snapshot of the cluster. Raise TotemdClientError if the daemon does not answer."""
         return await self._snapshot.get()
+
+    async def expire_snapshot(self) -> None:
+        """Make the next snapshot a new one."""
+        await self._snapshot.expire()
 
     async def metrics(self) -> tuple[Metric, ...]:
         """Return the daemon's metrics. Raise TotemdClientError if it does not answer."""

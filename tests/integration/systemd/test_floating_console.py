@@ -102,6 +102,8 @@ def test_each_button_acts_once_and_the_page_comes_back(tmp_path, script):
         def act(path, button, holder, typed="", state="done", prepare=lambda: None, meanwhile=lambda: None):
             page.goto(URL + path)
             before = actions()
+            if button == "Kill the daemon":
+                page.get_by_text("If the daemon does not shut down").click()
             action = click(button)
             prepare()
             if typed:
@@ -193,7 +195,7 @@ def test_each_button_acts_once_and_the_page_comes_back(tmp_path, script):
         act("/services?name=console", "Edit", "ling", prepare=allow_only_the_others)
         # These are offered only for other nodes, but the address can move while their dialog is open.
         ctl("service set console --clear allow --prefer ling")
-        act("/node?id=1", "Stop the daemon", "ling", "hake", prepare=move_to_hake)
+        act("/node?id=1", "Kill the daemon", "ling", "hake", prepare=move_to_hake)
         assert running() == ["ling", "tope"]
         revive_hake()
         assert "from another node" in act("/node?id=1", "Remove", "hake", "hake", "failed", prepare=move_to_hake)

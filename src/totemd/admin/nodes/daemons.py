@@ -147,7 +147,7 @@ def readmit_node(session: Session, node: NodeName) -> Readmission:
 
 @operation(
     Declaration(
-        "Stop the daemon",
+        "Kill the daemon",
         "node kill NODE",
         risk="This action ends the daemon without first stopping the highly available services that run on the node.",
         route="POST /nodes/{nodeid}/kill",

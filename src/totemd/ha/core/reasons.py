@@ -13,6 +13,11 @@ MOVED: Final = "an administrator moved it"
 SETTLED: Final = "it has not moved or restarted recently"
 
 
+def in_retrospect(reason: str) -> str:
+    """Put a former owner's condition into the past tense. The record keeps it after a drain or reboot has ended."""
+    return reason.replace("released the service because the node is ", "released the service because the node was ")
+
+
 def why_inherited(stored: OwnerRecord, boot_id: str) -> str:
     """Say why a runner takes over a record that names its own host."""
     if stored.owner.instance == RESERVED:

@@ -51,12 +51,12 @@ function askForLogin() {
   };
 }
 
-async function refresh() {
+async function refresh(headers = {}) {
   const number = ++refreshes;
   const query = location.search;
   let intervalS = RETRY_S;
   try {
-    const response = await request("GET", `/view${location.pathname}${query}`);
+    const response = await request("GET", `/view${location.pathname}${query}`, { headers });
     const view = new DOMParser().parseFromString(await response.text(), "text/html").body.firstElementChild;
     // The user has typed on, and another request follows.
     if (query !== location.search) return;
@@ -90,6 +90,9 @@ async function refresh() {
   if (intervalS && !document.hidden) timer = setTimeout(refresh, intervalS * 1000);
 }
 
+// The server must not answer with a state from before the action.
+const refreshAfterAction = () => refresh({ "Totemd-After-Action": "1" });
+
 async function copy(button) {
   await navigator.clipboard.writeText(button.dataset.copy);
   const label = button.textContent;
@@ -108,7 +111,7 @@ document.addEventListener("click", async (event) => {
     else if (button.dataset.edit) await openEditor(JSON.parse(button.dataset.edit));
     else if (button.id === "logout") await logOut().finally(dismissTasks);
     else return;
-    await refresh();
+    await refreshAfterAction();
     // If the action has made its own button disappear, the keyboard continues nearby.
     if (document.activeElement === document.body) (section?.isConnected && section.querySelector("button, a") || main).focus();
   } catch (error) {
@@ -127,7 +130,7 @@ for (const link of document.querySelectorAll("nav a")) {
   if ([location.pathname, `${location.pathname}s`].includes(link.pathname)) link.setAttribute("aria-current", "page");
 }
 
-document.addEventListener("taskend", refresh);
+document.addEventListener("taskend", refreshAfterAction);
 document.addEventListener("visibilitychange", () => document.hidden || refresh());
 // Opening another login link in this tab changes only the fragment, which does not reload the page.
 addEventListener("hashchange", () => location.hash.startsWith("#login=") && startFromLink());
