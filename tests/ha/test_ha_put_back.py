@@ -9,8 +9,8 @@ from totemd.files.core.steps import CheckVersion, MakeDirectory, Put, Rename
 from totemd.files.core.tree import Rights
 from totemd.ha.core.documents import decode, encode
 from totemd.ha.core.migration import Manner
-from totemd.ha.core.model import DEFINITIONS, OWNERS, POLICY, ROOT, Definition, Resources
-from totemd.ha.core.ownership import Blame, Contender, OwnerRecord, Terms
+from totemd.ha.core.model import DEFINITIONS, OWNERS, POLICY, ROOT, Definition, Policy, Resources
+from totemd.ha.core.ownership import AUTOMATIC, FROZEN, Blame, Contender, OwnerRecord, Terms
 from totemd.ha.file_guard import guarded
 from totemd.record import replace
 
@@ -63,6 +63,25 @@ def test_a_deleted_definition_returns_without_a_request():
         state = state_with({f"{OWNERS}/web": OwnerRecord(Contender(), Terms(), request=7, blame=blame)})
         assert stored(state, WAYS["put"]) == replace(SETTINGS, request=request)
     assert stored(state_with({}), [Rename("/saved", ROOT)]).target == 0
+
+
+@pytest.mark.parametrize(
+    ("mode", "for_all", "in_copy", "expected"),
+    [
+        (AUTOMATIC, False, True, False),
+        (FROZEN, False, False, True),
+        (FROZEN, True, False, False),
+        (FROZEN, True, True, True),
+    ],
+)
+def test_a_running_service_without_a_valid_definition_keeps_its_state(mode, for_all, in_copy, expected):
+    owner = OwnerRecord(Contender("runner", 1), Terms(mode=mode), state="running")
+    files = {f"{OWNERS}/web": owner, POLICY: Policy(maintenance=for_all)}
+    copy = replace(SETTINGS, started=False, maintenance=in_copy)
+    steps = [Put(PATH, encode(copy))]
+    assert stored(state_with(files), steps) == replace(SETTINGS, maintenance=expected)
+    files[f"{OWNERS}/web"] = replace(owner, state="stopping")
+    assert stored(state_with(files), steps) == copy
 
 
 def test_service_operations_and_other_files_are_left_alone():

@@ -12,8 +12,9 @@ from totemd.files.core.steps import Put
 from totemd.files.core.tree import Tree
 from totemd.ha.core.documents import InvalidDocument, decode, encode
 from totemd.ha.core.migration import Manner
-from totemd.ha.core.model import DEFINITIONS, OWNERS, Definition, is_momentary, validate_name
-from totemd.ha.core.ownership import OwnerRecord
+from totemd.ha.core.model import DEFINITIONS, OWNERS, POLICY, Definition, Policy, is_momentary, validate_name
+from totemd.ha.core.ownership import FROZEN, OwnerRecord
+from totemd.ha.core.states import State
 from totemd.record import replace
 
 T = TypeVar("T")
@@ -23,7 +24,9 @@ COMMAND_FIELDS: Final = ("started", "started_since", "maintenance", "request", "
 _DEFINITIONS: Final = split(DEFINITIONS)
 
 
-def without_commands(copy: Definition, current: Definition | None, owner: OwnerRecord | None) -> Definition:
+def without_commands(
+    copy: Definition, current: Definition | None, owner: OwnerRecord | None, policy: Policy
+) -> Definition:
     """Return the settings of `copy` with the commands that are in force."""
     acknowledged = {warning for warning in copy.acknowledged if not is_momentary(warning)}
     if current:
@@ -35,10 +38,21 @@ def without_commands(copy: Definition, current: Definition | None, owner: OwnerR
     copy = replace(copy, target=0, manner=Manner.ANY, adopt=0)
     if owner is None:
         return copy
+    copy = _with_state_of(owner, copy, policy)
     # Any other number would count as a request, which resumes a suspended service.
     request = max(owner.request, owner.blame.request)
     started_since = copy.started_since if request == copy.request else 0
     return replace(copy, request=request, restart=0, started_since=started_since)
+
+
+def _with_state_of(owner: OwnerRecord, copy: Definition, policy: Policy) -> Definition:
+    """An owner goes on with the last valid definition, so its record shows some of the commands in force."""
+    if owner.state != State.RUNNING:
+        return copy
+    if owner.terms.mode != FROZEN:
+        return replace(copy, started=True, maintenance=False)
+    # The maintenance of all services hides whether this one has its own.
+    return replace(copy, started=True, maintenance=copy.maintenance or not policy.maintenance)
 
 
 def holds_definitions(place: Names) -> bool:
@@ -57,7 +71,9 @@ def content_for(tree: Tree, place: Names, data: bytes) -> bytes:
     except InvalidDocument:
         return data
     current = _stored(tree, Definition, f"{DEFINITIONS}/{name}")
-    harmless = without_commands(copy, current, _stored(tree, OwnerRecord, f"{OWNERS}/{name}"))
+    owner = _stored(tree, OwnerRecord, f"{OWNERS}/{name}")
+    policy = _stored(tree, Policy, POLICY) or Policy()
+    harmless = without_commands(copy, current, owner, policy)
     return data if harmless == copy else encode(harmless)
 
 
