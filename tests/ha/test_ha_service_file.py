@@ -249,6 +249,16 @@ def test_the_effect_on_a_running_service(cluster, lines, effect):
     assert cluster.apply(WEB + lines) == {"web": effect}
 
 
+@pytest.mark.parametrize(
+    ("line", "effect"), [("watchdog = 30", "move"), ('address = "192.0.2.1/24"', "move"), ("allow = [1, 2]", "none")]
+)
+def test_the_effect_of_settings_that_the_owner_cannot_meet(cluster, line, effect):
+    answers = {1: Assessment(problem="no such device"), 2: Assessment()}
+    cluster._ask = lambda _, inquiries: {inquiry.name: answers for inquiry in inquiries}
+    cluster.define("web", on=1)
+    assert cluster.apply(WEB + line) == {"web": effect}
+
+
 def test_live_state_stays(cluster):
     cluster.define("db", started=False, acknowledged=("unobserved:2", "frozen:a"))
     cluster.define("web", on=1, request=1, target=2, manner=Manner.LIVE)
@@ -283,6 +293,19 @@ def test_a_part_passes_only_from_a_stopped_service(cluster):
     assert cluster.inquiries[0].beside == (Neighbour("db", ("web.service",)),)
 
 
+@pytest.mark.parametrize("rest", ["", DB])
+def test_a_pulled_in_unit_counts_as_free_only_while_its_service_stays_stopped(cluster, rest):
+    def start():
+        cluster.define("db", on=1, units=("needy.service",))
+
+    text = f'[service.new]\nunit = "helper"\n{rest}'
+    start()
+    cluster.apply(text, prune=True, dry_run=True)
+    assert not cluster.inquiries[0].beside
+    cluster.define("db", started=False, units=("needy.service",))
+    cluster.refuses(text, "changed service db meanwhile", prune=True, meanwhile=start)
+
+
 def test_a_pruned_service_is_deleted_only_once_it_has_stopped(cluster):
     admin = Admin(None, None)
     admin._access = cluster
@@ -300,6 +323,15 @@ def test_a_pruned_service_is_deleted_only_once_it_has_stopped(cluster):
     cluster.define("db", started=False)
     admin.remove_once_stopped(cluster.plan.stopping, 0, print)
     assert "db" not in cluster.definitions
+
+
+def test_a_pruned_service_stays_if_someone_starts_it_after_its_stop(cluster):
+    admin = Admin(None, None)
+    admin._access = cluster
+    admin.wait = lambda *_: cluster.define("db")
+    with pytest.raises(Refused):
+        admin.remove_once_stopped(["db"], 0, print)
+    assert "db" in cluster.definitions
 
 
 def test_a_concurrent_change_is_not_overwritten(cluster):

@@ -1,6 +1,6 @@
 """The operations that export all services as a file, and apply such a file."""
 
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import Annotated, Final, TypeAlias
 
@@ -14,6 +14,7 @@ from totemd.ha.admin import Operation as Change
 from totemd.ha.admin import summary
 from totemd.ha.admin.file_plan import FilePlan, FileProposal, ServiceDifference
 from totemd.ha.admin.preview import Preview
+from totemd.ha.core.states import State
 from totemd.ha.service_file.reading import ServiceFile, describe_errors, parse
 from totemd.ha.service_file.writing import export
 from totemd.ha.status import Overview, View
@@ -115,6 +116,8 @@ def apply_services(
     proposal = FileProposal(with_node_ids(before, file), prune, force, dry_run, is_token=not session.is_local)
     plan, change = session.services.apply(proposal, session.connect, previewed, session.progress)
     view = _finish(session, plan, change, wait_s) if change.changed and not dry_run else plan.view
+    for text in _unchanged_failures(view, file.services.keys() - plan.changed.keys()):
+        session.warn(text)
     unlisted = () if prune else tuple(plan.unlisted)
     overview = services.bounded_overview(view, plan.changed)
     return AppliedServices(change.changed, tuple(plan.differences(names)), unlisted, overview)
@@ -137,6 +140,16 @@ def _finish(session: Session, plan: FilePlan, change: Change, wait_s: float) -> 
     for text in services.waiting_warnings(view, defined):
         session.warn(text)
     return view
+
+
+def _unchanged_failures(view: View, names: Iterable[str]) -> Iterator[str]:
+    """Otherwise the repeat of a failed run would look like a cure."""
+    for name in sorted(view.snapshot.definitions.keys() & names):
+        if view.placement(name).runs:
+            continue
+        service = view.service(name)
+        if service.state in (State.FAILED, State.BLOCKED, State.LOST):
+            yield summary(service)
 
 
 def _unfinished(what: str, error: TotemdClientError) -> Refused:

@@ -47,6 +47,7 @@ def test_a_service_that_fails_to_stop_is_not_pruned(site, apply):
     site.hake.faults.add("hangs")
     assert "the file was applied, but not all services were removed" in apply(DB, "--prune", 1).err
     assert site.services()["web"]["state"] == "blocked"
+    assert "web is blocked" in apply(WEB + DB).err
     site.hake.faults.clear()
     retry_until("the stop", lambda: site.services()["web"]["state"] == "stopped")
     apply(DB, "--prune")

@@ -53,6 +53,8 @@ def submit_file(
 def _check_undisturbed(first: FilePlan, plan: FilePlan) -> None:
     """Refuse to overwrite a change that was made meanwhile. The same file, applied in parallel, leaves none to make."""
     expected = {*first.changed, *first.pruned}.difference(plan.unexamined())
+    # The nodes have answered as if the givers' units were free, including those that are only pulled in.
+    expected -= _givers(first) - _givers(plan)
     for name in (*plan.changed, *plan.pruned):
         before = first.view.snapshot.definitions.get(name)
         if name not in expected or not same_settings(before, plan.view.snapshot.definitions.get(name)):
@@ -78,8 +80,8 @@ def _examine(plan: FilePlan, proposal: FileProposal, ask: Ask) -> Answers:
     definitions = plan.unexamined()
     if not definitions:
         return {}
-    renewed = {name for name in (*definitions, *plan.pruned) if _has_other_units(plan, name)}
-    givers = {name for name in renewed if name in view.snapshot.definitions and is_at_rest(view, name)}
+    renewed = {name for name in definitions if _has_other_units(plan, name)}
+    givers = _givers(plan)
 
     def inquiry(name: str, others: set[str]) -> Inquiry:
         beside = (_neighbour(other, definitions.get(other, BLANK)) for other in sorted(others - {name}))
@@ -114,6 +116,13 @@ def _neighbour(name: str, definition: Definition) -> Neighbour:
 def _has_other_units(plan: FilePlan, name: str) -> bool:
     old = plan.view.snapshot.definitions.get(name, BLANK)
     return _neighbour(name, old) != _neighbour(name, plan.changed.get(name, BLANK))
+
+
+def _givers(plan: FilePlan) -> set[str]:
+    """Return the stopped services whose present units may pass to others."""
+    view = plan.view
+    names = view.snapshot.definitions.keys() & {*plan.changed, *plan.pruned}
+    return {name for name in names if _has_other_units(plan, name) and is_at_rest(view, name)}
 
 
 def _related(answers: Answers, *, knows_disks: bool) -> dict[str, set[str]]:

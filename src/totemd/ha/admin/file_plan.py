@@ -299,7 +299,12 @@ class FilePlan:
         placement = self._future.placement(name)
         if placement.ban(nodeid) or placement.reason_to_move:
             return ServiceEffect.MOVE
-        if not same_resources(old.resources, new.resources):
+        restarts = not same_resources(old.resources, new.resources)
+        gains_watchdog = new.terms.watchdog_s and not old.terms.watchdog_s
+        answer = self._answers.get(name, {}).get(nodeid, Assessment())
+        if answer.problem and (restarts or gains_watchdog):
+            return ServiceEffect.MOVE
+        if restarts:
             return ServiceEffect.RESTART
         has_other_command = new.supervision.check_command != old.supervision.check_command
         if new.follow and (new.follow != old.follow or has_other_command):
