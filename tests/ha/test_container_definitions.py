@@ -94,9 +94,11 @@ def test_an_absent_store_is_no_fault_of_the_definition(tmp_path, monkeypatch):
 def podman(tmp_path, monkeypatch):
     """Install a podman that answers an inspection with a shell command. Return the file that its `rm` creates."""
 
-    def install(answer):
+    def install(answer, before_removal=":"):
         program = tmp_path / "podman"
-        program.write_text(f'#!/bin/sh\nif [ "$1" = rm ]; then : >{tmp_path}/removed; else {answer}; fi\n')
+        program.write_text(
+            f'#!/bin/sh\nif [ "$1" = rm ]; then {before_removal}; : >{tmp_path}/removed; else {answer}; fi\n'
+        )
         program.chmod(0o755)
         return tmp_path / "removed"
 
@@ -118,6 +120,12 @@ def test_a_container_that_may_have_been_made_to_last_is_not_removed(podman, answ
     removed = podman(answer)
     containers.clean_up("podman", "web")
     assert removed.exists() == is_removed
+
+
+def test_a_removal_that_fails_at_first_is_repeated(podman, tmp_path):
+    removed = podman("echo true", before_removal=f"[ -e {tmp_path}/tried ] || {{ : >{tmp_path}/tried; exit 125; }}")
+    containers.clean_up("podman", "web")
+    assert removed.exists()
 
 
 def test_the_unit_removes_no_container_without_that_check():

@@ -149,7 +149,10 @@ def _remove_from_podman(container: str) -> None:
         doubt = "which podman cannot inspect"
     else:
         # Without a container, this removes the storage that a crash has left.
-        _run("podman", "rm", "--force", "--ignore", "--time=0", container)
+        removal = ("podman", "rm", "--force", "--ignore", "--time=0", container)
+        if _run(*removal).returncode:
+            # If the container's monitor was killed, podman 5.4 only records the exit at the first attempt.
+            _run(*removal)
         return
     print(
         f"keeping the container {container}, {doubt}; "
