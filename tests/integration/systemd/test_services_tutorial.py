@@ -7,8 +7,8 @@ from contextlib import ExitStack
 import pytest
 
 from totemd_lab import faults
-from totemd_lab.booted import NAMES
-from totemd_lab.console import steps
+from totemd_lab.booted import NAMES, ROOT
+from totemd_lab.console import Step, steps
 from totemd_lab.failover.clusters import WebServers
 from totemd_lab.requirements import refuse
 
@@ -18,6 +18,8 @@ pytestmark = [pytest.mark.root, pytest.mark.systemd]
 def test_the_tutorial_moves_nginx_between_hosts_without_an_overlap(tutorials):
     if not (shutil.which("nginx") and shutil.which("curl")):
         refuse("needs the packages nginx and curl")
+    # A later release prints every line that an earlier one has shown, and may add lines between them.
+    matches = Step.is_within if tutorials == ROOT / "docs" else Step.abridges
     pages = []
     with ExitStack() as stack:
         cluster = WebServers(stack)
@@ -33,7 +35,7 @@ def test_the_tutorial_moves_nginx_between_hosts_without_an_overlap(tutorials):
             if on := re.search(r"power (\w+) on", step.prose):
                 cluster.node(on[1]).start()
             if not step.command.startswith("apt "):
-                pages += re.findall(r"hello from (\w+)", "".join(cluster.type([step])))
+                pages += re.findall(r"hello from (\w+)", "".join(cluster.type([step], matches)))
         assert pages == ["hake", "ling", "ling"]
         assert not cluster.observer.outcome(since=0).overlap
         for name in NAMES:
