@@ -92,6 +92,19 @@ def test_help_is_a_word_at_every_level(parser, line, command, capsys):
     assert capsys.readouterr().out == parser.find(command.split()).format_help()
 
 
+@pytest.mark.parametrize("line", ["service stop web help", "files mv /a /b help", "lock a --wait 1 help -- true"])
+def test_a_surplus_name_is_an_error_even_if_it_is_help(parser, line):
+    with pytest.raises(WrongUsage, match="unrecognized arguments: help"):
+        parse(parser, line)
+
+
+def test_an_alias_prints_its_error_where_its_command_does(capsys):
+    assert ctl.main(["--json", "cluster", "config", "set"]) == 64
+    expected = capsys.readouterr()
+    assert ctl.main(["--json", "config", "set"]) == 64
+    assert capsys.readouterr() == expected
+
+
 def test_help_names_an_unknown_command(parser):
     with pytest.raises(WrongUsage, match=r"no command 'reboot' \(see totemctl node --help"):
         parse(parser, "help node reboot")

@@ -84,6 +84,16 @@ def test_an_id_is_freed_only_if_nothing_has_changed(world, way, do, given, chang
     assert len(runs) == (1 if changes else 2)
 
 
+@pytest.mark.parametrize("program", ["-- mysql", "mysql", "--wait 1 -- mysql"])
+def test_a_repeat_may_change_our_socket_but_not_that_of_a_wrapped_program(world, program):
+    command = Mock(return_value=0)
+    for ours in ("/a", "/b"):
+        assert totemctl(command, "lock", "--socket", ours, "db", *program.split(), "--socket", "/first") == 0
+    with pytest.raises(Refused, match="different request"):
+        totemctl(command, "lock", "db", *program.split(), "--socket", "/second")
+    command.assert_called_once()
+
+
 @pytest.mark.parametrize("words", ["files put /a", "files import", "cluster config apply"])
 def test_a_repeat_with_other_content_is_refused(world, tmp_path, words):
     file, command = tmp_path / "input", Mock(return_value=0)

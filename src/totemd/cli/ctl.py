@@ -1016,7 +1016,7 @@ def main(argv: Sequence[str] | None = None) -> int:
     arguments = argparse.Namespace(first_word=None)
 
     def report(text: str, status: int) -> int:
-        also_as_result = "cluster" in words or arguments.first_word in ("node", "doctor")
+        also_as_result = "cluster" in words or arguments.first_word in ("config", "node", "doctor")
         print_error(text, status, as_json=as_json, also_as_result=also_as_result)
         return status
 

@@ -169,7 +169,9 @@ class Parser(argparse.ArgumentParser):
 
     def parse_known_args(self, args: Any = None, namespace: Any = None) -> Any:
         arguments, unknown = super().parse_known_args(args, namespace)
-        if unknown == ["help"]:
+        words = sys.argv[1:] if args is None else list(args)
+        # After other arguments, `help` may be a surplus name, and a script must not get status 0 for that.
+        if words == unknown == ["help"]:
             self._exit_with_help(())
         return arguments, unknown
 

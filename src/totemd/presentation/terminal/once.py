@@ -36,11 +36,16 @@ class _Copy:
         return getattr(self._stream, name)
 
 
-def _request(words: Sequence[str]) -> list[str]:
-    """Return the words without the options that may differ in a repeat."""
+def _request(words: Sequence[str], wrapped: Sequence[str]) -> list[str]:
+    """Return the words without totemctl's options that may differ in a repeat.
+
+    `wrapped` are the last words, if they are the command line of another program.
+    """
     skipped = ("--socket", "--files-socket", "--change-id")
-    pairs = zip(["", *words], words, strict=False)
-    return [word for before, word in pairs if before not in skipped and word.partition("=")[0] not in skipped]
+    own = words[: len(words) - len(wrapped)]
+    pairs = zip(["", *own], own, strict=False)
+    kept = [word for before, word in pairs if before not in skipped and word.partition("=")[0] not in skipped]
+    return [*kept, *wrapped]
 
 
 def _input_digest(arguments: Namespace) -> list[str]:
@@ -60,7 +65,8 @@ class Once(ExitStack):
 
     def __init__(self, arguments: Namespace, words: Sequence[str]) -> None:
         super().__init__()
-        self._arguments, self._request = arguments, _request(words) + _input_digest(arguments)
+        self._arguments = arguments
+        self._request = _request(words, vars(arguments).get("command", ())) + _input_digest(arguments)
         self._task: Task | None = None
         self._output = _Copy()
         self._needs_id = arguments.change_id is None
