@@ -259,6 +259,22 @@ def test_the_effect_of_settings_that_the_owner_cannot_meet(cluster, line, effect
     assert cluster.apply(WEB + line) == {"web": effect}
 
 
+@pytest.mark.parametrize(("problem", "line"), [("not installed", ""), ("", "allow = 1")])
+def test_a_service_that_no_allowed_node_can_run_stops(cluster, problem, line):
+    answers = {1: Assessment(problem="not installed"), 2: Assessment(problem=problem)}
+    cluster._ask = lambda _, inquiries: {inquiry.name: answers for inquiry in inquiries}
+    cluster.define("web", on=1)
+    assert cluster.apply(f'[service.web]\nunit = "wbe"\n{line}', force=True) == {"web": "stop"}
+
+
+def test_a_rename_without_prune_gets_advice_that_works(cluster):
+    renamed = WEB.replace("service.web", "service.www")
+    cluster.define("web", on=1)
+    cluster.refuses(renamed, "line 2: .*not in the file.*`totemctl service stop web`, and apply with --prune")
+    cluster.define("web", started=False)
+    assert cluster.apply(renamed, prune=True) == {"www": "start", "web": "none"}
+
+
 def test_live_state_stays(cluster):
     cluster.define("db", started=False, acknowledged=("unobserved:2", "frozen:a"))
     cluster.define("web", on=1, request=1, target=2, manner=Manner.LIVE)

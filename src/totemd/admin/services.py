@@ -488,7 +488,9 @@ def drain_node(
     change = session.services.drain(nodeid, manner=_manner(live=live, save=save), dry_run=dry_run)
     if dry_run:
         return _rehearsed(view, change, view.owned_by(nodeid))
-    advice = f"{view.label(nodeid)} was drained. `totemctl node undrain` lets it run services again."
+    advice = (
+        f"{view.label(nodeid)} was drained. `totemctl node undrain {shlex.quote(node)}` lets it run services again."
+    )
     return _finish(session, change, wait_s, view.owned_by(nodeid), advice, before=view)
 
 

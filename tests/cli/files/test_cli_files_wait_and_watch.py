@@ -9,6 +9,7 @@ import threading
 import time
 from contextlib import contextmanager
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from hypothesis import given, settings
@@ -61,6 +62,19 @@ def test_wait_needs_a_store_and_quorum(store, capsys):
     starting.start()
     assert waited(capsys, "--no-mount", "--timeout", "60")[0] == 0
     starting.join()
+
+
+def test_wait_gives_no_advice_while_the_host_may_be_booting(tmp_path, capsys, monkeypatch):
+    command = ["files", "wait", "--socket", str(tmp_path / "absent"), "--timeout", "60"]
+    clock = SimpleNamespace(now=0)
+    clock.monotonic = lambda: clock.now
+    clock.sleep = lambda _: setattr(clock, "now", clock.now + 10)
+    monkeypatch.setattr(wait, "time", clock)
+    assert main(command) == 2
+    early, later, failure = capsys.readouterr().err.splitlines()
+    assert early == "totemctl: waiting for the shared files"
+    assert "Start totemd-files" in later
+    assert "Start totemd-files" in failure
 
 
 def test_wait_does_not_trust_a_status_that_the_cluster_does_not_confirm(tmp_path, capsys, monkeypatch):

@@ -21,12 +21,16 @@ ANSWER_MIN_S: Final = 1.0
 
 ANSWER_MAX_S: Final = 10.0
 
+STARTUP_S: Final = 15.0
+"""How long to wait before printing reasons. They advise starting programs that, after a boot, start by themselves."""
+
 
 def wait(arguments: Namespace) -> int:
     """Run `totemctl files wait`."""
     deadline = inf if arguments.timeout is None else time.monotonic() + arguments.timeout
     mount = None if arguments.no_mount else Path(arguments.mount).absolute()
     remind = Reminder()
+    explain_at = time.monotonic() + STARTUP_S
     while True:
         answer_s = min(ANSWER_MAX_S, max(ANSWER_MIN_S, deadline - time.monotonic()))
         try:
@@ -39,7 +43,8 @@ def wait(arguments: Namespace) -> int:
         if time.monotonic() >= deadline:
             raise NoQuorumError(f"the shared files are not ready after {arguments.timeout:g} s: {reason}")
         if not arguments.json:
-            remind(f"waiting for the shared files: {reason}")
+            explanation = f": {reason}" if time.monotonic() >= explain_at else ""
+            remind(f"waiting for the shared files{explanation}")
         time.sleep(RETRY_S)
     if arguments.json:
         print_json({"version": version, "mount": None if mount is None else str(mount)})

@@ -189,6 +189,10 @@ class FilePlan:
     def _check_handover(self, part: str) -> None:
         """Nothing orders one service's stop before another's start, so the part could be active on two nodes."""
         giver = self.view.snapshot.user_of(part)
+        if giver in self.unlisted and giver not in self.pruned:
+            text = f"{part} already belongs to service {giver}, which is not in the file"
+            advice = f"to rename or replace {giver}, run `totemctl service stop {giver}`, and apply with --prune"
+            raise Refused("invalid", f"{text}; {advice}")
         is_dropped = giver in self.changed and part not in self.changed[giver].resources.exclusive
         if (is_dropped or giver in self.pruned) and not is_at_rest(self.view, giver):
             text = f"{part} can be taken from service {giver} only while that is stopped"
@@ -303,7 +307,9 @@ class FilePlan:
         gains_watchdog = new.terms.watchdog_s and not old.terms.watchdog_s
         answer = self._answers.get(name, {}).get(nodeid, Assessment())
         if answer.problem and (restarts or gains_watchdog):
-            return ServiceEffect.MOVE
+            allowed = [reply for other, reply in self._answers[name].items() if not new.allow or other in new.allow]
+            fits_nowhere = all(reply.problem for reply in allowed)
+            return ServiceEffect.STOP if restarts and fits_nowhere else ServiceEffect.MOVE
         if restarts:
             return ServiceEffect.RESTART
         has_other_command = new.supervision.check_command != old.supervision.check_command

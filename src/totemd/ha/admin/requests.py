@@ -167,7 +167,7 @@ def why_pending(name: str, written: int, view: View) -> str:
         done = False
     # Until the owner has given up the addresses, a check that fails there has not had its effect.
     done = done and not placement.fitness[owner].check_fails
-    return "" if done else f"waiting for {service.node} to finish starting or moving service {name}"
+    return "" if done else f"waiting for {service.node} to act on the request for service {name}"
 
 
 def failure(service: ServiceStatus, remark: str = "") -> Refused:

@@ -233,7 +233,7 @@ class Placement:
             return next((one.text for one in failed if one.id not in self.definition.acknowledged), "")
         own, needed = fitness.exposure.qemu_version, self.fitness.get(source, fitness).exposure.qemu_version
         if needed and not own:
-            return "the node has not yet tried to start the guest"
+            return "the node has not yet checked whether it could run the guest"
         if own and own < needed:
             return f"its QEMU {'.'.join(map(str, own))} is older than the guest's {'.'.join(map(str, needed))}"
         return ""
