@@ -99,11 +99,12 @@ def wait_healthy(site, name="n3"):
     wait_for(site, name, lambda output: not re.search(rf"(?m)^(CRITICAL|WARNING|unknown) (?!.*{BUSY})", output))
 
 
-def wait_named(site, victim, check, words):
-    """Wait until the victim and n3 put the fault first. Return the lines of its check on n3."""
+def wait_named(site, victim, check, words, *causes):
+    """Wait until the victim and n3 put the fault or its cause first. Return the lines of its check on n3."""
     result = re.compile(rf"(?m)^[A-Z]+ +{check} .*{words}.*\n.*")
+    headline = "|".join((words, BUSY, *causes))
     for name in (victim, "n3"):
-        output = wait_for(site, name, lambda output: re.match(f".*({words}|{BUSY})", output) and result.search(output))
+        output = wait_for(site, name, lambda output: re.match(f".*({headline})", output) and result.search(output))
     return result.search(output)[0]
 
 
@@ -286,7 +287,8 @@ def test_reported_incidents_that_heal(make_site):
 def test_a_slow_link(make_site):
     site = make_site(3, failure_timeout_s=15)
     with faults.impaired(site, site.node("n2"), Impairment(delay_s=0.4)):
-        wait_named(site, "n2", "latency", "the network of .*2")
+        # To the ring, a delay that begins suddenly looks like a queue.
+        wait_named(site, "n2", "latency", "the network of .*2", "n2 holds the ring back")
     wait_healthy(site)
 
 
