@@ -77,6 +77,7 @@ set -e
 export CIB_file=/run/example.xml
 cibadmin --empty | sed 's/<cib /&have-quorum="1" /' >$CIB_file
 crm configure load update -
+crm_attribute --name startup-fencing --update false
 crm_verify -VV --xml-file $CIB_file
 """
 
@@ -202,7 +203,7 @@ def check_foreign_examples(site):
     misspelled = examples("keepalived")[PRIORITIES].replace("priority", "priorty")
     assert "priorty" in site.shell("hake", verify, misspelled, check=False)
 
-    nodes = "node 1: hake\nnode 2: ling\nproperty startup-fencing=false\n"
+    nodes = "node 1: hake\nnode 2: ling\n"
     for heading, text in examples("crmsh").items():
         fencing = "" if "stonith-enabled" in text else "property stonith-enabled=false\n"
         output = site.shell("hake", VERIFY_CIB, nodes + fencing + text)
