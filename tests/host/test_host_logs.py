@@ -12,6 +12,7 @@ from pathlib import Path
 
 import pytest
 
+from descriptors import leaked_since, open_descriptors
 from totemd.config.model import SYSLOG_FACILITIES, LogDestinations, LoggingSettings
 from totemd.host import logs
 from totemd.host.logs import DIFFERENT_PER_PERIOD, LEVELS, REPEATS_PER_PERIOD, Logger
@@ -194,14 +195,14 @@ def test_new_settings_take_effect_at_once(tmp_path: Path) -> None:
 
 
 def test_files_are_closed_when_they_are_replaced(tmp_path: Path) -> None:
-    before = len(os.listdir("/proc/self/fd"))
+    before = open_descriptors()
     logger = Logger(QUIET)
     for number in range(20):
         logger.configure(replace(QUIET, to_logfile=True, logfile=str(tmp_path / f"log{number}")))
         logger.log("info", "MAIN", "news")
     logger.configure(QUIET)
     logger.close()
-    assert len(os.listdir("/proc/self/fd")) == before
+    assert not leaked_since(before)
 
 
 STUCK = """

@@ -12,6 +12,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from descriptors import leaked_since, open_descriptors
 from totemd.errors import MachineError
 from totemd.host.state import StateDirectory, replace_file
 from totemd.totem.membership.stored_number import stored_at_start
@@ -128,7 +129,7 @@ def test_write_that_is_cut_short_is_an_error(state: StateDirectory, monkeypatch:
 
 
 def test_no_descriptor_is_lost_when_the_disk_fails(state: StateDirectory, monkeypatch: pytest.MonkeyPatch) -> None:
-    before = len(os.listdir("/proc/self/fd"))
+    before = open_descriptors()
     for call in SYSCALLS:
         for number in (1, 2):
             with monkeypatch.context() as patch:
@@ -137,7 +138,7 @@ def test_no_descriptor_is_lost_when_the_disk_fails(state: StateDirectory, monkey
                     state.store_ring_seq(NEW)
                 except MachineError:
                     continue
-    assert len(os.listdir("/proc/self/fd")) == before
+    assert not leaked_since(before)
 
 
 @pytest.mark.parametrize(

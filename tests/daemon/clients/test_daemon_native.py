@@ -13,6 +13,7 @@ from typing import Any
 import pytest
 import trio
 
+from descriptors import leaked_since, open_descriptors
 from totemd.daemon.clients import native as clients
 from totemd.daemon.clients.native import Clients, connections_max
 from totemd.errors import MachineError
@@ -351,7 +352,7 @@ async def test_stopping_daemon_notifies_its_clients(daemon: Daemon) -> None:
 
 @pytest.mark.trio
 async def test_no_descriptor_or_session_leaks(daemon: Daemon) -> None:
-    before = len(os.listdir("/proc/self/fd"))
+    before = open_descriptors()
     for _ in range(50):
         client = await daemon.connect()
         await client.stream.send_all(b"\0\0\0\0")
@@ -360,7 +361,7 @@ async def test_no_descriptor_or_session_leaks(daemon: Daemon) -> None:
         await stranger.stream.aclose()
     await daemon.count(0)
     with trio.fail_after(WAIT_S):
-        while len(os.listdir("/proc/self/fd")) > before:
+        while open_descriptors() - before:
             await trio.sleep(0.01)
     assert daemon.clients._connections == set()
 
@@ -475,13 +476,13 @@ def test_a_non_socket_file_is_not_removed(tmp_path: Path, make: Callable[[Path],
 
 
 def test_unusable_socket_paths(tmp_path: Path) -> None:
-    before = len(os.listdir("/proc/self/fd"))
+    before = open_descriptors()
     (tmp_path / "file").touch()
     with pytest.raises(MachineError, match=r"cannot listen on .*File exists"):
         Listener(tmp_path / "file" / "totemd.sock")
     with pytest.raises(MachineError, match=r"cannot listen on .*too long"):
         Listener(tmp_path / ("x" * 150) / "totemd.sock")
-    assert len(os.listdir("/proc/self/fd")) == before
+    assert not leaked_since(before)
 
 
 def test_socket_whose_directory_has_gone_can_be_closed(tmp_path: Path) -> None:

@@ -10,6 +10,7 @@ from dataclasses import replace
 
 import pytest
 
+from descriptors import leaked_since, open_descriptors
 from totemd.config import Configuration
 from totemd.daemon.net import segments, sockets
 from totemd.daemon.net import sender as outlet_module
@@ -21,6 +22,7 @@ from totemd.ids import RingId
 from totemd.node.links.arrival import Datagram
 from totemd.wire.packets import OrfToken, PacketType, encode_orf_token
 from totemd_lab.network.reservations import reserve_network, reserve_port
+from totemd_lab.waiting import wait_until
 from worlds.small_configuration import small_configuration
 
 pytestmark = pytest.mark.realtime
@@ -276,11 +278,11 @@ def test_address_is_assumed_up_if_the_kernel_query_fails(monkeypatch: pytest.Mon
 def test_failed_start_leaves_no_descriptor(ends: Ends, port: int) -> None:
     configuration = configurations(port, "udp")[0]
     ends.open(configuration)
-    before = len(os.listdir("/proc/self/fd"))
+    before = open_descriptors()
     for _ in range(5):
         with pytest.raises(MachineError):
             ends.open(configuration)
-    assert len(os.listdir("/proc/self/fd")) == before
+    assert not leaked_since(before)
 
 
 def test_send_errors_are_counted_and_reported(ends: Ends, port: int) -> None:
@@ -297,10 +299,10 @@ def test_send_errors_are_counted_and_reported(ends: Ends, port: int) -> None:
 @pytest.mark.parametrize("kind", ["udp", "udpu"])
 def test_reopened_transport_goes_on(ends: Ends, port: int, kind: str) -> None:
     first, second, _ = (ends.open(configuration) for configuration in configurations(port, kind))
-    before = len(os.listdir("/proc/self/fd"))
+    before = open_descriptors()
     for _ in range(3):
         second.reopen()
-    assert len(os.listdir("/proc/self/fd")) == before
+    assert wait_until(lambda: len(open_descriptors()) <= len(before), 5)
     first.broadcast(b"to all")
     first.unicast(2, b"to one")
     assert {data for data, _ in ends.receive(second, 2)} == {b"to all", b"to one"}

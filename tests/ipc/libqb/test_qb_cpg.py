@@ -10,6 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from descriptors import leaked_since, open_descriptors
 from totemd.config.model import AccessSettings
 from totemd.daemon.clients import shared_buffers
 from totemd.daemon.clients.shared_buffers import FileBuffers
@@ -595,12 +596,8 @@ def test_buffers_are_bounded(
     assert allocate(Client(world, 2, ME), *buffer_file(tmp_path, b"x")) == (0, Code.OK)
 
 
-def descriptors() -> int:
-    return len(os.listdir("/proc/self/fd"))
-
-
 def test_hostile_paths(world: World, memory: FileBuffers, tmp_path: Path) -> None:
-    before = descriptors()
+    before = open_descriptors()
     client = Client(world, credentials=ME)
     path, size = buffer_file(tmp_path, b"mine")
     secret = tmp_path / "secret"
@@ -639,7 +636,7 @@ def test_hostile_paths(world: World, memory: FileBuffers, tmp_path: Path) -> Non
     assert set(tmp_path.iterdir()) == kept
     assert secret.read_bytes() == bytes(100)
     assert len(memory) == 0
-    assert descriptors() == before
+    assert not leaked_since(before)
 
 
 def test_zero_copy_is_rejected_without_file_support(world: World) -> None:

@@ -8,6 +8,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from descriptors import leaked_since, open_descriptors
 from totemd.daemon.clients.qb_sockets import abstract_address, receive_with_credentials
 from totemd.errors import BadRing
 from totemd.ipc.libqb import handshake
@@ -48,9 +49,9 @@ def test_credentials_come_with_the_first_bytes_and_no_descriptor_stays_open() ->
     here, there = socket.socketpair()
     with here, there:
         here.setsockopt(socket.SOL_SOCKET, socket.SO_PASSCRED, 1)
-        before = len(os.listdir("/proc/self/fd"))
+        before = open_descriptors()
         socket.send_fds(there, [bytes(24)], [0, 1, 2])
         data, credentials = receive_with_credentials(here, 24)
         assert data == bytes(24)
         assert credentials == Credentials(os.getpid(), os.getuid(), os.getgid())
-        assert len(os.listdir("/proc/self/fd")) == before
+        assert not leaked_since(before)
