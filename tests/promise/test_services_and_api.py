@@ -19,7 +19,7 @@ from web_service import web_service
 
 pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.long, pytest.mark.forked]
 
-KEPT = Kept(free=("reason", "no_takeover", "problem", "error", "token", "revision", "request"))
+KEPT = Kept(free=("reason", "advice", "no_takeover", "problem", "error", "token", "revision", "request"))
 """Texts for people and serial numbers may differ. States, owners, settings and error codes may not."""
 SHAPE = Kept(optional=MEASURED, opaque=("service_runners",))
 """The keys of `service_runners` are random."""
