@@ -98,6 +98,7 @@ def tapped(site, host, capture):
     with closing(Process(Machine(), command, output, {"PYTHONPATH": str(ROOT / "tests/lab")})):
         site.wait("the capture begins", lambda: "ready" in output.read_text())
         yield
+        site.wait("the capture catches up", lambda: wire.queued_bytes(host.pid) == 0)
 
 
 def ring_events(site):

@@ -24,13 +24,15 @@ HEADER_SIZE = 37
 """The header size of an encrypted datagram."""
 POOL_SIZE = 8192
 BURST = 20
+TAP_QUEUE_BYTES = 512 << 20
+"""Holds a guest's whole migration, so that a capture that waits for the CPU loses no frame."""
 
 
 def tap(file: Path, seconds: float) -> None:
     """Capture frames to a file."""
     end = time.monotonic() + seconds
     with socket.socket(socket.AF_PACKET, socket.SOCK_RAW, socket.htons(3)) as sock, file.open("wb") as out:
-        sock.setsockopt(socket.SOL_SOCKET, getattr(socket, "SO_RCVBUFFORCE", 33), 16 << 20)
+        sock.setsockopt(socket.SOL_SOCKET, getattr(socket, "SO_RCVBUFFORCE", 33), TAP_QUEUE_BYTES)
         sock.bind(("eth0", 0))
         print("ready", flush=True)
         while (rest := end - time.monotonic()) > 0:
@@ -40,6 +42,12 @@ def tap(file: Path, seconds: float) -> None:
             except TimeoutError:
                 return
             out.write(len(frame).to_bytes(4, "little") + frame)
+
+
+def queued_bytes(pid: int) -> int:
+    """Return how much the captures in a process's network namespace have yet to read."""
+    heading, *rows = (line.split() for line in Path(f"/proc/{pid}/net/packet").read_text().splitlines())
+    return sum(int(row[heading.index("Rmem")]) for row in rows)
 
 
 def frames(file: Path) -> Iterator[bytes]:
