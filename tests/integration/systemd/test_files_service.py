@@ -116,8 +116,9 @@ def test_the_installed_mount_forgets_removed_files(room: BootedCluster) -> None:
             machine.must("totemctl", "files", "rm", "-r", f"/jobs{batch}")
         return int(machine.must("ps", "-o", "rss=", "-p", server)) * 1024
 
-    before = memory_after(range(5))
-    assert memory_after(range(5, 15)) - before < 100 * 10 * 4000
+    # The memory grows for about ten batches, and then varies by 2 MB.
+    before = memory_after(range(12))
+    assert memory_after(range(12, 27)) - before < 100 * 15 * 4000
     assert "cannot free" not in machine.must("journalctl", "--unit", MOUNT)
 
 
