@@ -245,7 +245,6 @@ class Ring:
         core.now = now
         if core.membership.state is State.OPERATIONAL:
             gather.enter_gather(core, cause)
-            self._run_loopback()
 
     def renounce_grants(self, now: float) -> None:
         """Tell the other members that this node has stopped counting their votes towards quorum.
@@ -291,7 +290,6 @@ class Ring:
         core = self._core
         core.now = now
         gather.exclude(core, nodes)
-        self._run_loopback()
 
     def show(self) -> None:
         """Send a merge detect message now, so that other rings notice this one. Only the representative does so."""
@@ -462,6 +460,10 @@ class Ring:
     # Packets
 
     def _run_loopback(self) -> None:
+        """Handle the packets that this node has sent to itself.
+
+        A method that `Upper` may call must leave them to `handle_timer`, or one delivery would run inside another.
+        """
         loopback = self._core.loopback
         for _ in range(LOOPBACK_STEPS):
             if not loopback:
