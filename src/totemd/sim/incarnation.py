@@ -434,10 +434,14 @@ class Incarnation(Daemon):
             self.sim.trace.effect(self.sim.now, self.nodeid, effect)
         if isinstance(effect, WriteConfiguration) and self.replicated is not None:
             self.replicated.notice()
-        if not self._held.holding:
+        if self._held.holding:
+            if not self._held.add(effect):
+                self.end(End.EXIT, "a disk write stalled, and the queue of packets and other I/O behind it overflowed")
+        elif self.dies_in == ("sync", 0) and isinstance(effect, Unicast) and self.node.ring.state is State.RECOVERY:
+            # The token is sent before the ring is installed. The crash loses it, so only some members install.
+            self.sim.at(self.sim.now, self._perform, effect)
+        else:
             self._perform(effect)
-        elif not self._held.add(effect):
-            self.end(End.EXIT, "a disk write stalled, and the queue of packets and other I/O behind it overflowed")
         self._die_if_due()
         return self._held.writing
 
