@@ -61,6 +61,7 @@ class Attempt:
     """Whether this node has multicast its vote on the proposed change to corosync.conf, or is about to."""
     configuration: Configuration | None = None
     """The proposed configuration in parsed form. None if it is not parsed yet, or if it no longer lists this node."""
+    removes_this_node: bool = False
     key_ring: bytes | None = None
     decision_sent: bool = False
 

@@ -101,6 +101,8 @@ class Attempts:
         """Record a PREPARED message: node `sender` has accepted and stored the proposed corosync.conf change."""
         if self.current is not None and self.current.number == message.number:
             self.current.prepared.add(sender)
+            if self.current.removes_this_node and not self.current.answered:
+                self._accept_own_removal(self.current)
 
     def rejected(self, sender: NodeId, message: Rejected) -> None:
         """Record a member's vote against the proposed configuration change."""
@@ -213,6 +215,16 @@ class Attempts:
         elif empty and not attempt.firm:
             self._refuse(attempt, "the proposed nodelist must keep at least one current ring member")
         else:
+            self._accept_own_removal(attempt)
+
+    def _accept_own_removal(self, attempt: Attempt) -> None:
+        """Accept a change that removes this node, once a node that stays has checked it.
+
+        This node cannot load that file. Yet its acceptance alone could oblige the next ring to commit the change.
+        """
+        attempt.removes_this_node = True
+        agreeing = attempt.prepared.union(attempt.unable)
+        if attempt.firm or any(lists_node(attempt.subject.text, nodeid) for nodeid in agreeing):
             self._accept(attempt)
 
     def _parsed(self, attempt: Attempt, change: Change, meaning: ParseResult) -> None:
@@ -222,7 +234,7 @@ class Attempts:
             self._refuse(attempt, meaning)
             return
         if meaning is None:
-            self._accept(attempt)
+            self._accept_own_removal(attempt)
             return
         try:
             attempt.key_ring = self._environment.open_box(change)
