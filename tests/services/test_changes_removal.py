@@ -30,7 +30,7 @@ def run_only(cluster, *nodes):
 )
 def test_an_interrupted_removal_does_not_escape_the_check_of_the_votes(votes, members, removed, next_ring):
     cluster = formed(votes, members)
-    text = set_votes(cluster.text, {min(members.difference(removed)): 9}, 2)
+    text = set_votes(cluster.text, min(members.difference(removed)), 9)
     for nodeid in removed:
         text = remove_node(text, nodeid, 2)
     cluster.propose(removed[0], cluster.change(removed[0], text))
