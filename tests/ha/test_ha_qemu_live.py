@@ -353,6 +353,20 @@ def test_the_guest_runs_on_after_a_failed_copy_and_can_move_later(hosts, monkeyp
     hosts.move(source)
 
 
+def test_a_guest_can_write_after_a_cancellation_just_before_qemu_gives_up_its_disks(hosts):
+    # After the pause, QEMU takes commands while it waits for each emulated CPU in turn.
+    source = hosts.boot(f"{VIRTIO} -smp 32")
+
+    def cancel(progress):
+        if progress.is_switching:
+            raise Cancelled
+
+    for _ in range(4):
+        with pytest.raises(Cancelled):
+            hosts.copy(source, LIMITS, cancel)
+        hosts.counts_on()
+
+
 @pytest.mark.parametrize("moment", ["handshake", "copying", "switching"])
 def test_a_copy_to_a_frozen_receiver_is_aborted_after_its_sender_was_killed(hosts, monkeypatch, moment):
     monkeypatch.setattr(channel, "SILENCE_S", 2)

@@ -189,6 +189,8 @@ class Scripted(Qemu):
 
     def ask(self, command, arguments=None, fds=()):
         self.asked[command] = arguments
+        if command == "migrate-set-parameters":
+            self.replies["query-migrate-parameters"] = arguments
         if command == "migrate" and self.ending:
             self.replies["query-status"] = {"status": "postmigrate"}
             self.replies["query-migrate"] = {"status": self.ending, "ram": {"transferred": 7}}
@@ -240,7 +242,8 @@ def test_a_copy_does_not_last_forever(tmp_path, connection, monkeypatch, timeout
     qemu = Scripted(tmp_path)
     with pytest.raises(QemuError, match=cause):
         send(qemu, connection, timeout_s=timeout_s)
-    assert "migrate_cancel" in qemu.asked
+    assert "yank" in qemu.asked
+    assert "migrate_cancel" not in qemu.asked
 
 
 def test_a_copy_is_void_if_the_drives_change_meanwhile(tmp_path, connection):

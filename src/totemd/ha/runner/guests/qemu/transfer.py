@@ -160,7 +160,11 @@ def send(
 
 def abort(qemu: Qemu) -> None:
     """End any copy from this QEMU. The guest continues by itself, unless the copy was complete."""
-    qemu.ask("migrate_cancel")
+    # If QEMU 7.2 is told to cancel as it pauses the guest, it continues with inactive disks, and dies at the next
+    # write. After a broken connection it activates them, so only a migration that `_yank` cannot reach is cancelled.
+    is_from_send = qemu.ask("query-migrate-parameters").get("tls-creds") == _CREDENTIALS
+    if not is_from_send:
+        qemu.ask("migrate_cancel")
     _yank(qemu)
     qemu.wait_for_migration()
     _wait_for_run_state(qemu)
