@@ -482,3 +482,14 @@ def test_no_path_is_probed_while_a_ring_forms_without_a_dead_host(monkeypatch, s
     power_off(world, 4)
     assert world.run(3, lambda: went_on_without(world, 4))
     assert not probed
+
+
+def test_a_token_that_overtakes_a_message_shows_progress_only_once():
+    """[LATE-17]"""
+    node = formed(2).lives[2].node
+    detector = node.ring.core.detector
+    now = node.now
+    for aru, seq, is_progress in [(67, 67, True), (67, 70, True), (67, 70, False), (67, 71, False), (68, 72, True)]:
+        now += 0.001
+        detector.note_progress(now, aru, seq, detector.timing.rest_s)
+        assert (detector.progress_at == now) is is_progress

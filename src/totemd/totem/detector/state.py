@@ -155,7 +155,7 @@ class Detector:
         # Progress
         # Visits do not count while rotations are persistently slow; see `note_progress`.
         self.progress_at = 0.0
-        """When the token last showed progress, meaning that its aru had advanced or was equal to its seq."""
+        """When the token last showed progress, meaning that its aru had advanced or kept up with its seq."""
         self.visited_at = -inf
         """When this node last received the token of a ring that all members had installed."""
         self.token_aru = 0
@@ -267,7 +267,7 @@ class Detector:
 
         Progress requires both of the following:
 
-        - The token's `aru` has advanced or has reached `seq`.
+        - The token's `aru` has advanced, or has reached the `seq` of this visit or the previous one.
         - At least one of the last SLOW_LAPS rotations finished within `timing.slow_lap_s`.
 
         `rested_s`, the time for which the idle token was held on purpose, does not count as rotation time.
@@ -275,10 +275,12 @@ class Detector:
         if self.timing.backs_off and not self.active:
             self.review_pace(now, needs_lease=True)
         self.visited_at = now
+        # A token that overtakes a sequencer's message carries the lowered `aru` through its next rest.
+        keeps_up = aru in (seq, self.token_seq)
         self.token_seq = seq
         is_slow = now - self.lease.lap_begun_at - rested_s > self.timing.slow_lap_s
         self.slow_laps = self.slow_laps + 1 if is_slow else 0
-        if (aru == seq or aru != self.token_aru) and self.slow_laps < SLOW_LAPS:
+        if (keeps_up or aru != self.token_aru) and self.slow_laps < SLOW_LAPS:
             self.token_aru = aru
             self.progress_at = now
             # An overdue timer must still run: this node may have been stalled, and its lease may have expired.
