@@ -89,6 +89,18 @@ def test_stopped_multicast_is_named_until_it_works_again():
     assert cluster.explained(1)[0].sentence.startswith("all is well")
 
 
+@pytest.mark.parametrize(("count", "healthy_s"), [(2, 0), *slow((5, 70))])
+def test_beats_missed_before_the_copies_begin_are_no_packet_loss(count, healthy_s):
+    """[CUT-16] An idle ring takes several beats to notice that multicast has stopped."""
+    cluster = Probing(count)
+    cluster.run(healthy_s)
+    cluster.drops = lambda unicast, **_: not unicast
+    for _ in range(8):
+        cluster.run(3.0)
+        assert cluster.diagnosis()[0] != "loss"
+    assert cluster.diagnosis()[0] == "multicast"
+
+
 @pytest.mark.parametrize("way", ["3>2", *slow("1>3")])
 def test_every_member_names_a_broken_unicast_path(way):
     """[CUT-39]"""

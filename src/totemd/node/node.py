@@ -267,6 +267,7 @@ class Node:
         self.paths = PathProber(context, self.ring.core, self.envelope, self.unlisted_peers.sightings, self.incarnation)
         self.unordered_unicasts = UnorderedUnicasts(context, self.ring, self.paths.unicast.carries)
         self.beats.on_interval = self.paths.beat_is_due
+        self.beats.needs_copies_from = self.paths.fallback.needs_copies_from
         self.gate.accepts_broadcast = self.paths.fallback.accepts
         if self.encrypted_envelope is not None:
             self.paths.fallback.on_copying = self.encrypted_envelope.networks.ping_by_unicast

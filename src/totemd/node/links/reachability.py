@@ -76,6 +76,8 @@ class _Peer:
         self.heard_at = -inf
         self.asked_again = 0
         self.gap_at = -inf
+        self.needed_copies = False
+        """Whether unicast copies stood in for this peer's multicasts when its last beat arrived."""
         self.reported_ages_s: dict[NodeId, float] = {}
         """The seconds since this peer last received a link quality probe from each member, as it reported them."""
         self.latencies = Latencies()
@@ -89,7 +91,7 @@ class _Peer:
         """The packet loss that this peer has measured: sender's node id -> fraction lost on the way to the peer."""
         self.reported_round_trips_us: dict[NodeId, int] = {}
 
-    def heard(self, number: int, now: float) -> bool:
+    def heard(self, number: int, now: float, *, needs_copies: bool) -> bool:
         """Update the loss estimate from the sequence number of a received link quality probe. Return False if the
         probe is late or a duplicate.
         """
@@ -97,10 +99,15 @@ class _Peer:
         if self.number and -REORDER_MAX <= missed < 0:
             return False
         if self.number and 0 <= missed <= MISSED_MAX:
-            for _ in range(missed):
+            if missed:
                 self.gap_at = now
-                self.losses.add(lost=True)
+            # A gap that ends when the copies begin shows a lack of multicast, which has its own warning.
+            copies_begin = needs_copies and not self.needed_copies
+            if not copies_begin:
+                for _ in range(missed):
+                    self.losses.add(lost=True)
             self.losses.add(lost=False)
+        self.needed_copies = needs_copies
         self.number, self.heard_at = number, now
         return True
 
@@ -126,6 +133,8 @@ class LinkQuality:
         """The packet loss and latency measurements for each other node."""
         self.on_interval: Callable[[bool, float], None] = lambda is_lossy, silent_s: None
         """Runs once per probe interval, with whether probes are being lost, and a healthy member's longest silence."""
+        self.needs_copies_from: Callable[[NodeId], bool] = lambda nodeid: False
+        """Tells whether a node's broadcasts arrive only as unicast copies."""
         self._formed_at = self._beating_since = -inf
         self._number = 0
         self._sent: dict[int, float] = {}
@@ -244,7 +253,7 @@ class LinkQuality:
         if peer.number and beat.number == peer.number + 1 and now - peer.heard_at > (CUT_BEATS - 1) * self._every_s:
             # No beat was lost, so one of the two nodes was stalled. The ages that members have reported are outdated.
             self._beating_since = now
-        if not peer.heard(beat.number, now):
+        if not peer.heard(beat.number, now, needs_copies=self.needs_copies_from(beat.sender)):
             return
         peer.asked_again = beat.asked_again
         if beat.ring != self._ring.ring or len(beat.heard) != len(self._members):

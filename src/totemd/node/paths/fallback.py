@@ -107,6 +107,10 @@ class UnicastFallback:
         """Return whether all of `nodes` can do without multicast."""
         return all(nodeid == self._context.nodeid or self._peer(nodeid).supports for nodeid in nodes)
 
+    def needs_copies_from(self, nodeid: NodeId) -> bool:
+        """Return whether this node depends on copies of that node's broadcasts."""
+        return nodeid in self._peers and self._peers[nodeid].reception.is_lost
+
     # Sending copies
 
     def _broadcast(self, packet: bytes) -> None:
