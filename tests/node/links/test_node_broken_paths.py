@@ -97,14 +97,14 @@ def test_a_restart_without_multicast_costs_no_quorum(count, how, noticed_s):
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("lost_s", [0, 0.3])
+@pytest.mark.parametrize(("formed_s", "lost_s"), [(0.3, 0), (0.3, 0.3), (0.45, 0)])
 @pytest.mark.parametrize("count", [3, 5, 16])
-def test_late_daemons_without_multicast_keep_quorum_when_a_node_leaves(count, lost_s):
+def test_late_daemons_without_multicast_keep_quorum_when_a_node_leaves(count, formed_s, lost_s):
     """[BACK-4] They have just heard each other, and must not put the silence down to their lateness."""
     ring = Ring(count, ("crypto_cipher", "aes128")).form()
     for life in ring.living:
         life.node.ring.core.detector.back_off(life.node.now, for_peer=False)
-    ring.run(0.3)
+    ring.run(formed_s)
     ring.stop_multicast()
     since = ring.now
     ring.run(lost_s)

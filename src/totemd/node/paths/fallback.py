@@ -39,6 +39,7 @@ _FLAGS: Final = 4
 _SENDER: Final = slice(5, 9)
 
 _TIMER: Final = "unicast fallback"
+_ANSWER_TIMER: Final = "overdue answers"
 
 
 def _is_leave(packet: bytes) -> bool:
@@ -198,8 +199,19 @@ class UnicastFallback:
         if now - self._last_question_at > 2 * max(self._step_s, gather.join_interval_s(self._core)):
             self._first_question_at = now
         self._last_question_at = now
-        if now - self._first_question_at >= self._step_s * 0.9:
+        answer_s = self._step_s * 0.9
+        if now - self._first_question_at >= answer_s:
             self._inquire(gather.candidates(self._core), self._silent_s)
+        if self._enabled and self._core.detector.timing.backs_off:
+            # The lease lasts only five steps now, so the requests must arrive before the peers' next heartbeats.
+            self._context.timers.set(_ANSWER_TIMER, now + answer_s, self._check_answers)
+
+    def _check_answers(self) -> None:
+        """Inquire after the silent candidates, if this node still waits for them and has quorum to lose."""
+        core = self._core
+        is_waiting = core.membership.state is State.GATHER or core.detector.active
+        if is_waiting and core.detector.voting.claims_quorum():
+            self._inquire(gather.candidates(core), self._silent_s)
 
     def check(self, misses_beats: bool, silent_s: float) -> None:
         """If beats or messages were lost since the last call, inquire after the members silent for over `silent_s`."""
@@ -237,9 +249,11 @@ class UnicastFallback:
                 continue
             peer = self._peer(nodeid)
             heard_at = peer.reception.heard_at
+            # A single copy without its multicast is no reason to ask later.
+            silent_since = heard_at if peer.reception.is_lost else peer.reception.multicast_at
             # Requests to a closed port use up the host's ICMP replies, so one silence starts only one inquiry.
             is_running = peer.ask_at < inf and heard_at < peer.inquired_at
-            if now - heard_at >= silent_s and not is_running:
+            if now - silent_since >= silent_s and not is_running:
                 peer.inquired_at, peer.ask_at, peer.wait_s, started = now, ask_at, 0.0, True
                 ask_at += pause_s and self._core.budget.next_s(pause_s, now)
         if started:
