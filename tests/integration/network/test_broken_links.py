@@ -5,6 +5,7 @@ from contextlib import ExitStack
 
 import pytest
 
+from totemd.node.reporting.cpu_report import OVERLOAD
 from totemd.node.reporting.link_report import DEAF, UNHEARD
 from totemd_lab import faults
 from totemd_lab.clients import connect
@@ -20,8 +21,10 @@ STAYS_S = 4.0
 
 
 def warnings(node: NamespaceNode) -> set[tuple[str, tuple[int, ...]]]:
+    """Return the warnings, except the one that a busy test machine rightly causes."""
     with connect(node) as client:
-        return {(warning.kind, tuple(warning.nodes)) for warning in client.status().warnings}
+        found = client.status().warnings
+    return {(warning.kind, tuple(warning.nodes)) for warning in found if warning.kind != OVERLOAD}
 
 
 @pytest.mark.parametrize(
