@@ -7,6 +7,7 @@ import pytest
 from markers import slow
 from totemd.client.records import HistoryEvent, PathEvidence, decode_link_matrix
 from totemd.diagnosis.explanation import explain
+from totemd.node.links import reachability
 from totemd.node.paths.prober import REPLIES_PER_S
 from totemd.node.paths.sightings import Anomaly
 from totemd.wire.echo import Echo
@@ -99,6 +100,16 @@ def test_beats_missed_before_the_copies_begin_are_no_packet_loss(count, healthy_
         cluster.run(3.0)
         assert cluster.diagnosis()[0] != "loss"
     assert cluster.diagnosis()[0] == "multicast"
+
+
+def test_beats_missed_after_the_copies_have_begun_are_packet_loss():
+    """[CUT-16]"""
+    peer = reachability._Peer()
+    peer.heard(1, 1.0, needs_copies=False)
+    peer.heard(5, 5.0, needs_copies=True)
+    assert peer.losses.share == 0
+    peer.heard(7, 7.0, needs_copies=True)
+    assert peer.losses.share > 0
 
 
 @pytest.mark.parametrize("way", ["3>2", *slow("1>3")])

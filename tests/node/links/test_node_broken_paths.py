@@ -8,6 +8,7 @@ from markers import slow
 from totemd.node.paths.reception import PROBATION_S, Reception
 from totemd.sim.history import Delivered, QuorumChanged
 from totemd.sim.verbs import will
+from totemd.totem.membership import merging
 from totemd.wire import routes
 from totemd.wire.packets import HoldCancel, PacketType, decode_packet
 from totemd.wire.routes import CopyRequest, Wanted
@@ -112,6 +113,38 @@ def test_late_daemons_without_multicast_keep_quorum_when_a_node_leaves(count, fo
     ring.run(4)
     assert ring.lost_quorum(since) <= {1}
     assert ring.delivery_s(2, set(ring.hosts) - {1}) < 0.1
+
+
+def unnoticed_silence():
+    """Return an idle pair that has had no multicast for half a second, and has not asked for copies yet."""
+    ring = Ring(2).form()
+    ring.run(1)
+    ring.stop_multicast()
+    ring.unicasts.clear()
+    ring.run(0.5)
+    assert not ring.unicasts
+    return ring.lives[1].node, ring.lives[2].node
+
+
+def test_a_single_copy_does_not_postpone_the_next_request(monkeypatch):
+    node, peer = unnoticed_silence()
+    asked = []
+    monkeypatch.setattr(node.paths.fallback, "_ask", lambda nodeid, _: asked.append(nodeid))
+    node.paths.fallback.accepts(2, routes.marked(merging.merge_detect(peer.ring.core), routes.COPY))
+    node.paths.fallback._inquire([2], silent_s=0.2)
+    assert asked == [2]
+
+
+@pytest.mark.parametrize(("is_waiting", "has_quorum"), [(True, True), (True, False), (False, True)])
+def test_only_a_waiting_node_with_quorum_asks_between_heartbeats(monkeypatch, is_waiting, has_quorum):
+    """[BACK-4] Other requests would add to an overload, and save no lease."""
+    node, _ = unnoticed_silence()
+    asked = []
+    monkeypatch.setattr(node.paths.fallback, "_ask", lambda nodeid, _: asked.append(nodeid))
+    monkeypatch.setattr(node.ring.core.detector.voting, "claims_quorum", lambda: has_quorum)
+    node.ring.core.detector.active = is_waiting
+    node.paths.fallback._check_answers()
+    assert asked == ([2] if is_waiting and has_quorum else [])
 
 
 @pytest.mark.slow
