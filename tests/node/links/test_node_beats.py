@@ -110,11 +110,11 @@ def test_each_lossy_path_is_covered_by_a_warning(losses):
 def test_skipped_sequence_numbers_count_as_lost():
     peer = _Peer()
     for number in (50, 51, 53, 52, 53, *range(56, 56 + SAMPLES_MIN)):
-        peer.heard(number, 1.0)
+        peer.heard(number, 1.0, needs_copies=False)
     # 52 came late: it counts as lost. So do 54 and 55.
     assert peer.losses.count == 1 + 2 + 3 + SAMPLES_MIN - 1
     assert round(peer.loss * peer.losses.count) == 3
     before = peer.losses.count
     # A new incarnation.
-    assert peer.heard(1, 2.0)
+    assert peer.heard(1, 2.0, needs_copies=False)
     assert peer.losses.count == before
