@@ -177,6 +177,9 @@ class TestDrbd:
             standby.ctl("service", "accept-data-loss", "data", "--yes")
             data.check(data.wait_for_writes(standby))
         cluster.wait("DRBD sees a split brain", lambda: cluster.timeline.find("", "log", "Split-Brain", began))
+        # DRBD refuses `down` in the moment in which it drops the connection.
+        disconnected = re.compile("cs:(StandAlone|WFConnection)")
+        cluster.wait("DRBD has disconnected", lambda: disconnected.search(owner.must("cat", "/proc/drbd")))
         cluster.shell(owner.name, commands_in_prose("reports a split brain"))
         data.settle()
 
