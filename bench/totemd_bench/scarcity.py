@@ -81,9 +81,13 @@ def upsets(views: Iterable[Sequence[View]], begin_ns: int) -> int:
 
 
 def split_under_quota(
-    ring: Ring, side: Sequence[NamespaceNode], factor: float = QUOTA_FACTOR, pulse_s: float = QUOTA_PULSE_S
+    ring: Ring,
+    side: Sequence[NamespaceNode],
+    factor: float = QUOTA_FACTOR,
+    pulse_s: float = QUOTA_PULSE_S,
+    split_s: float = SPLIT_S,
 ) -> Figures:
-    """Limit each daemon to `factor` times the CPU time that it uses, and split `side` off for a while.
+    """Limit each daemon to `factor` times the CPU time that it uses, and split `side` off for `split_s`.
 
     The daemons lose their real-time priority for good. Raises RingError if the ring does not recover.
     """
@@ -100,7 +104,7 @@ def split_under_quota(
                 raise RingError("the ring is not stable under its quotas, even before the split")
             throttled = sum(quota.throttled() for quota in quotas)
             with faults.partitioned(ring, side):
-                time.sleep(SPLIT_S)
+                time.sleep(split_s)
             healed = time.monotonic_ns()
             settled = _settled_ns(ring, watchers, healed)
             pulses.longest_wait_ns(settled, time.monotonic_ns())

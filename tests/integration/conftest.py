@@ -60,12 +60,14 @@ def bench_programs(tmp_path_factory: pytest.TempPathFactory) -> Programs:
 
 @pytest.fixture
 def form_ring(tmp_path_factory: pytest.TempPathFactory, bench_programs: Programs) -> Iterator[Callable[..., Ring]]:
-    """Starts rings for the benchmark's clients, with a failure timeout of 1 s: form_ring("knet", 3)."""
+    """Starts rings for the benchmark's clients, by default with a failure timeout of 1 s: form_ring("knet", 3)."""
     with ExitStack() as rings:
 
-        def form(setup: str, nodes: int, *, corosync: bool = False, token_ms: int | None = None) -> Ring:
+        def form(
+            setup: str, nodes: int, *, corosync: bool = False, token_ms: int | None = None, silence_ms: int = 1000
+        ) -> Ring:
             engine = Engine(BASELINE, setup=setup) if corosync else Engine(setup, PYTHON, setup=setup)
-            options = Options(real_time=False, silence_ms=1000, token_ms=token_ms)
+            options = Options(real_time=False, silence_ms=silence_ms, token_ms=token_ms)
             ring = rings.enter_context(Ring(tmp_path_factory.mktemp("lab"), engine, nodes, options, bench_programs))
             changes.form(ring, 30.0 * SLOWNESS)
             return ring
