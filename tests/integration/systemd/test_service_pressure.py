@@ -59,8 +59,9 @@ def test_the_judge_finds_two_copies_in_a_release_without_reserves(tmp_path, shor
             released = snapshot(stack, FOURTH_RELEASE)
         except NoHistoryError as error:
             refuse(str(error))
+        # That release stops in time now and then. The first violation ends the round.
         with pytest.raises(Violation, match="two copies"):
-            play(harsh_round(*[f"{shortage}+cut"] * 3), released, evidence=tmp_path)
+            play(harsh_round(*[f"{shortage}+cut"] * 7), released, evidence=tmp_path)
 
 
 @pytest.fixture
