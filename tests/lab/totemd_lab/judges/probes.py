@@ -146,13 +146,25 @@ def _describe(cgroup: str, pid: str) -> tuple[str, str]:
     return ("", "0") if state == "Z" else (f"{os.path.basename(cgroup)} {name} {arguments}", parent)
 
 
+def _take_priority() -> None:
+    """Run ahead of the tests, without using up their share of the CPUs.
+
+    With autogroups, the kernel divides the CPUs among sessions, and nice values count only within one.
+    """
+    os.setsid()
+    os.setpriority(os.PRIO_PROCESS, 0, -20)
+
+
 def holders(interval_s: float, programs: dict[str, str], cgroups: list[str]) -> None:
     """Report each host's copies of `programs`, or else its parts, whenever they change.
 
     With many parts, slow down to use a tenth of a CPU.
     """
     look = partial(processes, programs) if programs else _parts
-    os.setpriority(os.PRIO_PROCESS, 0, 0 if programs else -20)
+    if programs:
+        os.setpriority(os.PRIO_PROCESS, 0, 0)
+    else:
+        _take_priority()
     reported = None
     while True:
         began = time.process_time()
@@ -192,7 +204,7 @@ def guest(image: str, hosts: dict[str, dict[str, str]]) -> None:
     def find_writers() -> set[tuple[str, int]]:
         return {(name, pid) for name, host in hosts.items() for pid in _writers(image, host["cgroup"])}
 
-    os.setpriority(os.PRIO_PROCESS, 0, -20)
+    _take_priority()
     sizes = dict.fromkeys(hosts, 0)
     last_ticking: list[str] = []
     search_at = 0.0
