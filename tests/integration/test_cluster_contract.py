@@ -6,7 +6,7 @@ from totemd_lab import faults
 from totemd_lab.booted import BootedCluster
 from totemd_lab.configuration import RingSettings
 from totemd_lab.loopback import LoopbackCluster
-from totemd_lab.namespaces import NamespaceCluster
+from totemd_lab.namespaces import NamespaceCluster, TotemdNode
 from totemd_lab.network.relay import Impairment
 from totemd_lab.places import LabError, Machine
 from totemd_lab.waiting import wait_until
@@ -122,6 +122,17 @@ def test_a_filter_outlasts_the_end_of_another(cluster):
         assert wait_until(lambda: lasting.matched() > before, 20)
         assert wait_until(lambda: is_alone(victim), 20)
     wait_whole(cluster)
+
+
+@pytest.mark.parametrize("cluster", WIRED[:1], indirect=True)
+def test_a_replaced_daemon_ends_with_the_cluster(cluster):
+    old = cluster.node(3)
+    old.stop()
+    new = cluster.replace(old, TotemdNode)
+    cluster.start([new])
+    cluster.wait_formed(cluster.nodes, quorate=True)
+    cluster.close()
+    assert not new.running()
 
 
 def test_a_filter_never_acts_on_the_host():

@@ -169,8 +169,7 @@ def test_either_daemon_continues_from_the_ring_number_of_the_other(make_lab: Lab
         old.stop()
         stored = int.from_bytes((old.state / "ringid_1").read_bytes(), sys.byteorder)
         assert stored >= numbers[-1]
-        lab.nodes[0] = kind(old.member, old.place, old.directory)
-        lab.start(lab.nodes[:1])
+        lab.start([lab.replace(old, kind)])
         numbers.append(ring_number(lab))
         assert numbers[-1] > stored
 

@@ -71,7 +71,7 @@ def replace(
 
     os.kill(old.pid, signal.SIGTERM)
     assert wait_until(lambda: go_on() or not old.running(), STEP_S)
-    new = lab.nodes[old.nodeid - 1] = kind(old.member, old.place, old.directory)
+    new = lab.replace(old, kind)
     lab.start([new])
 
     def is_whole() -> bool:

@@ -66,6 +66,13 @@ class NamespaceCluster(WiredCluster[NamespaceNode]):
         self.nodes.append(self.hold(closing(node)))
         self.configure(node, self.settings)
 
+    def replace(self, old: NamespaceNode, kind: type[CorosyncNode | TotemdNode]) -> NamespaceNode:
+        """Give a stopped node's namespace and files to a daemon of this kind, without starting it."""
+        assert not old.running()
+        new = self.hold(closing(kind(old.member, old.place, old.directory)))
+        self.nodes[self.nodes.index(old)] = new
+        return new
+
     def port(self, node: NamespaceNode) -> str:
         return f"p{node.nodeid}"
 
