@@ -410,11 +410,20 @@ def test_a_wrong_key_gets_no_memory(hosts):
     hosts.save_and_resume(source)
 
 
-def test_a_receiver_that_rejects_the_devices_fails_the_copy(hosts):
+def test_the_guest_runs_on_each_time_that_a_receiver_rejects_the_devices(hosts):
     source = hosts.boot(f"{VIRTIO} -device i6300esb,id=watchdog,addr=9")
     hosts.settings = Settings(hosts.settings.command[:-2])
-    with pytest.raises(QemuError, match="the copy has failed"):
-        hosts.copy(source)
+    source.silence_s = 15
+    # The receiver hangs up during the last writes. With a return path, QEMU 7.2 then often froze, above all on one CPU.
+    os.sched_setaffinity(source.pid, {min(os.sched_getaffinity(0))})
+    for _ in range(20):
+        with pytest.raises(QemuError, match=r"the copy has failed|QEMU has exited"):
+            hosts.copy(source)
+        # As `sending.recover` does if only the confirmation has failed.
+        transfer.abort(source)
+        if source.status() == "postmigrate":
+            source.unpause()
+        assert source.status() == "running"
     hosts.counts_on()
 
 

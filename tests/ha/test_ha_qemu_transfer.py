@@ -141,11 +141,20 @@ def test_old_emulation_is_trusted_only_with_odd_sizes(version, sizes_kib, is_saf
 
 
 @pytest.fixture
-def connection():
+def ends():
+    """The sender's and the receiver's end of a connection."""
     with channel.Listener("127.0.0.1") as listener:
         connected = channel.connect("127.0.0.1", listener.port, KEY)
-        with connected, listener.accept(KEY, 5):
-            yield connected
+        with connected, listener.accept(KEY, 5) as accepted:
+            yield connected, accepted
+
+
+@pytest.fixture
+def connection(ends):
+    """A connection to a receiver that has hung up, as it does after the last pages."""
+    connected, accepted = ends
+    accepted.shutdown(socket.SHUT_WR)
+    return connected
 
 
 def test_stray_connections_do_not_keep_the_peer_out():
@@ -209,10 +218,10 @@ def send(qemu, connection, report=lambda _: None, timeout_s=5):
     return transfer.send(qemu, connection, KEY, transfer.Limits(timeout_s), report)
 
 
-def test_a_copy_is_encrypted_and_confirmed_and_leaves_the_guest_paused(tmp_path, connection):
+def test_a_copy_is_encrypted_and_leaves_the_guest_paused(tmp_path, connection):
     qemu = Scripted(tmp_path, "completed")
     assert send(qemu, connection).copied_bytes == 7
-    assert {"capability": "return-path", "state": True} in qemu.asked["migrate-set-capabilities"]["capabilities"]
+    assert {"capability": "return-path", "state": False} in qemu.asked["migrate-set-capabilities"]["capabilities"]
     assert qemu.asked["migrate-set-parameters"]["tls-creds"] == qemu.asked["object-add"]["id"]
     assert "cont" not in qemu.asked
     assert not list(tmp_path.iterdir())
@@ -244,6 +253,30 @@ def test_a_copy_does_not_last_forever(tmp_path, connection, monkeypatch, timeout
         send(qemu, connection, timeout_s=timeout_s)
     assert "yank" in qemu.asked
     assert "migrate_cancel" not in qemu.asked
+
+
+def test_a_copy_lasts_until_the_receiver_hangs_up(tmp_path, ends, monkeypatch):
+    monkeypatch.setattr(transfer, "REPORT_S", 0.01)
+    connected, accepted = ends
+    reports = []
+
+    def hang_up_later(progress):
+        reports.append(progress)
+        if len(reports) == 5:
+            accepted.close()
+
+    send(Scripted(tmp_path, "completed"), connected, hang_up_later)
+    assert len(reports) >= 5
+
+
+def test_the_guest_continues_if_the_receiver_freezes_before_the_last_pages(tmp_path, ends, monkeypatch):
+    monkeypatch.setattr(transfer, "REPORT_S", 0.01)
+    monkeypatch.setattr(channel, "SILENCE_S", 0.05)
+    connected, _ = ends
+    qemu = Scripted(tmp_path, "completed")
+    with pytest.raises(QemuError, match="no progress"):
+        send(qemu, connected)
+    assert "cont" in qemu.asked
 
 
 def test_a_copy_is_void_if_the_drives_change_meanwhile(tmp_path, connection):

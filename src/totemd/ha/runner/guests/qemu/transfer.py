@@ -1,6 +1,7 @@
 """Copies a guest's memory from one QEMU to another, over a connection from `channel`. The functions raise OSError."""
 
 import hmac
+import select
 import socket
 import time
 from collections.abc import Callable, Sequence
@@ -25,7 +26,7 @@ _SPARE: Final = "totemd-connection"
 """A second descriptor of the connection, which QEMU keeps for `abort`."""
 _KEY_FILE: Final = "keys.psk"
 _TLS_PRIORITY: Final = "NORMAL:-VERS-ALL:+VERS-TLS1.2:-CIPHER-ALL:+AES-256-GCM"
-"""TLS 1.3 renews its keys during a long copy, which GnuTLS does unsafely while QEMU's return path reads."""
+"""Unlike TLS 1.3, this has no messages after the handshake, which the sending QEMU would never read."""
 _FFDHE2048: Final = """\
 -----BEGIN DH PARAMETERS-----
 MIIBCAKCAQEA//////////+t+FRYortKmq/cViAnPTzx2LnFg84tNpWp4TZBFGQz
@@ -68,7 +69,7 @@ class Progress:
 
 @record
 class Sent:
-    """A copy that the receiver has confirmed."""
+    """A copy that the receiver has either loaded or rejected. Only `has_arrived` tells which."""
 
     paused_at: float
     """By time.monotonic(). For a guest that was not running, when the copy began."""
@@ -106,7 +107,7 @@ def emulation_fault(version: tuple[int, int], memory_sizes: Sequence[int]) -> st
 def receive(qemu: Qemu, connection: socket.socket, key: bytes) -> None:
     """Let an incoming QEMU load the memory, and close `connection`. QEMU exits if the copy fails."""
     with connection:
-        capabilities = ["return-path"]
+        capabilities = []
         # QEMU aborts if it sends its memory on while its nodes are inactive, so placeholders are activated at once.
         if attachment.has_images(qemu):
             capabilities.append("late-block-activate")
@@ -242,7 +243,8 @@ class _Copy:
         parameters = _add_key(self._qemu, key, "client") | _THROTTLE
         # A paused QEMU cannot try again after a failure in the last phase, so that is kept short.
         parameters["downtime-limit"] = LAST_PAGES_MS if is_running else 1
-        self._qemu.configure_migration(("auto-converge", "events", "return-path"), parameters)
+        # No return path: in QEMU 7.2 its thread closes a broken connection, and the sender may then wait forever.
+        self._qemu.configure_migration(("auto-converge", "events"), parameters)
         self._qemu.ask("getfd", {"fdname": _SPARE}, [self._connection.fileno()])
         _begin(self._qemu, "migrate", self._connection)
         self._query = self._qemu.post("query-migrate")
@@ -258,9 +260,17 @@ class _Copy:
         if result["status"] == "cancelled":
             raise QemuError("the copy was cancelled through QEMU's monitor")
         if result["status"] != "completed":
-            raise QemuError(f"the copy has failed: {result.get('error-desc', 'the receiver has not confirmed it')}")
+            raise QemuError(f"the copy has failed: {result.get('error-desc', 'QEMU gives no reason')}")
         _wait_for_run_state(self._qemu)
+        self._wait_for_receiver()
         return Sent(self._paused_at, result["ram"]["transferred"])
+
+    def _wait_for_receiver(self) -> None:
+        """QEMU is done once the kernel has the last pages. The receiver hangs up when it has read them, or exits."""
+        hang_up = select.poll()
+        hang_up.register(self._connection, select.POLLRDHUP)
+        while not hang_up.poll(REPORT_S * 1000):
+            self._check_flow()
 
     def _take(self, message: dict[str, Any]) -> None:
         content = message.get("return") or message.get("data") or {}
@@ -300,11 +310,14 @@ class _Copy:
             self._progress.is_switching,
         )
 
-    def _tick(self) -> None:
+    def _check_flow(self) -> None:
         self._report(self._progress)
         self._flow.adjust()
         if self._flow.is_stalled:
             raise QemuError(f"the copy has made no progress for {channel.SILENCE_S} s")
+
+    def _tick(self) -> None:
+        self._check_flow()
         is_late = time.monotonic() - self._began_at > self._limits.timeout_s
         if is_late and not self._progress.is_switching:
             raise TimeLimit(_why_late(self._progress, self._limits.timeout_s))
