@@ -343,6 +343,23 @@ def test_a_guest_that_another_monitor_has_continued_stays(nodes):
     assert nodes.is_unwanted()
 
 
+def test_the_guest_stays_if_the_receiver_has_not_loaded_its_memory(nodes, monkeypatch):
+    monkeypatch.setattr(transfer, "has_arrived", lambda qemu, wait_s: False)
+    with pytest.raises(OperatorError, match="not got all memory"):
+        nodes.migrate()
+    assert nodes.recover()
+    assert nodes.qemu.state == "running"
+
+
+def test_a_receiver_keeps_the_memory_if_the_next_one_has_not_loaded_it(nodes, monkeypatch):
+    nodes.migrate()
+    monkeypatch.setattr(transfer, "has_arrived", lambda qemu, wait_s: False)
+    with pytest.raises(OperatorError, match="not got all memory"):
+        nodes.start_on(3)
+    assert runs.read_note(nodes, "vm")[0].holder.nodeid == TARGET
+    assert nodes.start_on(TARGET)
+
+
 @pytest.mark.parametrize("verdict", [Verdict.SILENT, Verdict.ABSENT, Verdict.GONE])
 def test_the_guest_stays_unless_the_target_confirms(nodes, verdict):
     nodes.answers[Step.CONFIRM] = verdict

@@ -68,7 +68,7 @@ class Handover:
         return transfer.send(qemu, stream, key, limits, report).paused_at
 
     def confirm(self, paused_at: float, timeout_s: float = CONFIRM_S) -> None:
-        """Make sure that the target's runner is there to use the memory."""
+        """Make sure that the receiver has loaded the memory, and that the target's runner is there to use it."""
         self._require(replace(self._order, step=Step.CONFIRM, paused_at=paused_at + self._clock_offset_s), timeout_s)
 
     def name(self, note: Note) -> None:

@@ -136,6 +136,7 @@ def send(
 ) -> Sent:
     """Copy the memory, and close `connection`. On return the guest is paused, and its disks are flushed.
 
+    The receiver may have rejected the memory: unless it confirms, the caller must let the guest continue.
     `report` may raise to cancel. After any exception a guest that was running runs on, so the receiver is outdated.
     """
     with connection:
