@@ -113,6 +113,8 @@ class HostCluster(cluster.WiredCluster[H]):
         totem["silence"] = round(failure_timeout_s * 1000)
         edits = " ".join(f"-e '/^totem {{/a {key}: {value}'" for key, value in totem.items())
         self.shell(first, f"sed -i {edits} /etc/corosync/corosync.conf && systemctl enable --now totemd")
+        # The store refuses writes until it has connected to the new daemon.
+        self.shell(first, "totemctl files wait --no-mount")
         join = "totemctl cluster join && systemctl enable totemd && totemctl files wait --no-mount"
         for name in others:
             self.shell(name, join, self.shell(first, "totemctl cluster invite"))
