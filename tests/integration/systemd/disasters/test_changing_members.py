@@ -51,6 +51,9 @@ def test_two_nodes_get_each_others_address(make_site, count):
         faults.power_off(site, site.node(name))
     for name, address in swapped.items():
         site.node(name).start(address=address)
+    if count == 5:
+        # These hosts can boot within the failure timeout, and a member's address is never given to another node.
+        site.wait_formed(site.nodes[2:], quorate=True)
     site.roles["a node that has quorum"] = "n3"
     site.follow(site.advice("n2", saying="waits at startup", only=r"\d$" if count == 5 else "--without-quorum"))
     site.assert_healthy()
