@@ -277,11 +277,12 @@ def test_reported_incidents_are_named_first(make_site, group):
     site.assert_safe()
 
 
-def test_reported_incidents_that_heal(make_site):
+@pytest.mark.parametrize("incident", [reported.restarted_network, reported.recreated_interface])
+def test_reported_incidents_that_heal(make_site, incident):
+    """Together these can re-form the ring three times, after which health warns for ten minutes."""
     site = make_site(3, failure_timeout_s=5)
-    for incident in (reported.restarted_network, reported.recreated_interface):
-        with incident(site):
-            site.assert_healthy()
+    with incident(site):
+        site.assert_healthy()
 
 
 def test_a_slow_link(make_site):
