@@ -5,7 +5,7 @@ import re
 from pathlib import Path
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 from test_ha_decisions import RunnerWorld, running
 
@@ -227,11 +227,18 @@ SIGNALS = st.builds(
 
 
 @given(st.dictionaries(st.sampled_from(["a", "b", "state", "x" * 63]), SIGNALS), st.binary())
+@example(signals={"a": Signal(1)}, garbage=bytes.fromhex("00000000 20 00000000"))
 def test_an_entry_carries_the_signals_of_a_present_runner(signals, garbage):
     by_entry = Signals(
         {"me": 1, "other": 2}, [as_entry("me", signals), as_entry("gone", signals), b"other\0" + garbage]
     )
-    assert all(by_entry.about(name) == {"me": one} for name, one in signals.items())
+    item_bytes = 9
+    for name, signal in signals.items():
+        by_runner = by_entry.about(name)
+        if len(garbage) % item_bytes == 0:
+            # Such bytes are a valid entry, which speaks only for its own runner.
+            by_runner.pop("other", None)
+        assert by_runner == {"me": signal}
 
 
 def test_signals_about_all_services_fit_into_the_member_record():
