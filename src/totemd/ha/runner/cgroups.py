@@ -16,6 +16,14 @@ from totemd.host.shortage.failures import lacking
 KILL_ROUNDS_MAX: Final = 100
 """Without cgroup.kill, how often to look for processes that were forked during the previous round."""
 
+# Indexes into the result of `_stat`.
+_PARENT: Final = 1
+_FLAGS: Final = 6
+_VIRTUAL_SIZE: Final = 20
+_END_OF_CODE: Final = 24
+
+_PF_FORKNOEXEC: Final = 0x40
+
 
 @cache
 def root() -> str:
@@ -103,21 +111,45 @@ def kill_processes(pids: Iterable[int]) -> None:
 
 
 def _is_stop_command(pid: int) -> bool:
+    """Return whether a process belongs to a stop command. Where it is too early to tell, the next kill decides."""
     with suppress(OSError):
-        # Between systemd's fork and exec it is too early to tell, so the next kill decides.
-        is_executor = "/systemd-executor" in os.readlink(f"/proc/{pid}/exe")
-        if is_executor or Path(f"/proc/{pid}/comm").read_bytes().startswith(b"("):
+        if _is_prepared_by_systemd(pid):
             return True
         # Each command of a unit leads a session, and systemd gives $SERVICE_RESULT only to stop commands.
-        environments = (Path(f"/proc/{one}/environ").read_bytes() for one in (pid, os.getsid(pid)))
-        return any(b"\0SERVICE_RESULT=" in b"\0" + environment for environment in environments)
+        return _may_have_service_result(pid) or _may_have_service_result(os.getsid(pid))
     return False
+
+
+def _is_prepared_by_systemd(pid: int) -> bool:
+    """Return whether a process is between systemd's fork and the exec of a unit's command."""
+    program = os.path.basename(os.readlink(f"/proc/{pid}/exe")).removesuffix(" (deleted)")
+    if program != "systemd":
+        return program == "systemd-executor"
+    fields = _stat(pid)
+    return int(fields[_PARENT]) == 1 and bool(int(fields[_FLAGS]) & _PF_FORKNOEXEC)
+
+
+def _may_have_service_result(pid: int) -> bool:
+    path = Path(f"/proc/{pid}/environ")
+    environment = path.read_bytes()
+    if not environment:
+        # It also reads as empty during an exec, which sets the end of the code only after the environment.
+        fields = _stat(pid)
+        if int(fields[_VIRTUAL_SIZE]) and not int(fields[_END_OF_CODE]):
+            return True
+        environment = path.read_bytes()
+    return b"\0SERVICE_RESULT=" in b"\0" + environment
+
+
+def _stat(pid: int) -> list[bytes]:
+    """Return the fields of /proc/PID/stat that follow the name."""
+    return Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()
 
 
 def start_time(pid: int) -> int:
     """Return when a live process started, which tells it from a later one with its pid; 0 if it has exited."""
     try:
-        fields = Path(f"/proc/{pid}/stat").read_bytes().rpartition(b")")[2].split()
+        fields = _stat(pid)
     except (FileNotFoundError, ProcessLookupError):
         return 0
     return 0 if fields[0] == b"Z" else int(fields[19])
