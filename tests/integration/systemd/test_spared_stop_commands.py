@@ -7,15 +7,18 @@ from totemd_lab.booted import BootedCluster
 pytestmark = [pytest.mark.root, pytest.mark.systemd, pytest.mark.gate, pytest.mark.debian13]
 
 ROUNDS = 50
-UNITS = {
-    "undone.service": """\
+UNDONE = """\
 [Unit]
 StartLimitIntervalSec=0
 [Service]
 Type=exec
 ExecStart=sleep infinity
-ExecStopPost=env env env sh -c 'setsid -w true && echo stopped >>/run/stops'
-""",
+ExecStopPost=env env env sh -c 'setsid -w true && env -i sleep 0.02 && echo stopped >>/run/%N'
+"""
+UNITS = {
+    "plain.service": UNDONE,
+    # For this setting, systemd's child forks a helper of its own.
+    "confined.service": UNDONE + "PrivateUsers=yes\n",
     "payload@.service": """\
 [Service]
 ExecStart=sh /run/%i
@@ -38,11 +41,18 @@ for _ in range(rounds):
     while subprocess.check_output(["systemctl", "show", "-P", "ActiveState", unit]) == b"deactivating\\n":
         assert time.monotonic() < deadline, "the stop hangs"
 """
+WAIT = "touch /run/ready; read line </run/fifo"
 PAYLOADS = {
     "no-environment": "exec env -i sh -c 'touch /run/ready; exec env -i sleep 1000'",
-    "orphan-without-exec": "( (touch /run/ready; sleep 1000 & wait; read line </run/fifo) & ); sleep 1000",
-    "name-in-parentheses": "printf '(a) b)' >/proc/$$/comm; touch /run/ready; read line </run/fifo",
-    "program-named-systemd": "cp /bin/sh /var/tmp/systemd; /var/tmp/systemd -c 'touch /run/ready; read line </run/fifo'",
+    "name-in-parentheses": f"printf '(a) b)' >/proc/$$/comm; {WAIT}",
+    "fork-named-systemd": f"cp /bin/sh /var/tmp/systemd; exec /var/tmp/systemd -c '({WAIT}) & wait'",
+    "named-executor": f"cp /bin/sh /var/tmp/systemd-executor; exec /var/tmp/systemd-executor -c '{WAIT}'",
+    "user-manager": """\
+export HOME=/run/home XDG_RUNTIME_DIR=/run/home
+mkdir -p $HOME/.config/systemd/user
+printf '[Service]\\nExecStart=touch /run/ready\\n' >$HOME/.config/systemd/user/ready.service
+exec /lib/systemd/systemd --user --unit=ready.service
+""",
 }
 
 
@@ -57,9 +67,10 @@ def kill(cluster, unit, rounds=1):
     cluster.shell("hake", f"sh /run/python - {unit} {rounds}", KILLER, timeout_s=240)
 
 
-def test_every_stop_command_completes(cluster):
-    kill(cluster, "undone.service", ROUNDS)
-    assert cluster.shell("hake", "cat /run/stops", check=False).count("stopped") == ROUNDS
+@pytest.mark.parametrize("name", ["plain", "confined"])
+def test_every_stop_command_completes(cluster, name):
+    kill(cluster, f"{name}.service", ROUNDS)
+    assert cluster.shell("hake", f"cat /run/{name}", check=False).count("stopped") == ROUNDS
 
 
 @pytest.mark.parametrize("name", PAYLOADS)

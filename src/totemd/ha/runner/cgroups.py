@@ -17,10 +17,10 @@ KILL_ROUNDS_MAX: Final = 100
 """Without cgroup.kill, how often to look for processes that were forked during the previous round."""
 
 # Indexes into the result of `_stat`.
-_PARENT: Final = 1
 _FLAGS: Final = 6
-_VIRTUAL_SIZE: Final = 20
 _END_OF_CODE: Final = 24
+_START_OF_ENVIRONMENT: Final = 47
+_END_OF_ENVIRONMENT: Final = 48
 
 _PF_FORKNOEXEC: Final = 0x40
 
@@ -115,30 +115,40 @@ def _is_stop_command(pid: int) -> bool:
     with suppress(OSError):
         if _is_prepared_by_systemd(pid):
             return True
+        environment = _environment(pid)
+        if not environment and _was_in_exec(pid):
+            return True
         # Each command of a unit leads a session, and systemd gives $SERVICE_RESULT only to stop commands.
-        return _may_have_service_result(pid) or _may_have_service_result(os.getsid(pid))
+        return _has_service_result(environment) or _has_service_result(_environment(os.getsid(pid)))
     return False
 
 
 def _is_prepared_by_systemd(pid: int) -> bool:
     """Return whether a process is between systemd's fork and the exec of a unit's command."""
-    program = os.path.basename(os.readlink(f"/proc/{pid}/exe")).removesuffix(" (deleted)")
-    if program != "systemd":
-        return program == "systemd-executor"
+    # The flag comes first, because the process may exec systemd-executor between the two reads.
+    is_fork = bool(int(_stat(pid)[_FLAGS]) & _PF_FORKNOEXEC)
+    program = _program(pid)
+    systemd = _program(1)
+    return program == f"{systemd}-executor" or (is_fork and program == systemd)
+
+
+def _was_in_exec(pid: int) -> bool:
+    """Return whether an exec explains why a process's environment has just read as empty."""
     fields = _stat(pid)
-    return int(fields[_PARENT]) == 1 and bool(int(fields[_FLAGS]) & _PF_FORKNOEXEC)
+    # The kernel sets the end of the code only after it has written the environment.
+    return not int(fields[_END_OF_CODE]) or fields[_START_OF_ENVIRONMENT] != fields[_END_OF_ENVIRONMENT]
 
 
-def _may_have_service_result(pid: int) -> bool:
-    path = Path(f"/proc/{pid}/environ")
-    environment = path.read_bytes()
-    if not environment:
-        # It also reads as empty during an exec, which sets the end of the code only after the environment.
-        fields = _stat(pid)
-        if int(fields[_VIRTUAL_SIZE]) and not int(fields[_END_OF_CODE]):
-            return True
-        environment = path.read_bytes()
+def _has_service_result(environment: bytes) -> bool:
     return b"\0SERVICE_RESULT=" in b"\0" + environment
+
+
+def _environment(pid: int) -> bytes:
+    return Path(f"/proc/{pid}/environ").read_bytes()
+
+
+def _program(pid: int) -> str:
+    return os.readlink(f"/proc/{pid}/exe").removesuffix(" (deleted)")
 
 
 def _stat(pid: int) -> list[bytes]:
