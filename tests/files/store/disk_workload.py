@@ -63,6 +63,12 @@ def say(kind, value):
     os.write(1, json.dumps([kind, value]).encode())
 
 
+def exit_on_trouble(level, text):
+    # On a busy host the pruning at the start can run as late as `Workload.checkpoint`, and reports its deletions.
+    if level != "info":
+        sys.exit(f"{level}: {text}")
+
+
 class Workload:
     def __init__(self, disk, random):
         self.disk, self.state, self.random = disk, disk.loaded.state, random
@@ -174,7 +180,7 @@ class Workload:
         with trio.fail_after(100):
             async with trio.open_nursery() as nursery:
                 await nursery.start((readiness := Readiness()).run)
-                nursery.start_soon(self.disk.run, readiness, self.written, lambda *words: sys.exit(str(words)))
+                nursery.start_soon(self.disk.run, readiness, self.written, exit_on_trouble)
                 await trio.lowlevel.checkpoint()
                 if not self.state.version:
                     self.save(self.state.found({}))
