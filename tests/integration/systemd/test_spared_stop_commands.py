@@ -19,6 +19,8 @@ UNITS = {
     "plain.service": UNDONE,
     # For this setting, systemd's child forks a helper of its own.
     "confined.service": UNDONE + "PrivateUsers=yes\n",
+    # systemd's child waits for the FIFO's writer before it runs the program.
+    "late.service": "[Service]\nStandardInput=file:/run/late\nExecStart=sleep infinity\n",
     "payload@.service": """\
 [Service]
 ExecStart=sh /run/%i
@@ -41,12 +43,68 @@ for _ in range(rounds):
     while subprocess.check_output(["systemctl", "show", "-P", "ActiveState", unit]) == b"deactivating\\n":
         assert time.monotonic() < deadline, "the stop hangs"
 """
+# The next kill may have to wait for an unmount, so the first must leave no payload.
+SINGLE_KILL = """\
+import sys, time
+from totemd.ha.runner import cgroups
+
+unit = sys.argv[1]
+(cgroup,) = cgroups.find([unit])
+cgroups.kill_each(cgroup, spare_stop_commands=True)
+deadline = time.monotonic() + 10
+while cgroups.processes(unit):
+    assert time.monotonic() < deadline, f"these survive: {cgroups.processes(unit)}"
+    time.sleep(0.01)
+"""
+KILL_WITH_A_BUSY_MOUNT = """\
+import os, socket, time
+from totemd.ha.runner import cgroups
+from totemd.ha.runner.footprint import Footprint, Killer
+
+# A descriptor in flight keeps the mount busy, and no process shows as its user.
+ends = socket.socketpair()
+directory = os.open("/run/busy", os.O_RDONLY)
+socket.send_fds(ends[0], [b"x"], [directory])
+os.close(directory)
+killer = Killer()
+killer.reserve(1)
+killer.kill([Footprint("late", ["run-busy.mount", "late.service"], spared=["late.service"])])
+time.sleep(0.1)
+assert cgroups.processes("late.service")
+os.open("/run/late", os.O_WRONLY | os.O_NONBLOCK)
+while killer.is_busy("late"):
+    time.sleep(0.1)
+assert os.path.ismount("/run/busy")
+assert not cgroups.processes("late.service")
+"""
+# To the kill, this looks like an exec that never ends.
+UNREADABLE_ENVIRONMENT = """\
+exec env -i PAD=$(printf %09000d 0) sh /run/python - $(printf %09000d 0) <<END
+import ctypes, mmap
+libc = ctypes.CDLL(None)
+protect, create, pause = libc.mprotect, libc.creat, libc.pause
+start = int(open("/proc/self/stat").read().split()[49])
+assert protect(ctypes.c_void_p(start - start % mmap.PAGESIZE), mmap.PAGESIZE, 0) == 0
+create(b"/run/ready", 0o600)
+pause()
+END
+"""
 WAIT = "touch /run/ready; read line </run/fifo"
 PAYLOADS = {
     "no-environment": "exec env -i sh -c 'touch /run/ready; exec env -i sleep 1000'",
     "name-in-parentheses": f"printf '(a) b)' >/proc/$$/comm; {WAIT}",
     "fork-named-systemd": f"cp /bin/sh /var/tmp/systemd; exec /var/tmp/systemd -c '({WAIT}) & wait'",
     "named-executor": f"cp /bin/sh /var/tmp/systemd-executor; exec /var/tmp/systemd-executor -c '{WAIT}'",
+    "always-in-exec": """\
+echo 'exec sh /run/again' >/run/again
+for i in $(seq 15); do
+    sh /run/again &
+    setsid sh /run/again &
+done
+touch /run/ready
+exec sh /run/again
+""",
+    "unreadable-environment": UNREADABLE_ENVIRONMENT,
     "user-manager": """\
 export HOME=/run/home XDG_RUNTIME_DIR=/run/home
 mkdir -p $HOME/.config/systemd/user
@@ -63,13 +121,9 @@ def cluster():
         yield cluster
 
 
-def kill(cluster, unit, rounds=1):
-    cluster.shell("hake", f"sh /run/python - {unit} {rounds}", KILLER, timeout_s=240)
-
-
 @pytest.mark.parametrize("name", ["plain", "confined"])
 def test_every_stop_command_completes(cluster, name):
-    kill(cluster, f"{name}.service", ROUNDS)
+    cluster.shell("hake", f"sh /run/python - {name}.service {ROUNDS}", KILLER, timeout_s=240)
     assert cluster.shell("hake", f"cat /run/{name}", check=False).count("stopped") == ROUNDS
 
 
@@ -80,5 +134,10 @@ def test_a_payload_does_not_pass_for_a_stop_command(cluster, name):
     host.write(f"/run/{name}", PAYLOADS[name])
     cluster.shell("hake", f"rm -f /run/ready && systemctl start {unit}")
     cluster.wait("the payload runs", host.path("/run/ready").exists)
-    kill(cluster, unit)
-    assert host.property(unit, "Result") == "signal"
+    cluster.shell("hake", f"sh /run/python - {unit}", SINGLE_KILL)
+    cluster.wait("systemd has seen the kill", lambda: host.property(unit, "Result") == "signal")
+
+
+def test_a_payload_that_starts_during_the_unmount_is_killed(cluster):
+    cluster.shell("hake", "mkfifo /run/late && mount --mkdir -t tmpfs busy /run/busy && systemctl start late")
+    cluster.shell("hake", "sh /run/python -", KILL_WITH_A_BUSY_MOUNT)

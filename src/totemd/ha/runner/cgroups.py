@@ -3,6 +3,8 @@
 import os
 import re
 import signal
+import time
+from collections import Counter
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 from functools import cache
@@ -15,6 +17,9 @@ from totemd.host.shortage.failures import lacking
 
 KILL_ROUNDS_MAX: Final = 100
 """Without cgroup.kill, how often to look for processes that were forked during the previous round."""
+_EXEC_WAIT_S: Final = 0.001
+_EXEC_WAITS_MAX: Final = 500
+"""How often a kill waits for an exec that hides whether a process belongs to a stop command."""
 
 # Indexes into the result of `_stat`.
 _FLAGS: Final = 6
@@ -84,11 +89,24 @@ def kill(cgroup: str) -> None:
 def kill_each(cgroup: str, *, spare_stop_commands: bool = False) -> None:
     """Kill a cgroup's processes one by one, except the caller."""
     seen = {os.getpid()}
-    for _ in range(KILL_ROUNDS_MAX):
+    waits: Counter[int] = Counter()
+
+    def choose(pids: set[int]) -> Iterator[int]:
+        for pid in pids:
+            is_spared = spare_stop_commands and _is_stop_command(pid)
+            if is_spared is None and waits[pid] < _EXEC_WAITS_MAX:
+                waits[pid] += 1
+                continue
+            seen.add(pid)
+            if not is_spared:
+                yield pid
+
+    for _ in range(KILL_ROUNDS_MAX + (_EXEC_WAITS_MAX if spare_stop_commands else 0)):
         if not (new := cgroup_processes(cgroup) - seen):
             return
-        seen |= new
-        kill_together(pid for pid in new if not (spare_stop_commands and _is_stop_command(pid)))
+        kill_together(choose(new))
+        if new - seen:
+            time.sleep(_EXEC_WAIT_S)
 
 
 def kill_together(pids: Iterable[int]) -> None:
@@ -110,17 +128,18 @@ def kill_processes(pids: Iterable[int]) -> None:
             os.kill(pid, signal.SIGKILL)
 
 
-def _is_stop_command(pid: int) -> bool:
-    """Return whether a process belongs to a stop command. Where it is too early to tell, the next kill decides."""
+def _is_stop_command(pid: int) -> bool | None:
+    """Return whether a process belongs to a stop command, or None if its exec hides that for the moment."""
+    own: bool | None = False
     with suppress(OSError):
+        # Any command of the unit may follow, so the next kill decides.
         if _is_prepared_by_systemd(pid):
             return True
-        environment = _environment(pid)
-        if not environment and _was_in_exec(pid):
-            return True
         # Each command of a unit leads a session, and systemd gives $SERVICE_RESULT only to stop commands.
-        return _has_service_result(environment) or _has_service_result(_environment(os.getsid(pid)))
-    return False
+        own = _has_service_result(pid)
+        if own or _has_service_result(os.getsid(pid)):
+            return True
+    return own
 
 
 def _is_prepared_by_systemd(pid: int) -> bool:
@@ -139,12 +158,12 @@ def _was_in_exec(pid: int) -> bool:
     return not int(fields[_END_OF_CODE]) or fields[_START_OF_ENVIRONMENT] != fields[_END_OF_ENVIRONMENT]
 
 
-def _has_service_result(environment: bytes) -> bool:
+def _has_service_result(pid: int) -> bool | None:
+    """Return whether a process has $SERVICE_RESULT, or None during an exec."""
+    environment = Path(f"/proc/{pid}/environ").read_bytes()
+    if not environment and _was_in_exec(pid):
+        return None
     return b"\0SERVICE_RESULT=" in b"\0" + environment
-
-
-def _environment(pid: int) -> bytes:
-    return Path(f"/proc/{pid}/environ").read_bytes()
 
 
 def _program(pid: int) -> str:

@@ -148,9 +148,10 @@ class Killer:
 
     def _finish(self, footprint: Footprint, pauses_s: Collection[float]) -> None:
         cgroups.kill_together(footprint.escaped_pids())
-        for cgroup in cgroups.find(footprint.spared):
-            cgroups.kill_each(cgroup, spare_stop_commands=True)
         for attempt, pause_s in enumerate(pauses_s):
+            # Each time, because a command that systemd was still preparing may have turned out to be payload.
+            for cgroup in cgroups.find(footprint.spared):
+                cgroups.kill_each(cgroup, spare_stop_commands=True)
             self._unmounting.add(footprint.name)
             with suppress(*_FAILURES):
                 Stack(footprint.mounts, footprint.disks).dismantle()
