@@ -19,6 +19,7 @@ UNITS = {
     "plain.service": UNDONE,
     # For this setting, systemd's child forks a helper of its own.
     "confined.service": UNDONE + "PrivateUsers=yes\n",
+    "slow.service": "[Service]\nExecStart=sleep infinity\nExecStopPost=sh /run/slow-exec 0.2 SERVICE_RESULT=signal\n",
     # systemd's child waits for the FIFO's writer before it runs the program.
     "late.service": "[Service]\nStandardInput=file:/run/late\nExecStart=sleep infinity\n",
     "payload@.service": """\
@@ -35,11 +36,10 @@ from totemd.ha.runner import cgroups
 unit, rounds = sys.argv[1], int(sys.argv[2])
 for _ in range(rounds):
     subprocess.run(["systemctl", "start", unit], check=True)
-    (cgroup,) = cgroups.find([unit])
     deadline = time.monotonic() + 10
     while cgroups.find([unit]):
         assert time.monotonic() < deadline, f"these survive: {cgroups.processes(unit)}"
-        cgroups.kill_each(cgroup, spare_stop_commands=True)
+        cgroups.Payload([unit], patience_s=0.5).kill()
     while subprocess.check_output(["systemctl", "show", "-P", "ActiveState", unit]) == b"deactivating\\n":
         assert time.monotonic() < deadline, "the stop hangs"
 """
@@ -49,8 +49,7 @@ import sys, time
 from totemd.ha.runner import cgroups
 
 unit = sys.argv[1]
-(cgroup,) = cgroups.find([unit])
-cgroups.kill_each(cgroup, spare_stop_commands=True)
+cgroups.Payload([unit], patience_s=0.5).kill()
 deadline = time.monotonic() + 10
 while cgroups.processes(unit):
     assert time.monotonic() < deadline, f"these survive: {cgroups.processes(unit)}"
@@ -77,16 +76,27 @@ while killer.is_busy("late"):
 assert os.path.ismount("/run/busy")
 assert not cgroups.processes("late.service")
 """
-# To the kill, this looks like an exec that never ends.
-UNREADABLE_ENVIRONMENT = """\
-exec env -i PAD=$(printf %09000d 0) sh /run/python - $(printf %09000d 0) <<END
-import ctypes, mmap
-libc = ctypes.CDLL(None)
-protect, create, pause = libc.mprotect, libc.creat, libc.pause
+KILL_WITH_A_STALLED_EXEC = """\
+import os, time
+from totemd.ha.runner import cgroups
+
+began = time.time()
+cgroups.Payload(["payload@stalled.service", "payload@writer.service"], patience_s=3).kill()
+assert time.time() > began + 3
+assert os.stat("/run/written").st_mtime < began + 2
+"""
+# To the kill, a process looks as if it were in an exec while its environment is unreadable.
+SLOW_EXEC = """\
+exec env -i PAD=$(printf %09000d 0) $2 sh /run/python - $(printf %09000d 0) <<END
+import ctypes, mmap, time
+protect = ctypes.CDLL(None).mprotect
 start = int(open("/proc/self/stat").read().split()[49])
-assert protect(ctypes.c_void_p(start - start % mmap.PAGESIZE), mmap.PAGESIZE, 0) == 0
-create(b"/run/ready", 0o600)
-pause()
+page = ctypes.c_void_p(start - start % mmap.PAGESIZE)
+assert protect(page, mmap.PAGESIZE, 0) == 0
+open("/run/ready", "w").close()
+time.sleep($1)
+assert protect(page, mmap.PAGESIZE, mmap.PROT_READ | mmap.PROT_WRITE) == 0
+open("/run/finished", "w").close()
 END
 """
 WAIT = "touch /run/ready; read line </run/fifo"
@@ -104,7 +114,7 @@ done
 touch /run/ready
 exec sh /run/again
 """,
-    "unreadable-environment": UNREADABLE_ENVIRONMENT,
+    "endless-exec": "exec sh /run/slow-exec 1000",
     "user-manager": """\
 export HOME=/run/home XDG_RUNTIME_DIR=/run/home
 mkdir -p $HOME/.config/systemd/user
@@ -118,6 +128,7 @@ exec /lib/systemd/systemd --user --unit=ready.service
 def cluster():
     with BootedCluster(["hake"], UNITS) as cluster:
         cluster.shell("hake", "mkfifo /run/fifo && sed 's/ -m [^ ]*//' $(command -v totemctl) >/run/python")
+        cluster.node("hake").write("/run/slow-exec", SLOW_EXEC)
         yield cluster
 
 
@@ -125,6 +136,11 @@ def cluster():
 def test_every_stop_command_completes(cluster, name):
     cluster.shell("hake", f"sh /run/python - {name}.service {ROUNDS}", KILLER, timeout_s=240)
     assert cluster.shell("hake", f"cat /run/{name}", check=False).count("stopped") == ROUNDS
+
+
+def test_a_stop_command_with_a_slow_exec_completes(cluster):
+    cluster.shell("hake", "sh /run/python - slow.service 1", KILLER)
+    assert cluster.node("hake").path("/run/finished").exists()
 
 
 @pytest.mark.parametrize("name", PAYLOADS)
@@ -141,3 +157,14 @@ def test_a_payload_does_not_pass_for_a_stop_command(cluster, name):
 def test_a_payload_that_starts_during_the_unmount_is_killed(cluster):
     cluster.shell("hake", "mkfifo /run/late && mount --mkdir -t tmpfs busy /run/busy && systemctl start late")
     cluster.shell("hake", "sh /run/python -", KILL_WITH_A_BUSY_MOUNT)
+
+
+def test_a_stalled_exec_gives_the_rest_of_the_payload_no_time(cluster):
+    host = cluster.node("hake")
+    host.write("/run/stalled", "exec sh /run/slow-exec 1000")
+    host.write("/run/writer", "while sleep 0.01; do echo >>/run/written; done")
+    cluster.shell("hake", "rm -f /run/ready && systemctl start payload@stalled payload@writer")
+    cluster.wait("the payloads run", lambda: host.path("/run/ready").exists() and host.path("/run/written").exists())
+    cluster.shell("hake", "sh /run/python -", KILL_WITH_A_STALLED_EXEC)
+    for unit in ("payload@stalled.service", "payload@writer.service"):
+        cluster.wait(f"{unit} is killed", lambda unit=unit: host.property(unit, "Result") == "signal")

@@ -4,7 +4,6 @@ import os
 import re
 import signal
 import time
-from collections import Counter
 from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 from functools import cache
@@ -18,8 +17,6 @@ from totemd.host.shortage.failures import lacking
 KILL_ROUNDS_MAX: Final = 100
 """Without cgroup.kill, how often to look for processes that were forked during the previous round."""
 _EXEC_WAIT_S: Final = 0.001
-_EXEC_WAITS_MAX: Final = 500
-"""How often a kill waits for an exec that hides whether a process belongs to a stop command."""
 
 # Indexes into the result of `_stat`.
 _FLAGS: Final = 6
@@ -86,27 +83,48 @@ def kill(cgroup: str) -> None:
         kill_each(cgroup)
 
 
-def kill_each(cgroup: str, *, spare_stop_commands: bool = False) -> None:
+def kill_each(cgroup: str) -> None:
     """Kill a cgroup's processes one by one, except the caller."""
     seen = {os.getpid()}
-    waits: Counter[int] = Counter()
-
-    def choose(pids: set[int]) -> Iterator[int]:
-        for pid in pids:
-            is_spared = spare_stop_commands and _is_stop_command(pid)
-            if is_spared is None and waits[pid] < _EXEC_WAITS_MAX:
-                waits[pid] += 1
-                continue
-            seen.add(pid)
-            if not is_spared:
-                yield pid
-
-    for _ in range(KILL_ROUNDS_MAX + (_EXEC_WAITS_MAX if spare_stop_commands else 0)):
+    for _ in range(KILL_ROUNDS_MAX):
         if not (new := cgroup_processes(cgroup) - seen):
             return
-        kill_together(choose(new))
-        if new - seen:
-            time.sleep(_EXEC_WAIT_S)
+        seen |= new
+        kill_together(new)
+
+
+class Payload:
+    """The processes of some units, except their stop commands.
+
+    An exec hides which of the two a process is. All kills together wait about `patience_s` for execs to end.
+    After that, such a process counts as payload.
+    """
+
+    def __init__(self, units: Collection[str], patience_s: float) -> None:
+        self._units = units
+        self._waits_left = round(patience_s / _EXEC_WAIT_S)
+
+    def kill(self) -> None:
+        """Kill the payload. While this waits for an exec, the rest of the payload is stopped."""
+        kill_together(self._find())
+
+    def _find(self) -> Iterator[int]:
+        directories = find(self._units)
+        seen = {os.getpid()}
+        for _ in range(KILL_ROUNDS_MAX + self._waits_left):
+            new = {pid for cgroup in directories for pid in cgroup_processes(cgroup)} - seen
+            if not new:
+                return
+            for pid in new:
+                is_spared = _is_stop_command(pid)
+                if is_spared is None and self._waits_left:
+                    continue
+                seen.add(pid)
+                if not is_spared:
+                    yield pid
+            if new - seen:
+                self._waits_left -= 1
+                time.sleep(_EXEC_WAIT_S)
 
 
 def kill_together(pids: Iterable[int]) -> None:

@@ -26,6 +26,7 @@ from totemd.host.processes import process_name
 
 UNMOUNT_RETRIES_S: Final = (0.01, 0.02, 0.04, 0.08, 0.15, 0.3, 0.6, 1.0)
 _HURRIED_S: Final = (0.0, 0.0, 0.01, 0.0)
+_EXEC_PATIENCE_S: Final = 0.5
 _FAILURES: Final = (OSError, MemoryError, RuntimeError)
 """Without memory for the lock of its buffer, `open` raises RuntimeError."""
 _HUNG_SEARCH_S: Final = 1.0
@@ -148,10 +149,10 @@ class Killer:
 
     def _finish(self, footprint: Footprint, pauses_s: Collection[float]) -> None:
         cgroups.kill_together(footprint.escaped_pids())
+        payload = cgroups.Payload(footprint.spared, min(_EXEC_PATIENCE_S, sum(pauses_s)))
         for attempt, pause_s in enumerate(pauses_s):
             # Each time, because a command that systemd was still preparing may have turned out to be payload.
-            for cgroup in cgroups.find(footprint.spared):
-                cgroups.kill_each(cgroup, spare_stop_commands=True)
+            payload.kill()
             self._unmounting.add(footprint.name)
             with suppress(*_FAILURES):
                 Stack(footprint.mounts, footprint.disks).dismantle()
