@@ -114,6 +114,13 @@ done
 touch /run/ready
 exec sh /run/again
 """,
+    "always-forking": """\
+for i in $(seq 100); do
+    while :; do (read line </run/fifo) & kill $!; wait; done &
+done
+touch /run/ready
+wait
+""",
     "endless-exec": "exec sh /run/slow-exec 1000",
     "user-manager": """\
 export HOME=/run/home XDG_RUNTIME_DIR=/run/home

@@ -58,7 +58,7 @@ def find(units: Collection[str]) -> dict[str, str]:
 
 def processes(unit: str) -> set[int]:
     """Return the pids in a unit's cgroup."""
-    return {pid for cgroup in find([unit]) for pid in cgroup_processes(cgroup)}
+    return _processes_in(find([unit]))
 
 
 def populated(units: Collection[str]) -> Iterator[str]:
@@ -106,15 +106,18 @@ class Payload:
 
     def kill(self) -> None:
         """Kill the payload. While this waits for an exec, the rest of the payload is stopped."""
-        kill_together(self._find())
-
-    def _find(self) -> Iterator[int]:
         directories = find(self._units)
         seen = {os.getpid()}
-        for _ in range(KILL_ROUNDS_MAX + self._waits_left):
-            new = {pid for cgroup in directories for pid in cgroup_processes(cgroup)} - seen
-            if not new:
+        # Only SIGKILL aborts a fork that is under way, so the last look must follow a kill.
+        for _ in range(KILL_ROUNDS_MAX):
+            if not _processes_in(directories) - seen:
                 return
+            kill_together(self._choose(directories, seen))
+
+    def _choose(self, directories: Collection[str], seen: set[int]) -> Iterator[int]:
+        """Yield the payload that is not in `seen`, and add each decided process to that set."""
+        while True:
+            new = _processes_in(directories) - seen
             for pid in new:
                 is_spared = _is_stop_command(pid)
                 if is_spared is None and self._waits_left:
@@ -122,9 +125,14 @@ class Payload:
                 seen.add(pid)
                 if not is_spared:
                     yield pid
-            if new - seen:
-                self._waits_left -= 1
-                time.sleep(_EXEC_WAIT_S)
+            if new <= seen:
+                return
+            self._waits_left -= 1
+            time.sleep(_EXEC_WAIT_S)
+
+
+def _processes_in(directories: Iterable[str]) -> set[int]:
+    return {pid for cgroup in directories for pid in cgroup_processes(cgroup)}
 
 
 def kill_together(pids: Iterable[int]) -> None:
