@@ -100,7 +100,9 @@ def test_files_services_start_with_the_cluster_but_run_separately(room: BootedCl
 
 def test_the_installed_mount_forgets_removed_files(room: BootedCluster) -> None:
     """The unit's restrictions must allow the system calls for that."""
-    machine = room.boot(1, 0, {}, [])
+    # By default each of the server's 16 threads has its own heap, which keeps up to 2 MB of freed tables. That would
+    # add more to the difference below than it allows, depending on which threads serve the requests.
+    machine = room.boot(1, 0, {f"{MOUNT}.d/lab.conf": "[Service]\nEnvironment=MALLOC_ARENA_MAX=1\n"}, [])
     machine.add_fuse()
     machine.must("totemctl", "cluster", "create", "sea", "--transport", "udpu")
     machine.must("systemctl", "enable", "--now", DAEMON)
@@ -116,7 +118,7 @@ def test_the_installed_mount_forgets_removed_files(room: BootedCluster) -> None:
             machine.must("totemctl", "files", "rm", "-r", f"/jobs{batch}")
         return int(machine.must("ps", "-o", "rss=", "-p", server)) * 1024
 
-    # The memory grows for about ten batches, and then varies by 2 MB.
+    # After the first batches the memory varies by 3 MB.
     before = memory_after(range(12))
     assert memory_after(range(12, 27)) - before < 100 * 15 * 4000
     assert "cannot free" not in machine.must("journalctl", "--unit", MOUNT)
