@@ -134,7 +134,10 @@ MEANINGS: Final = {
     "cluster without `token` it is 1 s, or 5 s in a virtual machine. A ring uses the longest value of its members. "
     "The minimum is 500. 0 disables the failure detector, the quorum lease and quarantine for the whole ring",
     "totem.direct_token": OWN + "let one member, the [sequencer](concepts.md#the-ring), order the messages, so that "
-    "no sender waits for the token; used only if all members support and enable it, and `silence` is not 0",
+    "no sender waits for the token; used only if all members support and enable it, and `silence` is not 0. "
+    "In a managed cluster, `auto` means `yes`. Elsewhere it lets the token order while a libcpg client is in a group "
+    "on any node, which [`yes` does not](guarantees.md#messages-of-a-node-that-is-cut-off). "
+    "The cmap shows `auto` as the value that applies to such clients",
     "totem.interface.linknumber": "the link that this section configures; must be 0 except with knet",
     "totem.interface.bindnetaddr": "no effect, except for a warning if it does not match this node's address",
     "totem.interface.mcastaddr": "multicast address of the ring",

@@ -215,7 +215,7 @@ _TOTEM = (
     _knet("totem", "knet_compression_level", "0", CmapType.I32),
     _text("totem", "block_unlisted_ips", "yes", _EFFECTIVE, _YES_NO, otherwise="yes"),
     _text("totem", "cancel_token_hold_on_retransmit", "no", _EFFECTIVE, _YES_NO, otherwise="no"),
-    _text("totem", "direct_token", "yes", _EFFECTIVE, _YES_NO),
+    _text("totem", "direct_token", "auto", _EFFECTIVE, ("auto", *_YES_NO)),
     _integer(
         "totem",
         "silence",

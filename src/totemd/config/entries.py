@@ -3,7 +3,7 @@
 import re
 from collections.abc import Mapping, Sequence
 
-from totemd.config.document import Document
+from totemd.config.document import Document, Table
 from totemd.config.knet_keys import knet_keys
 from totemd.config.model import AccessSettings, CmapEntry, CmapType, NodeEntry, TransportKind, TransportSettings
 from totemd.errors import ConfigError
@@ -72,10 +72,21 @@ def read_entries(
     for key in _RUNTIME_KEYS:
         if key in times:
             entries[f"runtime.config.totem.{key}"] = CmapEntry(CmapType.U32, times[key])
-    cancel = document.table("totem").flag("cancel_token_hold_on_retransmit")
+    totem = document.table("totem")
+    if "direct_token" in totem.values:
+        entries["totem.direct_token"] = CmapEntry(CmapType.STRING, direct_token_for_libcpg(totem))
+    cancel = totem.flag("cancel_token_hold_on_retransmit")
     entries["runtime.config.totem.cancel_token_hold_on_retransmit"] = CmapEntry(CmapType.U32, int(cancel))
     entries["runtime.config.totem.block_unlisted_ips"] = CmapEntry(CmapType.U32, int(transport.block_unlisted_ips))
     return entries
+
+
+def direct_token_for_libcpg(totem: Table) -> str:
+    """Return "yes" or "no": the value of totem.direct_token that applies to programs of corosync's libraries."""
+    written = totem.text("direct_token") or "auto"
+    if written != "auto":
+        return written
+    return "yes" if "cluster_id" in totem.values else "no"
 
 
 def _from_file(document: Document) -> dict[str, CmapEntry]:

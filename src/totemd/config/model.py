@@ -166,6 +166,8 @@ class TotemParameters:
     """Whether totem.window_size is written, and so is a maximum. Otherwise totemd may exceed corosync's default."""
     limits_messages: bool = False
     """The same for totem.max_messages."""
+    token_for_libcpg: bool = False
+    """Whether the token orders, despite `direct_token`, while a libcpg client of this node is in a group."""
 
 
 class TransportKind(Enum):

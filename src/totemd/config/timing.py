@@ -145,6 +145,7 @@ def parameters(
     silence_s: float = 0.0,
     silence_source: TimeoutSource = TimeoutSource.SILENCE,
     written: Mapping[str, int] | None = None,
+    token_for_libcpg: bool = False,
 ) -> TotemParameters:
     """Build `TotemParameters` from the effective totem settings, converting milliseconds to seconds.
 
@@ -154,6 +155,7 @@ def parameters(
     - `silence_s`: how long a node may be unreachable before it is declared failed.
     - `silence_source`: whether that timeout comes from totem.silence, totem.token or a built-in default.
     - `written`: the settings as written, without defaults.
+    - `token_for_libcpg`: whether the token orders while a libcpg client is in a group.
     """
     return TotemParameters(
         token_timeout_s=values["token"] / 1000,
@@ -180,4 +182,5 @@ def parameters(
         silence_source=silence_source,
         limits_window=bool(_given(written or {}, "window_size")),
         limits_messages=bool(_given(written or {}, "max_messages")),
+        token_for_libcpg=token_for_libcpg,
     )

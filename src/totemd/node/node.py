@@ -292,6 +292,7 @@ class Node:
         self.envelope.attach(self.ring, self.groups, self.cfg)
         self.cpg: Cpg = Cpg(self.service_host("CPG"))
         self.cpg.observe(SBD_GROUP, self.ring.set_watchdog_nodes)
+        self.cpg.observe_library_members(self.ring.set_serves_libcpg)
         self.unordered_unicasts.deliver_to(self.cpg)
         self.quorum = Quorum(self.service_host("QUORUM"), has_provider=configuration.quorum.provider is not None)
         self.votequorum: VoteQuorum | None = None

@@ -125,6 +125,7 @@ class LiveSettings:
             silence_s=silence_s,
             silence_source=source,
             written=raw,
+            token_for_libcpg=before.token_for_libcpg,
         )
         context.configuration = replace(context.configuration, totem=after)
         self._use_timing(after)

@@ -194,8 +194,9 @@ class Incarnation(Daemon):
             self.store.start()
 
     def invite(self, pid: int, seconds: float) -> None:
-        """Start a simulated client with process id `pid`, which joins the test cpg group. Kill it after `seconds`."""
+        """Start a libcpg client with process id `pid`, which joins the test cpg group. Kill it after `seconds`."""
         guest = Guest()
+        self.node.cpg.connect(guest)
         self.call(lambda: self.node.cpg.join(guest, GROUP, pid))
         self.guests.append(guest)
         self.sim.at(self.sim.now + seconds, self._kill, guest)

@@ -277,6 +277,13 @@ class Ring:
         if not self._core.membership.has_left:
             last_will.renew_will(self._core)
 
+    def set_serves_libcpg(self, serves: bool) -> None:
+        """Say whether a libcpg client of this node is in a group, which may make the token order."""
+        core = self._core
+        core.sequencing.serves_libcpg = serves
+        if serves:
+            events.want_to_send(core)
+
     def reissue_last_will(self) -> None:
         """After a key change, re-encrypt the prepared leave message that is sent if this daemon crashes."""
         if self._core.membership.will is not None:

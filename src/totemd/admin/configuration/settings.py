@@ -59,7 +59,13 @@ def get_setting(session: Session, key: Key) -> Setting:
         raise CommandError(message, "not_exist")
     value = value and visible(session, f"{parsed.name}: {value}").partition(": ")[2]
     directive = SCHEMA.find(parsed.section, parsed.name)
-    return Setting(key, value, None if directive is None else directive.default, now.version)
+    default = None if directive is None else directive.default
+    if (parsed.section, parsed.name) == ("totem", "direct_token"):
+        # Programs expect yes or no, and in a managed cluster auto means yes.
+        default = "yes"
+        if value == "auto":
+            value = "yes"
+    return Setting(key, value, default, now.version)
 
 
 @operation(

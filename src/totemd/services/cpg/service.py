@@ -93,6 +93,9 @@ class Cpg:
         None until shutdown starts.
         """
         self._observers: dict[bytes, Callable[[set[NodeId]], None]] = {}
+        self._library_members: set[tuple[bytes, int]] = set()
+        """The keys of the local processes that use libcpg, from their request to join until they have left."""
+        self._on_library_members: Callable[[bool], None] = lambda _: None
 
     def observe(self, group: bytes, observer: Callable[[set[NodeId]], None]) -> None:
         """Call `observer` whenever the membership of `group` changes.
@@ -100,6 +103,10 @@ class Cpg:
         The argument is the set of ids of the nodes that have a process in the group.
         """
         self._observers[group] = observer
+
+    def observe_library_members(self, observer: Callable[[bool], None]) -> None:
+        """Tell `observer` whether a local libcpg client is in a group, whenever that may have changed."""
+        self._on_library_members = observer
 
     @property
     def has_library_clients(self) -> bool:
@@ -164,6 +171,9 @@ class Cpg:
                 f"or {CPG_PROCESSES_MAX} per cluster, counted over all groups, is reached",
             )
         self._multicast(wire.encode_proc_join(wire.ProcChange(group, pid, CpgReason.JOIN)))
+        if id(endpoint) in self._connected:
+            self._library_members.add((group, pid))
+            self._on_library_members(True)
         self._local.add(LocalProcess(endpoint, group, pid, initial_configuration, needs_confirmation))
 
     def leave(self, endpoint: Listener, *, while_joining: bool = False) -> None:
@@ -508,6 +518,9 @@ class Cpg:
     def _retire(self, process: LocalProcess) -> None:
         self._unsent_leaves.pop(process.key, None)
         self._local.retire(process)
+        if process.key in self._library_members:
+            self._library_members.remove(process.key)
+            self._on_library_members(bool(self._library_members))
         if self._on_all_left is not None and not len(self._local):
             self._on_all_left()
 

@@ -476,6 +476,10 @@ class Generator:
                     other = random.randint(1, self.count)
                     self._add(at_s, "kill", nodeid, other)
                     self._add(at_s + random.choice((0.1, 0.5, 1.5)), "start", other)
+        if random.random() < 0.3:
+            # Unless the cluster is managed, the token then orders during all faults, as it does under pmxcfs.
+            for nodeid in random.sample(range(1, self.count + 1), min(2, self.count)):
+                self._add(begin_s, "guest", nodeid, calm_s - begin_s)
 
     def _files(self, begin_s: float, calm_s: float) -> None:
         """Schedule clients that write to the shared files and compete for a lock.

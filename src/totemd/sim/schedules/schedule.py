@@ -32,7 +32,7 @@ follow. N is a node id, and "the process" is the test client on that node, which
     measure                  the streams that follow must cost no lease, hold up no bystander and waste little
     steady SECONDS           if the ring is stable for SECONDS, then the next `relieve` is judged
     relieve SECONDS          partitions and loss end, and all daemons start; the ring must be back within SECONDS
-    guest N SECONDS          another client on the node joins the group, and is killed after SECONDS
+    guest N SECONDS          a libcpg client on the node joins the group, and is killed after SECONDS
     work N COUNT             clients on the node make COUNT concurrent changes to the shared files
     hold N LEASE SECONDS KEEP  a client on the node takes a lock whenever it is free, and is killed after SECONDS; it
                              must not lose the lock in the first KEEP seconds

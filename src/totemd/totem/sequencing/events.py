@@ -11,7 +11,8 @@ from totemd.wire.sequencing import Progress, Refusal, Submission
 
 def want_to_send(core: Core) -> None:
     """Arrange for queued packets to be sent."""
-    if core.sequencing.term.sequencer != TOKEN and core.membership.state is State.OPERATIONAL:
+    has_sequencer = core.sequencing.term.sequencer != TOKEN and core.membership.state is State.OPERATIONAL
+    if has_sequencer and not fallback.needs_token(core):
         # Wait until the whole input has been handled, because there may be more to send.
         core.sequencing.wanted = True
     else:

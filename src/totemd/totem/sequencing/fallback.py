@@ -16,10 +16,18 @@ RELAPSE_S: Final = 5.0
 """A failure this soon after the end of an objection doubles its length."""
 
 
+def needs_token(core: Core) -> bool:
+    """Return whether this node sends only with the token, because of totem.direct_token."""
+    parameters = core.parameters
+    if not parameters.direct_token:
+        return True
+    return parameters.token_for_libcpg and core.sequencing.serves_libcpg
+
+
 def objects(core: Core) -> bool:
     """Return whether this node wants the token to order."""
     state = core.sequencing
-    if not core.parameters.direct_token or state.detours:
+    if needs_token(core) or state.detours:
         return True
     if state.objects_once or core.now < state.objects_until:
         return True

@@ -169,7 +169,7 @@ def order(core: Core) -> int:
     term = core.sequencing.term
     assert term.sequencer == core.me, "only the sequencer may assign numbers"
     clock_us = term.clock.microseconds(core.now)
-    has_own = bool(ordering.queue) and not ordering.waiting_trans_ack
+    has_own = bool(ordering.queue) and not ordering.waiting_trans_ack and not fallback.needs_token(core)
     own_follow = has_own and not _yields_to_token(core)
     burst: list[bytes] = []
     is_contended = _order_accepted(core, clock_us, burst, own_follow=own_follow)

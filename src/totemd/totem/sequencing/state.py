@@ -147,6 +147,8 @@ class Sequencing:
     def __init__(self) -> None:
         self.detours: frozenset[NodeId] = frozenset()
         """The members that do not answer unicast echoes."""
+        self.serves_libcpg = False
+        """Whether a libcpg client of this node is in a group."""
         self.clean_deliveries = CLEAN_DELIVERIES_MAX
         """Grows with each copy of a message that this node sends as the sequencer, and shrinks with each loss."""
         self.begin_ring(0, 0, capable=False)

@@ -38,6 +38,8 @@ def has_room(core: Core) -> bool:
     state = core.sequencing
     ordering = core.ordering
     term = state.term
+    if fallback.needs_token(core):
+        return False
     if term.pending_bytes >= core.traffic.submissions.refresh(core.now):
         return False
     if term.pending and term.pending[-1].submission.has_backlog:

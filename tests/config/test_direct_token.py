@@ -1,0 +1,26 @@
+"""What totem.direct_token means in plain and managed rings, and what programs read of it."""
+
+import pytest
+
+MANAGED = f"cluster_id: {'5ea':0<32}\n"
+
+
+@pytest.mark.parametrize(
+    ("written", "cluster", "is_enabled", "token_for_libcpg", "in_cmap"),
+    [
+        ("", "", True, True, None),
+        ("auto", "", True, True, "no"),
+        ("yes", "", True, False, "yes"),
+        ("no", "", False, True, "no"),
+        ("", MANAGED, True, False, None),
+        ("auto", MANAGED, True, False, "yes"),
+        ("no", MANAGED, False, True, "no"),
+    ],
+)
+def test_the_meaning_of_each_value(load_conf, conf, written, cluster, is_enabled, token_for_libcpg, in_cmap):
+    line = f"direct_token: {written}" if written else ""
+    configuration = load_conf(conf(totem=f"transport: udp\ncluster_name: test\n{cluster}{line}"))
+    assert configuration.totem.direct_token is is_enabled
+    assert configuration.totem.token_for_libcpg is token_for_libcpg
+    entry = configuration.entries.get("totem.direct_token")
+    assert (entry and entry.value) == in_cmap

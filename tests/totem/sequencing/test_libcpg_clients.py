@@ -1,0 +1,130 @@
+"""The token orders while a libcpg client is in a group, unless the configuration says otherwise ([SEQ-36])."""
+
+from random import Random
+
+import pytest
+
+from markers import slow
+from totemd.sim.history import Delivered, GroupChanged, QuorumChanged
+from totemd.sim.process import Guest
+from worlds.detector_world import events, links_of
+from worlds.node_world import World
+
+GROUP = b"of the library"
+
+
+def formed(count, seed=0, *, totem=()):
+    world = World(count, seed, totem=(("token", "3000"), ("silence", "1000"), *totem))
+    for nodeid in world.hosts:
+        world.start(nodeid)
+    assert world.run(60, world.whole)
+    world.run(2)
+    return world
+
+
+def connect(world, nodeid):
+    client = Guest()
+    world.lives[nodeid].node.cpg.connect(client)
+    return client
+
+
+def join(world, nodeid, client, pid=4711):
+    life = world.lives[nodeid]
+    life.call(lambda: life.node.cpg.join(client, GROUP, pid))
+
+
+def disconnect(world, nodeid, client):
+    life = world.lives[nodeid]
+    life.call(lambda: life.node.cpg.disconnect(client))
+
+
+def packets_without_token(world):
+    return sum(life.node.ring.stats.token_ask_tx + life.node.ring.stats.direct_mcast_tx for life in world.living)
+
+
+def has_sequencer(world):
+    """Let the ring settle, and return whether messages are then ordered without the token."""
+    world.run(2)
+    before = packets_without_token(world)
+    for nodeid in world.hosts:
+        assert world.send(nodeid) == 1
+    world.run(0.2)
+    return packets_without_token(world) > before
+
+
+def test_the_token_orders_from_the_first_join_to_the_last_leave():
+    world = formed(3)
+    first, second = connect(world, 2), connect(world, 2)
+    join(world, 3, Guest())
+    assert has_sequencer(world), "neither a connection nor a native client's group needs the token"
+    join(world, 2, first, pid=1)
+    join(world, 2, second, pid=2)
+    assert not has_sequencer(world)
+    assert all(life.node.ring.core.sequencing.capable for life in world.living)
+    disconnect(world, 2, first)
+    assert not has_sequencer(world)
+    life = world.lives[2]
+    life.call(lambda: life.node.cpg.leave(second))
+    assert has_sequencer(world)
+    world.check()
+
+
+@pytest.mark.parametrize("nodeid", [1, 3], ids=["sequencer", "member"])
+def test_no_sequencer_orders_the_join_or_what_follows_it(nodeid):
+    world = formed(3)
+    assert has_sequencer(world)
+    before = packets_without_token(world)
+    client = connect(world, nodeid)
+    join(world, nodeid, client)
+    assert world.send(nodeid) == 1
+    process = world.lives[nodeid].process
+    assert world.run(0.02, lambda: process.settled), "the token has gone on resting"
+    assert packets_without_token(world) == before
+
+
+def test_a_written_yes_keeps_the_sequencer_until_a_reload_removes_it():
+    world = formed(3, totem=(("direct_token", "yes"),))
+    join(world, 2, connect(world, 2))
+    assert has_sequencer(world)
+    life = world.lives[2]
+    for word, is_expected in (("auto", False), ("yes", True)):
+        world.set_totem(2, "direct_token", word)
+        life.call(lambda: life.node.request_reload(lambda error: None))
+        assert has_sequencer(world) == is_expected
+
+
+def test_the_token_goes_on_ordering_in_the_next_ring():
+    world = formed(3)
+    join(world, 3, connect(world, 3))
+    world.run(1)
+    world.leave(2)
+    world.run(2)
+    before = packets_without_token(world)
+    world.start(2)
+    assert world.run(60, world.whole)
+    assert not has_sequencer(world)
+    assert packets_without_token(world) == before
+
+
+@pytest.mark.parametrize("seed", [*range(3), *slow(*range(3, 60))])
+def test_a_minority_gets_no_message_between_its_loss_of_quorum_and_the_membership_change(seed):
+    random = Random(seed)
+    world = formed(5, seed)
+    for nodeid in world.hosts:
+        join(world, nodeid, connect(world, nodeid))
+    side = random.sample(sorted(world.hosts), 2)
+    cut_at = random.randint(5, 25)
+    began = world.now
+    for step in range(50):
+        if step == cut_at:
+            world.network.blocked = links_of(world, set(side), "both")
+        world.send(random.choice(side))
+        world.run(0.002)
+    world.run(5)
+    for nodeid in side:
+        kinds = [
+            type(event)
+            for event in events(world, Delivered | GroupChanged | QuorumChanged, began)
+            if event.node == nodeid
+        ]
+        assert Delivered not in kinds[kinds.index(QuorumChanged) : kinds.index(GroupChanged)]
