@@ -133,6 +133,9 @@ MEANINGS: Final = {
     "unreachable before the others continue without it. If unset, it is the effective token timeout; in a managed "
     "cluster without `token` it is 1 s, or 5 s in a virtual machine. A ring uses the longest value of its members. "
     "The minimum is 500. 0 disables the failure detector, the quorum lease and quarantine for the whole ring",
+    "totem.quarantine_wait": OWN + "the longest wait, in ms, of a node that is [quarantined]"
+    "(troubleshooting.md#a-node-is-quarantined) repeatedly; the wait doubles up to this value. With 0 it does not "
+    "grow, and a node whose links work is back within 20 s",
     "totem.direct_token": OWN + "let one member, the [sequencer](concepts.md#the-ring), order the messages, so that "
     "no sender waits for the token; used only if all members support and enable it, and `silence` is not 0. "
     "In a managed cluster, `auto` means `yes`. Elsewhere it lets the token order while a libcpg client is in a group "

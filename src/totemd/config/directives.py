@@ -224,6 +224,7 @@ _TOTEM = (
         _EFFECTIVE,
         span=(0, 60000),
     ),
+    _integer("totem", "quarantine_wait", "300000 if totemd replicates corosync.conf, otherwise 0", _EFFECTIVE),
 )
 
 _INTERFACE = (
@@ -410,7 +411,7 @@ IGNORED_SECTIONS = {
 
 _IN_MS = {
     "totem": "token token_coefficient token_retransmit hold join send_join consensus merge downcheck "
-    "max_network_delay silence",
+    "max_network_delay silence quarantine_wait",
     "totem.interface": "knet_ping_interval knet_ping_timeout",
     "quorum": "last_man_standing_window leaving_timeout",
     "quorum.device": "timeout sync_timeout",

@@ -164,6 +164,7 @@ def _read_totem(
             raise section.error("silence", text)
     # Without a quorum lease, a node that is cut off would still be quorate when it delivers its last submissions.
     direct = direct and silence_s > 0
+    usual_wait_ms = timing.MANAGED_QUARANTINE_WAIT_MS if "cluster_id" in section.values else 0
     parameters = timing.parameters(
         times,
         netmtu=netmtu,
@@ -173,5 +174,6 @@ def _read_totem(
         silence_source=source,
         written=raw,
         token_for_libcpg=direct_token_for_libcpg(section) == "no",
+        quarantine_wait_s=raw.get("quarantine_wait", usual_wait_ms) / 1000,
     )
     return parameters, times

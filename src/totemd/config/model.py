@@ -168,6 +168,8 @@ class TotemParameters:
     """The same for totem.max_messages."""
     token_for_libcpg: bool = False
     """Whether the token orders, despite `direct_token`, while a libcpg client of this node is in a group."""
+    quarantine_wait_s: float = 0.0
+    """The limit up to which a quarantined node's wait doubles. With 0, quarantines are short instead."""
 
 
 class TransportKind(Enum):

@@ -42,6 +42,7 @@ MANAGED_FAILURE_TIMEOUT_S = {TimeoutSource.MANAGED: 1.0, TimeoutSource.MANAGED_G
 These apply if totemd manages corosync.conf and totem.token is not set.
 """
 FAILURE_TIMEOUT_MAX_S = 86400.0
+MANAGED_QUARANTINE_WAIT_MS = 300_000
 
 _WITH_MINIMUM = ("max_network_delay", "token", "token_retransmit", "join", "consensus", "merge", "downcheck")
 _MESSAGES_BYTES_MAX = 256000
@@ -146,6 +147,7 @@ def parameters(
     silence_source: TimeoutSource = TimeoutSource.SILENCE,
     written: Mapping[str, int] | None = None,
     token_for_libcpg: bool = False,
+    quarantine_wait_s: float = 0.0,
 ) -> TotemParameters:
     """Build `TotemParameters` from the effective totem settings, converting milliseconds to seconds.
 
@@ -156,6 +158,7 @@ def parameters(
     - `silence_source`: whether that timeout comes from totem.silence, totem.token or a built-in default.
     - `written`: the settings as written, without defaults.
     - `token_for_libcpg`: whether the token orders while a libcpg client is in a group.
+    - `quarantine_wait_s`: the value of totem.quarantine_wait.
     """
     return TotemParameters(
         token_timeout_s=values["token"] / 1000,
@@ -183,4 +186,5 @@ def parameters(
         limits_window=bool(_given(written or {}, "window_size")),
         limits_messages=bool(_given(written or {}, "max_messages")),
         token_for_libcpg=token_for_libcpg,
+        quarantine_wait_s=quarantine_wait_s,
     )

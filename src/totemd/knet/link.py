@@ -13,6 +13,8 @@ from totemd.ids import NodeId
 from totemd.limits import IP_UDP_HEADERS
 from totemd.measures import Latencies, Losses
 
+DOWN_PING_MAX_S: Final = 3.0
+"""The longest interval between pings on a link that is down, so that a long token timeout does not delay a return."""
 QUICK_S: Final = 0.2
 """The shortened ping interval that is used while a link is coming up or has just missed a ping reply."""
 # Counted from startup, or from the peer's last ping or reply.
@@ -248,6 +250,8 @@ class Link:
         begins = not self.works_both_ways and self._pinged_at < self._created_at + QUICK_FOR_S
         if self.doubted or begins or (not self.up and self._pinged_at < self.heard_at + QUICK_FOR_S):
             every_s = min(QUICK_S, every_s)
+        elif not self.up:
+            every_s = min(DOWN_PING_MAX_S, every_s)
         elif self.up and self._pinged_at <= self._ponged_at:
             # Follow a fixed grid. Nodes that had a common reason to ping would otherwise stay in step, and all their
             # pings would arrive in one burst.

@@ -126,6 +126,7 @@ class LiveSettings:
             silence_source=source,
             written=raw,
             token_for_libcpg=before.token_for_libcpg,
+            quarantine_wait_s=before.quarantine_wait_s,
         )
         context.configuration = replace(context.configuration, totem=after)
         self._use_timing(after)

@@ -336,6 +336,8 @@ class Limits:
     """A timeline of which nodes were running without stalls or network faults, with one entry per change."""
     delivery_s: float = 0.0
     """The longest time that the delivery of a message may take among healthy nodes that form a majority."""
+    late_share: float = 0.05
+    """The share of that majority's messages that may take longer."""
     refusals: tuple[tuple[float, NodeId], ...] = ()
     """The occasions on which a daemon rejected a client's multicast request, as (time, node id)."""
     oversize_drops: tuple[float, ...] = ()

@@ -16,7 +16,7 @@ from totemd.sim.scarcity.allowances import scarce_delivery_s, slow_port_periods
 from totemd.sim.schedules.faults import Faults
 from totemd.sim.schedules.generate import generate
 from totemd.sim.schedules.schedule import DRBD_VERBS, LONG_RUN_S, Schedule
-from totemd.sim.schedules.timeouts import timeouts_of
+from totemd.sim.schedules.timeouts import has_short_quarantine, timeouts_of
 from totemd.sim.trace import Trace
 from totemd.sim.world import World
 
@@ -32,6 +32,10 @@ SETTLE_CHANGES_S: Final = 60.0
 
 # This covers the longest quarantine, and the link test that the node must pass before it rejoins.
 SETTLE_QUARANTINE_S: Final = 330.0
+SETTLE_SHORT_QUARANTINE_S: Final = 20.0
+LATE_SHARE: Final = 0.05
+LATE_SHARE_BESIDE_FLAPPING: Final = 1 / 3
+"""A short quarantine readmits a flapping node, which then stalls the ring again ([QUAR-9])."""
 """Extra time that a simulated cluster gets to recover if a node may have been kept out of the ring for bad links."""
 
 SETTLE_PER_NODE_S: Final = 0.5
@@ -108,6 +112,7 @@ def limits_of(world: World) -> Limits:
     detects = timeouts.failure_s > 0
     lies = any(action.verb == "accuse" for action in schedule.actions)
     delays = any(action.verb == "delay" for action in schedule.actions)
+    flaps = any(action.verb == "flap" for action in schedule.actions)
     return Limits(
         quorum_gives_up=quorum_gives_up(schedule),
         votes=constant_votes(schedule),
@@ -122,6 +127,7 @@ def limits_of(world: World) -> Limits:
         delivery_s=(timeouts.slow_delivery_s if delays else timeouts.failure_s)
         + _sending_s(schedule)
         + scarce_delivery_s(schedule),
+        late_share=LATE_SHARE_BESIDE_FLAPPING if flaps and has_short_quarantine(schedule) else LATE_SHARE,
         refusals=tuple(world.health.refusals),
         impaired=(*world.impairments.periods, *slow_port_periods(schedule)),
         oversize_drops=tuple(world.impairments.oversize_drops),
@@ -178,13 +184,14 @@ def settle_bound_s(schedule: Schedule) -> float:
     token_s = timeouts_of(schedule).token_s
     long_run = schedule.calm_s >= LONG_RUN_S or any(action.verb in IMPAIRMENT_ACTIONS for action in schedule.actions)
     long_run = long_run or schedule.has_scarcity
+    quarantine_s = SETTLE_SHORT_QUARANTINE_S if has_short_quarantine(schedule) else SETTLE_QUARANTINE_S
     forced_s = max((float(action.arguments[1]) for action in schedule.actions if action.verb == "force"), default=0.0)
     return (
         SETTLE_TOKENS * token_s
         + SETTLE_PER_NODE_S * schedule.nodes
         + _sending_s(schedule)
         + forced_s
-        + (SETTLE_QUARANTINE_S if long_run else 0.0)
+        + (quarantine_s if long_run else 0.0)
         + (SETTLE_CHANGES_S if schedule.managed else 0.0)
     )
 

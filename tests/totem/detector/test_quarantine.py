@@ -5,9 +5,14 @@ import pytest
 from totemd.errors import ServiceError
 from totemd.sim.history import Configured
 from totemd.totem.detector.quarantine import LONG_PROBATION_S, Reason
-from worlds.detector_world import cut_off, events, form_anew, formed, lost_quorum, power_off, went_on_without
+from worlds import detector_world
+from worlds.detector_world import cut_off, events, form_anew, lost_quorum, power_off, went_on_without
 
 pytestmark = [pytest.mark.slow, pytest.mark.simulation]
+
+
+def formed(count):
+    return detector_world.formed(count, quarantine_wait_ms=300_000)
 
 
 def evict_for_loss(world, nodeid):

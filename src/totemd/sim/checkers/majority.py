@@ -5,15 +5,12 @@ from collections import defaultdict
 from collections.abc import Iterator
 from heapq import merge
 from math import ceil, inf
-from typing import Final
 
 from totemd.ids import NodeId, RingId
 from totemd.sim.checkers.checker import Finding
 from totemd.sim.checkers.chronicle import IndexedHistory
 from totemd.sim.history import Configured, Ended, GroupChanged, Health, Limits, MessageId, QuorumChanged
 from totemd.totem.api import MembershipKind
-
-LATE_SHARE_MAX: Final = 0.05
 
 
 def healthy_majority(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
@@ -69,7 +66,7 @@ def _keeps_quorum(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding
 
 
 def _makes_progress(chronicle: IndexedHistory, limits: Limits) -> Iterator[Finding]:
-    """Check that while the healthy nodes hold a majority, 95 % of their messages arrive within `limits.delivery_s`."""
+    """Check that while the healthy nodes hold a majority, most of their messages arrive within `limits.delivery_s`."""
     # A message must reach all nodes of that majority, and a multicast that the daemon rejects counts as late. Messages
     # in the grace period after a fault are not counted.
     windows = [window for window in _windows(chronicle, limits) if window[1] < window[2] - limits.delivery_s]
@@ -93,7 +90,7 @@ def _makes_progress(chronicle: IndexedHistory, limits: Limits) -> Iterator[Findi
             is_late for time, is_late in attempts if begin <= time <= last and not 0 <= time - onset < limits.grace_s
         ]
         late, total = sum(counted), len(counted)
-        if late > ceil(LATE_SHARE_MAX * total):
+        if late > ceil(limits.late_share * total):
             text = (
                 f"{late} of {total} messages of the healthy majority {tuple(sorted(majority))} between {begin:.1f} "
                 f"and {last:.1f} s were refused or took longer than {limits.delivery_s:g} s"

@@ -64,6 +64,12 @@ class Timeouts:
         return (1 + CONSENSUS_TOKENS) * self.token_s
 
 
+def has_short_quarantine(schedule: Schedule) -> bool:
+    """Return whether an excluded node must be back within 20 s ([QUAR-9])."""
+    written = dict(schedule.totem).get("quarantine_wait")
+    return not schedule.managed if written is None else int(written) == 0
+
+
 def timeouts_of(schedule: Schedule) -> Timeouts:
     """Return the token timeout and the failure detection timeout that a simulation's schedule configures."""
     # The failure timeout is `silence` if that is set. Otherwise it is the token timeout, or 1 s in a managed cluster

@@ -1,7 +1,8 @@
 """Keeps nodes with network faults out of the ring until their network works again (protocol/, chapter "Quarantine").
 
 Removing such a node from the ring is called eviction. The node is then in quarantine: it may have to wait, and must
-pass a network test (probation) before it rejoins.
+pass a network test (probation) before it rejoins. The wait doubles with each eviction, unless the quarantine is
+*short* ([QUAR-9]), because software above the ring may reset a host that is absent for long.
 """
 
 from enum import Enum
@@ -10,6 +11,7 @@ from typing import Final
 
 from totemd.ids import NodeId
 from totemd.totem.detector.blame import Cut, Measurement
+from totemd.totem.detector.link import SAMPLES
 from totemd.totem.detector.timing import Timing
 from totemd.wire.heartbeat import Condition
 
@@ -18,8 +20,8 @@ FIRST_WAIT_S: Final = 5.0
 """Seconds before a node that was removed for network faults may try to rejoin. Each further removal doubles the
 wait.
 """
-WAIT_MAX_S: Final = 300.0
-"""Maximum time that a quarantined node must wait before it may try to rejoin. The wait doubles with each eviction."""
+SHORT_MAX_S: Final = 14.0
+"""The most that wait and probation take in a short quarantine. The rest of 20 s is for making contact and merging."""
 # Each remembered eviction lengthens the node's next quarantine.
 FORGIVEN_AFTER_S: Final = 300.0
 """Each time a node has stayed in the ring for this long, one of its earlier removals stops counting against it."""
@@ -48,11 +50,18 @@ class Reason(Enum):
     OVERLOAD = "overload"
 
 
+_OUTAGES: Final = (Reason.SILENT, Reason.FLAPPING, Reason.CUT)
+"""Faults in which a path carries nothing. Unlike partial loss, they cannot slip through a brief probation."""
+
+
 class Case:
     """The record of one node that is kept out of the ring: the reason, and its progress towards rejoining."""
 
-    def __init__(self, reason: Reason, now: float) -> None:
+    def __init__(self, reason: Reason, now: float, *, is_short: bool = False) -> None:
         self.reason = reason
+        self.is_short = is_short
+        self.returned_at = -inf
+        """When the node came back from its previous quarantine."""
         self.evidence: dict[Cut, Measurement] = {}
         """The latest measurements of the faulty network paths that keep this node out of the ring, by (sender,
         receiver).
@@ -97,9 +106,14 @@ class Case:
         ring.
         """
         first_s = timing.probation_s
-        if self.strikes > 1 or (self.strikes and self.reason is Reason.FLAPPING):
-            return max(first_s, LONG_PROBATION_S * min(1.0, timing.timeout_s))
-        return first_s
+        long_s = LONG_PROBATION_S * min(1.0, timing.timeout_s)
+        if self.is_short:
+            is_long = self.strikes > 1 and self.reason not in _OUTAGES
+            # After a repair, the link counts as lossy until its old samples have been replaced.
+            long_s = min(long_s, SHORT_MAX_S - SAMPLES * timing.interval_s)
+        else:
+            is_long = self.strikes > 1 or (self.strikes > 0 and self.reason is Reason.FLAPPING)
+        return max(first_s, long_s) if is_long else first_s
 
 
 class Quarantine:
@@ -109,31 +123,50 @@ class Quarantine:
         self.cases: dict[NodeId, Case] = {}
         self._records: dict[NodeId, tuple[int, float]] = {}
         """For each node that has rejoined: how many removals from the ring count against it, and when it rejoined."""
+        self._wait_max_s = 0.0
+
+    def limit_waits(self, wait_max_s: float) -> None:
+        """Let waits double up to `wait_max_s`; 0 makes quarantines short. This also shortens the running ones."""
+        if wait_max_s == self._wait_max_s:
+            return
+        self._wait_max_s = wait_max_s
+        for case in self.cases.values():
+            case.is_short = not wait_max_s
+            case.not_before = min(case.not_before, case.since + wait_max_s)
 
     def exclude(self, nodeid: NodeId, reason: Reason, now: float) -> Case:
         """Keep a node out of the ring until it passes a network test. Return the new quarantine record."""
-        case = Case(reason, now)
+        case = Case(reason, now, is_short=not self._wait_max_s)
         if nodeid in self.cases:
             case.strikes = self.cases[nodeid].strikes
+            case.returned_at = self.cases[nodeid].returned_at
             case.not_before = max(now, self.cases[nodeid].not_before)
         elif nodeid in self._records:
-            strikes, returned_at = self._records.pop(nodeid)
-            case.strikes = max(0, strikes - int((now - returned_at) / FORGIVEN_AFTER_S))
+            strikes, case.returned_at = self._records.pop(nodeid)
+            case.strikes = max(0, strikes - int((now - case.returned_at) / FORGIVEN_AFTER_S))
         self.cases[nodeid] = case
         return case
 
     def strike(self, nodeid: NodeId, now: float, timing: Timing) -> None:
         """Count a removal from the ring against node `nodeid`.
 
-        The more such "strikes" a node has, the longer it must wait before trying to rejoin.
+        This is a "strike". It sets the time for which the node must wait before trying to rejoin.
         """
         # A node that simply stopped responding need not wait the first time: the cause may be a reboot or an unplugged
         # cable.
         case = self.cases[nodeid]
         case.strikes += 1
-        if case.strikes > 1 or case.reason is not Reason.SILENT:
+        if case.strikes == 1 and case.reason is Reason.SILENT:
+            return
+        if case.is_short:
+            # The ring gets as much time to work as the removal has cost it. The time since the last return counts.
+            stalled_s = timing.lease_s
+            worked_s = max(0.0, now - case.returned_at - stalled_s) if case.strikes > 1 else 0.0
+            wait_s = max(0.0, min(stalled_s - worked_s, SHORT_MAX_S) - case.probation_s(timing))
+        else:
             wait_s = FIRST_WAIT_S * min(1.0, timing.timeout_s) * (1 << min(case.strikes - 1, 16))
-            case.not_before = now + min(wait_s, WAIT_MAX_S)
+            wait_s = min(wait_s, self._wait_max_s)
+        case.not_before = now + wait_s
 
     def close(self, nodeid: NodeId, now: float) -> None:
         """End a node's quarantine, so that it may rejoin the ring.

@@ -170,8 +170,8 @@ def _add_repairs(commands: Commands) -> None:
         "quorate ring. It works whether the cluster is managed or configured by hand.",
         """\
 A node is quarantined when its links are lossy, slow, flapping or drop some packets. Without this command, the node
-waits before it tries to rejoin. The wait doubles with each quarantine, up to 5 minutes. `totemctl why` shows the
-evidence and the time of the next attempt. --json prints the keys nodeid and name.
+waits before it tries to rejoin. In a managed cluster the wait doubles with each quarantine, up to 5 minutes.
+`totemctl why` shows the evidence and the time of the next attempt. --json prints the keys nodeid and name.
 
 Exit status: 0 the wait was ended, 1 the node is unknown or not quarantined, or error, 64 usage error.
 
