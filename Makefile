@@ -18,6 +18,8 @@ BENCH_ARGS ?=
 # An earlier build for the costs in the main table: its interpreter, or @COMMIT.
 BEFORE ?=
 LOCK_ARGS ?=
+# Where .venv-compiled keeps the compiler's output. Several clones can share the directory.
+TOTEMD_COMPILE_CACHE ?= build/compiled
 
 INSTALL := -m pip install --disable-pip-version-check --constraint constraints.txt
 # Unlike that option, these also reach the compiler that pip installs.
@@ -139,7 +141,8 @@ chaos: $(VENV)/installed
 
 # Everything that goes into the wheel or builds it, except README.md and the manual, which no system test reads there.
 SHIPPED := pyproject.toml hatch_build.py LICENSE src protocol/totemd_protocol examples \
-	$(addprefix packaging/,compiling.py record_expansion.py source_paths.c manuals.py systemd sysusers.d tmpfiles.d sysctl.d needrestart monitoring alerts)
+	$(addprefix packaging/,compiling.py compile_cache.py import_closure.py record_expansion.py source_paths.c manuals.py) \
+	$(addprefix packaging/,systemd sysusers.d tmpfiles.d sysctl.d needrestart monitoring alerts)
 
 # Names and checksums, replaced only when they differ: modification times do not show that a file was deleted.
 .venv-compiled/sources: FORCE
@@ -151,7 +154,7 @@ SHIPPED := pyproject.toml hatch_build.py LICENSE src protocol/totemd_protocol ex
 .venv-compiled/installed: .venv-compiled/sources
 	@echo "Compiling into $(@D) (log: $@.log)"
 	@test -x $(@D)/bin/python || $(PYTHON) -m venv $(@D)
-	@$(call logged,$@.log,$(LOCKED_BUILD) $(@D)/bin/python $(INSTALL) ".[web]")
+	@$(call logged,$@.log,$(LOCKED_BUILD) TOTEMD_COMPILE_CACHE="$(TOTEMD_COMPILE_CACHE)" $(@D)/bin/python $(INSTALL) ".[web]")
 	@touch $@
 
 compiled: .venv-compiled/installed
@@ -193,4 +196,4 @@ image-test: $(VENV)/installed
 	PYTHONPATH=tests/lab $(BIN)/python packaging/image/try_cluster.py
 
 clean:
-	rm -rf $(VENV) .venv-compiled build/man build/completion build/site build/mutate build/kernels build/*.deb .mypy_cache .pytest_cache .ruff_cache .hypothesis
+	rm -rf $(VENV) .venv-compiled build/compiled build/man build/completion build/site build/mutate build/kernels build/*.deb .mypy_cache .pytest_cache .ruff_cache .hypothesis

@@ -2,6 +2,7 @@
 
 The wheel also keeps their Python source, for tracebacks and `inspect`. Editable installs are never compiled.
 TOTEMD_COMPILE=0 in the environment disables compilation; TOTEMD_COMPILE=1 makes a failure to compile an error.
+TOTEMD_COMPILE_CACHE names a directory in which packaging/compiling.py keeps its output for later builds.
 """
 
 import os

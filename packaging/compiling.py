@@ -3,7 +3,8 @@
 The extension modules are written to DIRECTORY, laid out like site-packages. On failure, the last line of standard error
 gives the reason. --check only tests whether the C compiler can build a Python extension.
 
-mypyc gets a copy of the source, rewritten by record_expansion.py.
+mypyc gets a copy of the source, rewritten by record_expansion.py. If TOTEMD_COMPILE_CACHE names a directory, extensions
+and object files are kept there, and reused while their sources and the tools stay the same.
 """
 
 import os
@@ -15,11 +16,13 @@ import sysconfig
 import tempfile
 from collections import Counter
 from concurrent.futures import ThreadPoolExecutor
-from importlib.metadata import distribution
+from importlib.metadata import distribution, distributions
 from itertools import takewhile
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from compile_cache import Cache, digest, digest_files
+from import_closure import import_closure
 from record_expansion import CannotExpand, expand_records
 
 if TYPE_CHECKING:
@@ -79,6 +82,12 @@ SHARED_HEADER_MIN: Final = 10
 LICENSE: Final = "totemd/mypyc-LICENSE.txt"
 """The output path for the license of mypyc's runtime code, which is linked into the extension modules."""
 
+CACHE: Final = "TOTEMD_COMPILE_CACHE"
+"""The environment variable that names the cache's directory."""
+
+COMPILER_PROGRAMS: Final = ("cc1", "as", "ld")
+"""The programs that the C compiler may run. They can be replaced without a change to its version."""
+
 
 class CannotCompile(Exception):
     """Compilation is impossible or has failed. The message gives a short reason."""
@@ -110,18 +119,72 @@ def check_compiler() -> None:
         raise CannotCompile(f"the C compiler ({command[0]}) fails")
 
 
-def compile_hot_modules(root: Path, into: Path) -> list[Path]:
-    """Build the extension modules in the directory `into` and return their paths. Raise CannotCompile on failure."""
-    with tempfile.TemporaryDirectory(prefix="totemd-mypyc-") as scratch:
-        extensions = _write_c(root, Path(scratch)) + _written_in_c(Path(scratch) / SOURCE / "totemd")
-        jobs = [(Path(source), extension) for extension in extensions for source in extension.sources]
-        # Start the largest files first, so that the build does not end up waiting for one long compilation.
-        jobs.sort(key=lambda job: job[0].stat().st_size, reverse=True)
-        commands = _compiler_commands(jobs, Path(scratch))
-        with ThreadPoolExecutor(_workers()) as workers:
-            list(workers.map(lambda command: _run(*command), commands))
+def compile_hot_modules(root: Path, into: Path, cache: Cache) -> None:
+    """Put the extension modules into the directory `into`. Raise CannotCompile on failure."""
+    with tempfile.TemporaryDirectory(prefix="totemd-mypyc-") as name:
+        scratch = Path(name)
+        modules = _copy_sources(root, scratch)
+        tools = digest(_describe_python(), _describe_compiler(scratch), Path(__file__).read_bytes())
+        key = digest(tools, digest_files(scratch, filter(Path.is_file, scratch.rglob("*"))))
+        if cache.fetch(key, into):
+            return
+        with cache.writing():
+            # Another build may have compiled the same while this one waited.
+            if cache.fetch(key, into):
+                return
+            extensions = _write_c(scratch, modules) + _written_in_c(scratch / SOURCE / "totemd")
+            _compile_c(extensions, scratch, tools, cache)
+            with ThreadPoolExecutor(_workers()) as workers:
+                libraries = list(workers.map(_link, extensions, [into] * len(extensions)))
             _copy_license(into / LICENSE)
-            return sorted(workers.map(_link, extensions, [into] * len(extensions)))
+            cache.store(key, into, [*libraries, into / LICENSE])
+
+
+def _copy_sources(root: Path, scratch: Path) -> list[Path]:
+    """Copy what the extensions are built from to `scratch`, and return the hot modules there, expanded.
+
+    The build reads no other file of totemd, so the cache's key cannot miss one.
+    """
+    package = root / SOURCE / "totemd"
+    hot = hot_modules(package)
+    # The expansion adds an import of record.py.
+    imported = import_closure(root / SOURCE, [*hot, package / "record.py"])
+    for file in [*imported, *(package / name for name in IN_C)]:
+        copy = scratch / file.relative_to(root)
+        copy.parent.mkdir(parents=True, exist_ok=True)
+        shutil.copyfile(file, copy)
+    shutil.copyfile(root / "packaging/source_paths.c", scratch / "source_paths.c")
+    modules = [scratch / file.relative_to(root) for file in hot]
+    for module in modules:
+        try:
+            module.write_text(expand_records(module.read_text()))
+        except CannotExpand as error:
+            raise CannotCompile(f"{module.relative_to(scratch)}: {error}") from None
+    return modules
+
+
+def _describe_python() -> str:
+    """Return a digest of this Python, its build settings and headers, and its packages, such as mypy."""
+    include = Path(sysconfig.get_path("include"))
+    settings = sysconfig.get_config_vars("CFLAGS", "CCSHARED", "LDSHARED", "EXT_SUFFIX")
+    packages = sorted({f"{package.name} {package.version}" for package in distributions()})
+    variables = sorted(f"{name}={value}" for name, value in os.environ.items() if name.startswith("MYPYC_"))
+    return digest(sys.version, digest_files(include, include.rglob("*.h")), *settings, *packages, *variables)
+
+
+def _describe_compiler(scratch: Path) -> str:
+    """Return a digest of the C compiler, the user's flags and the system's headers."""
+    compiler = [*c_compiler(), *shlex.split(os.environ.get("CFLAGS", ""))]
+    parts: list[str | bytes] = [*compiler, _run(*compiler, "--version")]
+    parts += [os.environ.get(name, "") for name in ("LIBRARY_PATH", "LD_RUN_PATH")]
+    names = [_run(*compiler, f"-print-prog-name={name}").strip() for name in COMPILER_PROGRAMS]
+    for name in [compiler[0], *map(os.fsdecode, names)]:
+        if program := shutil.which(name):
+            parts.append(Path(program).read_bytes())
+    # With all macros, the preprocessor's output also shows the C library's version and what -march=native means here.
+    sources = sorted(file.relative_to(scratch) for file in scratch.rglob("*.c"))
+    parts.append(_run(*compiler, "-E", "-P", "-dD", *sources, directory=scratch))
+    return digest(*parts)
 
 
 def _workers() -> int:
@@ -131,30 +194,23 @@ def _workers() -> int:
     return max(1, min(len(os.sched_getaffinity(0)), available_kb // COMPILER_KB))
 
 
-def _write_c(root: Path, scratch: Path) -> "list[Extension]":
+def _write_c(scratch: Path, modules: list[Path]) -> "list[Extension]":
     """Generate C code with mypyc in `scratch`, and return the extensions to build.
 
     Each module gets its own C file, because a single large file could not be compiled in parallel.
     """
     from mypyc.build import mypycify
 
-    package = scratch / SOURCE / "totemd"
-    shutil.copytree(root / SOURCE / "totemd", package, ignore=shutil.ignore_patterns("__pycache__", "*.so"))
-    paths = hot_modules(package)
-    for path in paths:
-        try:
-            path.write_text(expand_records(path.read_text()))
-        except CannotExpand as error:
-            raise CannotCompile(f"{path.relative_to(scratch)}: {error}") from None
     options = ["--config-file=", "--ignore-missing-imports", "--explicit-package-bases", "--namespace-packages"]
     options.append("--disable-error-code=used-before-def")  # The expansion puts its imports last.
+    options.append("--no-site-packages")  # The code must not depend on which libraries the build happens to see.
     os.environ["MYPYPATH"] = str(scratch / SOURCE)
     before = Path.cwd()
     # Give mypyc relative source paths, which source_paths.c completes at run time.
     os.chdir(scratch)
     try:
         library, *shims = mypycify(
-            [*options, f"--cache-dir={scratch}/cache", *(str(path.relative_to(scratch)) for path in paths)],
+            [*options, f"--cache-dir={scratch}/cache", *(str(path.relative_to(scratch)) for path in modules)],
             opt_level=EFFORT,
             debug_level="0",
             group_name="totemd",
@@ -165,7 +221,7 @@ def _write_c(root: Path, scratch: Path) -> "list[Extension]":
         raise CannotCompile("mypyc refuses the source") from None
     finally:
         os.chdir(before)
-    library.sources.append(shutil.copy(str(root / "packaging/source_paths.c"), str(scratch)))
+    library.sources.append(str(scratch / "source_paths.c"))
     library.extra_link_args.append("-Wl,--wrap=PyCode_NewEmpty")
     return [library, *shims]
 
@@ -203,6 +259,28 @@ def _copy_license(to: Path) -> None:
 
 def _object(source: Path) -> Path:
     return source.with_suffix(".o")
+
+
+def _compile_c(extensions: "list[Extension]", scratch: Path, tools: str, cache: Cache) -> None:
+    """Put an object file beside each source, from the cache if possible. `tools` is the digest of the tools."""
+    headers = digest_files(scratch, scratch.rglob("*.h"))
+    keys: dict[Path, str] = {}
+    jobs: list[tuple[Path, Extension]] = []
+    for extension in extensions:
+        for source in map(Path, extension.sources):
+            keys[source] = digest(tools, headers, digest_files(scratch, [source]), *extension.extra_compile_args)
+            if not cache.fetch(keys[source], scratch):
+                jobs.append((source, extension))
+    print(f"compiling {len(jobs)} of {len(keys)} C files", file=sys.stderr)
+    # Start the largest files first, so that the build does not end up waiting for one long compilation.
+    jobs.sort(key=lambda job: job[0].stat().st_size, reverse=True)
+
+    def compile_one(source: Path, command: list[str | Path]) -> None:
+        _run(*command)
+        cache.store(keys[source], scratch, [_object(source)])
+
+    with ThreadPoolExecutor(_workers()) as workers:
+        list(workers.map(compile_one, [source for source, _ in jobs], _compiler_commands(jobs, scratch)))
 
 
 def _compiler_commands(jobs: "list[tuple[Path, Extension]]", scratch: Path) -> list[list[str | Path]]:
@@ -251,10 +329,12 @@ def _link(extension: "Extension", into: Path) -> Path:
     return library
 
 
-def _run(*command: str | Path) -> None:
-    done = subprocess.run(command, stdout=sys.stderr, check=False)
+def _run(*command: str | Path, directory: Path | None = None) -> bytes:
+    """Run the C compiler, and return its standard output."""
+    done = subprocess.run(command, cwd=directory, stdout=subprocess.PIPE, check=False)
     if done.returncode:
         raise CannotCompile(f"the C compiler ({command[0]}) fails")
+    return done.stdout
 
 
 def main() -> int:
@@ -263,7 +343,9 @@ def main() -> int:
     try:
         check_compiler()
         if what != "--check":
-            compile_hot_modules(Path(__file__).parents[1], Path(what))
+            directory = os.environ.get(CACHE)
+            cache = Cache(Path(directory).absolute() if directory else None)
+            compile_hot_modules(Path(__file__).parents[1], Path(what), cache)
     except CannotCompile as error:
         print(error, file=sys.stderr)
         return 1
