@@ -345,6 +345,8 @@ def _failure_detection() -> Iterator[tuple[str, str, dict[str, Any]]]:
     yield "commit_token", "node 1 withholds its vote", {**commit, **members}
     yield "pause", "of 30 seconds", {"id": 33 << 16 | 2, "size": 18, "seconds": 30}
     yield "readmit", "node 3", {"id": 33 << 16 | 3, "size": 20, "nodeid": 3}
+    yield "timeout_wanted", "of 15 seconds", {"id": 33 << 16 | 4, "size": 28, "ring_seq": 13, "timeout_ms": 15000}
+    yield "timeout_ready", "in round 2", {"id": 33 << 16 | 5, "size": 28, "ring_seq": 13, "round": 2}
 
 
 def _nodelists() -> Iterator[tuple[str, str, dict[str, Any]]]:

@@ -161,6 +161,10 @@ PAUSE = Struct(*message_header(nodelists.NODELISTS << 16 | 2), "seconds" / Int16
 
 READMIT = Struct(*message_header(nodelists.NODELISTS << 16 | 3), "nodeid" / Int32ul)
 
+TIMEOUT_WANTED = Struct(*message_header(nodelists.NODELISTS << 16 | 4), "ring_seq" / Int64ul, "timeout_ms" / Int32ul)
+
+TIMEOUT_READY = Struct(*message_header(nodelists.NODELISTS << 16 | 5), "ring_seq" / Int64ul, "round" / Int32ul)
+
 MESSAGES: dict[tuple[int, int], tuple[str, Construct]] = {
     (CMAP, 0): ("cmap_mcast", CMAP_MCAST),
     (CFG, 0): ("cfg_ringreenable", CFG_RINGREENABLE),
@@ -184,5 +188,7 @@ MESSAGES: dict[tuple[int, int], tuple[str, Construct]] = {
     (nodelists.NODELISTS, 1): ("reload_result", RELOAD_RESULT),
     (nodelists.NODELISTS, 2): ("pause", PAUSE),
     (nodelists.NODELISTS, 3): ("readmit", READMIT),
+    (nodelists.NODELISTS, 4): ("timeout_wanted", TIMEOUT_WANTED),
+    (nodelists.NODELISTS, 5): ("timeout_ready", TIMEOUT_READY),
 }
 """The name and definition of each service message, by (service id, function code)."""

@@ -33,7 +33,7 @@ CORES = {
     "membership": Core("totem/membership totem/ring.py totem/records.py node/held_effects.py", _RING_TESTS),
     "sync": Core("sync node/sync_watchdog.py", "sync services node sim"),
     "lease": Core(
-        "totem/detector/lease.py totem/detector/grants.py services/pauses.py"
+        "totem/detector/lease.py totem/detector/grants.py totem/detector/timeout_change.py services/pauses.py"
         " node/voting.py node/presence.py node/contenders.py node/dismissal.py",
         "totem/detector node sim ipc/native services/test_pauses.py protocol/test_protocol_vectors.py",
     ),

@@ -18,6 +18,7 @@ from totemd.cli.developer.decode import has_error
 from totemd.errors import BadPacket
 from totemd.ids import RingId
 from totemd.ipc.native.frames import FrameDecoder, encode_frame
+from totemd.node import timeout_changes
 from totemd.seal import ADMITTED, Credentials, Key, Reason, Verdict
 from totemd.seal import messages as seal_messages
 from totemd.seal.datagram import HEADER_SIZE, NONCE_AT, OVERHEAD_BYTES, Header, Kind, decode_header, encode_header
@@ -396,6 +397,16 @@ CODECS: dict[str, Codec] = {
         lambda nodeid: _multicast_by(lambda host: Readmissions(host, Mock()).request(nodeid)),
         lambda f, _: f["nodeid"],
     ),
+    "timeout_wanted": Codec(
+        timeout_changes.decode_step,
+        lambda step: timeout_changes.encode_step(timeout_changes.TIMEOUT_WANTED_FUNCTION, *step),
+        lambda f, _: (f["ring_seq"], f["timeout_ms"]),
+    ),
+    "timeout_ready": Codec(
+        timeout_changes.decode_step,
+        lambda step: timeout_changes.encode_step(timeout_changes.TIMEOUT_READY_FUNCTION, *step),
+        lambda f, _: (f["ring_seq"], f["round"]),
+    ),
     "announcement": Codec(packets.decode_announcement, packets.encode_announcement, lambda f, _: f["features"]),
     "nodelist": Codec(nodelists.decode_nodelist, nodelists.encode_nodelist, lambda f, _: _nodelist(f)),
     "nodelist_statement": Codec(
@@ -505,6 +516,8 @@ SERVICE_KINDS: dict[tuple[int, int], str] = {
     (33, 0): "nodelist_statement",
     (33, 2): "pause",
     (33, 3): "readmit",
+    (33, 4): "timeout_wanted",
+    (33, 5): "timeout_ready",
     **{(32, function): f"changes_{function.name.lower()}" for function in changes.ChangesFunction},
 }
 

@@ -252,6 +252,8 @@ class FailureTimeout:
     They run corosync or an older totemd, or have turned off totemd's failure detector with `silence: 0` in
     corosync.conf. See `QuorumLease`.
     """
+    pending: bool = False
+    """Whether a changed timeout has yet to come into force. `ring_seconds` always shows the one that is in force."""
 
 
 @record

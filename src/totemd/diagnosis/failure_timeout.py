@@ -49,7 +49,11 @@ def timeout_lines(timeout: FailureTimeout | None) -> Iterator[str]:
         return
     own = f"{timeout.seconds:g} s" if timeout.seconds else "off"
     text = f"failure timeout: {own} ({_SOURCES.get(timeout.source, 'source unknown')})"
-    if timeout.ring_seconds is not None and abs(timeout.ring_seconds - timeout.seconds) >= 0.001:
+    if timeout.pending:
+        text += "; a change is not in force yet"
+        if timeout.ring_seconds is not None:
+            text += f", and the ring uses {timeout.ring_seconds:g} s"
+    elif timeout.ring_seconds is not None and abs(timeout.ring_seconds - timeout.seconds) >= 0.001:
         text += f"; the ring uses {timeout.ring_seconds:g} s, the longest timeout of any member"
     yield text
     yield f"failover: about {timeout.failover_seconds:.1f} s after a host fails, at once after a daemon crashes"

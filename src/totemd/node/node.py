@@ -64,6 +64,7 @@ from totemd.node.reporting.statistics import add_sources
 from totemd.node.settings import LiveSettings
 from totemd.node.shutdown import NodeShutdown
 from totemd.node.sync_watchdog import SyncWatchdog
+from totemd.node.timeout_changes import TIMEOUT_READY_FUNCTION, TIMEOUT_WANTED_FUNCTION, TimeoutChanges
 from totemd.node.unicast import UnorderedUnicasts
 from totemd.node.upcalls import Upcalls
 from totemd.node.voting import NodeVoting
@@ -384,11 +385,14 @@ class Node:
         self.pauses = Pauses(self.service_host("PAUSE"), self.ring, self._pause_announced, self._pause_must_hold)
         self.ring.records.declare(capabilities.PAUSE_ABSENCE)
         self.readmissions = Readmissions(self.service_host("TOTEM"), self.ring)
+        self.timeout_changes = TimeoutChanges(self.service_host("TOTEM"), self.ring)
         handlers: dict[int, Callable[[NodeId, bytes], None]] = {
             # CFG-5: old daemons send their results unasked, which is no fault.
             RELOAD_RESULT_FUNCTION: lambda sender, message: None,
             PAUSE_FUNCTION: self.pauses.receive,
             READMIT_FUNCTION: self.readmissions.receive,
+            TIMEOUT_WANTED_FUNCTION: self.timeout_changes.receive_wanted,
+            TIMEOUT_READY_FUNCTION: self.timeout_changes.receive_ready,
         }
         self._registry.add_internal(ServiceId.NODELISTS, NodelistService(self.nodelists, handlers))
         host = self.service_host("MAIN")
@@ -504,7 +508,7 @@ class Node:
         publish_services(self.cmap, self.services.values(), self.traffic)
         self.envelope.publish_defaults(self.cmap, round(context.configuration.totem.token_timeout_s * 1000))
         self.settings = LiveSettings(context, self.cmap, self.ring, self.votequorum, self._use_timing, self)
-        self._reloads = Reloads(context, self.cmap, self.settings, self.reporter, self._activate)
+        self._reloads = Reloads(context, self.cmap, self.settings, self.reporter, self._activate, self.timeout_changes)
         self._reloads.publish(context.configuration)
         self._publish_runtime_keys()
         self._stalls = add_sources(self.cmap.statistics, self)
@@ -1096,6 +1100,7 @@ class Node:
         self._sync_watchdog.end()
         self.envelope.synchronized()
         self.nodelists.synchronized(self.context.members)
+        self.timeout_changes.review_soon()
         for listener in self._membership_listeners:
             listener.push(Synchronized(ring))
         if self.reporter is not None:
@@ -1154,6 +1159,7 @@ class Node:
     def _use_timing(self, totem: TotemParameters) -> None:
         self.ring.set_parameters(self.ring_parameters(totem))
         self.voting.store_bound(totem.silence_s)
+        self.timeout_changes.configured()
 
     def _publish_runtime_keys(self) -> None:
         if self.votequorum is None:

@@ -1,6 +1,7 @@
 """Reloads the configuration file and publishes its keys in the cmap."""
 
 from collections.abc import Callable
+from functools import partial
 from typing import TYPE_CHECKING
 
 from totemd.config.model import CmapType, Configuration
@@ -9,6 +10,7 @@ from totemd.errors import ServiceError
 from totemd.node.context import NodeContext
 from totemd.node.effects import ReadConfiguration
 from totemd.node.settings import LiveSettings
+from totemd.node.timeout_changes import TimeoutChanges
 from totemd.services.cmap import Cmap
 
 if TYPE_CHECKING:
@@ -33,19 +35,21 @@ class Reloads:
         settings: LiveSettings,
         reporter: "Reporter | None",
         activate: Callable[[Configuration], None],
+        timeouts: TimeoutChanges,
     ) -> None:
         self._context = context
         self._cmap = cmap
         self._settings = settings
         self._reporter = reporter
         self._activate = activate
+        self._timeouts = timeouts
         self._waiting: list[ReloadDone] = []
         # Requests that arrive during the read wait for another one, because the file may have changed since it began.
         self._reading: list[ReloadDone] | None = None
         """The callbacks that wait for the current read of the configuration file; None if no read is running."""
 
     def request(self, done: ReloadDone) -> None:
-        """Reload the configuration file, then call `done` with None or the error."""
+        """Reload the configuration file, then call `done` with the error, or with None once it is in force."""
         self._waiting.append(done)
         self._begin()
 
@@ -62,7 +66,10 @@ class Reloads:
         done, self._reading = self._reading or [], None
         error = self._refused(configuration) if isinstance(configuration, str) else self.apply(configuration)
         for callback in done:
-            callback(error)
+            if error is None:
+                self._timeouts.when_in_force(partial(callback, None))
+            else:
+                callback(error)
         self._begin()
 
     def publish(self, configuration: Configuration) -> None:

@@ -37,6 +37,8 @@ NODE_REPLACEMENT: Final = "node-replacement"
 """The member supports giving a dead node's id to a new host."""
 QUESTIONS: Final = "questions"
 """The member answers the questions of other members."""
+TIMEOUT_CHANGES: Final = "timeout-changes"
+"""The member can change the ring's failure timeout without a new ring."""
 
 # Entries. The names of clients' entries contain a dot, and these do not.
 

@@ -17,7 +17,7 @@ from totemd.totem.budget import DELAY_MIN_S
 from totemd.totem.capabilities import TOTEMD
 from totemd.totem.causes import Cause, CauseKind
 from totemd.totem.core import RING_SEQ_MARGIN, Core, Random, State
-from totemd.totem.detector import grants, heartbeats, rings, watch
+from totemd.totem.detector import grants, heartbeats, rings, timeout_change, watch
 from totemd.totem.detector.state import Voting
 from totemd.totem.effects import RingEffect
 from totemd.totem.membership import commit, gather, last_will, merging, recovery, stored_number, timeouts
@@ -406,8 +406,27 @@ class Ring:
         self._run_loopback()
 
     def set_parameters(self, parameters: TotemParameters) -> None:
-        """Apply reloaded timeouts. Each takes effect the next time its timer starts."""
+        """Apply reloaded timeouts. Each takes effect the next time its timer starts.
+
+        In a ring with a lease, the failure timeout changes only by `timeout_wanted`, or with the next ring.
+        """
         self._core.set_parameters(parameters)
+        timeout_change.follow_own_timeout(self._core)
+
+    def timeout_wanted(self, sender: NodeId, ring_seq: int, timeout_s: float, now: float) -> None:
+        """Take a member's new failure timeout. All members must call this and `timeout_ready` in the same order."""
+        self._core.now = now
+        timeout_change.wanted(self._core, sender, ring_seq, timeout_s)
+
+    def prepare_timeout(self, now: float) -> bool:
+        """Return whether this node may tell the members that it is ready for the ring's next failure timeout."""
+        self._core.now = now
+        return timeout_change.prepare(self._core)
+
+    def timeout_ready(self, sender: NodeId, ring_seq: int, number: int, now: float) -> None:
+        """Record that a member is ready for the failure timeout of round `number`."""
+        self._core.now = now
+        timeout_change.ready(self._core, sender, ring_seq, number)
 
     def note_delay(self, delay_s: float, now: float) -> None:
         """Record that the caller has got to a timer `delay_s` after its deadline. If it keeps doing so, back off."""

@@ -6,6 +6,7 @@ from types import SimpleNamespace as Stub
 
 import pytest
 
+from totemd.totem.core import State
 from totemd.totem.detector import grants
 
 NOW = 100.0
@@ -22,6 +23,7 @@ def node(needed=3):
         lease=Stub(),
         ring=Stub(seq=8),
         guards=True,
+        agreement=Stub(promised_s=3.0),
         gone=set(),
         pauses={},
         announced={},
@@ -32,7 +34,7 @@ def node(needed=3):
         is_majority=lambda nodes: len(nodes) >= 3,
         paused=lambda now: {nodeid: until - now for nodeid, (until, _) in detector.announced.items()},
     )
-    membership = Stub(memb=(1, 2, 3, 4), recovery=Stub(timeouts=()))
+    membership = Stub(memb=(1, 2, 3, 4), state=State.RECOVERY, recovery=Stub(timeouts=()))
     return Stub(
         me=1, now=NOW, detector=detector, membership=membership, parameters=Stub(silence_s=2.0), storing=storing
     )
@@ -61,6 +63,17 @@ def test_the_stored_bound_covers_pauses_outstanding_grants_and_timeouts_on_trial
         core.detector.lease.owes = {(): owed_until}.get
         core.membership.recovery.timeouts = timeouts
         assert grants.needed_bound_s(core) == bound_s
+
+
+@pytest.mark.parametrize(("wanted_s", "promised_s", "bound_s"), [(1.0, 3.0, 3.0), (9.0, 3.0, 9.0), (1.0, 8.0, 8.0)])
+def test_the_stored_bound_covers_both_timeouts_of_a_change_but_not_the_commit_tokens(wanted_s, promised_s, bound_s):
+    core = node()
+    core.membership.state = State.OPERATIONAL
+    core.membership.recovery.timeouts = (30.0,)
+    core.detector.lease.owes = lambda ring: -inf
+    core.detector.timeouts = {1: 2.0, 2: wanted_s}
+    core.detector.agreement.promised_s = promised_s
+    assert grants.needed_bound_s(core) == bound_s
 
 
 @pytest.mark.parametrize(("seconds", "storing"), [(19.0, []), (20.0, []), (21.0, [24.0]), (150.0, [153.0])])

@@ -32,6 +32,8 @@ T = TypeVar("T")
 POLL_S: Final = 0.1
 CONFIRM_EXTRA_S: Final = 10.0
 """How long after the time of the automatic rollback a change is still awaited."""
+TIMEOUT_WAIT_S: Final = 5.0
+"""How long a changed failure timeout is awaited."""
 DECISION_TIMEOUT_S: Final = 300.0
 """The daemon ends a stalled change much sooner, but the change may be queued behind others."""
 
@@ -154,7 +156,13 @@ def propose(
         if not outcome.undecided and (ledger := LEDGER.get()):
             ledger.accepted.discard(request.do)
         raise ChangeRefused(outcome)
-    session.progress(f"Configuration version {outcome.version} is active on all members.")
+    if _is_timeout_in_force(session):
+        session.progress(f"Configuration version {outcome.version} is active on all members.")
+    else:
+        session.warn(
+            f"all members have configuration version {outcome.version}, but its failure timeout is not in force yet. "
+            "To see which timeout the ring uses: totemctl status"
+        )
     for reason in outcome.reasons:
         text = (
             f"{printable(reason.name or f'node {reason.nodeid}')} cannot store this version of the configuration: "
@@ -195,6 +203,18 @@ def _progress_line(progress: ChangeProgress, names: dict[int, str]) -> str:
     if progress.withdrawn:
         words.append("being withdrawn")
     return printable(f"{', '.join(words)}.")
+
+
+def _is_timeout_in_force(session: Session) -> bool:
+    """Wait until the ring uses the failure timeout of the active configuration. Return False if that takes too long."""
+    deadline = time.monotonic() + TIMEOUT_WAIT_S
+    while True:
+        timeout = session.daemon.status().failure_timeout
+        if timeout is None or not timeout.pending:
+            return True
+        if time.monotonic() >= deadline:
+            return False
+        time.sleep(POLL_S)
 
 
 def _is_confirmed(session: Session, version: int, deadline: float) -> bool:

@@ -38,7 +38,7 @@ def without_lease(core: Core) -> list[NodeId]:
     ]
 
 
-def failure_timeout(core: Core) -> dict[str, object]:
+def failure_timeout(core: Core, now: float, *, is_pending: bool) -> dict[str, object]:
     """Return the status fields for the timeout after which an unreachable node is declared failed.
 
     The fields give this node's timeout, the setting that it comes from, and the timeout that the ring uses.
@@ -47,12 +47,15 @@ def failure_timeout(core: Core) -> dict[str, object]:
     # Before its first ring with others a node has only its own timeout.
     alone_s = parameters.silence_s if len(members) < 2 else 0.0
     in_force_s = detector.timing.timeout_s if detector.timeouts else alone_s
+    # After the timeout was lowered, a failover still waits for the promises that were made before.
+    earlier_s = min(detector.agreement.longer_until, detector.lease.owes(())) - now
     return {
         "seconds": parameters.silence_s,
         "source": parameters.silence_source.value,
         "ring_seconds": in_force_s or None,
-        "failover_seconds": round(failover_s(parameters, in_force_s, len(members)), 3),
+        "failover_seconds": round(max(failover_s(parameters, in_force_s, len(members)), earlier_s), 3),
         "without_lease": without_lease(core),
+        "pending": is_pending,
     }
 
 

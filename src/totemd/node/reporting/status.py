@@ -18,6 +18,7 @@ from totemd.node.reporting import detector_report
 from totemd.node.reporting.cpu_report import overload_warnings
 from totemd.node.reporting.link_report import latent_warnings
 from totemd.node.reporting.timeout_report import failure_timeout_warnings
+from totemd.node.timeout_changes import TimeoutChanges
 from totemd.releases import ClusterVersion
 from totemd.services.quorum import Quorum
 from totemd.services.versions import Versions
@@ -108,6 +109,8 @@ class StatusSources(WarningSources, Protocol):
     @property
     def mtu_exclusion(self) -> _SelfExclusion: ...
     @property
+    def timeout_changes(self) -> TimeoutChanges: ...
+    @property
     def api(self) -> Services: ...
     def cluster_version(self) -> ClusterVersion | None: ...
 
@@ -146,7 +149,9 @@ def status(node: StatusSources) -> dict[str, object]:
             for warning in warnings(node)
         ],
         "kept_out": node.mtu_exclusion.status(),
-        "failure_timeout": detector_report.failure_timeout(node.ring.core),
+        "failure_timeout": detector_report.failure_timeout(
+            node.ring.core, node.now, is_pending=node.timeout_changes.is_pending
+        ),
         "lease": detector_report.lease(node.ring.core, node.now, _lease_blocks_quorum(node)),
         "quarantined": detector_report.quarantined(node.ring.core, node.now),
         "excluded_by": detector_report.excluded_by(node.ring.core, node.now),

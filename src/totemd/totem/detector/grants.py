@@ -146,8 +146,10 @@ def needed_bound_s(core: Core) -> float:
     timing = detector.timing
     pause_s = max(0.0, max(detector.pauses.values(), default=0.0) - core.now)
     outstanding_s = detector.lease.owes(()) - core.now - (timing.lease_s - timing.timeout_s)
-    tried_s = max(core.membership.recovery.timeouts, default=0.0)
-    return max(core.parameters.silence_s, tried_s, timing.timeout_s + pause_s, outstanding_s)
+    is_forming = core.membership.state is not State.OPERATIONAL
+    coming_s = max(core.membership.recovery.timeouts if is_forming else detector.timeouts.values(), default=0.0)
+    promised_s = detector.agreement.promised_s
+    return max(core.parameters.silence_s, coming_s, promised_s, timing.timeout_s + pause_s, outstanding_s)
 
 
 def bound_stored(core: Core, seconds: float) -> None:

@@ -6,7 +6,7 @@ from typing import Final
 
 from totemd.ids import NodeId
 from totemd.totem.core import Core
-from totemd.totem.detector import admission, evidence, grants
+from totemd.totem.detector import admission, evidence, grants, timeout_change
 from totemd.totem.detector.link import HEARTBEAT_NUMBERS, PROBE_NUMBERS, Link
 from totemd.totem.detector.speed import PAIR_PADDING
 from totemd.totem.detector.timing import SPARING_FACTOR, Pace
@@ -134,7 +134,8 @@ def receive(core: Core, heartbeat: Heartbeat) -> None:
             link.slack_s += detector.timing.sparing_slack_s
         link.wants_grant = not heartbeat.flags & wire.RENOUNCES
         if heartbeat.flags & wire.SHORTENS and heartbeat.ring == detector.ring:
-            detector.lease.shorten(sender, heartbeat.ring.seq, now + detector.timing.lease_s)
+            # The sender has cut its grants to one lease of the timeout that it used then.
+            detector.lease.shorten(sender, heartbeat.ring.seq, timeout_change.longest_promise_until(core))
     elif heartbeat.number != link.heartbeats.newest:
         return
     # Every ring that the sender installed together with this node has renewed the grant.

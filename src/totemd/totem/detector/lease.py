@@ -56,13 +56,15 @@ class Lease:
         # the two nodes were apart.
         self._together_since: dict[NodeId, int] = {}
         """For each member whose vote may count, the ring sequence number at which it last joined this node's ring."""
-        self._truncated_at = self._truncated_to = -inf
+        self._truncated_at = self._truncated_to = self._void_before = -inf
         self._given: dict[NodeId, tuple[float, int]] = {}
         """The leases that this node has granted, as {holder: (expiry time, ring number of the last renewal)}."""
         # The ring whose token circulates: the installed one, or one in recovery.
         self._token_members: tuple[NodeId, ...] = ()
         self._token_ring_seq = 0
-        self._token_length_s = 0.0
+        # The two lengths differ only while the ring changes its failure timeout: see timeout_change.py.
+        self._promised_s = 0.0
+        self._counted_s = 0.0
         self._passed_at = -inf
         self._visited_at = -inf
         self._rested_s = 0.0
@@ -74,6 +76,7 @@ class Lease:
         assert self.withheld.issubset(self.members), "a node outside the ring withholds its vote"
         assert self._held.keys() <= self._together_since.keys() <= set(self.members), "an outsider's grant is held"
         assert self.lap_begun_at <= self._passed_at, "the token proves more than this node has sent"
+        assert self._counted_s <= self._promised_s, "the token's grants are counted for longer than they are promised"
 
     # The token
 
@@ -84,8 +87,19 @@ class Lease:
         uses no leases.
         """
         self._record_token()
-        self._token_members, self._token_ring_seq, self._token_length_s = members, ring_seq, length_s
+        self._token_members, self._token_ring_seq = members, ring_seq
+        self._promised_s = self._counted_s = length_s
         self._passed_at = self.lap_begun_at = -inf
+
+    def promise_for(self, length_s: float) -> None:
+        """Set the length of the promises that this node makes at later visits of the token."""
+        self._record_promises()
+        self._promised_s = length_s
+
+    def count_for(self, length_s: float) -> None:
+        """Set the length of the grants that the token brings. A longer one applies to the last rotation too."""
+        self._record_token()
+        self._counted_s = length_s
 
     def token_arrived(self, now: float, rested_s: float) -> None:
         """Record that the token has completed a rotation, which renews the members' quorum leases.
@@ -110,14 +124,14 @@ class Lease:
         self._record_promises()
         if self._token_ring_seq == self._ring_seq:
             for nodeid in self._together_since:
-                self._hold(nodeid, self.lap_begun_at, self._token_length_s)
+                self._hold(nodeid, self.lap_begun_at, self._counted_s)
 
     def _record_promises(self) -> None:
         if self._visited_at != -inf:
             for nodeid in self._token_members:
                 # Members further on in the rotation last passed the token before its rest.
                 begin = self._visited_at - self._rested_s if nodeid > self._me else self._visited_at
-                self._promise(nodeid, begin + self._token_length_s, self._token_ring_seq)
+                self._promise(nodeid, begin + self._promised_s, self._token_ring_seq)
             self._visited_at = -inf
 
     # The grantor
@@ -229,6 +243,8 @@ class Lease:
                 self.withheld.discard(grantor)
 
     def _hold(self, grantor: NodeId, begin: float, length_s: float) -> None:
+        if begin < self._void_before:
+            return
         until = begin + length_s * (1 - DRIFT)
         if begin < self._truncated_at:
             until = min(until, self._truncated_to)
@@ -239,6 +255,8 @@ class Lease:
 
         The deadline also applies to leases that this node has already requested but not yet received.
         """
+        # Only the last limit is kept. It may be far later than the one before, if the failure timeout has been raised.
+        self._void_before = self._truncated_at
         self._truncated_at, self._truncated_to = now, now + length_s * (1 - DRIFT)
         self._held = {nodeid: min(until, self._truncated_to) for nodeid, until in self._held.items()}
 

@@ -6,7 +6,7 @@ from math import inf
 from totemd.ids import NodeId
 from totemd.totem.causes import Departure
 from totemd.totem.core import Core, State
-from totemd.totem.detector import admission, evidence, grants
+from totemd.totem.detector import admission, evidence, grants, timeout_change
 from totemd.totem.detector.blame import Cut, Measurement
 from totemd.totem.detector.quarantine import Reason
 from totemd.totem.detector.timing import Timing
@@ -60,6 +60,7 @@ def recovery_begins(core: Core) -> None:
     membership = core.membership
     members = membership.new_memb if membership.recovery.timeouts else ()
     timing = Timing(max(membership.recovery.timeouts, default=0.0), len(members))
+    core.detector.agreement.begin_ring()
     core.detector.lease.token_begins(members, membership.ring.seq, timing.lease_s)
 
 
@@ -147,6 +148,7 @@ def ring_installed(core: Core) -> None:
     listed = detector.voting.votes()
     timeout_s = max(membership.recovery.timeouts, default=core.parameters.silence_s)
     detector.use_timing(timeout_s, len(membership.memb), len(listed))
+    timeout_change.promise(core, timeout_change.target_s(core))
     detector.enabled = bool(members)
     detector.guards = len(members) > 1
     detector.lease.install(members, membership.ring.seq, membership.trans, membership.recovery.withheld)

@@ -5,6 +5,7 @@ from math import inf
 from typing import Final, Protocol
 
 from totemd.ids import NO_RING, NodeId
+from totemd.totem.detector.agreement import Agreement
 from totemd.totem.detector.hosts import Hosts
 from totemd.totem.detector.lease import Lease
 from totemd.totem.detector.link import Link
@@ -109,6 +110,7 @@ class Detector:
 
         Empty if the ring runs without the failure detector.
         """
+        self.agreement = Agreement()
         self._late_until = self._peer_late_until = -inf
         self.timing = Timing(timeout_s, 1)
         self.use_timing(timeout_s, 1, 0)

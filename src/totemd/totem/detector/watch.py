@@ -152,9 +152,10 @@ def handle_heartbeat(core: Core, heartbeat: Heartbeat) -> None:
 
     If the heartbeat says that the sender's ring refuses this node, stop trying to merge with that ring.
     """
-    if not core.parameters.silence_s:
-        return
     detector, sender = core.detector, heartbeat.sender
+    # A ring keeps its lease until the next one, even if a reload has turned this node's detector off.
+    if not core.parameters.silence_s and not detector.guards:
+        return
     heartbeats.receive(core, heartbeat)
     peer_report = evidence.report_of(core, sender, core.me)
     refused = peer_report is not None and peer_report.flags & wire.REFUSES and heartbeat.flags & wire.OPERATIONAL

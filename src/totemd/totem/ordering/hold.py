@@ -47,6 +47,14 @@ def note_lap(core: Core, lap_s: float) -> None:
     ordering.hurried_laps = HURRIED_LAPS if was_held_up else max(0, ordering.hurried_laps - 1)
 
 
+def hurry(core: Core) -> None:
+    """Make the token rotate until every member has seen a whole rotation that began after now."""
+    if core.membership.is_representative:
+        # The count falls by one before it is first used, and the others may be a rotation behind.
+        core.ordering.hurried_laps = HURRIED_LAPS + 2
+        demand_rotation(core)
+
+
 def _park(core: Core, data: bytes, rest_s: float) -> None:
     ordering = core.ordering
     ordering.parked, ordering.parked_at = True, core.now

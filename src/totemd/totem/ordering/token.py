@@ -10,7 +10,7 @@ from totemd.ids import NodeId, RingId
 from totemd.limits import RETRANSMIT_ENTRIES_MAX, SEQUENCE_WINDOW
 from totemd.totem.causes import Cause, CauseKind
 from totemd.totem.core import Core, State
-from totemd.totem.detector import verdicts
+from totemd.totem.detector import timeout_change, verdicts
 from totemd.totem.membership.gather import enter_gather, fail_to_receive, settle
 from totemd.totem.membership.install import install_ring
 from totemd.totem.membership.recovery import count_rotations
@@ -179,6 +179,8 @@ def note_rotation(core: Core, retrans_flg: int, aru: int, seq: int) -> int:
         retrans_flg = 0
     rested_s = max(0, retrans_flg) / US_PER_S if ordering.reports_rest else 0.0
     detector.lease.token_arrived(core.now, rested_s)
+    if detector.lease.lap_begun_at > detector.agreement.agreed_at:
+        timeout_change.finish_raise(core)
     if is_settled and detector.guards:
         detector.note_progress(core.now, aru, seq, rested_s)
     lap_s = core.now - detector.lease.lap_begun_at - rested_s
