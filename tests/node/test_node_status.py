@@ -233,12 +233,12 @@ def test_synchronization_waits_for_a_quorum_device_then_times_out() -> None:
 
 
 def test_an_incomplete_join_leaves_no_trace(formed: Lone, monkeypatch: pytest.MonkeyPatch) -> None:
-    """The node was listed briefly and has no tombstone. Unmanaged clusters show every node ever seen."""
+    """The node was listed briefly and has no tombstone."""
     node = formed.node
     assert node.votequorum is not None
     standing = [*node.votequorum.nodes(), NodeVotes(4, VoterState.DEAD, 0)]
     monkeypatch.setattr(node.votequorum, "nodes", lambda: standing)
-    assert [entry["nodeid"] for entry in node.nodes()] == [1, 2, 3, 4]
+    assert [entry["nodeid"] for entry in node.nodes()] == [1, 2, 3]
     node.configuration = replace(node.configuration, cluster_id=bytes(16))
     assert [entry["nodeid"] for entry in node.nodes()] == [1, 2, 3]
 
@@ -249,7 +249,7 @@ def test_a_removed_node_known_to_votequorum_is_not_listed(formed: Lone, monkeypa
     remembered = (*node.votequorum.nodes(), NodeVotes(4, VoterState.DEAD, 1), NodeVotes(5, VoterState.DEAD, 1))
     monkeypatch.setattr(node.votequorum, "nodes", lambda: remembered)
     node.configuration = replace(node.configuration, removed=(RemovedNode(4, "pike", None, 8),))
-    assert [entry["nodeid"] for entry in node.nodes()] == [1, 2, 3, 5]
+    assert [entry["nodeid"] for entry in node.nodes()] == [1, 2, 3]
     configuration = node.status()["configuration"]
     assert isinstance(configuration, dict)
     assert configuration["removed"] == [{"nodeid": 4, "name": "pike", "version": 8}]

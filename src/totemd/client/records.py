@@ -105,7 +105,7 @@ class Member:
 
 @record
 class Node:
-    """A node that is in the nodelist or has ever been seen. `state` is "member", "dead", "leaving" or "never"."""
+    """A node that is in a nodelist or in the ring. `state` is "member", "dead", "leaving" or "never"."""
 
     nodeid: NodeId
     name: str

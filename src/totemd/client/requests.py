@@ -64,7 +64,7 @@ def status() -> Request[Status]:
 
 
 def nodes() -> Request[tuple[Node, ...]]:
-    """Return all nodes in the nodelist and every node ever seen."""
+    """Return all nodes that are in a nodelist or in the ring."""
     return Request("nodes", {}, records.decode_nodes)
 
 

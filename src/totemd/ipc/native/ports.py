@@ -139,7 +139,7 @@ class NodePort(Protocol):
         """Return the node's current status, as the reply to a client's `status` request."""
 
     def nodes(self) -> Sequence[Mapping[str, object]]:
-        """Return the status of every node that is in the nodelist or has ever been seen, sorted by node id."""
+        """Return the status of every node that is in a nodelist or in the ring, sorted by node id."""
 
     def stats(self) -> Mapping[str, object]:
         """Return the node's statistics, as the reply to a client's `stats` request."""

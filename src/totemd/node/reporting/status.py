@@ -40,6 +40,11 @@ class _Monitor(Protocol):
     def warnings(self) -> Iterable[RingWarning]: ...
 
 
+class _Nodelists(_Monitor, Protocol):
+    @property
+    def in_force(self) -> Configuration: ...
+
+
 class _PeerMonitor(_Monitor, Protocol):
     def report(self, nodeid: NodeId, /) -> object: ...
 
@@ -62,7 +67,7 @@ class WarningSources(Protocol):
     @property
     def ring(self) -> Ring: ...
     @property
-    def nodelists(self) -> _Monitor: ...
+    def nodelists(self) -> _Nodelists: ...
     @property
     def unlisted_peers(self) -> _Monitor: ...
     @property
@@ -229,8 +234,11 @@ def _quorum_device(node: StatusSources, nodeid: NodeId) -> str:
     if node.votequorum is None:
         return "none"
     flags = node.votequorum.get_info(nodeid).flags
+    # A device that ended without unregistering stays registered, also after its removal from the configuration.
+    if not node.configuration.quorum.device_model and not flags & InfoFlag.QDEVICE_CAST_VOTE:
+        return "none"
     if not flags & InfoFlag.QDEVICE_REGISTERED:
-        return "unregistered" if node.configuration.quorum.device_model else "none"
+        return "unregistered"
     if not flags & InfoFlag.QDEVICE_ALIVE:
         return "unresponsive"
     return "voting" if flags & InfoFlag.QDEVICE_CAST_VOTE else "not_voting"
@@ -377,15 +385,13 @@ def summary(node: StatusSources) -> str:
 
 
 def nodes(node: StatusSources) -> list[dict[str, object]]:
-    """Return the status of each node that is configured or has been seen, sorted by id."""
-    # A managed cluster omits nodes that are neither configured nor members. Otherwise a host whose `totemctl cluster
-    # join` was aborted would stay in the list.
+    """Return the status of each node that is configured or is a member, sorted by id."""
     members = node.membership.members if node.membership is not None else ()
     states = dict.fromkeys(members, "member")
     if node.votequorum is not None:
         for voter in node.votequorum.nodes():
             states[voter.nodeid] = voter.state.name.lower()
-    configuration = node.configuration
-    gone = {entry.nodeid for entry in configuration.removed} if configuration.cluster_id is None else states.keys()
-    known = {entry.nodeid for entry in configuration.nodes} | states.keys() - (gone - set(members))
-    return [{**_member(node, nodeid), "state": states.get(nodeid, "never")} for nodeid in sorted(known) if nodeid]
+    # votequorum remembers removed nodes too. A node stays in force until no member's file lists it.
+    in_force = {entry.nodeid for entry in node.nodelists.in_force.nodes}
+    known = {entry.nodeid for entry in node.configuration.nodes} | set(members) | (in_force & states.keys())
+    return [{**_member(node, nodeid), "state": states.get(nodeid, "never")} for nodeid in sorted(known)]
