@@ -142,7 +142,7 @@ chaos: $(VENV)/installed
 # Everything that goes into the wheel or builds it, except README.md and the manual, which no system test reads there.
 SHIPPED := pyproject.toml hatch_build.py LICENSE src protocol/totemd_protocol examples \
 	$(addprefix packaging/,compiling.py compile_cache.py import_closure.py record_expansion.py source_paths.c manuals.py) \
-	$(addprefix packaging/,systemd sysusers.d tmpfiles.d sysctl.d needrestart monitoring alerts)
+	$(addprefix packaging/,systemd system-generators sysusers.d tmpfiles.d sysctl.d needrestart monitoring alerts)
 
 # Names and checksums, replaced only when they differ: modification times do not show that a file was deleted.
 .venv-compiled/sources: FORCE

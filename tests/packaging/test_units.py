@@ -137,6 +137,42 @@ def test_the_slice_covers_the_protected_memory_of_its_units() -> None:
     assert setting("system.slice.d/10-totemd.conf", "MemoryMin") == [f"{sum(shares)}M"]
 
 
+def generated_order(tmp_path, files):
+    """Run the generator on unit files in "etc" and "lib". Return the settings that it adds, by unit."""
+    for name, text in files.items():
+        (tmp_path / name).parent.mkdir(parents=True, exist_ok=True)
+        (tmp_path / name).write_text(f"[Unit]\n{text}\n")
+    environment = {**os.environ, "SYSTEMD_UNIT_PATH": f"{tmp_path}/etc:{tmp_path}/missing:{tmp_path}/lib"}
+    subprocess.run(
+        [PACKAGING / "system-generators/totemd-order-generator", tmp_path / "out"], env=environment, check=True
+    )
+    return {file.parent.stem: set(file.read_text().splitlines()) - {"[Unit]"} for file in tmp_path.glob("out/*/*.conf")}
+
+
+def test_every_order_against_corosync_is_repeated_for_totemd(tmp_path):
+    after = {
+        "lib/plain.service": "After=corosync.service",
+        "lib/listed.service": "After=a.service\nAfter=b.service\tcorosync.service c.service",
+        "lib/spaced.service": "  After = corosync.service \r",
+        "lib/continued.service": "After=a.service \\\n# a comment\n  b.service\\\ncorosync.service",
+        "lib/template@.service": "After=corosync.service",
+        r"etc/srv-my\x2ddata.mount": "After=corosync.service",
+        "etc/edited.service.d/override.conf": "After=corosync.service",
+    }
+    others = {
+        "lib/changed.service": "After=corosync.service",
+        "etc/changed.service": "Before=corosync.service",
+        "etc/corosync.service.d/network.conf": "After=frr.service\nWants=other.service",
+        "lib/totemd.service": "After=corosync.service",
+        "lib/unordered.service": "Wants=corosync.service\n#After=corosync.service\nAfter=my-corosync.service",
+    }
+    assert generated_order(tmp_path, after | others) == {
+        **{name.split("/")[1].removesuffix(".d"): {"After=totemd.service"} for name in after},
+        "changed.service": {"Before=totemd.service"},
+        "totemd.service": {"After=frr.service"},
+    }
+
+
 def run_in(root: Path, command: str, file: Path) -> subprocess.CompletedProcess[str]:
     return subprocess.run([command, f"--root={root}", str(file)], capture_output=True, text=True, check=False)
 
@@ -189,7 +225,7 @@ def test_sysctl_is_what_the_sockets_ask_for() -> None:
 
 def test_docs_list_every_file_and_their_example_unit_is_valid(units: Path) -> None:
     page, reference = PAGE.read_text(), PAGE.with_name("host-reference.md").read_text()
-    for directory in ("systemd", "sysusers.d", "tmpfiles.d", "sysctl.d", "needrestart"):
+    for directory in ("systemd", "system-generators", "sysusers.d", "tmpfiles.d", "sysctl.d", "needrestart"):
         for file in (PACKAGING / directory).iterdir():
             assert f"`{directory}/{file.name}`" in reference
     example = re.search(r"^```ini\n# /etc/systemd/system/(\S+)\n(.*?)^```", page, re.MULTILINE | re.DOTALL)

@@ -8,6 +8,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
+from totemd.errors import MachineError
+
 if TYPE_CHECKING:
     import subprocess
 
@@ -24,6 +26,8 @@ REPLACING_FILE: Final = Path("/etc/systemd/system") / REPLACING_UNIT
 
 REQUIRING: Final = ("pacemaker.service", "dlm.service", "corosync-qdevice.service", "corosync-notifyd.service")
 """Units that require corosync.service."""
+WATCHDOG_USERS: Final = ("pve-ha-crm.service", "pve-ha-lrm.service")
+"""Proxmox's HA managers, in the order of their start. They outlive the daemon, and then reset the host."""
 
 _MARK: Final = b"# totemd in corosync's place"
 _UNIT_DIRECTORIES: Final = (
@@ -53,16 +57,30 @@ def daemon_unit() -> str:
     return REPLACING_UNIT if replaces_corosync() else OWN_UNIT
 
 
-def left_without_corosync(system: Path = REPLACING_FILE.parent) -> list[str]:
-    """Return the enabled systemd units, such as pacemaker, that cannot start because they require corosync.service.
+def left_without_corosync() -> list[str]:
+    """Return the running or enabled units that depend on corosync.service, if totemd.service keeps it from starting.
 
-    This happens if totemd.service is enabled, because it conflicts with corosync.service.
+    Raise MachineError if systemd does not answer.
     """
-    # An enabled totemd.service keeps corosync.service from starting.
-    started = system / "multi-user.target.wants"
-    if not (started / OWN_UNIT).is_symlink() or (system / REPLACING_UNIT).exists():
+    # Such a file is totemd's replacement, an alias or a mask.
+    if not has_unit() or REPLACING_FILE.exists() or not _is_in_use(OWN_UNIT):
         return []
-    return [unit for unit in REQUIRING if (started / unit).is_symlink()]
+    units = set(_properties(REPLACING_UNIT, "RequiredBy,RequisiteOf,BoundBy,ConsistsOf,WantedBy"))
+    # A target wants corosync.service only because that is still enabled.
+    return sorted(unit for unit in units if not unit.endswith(".target") and _is_in_use(unit))
+
+
+def _is_in_use(unit: str) -> bool:
+    states = _properties(unit, "ActiveState,UnitFileState")
+    return not {"active", "activating", "reloading", "enabled", "enabled-runtime"}.isdisjoint(states)
+
+
+def _properties(unit: str, names: str) -> list[str]:
+    """Return the words in the values of a unit's properties."""
+    done = systemctl("show", "--value", f"--property={names}", "--", unit)
+    if done.returncode:
+        raise MachineError(f"systemctl show failed: {done.stderr.strip()}")
+    return done.stdout.split()
 
 
 def is_installed(unit: str) -> bool:

@@ -660,11 +660,11 @@ Exit status: 0 success, 1 a node rejected its file, or error, 64 usage error, 13
     replace = commands.add(
         "replace-corosync",
         "cli.replace_corosync:replace_corosync",
-        "run totemd as corosync.service, for pacemaker, pcs and crmsh",
+        "run totemd as corosync.service, for pacemaker, pcs, crmsh and Proxmox",
         """\
 Replace corosync with totemd on this host: from then on, starting, stopping, enabling or disabling corosync.service acts
 on totemd. Services that need corosync.service (pacemaker, dlm, corosync-qdevice, corosync-notifyd) run with totemd, and
-pcs and crmsh manage it. Debian's corosync package can be installed, upgraded and removed; its daemon never starts.
+pcs, crmsh and pvecm manage it. The corosync package can be installed, upgraded and removed; its daemon never starts.
 
 The daemon then runs as root, because pacemaker requires that. totemd.service, which runs unprivileged, is masked.
 

@@ -7,6 +7,7 @@ from argparse import Namespace
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from importlib.resources import files
+from pathlib import Path
 from typing import Any, Final
 
 from totemd.admin.service_units import (
@@ -14,6 +15,7 @@ from totemd.admin.service_units import (
     REPLACING_FILE,
     REPLACING_UNIT,
     REQUIRING,
+    WATCHDOG_USERS,
     has_systemd,
     is_enabled,
     is_installed,
@@ -31,6 +33,8 @@ from totemd.presentation.terminal.command import CommandError, print_result, pro
 
 _STOPPED_STATES: Final = ("inactive", "failed")
 
+_USERS: Final = (*REQUIRING, *WATCHDOG_USERS)
+"""The units that are stopped while the daemons are switched."""
 
 REJOIN_TIMEOUT_S: Final = 180.0
 """How long to wait for this node, including pacemaker, to rejoin the cluster."""
@@ -73,14 +77,14 @@ def _replace_now(arguments: Namespace, change: Callable[[], dict[str, Any]]) -> 
             if arguments.undo
             else f"{REPLACING_UNIT} already runs totemd: there is nothing to do"
         )
-    running = [unit for unit in (REPLACING_UNIT, OWN_UNIT, *REQUIRING) if _runs(unit)]
+    running = [unit for unit in (REPLACING_UNIT, OWN_UNIT, *_USERS) if _runs(unit)]
     before = votes() if running else None
     is_stuck = before is None and arguments.undo and bool(running)
     if before is None and not is_stuck:
         raise CommandError(
             "--now needs a running cluster node, but this node is not in a ring: "
             "run totemctl replace-corosync without --now, then start the services: "
-            f"systemctl start {' '.join((REPLACING_UNIT, *filter(is_enabled, REQUIRING)))}"
+            f"systemctl start {' '.join((REPLACING_UNIT, *filter(is_enabled, _USERS)))}"
         )
     _check_configuration(undo=arguments.undo)
     if not arguments.undo:
@@ -93,7 +97,7 @@ def _replace_now(arguments: Namespace, change: Callable[[], dict[str, Any]]) -> 
             )
         _check_safe_to_stop(before, pacemaker)
     enabled = is_enabled(REPLACING_UNIT) or is_enabled(OWN_UNIT)
-    started = [REPLACING_UNIT, *(unit for unit in REQUIRING if unit in running or (is_stuck and is_enabled(unit)))]
+    started = [REPLACING_UNIT, *(unit for unit in _USERS if unit in running or (is_stuck and is_enabled(unit)))]
     progress(arguments, f"stopping {', '.join(running)}")
     begun = time.monotonic()
     # Always start the node again, even after an error or after the terminal has gone away.
@@ -234,6 +238,8 @@ def _install_replacement() -> dict[str, Any]:
             f"{REPLACING_UNIT} will run totemd from its next start. Start it with pcs or crmsh as usual, or run: "
             f"{next_step}"
         )
+        if not Path(DEFAULT_FILE).exists():
+            text += f"\nUntil {DEFAULT_FILE} exists, systemd skips the unit without an error."
     return {"text": text, "unit": REPLACING_UNIT, "enabled": enabled, "changed": changed}
 
 

@@ -202,14 +202,17 @@ def replace_all(machines: list[BootedNode], *undo: str) -> None:
 
 @booted
 def test_debians_log_file_is_written_without_root(machines: list[BootedNode]) -> None:
-    """Follow docs/migration.md without pacemaker, and back."""
+    """Follow docs/migration.md to a daemon without root, and back."""
     first, log = machines[0], "/var/log/corosync/corosync.log"
     section = f"logging {{\nto_logfile: yes\nlogfile: {log}\n}}"
     for machine in machines:
         machine.must("sh", "-c", f"mkdir -p /var/log/corosync; echo '{section}' >>/etc/corosync/corosync.conf")
         machine.must("systemctl", "enable", "--now", "corosync")
+    assert wait_until(lambda: re.search("Total votes: +3", first.run("corosync-quorumtool")[1]), 60, 0.5)
+    replace_all(machines)
     for machine in machines:
-        machine.must("systemctl", "disable", "--now", "corosync")
+        machine.must("systemctl", "stop", "corosync")
+        machine.must("totemctl", "replace-corosync", "--undo")
         machine.must("systemctl", "enable", "--now", "totemd")
     assert wait_until(lambda: all(map(is_whole, machines)), 60, 0.5), first.journal()
     assert "log file" not in first.run("totemctl", "health")[1]
@@ -217,8 +220,8 @@ def test_debians_log_file_is_written_without_root(machines: list[BootedNode]) ->
     # As corosync's logrotate file does.
     first.must("sh", "-c", f"mv {log} {log}.1 && corosync-cfgtool -L")
     assert wait_until(lambda: "reopened" in first.run("cat", log)[1], 20), first.journal()
-    first.must("systemctl", "disable", "--now", "totemd")
-    first.must("systemctl", "enable", "--now", "corosync")
+    replace_all([first])
+    replace_all([first], "--undo")
     assert wait_until(lambda: "Corosync Cluster Engine" in first.must("cat", log), 20), first.journal()
 
 

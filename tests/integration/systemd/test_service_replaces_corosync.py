@@ -103,7 +103,7 @@ def test_nothing_starts_corosync_beside_totemd(room: BootedCluster) -> None:
     assert machine.systemctl("start", "pacemaker.service")[0] != 0
     machine.must("systemctl", "enable", "pacemaker.service")
     doctor = machine.run("totemctl", "cluster", "doctor", "--seconds", "1", timeout_s=60)[1]
-    assert "pacemaker.service cannot start" in doctor, doctor
+    assert "needed by pacemaker.service" in doctor, doctor
     assert running(machine, "totemd.service") == before
     assert running(machine, "corosync.service") == ("", "0")
     # corosync is also refused while totemd is stopped but enabled, since totemd returns at the next boot.

@@ -132,8 +132,7 @@ def examine(
     yield from checks.check_disk(Path(host.state_dir or configuration.system.state_dir or DEFAULT_STATE_DIR))
     yield from checks.check_clock()
     yield from checks.check_daemon(configuration, status, reason)
-    if units := left_without_corosync():
-        yield found("service.corosync", units=", ".join(units))
+    yield from _check_corosync_users()
     yield from check_files() if state is None else check_health(state)
     yield from check_links(nodes)
     for number, on_link, seen in links:
@@ -144,6 +143,16 @@ def examine(
         where = f" on link {number}" if len(links) > 1 else ""
         session.progress(f"exchanging test packets with the other nodes{where}, for up to {seconds:g} s")
         yield from named(configuration, number, check_network(on_link, seen, port and link_port(port, number), seconds))
+
+
+def _check_corosync_users() -> Iterator[Finding]:
+    try:
+        units = left_without_corosync()
+    except MachineError as error:
+        yield unknown("service", f"cannot determine which units need corosync.service: {error}", needs_root=True)
+        return
+    if units:
+        yield found("service.corosync", units=", ".join(units))
 
 
 def _in_force(session: Session, config: str, node: str | None, keyfile: str | None) -> Configuration | None:

@@ -36,9 +36,9 @@ RULES: Final = {
     ),
     "configuration.warning": Rule("{warning}", "correct that line; see corosync.conf(5)"),
     "service.corosync": _problem(
-        "{units} cannot start without corosync.service, but the daemon runs as totemd.service",
-        "stop totemd and the units that use it on this node, then run {command}",
-        "totemctl replace-corosync",
+        "corosync.service is needed by {units}, but cannot start while the daemon runs as totemd.service",
+        "run `{command}`, on one node at a time; on a stopped node, omit --now",
+        "totemctl replace-corosync --now",
     ),
     "names.unresolved": _problem(
         "{name} cannot be resolved: {error}",

@@ -90,10 +90,17 @@ if [ ! -e "$WORK/installed" ]; then
     rm -rf usr/local/lib/systemd
     mkdir -p usr/local/lib/systemd usr/local/sbin
     cp -r lab/source/packaging/systemd usr/local/lib/systemd/system
+    # Older releases have none.
+    [ ! -d lab/source/packaging/system-generators ] ||
+        cp -r lab/source/packaging/system-generators usr/local/lib/systemd
     ln -sf /lab/bin/totemd /lab/bin/totemctl /lab/bin/totemd-files /lab/bin/totemd-services usr/local/sbin/
     echo "$NAME" >etc/hostname
     : >"$WORK/installed"
 fi
+# Only totemd's generator runs. The others would add the mounts and init scripts of the machine that runs the tests.
+mkdir lab/generators
+ln -s /usr/local/lib/systemd/system-generators/totemd-order-generator lab/generators/installed
+ln -s /usr/lib/systemd/system-generators/totemd-order-generator lab/generators/packaged
 pivot_root . .old
 exec unshare --cgroup sh -ec '
     mount -t cgroup2 cgroup2 /sys/fs/cgroup
@@ -110,12 +117,14 @@ exec unshare --cgroup sh -ec '
         dpkg --purge --force-depends --no-triggers "$package"
     done
     systemd-sysusers /lab/source/packaging/sysusers.d/totemd.conf
-    SYSTEMD_UNIT_PATH=/run/systemd/transient:/etc/systemd/system:/run/systemd/system
+    SYSTEMD_UNIT_PATH=/run/systemd/transient:/etc/systemd/system:/run/systemd/system:/run/systemd/generator
     export SYSTEMD_UNIT_PATH=$SYSTEMD_UNIT_PATH:/usr/local/lib/systemd/system:/lab/units
+    SYSTEMD_GENERATOR_PATH=/lab/generators
     $ATTACH
     eval "$PREPARE"
     [ -z "$ENABLED" ] || systemctl enable $ENABLED
     exec env -i container=lab PATH=/lab/bin:/usr/sbin:/usr/bin:/sbin:/bin "SYSTEMD_UNIT_PATH=$SYSTEMD_UNIT_PATH" \\
+        "SYSTEMD_GENERATOR_PATH=$SYSTEMD_GENERATOR_PATH" \\
         /lib/systemd/systemd --unit=multi-user.target --log-target=journal --show-status=no'
 """
 

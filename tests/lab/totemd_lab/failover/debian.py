@@ -51,6 +51,7 @@ ip -4 address flush dev eth0
 sysctl -q net.ipv4.conf.all.promote_secondaries=0 net.ipv4.conf.eth0.promote_secondaries=0
 SYSTEMD_UNIT_PATH=/run/systemd/transient:/etc/systemd/system:/run/systemd/system:/run/systemd/generator
 SYSTEMD_UNIT_PATH=$SYSTEMD_UNIT_PATH:/usr/local/lib/systemd/system:/lab/units:/lib/systemd/system
+SYSTEMD_GENERATOR_PATH=/usr/local/lib/systemd/system-generators:/lib/systemd/system-generators
 systemd-tmpfiles --create --prefix=/run || true
 """
 _INTERFACES = """\

@@ -37,6 +37,7 @@ ln -s /proc/self/fd /dev/fd
 ip address add 192.0.2.$NODEID/24 dev eth0
 SYSTEMD_UNIT_PATH=/run/systemd/transient:/etc/systemd/system:/run/systemd/system:/run/systemd/generator
 SYSTEMD_UNIT_PATH=$SYSTEMD_UNIT_PATH:/lab/units:/lib/systemd/system
+SYSTEMD_GENERATOR_PATH=/lib/systemd/system-generators
 systemd-tmpfiles --create --prefix=/run || true
 """
 # The hosts inherit what the real host has installed, and need a first installation.
