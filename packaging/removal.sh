@@ -50,6 +50,65 @@ has_firewall() {
     [ -e "$firewall_state/table.nft" ]
 }
 
+# unit_property UNIT NAME
+unit_property() {
+    systemctl show --value --property="$2" -- "$1"
+}
+
+# Print the running services that depend on corosync.service or are ordered after it, as HA managers are.
+daemon_users() {
+    for unit in $(unit_property corosync.service Before,RequiredBy,RequisiteOf,BoundBy,ConsistsOf | tr ' ' '\n' | sort -u); do
+        case $unit in
+        # These belong to the daemon.
+        totemd.service | totemd-* | corosync-qdevice.service | corosync-notifyd.service) ;;
+        # The runner moves a guarded unit away.
+        *.service) [ -e "$unit_settings/$unit.d/$guard_name" ] || ! needs_stop "$unit" || echo "$unit" ;;
+        esac
+    done
+}
+
+# stop_order DAEMON USERS: systemctl begins with the first unit that it is given, whatever their dependencies.
+stop_order() {
+    {
+        echo "$1 $1"
+        for unit in $2; do
+            # sbd stops only with the daemon.
+            [ "$(unit_property "$unit" RefuseManualStop)" != yes ] || continue
+            echo "$unit $1"
+            for earlier in $(unit_property "$unit" After); do
+                case " $2 " in
+                *" $earlier "*) [ "$(unit_property "$earlier" RefuseManualStop)" = yes ] || echo "$unit $earlier" ;;
+                esac
+            done
+        done
+    } | tsort | paste -sd ' '
+}
+
+# Fail while an HA manager uses the daemon. Without the daemon, it would stop its resources or reset the host.
+check_daemon_unused() {
+    daemon=totemd.service
+    ! replaces_corosync || daemon=corosync.service
+    runs "$daemon" || return 0
+    users=$(daemon_users | paste -sd ' ')
+    [ -n "$users" ] || return 0
+    cat >&2 <<END
+totemd: nothing was stopped or removed, because this step would take the cluster's daemon away from: $users
+Move their resources to other nodes, stop this node, and try again:
+  systemctl stop $(stop_order "$daemon" "$users")
+A new release of the distribution needs a build for its Python (make deb): apt full-upgrade ./totemd*.deb
+END
+    # corosync cannot run in a managed cluster.
+    if replaces_corosync && [ -x /usr/sbin/corosync ] && ! grep -Eqs '^\s*cluster_id\s*:' /etc/corosync/corosync.conf; then
+        cat >&2 <<END
+Or keep this node in its cluster. Switch to corosync, and try again:
+  totemctl replace-corosync --undo --now
+Afterwards install the new build, and switch back:
+  totemctl replace-corosync --now
+END
+    fi
+    return 1
+}
+
 # Move the services away. This ignores policy-rc.d, because the runner needs totemd's commands to stop them.
 stop_runner() {
     if runs totemd-services.service; then

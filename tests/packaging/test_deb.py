@@ -27,6 +27,7 @@ from totemd_lab.judges.probes import INTERVAL_S, IPV4
 from totemd_lab.judges.writes import lost_writes, read_reports
 from totemd_lab.released import FOURTH_RELEASE, PREVIOUS_RELEASE, NoHistoryError, extract_source
 from totemd_lab.requirements import refuse, require
+from totemd_lab.stack import proxmox
 from totemd_lab.waiting import wait_until
 
 ROOT = Path(__file__).parents[2]
@@ -111,6 +112,25 @@ lab:Login
 password="{PASSWORD}"
 """
 """The first line is how 0.4.0 marks a secret."""
+FENCER = """\
+[Unit]
+PartOf=corosync.service
+RefuseManualStop=true
+
+[Service]
+ExecStart=sleep infinity
+
+[Install]
+RequiredBy=corosync.service
+"""
+"""A unit with sbd's dependencies."""
+APT_INSTALL = ("apt-get", "install", "--yes")
+ONLY_TOTEMD_NEEDS_PYTHON = """
+sed -i -E '/^Package: totemd/,/^$/!{/^(Pre-Depends|Depends|Recommends|Breaks):.*python3/d}' /var/lib/dpkg/status
+rm -f /var/lib/dpkg/info/python3.*rm /var/lib/apt/lists/*_Packages*
+: >/var/lib/dpkg/info/python3.list
+"""
+"""Lets apt install another python3 without touching the files of the present one, or any other package."""
 BREAK_PYTHON = "mv /usr/bin/python3 /usr/bin/python3.away"
 REPAIR_PYTHON = "mv /usr/bin/python3.away /usr/bin/python3"
 ONLY_PACKAGES = """
@@ -236,7 +256,9 @@ def test_package_contents(packages: dict[str, Path], tmp_path: Path) -> None:
     assert {path.split("/")[1] for path in listed} <= {"", "usr", "etc"}
     in_etc = [path for path in listed if path.startswith("/etc/") and not path.endswith("/")]
     conffiles = ran("dpkg-deb", "--info", packages["totemd"], "conffiles").split()
-    assert in_etc == conffiles == ["/etc/needrestart/conf.d/totemd.conf"]
+    assert conffiles == ["/etc/needrestart/conf.d/totemd.conf"]
+    # The link is no conffile, so that it goes when its hook does.
+    assert sorted(in_etc) == ["/etc/apt/apt.conf.d/50totemd", *conffiles]
     assert fields["Version"].startswith(__version__.replace(".dev", "~dev") + "+")
     # The errors that lintian has found in the past. It takes too long to run here.
     assert not [path for path in listed if "__pycache__" in path]
@@ -396,6 +418,117 @@ def test_package_replaces_corosync(packages: dict[str, Path], room: BootedCluste
     machine.must("sh", "-c", f"{BREAK_PYTHON} && dpkg --remove totemd")
     machine.must("sh", "-c", "! ls /etc/systemd/system/corosync.service /etc/systemd/system/totemd.service")
     assert machine.run("pgrep", "--full", "sbin/totemd")[1] == ""
+
+
+def host_with_managers(room, packages, daemon, count=1):
+    """Boot a host on which the packages' daemon runs as the unit `daemon`, under stand-ins of HA managers."""
+    units = proxmox.UNITS | {"corosync.service": Path("/lib/systemd/system/corosync.service").read_text()}
+    machine = boot(room, 1, count, units | {"fencer.service": FENCER})
+    machine.must(*INSTALL, put(machine, packages["totemd"]))
+    if daemon == "corosync":
+        machine.must(*INSTALL, put(machine, packages["totemd-corosync"]))
+        machine.must("systemctl", "enable", "fencer")
+    machine.must("systemctl", "enable", "--now", daemon)
+    machine.must("systemctl", "start", "totemd-files", *proxmox.MANAGERS)
+    proxmox.take_reports(machine)
+    return machine
+
+
+def next_release(machine, packages):
+    """Return packages of the next Python and of a totemd for it, which have the present Python's files."""
+    python = machine.out / "python3"
+    (python / "DEBIAN").mkdir(parents=True)
+    fields = (
+        "Package: python3\nVersion: 3.99.0-1\nArchitecture: all\nMaintainer: lab <a@b.invalid>\nDescription: next\n"
+    )
+    (python / "DEBIAN/control").write_text(fields)
+    totemd = machine.out / "totemd"
+    ran("dpkg-deb", "--raw-extract", packages["newer"], totemd)
+    control = totemd / "DEBIAN/control"
+    control.write_text(re.sub(r"python3 \(>=.*?, python3 \(<<.*?\)", "python3 (>= 3.99~)", control.read_text()))
+    for tree in (python, totemd):
+        ran("dpkg-deb", "--build", "--root-owner-group", "-Znone", tree, f"{tree}.deb")
+    machine.must("sh", "-ec", ONLY_TOTEMD_NEEDS_PYTHON)
+    return "/lab/out/python3.deb", "/lab/out/totemd.deb"
+
+
+def refused_under_managers(machine, *command):
+    """Check that the command fails and changes nothing. Return the commands that it advises."""
+    units = ("totemd", "corosync", "totemd-files", "fencer", *proxmox.MANAGERS)
+
+    def state():
+        versions = machine.must("dpkg-query", "-W", "-f", "${Version} ${db:Status-Status}\n", "totemd*", "python3")
+        return versions, [machine.property(unit, "MainPID") for unit in units]
+
+    before = state()
+    status, text = machine.run(*command, timeout_s=100)
+    assert status != 0, text
+    assert state() == before, text
+    assert all(unit in text for unit in proxmox.MANAGERS), text
+    return re.findall("^  ((?:systemctl|totemctl) .*)", text, re.MULTILINE)
+
+
+@pytest.mark.corosync
+@pytest.mark.parametrize("daemon", ["totemd", "corosync"])
+def test_a_new_python_waits_until_the_managers_are_stopped(packages, room, daemon):
+    machine = host_with_managers(room, packages, daemon)
+    python, totemd = next_release(machine, packages)
+    # apt removes totemd, because it needs the old Python.
+    advice = refused_under_managers(machine, *APT_INSTALL, python)
+    assert refused_under_managers(machine, *APT_INSTALL, python, totemd) == advice
+    assert refused_under_managers(machine, "dpkg", "--purge", "--force-depends", "totemd") == advice
+    if daemon == "corosync":
+        refused_under_managers(machine, "apt-get", "remove", "--yes", "totemd-corosync")
+        refused_under_managers(machine, "dpkg", "--remove", "totemd-corosync")
+
+    room.shell(machine.name, advice[0])
+    assert proxmox.take_reports(machine) == proxmox.SAFE_STOP
+    machine.must(*APT_INSTALL, python, totemd)
+    machine.must("systemctl", "start", daemon, *proxmox.MANAGERS[::-1])
+    assert proxmox.take_reports(machine) == proxmox.SAFE_START
+    machine.must("totemctl", "cluster", "wait-quorum", "--timeout", "20")
+
+
+@pytest.mark.corosync
+def test_corosync_keeps_the_node_in_its_cluster_during_a_major_upgrade(packages, room):
+    machine = host_with_managers(room, packages, "corosync", count=3)
+    for number in (2, 3):
+        room.boot(number, 3, {}, ["totemd.service"])
+    room.wait_formed(quorate=True)
+    python, totemd = next_release(machine, packages)
+    _, to_corosync, to_totemd = refused_under_managers(machine, *APT_INSTALL, python)
+    room.shell(machine.name, to_corosync, timeout_s=100)
+    corosync = machine.property("corosync", "MainPID")
+    machine.must(*APT_INSTALL, python)
+    machine.must("sh", "-c", "! command -v totemctl")
+    machine.must(*APT_INSTALL, totemd)
+    assert machine.property("corosync", "MainPID") == corosync != "0"
+    room.shell(machine.name, to_totemd, timeout_s=100)
+    room.wait_formed(quorate=True)
+    assert proxmox.take_reports(machine) == (proxmox.SAFE_STOP + proxmox.SAFE_START) * 2
+
+
+@pytest.mark.corosync
+def test_apt_upgrades_under_the_managers_and_purges_without_them(packages, room):
+    machine = host_with_managers(room, packages, "totemd")
+    machine.must(*APT_INSTALL, put(machine, packages["newer"]))
+    machine.must("systemctl", "stop", *proxmox.MANAGERS)
+    machine.must("apt-get", "remove", "--yes", "totemd")
+    assert machine.property("totemd", "ActiveState") == "inactive"
+    assert "apt" not in machine.must("apt-get", "purge", "--yes", "totemd")
+    assert "totemd" not in machine.must("apt-config", "dump")
+
+
+def test_make_uninstall_waits_until_the_managers_are_stopped(room):
+    machine = room.boot(1, 1, proxmox.UNITS, ["totemd.service"])
+    machine.wait_active("totemd.service")
+    machine.must("systemctl", "start", *proxmox.MANAGERS)
+    uninstall = "/lab/source/packaging/uninstall"
+    machine.must("rm", "/usr/local/sbin/totemd")
+    status, text = machine.run(uninstall)
+    assert (status, machine.property("totemd", "ActiveState")) == (1, "active")
+    room.shell(machine.name, re.search("^  (systemctl .*)", text, re.MULTILINE)[1])
+    machine.must(uninstall)
 
 
 def test_package_and_make_install_can_replace_each_other(packages: dict[str, Path], room: BootedCluster) -> None:

@@ -79,6 +79,24 @@ def test_only_enabled_units_that_ran_are_resumed_and_only_once(call_booted, tmp_
     assert call_booted("take_stopped_units") == ""
 
 
+@pytest.mark.parametrize(
+    ("plan", "is_checked"),
+    [
+        ("totemd 0.5.0 > - **REMOVE**", True),
+        ("python3 3.11.2-1+b1 < 3.13.5-1 /var/cache/apt/archives/python3.deb", True),
+        ("python3-minimal 3.13.5-1 < 3.14.0-1 /a directory/python3-minimal.deb", True),
+        ("python3 3.11.2-1 < 3.11.9-1 /var/cache/apt/archives/python3.deb", False),
+        ("totemd 0.5.0 < 0.6.0 /root/totemd.deb", False),
+        ("totemd-patroni 0.5.0 > - **REMOVE**", False),
+    ],
+)
+def test_apt_is_stopped_only_for_a_removal_or_another_python(tmp_path, plan, is_checked):
+    hook = shutil.copy(LIBRARY.with_name("deb") / "apt/check", tmp_path)
+    (tmp_path / LIBRARY.name).write_text("check_daemon_unused() { false; }\n")
+    text = f"VERSION 2\nAPT::Architecture=amd64\n\n{plan}\nvim 1 < 2 **CONFIGURE**\n"
+    assert subprocess.run([hook], input=text, text=True, check=False).returncode == is_checked
+
+
 def test_the_library_has_the_paths_that_python_writes():
     words = re.split(r'[\s="]', LIBRARY.read_text())
     for path in (host_files.UNITS, host_files.RUN, node.STATE, node.RUN, node.SETTLED, nftables_unit.DROP_IN):
