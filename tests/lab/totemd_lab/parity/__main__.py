@@ -39,7 +39,7 @@ def _parse() -> argparse.Namespace:
     parser.add_argument("--release", metavar="COMMIT", help="run this commit, as plain Python, not the work tree")
     parser.add_argument("--episode", nargs="+", default=[], choices=EPISODES, help="play these in every round")
     parser.add_argument("--totem", nargs="+", default=[], metavar="KEY=VALUE", help="add these to both files")
-    parser.add_argument("--clusters", type=int, default=6, help="how many run at a time (default: %(default)s)")
+    parser.add_argument("--clusters", type=int, default=8, help="how many run at a time (default: %(default)s)")
     parser.add_argument("--keep", action="store_true", help="also keep the files of rounds without a finding")
     return parser.parse_args()
 

@@ -32,8 +32,11 @@ from totemd_lab.parity.schedule import Nodes, Outage, Restart, exclusion_s
 
 RETURN_S = 20.0
 """A node whose links work is back within this time, even from quarantine."""
-LONGER_S = 5.0
-"""How much longer than with corosync a node may be unable to write, unless it has failed before."""
+LONGER_S = 8.0
+"""How much longer than with corosync a node may be unable to write, unless it has failed before.
+
+The test of a returning node's links takes about a second, and several on a host that is short of CPU time.
+"""
 GAP_S = 1.0
 """A node that completes no write for this long is absent."""
 BRIEF = 0.85

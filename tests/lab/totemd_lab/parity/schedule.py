@@ -144,7 +144,9 @@ def _lowering(random: Random, plan: Round) -> list[Step]:
     reload, outage = _raising(random, plan)
     # After a restart, the higher value is in force even where only a new ring applies it.
     between = random.choice((outage, Restart(random.choice(sorted(plan.nodes)), False, 0.5, _rest_s(random))))
-    return [reload, between, *_reload(random, plan), _outage(random, plan, outage.seconds)]
+    # The leases that were granted under the higher value must expire first.
+    last = replace(_outage(random, plan, outage.seconds), rest_s=plan.timeout_s(reload.token_ms) + 1)
+    return [reload, between, *_reload(random, plan), last]
 
 
 def _reload(random: Random, plan: Round) -> list[Step]:
