@@ -14,7 +14,6 @@ from hypothesis import strategies as st
 
 from markers import examples, slow
 from probes.qb_raw import join_request
-from totemd.daemon.clients.qb_connection import MemoryChannel
 from totemd.daemon.clients.qb_dispatcher import QbDispatcher
 from totemd.daemon.clients.qb_memory import SharedFile, SharedMemory
 from totemd.ipc.libqb.cpg_messages import SMALL, CpgEvent
@@ -43,7 +42,7 @@ class LibcpgClient:
         self.socket.setblocking(False)
         memory = SharedMemory("cpg", Credentials(os.getpid(), os.geteuid(), os.getegid()), pid, MESSAGE_MAX)
         stack.callback(memory.close)
-        channel = MemoryChannel(stream, memory, MESSAGE_MAX, lambda *_: None, dispatcher.unannounced)
+        channel = dispatcher.open_channel(QB_SERVICES["cpg"], stream, memory, MESSAGE_MAX, lambda *_: None)
         self.session = channel.session = life.node.qb.open(QB_SERVICES["cpg"], Credentials(pid, 0, 0), channel)
         self.events = events = memory.events
         self.header = SharedFile(os.open(f"{memory.paths[2]}-header", os.O_RDWR))
@@ -145,6 +144,25 @@ def test_all_clients_get_the_same_messages_in_order(netmtu, bursts):
         for group, clients in cluster.libcpg.items():
             for client in clients:
                 assert client.messages() == [one for one in order if one[0][0] == group]
+
+
+@pytest.mark.parametrize("name", ["quorum", "votequorum"])
+def test_an_event_of_quorum_keeps_its_place_among_messages(name):
+    notified = []
+    dispatcher = QbDispatcher(SimpleNamespace(qb=SimpleNamespace(with_work={})), None, None, None, None)
+
+    def channel(name, number, stack):
+        memory = SharedMemory(name, Credentials(os.getpid(), os.geteuid(), os.getegid()), number, MESSAGE_MAX)
+        stack.callback(memory.close)
+        stream = SimpleNamespace(send=lambda data: notified.append((name, len(data))) or len(data))
+        return dispatcher.open_channel(QB_SERVICES[name], stream, memory, MESSAGE_MAX, None)
+
+    with ExitStack() as stack:
+        cpg, quorum = channel("cpg", 1, stack), channel(name, 2, stack)
+        for one in (cpg, cpg, quorum, cpg):
+            assert one.put_event(bytes(24))
+        dispatcher.announce()
+    assert notified == [("cpg", 2), (name, 1), ("cpg", 1)]
 
 
 def without_semaphore(client):

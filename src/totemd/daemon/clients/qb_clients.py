@@ -15,7 +15,7 @@ import trio
 from totemd.config.model import SystemSettings
 from totemd.daemon.clients.denials import Denials
 from totemd.daemon.clients.native import connections_max, peer_credentials
-from totemd.daemon.clients.qb_connection import MemoryChannel, MemoryConnection, QbConnection
+from totemd.daemon.clients.qb_connection import MemoryConnection, QbConnection
 from totemd.daemon.clients.qb_datagrams import DatagramConnection, Datagrams
 from totemd.daemon.clients.qb_dispatcher import QbDispatcher
 from totemd.daemon.clients.qb_memory import (
@@ -215,7 +215,7 @@ class QbClients:
             connection: QbConnection = DatagramConnection(stream, datagrams, session, self._set_event_mask)
         else:
             memory = SharedMemory(service.name, credentials, number, message_max)
-            channel = MemoryChannel(stream, memory, message_max, self._set_event_mask, self.dispatcher.unannounced)
+            channel = self.dispatcher.open_channel(service, stream, memory, message_max, self._set_event_mask)
             session = sessions.open(service, credentials, channel, process_name=name)
             paths = memory.paths
             connection = MemoryConnection(stream, memory, channel, session)

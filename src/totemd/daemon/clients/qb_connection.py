@@ -249,6 +249,31 @@ class MemoryChannel:
                 self._memory.flow_file.write(offset, data)
 
 
+class QuorumChannel(MemoryChannel):
+    """A channel whose events keep their place among those of all other channels.
+
+    A program that has several connections must not get a message before the quorum with which it was delivered.
+    """
+
+    def __init__(
+        self,
+        stream: socket.socket,
+        memory: SharedMemory,
+        message_max: int,
+        watch: Watch,
+        unannounced: dict[MemoryChannel, None],
+        announce_all: Callable[[], None],
+    ) -> None:
+        super().__init__(stream, memory, message_max, watch, unannounced)
+        self._announce_all = announce_all
+
+    def put_event(self, message: bytes) -> bool:
+        self._announce_all()
+        is_written = super().put_event(message)
+        self.announce()
+        return is_written
+
+
 class MemoryConnection(QbConnection):
     """The daemon's connection to one libqb client that exchanges messages through shared memory."""
 

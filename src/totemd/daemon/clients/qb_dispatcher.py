@@ -4,14 +4,18 @@ The event loop calls this module directly. Work that has to wait, such as accept
 writes to full buffers, runs in trio tasks in `qb_clients`.
 """
 
+import socket
 from collections.abc import Callable
 from math import inf
 from typing import Final
 
-from totemd.daemon.clients.qb_connection import MemoryChannel, QbConnection
+from totemd.daemon.clients.qb_connection import MemoryChannel, QbConnection, QuorumChannel, Watch
+from totemd.daemon.clients.qb_memory import SharedMemory
 from totemd.errors import BadRing
+from totemd.ipc.libqb.api import QbService
 from totemd.ipc.libqb.session import QbSession
 from totemd.node import Node
+from totemd.services.base import ServiceId
 
 # The daemon has a higher priority than its clients. Without the pause, on a shared CPU it would preempt the client
 # after every request and send each request in its own packet.
@@ -64,6 +68,14 @@ class QbDispatcher:
     def busy(self) -> bool:
         """Whether any client has pending requests that can be handled now."""
         return len(self._unfinished) > 0
+
+    def open_channel(
+        self, service: QbService, stream: socket.socket, memory: SharedMemory, message_max: int, watch: Watch
+    ) -> MemoryChannel:
+        """Create the shared-memory channel for a new client of `service`."""
+        if service.service_id in (ServiceId.QUORUM, ServiceId.VOTEQUORUM):
+            return QuorumChannel(stream, memory, message_max, watch, self.unannounced, self.announce)
+        return MemoryChannel(stream, memory, message_max, watch, self.unannounced)
 
     def ready(self, descriptor: int, events: int) -> None:
         """Handle an epoll event on a libqb client's socket, and serve a limited number of that client's requests."""
