@@ -275,6 +275,23 @@ def test_wrong_joins(world: World) -> None:
     assert Client(world, 8).join(b"g") == (0, Code.TRY_AGAIN)
 
 
+@pytest.mark.parametrize("has_read", [False, True])
+def test_a_join_is_refused_while_the_last_departure_is_unread(world: World, has_read: bool) -> None:
+    client = joined(world, b"g")
+    assert client.leave(b"g") == (1, Code.OK)
+    world.settle()
+    if has_read:
+        client.take()
+    client.front.push(TotemMembershipChanged(RingId(1, 8), (1,)))
+    assert client.join(b"g") == (0, Code.OK if has_read else Code.EXIST)
+
+
+def test_a_stopping_daemon_does_not_deny_a_membership(world: World) -> None:
+    client = joined(world, b"g")
+    world.services.cpg.dismiss(lambda: None)
+    assert client.leave(b"g") == (1, Code.TRY_AGAIN)
+
+
 def test_a_connection_may_join_again_after_its_leave(world: World) -> None:
     client = Client(world)
     assert client.leave(b"g") == (1, Code.NOT_EXIST)

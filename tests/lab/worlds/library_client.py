@@ -37,6 +37,10 @@ class LibraryClient:
         for message in messages:
             self.send_event(message)
 
+    @property
+    def has_unread(self) -> bool:
+        return bool(self._events)
+
     def take(self) -> list[bytes]:
         """Return the events received since the last call."""
         events, self._events = self._events, []

@@ -25,6 +25,10 @@ class Port(Protocol):
     def level(self) -> Level:
         """The client's level of access."""
 
+    @property
+    def has_unread(self) -> bool:
+        """Whether the client has yet to read an event."""
+
     def respond(self, message: bytes) -> None:
         """Send the delayed response to a request for which `Front.handle` returned None.
 

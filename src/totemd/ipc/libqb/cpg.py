@@ -1,6 +1,6 @@
 """Serves clients of corosync's libcpg. A connection can be in one process group at a time (protocol/, [LIB-301]).
 
-Two things differ from corosync. A connection that has left its group may join again, once it has been sent the event
+Two things differ from corosync. A connection that has left its group may join again, once it has read the event
 that reports the leave. A multicast with the guarantee "safe" is delivered only once every member has received it.
 """
 
@@ -20,7 +20,7 @@ from totemd.ipc.native.services import Services
 from totemd.limits import CPG_DATA_MAX, ITERATIONS_MAX
 from totemd.record import record
 from totemd.services.base import ServiceId
-from totemd.services.cpg import CpgFragment, CpgGroup, CpgRun
+from totemd.services.cpg import CpgFragment, CpgGroup, CpgRun, EndpointState, TotemMembershipChanged
 from totemd.wire.groups import Buffer
 
 _Entries = Iterator[tuple[bytes, NodeId, int]]
@@ -53,6 +53,8 @@ class CpgFront:
         self._send_all = port.send_events
         self._process: tuple[bytes, int] | None = None
         """The group name and process id in this client's latest successful join request; None before its first join."""
+        self._may_hold_old_events = False
+        """Whether the client has left its group, and is not known to have read that group's events."""
         self._iterations: dict[int, _Entries] = {}
         self._last_handle = 0
         shared: SharedBuffers = services.shared_buffers
@@ -105,6 +107,9 @@ class CpgFront:
 
     def push(self, event: object) -> None:
         """Encode a process group event, such as a message or a membership change, and send it to the libcpg client."""
+        if self._may_hold_old_events and isinstance(event, TotemMembershipChanged):
+            # This event belongs to no group, so it must not keep a client that has read the others from joining.
+            self._may_hold_old_events = self.port.has_unread or not self._is_outside()
         message = _ENCODER.encode(event)
         if message is not None:
             self._send(message)
@@ -119,16 +124,26 @@ class CpgFront:
         length, name, pid, flags = messages.JOIN.unpack_from(message)
         group = messages.group_name(length, name)
         self._access.check_group(self._credentials, group, self.port.level)
+        if self._may_hold_old_events and self.port.has_unread and self._is_outside():
+            # pmxcfs would take them for events of its new membership, and leave again. Refused, it reconnects.
+            raise ServiceError(Code.EXIST, "this client has not read the events of the group that it has left")
         wants_configuration = bool(flags & messages.FLAG_INITIAL_CONFIGURATION)
         self._cpg.join(self, group, pid, initial_configuration=wants_configuration)
         self._process = (group, pid)
+        self._may_hold_old_events = False
         return response(answer)
+
+    def _is_outside(self) -> bool:
+        return self._cpg.state(self) is EndpointState.UNJOINED
 
     def _leave(self, answer: int, message: bytes) -> bytes:
         length, name, pid = messages.LEAVE.unpack_from(message)
         if (messages.group_name(length, name), pid) != self._process:
             raise ServiceError(Code.NOT_EXIST, "cannot leave a process group that this connection has not joined")
+        if self._cpg.is_stopping:
+            raise ServiceError(Code.TRY_AGAIN, "the daemon is stopping")
         self._cpg.leave(self)
+        self._may_hold_old_events = True
         return response(answer)
 
     def _finalize(self, answer: int, message: bytes) -> bytes:

@@ -201,6 +201,11 @@ class Cpg:
         if process is not None and process.state is not EndpointState.LEAVE_STARTED:
             self._begin_leave(process, CpgReason.PROC_DOWN)
 
+    @property
+    def is_stopping(self) -> bool:
+        """Whether all clients have been dismissed."""
+        return self._on_all_left is not None
+
     def dismiss(self, gone: Callable[[], None]) -> bool:
         """Disconnect all cpg clients because the daemon is stopping.
 
