@@ -20,6 +20,7 @@ from totemd.totem.detector import blame, evidence
 from totemd.totem.detector.lease import DRIFT
 from totemd.totem.detector.quarantine import Reason
 from totemd.totem.membership import gather
+from totemd.totem.ordering import gaps
 from totemd.wire import heartbeat as wire
 from totemd.wire.heartbeat import Condition
 
@@ -82,6 +83,7 @@ def judge(core: Core, peers: list[NodeId], *, late: bool) -> float:
     again = min([until for until in _contact_deadlines(core).values() if until > now], default=inf)
     if not late:
         return again
+    _prepare_isolation(core, peers)
     silent = [nodeid for nodeid in peers if evidence.is_silent_to_all(core, nodeid, peers)]
     down_at = {nodeid: _down_at(core, nodeid, answering) for nodeid in silent}
     down = [nodeid for nodeid in silent if down_at[nodeid] <= now]
@@ -113,6 +115,17 @@ def judge(core: Core, peers: list[NodeId], *, late: bool) -> float:
         detector.assessed_at = now
         _assess(core, peers, silent)
     return min(again, max(first_at, detector.assessed_at + timing.timeout_s / 2), *down_at.values())
+
+
+def _prepare_isolation(core: Core, peers: list[NodeId]) -> None:
+    """If a long stall has left this node with too few members for quorum, get the messages that these have."""
+    detector = core.detector
+    since = core.now - detector.timing.timeout_s / 2
+    if core.membership.state is not State.OPERATIONAL or detector.progress_at > since:
+        return
+    heard = [nodeid for nodeid in peers if detector.link(nodeid, core.now).heard_at > since]
+    if detector.voting.claims_quorum() and not detector.voting.suffice([core.me, *heard]):
+        gaps.catch_up(core, heard)
 
 
 def give_up(core: Core, cause: Cause) -> None:

@@ -3,9 +3,11 @@
 This takes one round trip, whereas requests in the token take several rotations and wake all members.
 """
 
+from collections.abc import Collection
 from typing import Final
 
 from totemd.ids import NodeId
+from totemd.totem import capabilities
 from totemd.totem.core import Core, State
 from totemd.totem.ordering.flow import BURST_PACKETS
 from totemd.wire.packets import Gap, encode_gap
@@ -34,6 +36,21 @@ def ask_again(core: Core) -> int:
         last = seq
     _request(core, core.membership.ring.rep, first, last)
     return last
+
+
+def catch_up(core: Core, members: Collection[NodeId]) -> None:
+    """Ask `members` for whatever follows the messages that this node has, because their side is about to lose quorum.
+
+    The recovery would deliver these messages between the loss of quorum and the membership change, where corosync
+    shows a libcpg client none.
+    """
+    if not core.sequencing.serves_libcpg or core.now < core.traffic.caught_up_at + core.detector.timing.interval_s:
+        return
+    core.traffic.caught_up_at = core.now
+    request = encode_gap(Gap(core.me, core.membership.ring, core.ordering.aru + 1, PACKETS_MAX, True))
+    for nodeid in members:
+        if core.records.has(nodeid, capabilities.TOTEMD):
+            core.unicast(nodeid, request)
 
 
 def _request(core: Core, informant: NodeId, first: int, last: int) -> None:

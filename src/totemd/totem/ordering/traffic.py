@@ -129,6 +129,8 @@ class Traffic:
         # Gap requests and their answers
         self.requested_at: dict[int, float] = {}
         """When this node first requested each missing message."""
+        self.caught_up_at = -inf
+        """When this node last asked the other members of a minority for their latest messages."""
         self.repairs = Repairs()
         self.overflowed_packets = 0
         """Repairs after an overflow. The token reports them to the other senders."""
