@@ -35,7 +35,7 @@ def release_of(version: str) -> Release:
 
 
 CURRENT: Final = release_of(__version__)
-PREVIOUS: Final = Release(0, 4)
+PREVIOUS: Final = Release(0, 5)
 """The oldest release beside which this one's stores, runners and questions work."""
 ASSUMED: Final = Release(0, 4)
 """What a node counts as if no member remembers it: the last release whose daemons remember no versions."""
@@ -138,6 +138,10 @@ class ClusterVersion:
             if program.release < release:
                 by_node.setdefault(program.nodeid, program)
         return list(by_node.values())
+
+    def too_old(self) -> list[ProgramVersion]:
+        """Like `older_than`, for the previous release. A node that no member remembers is no sign of a skipped one."""
+        return [program for program in self.older_than(PREVIOUS) if program.version]
 
     def refusal(self, feature: Feature) -> str:
         """Say who keeps the cluster from using `feature`, and what to do; "" if the cluster has it."""

@@ -32,7 +32,7 @@ from totemd.diagnosis.health.registry import CHECKS, Verdict, concerns, diagnose
 from totemd.files.store import disk
 from totemd.files.store.unwritten import Unwritten
 from totemd.presentation.render import jsonable
-from totemd.releases import ClusterVersion, ProgramVersion
+from totemd.releases import PREVIOUS, ClusterVersion, ProgramVersion
 from totemd.sim.verbs import NETWORK_ACTIONS
 from totemd.web import source
 from worlds.noting import HistoryWorld, with_outcome
@@ -328,11 +328,11 @@ def test_a_reader_notices_an_idle_ring_without_a_token(tmp_path, timeout_s, outc
 @pytest.mark.parametrize(
     ("version", "is_present", "codes"),
     [
-        ("0.4", True, ["versions.held_back"]),
-        ("0.4", False, []),
+        (str(PREVIOUS), True, ["versions.held_back"]),
+        (str(PREVIOUS), False, []),
         ("", False, []),
         ("0.3 or older", True, ["versions.skipped"]),
-        ("0.2", False, ["versions.skipped"]),
+        ("0.4", False, ["versions.skipped"]),
     ],
 )
 def test_a_program_that_holds_the_cluster_version_back_is_named(healthy, part, version, is_present, codes):

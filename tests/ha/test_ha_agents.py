@@ -13,7 +13,6 @@ from hypothesis import strategies as st
 from unit_models import make_unit
 
 from totemd.errors import OperatorError
-from totemd.files.reserved import SECRET_LABEL
 from totemd.ha import definitions, programs
 from totemd.ha.agents import ocf, parameters, resource
 from totemd.ha.core.model import Resources
@@ -117,26 +116,22 @@ def test_other_users_must_neither_read_a_secret_nor_replace_it(directory, file):
         definitions.read_from(SimpleNamespace(stat=entry, get=entry), "/agents/a.ocf", is_secret=True)
 
 
-def store(monkeypatch, data, author="root on hake", release="0.4"):
+def store(monkeypatch, data, author="root on hake", secret=True):
     def entry(path):
         kind = "file" if path.endswith((".ocf", ".qemu")) else "directory"
-        return SimpleNamespace(path=path, kind=kind, mode=0o700, owner="root", data=data, version=1, secret=True)
+        return SimpleNamespace(path=path, kind=kind, mode=0o700, owner="root", data=data, version=1, secret=secret)
 
     files = SimpleNamespace(stat=entry, get=entry, call=lambda _: author, change=lambda *_, **__: 0)
-    files.status = lambda: {"release": release}
     monkeypatch.setattr(definitions, "files_at", lambda *_: nullcontext(files))
 
 
-@pytest.mark.parametrize("start", [b"", b"\xef\xbb\xbf" + SECRET_LABEL, SECRET_LABEL.replace(b"\n", b"\r\n")])
-def test_a_secret_needs_the_label_only_beside_an_older_store(agent, monkeypatch, start):
+def test_the_store_must_withhold_a_secret_from_api_tokens(agent, monkeypatch):
     text = b"lab:A\nstatus=0\npassword=hush"
-    store(monkeypatch, start + text, release="0.5")
+    store(monkeypatch, text)
     assert resource.read("a").secrets == ["hush"]
-    store(monkeypatch, start + text)
-    with pytest.raises(OperatorError, match="API tokens can read") as raised:
+    store(monkeypatch, text, secret=False)
+    with pytest.raises(OperatorError, match="API tokens can read"):
         resource.read("a")
-    store(monkeypatch, str(raised.value).split("'")[1].encode() + b"\n" + text)
-    assert resource.read("a").secrets == ["hush"]
 
 
 @pytest.mark.parametrize("author", ["token ci on ling", ""])

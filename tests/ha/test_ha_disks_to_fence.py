@@ -81,10 +81,10 @@ def test_a_failed_examination_does_not_hide_a_disk_that_the_node_has_reported():
     assert new.disks_to_fence == ("a.mount",)
 
 
-def test_an_older_node_prevents_only_a_disk_without_fencing():
+def test_a_node_of_an_unknown_release_prevents_only_a_disk_without_fencing():
     with pytest.raises(Refused, match="ling"):
-        with_disks_to_fence(view_of(None, (1,), "0.4.0"), "db", TWO_DISKS, ANSWERS)
-    assert with_disks_to_fence(view_of(None, (1, 2), "0.4.0"), "db", TWO_DISKS, ANSWERS).terms == Terms()
+        with_disks_to_fence(view_of(None, (1,), ""), "db", TWO_DISKS, ANSWERS)
+    assert with_disks_to_fence(view_of(None, (1, 2), ""), "db", TWO_DISKS, ANSWERS).terms == Terms()
 
 
 def test_each_command_stores_the_mode_that_fits_all_disks_and_devices(monkeypatch):

@@ -114,9 +114,7 @@ def test_a_dry_run_says_how_and_why_and_live_refuses_a_fallback(admin, files, so
     assert files.contents == before
 
 
-def test_live_is_refused_where_an_older_runner_would_ignore_it(admin, files):
-    files.edit(NodeReport, f"{NODES}/2", version="0.4.0")
-    assert admin.move(NAME, dry_run=True).plan[0].method == "saved"
+def test_live_is_refused_below_its_cluster_version(admin, files):
     files.refusal = "needs 0.5"
     for operation, subject in ((admin.move, NAME), (admin.drain, 1)):
         with pytest.raises(Refused, match="needs"):

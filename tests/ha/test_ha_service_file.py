@@ -383,7 +383,6 @@ def test_new_services_with_something_in_common_are_examined_together(cluster, un
     cluster.refuses(text, "service a: .*alone.*together")
     pairs = {(inquiry.name, other.name) for inquiry in cluster.inquiries for other in inquiry.beside}
     assert pairs == {("a", "b"), ("b", "a")}
-    Cluster("0.4.0").refuses(text, "one at a time")
 
 
 def test_no_restart_of_a_service_that_would_wait_for_a_stopped_one(cluster):

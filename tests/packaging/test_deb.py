@@ -25,7 +25,7 @@ from totemd_lab.judges.holders import Holders, copies
 from totemd_lab.judges.outages import Observer
 from totemd_lab.judges.probes import INTERVAL_S, IPV4
 from totemd_lab.judges.writes import lost_writes, read_reports
-from totemd_lab.released import FOURTH_RELEASE, PREVIOUS_RELEASE, NoHistoryError, extract_source
+from totemd_lab.released import FIFTH_RELEASE, FOURTH_RELEASE, PREVIOUS_RELEASE, NoHistoryError, extract_source
 from totemd_lab.requirements import refuse, require
 from totemd_lab.stack import proxmox
 from totemd_lab.waiting import wait_until
@@ -757,19 +757,19 @@ def test_the_release_between_counts_only_once_it_runs(packages, build_release, r
     names = ("totemd", "totemd-corosync", "totemd-patroni")
     # The host has no Patroni.
     install = (*INSTALL, "--force-depends")
-    machine.must(*install, *(released(FOURTH_RELEASE, name) for name in names))
+    machine.must(*install, *(released(FIFTH_RELEASE, name) for name in names))
     machine.must("systemctl", "start", "corosync.service")
     machine.must(*INSTALL, released(PREVIOUS_RELEASE))
     new = [put(machine, packages[name]) for name in names]
     text = refusal_of(machine, *install, *new)
-    assert "this host's daemon runs 0.3.0" in text
+    assert "this host's daemon runs 0.4.0" in text
     assert "on every node: systemctl stop corosync" in text
     without_the_package = "mount --bind /bin/false /usr/bin/dpkg-query && /lab/source/packaging/install"
     assert refusal_of(machine, "unshare", "--mount", "sh", "-c", without_the_package) in text
 
     machine.must("systemctl", "restart", "corosync.service")
     assert "skip" not in machine.must(*install, *new)
-    assert "this downgrade skips a release" in machine.must(*install, released(FOURTH_RELEASE))
+    assert "this downgrade skips a release" in machine.must(*install, released(FIFTH_RELEASE))
 
 
 @contextmanager

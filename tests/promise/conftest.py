@@ -8,6 +8,7 @@ from collections.abc import Iterator
 import pytest
 
 from totemd_lab.released import (
+    FIFTH_RELEASE,
     FIRST_RELEASE,
     FOURTH_RELEASE,
     PREVIOUS_RELEASE,
@@ -88,6 +89,11 @@ def third_release() -> Installed:
 @pytest.fixture(scope="session")
 def fourth_release() -> Installed:
     return install(FOURTH_RELEASE)
+
+
+@pytest.fixture(scope="session")
+def fifth_release() -> Installed:
+    return install(FIFTH_RELEASE)
 
 
 @pytest.fixture(scope="session")

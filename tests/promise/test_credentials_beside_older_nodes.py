@@ -11,7 +11,7 @@ from totemd_lab.waiting import wait_for
 pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.forked]
 
 
-def test_an_older_node_follows_revocations_blocks_a_renewal_and_runs_after_one(previous_release, tmp_path_factory):
+def test_an_older_node_follows_revocations_blocks_a_renewal_and_runs_after_one(fifth_release, tmp_path_factory):
     def restart(python):
         old.stop()
         old.python = python
@@ -25,7 +25,7 @@ def test_an_older_node_follows_revocations_blocks_a_renewal_and_runs_after_one(p
     with LoopbackCluster(tmp_path_factory.mktemp("c")) as lab:
         lab.provision(2, token_ms=1000)
         new, old = lab.nodes
-        old.python = previous_release.python
+        old.python = fifth_release.python
         lab.start()
         lab.wait_quorate()
         with new.client() as client, Session(str(new.socket), token=client.token_create("a", "admin")) as session:
@@ -43,5 +43,5 @@ def test_an_older_node_follows_revocations_blocks_a_renewal_and_runs_after_one(p
 
         restart(new.python)
         new.run("rotate-key", "--node-keys")
-        restart(previous_release.python)
+        restart(fifth_release.python)
         assert old.ask("rotate-key")["accepted"]

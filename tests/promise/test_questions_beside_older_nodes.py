@@ -1,4 +1,4 @@
-"""This release and the previous one ask and answer each other. Older ones and corosync are not asked ([SRV-14])."""
+"""This release and the previous one ask and answer each other. 0.3.0 and corosync are not asked ([SRV-14])."""
 
 import time
 
@@ -11,7 +11,7 @@ from totemd.diagnosis.health.host_reports import current_hosts
 from totemd.services.host_reports import REUSE_S
 from totemd_lab.loopback import LoopbackCluster, settled
 from totemd_lab.namespaces import NamespaceCluster
-from totemd_lab.released import PRESENT, RELEASES
+from totemd_lab.released import FOURTH_RELEASE, PRESENT, THIRD_RELEASE
 from totemd_lab.waiting import wait_until
 
 pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.long, pytest.mark.forked]
@@ -45,8 +45,8 @@ def test_every_question_is_answered_throughout_an_upgrade(previous_release, tmp_
         check(site, PRESENT)
 
 
-@pytest.mark.parametrize("released", RELEASES[2:-1], indirect=True, ids=lambda commit: commit[:7])
-def test_no_question_succeeds_across_a_skipped_release(released, tmp_path_factory):
+@pytest.mark.parametrize("released", [THIRD_RELEASE, FOURTH_RELEASE], indirect=True, ids=lambda commit: commit[:7])
+def test_no_question_succeeds_beside_a_release_without_questions(released, tmp_path_factory):
     with LoopbackCluster(tmp_path_factory.mktemp("s"), released.python) as lab:
         hake, ling = nodes = lab.form("hake", "ling")
         hake.stop()

@@ -5,9 +5,8 @@ import pytest
 from managed import check_equal, cluster_with_files, start_stores
 from totemd.admin.files.secrecy import erase_file_versions
 from totemd.admin.session import Session
-from totemd.client.errors import Refused
 from totemd_lab.loopback import wait_writable
-from totemd_lab.released import FIFTH_RELEASE, PRESENT
+from totemd_lab.released import PRESENT
 from totemd_lab.waiting import wait_for
 
 pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.long]
@@ -19,8 +18,7 @@ def files_with_password(directory):
     return [path for path in directory.rglob("files.sqlite*") if PASSWORD in path.read_bytes()]
 
 
-@pytest.mark.parametrize("released", [FIFTH_RELEASE], indirect=True, ids=["0.4.0"])
-def test_replicas_stay_equal_and_a_returning_node_erases(released, tmp_path_factory):
+def test_replicas_stay_equal_and_a_returning_node_erases(previous_release, tmp_path_factory):
     directory = tmp_path_factory.mktemp("d")
     with (
         cluster_with_files(directory, PRESENT, "hake", "ling", "tope") as cluster,
@@ -31,12 +29,8 @@ def test_replicas_stay_equal_and_a_returning_node_erases(released, tmp_path_fact
         check_equal(cluster.stores)
         files.change([{"do": "directory", "path": "/vault", "mode": 0o770, "group": "staff", "secret": True}])
         tope.stop_cleanly()
-        start_stores([tope], released)
+        start_stores([tope], previous_release)
         check_equal(cluster.stores)
-        with pytest.raises(Refused, match=r"0\.4"):
-            files.put("/new", b"1", secret=True)
-        with Session(None, str(tope.socket), token=None) as old, pytest.raises(Refused, match="secret"):
-            old.store.put("/new", b"1", secret=True)
         files.change([{"do": "put", "path": "/vault/key", "data": PASSWORD}], caller=("alice", "staff"))
         files.rename("/vault/key", "/key")
         assert files.stat("/key").secret
@@ -56,5 +50,5 @@ def test_replicas_stay_equal_and_a_returning_node_erases(released, tmp_path_fact
 
         # The release opens a database that was erased from.
         ling.kill()
-        start_stores([ling], released)
+        start_stores([ling], previous_release)
         check_equal(cluster.stores)

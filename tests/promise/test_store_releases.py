@@ -85,7 +85,7 @@ def test_stores_roll_from_the_previous_release_and_back(previous_release, tmp_pa
         assert not any(ADVICE in store.log.read_text() for store in stores)
 
 
-@pytest.mark.parametrize("release", ["second_release", "third_release", "fourth_release"])
+@pytest.mark.parametrize("release", ["second_release", "third_release", "fourth_release", "fifth_release"])
 def test_skipping_a_release_loses_nothing(release, previous_release, request, tmp_path_factory):
     old = request.getfixturevalue(release).python
     with managed_cluster(tmp_path_factory.mktemp("skip"), 3, token_ms=3000) as cluster:
@@ -95,13 +95,16 @@ def test_skipping_a_release_loses_nothing(release, previous_release, request, tm
         tokens = [take_lock(first, "old")]
         with writing(stores):
             switch(third, NEW)
-            for python in (old, previous_release.python):
-                switch(second, python)
-                wait_stopped(*stores)
-                for store in stores:
-                    with pytest.raises(Refused, match=ADVICE if store is third else "upgrade"):
-                        take_lock(store, "new")
+            wait_stopped(*stores)
+            for store in stores:
+                with pytest.raises(Refused, match=ADVICE if store is third else "upgrade"):
+                    take_lock(store, "new")
             assert ADVICE in third.log.read_text()
+
+            switch(second, previous_release.python)
+            wait_writable([second, third])
+            wait_stopped(first)
+            tokens.append(take_lock(second, "previous"))
 
             switch(second, NEW)
             wait_writable([second, third])
@@ -125,7 +128,7 @@ def test_skipping_a_release_loses_nothing(release, previous_release, request, tm
             assert set(tokens) <= {lock.token for lock in files.locks()}
 
 
-def test_a_store_that_writes_with_the_witness_goes_on_when_an_outdated_one_returns(fourth_release, tmp_path_factory):
+def test_a_store_that_writes_with_the_witness_goes_on_when_an_outdated_one_returns(fifth_release, tmp_path_factory):
     directory = tmp_path_factory.mktemp("pair")
     with managed_cluster(directory, 2, token_ms=3000) as cluster, Witness(directory) as witness:
         witness.enrol(*(node.socket for node in cluster.nodes))
@@ -134,7 +137,7 @@ def test_a_store_that_writes_with_the_witness_goes_on_when_an_outdated_one_retur
         with writing(stores):
             returning.stop()
             retry_until("the survivor has the vote", lambda: survivor.status()["witness"] == "alone")
-            returning.python = fourth_release.python
+            returning.python = fifth_release.python
             returning.start()
             wait_stopped(returning)
             assert take_lock(survivor, "alone")
@@ -142,10 +145,10 @@ def test_a_store_that_writes_with_the_witness_goes_on_when_an_outdated_one_retur
             retry_until("the files are covered again", lambda: survivor.status()["witness"] == "ready")
 
 
-def test_a_store_waits_for_its_outdated_daemon_to_be_restarted(fourth_release, tmp_path_factory):
+def test_a_store_waits_for_its_outdated_daemon_to_be_restarted(fifth_release, tmp_path_factory):
     with managed_cluster(tmp_path_factory.mktemp("daemon"), 1) as cluster:
         (node,), (store,) = cluster.nodes, cluster.stores
-        switch(node, fourth_release.python)
+        switch(node, fifth_release.python)
         store.start()
         retry_until("the store says why", lambda: "restart totemd to finish the upgrade" in store.log.read_text())
         retry_until(

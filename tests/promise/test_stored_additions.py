@@ -6,6 +6,7 @@ The released programs write the data, and all nodes are stopped before the versi
 import json
 import os
 import signal
+import socket
 import ssl
 import sys
 from collections.abc import Iterator
@@ -23,7 +24,7 @@ from totemd.client import open_files
 from totemd_lab.loopback import LoopbackCluster, LoopbackNode, Store, settled, ticket
 from totemd_lab.network.reservations import reserve_port
 from totemd_lab.places import SLOWNESS, Machine, Namespace, Place, run
-from totemd_lab.released import PRESENT, ROOT, Installed
+from totemd_lab.released import PRESENT, RELEASES, ROOT, SIXTH_RELEASE, Installed
 from totemd_lab.waiting import wait_for
 from web_service import web_service
 
@@ -152,6 +153,14 @@ def test_leased_files_stay_until_their_lease_ends(cluster: LoopbackCluster, rele
     check_equal(cluster.stores)
 
 
+def pause_guest(path: Path) -> None:
+    with socket.socket(socket.AF_UNIX) as monitor, monitor.makefile("rb") as replies:
+        monitor.connect(str(path))
+        replies.readline()
+        monitor.sendall(b'{"execute": "stop"}\n')
+        assert "return" in json.loads(replies.readline())
+
+
 @pytest.mark.root
 def test_a_guest_resumes_from_the_state_that_the_other_version_saved(
     released: Installed, tmp_path_factory: pytest.TempPathFactory
@@ -209,6 +218,12 @@ def test_a_guest_resumes_from_the_state_that_the_other_version_saved(
             # The package may also be upgraded under a running guest.
             save(PRESENT)
             resume(PRESENT)
+        if RELEASES.index(released.commit) >= RELEASES.index(SIXTH_RELEASE):
+            # Since 0.5.0, the state says that a person has paused the guest.
+            pause_guest(directory / "qmp")
+            save(released)
+            assert "is still paused" in unit(PRESENT, "start")
+            assert not memory.exists()
 
 
 @pytest.mark.root

@@ -1,5 +1,7 @@
 """What 0.4.0 was the first to store: DRBD records, agents with their approvals, fence devices and on-call tokens.
 
+0.5.0 adds the finding that DRBD's disks differ.
+
 One version's commands write the data, all nodes are stopped, and the other version's commands act on it.
 The agents, drbdsetup and /proc/drbd are stand-ins in a mount namespace.
 """
@@ -15,7 +17,7 @@ from managed import check_equal, cluster_with_files, start_all, stop_all
 from totemd.client import open_files
 from totemd_lab.loopback import wait_writable
 from totemd_lab.places import Namespace, run
-from totemd_lab.released import FIFTH_RELEASE, PRESENT, PREVIOUS_RELEASE, RELEASES
+from totemd_lab.released import FIFTH_RELEASE, PRESENT, PREVIOUS_RELEASE, RELEASES, ROOT, SIXTH_RELEASE
 from web_service import web_service
 
 pytestmark = [pytest.mark.root, pytest.mark.realtime, pytest.mark.long, pytest.mark.forked]
@@ -56,6 +58,7 @@ version: 8.4.11 (api:1/proto:86-101)
  0: cs:WFConnection ro:{role}/Unknown ds:UpToDate/DUnknown C r-----
     ns:0 nr:0 wo:f oos:0
 """
+DIFFERING = PROC_DRBD.replace("WFConnection", "Connected").replace("DUnknown", "UpToDate").replace("oos:0", "oos:8")
 PROGRAMS = {
     "lib/ocf/resource.d/lab/Database": RESOURCE_AGENT,
     "local/sbin/fence_lab": FENCE_AGENT,
@@ -97,6 +100,11 @@ class Hosts:
         run(self._namespace, ["rm", "-rf", "/run/totemd-drbd"])
         self.path("/proc/drbd").write_text(PROC_DRBD.format(role=role))
         return self.run(node, "totemd-services drbd fence-peer data", status).stderr
+
+    def poll_differences(self, node, state, event=""):
+        """Return a runner's warnings about differing disks, and whether it would reconnect them."""
+        self.path("/proc/drbd").write_text(state)
+        return json.loads(self.run(node, f"python {ROOT}/tests/lab/probes/drbd_differences.py data {event}").stdout)
 
 
 @pytest.fixture
@@ -154,7 +162,8 @@ def check_tokens(hosts, tokens, directory):
 @pytest.mark.parametrize(
     ("released", "direction"),
     [
-        *(pytest.param(commit, "up", marks=pytest.mark.gate) for commit in RELEASES[RELEASES.index(FIFTH_RELEASE) :]),
+        *((commit, "up") for commit in RELEASES[RELEASES.index(FIFTH_RELEASE) : -1]),
+        pytest.param(PREVIOUS_RELEASE, "up", marks=pytest.mark.gate),
         (PREVIOUS_RELEASE, "down"),
     ],
     indirect=["released"],
@@ -170,6 +179,9 @@ def test_the_other_version_acts_on_the_data(released, direction, namespace, tmp_
         wait_writable([hake.store, ling.store])
         store_agents(hosts)
         hosts.fence_peer(hake, "Primary", CONSENT)
+        knows_differences = RELEASES.index(released.commit) >= RELEASES.index(SIXTH_RELEASE)
+        if knows_differences:
+            (finding,), _ = hosts.poll_differences(hake, DIFFERING.format(role="Primary"), "failed-verify")
         hosts.path("/run/device").write_text(f'fence_lab\npassword="{PASSWORD}"\n')
         hosts.ask(hake, "fence set ling /run/device --timeout 42")
         devices = hosts.ask(hake, "fence list")
@@ -181,6 +193,8 @@ def test_the_other_version_acts_on_the_data(released, direction, namespace, tmp_
         start_all(cluster, new)
         hosts.installed = new
         check_agents(hosts)
+        if knows_differences:
+            assert hosts.poll_differences(ling, PROC_DRBD.format(role="Secondary")) == [[finding], False]
         check_drbd(hosts)
         assert "ling is on" in hosts.ask(tope, "fence test ling")["summary"]
         listings = {old: devices, new: hosts.ask(tope, "fence list")}
@@ -188,21 +202,3 @@ def test_the_other_version_acts_on_the_data(released, direction, namespace, tmp_
         assert Kept().missing(listings[released], listings[PRESENT]) == []
         check_tokens(hosts, tokens, tmp_path_factory.mktemp("w"))
         check_equal(cluster.stores)
-
-
-@pytest.mark.parametrize("released", [FIFTH_RELEASE], indirect=True, ids=["0.4.0"])
-def test_a_release_that_knows_one_device_uses_none_of_several(released, namespace, tmp_path_factory):
-    with cluster_with_files(tmp_path_factory.mktemp("d"), PRESENT, "hake", "ling", "tope") as cluster:
-        hosts = Hosts(cluster, namespace, PRESENT)
-        hosts.path("/run/a").write_text(f'fence_lab\npassword="{PASSWORD}"\n')
-        hosts.path("/run/b").write_text("fence_lab\n")
-        set_both = "totemctl fence set ling /run/a /run/b --force"
-        hosts.run(hosts.hake, set_both)
-        stop_all(cluster)
-        start_all(cluster, released)
-        assert "several fence devices" in hosts.run(hosts.hake, set_both, status=1).stderr
-
-        hosts.installed = released
-        assert len(hosts.ask(hosts.hake, "fence list")["devices"]) == 1
-        # Its runners read the description in the same way.
-        assert "expected name=value" in hosts.run(hosts.hake, "totemctl fence test ling", status=1).stderr

@@ -12,10 +12,8 @@ from totemd.client._files import Files, files_at
 from totemd.client.errors import Refused, TotemdClientError
 from totemd.client.files import FileEntry, author
 from totemd.errors import OperatorError, printable
-from totemd.files.core.secrecy import MARKING
 from totemd.files.reserved import APPROVALS, GUESTS, SECRET_LABEL
 from totemd.ha.trust import private_directory
-from totemd.releases import release_of
 from totemd.written import decode_text
 
 BYTES_MAX: Final = 65536
@@ -105,14 +103,6 @@ def read(path: str, *, wait_s: float = STORE_WAIT_S, is_secret: bool = False, ch
             time.sleep(_RETRY_S)
 
 
-def _all_stores_hide(files: Files, entry: FileEntry) -> bool:
-    if not entry.secret:
-        return False
-    # There is none while the stores compare their states, which must not fail a start.
-    release = files.status()["release"]
-    return not release or release_of(release) >= MARKING.since
-
-
 def read_from(files: Files, path: str, *, is_secret: bool = False, check: Check | None = None) -> str:
     """Like `read`, but try once, and pass on the client's errors."""
     is_hidden = False
@@ -134,12 +124,11 @@ def read_from(files: Files, path: str, *, is_secret: bool = False, check: Check 
         check(files, entry)
     if is_secret and not is_hidden:
         raise OperatorError(f"{path} holds a secret that other users can read; run: totemctl files chmod 600 {path}")
-    data = entry.data or b""
-    if is_secret and not data.startswith(SECRET_LABEL) and not _all_stores_hide(files, entry):
+    if is_secret and not entry.secret:
         raise OperatorError(
-            f"{path} holds a secret that admin API tokens can read through a node with totemd 0.4; "
-            f"upgrade all nodes, or make exactly this its first line: '{SECRET_LABEL.decode().strip()}'"
+            f"{path} holds a secret that admin API tokens can read; run: totemctl files put --secret {path} FILE"
         )
+    data = entry.data or b""
     if len(data) > BYTES_MAX:
         raise OperatorError(f"{path} has {len(data)} bytes; the limit is {BYTES_MAX}")
     return decode_text(data, path)

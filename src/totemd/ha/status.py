@@ -241,7 +241,8 @@ class View:
     def _find_too_old(self) -> set[NodeId]:
         too_old = set()
         for program in self.version.programs:
-            if program.part in (Part.DAEMON, Part.RUNNER) and program.release < PREVIOUS:
+            # A node that no member remembers has no version.
+            if program.part in (Part.DAEMON, Part.RUNNER) and program.version and program.release < PREVIOUS:
                 too_old.add(program.nodeid)
         for nodeid, report in self.snapshot.reports.items():
             # An upgraded member keeps its old report for as long as there is no service.

@@ -12,8 +12,9 @@ from math import inf
 from random import Random
 from typing import Final
 
+from totemd import __version__
 from totemd.errors import BadPacket, ServiceError
-from totemd.files.core import SLICES
+from totemd.files.core import VERSION_ENTRY
 from totemd.files.core.effects import (
     Answer,
     Committed,
@@ -496,7 +497,7 @@ class SimulatedStore:
         node.subscribe_membership(self)
         node.quorum.track_start(self, MODEL_NOTIFICATION, current=True, changes=True)
         if self._follows_pauses and (entries := node.api.entries):
-            self.life.call(lambda: entries.put(self, SLICES, self.identity.life, lambda: None))
+            self.life.call(lambda: entries.put(self, VERSION_ENTRY, __version__.encode(), lambda: None))
         self.life.call(lambda: node.presence.watch(self._me[1], PRESENCE_S[1], self._evicted))
         self._join(LOCKS)
 

@@ -5,7 +5,6 @@ from math import inf
 
 import pytest
 from replica_group import Group
-from test_files_releases import Mixed
 
 from markers import slow
 from totemd.files.core.messages import Begin, Promises, RoundRequest, Standing, Summary
@@ -13,7 +12,6 @@ from totemd.files.core.operations import Acquire
 from totemd.files.core.pending import SLOW_S
 from totemd.files.core.reads.committed import LOCKS
 from totemd.files.core.round_starts import DELIVERIES_AWAITED, DELIVERY_MAX_S, RingDelay
-from totemd.releases import CURRENT, PREVIOUS
 
 
 class Counted(Group):
@@ -177,12 +175,6 @@ def test_stores_that_start_in_a_wave_share_rounds_but_a_loss_does_not_wait():
     group.check_alike(*group.listed[:-1])
 
 
-def test_nothing_is_combined_beside_the_previous_release():
-    group = Mixed(*[CURRENT] * 5, PREVIOUS)
-    group.commit(2, Acquire("lock", 1, 60_000))
-    assert not group.said(Summary | Promises)
-
-
 def test_a_summary_of_other_members_is_refused():
     group = Counted(5)
     group.part(group.listed)
@@ -228,24 +220,6 @@ def test_one_hung_disk_delays_no_write(hung):
     tickets = {nodeid: group[nodeid].put(f"/{nodeid}") for nodeid in (1, 2)}
     group.settle(0.05)
     assert all(group[nodeid].answers[ticket].code == "" for nodeid, ticket in tickets.items())
-
-
-def test_writes_in_flight_survive_when_the_previous_release_comes_and_goes():
-    group = Mixed(*[CURRENT] * 6)
-    for release in (PREVIOUS, CURRENT):
-        group.end(6)
-        group.settle(3)
-        tickets = {nodeid: group[nodeid].put(f"/{nodeid}") for nodeid in (1, 2)}
-        group.step()
-        group.step()
-        group.releases[6] = release
-        group.start(6)
-        group.settle(3)
-        assert all(group[nodeid].answers[ticket].code == "" for nodeid, ticket in tickets.items())
-        group.check_alike(*group.listed)
-        summarized_rounds = {summary.round for summary in group.said(Summary)}
-        assert (group.said(Begin)[-1].round in summarized_rounds) == (release == CURRENT)
-    assert not group.refused
 
 
 class Sluggish(Group):

@@ -5,7 +5,6 @@ from copy import deepcopy
 import pytest
 from replica_group import Member
 from test_files_many_stores import Counted
-from test_files_releases import Mixed
 from test_files_replica_set import counted, started, take_votes
 
 from totemd.files.core.effects import LogMessage
@@ -15,7 +14,6 @@ from totemd.files.core.pending import GATHER_S, SLOW_S, Writer
 from totemd.files.core.reads.committed import LOCKS
 from totemd.files.core.replica import OPERATION_VERSIONS_MAX, ROUND_TIMEOUT_S
 from totemd.files.core.witness import WitnessVote
-from totemd.releases import CURRENT, PREVIOUS
 from totemd.wire.epochs import epoch_end
 from totemd.wire.witness import StoreView
 
@@ -29,8 +27,10 @@ def test_all_replicas_learn_without_a_timer_that_a_round_is_committed(count):
 
 
 @pytest.mark.parametrize("writers", [1, 3, 4])
-def test_beside_the_previous_release_many_waiting_writers_get_one_multicast_instead_of_unicasts(writers):
-    group = Mixed(PREVIOUS, *[CURRENT] * 8)
+def test_without_summaries_many_waiting_writers_get_one_multicast_instead_of_unicasts(writers, monkeypatch):
+    # A witness rules out summaries among any number of stores.
+    monkeypatch.setattr("totemd.files.core.round.FEW_STORES", 9)
+    group = started(9)
     group[9].disk_stands = True
     for nodeid in range(9 - writers, 9):
         group[nodeid].put("/a")

@@ -12,12 +12,19 @@ from totemd.files.core.errors import FileError
 from totemd.files.core.fragments import only_part, split
 from totemd.files.core.messages import PROTOCOL, Begin, Hello, Promised, decode_message, encode_message
 from totemd.files.core.operations import Acquire, Change
+from totemd.files.core.replica import Replica
 from totemd.files.core.steps import Put
 from totemd.releases import CURRENT, PREVIOUS, UNKNOWN
 
 
+class EarlierReplica(Replica):
+    """To the previous release, a store of the release before it is not outdated."""
+
+    _protocol = PROTOCOL
+
+
 class Mixed(Group):
-    """Stores of earlier releases name none in their hellos, and take nobody for outdated."""
+    """Each store names its release in its hellos. An outdated one names none."""
 
     def __init__(self, *releases):
         self.releases = dict(enumerate(releases, 1))
@@ -29,10 +36,9 @@ class Mixed(Group):
 
     def start(self, *nodeids):
         super().start(*nodeids)
-        lives = {nodeid: member.replica.identity.life for nodeid, member in self.members.items()}
-        for nodeid, member in self.members.items():
-            recorded = self.nodes(CURRENT, PREVIOUS) if self.releases[nodeid] == CURRENT else lives
-            member.replica.recorded_lives = frozenset(lives[other] for other in recorded)
+        for nodeid in nodeids:
+            if self.releases[nodeid] != CURRENT:
+                self[nodeid].replica.__class__ = EarlierReplica
 
     def install(self, releases):
         self.end(*releases)
@@ -45,7 +51,7 @@ class Mixed(Group):
     def multicast(self, sender, data):
         message = decode_message(only_part(data))
         if isinstance(message, Hello) and self.releases[sender.nodeid] != CURRENT:
-            (data,) = split(encode_message(replace(message, release=UNKNOWN)))
+            (data,) = split(encode_message(replace(message, release=self.releases[sender.nodeid])))
         super().multicast(sender, data)
 
     def commit(self, nodeid, operation):
@@ -71,24 +77,25 @@ def test_the_previous_release_takes_part(releases):
 
 
 @pytest.mark.parametrize("releases", [each for each in MIXTURES if UNKNOWN in each], ids=named)
-def test_beside_an_outdated_store_only_this_release_takes_part(releases):
+def test_beside_an_outdated_store_only_the_others_take_part(releases):
     group = Mixed(CURRENT, CURRENT, CURRENT)
     group.commit(1, Change((Put("/before", b""),)))
     group.install(dict(enumerate(releases, 1)))
     current, outdated = group.nodes(CURRENT), sorted(group.nodes(UNKNOWN))
+    others = group.nodes(CURRENT, PREVIOUS)
     rounds = len(group.said(Begin))
     group.settle(20)
     assert len(group.said(Begin)) == rounds
-    assert group.writable == (current if len(current) == 2 else set())
+    assert group.writable == (others if len(others) == 2 else set())
 
     promises = [(sender[0], message.round) for sender, message in group.order if isinstance(message, Promised)]
     own_rounds = {round_ for nodeid, round_ in promises if nodeid in current}
-    assert own_rounds.isdisjoint(round_ for nodeid, round_ in promises if nodeid not in current)
+    assert own_rounds.isdisjoint(round_ for nodeid, round_ in promises if nodeid in outdated)
     advice = f"on {', '.join(f'n{nodeid}' for nodeid in outdated)} is older than {PREVIOUS}"
     for nodeid in current:
         replica = group[nodeid].replica
         assert replica.replica_set().outdated == tuple(outdated)
-        assert replica.present == {group[other].disk.copy for other in current}
+        assert replica.present == {group[other].disk.copy for other in others}
         assert any(advice in text for text in group[nodeid].logged)
         if group.writable:
             group.commit(nodeid, Change((Put("/during", b""),)))
@@ -102,21 +109,6 @@ def test_beside_an_outdated_store_only_this_release_takes_part(releases):
     group.check_alike(1, 2, 3)
     assert {hello.protocol for hello in group.said(Hello)} == {PROTOCOL}
     assert group[1].replica.state.tree.find("/before") is not None
-
-
-def test_a_store_whose_member_entry_ends_just_before_it_leaves_stops_nobody():
-    group = Mixed(CURRENT, PREVIOUS, PREVIOUS)
-    replica = group[1].replica
-    replica.recorded_lives -= {group[3].replica.identity.life}
-    group.part({1, 2, 3})
-    ticket = group[2].put("/a")
-    while not replica.outdated:
-        assert group.step()
-    group.end(3)
-    group.settle(1)
-    assert group[2].answers[ticket].code == ""
-    assert {hello.protocol for hello in group.said(Hello)} == {PROTOCOL}
-    assert not any("older than" in text for text in group[1].logged)
 
 
 def test_a_silent_outdated_store_stops_nobody():

@@ -11,7 +11,6 @@ from totemd.files.core.steps import MakeDirectory, Put, Rename, SetRights
 from totemd.files.core.tree import Rights
 from totemd.files.store.secrets.copies import REMEMBERED_MAX, Copies
 from totemd.files.store.secrets.marking import Marking
-from totemd.releases import Release
 
 
 @pytest.mark.parametrize(
@@ -46,17 +45,15 @@ def test_only_the_last_secrets_are_remembered():
 
 
 @pytest.mark.parametrize(
-    ("change", "oldest", "group"),
+    ("change", "group"),
     [
-        (Change((SetRights("/f", group="adm"),)), Release(0, 5), "adm:secret"),
-        (Change((SetRights("/f", group="adm"),)), Release(0, 4), "adm"),
-        (with_flag(Change((SetRights("/f", group="stale:secret"),)), KEEPS_GROUPS), Release(0, 5), "staff:secret"),
-        (with_flag(Change((SetRights("/f", group="stale"),)), KEEPS_GROUPS), Release(0, 5), "staff"),
-        (with_flag(Change((SetRights("/f", group="stale"),)), KEEPS_GROUPS), Release(0, 4), "stale"),
+        (Change((SetRights("/f", group="adm"),)), "adm:secret"),
+        (with_flag(Change((SetRights("/f", group="stale:secret"),)), KEEPS_GROUPS), "staff:secret"),
+        (with_flag(Change((SetRights("/f", group="stale"),)), KEEPS_GROUPS), "staff"),
     ],
 )
-def test_marks_are_kept_only_if_all_replicas_do_so_and_a_replay_agrees(change, oldest, group):
-    journaled, applied = as_delivered(*checked_operation(change), oldest)
+def test_marks_are_kept_and_a_replay_agrees(change, group):
+    journaled, applied = as_delivered(*checked_operation(change))
     assert decode_operation(journaled) == applied
     state = State()
     state.version = 1

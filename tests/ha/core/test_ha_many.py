@@ -10,8 +10,7 @@ from test_ha_decisions import RunnerWorld, running
 from totemd.client.errors import Refused
 from totemd.ha.admin.settings import validate_change
 from totemd.ha.core import runner
-from totemd.ha.core.documents import encode
-from totemd.ha.core.model import NODES, Caveat, Definition, Fitness, ManagedUnit, NodeReport, Resources, amendment_path
+from totemd.ha.core.model import NODES, Caveat, Definition, Fitness, ManagedUnit, Resources, amendment_path
 from totemd.ha.core.observation import combine, present, unable
 from totemd.ha.core.reporter import AMENDMENTS_MIN, REPORT_BYTES_MAX, Reporter
 from totemd.ha.core.service import Service
@@ -118,7 +117,6 @@ class Reporting:
             self.reporter.update(name, fitness)
         cluster.now += 1
         self.reporter.observe(cluster.snapshot, cluster.now)
-        self.reporter.note_readers(cluster.snapshot, cluster.present)
         self.reporter.step(cluster.now, "", leaving=False)
         while self.node.writes:
             done, version = self.node.writes.pop()
@@ -139,14 +137,11 @@ def test_a_change_writes_only_its_own_entry_until_the_amendments_are_folded():
     assert site.publish() == []
 
 
-def test_the_previous_release_misses_nothing():
+def test_few_services_and_stray_parts_need_no_amendments():
     assert Reporting(EARLIER_SERVICES_MAX).publish(a=None) == [WHOLE]
     site = Reporting()
     assert site.publish(a=Fitness("a", stray=True)) == [WHOLE]
     assert site.publish(b=None) == [amendment_path(1, 0)]
-    site.cluster.put(f"{NODES}/2", encode(NodeReport(site.cluster.nodes[2].me.instance, heeds_fencing=True)))
-    assert site.publish() == [WHOLE]
-    assert site.publish(b=Fitness("b")) == [WHOLE]
 
 
 def test_a_new_runner_does_not_inherit_amendments():

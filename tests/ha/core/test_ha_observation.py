@@ -272,20 +272,6 @@ def test_age_costs_no_writes_and_a_node_that_cannot_report_is_unknown():
         assert (node.ready, node.observation.activity, node.observation.max_age_s) == (False, "unknown", None)
 
 
-@pytest.mark.parametrize(
-    ("fields", "shown"),
-    [({}, ("absent", "able")), ({"problem": "a"}, ("absent", "unable")), ({"stray": True}, ("present", "able"))],
-)
-def test_the_report_of_release_0_4_counts_as_an_observation(fields, shown):
-    cluster, _ = running()
-    entry = {"name": "web", "revision": 1, **fields}
-    report = {"instance": cluster.nodes[2].me.instance, "heeds_fencing": True, "services": [entry]}
-    cluster.put(f"{NODES}/2", json.dumps(report).encode())
-    node = status(cluster).nodes[1]
-    assert (node.observation.activity, node.observation.ability) == shown
-    assert node.ready == (not fields)
-
-
 def test_a_last_resort_that_lacks_something_comes_after_one_in_doubt():
     cluster, owner = running(prefer=(1, 2, 3))
     cluster.nodes[2].probed = unlikely("no program")

@@ -8,10 +8,10 @@ from test_ha_decisions import running
 
 from totemd.ha.core.documents import encode
 from totemd.ha.core.model import FENCE_DEVICES, NODES, FenceDevice
-from totemd.ha.core.placement import TOO_OLD, Placement
+from totemd.ha.core.placement import TOO_OLD
 from totemd.ha.status import View
 from totemd.record import replace
-from totemd.releases import CURRENT, ClusterVersion, Part, ProgramVersion
+from totemd.releases import CURRENT, PREVIOUS, ClusterVersion, Part, ProgramVersion
 
 
 def test_a_report_shows_its_release_also_to_readers_of_0_4():
@@ -22,7 +22,13 @@ def test_a_report_shows_its_release_also_to_readers_of_0_4():
 
 @pytest.mark.parametrize(
     ("version", "heeds_fencing", "obstacle"),
-    [("", False, TOO_OLD), ("junk", True, TOO_OLD), ("", True, ""), ("0.10.1", False, "")],
+    [
+        ("", False, TOO_OLD),
+        ("junk", True, TOO_OLD),
+        ("", True, TOO_OLD),
+        (f"{PREVIOUS}.0", True, ""),
+        ("0.10.1", False, ""),
+    ],
 )
 def test_a_runner_that_is_too_old_is_no_candidate_but_its_stray_parts_count(version, heeds_fencing, obstacle):
     cluster, _ = running()
@@ -35,23 +41,17 @@ def test_a_runner_that_is_too_old_is_no_candidate_but_its_stray_parts_count(vers
     assert cluster.placement.is_undecided(2) == (not obstacle)
 
 
-@pytest.mark.parametrize(("group", "strays"), [("web/stray/1", [2]), ("web/stray/0", []), ("db/stray/1", [])])
-def test_stray_parts_count_that_release_0_4_signals_by_a_group(group, strays):
-    cluster, _ = running()
-    present = cluster.present | {f"{cluster.nodes[2].me.instance}/{group}": 2}
-    assert Placement(cluster.snapshot, present, "web", cluster.snapshot.definitions["web"]).strays == strays
-
-
 def test_commands_do_not_count_on_fencing_a_node_that_is_too_old():
     cluster, _ = running()
     cluster.put(f"{FENCE_DEVICES}/2", encode(FenceDevice("fence_test", 10)))
-    versions = "0.3.0", "0.4.0"
-    for part, shown, reported, where in product(Part, versions, versions, ("connected", "member", "absent")):
+    versions = "0.4.0", f"{PREVIOUS}.0"
+    # A node that no member remembers shows no version.
+    for part, shown, reported, where in product(Part, ("", *versions), versions, ("connected", "member", "absent")):
         cluster.put(f"{NODES}/2", encode(replace(cluster.snapshot.reports[2], version=reported)))
         members = [] if where == "absent" else [SimpleNamespace(nodeid=2)]
         present = cluster.present if where == "connected" else {}
         version = ClusterVersion.of([ProgramVersion(2, "", part, shown, is_present=bool(members))])
         view = View(cluster.snapshot, SimpleNamespace(members=members, cluster_version=version), (), present, "")
-        has_old_program = shown == "0.3.0" and part in (Part.DAEMON, Part.RUNNER)
-        has_old_report = reported == "0.3.0" and where != "member"
+        has_old_program = shown == "0.4.0" and part in (Part.DAEMON, Part.RUNNER)
+        has_old_report = reported == "0.4.0" and where != "member"
         assert (2 not in view.fenceable) == (has_old_program or has_old_report)

@@ -163,7 +163,7 @@ def reboot_into(site, name, build):
 
 
 @pytest.mark.timeout(900)
-def test_beside_the_previous_release_a_guest_that_has_moved_live_is_saved_and_resumed(site):
+def test_a_guest_moves_live_to_the_previous_release_and_back(site):
     older, boot = site.counts_on(*NAMES)
     newer, third = others(older)
     present = site.node(older).image
@@ -176,18 +176,8 @@ def test_beside_the_previous_release_a_guest_that_has_moved_live_is_saved_and_re
         stack.callback(reboot_into, site, older, present)
         reboot_into(site, older, previous)
         assert site.shell(older, "totemctl --version") != site.shell(newer, "totemctl --version")
-        reason = f"{older} is older than release|is held at 0.4 by .*{older}"
-
-        copies = site.copies()
-        for command in (f"service move vm1 {older}", f"node drain {newer}"):
-            assert re.search(reason, site.shell(newer, f"! totemctl {command} --live"))
-        assert site.copies() == copies
-
-        assert re.search(reason, move(site, older, is_live=False))
-        copies = site.copies()
-        assert re.search(reason, site.shell(third, f"! totemctl service move vm1 {third} --live"))
-        assert site.copies() == copies
-        move(site, third, is_live=False)
+        move(site, older, is_live=True)
+        move(site, third, is_live=True)
     move(site, older, is_live=True)
     assert site.counts_on(older) == (older, boot)
 

@@ -29,8 +29,10 @@ FOURTH_RELEASE = "67e1f02f85c4f1713c01e680f2c1c5360f52fe7e"
 """Version 0.3.0. Adds the sequencer, cluster backups, leased files, guests, the firewall and the web authority."""
 FIFTH_RELEASE = "b5e3532c05f76b84515bed4085b483a6f946373b"
 """Version 0.4.0. Adds member records, questions, DRBD, resource agents, power fencing and on-call tokens."""
+SIXTH_RELEASE = "be7dbbeba4d8f75ddb3cbf471c8e47297c007a1a"
+"""Version 0.5.0. Adds the cluster version, secrets, live migration, services files and choices of a DRBD disk."""
 
-RELEASES = (FIRST_RELEASE, SECOND_RELEASE, THIRD_RELEASE, FOURTH_RELEASE, FIFTH_RELEASE)
+RELEASES = (FIRST_RELEASE, SECOND_RELEASE, THIRD_RELEASE, FOURTH_RELEASE, FIFTH_RELEASE, SIXTH_RELEASE)
 """The commits that users run. Their clients, stored data and daemons must work with every later commit."""
 PREVIOUS_RELEASE = RELEASES[-1]
 """The only one whose stores and runners work beside the present ones."""

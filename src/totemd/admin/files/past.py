@@ -9,7 +9,7 @@ created it. So the id shows whether a file had been created by a given time. Mod
 """
 
 from collections import defaultdict
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping
 from functools import partial
 from operator import itemgetter
 from typing import Final
@@ -268,44 +268,7 @@ def current_content(files: Files, entry: FileEntry) -> bytes:
 
 def _read_past(files: Files, path: str, time_ns: int) -> list[PastPart]:
     """Return the current entries and the log's records that concern `path`."""
-    try:
-        parts = [files.call(requests.past(path, time_ns, begin=True))]
-    except Refused as refusal:
-        if refusal.code != "bad_request":
-            raise
-        # A store of release 0.4 cannot select. The snapshot comes first, so that the log covers every change up to it.
-        current = tuple(_snapshot(files).values())
-        version, gaps, changed = _read_log(files, time_ns)
-        return [PastPart(version, tuple(gaps), tuple(changed.values()), current, cut=(), more=False)]
+    parts = [files.call(requests.past(path, time_ns, begin=True))]
     while parts[-1].more:
         parts.append(files.call(requests.past(path, time_ns, begin=False)))
     return parts
-
-
-def _snapshot(files: Files) -> dict[int, tuple[FileEntry, int]]:
-    """Return a consistent listing of all shared files, as a map from file id to (metadata, parent directory's id)."""
-    found: dict[int, tuple[FileEntry, int]] = {}
-    more = True
-    while more:
-        part, more = files.call(requests.copy_entries(begin=not found))
-        found.update((entry.ident, (entry, above)) for entry, above in part)
-    return found
-
-
-def _read_log(files: Files, time_ns: int) -> tuple[int, Sequence[HistoryGap], dict[int, PastEntry]]:
-    """Read this node's log of changes to the shared files, from the time `time_ns` until now.
-
-    Return a tuple of:
-
-    - the sequence number of the last known change before `time_ns`
-    - the periods that the log does not cover
-    - a map from the id of each changed file to the file's state at `time_ns`
-    """
-    part = first = files.call(requests.history(time_ns))
-    changed = {entry.ident: entry for entry in part.entries}
-    while part.after:
-        part = files.call(requests.history(time_ns, part.after))
-        for entry in part.entries:
-            changed.setdefault(entry.ident, entry)
-    # The log may have been pruned while it was read.
-    return first.version, list(dict.fromkeys((*first.gaps, *part.gaps))), changed

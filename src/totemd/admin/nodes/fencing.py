@@ -25,7 +25,7 @@ from totemd.host.clock import clock
 from totemd.ids import NodeId
 from totemd.naming import in_ranges
 from totemd.record import record
-from totemd.releases import Feature, Release
+from totemd.releases import PREVIOUS, Feature, Release
 from totemd.written import decode_text
 
 DESCRIPTION_BYTES_MAX: Final = 16384
@@ -116,7 +116,7 @@ def set_device(
     if nodeid in view.too_old:
         session.warn(f"{view.label(nodeid)} was last seen with an old release: upgrade it, or it is not fenced")
     elif nodeid not in {*view.present.values(), *view.snapshot.reports, *view.members}:
-        session.warn(f"{view.label(nodeid)} is down. If it has release 0.3.0 or older, upgrade it, or it is not fenced")
+        session.warn(f"{view.label(nodeid)} is down. If it is older than {PREVIOUS}, upgrade it, or it is not fenced")
     return DeviceResult(nodeid, summary)
 
 

@@ -2,7 +2,6 @@
 
 from typing import Annotated, Final, Literal
 
-from totemd.admin.errors import CommandError
 from totemd.admin.operation import Declaration, Field, Name, operation
 from totemd.admin.session import Session
 from totemd.client.api_tokens import ApiToken, check_support, token_list, token_revoke
@@ -13,7 +12,7 @@ from totemd.ids import NodeId
 from totemd.limits import API_TOKEN_TTL_MAX_S
 from totemd.naming import in_ranges
 from totemd.record import record
-from totemd.releases import Feature, Release, release_of
+from totemd.releases import Feature, Release, is_too_old
 
 LOCAL: Final = (
     Declaration("Log in to the web UI", "web login", local="It derives a browser's rights from the user of this host."),
@@ -110,10 +109,7 @@ def revoke_token(
     request = token_revoke(name)
     revocation = Revocation(name, absent, remaining=created)
     if descendants:
-        if not _records_creators(session):
-            raise CommandError(
-                "the running daemon is too old for --descendants: upgrade and restart it", "not_supported"
-            )
+        session.require_recent_daemon("--descendants")
         request = Request("token_revoke", {"name": name, "descendants": True}, request.decode)
         revocation = Revocation(name, absent, also_revoked=created)
     try:
@@ -136,12 +132,8 @@ def revoke_token(
     return revocation
 
 
-def _records_creators(session: Session) -> bool:
-    return release_of(session.daemon.welcome.version) >= Release(0, 5)
-
-
 def _valid_descendants(session: Session, name: str) -> tuple[str, ...]:
-    if not _records_creators(session):
+    if is_too_old(session.daemon.welcome.version):
         return ()
     tokens = session.daemon.call(Request("token_list", {"descendants_of": name}, token_list().decode))
     return tuple(token.name for token in tokens if token.state == "valid" and token.name != name)

@@ -129,7 +129,7 @@ def clock_skew(state: Measured) -> Finding:
 def versions(state: Measured) -> Finding:
     """Check that the running programs have the same version, and that no upgrade has skipped a release."""
     cluster = state.status.cluster_version
-    if cluster and (too_old := cluster.older_than(PREVIOUS)):
+    if cluster and (too_old := cluster.too_old()):
         nodes = tuple(program.nodeid for program in too_old)
         return found("versions.skipped", nodes, programs=printable(program_list(too_old)), previous=str(PREVIOUS))
     members = state.status.members

@@ -275,8 +275,7 @@ def _survey(files: Files, timeout_s: float, *, routine: bool) -> SurveyResults |
     except Refused as refusal:
         if refusal.code != "bad_request":
             raise
-        # A store of release 0.4 knows the request, but not the argument.
-        return _survey(files, timeout_s, routine=False) if routine else None
+        return None
     return results
 
 

@@ -7,7 +7,7 @@ the daemon's process groups and clients.
 from typing import Final
 
 SLICES: Final = "files.slices"
-"""The entry in the member record of a node whose store has release 0.4 or later. Its value is the `life`."""
+"""The entry in the member record by which a store of release 0.4 is recognized."""
 
 VERSION_ENTRY: Final = "files.version"
-"""The entry in the member record with the version of the node's store. Stores of 0.4 set only SLICES."""
+"""The entry in the member record with the version of the node's store."""

@@ -1,7 +1,6 @@
 """Keeps the mark of a secret against a change that a store has admitted before it saw that mark ([FIL-40]).
 
-All replicas must act alike, so this applies only in rounds without a store of 0.4.0. There, each replica flags a change
-at its delivery. The journal has the flag, so that a replay has the same result.
+Each replica flags a change at its delivery. The journal has the flag, so that a replay has the same result.
 """
 
 from typing import Final
@@ -11,10 +10,9 @@ from totemd.files.core.errors import FileError
 from totemd.files.core.operation_bytes import checked_operation
 from totemd.files.core.operations import GROUPS_MAX, NAME_MAX, Change, Operation
 from totemd.files.core.rights import Caller
-from totemd.files.core.secrecy import MARK, MARKING, is_marked, stored_group
+from totemd.files.core.secrecy import MARK, is_marked, stored_group
 from totemd.files.core.steps import Rename, SetRights
 from totemd.files.core.tree import Tree
-from totemd.releases import Release
 
 # Flags travel as groups of the caller, like the author. No store accepts a name with NUL from a client.
 KEEPS_MARKS: Final = "\0keeps marks"
@@ -31,9 +29,9 @@ def with_flag(change: Change, flag: str) -> Change:
     return Change(change.steps, Caller(change.caller.user, tuple(groups)))
 
 
-def as_delivered(encoded: bytes, operation: Operation, oldest: Release) -> tuple[bytes, Operation]:
-    """Return an operation as the replicas apply and journal it, in a round with this oldest release."""
-    if not isinstance(operation, Change) or not _may_drop_mark(operation) or oldest < MARKING.since:
+def as_delivered(encoded: bytes, operation: Operation) -> tuple[bytes, Operation]:
+    """Return an operation as the replicas apply and journal it."""
+    if not isinstance(operation, Change) or not _may_drop_mark(operation):
         return encoded, operation
     try:
         return checked_operation(with_flag(operation, KEEPS_MARKS), is_good=True)

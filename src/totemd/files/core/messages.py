@@ -95,7 +95,7 @@ class Hello:
     goes_on: bool
     """Whether the operator has told the sender to go on without the absent replicas, because they are lost for good."""
     release: Release = UNKNOWN
-    """UNKNOWN in the hellos of releases up to 0.4; see `release_of_store`."""
+    """UNKNOWN in the hellos of releases up to 0.4."""
     marks: tuple[tuple[bytes, int], ...] = ()
     """The highest file system version that the sender has seen each replica save, as (replica id, version) pairs.
 

@@ -6,27 +6,16 @@ one promises nothing, and asks for an *exclusive* round, in which it sends such 
 """
 
 from collections.abc import Collection, Mapping
-from typing import Final
 
 from totemd.files.core.messages import PROTOCOL_EXCLUSIVE, Hello, Member
-from totemd.releases import PREVIOUS, UNKNOWN, Release
-
-_FIRST_WITH_SLICES: Final = Release(0, 4)
+from totemd.releases import PREVIOUS, UNKNOWN
 
 
-def release_of_store(hello: Hello, recorded_lives: Collection[bytes]) -> Release:
-    """Return the release of the sender of `hello`. `recorded_lives` are the values of the member entries `SLICES`."""
-    # The hellos of 0.3 and 0.4 are alike, and name no release.
-    if hello.release == UNKNOWN and hello.life in recorded_lives:
-        return _FIRST_WITH_SLICES
-    return hello.release
-
-
-def outdated_among(hellos: Mapping[Member, Hello], recorded_lives: Collection[bytes]) -> frozenset[Member]:
+def outdated_among(hellos: Mapping[Member, Hello]) -> frozenset[Member]:
     """Return the stores beside which this release does not work."""
     # The hello of a later protocol may be unreadable, and is not outdated.
     readable = [member for member, hello in hellos.items() if hello.protocol <= PROTOCOL_EXCLUSIVE]
-    return frozenset(member for member in readable if release_of_store(hellos[member], recorded_lives) < PREVIOUS)
+    return frozenset(member for member in readable if hellos[member].release < PREVIOUS)
 
 
 def stopped_among(hellos: Mapping[Member, Hello]) -> frozenset[Member]:

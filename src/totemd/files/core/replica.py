@@ -66,7 +66,7 @@ from totemd.files.core.messages import (
 from totemd.files.core.notes import Notes
 from totemd.files.core.operation_bytes import checked_operation, decode_operation
 from totemd.files.core.operations import STEPS_MAX, Change, Operation, RemoveReplica
-from totemd.files.core.peer_releases import outdated_among, release_of_store, stopped_among, upgrade_advice
+from totemd.files.core.peer_releases import outdated_among, stopped_among, upgrade_advice
 from totemd.files.core.pending import ANYONE, WINDOW_BYTES, PendingOperations, Writer
 from totemd.files.core.reads.committed import CommittedView, Scope
 from totemd.files.core.reads.waiting import Reads
@@ -245,8 +245,6 @@ class Replica:
         self._begin_in_flight = False
         """Whether this node has multicast a `Begin` that the ring has not delivered back to it yet."""
         self._portions = Portions()
-        self.recorded_lives: frozenset[bytes] = frozenset()
-        """The stores that have announced `SLICES` in the member records."""
 
     # Queries
 
@@ -920,7 +918,7 @@ class Replica:
         # All replicas have reported by now. Every node has received the same reports, and so reaches the same decision.
         hellos = {member: peer.hello for member, peer in sorted(self._peers.items())}
         self._compare_marks(hellos)
-        self.outdated = {member: hellos[member].name for member in sorted(outdated_among(hellos, self.recorded_lives))}
+        self.outdated = {member: hellos[member].name for member in sorted(outdated_among(hellos))}
         if hellos[self._me].protocol != self._protocol:
             # To the stores that go on with this round, this one is merely slow.
             self._end_round("comparing")
@@ -953,7 +951,7 @@ class Replica:
             self._fail(REASONS["other_store"])
             return
         self._peers = {member: self._peers[member] for member in sorted(decision.members)}
-        self.release = min(release_of_store(peer.hello, self.recorded_lives) for peer in self._peers.values())
+        self.release = min(peer.hello.release for peer in self._peers.values())
         assert decision.epoch > self._promised
         if decision.founded is not None:
             self._save(self.state.found(decision.founded))
@@ -1087,7 +1085,7 @@ class Replica:
         for number, sent in message.operations:
             encoded = self._portions.complete(sender, sent)
             operation = self.pending.decode(number, encoded) if sender == self._me else decode_operation(encoded)
-            encoded, operation = as_delivered(encoded, operation, self.release)
+            encoded, operation = as_delivered(encoded, operation)
             found.append(
                 DeliveredOperation(OperationRecord(peer.hello.life, number, message.time_ns, encoded), operation)
             )

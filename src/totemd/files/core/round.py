@@ -14,7 +14,6 @@ from totemd.files.core.messages import PROTOCOL, PROTOCOL_EXCLUSIVE, Hello, Memb
 from totemd.files.core.peer_releases import stopped_among
 from totemd.files.core.state import REPLICAS_MAX, VotingReplica
 from totemd.record import record
-from totemd.releases import Release
 from totemd.wire.epochs import EPOCH_MAX, is_takeover, next_epoch
 
 _OTHERWISE: Final = "If you cannot, see `totemctl why`"
@@ -55,8 +54,6 @@ WITNESSED_REPLICAS: Final = 2
 
 FEW_STORES: Final = 4
 """Up to this many stores answer each other directly, which takes the fewest hops."""
-
-_FIRST_WITH_SUMMARIES: Final = Release(0, 5)
 
 
 def explain(reason: str, *, all_present: bool) -> str:
@@ -134,9 +131,7 @@ class Decision:
 def combines_answers(peers: Mapping[Member, Peer]) -> bool:
     """Return whether a round of these stores combines their answers ([FIL-42]). Only the hellos decide that."""
     # With a witness, each of the two replicas times the other's own reports.
-    return len(peers) > FEW_STORES and all(
-        peer.hello.release >= _FIRST_WITH_SUMMARIES and not peer.hello.witness.ident for peer in peers.values()
-    )
+    return len(peers) > FEW_STORES and not any(peer.hello.witness.ident for peer in peers.values())
 
 
 def _is_majority(present: set[bytes], replicas: frozenset[bytes]) -> bool:

@@ -1,7 +1,7 @@
 """Decides which shared files are secret ([FIL-39]).
 
-The attribute is stored as a suffix of the entry's group, which no real group has. So a replica of 0.4.0 keeps it, and
-has the same digest. Clients see the plain group and the field `secret`.
+The attribute is stored as a suffix of the entry's group, which no real group has. Clients see the plain group and the
+field `secret`.
 """
 
 from codecs import BOM_UTF8, BOM_UTF16_BE, BOM_UTF16_LE

@@ -29,7 +29,6 @@ from totemd.files.core.operations import (
 from totemd.files.core.pending import Writer
 from totemd.files.core.rights import AUTHOR_PREFIX, Caller, allowed, targets_of
 from totemd.files.core.round import REASONS
-from totemd.files.core.secrecy import MARKING
 from totemd.files.core.state import OUTCOMES_MAX, Outcome
 from totemd.files.core.steps import MakeDirectory, Put, SetRights, Step
 from totemd.files.core.survey import ERROR_CHARS_MAX, MOUNT_PATH_MAX, MOUNT_STATES, Mount
@@ -391,13 +390,10 @@ class Interface(LockRequests, PastRequests, WebRequests):
 
     def _obstacle_to_secrets(self) -> str:
         store = self._store
-        replica = store.replica
-        if replica is None:
+        if store.replica is None:
             raise FileError("no_quorum", REASONS["apart"])
         if not store.sealed:
             return f"secrets need an encrypted ring: {_ENCRYPTION_ADVICE}"
-        if not store.marking_refusal and not replica.reason and replica.release < MARKING.since:
-            return f"totemd-files {replica.release} would show the secret to API tokens: first upgrade all nodes"
         return store.marking_refusal
 
     def _may_steer(self, steps: tuple[Step, ...]) -> bool:

@@ -15,11 +15,11 @@ import trio
 from totemd import __version__
 from totemd.client import MembersChanged, Membership, QuorumStatus, requests
 from totemd.client.errors import Refused, TotemdClientError
-from totemd.client.records import CmapChanged, Event, MemberRecord
+from totemd.client.records import CmapChanged, Event
 from totemd.client.versions import version_in
 from totemd.config.model import HASH_ONLY_SUFFIX
 from totemd.errors import BadPacket
-from totemd.files.core import SLICES, VERSION_ENTRY
+from totemd.files.core import VERSION_ENTRY
 from totemd.files.core.effects import (
     Announce,
     Answer,
@@ -134,7 +134,7 @@ class FileStore:
         self._daemon: Daemon | None = None
         """The connection to the totemd daemon; None while disconnected, and until the process group is joined."""
         self._asked_daemon: Daemon | None = None
-        """The same connection, for requests about the witness and the member records, which begin before the join."""
+        """The same connection, for requests about the witness, which begin before the join."""
         self._nodes_changed = trio.Event()
         self._reported_replicas: ReplicaSet | None = None
         self._replicas_changed = trio.Event()
@@ -421,16 +421,11 @@ class FileStore:
         # Other clients may have filled the record. The hello names the release as well.
         with suppress(Refused):
             await daemon.ask(requests.member_entry_set(VERSION_ENTRY, __version__.encode()))
-            await daemon.ask(requests.member_entry_set(SLICES, self.replica.identity.life))
         await daemon.ask(requests.cpg_join(SURVEY))
         await daemon.ask(requests.presence_watch(TIMEOUT_S[1]))
         await daemon.ask(requests.cpg_join(LOCKS))
-        try:
-            # A write is committed by the other replicas' answers, not by its delivery.
-            await daemon.ask(requests.cpg_join(FILES, needs_confirmation=False))
-        except Refused:
-            # A daemon of 0.4.0 does not know the argument.
-            await daemon.ask(requests.cpg_join(FILES))
+        # A write is committed by the other replicas' answers, not by its delivery.
+        await daemon.ask(requests.cpg_join(FILES, needs_confirmation=False))
         await daemon.ask(requests.track(), self._on_events)
         # A renamed node changes nothing else. Without this the names are updated with the next quorum event.
         with suppress(Refused):
@@ -531,9 +526,7 @@ class FileStore:
         for event in events:
             self._on_event(event)
 
-    def _on_event(
-        self, event: Event | GroupMessage | Countdowns | SurveyMessage | StoreView | tuple[MemberRecord, ...]
-    ) -> None:
+    def _on_event(self, event: Event | GroupMessage | Countdowns | SurveyMessage | StoreView) -> None:
         assert self.replica is not None
         now = self._clock()
         if isinstance(event, GroupMessage):
@@ -555,9 +548,6 @@ class FileStore:
             else:
                 self._writes.reset()
                 self._nodes_changed.set()
-                assert self._asked_daemon is not None
-                # The answer precedes the delivery of this store's next hello.
-                self._asked_daemon.tell(requests.member_records())
                 self.replica.view((self.nodeid, os.getpid()), members, now)
                 # The daemon must not let a node depart on the strength of a store that has just left.
                 self._replicas_changed.set()
@@ -583,8 +573,6 @@ class FileStore:
             self._nodes_changed.set()
         elif isinstance(event, StoreView):
             self.replica.witness_replied(event, now)
-        elif isinstance(event, tuple):
-            self.replica.recorded_lives = frozenset(one.entries[SLICES] for one in event if SLICES in one.entries)
         elif isinstance(event, CmapChanged):
             self.replica.ask_about_witness(now)
             self._nodes_changed.set()

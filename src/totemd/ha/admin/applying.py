@@ -2,7 +2,7 @@
 
 from collections import defaultdict
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import Final, TypeAlias
+from typing import TypeAlias
 
 from totemd.client.errors import Refused
 from totemd.ha.admin.access import Access, Writes
@@ -12,13 +12,9 @@ from totemd.ha.core.model import Assessment, Definition, Inquiry, Neighbour
 from totemd.ha.settings import BLANK
 from totemd.ha.status import View
 from totemd.ids import NodeId
-from totemd.naming import abbreviated
 from totemd.record import replace
-from totemd.releases import Feature, Release
 
 Ask: TypeAlias = Callable[[View, Sequence[Inquiry]], Answers]
-
-_TOGETHER: Final = Feature("examining several services together", Release(0, 5))
 
 
 def submit_file(
@@ -88,12 +84,7 @@ def _examine(plan: FilePlan, proposal: FileProposal, ask: Ask) -> Answers:
         return Inquiry(name, definitions[name], tuple(beside))
 
     answers = ask(view, [inquiry(name, givers) for name in definitions])
-    refusal = view.version.refusal(_TOGETHER)
-    related = _related({name: answers[name] for name in answers.keys() & renewed}, knows_disks=not refusal)
-    if related and refusal:
-        name = min(related)
-        text = f"it may share a unit or disk with {abbreviated(sorted(related[name]))}, and {refusal}"
-        raise proposal.refusal("invalid", [(name, f"{text}. Until then, add these services one at a time")])
+    related = _related({name: answers[name] for name in answers.keys() & renewed})
     together = ask(view, [inquiry(name, others | givers) for name, others in related.items()])
     return {**answers, **{name: _combined(answers[name], together[name]) for name in together}}
 
@@ -125,11 +116,11 @@ def _givers(plan: FilePlan) -> set[str]:
     return {name for name in names if _has_other_units(plan, name) and is_at_rest(view, name)}
 
 
-def _related(answers: Answers, *, knows_disks: bool) -> dict[str, set[str]]:
+def _related(answers: Answers) -> dict[str, set[str]]:
     """Return, by service, the others that claim one of its units or disks on some node."""
     claimants = defaultdict(set)
     for name, by_node in answers.items():
-        for claim in _claims(by_node, knows_disks=knows_disks):
+        for claim in _claims(by_node):
             claimants[claim].add(name)
     related: dict[str, set[str]] = defaultdict(set)
     for names in claimants.values():
@@ -139,11 +130,9 @@ def _related(answers: Answers, *, knows_disks: bool) -> dict[str, set[str]]:
     return related
 
 
-def _claims(answers: Mapping[NodeId, Assessment], *, knows_disks: bool) -> Iterator[tuple[NodeId, str]]:
+def _claims(answers: Mapping[NodeId, Assessment]) -> Iterator[tuple[NodeId, str]]:
     for nodeid, answer in answers.items():
         for source in answer.mounted_disks:
             yield nodeid, source
         for unit in answer.units:
             yield nodeid, unit.name
-            if unit.disk and not knows_disks:
-                yield nodeid, "any disk"

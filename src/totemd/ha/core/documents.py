@@ -48,7 +48,7 @@ _OMITTED_IF_DEFAULT: Final = (
     "unfenced_disk",
     "was_present",
 )
-"""Fields that the previous release lacks, or that would bloat reports.
+"""Fields that an earlier release lacks, or that would bloat reports.
 
 Both releases must encode a definition as the same bytes, which `ha.steering` compares.
 """

@@ -46,7 +46,7 @@ class DeviceTests:
             version = snapshot.versions[f"{FENCE_DEVICES}/{nodeid}"]
             result = known.get((nodeid, version))
             if reason := why_no_switch(snapshot.fence_devices[nodeid].agent):
-                # Release 0.4.0 has accepted such agents. This verdict keeps its runners from using them too.
+                # Release 0.4.0 has accepted such agents.
                 result = DeviceReport(nodeid, version, tested=True, problem=reason, lies=True)
             elif result is None:
                 result = DeviceReport(nodeid, version)

@@ -41,7 +41,7 @@ from totemd.ha.core.templates import payload_of
 from totemd.ids import NodeId
 from totemd.limits import SERVICE_ACKNOWLEDGED_MAX, SERVICE_COMMAND_MAX, SERVICE_PARTS_MAX, SERVICE_RELATIONS_MAX
 from totemd.record import record, replace
-from totemd.releases import PREVIOUS, UNKNOWN, Release, release_of
+from totemd.releases import PREVIOUS, Release, release_of
 
 ROOT: Final = reserved.SERVICES
 DEFINITIONS: Final = f"{ROOT}/definitions"
@@ -720,18 +720,14 @@ class NodeReport:
     version: str = ""
     """The writer's version. Unlike the member record, the report outlasts the runner."""
     memory_mib: int = 0
-    """The memory that the host has for services; 0 if unknown, as with release 0.4.0."""
+    """The memory that the host has for services; 0 if unknown."""
     edition: int = 0
     """Numbers the writer's reports that may be amended; otherwise 0."""
 
     @property
     def release(self) -> Release:
-        """The writer's release."""
-        if self.version:
-            return release_of(self.version)
-        if self.heeds_fencing:
-            return Release(0, 4)
-        return UNKNOWN
+        """The writer's release; UNKNOWN before 0.5."""
+        return release_of(self.version)
 
     @property
     def is_too_old(self) -> bool:

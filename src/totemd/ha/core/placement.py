@@ -82,9 +82,6 @@ class Placement:
                 self.fitness[nodeid] = fitness
             instance = self._reports[nodeid].instance
             signalled = signals[instance].stray if instance in signals else None
-            # A runner of release 0.4 whose entry does not fit joins this process group instead.
-            if f"{instance}/{name}/stray/1" in present:
-                signalled = True
             if signalled is None and fitness is not None and fitness.unobserved:
                 # An acknowledgement counts at once, before the node has rewritten its report.
                 if f"{UNOBSERVED}:{nodeid}" not in definition.acknowledged:
@@ -215,9 +212,6 @@ class Placement:
         if fitness is None:
             return combine(present(_STRAY if nodeid in self.strays else ""), UNEXAMINED)
         seen = fitness.observation
-        if seen == UNEXAMINED:
-            # Release 0.4.0 reports no observation.
-            seen = present("the node owns the service" if nodeid == self.host else "")
         is_unreported_copy = nodeid in self.strays and not seen.suggests_copy
         problem = fitness.problem or self._doubts.get(nodeid, "")
         is_uncertain = problem == seen.veto and seen.ability is not Ability.UNABLE

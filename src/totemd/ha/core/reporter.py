@@ -1,6 +1,5 @@
 """Publishes which services this node can run."""
 
-from collections.abc import Collection
 from math import inf
 from typing import Final
 
@@ -22,7 +21,6 @@ from totemd.ha.core.signals import SIGNAL_AFTER_S
 from totemd.ha.core.snapshot import Snapshot
 from totemd.limits import EARLIER_SERVICES_MAX
 from totemd.record import replace
-from totemd.releases import Release
 
 REPORT_BYTES_MAX: Final = 1000 * 1024
 ENTRY_BYTES_MAX: Final = 2560
@@ -113,6 +111,10 @@ class Reporter:
 
     def observe(self, snapshot: Snapshot, read_at: float) -> None:
         """Take note of the stored report."""
+        # The totemctl of release 0.4 reads no amendments, and may run in any cluster that it can show (OWN-35).
+        self._may_amend = len(snapshot.definitions) > EARLIER_SERVICES_MAX
+        if self._amendments and not self._may_amend:
+            self._is_due = True
         found = snapshot.reports.get(self._me.nodeid)
         self._read_at, self._is_invalid = read_at, self._path in snapshot.invalid
         if read_at >= self._written_at and found is not self._stored:
@@ -123,16 +125,6 @@ class Reporter:
                 self._is_due = True
                 self._amendments = None
             self._stored = found
-
-    def note_readers(self, snapshot: Snapshot, present: Collection[str]) -> None:
-        """Find out whether a program of release 0.4, which ignores amendments, may rely on the report (OWN-35)."""
-        has_older_runner = any(
-            report.instance in present and report.release < Release(0, 5) for report in snapshot.reports.values()
-        )
-        # A released totemctl may run in any cluster that it can show, whatever the cluster version.
-        self._may_amend = len(snapshot.definitions) > EARLIER_SERVICES_MAX and not has_older_runner
-        if self._amendments and not self._may_amend:
-            self._is_due = True
 
     def step(self, now: float, overlap: str, *, leaving: bool) -> None:
         """Write the report if it has changed, and update `signals`."""

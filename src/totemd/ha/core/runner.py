@@ -106,7 +106,6 @@ class Runner:
             snapshot.policy = self._snapshot.policy
         before, self._snapshot = self._snapshot or snapshot, snapshot
         self._reporter.observe(snapshot, read_at)
-        self._reporter.note_readers(snapshot, self._present)
         self._fencer.observe(snapshot, read_at)
         is_placed = False
         added = snapshot.definitions.keys() - self.services.keys()
@@ -194,7 +193,6 @@ class Runner:
         self._announced = Signals(present, entries)
         if self._snapshot is None:
             return
-        self._reporter.note_readers(self._snapshot, present)
         for name, service in self.services.items():
             if not are_same or before.about(name) != self._announced.about(name):
                 service.place(Placement(self._snapshot, present, name, service.definition, self._announced))
