@@ -165,18 +165,31 @@ async def test_a_token_is_read_whatever_else_is_ready(world: World, nursery: tri
 
 
 @pytest.mark.trio
-async def test_failure_to_store_the_ring_number_stops_the_daemon(
-    world: World, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch
+@pytest.mark.parametrize("hangs", [False, True])
+async def test_a_daemon_stays_and_retries_while_its_ring_number_cannot_be_stored(
+    world: World, nursery: trio.Nursery, monkeypatch: pytest.MonkeyPatch, hangs: bool
 ) -> None:
-    running = Running(world.make())
+    daemon, works, store = world.make(), threading.Event(), StateDirectory.store_ring_seq
+
+    def fail(state: StateDirectory, seq: int) -> None:
+        if not works.wait(10 if hangs else 0):
+            raise MachineError("input/output error")
+        store(state, seq)
+
     monkeypatch.setattr(StateDirectory, "store_ring_seq", fail)
+    monkeypatch.setattr("totemd.daemon.main.WRITE_OVERDUE_S", 0.2)
+    monkeypatch.setattr("totemd.node.disk_faults.RETRY_S", 0.05)
+    running = Running(daemon)
     nursery.start_soon(running.run)
-    assert await running.wait() == 1
-    assert "stopping: the ring sequence number cannot be stored on disk: disk full" in world.log()
-
-
-def fail(state: StateDirectory, seq: int) -> None:
-    raise MachineError("disk full")
+    with trio.fail_after(10):
+        while not (hasattr(daemon, "_node") and "ringid" in daemon._node.disk.failing and daemon._node.served):
+            await trio.sleep(0.01)
+        assert [each["kind"] for each in daemon._start_obstacles()] == ["state_failing"]
+        works.set()
+        while daemon._node.disk.failing:
+            await trio.sleep(0.01)
+    signal.raise_signal(signal.SIGTERM)
+    assert await running.wait() == 0
 
 
 @pytest.mark.trio

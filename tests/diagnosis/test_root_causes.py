@@ -25,7 +25,7 @@ def state_of(cluster, offline=(), full=(), **store):
     """Return what node 1 measures if the replicas and runners on `offline` are gone, and the disks of `full` full."""
     status, nodes = cluster.seen(1)
     online = [nodeid for nodeid in cluster.hosts if nodeid not in offline]
-    reports = tuple(StoreReport(n, disk_write_s=0.0, disk_free_bytes=0 if n in full else 2**30) for n in online)
+    reports = tuple(StoreReport(n, disk_write_s=0.0, disk_free_bytes=2**20 if n in full else 2**30) for n in online)
     copies = tuple(ReplicaStatus(nodeid, nodeid in online) for nodeid in cluster.hosts)
     files = replace(StoreStatus(True, "", "", False, 1, 1, copies, "", 0.0, 1, survey=SurveyResults(reports)), **store)
     fitness = tuple(NodeFitness(n, f"n{n}", "it is offline" * (n in offline)) for n in cluster.hosts)
@@ -103,3 +103,14 @@ def test_a_current_fault_comes_before_any_healed_ones():
         first, *others = found = diagnose(seen, evaluate(seen))
         assert (first.code, [each.rule.healed for each in others]) == ("files_disk.full", [True] * len(chosen))
         assert "\nEarlier:" in explanation_lines(found, {})
+
+
+@pytest.mark.parametrize(
+    "fault", [{"disk_error": "I/O error"}, {"disk_fault": "read_only"}, {"disk_free_bytes": 0}, {"disk_write_s": 9.0}]
+)
+@pytest.mark.parametrize(("sick", "codes"), [(1, []), (2, ["service_failover.disks"])])
+def test_a_failover_needs_a_majority_of_disks_besides_the_owner_s(fault, sick, codes):
+    state = state_of(without())
+    reports = tuple(replace(each, **fault) if each.nodeid == sick else each for each in state.store.reports)
+    state = replace(state, store=replace(state.store, survey=SurveyResults(reports)))
+    assert [each.code for each in evaluate(state) if each.failed and each.check == "service_failover"] == codes

@@ -1,4 +1,4 @@
-"""A node reports an unwritable state directory, and leaves if it cannot store its ring number."""
+"""A node reports an unwritable state directory, and stays in its ring until it needs a write."""
 
 import pytest
 

@@ -87,11 +87,12 @@ def test_configuration_and_host_events(cluster):
 
 
 def test_disk_recovery_is_detected(cluster):
-    cluster.reporter(2).disk("write", "no space left")
+    cluster.hosts[2].disk_refuses = True
+    cluster.reporter(2).history.store_own_events()
     cluster.run(1.0)
     assert cluster.last(1, "disk_failed").node == 2
-    cluster.lives[2].node.disk_looked_at(None, cluster.now)
-    cluster.run(1.0)
+    cluster.hosts[2].disk_refuses = False
+    cluster.run(2.0)
     assert cluster.last(1, "disk_works").node == 2
 
 

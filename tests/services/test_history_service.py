@@ -85,14 +85,11 @@ def test_a_node_that_lost_its_disk_recovers_its_events_and_continues():
 def test_events_are_shared_even_if_the_disk_is_full():
     cluster = Histories(NODES)
     cluster.form(NODES)
-    errors = []
-    cluster.nodes[1].on_stored = errors.append
     cluster.nodes[1].note("disk_failed", "it is full")
     assert cluster.texts(1) == ["it is full"]
     assert not cluster.queues[1][1:], "it is told when the disk has answered"
     cluster.disks[1].write("no space left")
     cluster.deliver(NODES)
-    assert errors == ["no space left"]
     assert cluster.texts(2) == ["it is full"]
 
 

@@ -208,10 +208,10 @@ def test_a_leave_is_no_crash() -> None:
     assert [(event.node, event.how) for event in ended] == [(3, End.LEAVE)]
 
 
-def test_a_disk_failure_stops_the_node() -> None:
-    outcome = play("0.6 baddisk 2", "0.7 split 1|2,3", calm_s=2.0)
+def test_a_disk_failure_stops_a_node_that_needs_a_higher_ring_number() -> None:
+    outcome = play("0.6 baddisk 2", "0.7 crash 3 1", "0.8 start 3", "1.2 crash 3 1", "1.3 start 3", calm_s=2.0)
     ended = [event for event in outcome.history if isinstance(event, Ended)]
-    assert [(event.node, event.how) for event in ended] == [(2, End.EXIT)]
+    assert [event.node for event in ended if event.how is End.EXIT] == [2]
 
 
 @pytest.mark.parametrize("phase", ["gather", "commit", "recovery", "sync"])

@@ -80,6 +80,23 @@ class Numbers(RuleBasedStateMachine):
         if self.held.resume():
             stored_number.note_durable(self.core)
 
+    @precondition(lambda self: self.in_flight is not None)
+    @rule(reaches_disk=st.booleans())
+    def the_disk_fails(self, reaches_disk):
+        if reaches_disk:
+            self.disk = self.in_flight
+        self.in_flight = None
+        must_leave = self.held.failed()
+        assert must_leave == self.core.membership.storing
+        assert not self.held.resume()
+        if must_leave:
+            assert self.used <= self.disk
+            self.start()
+
+    @rule()
+    def retry(self):
+        stored_number.retry(self.core)
+
     @rule(in_flight_survives=st.booleans())
     def crash(self, in_flight_survives):
         if in_flight_survives and self.in_flight is not None:

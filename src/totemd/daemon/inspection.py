@@ -29,6 +29,9 @@ NEIGHBOURS_MAX: Final = 8
 _DESCRIPTORS_NEEDED: Final = 4
 _STATE_FILES: Final = ("ringid_*", "changes", "changes/*")
 
+STATE_FAULTS: Final = ("state_missing", "state_read_only", "state_unwritable")
+"""The kinds of fault that explain why writes to the state directory fail."""
+
 
 @record
 class Running:

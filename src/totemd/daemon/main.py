@@ -5,14 +5,15 @@ import os
 import select
 import signal
 import time
-from collections.abc import Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import ExitStack, closing, suppress
 from dataclasses import asdict, replace
-from errno import EADDRINUSE, errorcode
+from errno import EADDRINUSE, EIO, errorcode
+from functools import partial
 from importlib import import_module
 from pathlib import Path
 from random import SystemRandom
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, cast
 
 import trio
 
@@ -22,7 +23,7 @@ from totemd.daemon.clients.qb_clients import QbClients, open_qb_sockets
 from totemd.daemon.clients.shared_buffers import FileBuffers
 from totemd.daemon.driver import Driver
 from totemd.daemon.emitter import Emitter
-from totemd.daemon.inspection import ERROR_CHARS_MAX, Inspection, Running
+from totemd.daemon.inspection import ERROR_CHARS_MAX, STATE_FAULTS, Inspection, Running, fault
 from totemd.daemon.last_will import CrashNotifier
 from totemd.daemon.net.host_prober import HostProber, endpoints_of
 from totemd.daemon.net.transport import Transport
@@ -52,6 +53,7 @@ from totemd.host.state import StateDirectory
 from totemd.host.usage import CpuUsage
 from totemd.ids import NodeId
 from totemd.node import Node
+from totemd.node.disk_faults import RING_FILE
 from totemd.node.effects import (
     AskWitness,
     CheckConfiguration,
@@ -105,6 +107,9 @@ LOG_REPEAT_S = 600.0
 
 DISK_CHECK_S = 30.0
 """Interval for checking free disk space. A full disk would otherwise go unnoticed until the next write."""
+
+WRITE_OVERDUE_S = 5.0
+"""After this long, an unfinished write of a state file is reported like a failed one."""
 
 MEMORY_CHECK_S = 5.0
 
@@ -547,30 +552,61 @@ class Daemon:
         self._nursery.start_soon(self._persist_ring_seq, seq)
 
     async def _persist_ring_seq(self, seq: int) -> None:
-        try:
-            store = at_this_priority(self._state.store_ring_seq)
-            await retry_in_thread(store, seq, essential=True)
-        except MachineError as error:
-            self._held.refuse()
-            self._node.persist_failed(str(error), trio.current_time())
-        else:
+        store = at_this_priority(self._state.store_ring_seq)
+        failure = await self._write_state(RING_FILE, lambda: retry_in_thread(store, seq, essential=True))
+        if failure is None:
             self._held.written(seq)
+        elif self._held.failed():
+            self._node.persist_failed(failure, trio.current_time())
+        self._node.write_ended(RING_FILE, failure, trio.current_time())
         if self._held.resume():
             self._node.effects_performed(trio.current_time())
         self._pump()
 
+    async def _write_state(self, name: str, write: Callable[[], Awaitable[None]]) -> str | None:
+        """Run a write of the state file `name`. Return None, or the error."""
+        waiting = trio.CancelScope()
+        self._nursery.start_soon(self._report_overdue, name, waiting)
+        try:
+            await write()
+        except MachineError as error:
+            cause = error
+            while isinstance(cause.__cause__, MachineError):
+                cause = cause.__cause__
+            self._note_errno(getattr(cause.__cause__, "errno", 0))
+            return str(cause)
+        finally:
+            waiting.cancel()
+        return None
+
+    async def _report_overdue(self, name: str, waiting: trio.CancelScope) -> None:
+        with waiting:
+            await trio.sleep(WRITE_OVERDUE_S)
+        if not waiting.cancel_called:
+            self._note_errno(EIO)
+            text = f"a write to {self._state.path} has not finished within {WRITE_OVERDUE_S:g} s"
+            self._node.write_ended(name, text, trio.current_time())
+            self._pump()
+
+    def _note_errno(self, number: int) -> None:
+        if self._node.reporter is not None:
+            directory = str(self._state.path.absolute())
+            self._node.reporter.write_error = {"errno": errorcode.get(number, ""), "directory": directory}
+
+    def _start_obstacles(self) -> list[dict[str, object]]:
+        """Return the fault of a disk whose writes fail in a way that would keep the next daemon from starting."""
+        failing, reporter = self._node.disk.failing, self._node.reporter
+        # On a full disk, the ring number can usually be overwritten in place.
+        is_full = reporter is not None and reporter.write_error.get("errno") in ("ENOSPC", "EDQUOT")
+        errors = [error for name, error in failing.items() if name == RING_FILE or not is_full]
+        return [fault("state_failing", self._state.path, error) for error in errors[:1]]
+
     async def _persist_files(self) -> None:
         """Write the queued state files to disk. They are written one at a time, so old content never overwrites new."""
         while self._files:
-            file, failure = next(iter(self._files.values())), None
-            try:
-                await retry_in_thread(self._state.store, file.name, file.data)
-            except MachineError as error:
-                failure = str(error)
-                self._logger.log("err", "MAIN", failure)
-                if self._node.reporter is not None:
-                    name = errorcode.get(getattr(error.__cause__, "errno", 0), "")
-                    self._node.reporter.write_error = {"errno": name, "directory": str(self._state.path.absolute())}
+            file = next(iter(self._files.values()))
+            write = partial(retry_in_thread, self._state.store, file.name, file.data)
+            failure = await self._write_state(file.name, write)
             if self._files[file.name] is file:
                 del self._files[file.name]
             # This call may request another write.
@@ -707,6 +743,9 @@ class Daemon:
                 continue
             if problem is None:
                 self._node.disk_looked_at(None, trio.current_time())
+            faults = cast("list[dict[str, object]]", facts["faults"])
+            if not any(each["kind"] in STATE_FAULTS for each in faults):
+                facts["faults"] = [*faults, *self._start_obstacles()]
             facts |= self._qb.facts()
             facts["log_error"] = self._logger.file_error[:ERROR_CHARS_MAX]
             if (tokens := self._node.api.tokens) is not None:

@@ -7,7 +7,7 @@ from totemd.client.records import ClusterWarning, HistoryEvent, Node, Status
 from totemd.diagnosis.causes import current_state, path_faults, path_to, sign_of, with_ruled_out
 from totemd.diagnosis.detector_messages import QUARANTINE, next_attempt_text
 from totemd.diagnosis.finding import Finding, because, found
-from totemd.diagnosis.incidents import departures, joined_in
+from totemd.diagnosis.incidents import departures, joined_in, lacked_disk
 from totemd.diagnosis.older import warning_facts
 from totemd.ids import NodeId
 from totemd.naming import phrase
@@ -66,7 +66,11 @@ def absence_of(nodeid: NodeId, status: Status, events: Sequence[HistoryEvent]) -
             return found("file.mismatch", who, evidence, **warning_facts(warning))
     if case := _quarantine(status, who):
         return found("quarantined.held", who, evidence, **case)
-    return found(current_state(path_to(nodeid, status), cause), who, evidence)
+    state = current_state(path_to(nodeid, status), cause)
+    # The daemon cannot start again without its disk, so a closed port is no sign of a crash.
+    if event is not None and lacked_disk(nodeid, event) and state in ("left", "crash"):
+        state = "left.disk"
+    return found(state, who, evidence)
 
 
 def _broken_link(warning: ClusterWarning, status: Status) -> dict[str, Any]:

@@ -58,6 +58,12 @@ def left_in(event: HistoryEvent) -> dict[NodeId, str]:
     return {nodeid: departure_cause(how) for how, nodes in ways for nodeid in nodes if isinstance(nodeid, int)}
 
 
+def lacked_disk(nodeid: NodeId, event: HistoryEvent) -> bool:
+    """Return whether a membership event says that the node had to leave because it could not write to its disk."""
+    nodes = event.details.get("disk_failed")
+    return isinstance(nodes, list | tuple) and nodeid in nodes
+
+
 def departures(nodeid: NodeId, events: Sequence[HistoryEvent]) -> Iterator[tuple[HistoryEvent, str]]:
     """Yield (event, cause) for each time that the node left the ring, newest first."""
     for event in reversed(events):
@@ -108,7 +114,10 @@ def _returned(nodeid: NodeId, joined: HistoryEvent, events: Sequence[HistoryEven
     """Return why a node that came back in the event `joined` was away; None if the history lacks its departure."""
     # A node that returns before it is missed leaves and joins in the same membership change.
     for left, cause in departures(nodeid, events[: events.index(joined) + 1]):
-        back = _why_away(_recorded_while_away(nodeid, left, joined, events), cause)
+        if lacked_disk(nodeid, left):
+            back = found("back.disk")
+        else:
+            back = _why_away(_recorded_while_away(nodeid, left, joined, events), cause)
         return replace(back, nodes=(nodeid,), evidence=(*[left][: left != joined], *back.evidence, joined))
     return None
 

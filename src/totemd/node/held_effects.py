@@ -35,10 +35,11 @@ class HeldEffects:
         """Whether a disk write of the ring sequence number is in progress."""
         # For a `PersistRingSeq` request, `perform` must call `self.persist`.
         self._perform = perform
-        # When a write ends, the caller must call `self.written` (or `self.refuse` on failure), then `self.resume`.
+        # When a write ends, the caller must call `self.written` or `self.failed`, then `self.resume`.
         self._write = write
-        self._stored = stored
-        self._wanted = stored
+        self._stored: int | None = stored
+        """None after a failed write, which may or may not have reached the disk."""
+        self._wanted: int | None = stored
         self._held: deque[NodeEffect] = deque()
 
     def __len__(self) -> int:
@@ -68,16 +69,17 @@ class HeldEffects:
         self._held.append(effect)
         return True
 
-    def refuse(self) -> None:
-        """Record that the ring sequence number could not be written to disk.
+    def failed(self) -> bool:
+        """Record that the ring sequence number could not be written. Return whether a ring is waiting for it.
 
-        Drop the queued packets and disk writes, which may contain the unsaved number. Keep all other queued requests,
-        such as a request to exit.
+        If so, the node must leave. Drop the queued packets and disk writes, which may contain the unsaved number. Keep
+        all other queued requests, such as a request to exit.
         """
-        self._wanted = self._stored
+        self._wanted = self._stored = None
         if self.holding:
             claims = (Unicast, Broadcast, PersistRingSeq, LastWill)
             self._held = deque(effect for effect in self._held if not isinstance(effect, claims))
+        return self.holding
 
     def written(self, seq: int) -> None:
         """Record that the ring sequence number `seq` is on disk."""
@@ -86,13 +88,14 @@ class HeldEffects:
     def resume(self) -> bool:
         """Perform the IO requests that were waiting for the ring sequence number to be written to disk.
 
-        Return True if the queue is now empty. In that case the caller must call `Node.effects_performed`.
+        Return True if the queue is now empty, and the number is on disk. In that case the caller must call
+        `Node.effects_performed`.
         """
         # A queued request may ask to store another number. The requests behind it then keep waiting.
-        if self._wanted != self._stored:
+        if self._wanted is not None and self._wanted != self._stored:
             self._write(self._wanted)
             return False
         self.holding = self.writing = False
         while self._held and not self.holding:
             self._perform(self._held.popleft())
-        return not self.writing
+        return not self.writing and self._stored is not None

@@ -40,6 +40,7 @@ from totemd.ipc.native.services import Services
 from totemd.ipc.native.session import Session
 from totemd.node.contenders import Contenders
 from totemd.node.context import NodeContext
+from totemd.node.disk_faults import DiskFaults
 from totemd.node.dismissal import Dismissal
 from totemd.node.effects import NodeEffect
 from totemd.node.files import Files, Load
@@ -474,6 +475,9 @@ class Node:
         self.qb = QbSessions(self.api, self)
         clients = Dismissal(self.context, self.cpg, self.quorum, self.votequorum, self.sessions, self.qb.sessions)
         self._shutdown = NodeShutdown(self.context, self.ring, self.cpg, self.votequorum, clients, self.reporter)
+        self.disk: DiskFaults = DiskFaults(
+            self.context, self.ring.core, self.files, self.voting, self._shutdown, self.reporter
+        )
 
     def _make_cluster_versions(self) -> None:
         entries = self.api.entries
@@ -819,6 +823,12 @@ class Node:
         """
         self.context.now = now
         self.files.stored(name, ticket, error)
+        self.disk.note(name, error)
+
+    def write_ended(self, name: str, error: str | None, now: float) -> None:
+        """Record the result of writing the ring sequence number, or that the write of any state file is overdue."""
+        self.context.now = now
+        self.disk.note(name, error)
 
     def put_in_force(self, configuration: Configuration) -> str | None:
         """Make `configuration` the running configuration. Return None on success, or the reason why it was rejected."""
@@ -884,11 +894,11 @@ class Node:
         self.ring.effects_performed(now)
 
     def persist_failed(self, reason: str, now: float) -> None:
-        """Leave the ring and exit because the ring sequence number could not be written to disk. Continuing could
+        """Leave the ring and exit because the next ring's number could not be written to disk. Continuing could
         reuse a ring id after a restart.
         """
         self.context.now = now
-        self._shutdown.end(f"the ring sequence number cannot be stored on disk: {reason}", 1, leave=True)
+        self.disk.leave(f"the ring sequence number cannot be stored on disk: {reason}")
 
     def leave(self, now: float, reason: str = "asked to stop") -> None:
         """Begin a clean shutdown. When it is complete, the node emits `Exit` to end the process."""

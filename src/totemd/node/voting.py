@@ -16,6 +16,7 @@ from totemd.node.files import Files
 from totemd.node.presence import Presence
 from totemd.services.pauses import PAUSE_MAX_S
 from totemd.services.votequorum.service import VoteQuorum
+from totemd.totem.core import State
 from totemd.totem.ring import Ring
 
 if TYPE_CHECKING:
@@ -31,6 +32,8 @@ restart. The file holds the longest duration of such a promise, in ms.
 """
 _BOUND: Final = Struct("<I")
 _TIMER: Final = "lease bound"
+_RETRY_TIMER: Final = "lease bound retry"
+_RETRY_S: Final = 1.0
 # The stored duration is raised temporarily, for example for a planned pause.
 LOWER_AFTER_S: Final = 10.0
 """Seconds between checks of whether the maximum quorum lease duration that is stored on disk can be reduced.
@@ -83,6 +86,13 @@ class NodeVoting:
         This is the value that the state file BOUND_FILE will hold once all pending writes have completed.
         """
         self._stored_s = self._asked_s
+        self._awaited_s = 0.0
+        """The bound that this node needed on disk when it last could not enter a ring without one."""
+
+    @property
+    def blocks_ring(self) -> bool:
+        """Whether this node keeps a ring from forming, because the ring's failure timeout is not on its disk."""
+        return self._stored_s < min(self._awaited_s, self._asked_s)
 
     def start(self) -> None:
         """After a restart, withhold this node's quorum vote until its former ring can no longer be counting the vote.
@@ -163,6 +173,8 @@ class NodeVoting:
             self._votequorum.set_witness_holder(holder)
 
     def store_bound(self, seconds: float) -> None:
+        if self._ring.state is State.COMMIT:
+            self._awaited_s = seconds
         if seconds > self._asked_s:
             self._write(seconds)
         self._plan_lowering()
@@ -172,14 +184,10 @@ class NodeVoting:
         self._asked_s = milliseconds / 1000
 
         def stored(error: str | None) -> None:
-            if error is not None:
-                text = (
-                    f"cannot write the state file {BOUND_FILE}: {error}. "
-                    "The file tells this node how long to withhold its quorum vote after a restart. "
-                    "If the node votes too early, two partitions may briefly both count its vote"
-                )
-                self._context.log("err", "TOTEM", text)
-            self._note_stored(min(milliseconds / 1000, self._asked_s))
+            if error is None:
+                self._note_stored(min(milliseconds / 1000, self._asked_s))
+            else:
+                self._context.timers.set(_RETRY_TIMER, self._context.now + _RETRY_S, lambda: self._write(self._asked_s))
 
         # Until the write completes, the disk may hold either value.
         self._note_stored(min(self._stored_s, self._asked_s))
@@ -189,6 +197,8 @@ class NodeVoting:
         if seconds != self._stored_s:
             self._stored_s = seconds
             self._ring.bound_stored(seconds, self._context.now)
+        if seconds >= self._awaited_s:
+            self._awaited_s = 0.0
 
     def _plan_lowering(self) -> None:
         context = self._context

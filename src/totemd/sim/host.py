@@ -42,7 +42,7 @@ class Host:
         self.disk_has_spikes = True
         """Whether the disk has occasional latency spikes."""
         self.disk_refuses = False
-        """An injected fault: the daemon's next attempt to save its ring sequence number to disk fails."""
+        """An injected fault: all writes of the daemon fail."""
         self.full_until = 0.0
         """The end of an injected disk-full fault. Until then, the daemon cannot save the cluster configuration."""
         # The daemon replaces files by renaming, so a write takes effect either completely or not at all.
@@ -129,6 +129,12 @@ class Host:
         random = self.random.random
         usual = 0.02 + 0.18 * random() if random() < 0.02 and self.disk_has_spikes else 0.0001 + 0.003 * random()
         return usual + self.disk_delay_s
+
+    def draw_write_result(self) -> tuple[str | None, bool]:
+        """Return the error of a write that ends now, and whether its data is on the disk. A failed one's may be."""
+        if not self.disk_refuses:
+            return None, True
+        return "input/output error", self.random.random() < 0.2
 
     def calm(self, now: float) -> None:
         """Clear all faults injected into this host's CPU, clock, disk and send buffer."""

@@ -16,6 +16,7 @@ from totemd.ids import NodeId
 from totemd.managed.change import Change
 from totemd.node import Node
 from totemd.node.catching_up import CatchingUp
+from totemd.node.disk_faults import RING_FILE
 from totemd.node.effects import (
     AskWitness,
     ConfigureLogs,
@@ -171,6 +172,8 @@ class Incarnation(Daemon):
         if sim.schedule.has_scarcity or any(action.verb == "nounicast" for action in sim.schedule.actions):
             # Elsewhere echoes would change no decision, and only cost time.
             self.node.paths.enable()
+        # A daemon starts only once it can write.
+        host.disk_refuses = False
         host.ring_seq = stored_seq
         if stored and self.node.encrypted_envelope is not None:
             identity = host.identity if sim.schedule.has_witness else None
@@ -502,14 +505,15 @@ class Incarnation(Daemon):
             self.sim.at(host.free_at(self.sim.now), self._persisted, seq)
             return
         self._ring_seq_in_flight = None
-        if host.disk_refuses:
-            host.disk_refuses = False
-            self._held.refuse()
-            self.call(lambda: self.node.persist_failed("no space left on device", host.clock(self.sim.now)))
-            self._resume()
-            return
-        host.ring_seq = seq
-        self._held.written(seq)
+        error, is_on_disk = host.draw_write_result()
+        if is_on_disk:
+            host.ring_seq = seq
+        if error is None:
+            self._held.written(seq)
+        elif self._held.failed():
+            self.call(lambda: self.node.persist_failed(error, host.clock(self.sim.now)))
+        if error is not None or self.node.disk.failing:
+            self.call(lambda: self.node.write_ended(RING_FILE, error, host.clock(self.sim.now)))
         self._resume()
 
     def _resume(self) -> None:
@@ -520,8 +524,10 @@ class Incarnation(Daemon):
         # Store the latest content, because a later write replaces an unfinished one.
         if self.alive and name in self._files_in_flight:
             file = self._files_in_flight.pop(name)
-            self.host.files[name] = file.data
-            self.call(lambda: self.node.file_stored(name, file.ticket, None, self.host.clock(self.sim.now)))
+            error, is_on_disk = self.host.draw_write_result()
+            if is_on_disk:
+                self.host.files[name] = file.data
+            self.call(lambda: self.node.file_stored(name, file.ticket, error, self.host.clock(self.sim.now)))
 
     def _configuration_read(self) -> None:
         if self.host.busy_until > self.sim.now:

@@ -123,7 +123,7 @@ class Replicated:
             sim.at(life.host.free_at(sim.now), self._stored, effect)
             return
         self._disk.popleft()
-        full = "no space left" if sim.now < life.host.full_until else ""
+        full = "no space left" if sim.now < life.host.full_until or life.host.disk_refuses else ""
         error = full or self._order.objection(effect.name)
         self._order.written(effect.name, stored=not error)
         if not error:

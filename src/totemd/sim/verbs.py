@@ -245,6 +245,10 @@ def _baddisk(world: Cluster, host: Host) -> None:
     host.disk_refuses = True
 
 
+def _gooddisk(world: Cluster, host: Host) -> None:
+    host.disk_refuses = False
+
+
 def _fulldisk(world: Cluster, host: Host, seconds: float) -> None:
     host.full_until = world.now + seconds
 
@@ -420,6 +424,7 @@ HOST_ACTIONS: Final[dict[str, Callable[..., None]]] = {
     "budget": _budget,
     "slowdisk": _slowdisk,
     "baddisk": _baddisk,
+    "gooddisk": _gooddisk,
     "fulldisk": _fulldisk,
     "down": interface_down,
     "direct": _direct,

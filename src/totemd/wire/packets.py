@@ -99,6 +99,8 @@ FEATURE_LAST_WILL: Final = 8
 """Feature bit in a leave message: the daemon has crashed, and a helper process sent the message on its behalf."""
 FEATURE_HISTORY: Final = 16
 """Feature bit: the sender takes part in replicating the log of cluster events."""
+LEAVE_LACKS_DISK: Final = 16
+"""The same bit in a leave message, which announces no features: the sender leaves because it cannot write."""
 FEATURE_BEATS: Final = 32
 """Feature bit: the sender understands `Beat` packets (keepalives with loss statistics) and `UnorderedUnicast`
 packets.

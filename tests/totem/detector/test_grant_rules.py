@@ -27,6 +27,7 @@ def node(needed=3):
         gone=set(),
         pauses={},
         announced={},
+        start_timeout_s=2.0,
         stored_bound_s=23.0,
         shorten_until=-inf,
         measure_until=-inf,

@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterator, Mapping
 from typing import Final
 
 from totemd.diagnosis.finding import Finding, found, not_applicable, passed, unknown
-from totemd.diagnosis.health.file_checks import without_store
+from totemd.diagnosis.health.file_checks import with_failing_disks, without_store
 from totemd.diagnosis.health.model import Measured
 from totemd.diagnosis.older import unreachable_ports
 from totemd.ha.admin.requests import summary
@@ -228,10 +228,27 @@ def _memory(overview: Overview) -> Iterator[Finding]:
 
 
 def failover_and_disks(state: Measured) -> list[Finding]:
-    """Check `failover`, and add this host's outdated disks, which its runner cannot report."""
+    """Check `failover`, and add what no runner reports: this host's outdated disks, and replicas that cannot write."""
     results = of_services(failover)(state)
     outdated = [found("service_failover.outdated", (state.status.nodeid,), what=disk) for disk in state.outdated_disks]
-    return outdated + [result for result in results if result.failed or not outdated]
+    faults = [*outdated, *_without_writes(state)]
+    return faults + [result for result in results if result.failed or not faults]
+
+
+def _without_writes(state: Measured) -> Iterator[Finding]:
+    """Yield the running services whose next owner could not record its claim in the shared files."""
+    store = state.store
+    if store is None or state.services is None or not (failing := with_failing_disks(store)):
+        return
+    for service in state.services.services:
+        if service.state != State.RUNNING or service.no_takeover:
+            continue
+        able = [copy for copy in store.copies if copy.here and copy.nodeid not in (*failing, service.nodeid)]
+        # With a witness, one replica is enough.
+        suffices = bool(able) if store.witness == "ready" else 2 * len(able) > len(store.copies)
+        culprits = tuple(nodeid for nodeid in failing if nodeid != service.nodeid)
+        if culprits and not suffices:
+            yield replace(found("service_failover.disks", culprits), service=service.name)
 
 
 def _risks(service: ServiceStatus, overview: Overview, all_stopped: set[str]) -> Iterator[Finding]:

@@ -47,6 +47,12 @@ RULES: Final = {
         "restore the missing votes before you stop any node",
         follows=_VOTERS,
     ),
+    "quorum_margin.disk": Rule(
+        "after the failure of another node, quorum would depend on {nodes}, whose daemon cannot write to its disk "
+        "and may have to leave when a node starts",
+        "fix that disk before you stop or restart any node",
+        follows=("state_disk", "restart"),
+    ),
     "quorum_margin.witness": Rule(
         "the cluster depends on {holder:node}, which continued alone with the witness's vote: "
         "recent changes to the shared files may exist only on {holder:node}",
@@ -264,6 +270,13 @@ RULES: Final = {
     "service_failover.memory": Rule(
         "the loss of {nodes}{others} would leave {missing} too little memory for {what}",
         "add memory or a node, stop services, or reduce the memory of services and guests",
+    ),
+    "service_failover.disks": Rule(
+        "service {service} could not fail over: without its node, too few replicas of the shared files could "
+        "write, because the disk of {nodes} fails",
+        "fix that disk; `{command}` shows the fault",
+        "totemctl files status",
+        follows=("files_disk", "state_disk", "restart"),
     ),
     "service_failover.no_takeover": Rule(_NO_TAKEOVER, *_DETAILS),
     "service_failover.voters": Rule(

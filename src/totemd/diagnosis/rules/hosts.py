@@ -140,12 +140,21 @@ RULES: Final = {
         "the state directory {path} of {nodes} is missing", _RUN, "systemctl restart {daemon}", follows=_DISK_FAULTS
     ),
     "restart.state_read_only": Rule(
-        "{path} on {nodes} is on a read-only file system, so the daemon would stop at the next membership change",
+        "{path} on {nodes} is on a read-only file system, so its daemon would not survive a restart",
         *_REMOUNT,
         follows=_DISK_FAULTS,
     ),
     "restart.state_unwritable": Rule(
-        "the daemon of {nodes} cannot store its state: {error}", _RUN, _WRITABLE, follows=_DISK_FAULTS
+        "the daemon of {nodes} cannot store its state, and would not survive a restart: {error}",
+        _RUN,
+        _WRITABLE,
+        follows=_DISK_FAULTS,
+    ),
+    "restart.state_failing": Rule(
+        "the daemon of {nodes} cannot store its state, and would not survive a restart: {error}",
+        "fix the disk of {path}; `{command}` there shows its errors",
+        "dmesg",
+        follows=_DISK_FAULTS,
     ),
     "restart.masked": Rule("{unit} is masked on {nodes}, so it would not start again", _RUN, "systemctl unmask {unit}"),
     "restart.disabled": Rule(

@@ -48,6 +48,12 @@ RULES: Final = {
         "run `totemctl why` on that node; if its daemon was only stopped, run `{command}` there",
         "systemctl start {daemon}",
     ),
+    "left.disk": Rule(
+        "{nodes} had to leave the ring: {nodes:its daemon|their daemons} cannot write to the state directory",
+        "run `{command}` on that node, and repair its disk; the daemon then starts by itself",
+        "totemctl why",
+        root_cause="disk",
+    ),
     "left.reboot": Rule(
         "{nodes} left cleanly, and the host no longer answers: it is rebooting or was shut down",
         "wait for the reboot; if it takes too long, check that host's console",
@@ -334,6 +340,7 @@ RULES: Final = {
     "back.stopped": _past("{nodes} is back; it had been stopped: {reason:reported}"),
     "back.power": _past("{nodes} is back; its host had lost power, or was rebooted without a clean shutdown"),
     "back.crash": _past("{nodes} is back; its daemon had crashed, or was killed"),
+    "back.disk": _past("{nodes} is back; it had left because it could not write to its disk"),
     "back.cut": _past("{nodes} is back; one of its links had been broken in at least one direction"),
     "back.quarantined": _past(
         "{nodes} is back; it had been excluded because the links to it were lossy, slow or flapping"

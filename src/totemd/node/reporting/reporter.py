@@ -84,12 +84,12 @@ class Reporter:
         self._warnings = warnings
         self._boot = boot
         self.history = History(host, lambda: context.now + context.clock_ahead_s(), self._supports_history)
-        self.history.on_stored = lambda error: self.disk("write", error)
         self._repetitions = EventRateLimiter(host)
         self._ring.records.declare(capabilities.HISTORY)
         # Changes accumulated since the last synchronized ring.
         self._cause: Cause | None = None
         self._left: dict[NodeId, Departure] = {}
+        self._diskless: set[NodeId] = set()
         self._joined: set[NodeId] = set()
         self._cuts: list[tuple[NodeId, NodeId]] = []
         self._quorate = False
@@ -163,7 +163,10 @@ class Reporter:
         if before is not None and self._boot and before.details.get("boot"):
             machine = "same" if before.details["boot"] == self._boot else "restarted"
         if last is not None and last.kind != EventKind.STOPPED:
-            text = say("the daemon of {} did not shut down cleanly: it crashed or was killed", mention(me))
+            text = say(
+                "the daemon of {} did not shut down cleanly: it crashed or was killed, or could not write to its disk",
+                mention(me),
+            )
             if machine == "restarted":
                 text = say("the host of {} was powered off or rebooted while the daemon was running", mention(me))
             self.history.note(
@@ -197,6 +200,7 @@ class Reporter:
         if self._cause is None:
             self._cause = change.cause
         self._left.update(zip(change.left, change.departures, strict=False))
+        self._diskless |= self._ring.core.membership.diskless_leavers.intersection(change.left)
         if change.kind is MembershipKind.REGULAR:
             self._joined.update(change.joined)
         elif change.left:
@@ -208,11 +212,12 @@ class Reporter:
         assert membership is not None
         joined, left, cuts = self._joined, self._left, self._cuts
         self._cause, self._joined, self._left, self._cuts = None, set(), {}, []
+        diskless, self._diskless = self._diskless, set()
         quorate, self._quorate = self._quorate, self._host.has_quorum
         if self._records_for_ring() and cause is not None:
             members = membership.members
             joined = joined.intersection(members)
-            text = membership_text(members, joined, left, cuts, cause.text())
+            text = membership_text(members, joined, left, cuts, cause.text(), diskless)
             ways = {way.value: [nodeid for nodeid in left if left[nodeid] is way] for way in Departure}
             details = {
                 "ring": str(membership.ring),
@@ -222,6 +227,8 @@ class Reporter:
                 "cuts": cuts,
                 "cause": {"kind": cause.kind.value, "nodes": cause.nodes, "text": str(cause)},
             }
+            if diskless:
+                details["disk_failed"] = sorted(diskless)
             self._note("membership", EventKind.MEMBERSHIP, text, sorted({*joined, *left}), details)
             if quorate != self._quorate:
                 self._note_quorum()
@@ -358,12 +365,10 @@ class Reporter:
             text = say("the disk of {} is not writable: {}", mention(me), problem)
             details = {"problem": problem, "errno": "", **(self.write_error if how == "write" else {})}
             self._begin("disk", (EventKind.DISK_FAILED, text, (me,), details))
+            self.history.share_unstored()
         elif before and not self._disk:
             del self.standing[EventKind.DISK_FAILED]
             self._note("disk", EventKind.DISK_WORKS, say("the disk of {} is writable again", mention(me)), (me,), {})
-        elif how == "room" and problem is None and self._disk:
-            # Retry the write now, because no other write may happen for days.
-            self.history.store_own_events()
 
     # Warnings
 

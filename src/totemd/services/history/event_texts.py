@@ -40,16 +40,19 @@ def membership_text(
     left: Mapping[NodeId, Departure],
     cuts: Collection[tuple[NodeId, NodeId]],
     cause: str,
+    diskless: Collection[NodeId] = (),
 ) -> str:
     """Return the history text for a membership change: which nodes left and why, which joined, and the new members.
 
     If the members are unchanged, the text gives the `cause` of the new ring. `cuts` are the broken links, as (sender,
-    receiver) pairs.
+    receiver) pairs. `diskless` are the nodes that had to leave because they could not write.
     """
     back = set(joined) & left.keys()
     # Do not describe a node that has already returned as unreachable.
     silent = {nodeid for nodeid in back if left[nodeid] not in (Departure.LEFT, Departure.CRASHED)}
-    parts = list(_departures({nodeid: way for nodeid, way in left.items() if nodeid not in silent}, cuts))
+    parts = [say("{} had to leave, because it cannot write to its disk", mention(each)) for each in sorted(diskless)]
+    others = {nodeid: way for nodeid, way in left.items() if nodeid not in silent and nodeid not in diskless}
+    parts += _departures(others, cuts)
     if came := set(joined) - left.keys():
         parts.append(say("{} joined", listed(came)) if came != set(members) else say("{} formed a ring", listed(came)))
     if silent:

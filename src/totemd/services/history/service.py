@@ -83,8 +83,6 @@ class History:
         self._others_due = inf
         """When the other nodes' events have to be written; infinite if all are on this disk."""
         self._listeners: list[Listener] = []
-        self.on_stored: Callable[[str | None], None] = lambda error: None
-        """Callback after each disk write of this node's history events. It gets None on success, or the error text."""
         self.own = self.logs[host.nodeid] = NodeLog(host.nodeid)
         self._read()
         self.clock = self._dates.begin(self._entries(self.own))
@@ -269,16 +267,20 @@ class History:
     # Persistence
 
     def store_own_events(self) -> None:
-        """Write this node's events to disk. After a failure, call this again when the disk may have recovered."""
+        """Write this node's events to disk."""
         noted = self._noted
 
         def stored(error: str | None) -> None:
             # Replicate the events even if the write failed: the other copies matter all the more then.
             self._stored = max(self._stored, noted)
-            self.on_stored(error)
             self.exchange.send_next()
 
         self._host.persist(own_file(self._host.nodeid), pack(self._entries(self.own)), stored)
+
+    def share_unstored(self) -> None:
+        """Replicate this node's events so far without waiting for the disk, which may hang."""
+        self._stored = self._noted
+        self.exchange.send_next()
 
     def store_others(self) -> None:
         """Write the other nodes' events to disk. Call this at shutdown."""

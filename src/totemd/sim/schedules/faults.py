@@ -24,7 +24,7 @@ schedule names each fault with one of these verbs:
     drift                         the clock runs faster or slower from now on
     slow                          all processing takes longer for a while
     slowdisk                      the disk is slow
-    baddisk                       the disk fails once, and the node has to exit
+    baddisk                       all writes of the daemon fail, until `gooddisk` or its next start
     fulldisk                      the replicated configuration cannot be stored for a while (managed clusters)
     down                          the interface is down for a while: no traffic passes, and the node is notified
     choke                         the send buffers are full: some or all outgoing packets are lost for a while

@@ -385,6 +385,9 @@ class Generator:
             self._add(at_s, "slowdisk", nodeid, self.random.choice((0.0, 0.05, 0.4, 1.0)) * self._unit_s)
         else:
             self._add(at_s, "baddisk", nodeid)
+            if nodeid % 2:
+                self._add(at_s + 2 * self._unit_s, "gooddisk", nodeid)
+            # The node has to leave if its reserved ring numbers run out.
             self.down.add(nodeid)
 
     def _interface(self, at_s: float) -> None:

@@ -341,6 +341,7 @@ ARGUMENTS: Final[dict[str, tuple[bool, int]]] = {
     "budget": (True, 1),
     "slowdisk": (True, 1),
     "baddisk": (True, 0),
+    "gooddisk": (True, 0),
     "fulldisk": (True, 1),
     "down": (True, 1),
     "choke": (True, 2),

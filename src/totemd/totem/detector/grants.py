@@ -130,9 +130,12 @@ def is_covered(core: Core, bound_s: float) -> bool:
     When returning False, also start saving `bound_s`.
     """
     # `bound_s` is the failure timeout plus any planned pause (`totemctl node pause`).
-    if bound_s > max(core.detector.stored_bound_s, core.parameters.silence_s):
-        core.detector.voting.store_bound(bound_s)
-    return bound_s <= max(core.detector.stored_bound_s, core.parameters.silence_s)
+    # A timeout that was raised since the start may be in no file: a node applies a change that it cannot store.
+    detector = core.detector
+    configured_s = min(core.parameters.silence_s, detector.start_timeout_s)
+    if bound_s > max(detector.stored_bound_s, configured_s):
+        detector.voting.store_bound(bound_s)
+    return bound_s <= max(detector.stored_bound_s, configured_s)
 
 
 def needed_bound_s(core: Core) -> float:

@@ -12,7 +12,7 @@ from totemd.totem.capabilities import TOTEMD
 from totemd.totem.core import Core
 from totemd.totem.membership.commit import RING_SEQ_STEP
 from totemd.totem.membership.last_will import counts, encode_leave, renew_will
-from totemd.wire.packets import JOIN_WAITS, Join, Packet
+from totemd.wire.packets import JOIN_WAITS, LEAVE_LACKS_DISK, Join, Packet
 
 ANSWER_S: Final = 0.01
 """Time that a leaving node waits for its leave message to be acknowledged. The wait doubles with each retry."""
@@ -88,7 +88,8 @@ class Farewell:
         self._attempts += 1
         # Use the ring number of a proposal that may be in flight: nodes that wait for its commit token ignore older
         # joins.
-        core.broadcast(encode_leave(core, core.membership.token_ring_seq + RING_SEQ_STEP), to_self=False)
+        features = LEAVE_LACKS_DISK if core.membership.lacks_disk else 0
+        core.broadcast(encode_leave(core, core.membership.token_ring_seq + RING_SEQ_STEP, features), to_self=False)
 
     def _end(self) -> None:
         self._core.membership.join_deadline = inf

@@ -19,6 +19,7 @@ from totemd.wire.packets import (
     JOIN_QUORATE,
     JOIN_UNILATERAL,
     JOIN_WAITS,
+    LEAVE_LACKS_DISK,
     Join,
     encode_join,
 )
@@ -217,6 +218,13 @@ def settle(core: Core) -> None:
         enter_gather(core, next(iter(newcomers.values())))
 
 
+def _note_leave(core: Core, leave: Join) -> None:
+    membership = core.membership
+    (membership.crashed if leave.is_will else membership.leavers).add(leave.system_from)
+    if leave.features & LEAVE_LACKS_DISK and leave.system_from in membership.memb:
+        membership.diskless_leavers.add(leave.system_from)
+
+
 def handle_join(core: Core, join: Join) -> None:
     """Handle a join or leave message, whether from a peer or from this node itself."""
     membership = core.membership
@@ -234,7 +242,7 @@ def handle_join(core: Core, join: Join) -> None:
     if _is_stale(core, join):
         if join.is_leave and sender in membership.memb and membership.state is not State.OPERATIONAL:
             # Other nodes saw the leave first, and a ring without the sender is already being formed.
-            (membership.crashed if join.is_will else membership.leavers).add(sender)
+            _note_leave(core, join)
         return
     if not join.is_leave and (
         join.system_from in membership.join_ring_seqs or len(membership.join_ring_seqs) < PROCESSOR_COUNT_MAX
@@ -248,7 +256,7 @@ def handle_join(core: Core, join: Join) -> None:
         return
     changed = _merge_join_sets(core, join)
     if join.is_leave:
-        (membership.crashed if join.is_will else membership.leavers).add(sender)
+        _note_leave(core, join)
         if changed and membership.state is State.GATHER:
             _raise_join_ring_seq(core)
     if membership.state is State.OPERATIONAL:

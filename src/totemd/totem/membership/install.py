@@ -92,6 +92,7 @@ def _switch_windows(core: Core, last_recovered: int) -> None:
     membership.waiting = membership.unilateral = False
     membership.fresh = membership.fresh and len(membership.new_memb) == 1
     membership.leavers = set()
+    membership.diskless_leavers = set()
     membership.crashed = set()
     membership.received_flg = True
     membership.over = membership.old_ring, core.now + core.parameters.join_timeout_s

@@ -150,6 +150,10 @@ class Membership:
         self.consensus: set[NodeId] = set()
         self.latest_joins: dict[NodeId, Join] = {}
         """The latest join message from each node since this node last entered GATHER."""
+        self.lacks_disk = False
+        """Whether this node is leaving because it cannot write to its disk."""
+        self.diskless_leavers: set[NodeId] = set()
+        """The `leavers` that gave that reason."""
         self.leavers: set[NodeId] = set()
         self.crashed: set[NodeId] = set()
         """Nodes whose crash notice (last will) has arrived since the last ring was installed."""

@@ -62,6 +62,16 @@ def renew(core: Core, *, lost_members: bool) -> None:
     )
 
 
+def retry(core: Core) -> None:
+    """Repeat the latest write, which has failed. Until it succeeds, only the numbers up to `durable` can be used."""
+    _store(core, core.membership.stored.requested)
+
+
+def give_up(core: Core) -> None:
+    """Make this node's leave say that it cannot write to its disk."""
+    core.membership.lacks_disk = True
+
+
 def note_durable(core: Core) -> None:
     """Record that the ring number is now on disk, and release any token that was held back during the write."""
     membership = core.membership
@@ -77,9 +87,12 @@ def _store_ahead(core: Core, seq: int) -> None:
 
     `seq` must not be lower than any ring sequence number that this node has used so far.
     """
+    if seq != core.membership.stored.requested:
+        _store(core, seq)
+
+
+def _store(core: Core, seq: int) -> None:
     stored = core.membership.stored
-    if seq == stored.requested:
-        return
     stored.requested = seq
     # Until the write completes, the disk may hold either number.
     stored.durable = min(stored.durable, seq)

@@ -75,6 +75,14 @@ class Hardware:
             stack.callback(os.close, descriptor := os.open(self._outside, os.O_RDONLY))
             fcntl.ioctl(descriptor, _EXT4_IOC_SHUTDOWN, _WITHOUT_LOG_FLUSH)
 
+    def protect(self, directories: Sequence[str], *, is_protected: bool = True) -> None:
+        """Make all writes below the host's `directories` fail, even to open files; or let them work again."""
+        paths = [f"{self.root}/upper{directory}" for directory in directories]
+        command = ["chattr", "-R", "+i" if is_protected else "-i", *paths]
+        # A temporary file may vanish during the first pass.
+        run(self._holder, command, check=False)
+        run(self._holder, command)
+
     def charged(self, argv: Sequence[str]) -> list[str]:
         """Wrap a command so that it runs within the host's limits."""
         joins = "".join(f"echo 0 >'{cgroup}/tasks'; " for cgroup in self.cgroups.values())
