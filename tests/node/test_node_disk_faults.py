@@ -64,14 +64,15 @@ def test_failed_writes_are_repeated_when_the_disk_is_back():
     assert [event.node for event in recorded(world, 1, "disk_works")] == [SICK]
 
 
-def test_the_others_record_why_a_node_without_ring_numbers_has_left():
+@pytest.mark.parametrize("restarted", [1, 3])
+def test_the_others_record_why_a_node_without_ring_numbers_has_left(restarted):
     world = with_a_bad_disk()
-    world.crash(3)
+    world.crash(restarted)
     world.run(1)
-    world.start(3)
+    world.start(restarted)
     world.run(3)
     assert exits(world) == [SICK]
-    assert any(lacked_disk(SICK, event) for event in recorded(world, 3, "membership"))
+    assert sum(lacked_disk(SICK, event) for event in recorded(world, restarted, "membership")) == 1
     world.start(SICK)
     assert world.run(5, world.whole)
     world.check()

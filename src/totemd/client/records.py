@@ -415,7 +415,7 @@ class FileFault:
 
     `kind` is one of "configuration_invalid", "configuration_not_loaded", "configuration_edited",
     "configuration_unwritable", "key_unusable", "key_changed", "identity", "versions_damaged", "state_unwritable",
-    "state_read_only" and "state_missing". More may be added.
+    "state_read_only", "state_failing" and "state_missing". More may be added.
     """
 
     kind: str

@@ -8,6 +8,7 @@ from totemd.diagnosis.finding import Finding, found, not_applicable, passed, unk
 from totemd.diagnosis.health.model import Measured
 from totemd.diagnosis.witness import members_witness_fault, spare_votes, standby_note
 from totemd.errors import printable
+from totemd.ids import NodeId
 from totemd.limits import CLIENT_BACKLOG_BYTES_MAX
 from totemd.releases import PREVIOUS, program_list
 
@@ -15,6 +16,8 @@ CLOCK_SKEW_S: Final = 10.0
 SLOW_CLIENT_BYTES: Final = CLIENT_BACKLOG_BYTES_MAX // 2
 SLOW_CLIENT_SHARE: Final = 0.1
 """A client is named as slow if its backlog is at least this fraction of the largest one."""
+
+_CANNOT_WRITE: Final = ("state_missing", "state_read_only", "state_unwritable", "state_failing")
 
 NO_PROVIDER: Final = not_applicable("no quorum provider is configured")
 
@@ -45,6 +48,8 @@ def quorum_margin(state: Measured) -> Finding:
     vote_summary = f"{votes.total} of {votes.expected} votes present, {votes.quorum} needed{note}"
     essential = tuple(member.nodeid for member in status.members if member.votes > spare)
     if not essential:
+        if at_risk := _needed_without_disk(state, spare):
+            return found("quorum_margin.disk", at_risk)
         return passed(f"quorum would survive the failure of any one node: {vote_summary}")
     if status.witness is not None and (holder := status.witness.holder) is not None:
         if len(essential) == 1:
@@ -56,6 +61,15 @@ def quorum_margin(state: Measured) -> Finding:
             f"even with all votes present, the failure of one node can cause loss of quorum: {vote_summary}",
         )
     return found("quorum_margin", summary=vote_summary)
+
+
+def _needed_without_disk(state: Measured, spare: int) -> tuple[NodeId, ...]:
+    """Return the members that cannot write, if quorum needs their votes once another member has failed."""
+    hosts = state.host_facts.items()
+    failing = tuple(nodeid for nodeid, host in hosts if any(fault.kind in _CANNOT_WRITE for fault in host.faults))
+    at_risk = sum(member.votes for member in state.status.members if member.nodeid in failing)
+    largest = max((member.votes for member in state.status.members if member.nodeid not in failing), default=0)
+    return failing if at_risk + largest > spare else ()
 
 
 def quorum_device(state: Measured) -> Finding | list[Finding]:

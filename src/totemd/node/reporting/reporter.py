@@ -214,7 +214,9 @@ class Reporter:
         self._cause, self._joined, self._left, self._cuts = None, set(), {}, []
         diskless, self._diskless = self._diskless, set()
         quorate, self._quorate = self._quorate, self._host.has_quorum
-        if self._records_for_ring() and cause is not None:
+        # The ring's recorder may be the node whose start has driven them out. It has not seen them leave.
+        tells_reason = diskless and self._context.nodeid == min(set(membership.members) - joined, default=0)
+        if (self._records_for_ring() or tells_reason) and cause is not None:
             members = membership.members
             joined = joined.intersection(members)
             text = membership_text(members, joined, left, cuts, cause.text(), diskless)
@@ -230,7 +232,7 @@ class Reporter:
             if diskless:
                 details["disk_failed"] = sorted(diskless)
             self._note("membership", EventKind.MEMBERSHIP, text, sorted({*joined, *left}), details)
-            if quorate != self._quorate:
+            if quorate != self._quorate and self._records_for_ring():
                 self._note_quorum()
         self.history.synchronized()
 
