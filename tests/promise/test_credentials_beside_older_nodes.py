@@ -38,7 +38,7 @@ def test_an_older_node_follows_revocations_blocks_a_renewal_and_runs_after_one(f
         assert new.json("token", "revoke", "a")["remaining"] == ["b"]
         new.ctl("token", "revoke", "a", "--descendants")
         wait_for("both revocations", lambda: states() == {"a": "revoked", "b": "revoked"}, 10)
-        assert "Revoked" in new.run("invite", "--revoke", old.ask("invite")["id"])
+        assert "repeat this command there" in new.run("invite", "--revoke", old.ask("invite")["id"], status=1)
         assert "held at 0.4" in new.run("rotate-key", "--node-keys", status=1)
 
         restart(new.python)

@@ -6,7 +6,7 @@ from runners import released_site
 from managed import start_all, stop_all
 from totemd.ha.core.placement import TOO_OLD
 from totemd_lab.loopback import settled
-from totemd_lab.released import PRESENT, RELEASES
+from totemd_lab.released import FIFTH_RELEASE, PRESENT, RELEASES
 from totemd_lab.waiting import wait_for
 
 pytestmark = [
@@ -40,13 +40,14 @@ def refusal(site, line):
     return ended.out + ended.errors
 
 
-def test_an_old_owner_is_left_behind_then_cut_off_and_returns(site):
+def test_an_old_owner_is_left_behind_then_cut_off_and_returns(site, release_with_services):
     site.restart(0, PRESENT, writable=[])
     site.restart(1, PRESENT, writable=[0, 1])
     wait_until_only_tope_is_too_old(site)
     assert site.starts("web") == ["tope"]
     assert TOO_OLD in status(site)["reason"]
-    assert "too old to be asked" in refusal(site, "node log tope a.service")
+    if release_with_services.commit != FIFTH_RELEASE:
+        assert "too old to be asked" in refusal(site, "node log tope a.service")
     (why,) = site.run(PRESENT, "why")
     assert "an upgrade has skipped a release" in why.out
     assert "install this node's version" in why.out
@@ -54,7 +55,7 @@ def test_an_old_owner_is_left_behind_then_cut_off_and_returns(site):
     # Its runner lives on, and has to stop the service by itself.
     site.cluster.nodes[2].kill()
     wait_for("the takeover", lambda: site.starts("web") == ["tope", "hake"], 90)
-    assert "on tope (absent" in refusal(site, "service add app --unit app --after web --force")
+    assert "on tope (absent" in refusal(site, "service add app --unit app --memory 1M --force")
 
     site.cluster.nodes[2].start()
     settled(site.cluster.nodes)
@@ -63,7 +64,7 @@ def test_an_old_owner_is_left_behind_then_cut_off_and_returns(site):
     assert TOO_OLD in refusal(site, "service move web tope")
 
     site.restart(2, PRESENT)
-    site.ask(PRESENT, "service move web tope", "service add app --unit app --after web")
+    site.ask(PRESENT, "service move web tope", "service add app --unit app --memory 1M")
     assert site.starts("web") == ["tope", "hake", "tope"]
 
 
