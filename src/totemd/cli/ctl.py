@@ -943,6 +943,8 @@ Fault sets for long runs (minutes), with production timeouts:
   restarts, announced  restarts or announced pauses, while nodes move from one
                        partition to another
   overlap              rejecting firewalls, restarts and announced pauses
+  timeouts             timeouts are raised and lowered around partitions; if
+                       combined, it is added to the runs of the other sets
   paths                multicast stops, or single unicast paths fail; if
                        combined, it is added to the runs of the other sets
   scarce               slow ports, CPU quotas and lost joins; if combined, it is

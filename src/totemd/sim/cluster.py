@@ -62,6 +62,8 @@ WORKLOAD: Final = frozenset(
         "force",
         "vote",
         "reload",
+        "silence",
+        "outage",
         "rekey",
         "direct",
         "list",

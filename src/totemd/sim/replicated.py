@@ -145,13 +145,13 @@ class Replicated:
 
     # Clients
 
-    def edit(self, token_ms: int, rollback_after_s: int) -> None:
-        """Propose a configuration change that sets the token timeout to `token_ms` on all nodes."""
+    def edit(self, token_ms: int, rollback_after_s: int, key: str = "token") -> None:
+        """Propose a configuration change that sets totem.token, or the timeout `key`, to `token_ms` on all nodes."""
         changes = self.life.node.changes
         assert changes is not None
-        lines = [line for line in changes.current().text.split("\n") if not line.startswith(" token: ")]
+        lines = [line for line in changes.current().text.split("\n") if not line.startswith(f" {key}: ")]
         at = next(number for number, line in enumerate(lines) if line.startswith(" cluster_name"))
-        lines.insert(at, f" token: {token_ms}")
+        lines.insert(at, f" {key}: {token_ms}")
         self.propose("\n".join(lines), rollback_after_s)
 
     def revote(self, nodeid: NodeId, votes: int) -> None:

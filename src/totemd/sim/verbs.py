@@ -64,6 +64,15 @@ def reload(world: Cluster, life: Incarnation, token_ms: float) -> None:
     life.call(lambda: life.node.request_reload(lambda error: None))
 
 
+def _silence(world: Cluster, life: Incarnation, silence_ms: float) -> None:
+    """Set totem.silence: on all nodes of a managed cluster, and otherwise in this node's file."""
+    if life.replicated is not None:
+        life.replicated.edit(int(silence_ms), 30, "silence")
+        return
+    world.set_totem(life.nodeid, "silence", str(int(silence_ms)))
+    life.call(lambda: life.node.request_reload(lambda error: None))
+
+
 def rekey(world: Cluster, life: Incarnation, which: float) -> None:
     """Switch every node's corosync.conf to the encryption options `PROTECTIONS[which]`, and reload on all nodes."""
     for nodeid in world.hosts:
@@ -450,6 +459,7 @@ LIFE_ACTIONS: Final[dict[str, Callable[..., None]]] = {
     "force": force,
     "vote": vote,
     "reload": reload,
+    "silence": _silence,
     "rekey": rekey,
     "edit": _edit,
     "revote": _revote,

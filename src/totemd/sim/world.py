@@ -8,6 +8,7 @@ from totemd.ids import NodeId
 from totemd.limits import MESSAGE_SIZE_MAX, REASSEMBLY_SIZE_MAX
 from totemd.node.held_effects import HELD_EFFECTS_MAX
 from totemd.node.shutdown import LEAVE_TIMEOUT_S
+from totemd.sim import reported_timeout
 from totemd.sim.cluster import WORKLOAD, Cluster
 from totemd.sim.device import POLL_S
 from totemd.sim.history import (
@@ -117,6 +118,7 @@ class World(Cluster):
                 self.instability = self.unfinished()
             elif not self.apart:
                 self._check_group()
+                self._check_timeout(settle_s)
                 if self.schedule.history:
                     self._check_histories()
                 if self.file_checker is not None:
@@ -167,6 +169,14 @@ class World(Cluster):
                 f"more than {LINGER_APART_S:g} s after the last fault"
             )
             self.violated("a ring that works stays", "LST-4", text)
+
+    def _check_timeout(self, settle_s: float) -> None:
+        reported_timeout.check_agreed(self)
+        for action in self.schedule.actions:
+            if action.verb == "outage":
+                reported_timeout.check_by_outages(self, action.node)
+                if not self.run_until(self.now + settle_s, self.settled):
+                    self.instability = self.unfinished()
 
     def _check_group(self) -> None:
         """Check that every node has the correct member list for the workload's cpg group when the simulation ends."""
@@ -252,6 +262,9 @@ class World(Cluster):
         if action.verb == "start":
             if life is None or not life.alive:
                 self.start_daemon(self.hosts[action.node])
+        elif action.verb == "outage":
+            # It follows when the cluster has settled.
+            return
         elif action.verb == "stay":
             self._note_lasting_cuts(float(action.arguments[0]))
         elif action.verb in ("failover", "spared"):

@@ -35,6 +35,7 @@ schedule names each fault with one of these verbs:
     ghost                         the node crashes as soon as it reaches a given phase of forming a ring
     freeze                        totemd-files is not scheduled for a while
     respawn N SECONDS 0           totemd-files is killed and restarts later; the last number is ignored
+    outage N                      after the cluster has settled, N is cut off, to test the reported failure timeout
     accuse                        a node declares a member failed for no reason, as a faulty failure detector would
 
 The following faults affect the network of one node, N (see `impairments.py`). Several can apply at once. They last
@@ -270,6 +271,7 @@ PRESETS: Final[dict[str, Faults]] = {
     "overlap": replace(_LONG, firewalls=2, restarts=4, announcements=3),
     "everything": _EVERYTHING,
     "paths": Faults(additions=frozenset({"paths"})),
+    "timeouts": Faults(additions=frozenset({"timeouts"})),
     "scarce": Faults(additions=frozenset({"scarce"})),
     "bulk": Faults(additions=frozenset({"bulk"})),
     "budgets": Faults(additions=frozenset({"budgets"})),
@@ -331,6 +333,9 @@ def _conflict(union: Faults, chosen: dict[str, Faults]) -> str:
         return (
             "the only fault sets allowed together with 'witness' are 'files', 'sealed', 'paths', 'scarce' and 'admin'"
         )
+    timed = union.machines or union.cuts or union.sick or union.services or "admin" in union.additions
+    if "timeouts" in chosen and timed:
+        return "'timeouts' changes the failure timeout, for which another of these sets has fixed deadlines"
     if len(transports) > 1:
         return f"a ring has one transport, not {' and '.join(sorted(transports))}"
     if union.attacks and "knet" in transports:

@@ -17,6 +17,7 @@ from totemd.sim.schedules.schedule import Schedule
 from totemd.sim.schedules.sequencer_faults import with_lost_sequencer
 from totemd.sim.schedules.service_runs import ServiceRun, service_run
 from totemd.sim.schedules.step_out_runs import StepOutRun
+from totemd.sim.schedules.timeout_changes import with_timeout_changes
 from totemd.sim.schedules.witness_file_runs import WitnessFileRun
 from totemd.sim.schedules.witness_runs import WitnessRun
 
@@ -34,6 +35,8 @@ def generate(seed: int, nodes: tuple[int, int], faults: Faults) -> Schedule:
         return StepOutRun(seed, nodes).schedule()
     if faults.additions & {"bulk", "budgets"}:
         return (bulk_run if "bulk" in faults.additions else budget_run)(seed, nodes, faults)
+    if "timeouts" in faults.additions:
+        return with_timeout_changes(generate(seed, nodes, replace(faults, additions=faults.additions - {"timeouts"})))
     if scarce := faults.additions & _SCARCE_SHARES.keys():
         plain = generate(seed, nodes, replace(faults, additions=faults.additions - scarce))
         return with_scarcity(plain, max(_SCARCE_SHARES[name] for name in scarce))

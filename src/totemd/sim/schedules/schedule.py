@@ -293,6 +293,8 @@ ARGUMENTS: Final[dict[str, tuple[bool, int]]] = {
     "force": (True, 3),
     "vote": (True, 2),
     "reload": (True, 1),
+    "silence": (True, 1),
+    "outage": (True, 0),
     "rekey": (True, 1),
     "list": (True, 2),
     "renumber": (True, 2),

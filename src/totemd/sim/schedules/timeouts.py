@@ -78,7 +78,10 @@ def timeouts_of(schedule: Schedule) -> Timeouts:
     changes = [int(float(action.arguments[0])) for action in schedule.actions if action.verb in ("reload", "edit")]
     token_s = max([schedule.token_ms, *(token_ms + schedule.token_growth_ms for token_ms in changes)]) / 1000
     if "silence" in totem:
-        return Timeouts(token_s, int(totem["silence"]) / 1000)
-    return Timeouts(
-        token_s, MANAGED_FAILURE_S if schedule.managed and "token" not in totem and not changes else token_s
-    )
+        failure_s = int(totem["silence"]) / 1000
+    elif schedule.managed and "token" not in totem and not changes:
+        failure_s = MANAGED_FAILURE_S
+    else:
+        failure_s = token_s
+    later_s = [float(action.arguments[0]) / 1000 for action in schedule.actions if action.verb == "silence"]
+    return Timeouts(token_s, max([failure_s, *later_s]))
