@@ -84,7 +84,8 @@ MEANINGS: Final = {
     "totem.keyfile": "file that contains the key of an encrypted ring",
     "totem.cluster_id": OWN + "marks a managed cluster; written by `totemctl cluster create`",
     "totem.cluster_uuid": "written and used by pcs",
-    "totem.join_port": OWN + "TCP port on which a member accepts nodes that join with a ticket",
+    "totem.join_port": OWN + "TCP port on which a member accepts nodes that join with a ticket. It keeps "
+    "an open port until its tickets have ended",
     "totem.ip_version": "address family to use when a host name resolves to several addresses",
     "totem.ip_dscp": "DSCP value in the IP header of each packet",
     "totem.netmtu": "maximum size of a ring packet in bytes. A packet is one datagram, except with knet, which "
@@ -200,7 +201,7 @@ MEANINGS: Final = {
     "logging.logger_subsys.logfile": ELSEWHERE,
     "logging.logger_subsys.logfile_priority": ELSEWHERE,
     "logging.logger_subsys.syslog_priority": "lowest priority that is logged for this subsystem",
-    "logging.logger_subsys.syslog_facility": ELSEWHERE,
+    "logging.logger_subsys.syslog_facility": "no effect: all subsystems use the facility of section `logging`",
     "logging.logger_subsys.debug": "`on`: log all messages of this subsystem",
     "system.qb_ipc": OWN + "`no`: do not serve corosync's tools and libraries",
     "system.qb_ipc_type": "transport for corosync's libraries: shared memory or sockets",

@@ -44,7 +44,7 @@ SENTENCES = {
     "rejoining to test whether the MTU problem is fixed": Cause(CauseKind.MTU_TRIED),
     "this daemon has lost or gained the right to act for its node": Cause(CauseKind.STANDING),
     "a new membership was requested (runtime.force_gather)": Cause(CauseKind.REQUESTED),
-    "this node's failure timeout was changed": Cause(CauseKind.TIMEOUT_CHANGED),
+    "a changed setting of this node needs a new ring": Cause(CauseKind.RECONFIGURED),
     "node 2, 3 may not join the new ring: not in this node's nodelist": Cause(CauseKind.EXCLUDED, (2, 3)),
     "node 2, 3 was removed from the nodelist": Cause(CauseKind.UNLISTED, (2, 3)),
     "configuration version 7 was received": Cause(CauseKind.VERSION_TAKEN, (), (7,)),

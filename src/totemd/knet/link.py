@@ -127,6 +127,9 @@ class Link:
         self.target = (self.address, settings.port)
         if self.up and settings.mtu_bytes != before.mtu_bytes:
             self._start_mtu_discovery(now, wire)
+        else:
+            # The next search was planned with the old interval.
+            self._search_at += settings.mtu_interval_s - before.mtu_interval_s
         self._reschedule()
 
     def handle_timer(self, now: float, wire: Wire) -> None:

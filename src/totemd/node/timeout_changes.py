@@ -1,4 +1,7 @@
-"""Brings a reloaded failure timeout into force in the ring (protocol/, chapter "Failure detection", [LATE-29])."""
+"""Brings a reloaded failure timeout into force in the ring (protocol/, chapter "Failure detection", [LATE-29]).
+
+Where that takes a new ring, this module forms it. It does the same for a sequencer that a reload has allowed.
+"""
 
 from collections.abc import Callable
 from struct import Struct
@@ -20,7 +23,7 @@ _BODY: Final = Struct("<QI")
 REVIEW_S: Final = 0.02
 """The time between checks while a change waits for the disk, the send queue or the token."""
 RING_DELAY_S: Final = 0.5
-"""How long the other members get to reload too, before this node forms a ring for its new timeout."""
+"""How long the other members get to reload too, before this node forms a ring for its new settings."""
 REPLY_WAIT_S: Final = 3.0
 """The longest time for which a reload waits for its timeout. The members must answer within RESULT_TIMEOUT_S."""
 
@@ -60,7 +63,7 @@ class TimeoutChanges:
     @property
     def is_pending(self) -> bool:
         """Whether this node's timeout, or one that it has heard of, has yet to come into force here."""
-        return self._is_unknown_to_ring or self._core.detector.agreement.is_open
+        return self._is_unknown_to_ring or self._offers_sequencer or self._core.detector.agreement.is_open
 
     def configured(self) -> None:
         """Follow a change of the ring's parameters."""
@@ -110,43 +113,57 @@ class TimeoutChanges:
         return self._own_ms != round(core.detector.timeouts[core.me] * 1000) or self._own_ms != self._told_ms
 
     @property
+    def _offers_sequencer(self) -> bool:
+        """Whether a reload has given this node the capability, which only the record in a new ring can show."""
+        records = self._core.records
+        is_new = capabilities.SEQUENCER in records.own and not records.has(self._core.me, capabilities.SEQUENCER)
+        return is_new and bool(self._core.detector.timeouts)
+
+    @property
     def _told_ms(self) -> int:
         """This node's timeout as the ring will know it when all messages that are on their way have arrived."""
         detector = self._core.detector
         ring_seq, timeout_ms = self._wanted
         return timeout_ms if ring_seq == detector.ring.seq else round(detector.timeouts[self._core.me] * 1000)
 
+    @property
+    def _round(self) -> tuple[int, int]:
+        detector = self._core.detector
+        return detector.ring.seq, detector.agreement.round
+
+    @property
+    def _owes_readiness(self) -> bool:
+        return self._core.me in self._core.detector.agreement.unready and self._round != self._ready
+
     def _review(self) -> None:
         if not self._host.between_rings:
-            self._tell_own_timeout()
+            self._tell_own_settings()
             self._tell_readiness()
         self._end_waits()
-        if self._waiting or (self.is_pending and not self._host.between_rings):
+        has_work = self._is_unknown_to_ring or self._offers_sequencer or self._owes_readiness
+        if self._waiting or (has_work and not self._host.between_rings):
             self._host.set_timer("review", REVIEW_S, self._review)
 
-    def _tell_own_timeout(self) -> None:
+    def _tell_own_settings(self) -> None:
         core, own_ms = self._core, self._own_ms
         ring_seq = core.detector.ring.seq
         if core.detector.timeouts or not self._is_unknown_to_ring:
             self._offers_lease = False
-        if not self._is_unknown_to_ring:
+        if not self._is_unknown_to_ring and not self._offers_sequencer:
             return
-        if own_ms and core.detector.timeouts and core.records.all_have(capabilities.TIMEOUT_CHANGES):
+        takes_messages = bool(core.detector.timeouts) and core.records.all_have(capabilities.TIMEOUT_CHANGES)
+        if own_ms and takes_messages and not self._offers_sequencer:
             if own_ms != self._told_ms and self._host.multicast(encode_step(TIMEOUT_WANTED_FUNCTION, ring_seq, own_ms)):
                 self._wanted = ring_seq, own_ms
         elif self._host.now >= self._configured_at + RING_DELAY_S:
             self._offers_lease = False
-            self._ring.gather_again(Cause(CauseKind.TIMEOUT_CHANGED), self._host.now)
+            self._ring.gather_again(Cause(CauseKind.RECONFIGURED), self._host.now)
 
     def _tell_readiness(self) -> None:
-        detector = self._core.detector
-        step = detector.ring.seq, detector.agreement.round
-        if self._host.between_rings or self._core.me not in detector.agreement.unready or step == self._ready:
+        if self._host.between_rings or not self._owes_readiness or not self._ring.prepare_timeout(self._host.now):
             return
-        if self._ring.prepare_timeout(self._host.now) and self._host.multicast(
-            encode_step(TIMEOUT_READY_FUNCTION, *step)
-        ):
-            self._ready = step
+        if self._host.multicast(encode_step(TIMEOUT_READY_FUNCTION, *self._round)):
+            self._ready = self._round
 
     def _end_waits(self) -> None:
         while self._waiting and (not self.is_pending or self._host.now >= self._waiting[0][0]):

@@ -49,7 +49,7 @@ class CauseKind(Enum):
     STANDING = "standing"
     # Requested by the operator or the configuration
     REQUESTED = "requested"
-    TIMEOUT_CHANGED = "timeout_changed"
+    RECONFIGURED = "reconfigured"
     EXCLUDED = "excluded"
     UNLISTED = "unlisted"
     VERSION_TAKEN = "version_taken"
@@ -88,7 +88,7 @@ _TEMPLATES: Final = {
     CauseKind.MTU_TRIED: "rejoining to test whether the MTU problem is fixed",
     CauseKind.STANDING: "this daemon has lost or gained the right to act for its node",
     CauseKind.REQUESTED: "a new membership was requested (runtime.force_gather)",
-    CauseKind.TIMEOUT_CHANGED: "this node's failure timeout was changed",
+    CauseKind.RECONFIGURED: "a changed setting of this node needs a new ring",
     CauseKind.EXCLUDED: "{nodes} may not join the new ring: not in this node's nodelist",
     CauseKind.UNLISTED: "{nodes} was removed from the nodelist",
     CauseKind.VERSION_TAKEN: "configuration version {0} was received",
