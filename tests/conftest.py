@@ -5,12 +5,14 @@ import os
 import resource
 import sys
 from collections.abc import Generator, Iterator
+from contextlib import nullcontext
 from pathlib import Path
 from typing import Any
 
 import pytest
 from hypothesis import settings
 
+import bare_host
 import compiled_build
 import inherited
 import lanes
@@ -142,7 +144,9 @@ def pytest_runtest_protocol(item: pytest.Item) -> Generator[None, object, object
     """This hook runs before the test's time limit starts, and before its fixtures, which also start daemons."""
     lanes.set_priority(item)
     fork_server.enabled = item.get_closest_marker("forked") is not None
-    with lanes.admission(item):
+    is_basic = markers.suite(markers.of_test(item)) == "basic"
+    programs = bare_host.only_standard_programs() if is_basic else nullcontext()
+    with lanes.admission(item), programs:
         return (yield)
 
 
