@@ -28,11 +28,12 @@ LOCKED_BUILD := PIP_CONSTRAINT=constraints.txt PIP_BUILD_CONSTRAINT=constraints.
 # $(call logged,FILE,COMMAND): write the command's output to the file, and show it only if the command fails.
 logged = mkdir -p $(dir $1) && { $2; } >$1 2>&1 || { cat $1 >&2; exit 1; }
 
-.PHONY: help demo test test-gate test-system test-all test-kernels test-bytecode before-tests before-kernels debian-image quick lint lock compiled bench fuzz mutate chaos man pages docs install uninstall purge deb image image-test clean FORCE
+.PHONY: help demo test test-changed test-gate test-system test-all test-kernels test-bytecode before-tests before-kernels debian-image quick lint lock compiled bench fuzz mutate chaos man pages docs install uninstall purge deb image image-test clean FORCE
 
 help:
 	@echo "make demo    run three local daemons: ordered messages, a crash, quorum lost and regained (no root)"
 	@echo "make test    run lint and the basic tests of every package, with real daemons on loopback (no root, about 6 minutes on two CPUs)"
+	@echo "make test-changed run lint and the basic tests of the packages that differ from the upstream branch, or from BASE=BRANCH"
 	@echo "make test-system  run the system tests: booted hosts, packages, real corosync, chaos, long simulations (root)"
 	@echo "make test-gate    run the part of test-system that CI runs for every change (root)"
 	@echo "make test-kernels run the storage recipes on emulated hosts with their own kernels (root, Debian on x86-64, two idle CPUs, 100 minutes)"
@@ -110,6 +111,13 @@ before-tests: $(VENV)/testable
 
 test: before-tests
 	@$(BIN)/pytest -n $(or $(WORKERS),4) --suite basic $(PYTEST_ARGS)
+
+# pytest exits with 5 if the selected files have only system tests.
+test-changed: lint
+	@paths=$$($(BIN)/python tests/lab/changed.py $(BASE)) || exit; \
+	if [ -z "$$paths" ]; then echo "no tests concern the changes"; exit; fi; \
+	echo "testing" $$paths; \
+	$(BIN)/pytest -n $(or $(WORKERS),4) --suite basic $$paths $(PYTEST_ARGS) || [ $$? = 5 ]
 
 # These tests run daemons and simulations on the compiled build; everything else is tested from source.
 test-gate: SELECTION := --suite system -m gate
