@@ -4,7 +4,7 @@ import pytest
 
 from markers import slow
 from totemd.sim.history import Accepted, Delivered
-from totemd.sim.schedules.schedule import decode_schedule
+from totemd.sim.schedules.schedule import NetworkPath, decode_schedule
 from totemd.sim.world import World
 from totemd.wire.packets import PacketType, unbundled
 from worlds.detector_world import events
@@ -77,3 +77,21 @@ def test_written_limits_are_maximums(monkeypatch, senders, window, messages):
     assert max(unstable, default=0) <= window + 1
     assert max(bursts.values(), default=0) <= messages + 1
     assert unstable if len(senders) == 1 else bursts
+
+
+@pytest.mark.slow
+def test_many_light_senders_are_not_throttled_when_their_turns_slow_the_token():
+    nodes, delay_s, per_s = 32, 0.002, 1000
+    lines = [f"nodes {nodes}", "links 1", "totem silence 1000", "link delay_s 0.00025", "link reordering 0", "calm 60"]
+    lines += [f"at 0 start {nodeid}" for nodeid in range(1, nodes + 1)] + ["at 3 guest 2 50"]
+    count = 2 * per_s // nodes
+    lines += [f"at 4 stream {nodeid} {count} 550 {nodes / per_s}" for nodeid in range(1, nodes + 1)]
+    world = World(decode_schedule("\n".join(lines)))
+    world.run_until(4)
+    # As on overloaded hosts, the rotations are now slower than any that has shown the baseline.
+    world.network.path = NetworkPath(delay_s=delay_s, jitter=0.1, reordering=0)
+    world.run_until(8)
+    accepted = {event.message: event.time for event in events(world, Accepted, 0)}
+    waits = [event.time - accepted[event.message] for event in events(world, Delivered, 4) if event.node == 1]
+    assert len(waits) == nodes * count
+    assert max(waits) < 5 * nodes * delay_s

@@ -1,10 +1,13 @@
-"""What a node may send at a visit of the token ([CONG-6] to [CONG-8]), and how it repairs gaps ([CONG-11])."""
+"""What a node may send at a visit of the token ([CONG-6] to [CONG-8], [CONG-12]), and how it repairs gaps ([CONG-11])."""
 
 from itertools import product
 from math import inf
 from random import Random
 
 from totemd.totem.ordering import gaps, rotation
+from totemd.totem.ordering.sending import send_queued
+from totemd.totem.ordering.state import Outgoing
+from totemd.wire.groups import encode_group_packet
 from totemd.wire.packets import Gap, Mcast
 from worlds.scripted_ring import (
     ALL,
@@ -96,8 +99,8 @@ def test_a_rotation_is_timed_only_if_the_token_cannot_rest_in_it():
             assert node.core.traffic.lap_begun_at == (node.now if visit < timed else inf)
 
 
-def test_a_sender_waits_for_half_a_window_for_two_visits_per_member_unless_it_has_credit():
-    for nodes, others, queued in product((3, 5), (0, 6, 7, 10, 12, 15), (1, 3, 4, 5, 14)):
+def test_bulk_waits_for_half_a_window_for_two_visits_per_member_and_a_shorter_queue_spends_its_credit():
+    for nodes, others, queued in product((3, 5), (0, 6, 7, 10, 12, 15), (1, 3, 4, 5, 12, 13)):
         node = ScriptedNode(nodes, me=2, capable=False)
         traffic = node.core.traffic
         credit = max(3, 12 // nodes)
@@ -107,6 +110,8 @@ def test_a_sender_waits_for_half_a_window_for_two_visits_per_member_unless_it_ha
             expected = [min(room, queued)]
         elif queued <= credit:
             expected = [queued]
+        elif queued <= 12:
+            expected = [credit]
         else:
             expected = [0] * 2 * nodes + [min(6, queued)]
         for count in expected:
@@ -115,7 +120,42 @@ def test_a_sender_waits_for_half_a_window_for_two_visits_per_member_unless_it_ha
             node.visit(fcc=others)
             assert len(node.take(Mcast)) == count
         assert traffic.passed_turns == 0
-        assert traffic.credit_bytes == 1000 * (credit - queued if room < queued <= credit else credit)
+        has_spent = room < queued <= credit or (room < min(6, queued) and queued <= 12)
+        assert traffic.credit_bytes == 1000 * (credit - expected[0] if has_spent else credit)
+
+
+def test_credit_is_spent_from_one_packet_on_and_within_the_own_window():
+    for credit, window, sent in [(1499, 12_000, 0), (1500, 12_000, 1), (3000, 12_000, 3), (3000, 2000, 2)]:
+        node = ScriptedNode(me=2)
+        traffic = node.core.traffic
+        node.send(8, KB)
+        traffic.window.size_bytes, traffic.credit_bytes, traffic.room_bytes = window, credit, -1
+        send_queued(node.core, node.core.ordering.window, 0, 44, operational=True)
+        assert len(node.take(Mcast)) == sent
+
+
+def test_a_large_packet_is_cut_to_the_credit():
+    node = ScriptedNode(me=2, netmtu_bytes=64_000)
+    traffic = node.core.traffic
+    node.core.ordering.queue.append(Outgoing(encode_group_packet(0, 0, [bytes(20_000)]), False, False, True))
+    traffic.window.size_bytes = traffic.shared.size_bytes = 200_000
+    traffic.credit_bytes, traffic.room_bytes = 3000, 0
+    send_queued(node.core, node.core.ordering.window, 0, 44, operational=True)
+    assert 1500 < traffic.own_bytes <= 3000
+
+
+def test_each_sender_beyond_the_eighth_may_slow_a_rotation_by_4_ms_up_to_an_eighth_of_the_failure_timeout():
+    # The baseline is still unknown, so only the turns and the queueing delay count.
+    for senders, silence_s, allowed_s in [(1, 1, 0.06), (8, 1, 0.06), (13, 1, 0.08), (30, 1, 0.176), (30, 0.5, 0.125)]:
+        for lap_s in (allowed_s - 0.002, allowed_s + 0.002):
+            node = ScriptedNode(32, me=32, capable=False, silence_s=silence_s)
+            receive_kilobytes(node, 2)
+            node.visit(fcc=2)
+            node.core.traffic.shared.size_bytes = 20_000
+            node.receive(*[mcast(3 + index, 1 + index % senders, payload=bytes(KB)) for index in range(30)])
+            node.wait(lap_s)
+            node.visit(fcc=30)
+            assert (node.core.traffic.shared.size_bytes > 20_000) == (lap_s < allowed_s)
 
 
 def test_each_visit_earns_a_share_of_the_window_as_credit():

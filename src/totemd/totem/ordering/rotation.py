@@ -9,7 +9,8 @@ from typing import Final
 
 from totemd.ids import NodeId
 from totemd.totem.core import Core
-from totemd.totem.ordering.congestion import PACKET_BYTES
+from totemd.totem.ordering.congestion import PACKET_BYTES, QUEUEING_SHARE
+from totemd.totem.ordering.traffic import PACKETS_PER_WINDOW, payload_limit
 from totemd.totem.ordering.window import Window
 from totemd.wire.packets import OrfToken
 
@@ -17,7 +18,12 @@ IDLE_LAPS_TIMED: Final = 3
 """After more idle rotations the token may rest, and a corosync node would not report for how long."""
 
 PATIENT_LAPS: Final = 2
-"""A node waits for room during this many rotations per member."""
+"""A node with bulk traffic waits for room during this many rotations per member."""
+
+TURN_S: Final = 0.004
+"""The time that a sender's turn may add to a rotation, however little it sends: it wakes every member."""
+FEW_SENDERS: Final = 8
+"""The turns of this many senders fit into the allowed queueing delay."""
 
 
 def token_arrived(core: Core, window: Window, token: OrfToken, seq: int, fcc: int) -> None:
@@ -58,18 +64,32 @@ def _measure_rotation(core: Core, window: Window, token: OrfToken, seq: int, fcc
     missing_packets = max(0, min(new_packets, seq - ordering.aru))
     carried_bytes = received_bytes + resent_bytes + missing_packets * mean_bytes
     nothing_is_missing = token.aru >= traffic.lap_seq and ordering.aru >= seq
-    _note_round(core, carried_bytes, may_grow=nothing_is_missing)
+    _note_round(core, carried_bytes, _turns_s(core, window, seq), may_grow=nothing_is_missing)
     if traffic.shared.is_overflow(resent_bytes):
         traffic.shared.note_overflow(token.aru, seq)
         traffic.window.note_overflow(token.aru, seq)
     return carried_bytes
 
 
-def _note_round(core: Core, carried_bytes: int, *, may_grow: bool) -> None:
+def _turns_s(core: Core, window: Window, seq: int) -> float:
+    """Return the part of the last rotation that is put down to the number of its senders, and not to a queue.
+
+    A smaller window would not save that time. It would only carry less than the senders offer.
+    """
+    lap_seq = core.traffic.lap_seq
+    if seq - lap_seq <= FEW_SENDERS:
+        return 0.0
+    senders = {message.sender for _, message in window.held(lap_seq, min(seq, core.ordering.high))}
+    turns_s = TURN_S * max(0, len(senders) - FEW_SENDERS)
+    failure_timeout_s = core.parameters.silence_s or core.parameters.token_timeout_s
+    return min(turns_s, failure_timeout_s / QUEUEING_SHARE)
+
+
+def _note_round(core: Core, carried_bytes: int, turns_s: float, *, may_grow: bool) -> None:
     traffic = core.traffic
     began_at = traffic.lap_begun_at
     traffic.lap.note(core.now - began_at, carried_bytes)
-    baseline_s = traffic.lap.seconds
+    baseline_s = traffic.lap.seconds + turns_s
     traffic.shared.note_round(began_at, core.now, carried_bytes, baseline_s, may_grow=may_grow)
     # The others' messages say nothing about this node's own uplink.
     has_tested_uplink = 2 * traffic.own_bytes > PACKET_BYTES
@@ -84,13 +104,17 @@ def plan_turn(core: Core) -> None:
     if traffic.room_bytes >= ample_bytes:
         traffic.passed_turns = 0
         return
-    queued_bytes = core.ordering.queued_bytes(ample_bytes)
+    bulk_bytes = max(ample_bytes, traffic.shared.size_bytes)
+    queued_bytes = core.ordering.queued_bytes(bulk_bytes)
+    is_bulk = queued_bytes > bulk_bytes
     is_short_of_room = traffic.room_bytes < min(half_window, queued_bytes)
     can_wait = traffic.passed_turns < PATIENT_LAPS * len(core.membership.memb)
     if traffic.room_bytes < queued_bytes <= traffic.credit_bytes:
         # Small messages wait for nobody's bulk traffic.
         traffic.credit_bytes -= queued_bytes
         traffic.room_bytes = queued_bytes
+    elif is_short_of_room and not is_bulk and traffic.credit_bytes >= PACKET_BYTES:
+        _spend_credit(core)
     elif is_short_of_room and can_wait:
         # Each turn leaves the ports idle while its first packet reaches the switch.
         traffic.room_bytes = 0
@@ -99,6 +123,15 @@ def plan_turn(core: Core) -> None:
         # Senders with larger windows cannot starve this one.
         traffic.room_bytes = max(traffic.room_bytes, half_window)
         traffic.passed_turns = 0
+
+
+def _spend_credit(core: Core) -> None:
+    """Send as much of the queue as the credit covers. Waiting for room could take long: the others' credit fills it."""
+    traffic = core.traffic
+    traffic.room_bytes = min(traffic.credit_bytes, traffic.window.size_bytes)
+    traffic.credit_bytes -= traffic.room_bytes
+    # The first packet of a visit goes out whatever its size, so cut it to the room.
+    core.ordering.next_size(payload_limit(PACKETS_PER_WINDOW * traffic.room_bytes))
 
 
 def take_room(core: Core, size_bytes: int) -> bool:
