@@ -1,4 +1,4 @@
-"""What a node may send at a visit of the token ([CONG-6] to [CONG-8], [CONG-12]), and how it repairs gaps ([CONG-11])."""
+"""What a node may send at a visit of the token ([CONG-6] to [CONG-8], [CONG-12]), and its repairs ([CONG-11])."""
 
 from itertools import product
 from math import inf
