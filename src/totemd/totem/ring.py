@@ -280,7 +280,7 @@ class Ring:
     def set_serves_libcpg(self, serves: bool) -> None:
         """Say whether a libcpg client of this node is in a group, which may make the token order."""
         core = self._core
-        core.sequencing.serves_libcpg = serves
+        core.sequencing.set_serves_libcpg(serves)
         if serves:
             events.want_to_send(core)
 

@@ -266,3 +266,6 @@ class Sequencing:
     def set_detours(self, nodes: Collection[NodeId]) -> None:
         """Replace the set of members to which unicast is lost."""
         self.detours = frozenset(nodes)
+
+    def set_serves_libcpg(self, serves: bool) -> None:
+        self.serves_libcpg = serves
