@@ -110,3 +110,14 @@ def test_the_majority_runs_about_half_of_the_time_beside_a_flapping_node(count, 
     world.run(2 * (down_s + up_s))
     assert share_of_progress(world, 6 * (down_s + up_s)) > 0.4
     assert lost_quorum(world, began) == {count}
+
+
+@pytest.mark.parametrize(("count", "seed"), [(5, 0), (5, 2), (9, 0)])
+def test_a_node_that_gives_up_just_before_its_links_return_does_not_split_the_majority(count, seed):
+    world = ring(count, seed, silence=1000)
+    began = world.now
+    down_s = 0.9 * timing_of(world).lease_s
+    world.impairments.apply("flap", count, world.now, down_s, 2)
+    world.run(down_s + 2)
+    share_of_progress(world, 8 * (down_s + 2))
+    assert lost_quorum(world, began) <= {count}

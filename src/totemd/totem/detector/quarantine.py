@@ -156,7 +156,7 @@ class Quarantine:
         # cable.
         case = self.cases[nodeid]
         case.strikes += 1
-        if case.strikes == 1 and case.reason is Reason.SILENT:
+        if case.strikes == 1 and case.reason in (_OUTAGES if case.is_short else (Reason.SILENT,)):
             return
         if case.is_short:
             # The ring gets as much time to work as the removal has cost it. The time since the last return counts.

@@ -442,12 +442,15 @@ def _merge(core: Core, join: Join) -> None:
                 membership.failed[nodeid] = None
             elif nodeid not in join.failed_list and not admission.admit(core, nodeid):
                 membership.failed[nodeid] = None
+                _note_refusal(core)
     if core.me in join.failed_list:
         # The sender has given us up, so we cannot share a ring now. The side without a majority yields.
         if sender != core.me and sender in membership.proc:
             membership.failed[sender] = None
             if sender in membership.memb and not join.flags & JOIN_UNILATERAL:
                 membership.unilateral = True
+            elif sender not in membership.memb:
+                _note_refusal(core)
     elif join.flags & JOIN_UNILATERAL and sender in membership.memb and _is_outvoted(core, join):
         membership.failed[sender] = None
     elif sender in membership.memb or (join.flags & JOIN_QUORATE and not admission.is_strict(core)):
@@ -462,6 +465,13 @@ def _merge(core: Core, join: Join) -> None:
                 if leaves_out and not is_late(core, nodeid, 0):
                     # That node's own leave may be lost, and its packets from this ring may still be in flight.
                     membership.farewells[nodeid] = membership.ring.seq + 1, core.now + core.parameters.join_timeout_s
+
+
+def _note_refusal(core: Core) -> None:
+    """Mark the failed list as unilateral if a ring without a majority has just added an outside node to it."""
+    # The majority may still take this node for a member, and would otherwise adopt its verdict.
+    if not core.detector.is_majority(core.membership.memb):
+        core.membership.unilateral = True
 
 
 def _is_outvoted(core: Core, join: Join) -> bool:
