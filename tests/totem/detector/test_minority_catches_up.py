@@ -8,16 +8,13 @@ import pytest
 from markers import slow
 from totemd.sim.history import Configured, Delivered, QuorumChanged
 from totemd.wire.packets import PacketType
-from worlds.detector_world import events, formed, links_of
+from worlds.detector_world import events, formed, links_of, stall
 
 
 @pytest.mark.parametrize("seed", [*range(3), *slow(*range(3, 40))])
 def test_a_message_that_only_one_node_of_the_minority_has(seed):
     random = Random(seed)
-    world = formed(5, seed)
-    for life in world.living:
-        life.call(partial(life.node.ring.set_serves_libcpg, True))
-    world.run(1)
+    world = serving_libcpg(5, seed)
     first, second, sender = random.sample(sorted(world.hosts), 3)
     began = world.now
     transmit = world.transmit
@@ -36,4 +33,62 @@ def test_a_message_that_only_one_node_of_the_minority_has(seed):
     assert world.heard(first) == world.heard(second) != []
     seen = [event for event in events(world, Delivered | QuorumChanged | Configured, began) if event.node == first]
     assert [type(event) for event in seen[:3]] == [Delivered, QuorumChanged, Configured]
+    world.check()
+
+
+def serving_libcpg(count, seed):
+    world = formed(count, seed)
+    for life in world.living:
+        life.call(partial(life.node.ring.set_serves_libcpg, True))
+    world.run(1)
+    return world
+
+
+def write_everywhere(world, seconds):
+    for _ in range(round(seconds / 0.05)):
+        for nodeid, host in world.hosts.items():
+            if host.busy_until <= world.now:
+                world.send(nodeid)
+        world.run(0.05)
+
+
+def delivered_without_lease(world, nodeid, began):
+    """Return what a node has delivered without quorum in a ring with a majority, and whether it has lost quorum."""
+    found = []
+    is_quorate = has_majority = True
+    has_lost = False
+    for event in events(world, Delivered | QuorumChanged, began):
+        if event.node != nodeid:
+            continue
+        if isinstance(event, QuorumChanged):
+            is_quorate = event.quorate
+            has_majority = 2 * len(event.members) > len(world.hosts)
+            has_lost |= not is_quorate
+        elif has_majority and not is_quorate:
+            found.append(event)
+    return found, has_lost
+
+
+@pytest.mark.parametrize("seed", [*range(2), *slow(*range(2, 30))])
+def test_a_daemon_that_stalls_beyond_its_lease(seed):
+    random = Random(seed)
+    world = serving_libcpg(3, seed)
+    began = world.now
+    write_everywhere(world, 0.1)
+    world.send(1, count=3)
+    world.run(random.uniform(0, 0.002))
+    # If all stall, the ring may go on afterwards.
+    stalled = random.choice(((2,), (3,))) if seed % 2 else (1, 2, 3)
+    for nodeid in stalled:
+        stall(world, nodeid, random.uniform(1.7, 2.5))
+    write_everywhere(world, 3)
+    assert world.run(20, lambda: world.whole() and all(life.process.settled for life in world.living))
+    for nodeid in stalled:
+        found, has_lost = delivered_without_lease(world, nodeid, began)
+        assert has_lost
+        if len(stalled) > 1:
+            # A recovery must deliver what the node's companions have delivered.
+            recoveries = {event.time for event in events(world, Configured, began) if event.node == nodeid}
+            found = [event for event in found if event.time not in recoveries]
+        assert found == []
     world.check()

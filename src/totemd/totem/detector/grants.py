@@ -55,13 +55,30 @@ def report(core: Core) -> None:
         detector.deadline = min(detector.deadline, detector.lease_deadline)
     if counted != detector.counted:
         detector.counted = counted
+        had_quorum = detector.voting.claims_quorum()
         detector.voting.count_only(counted, () if lease.forfeited else lease.withheld)
+        _review_messages(core, had_quorum=had_quorum)
     if counted is None:
         return
     detector.wake(now)
     forming = membership.state is not State.OPERATIONAL
     if forming and not lease.forfeited and not detector.voting.claims_quorum():
         lease.forfeit()
+
+
+def _review_messages(core: Core, *, had_quorum: bool) -> None:
+    """Keep messages from libcpg clients while only the lease denies the ring its quorum ([SEQ-37]).
+
+    corosync never delivers a message without quorum in a ring that has the votes. To the ring they are simply lost.
+    """
+    detector = core.detector
+    if detector.counted is None or detector.voting.claims_quorum():
+        detector.takes_no_messages_until = -inf
+        return
+    serves_libcpg = core.parameters.token_for_libcpg and core.sequencing.serves_libcpg
+    if had_quorum and serves_libcpg and not core.ordering.waiting_trans_ack:
+        # The limit keeps a ring going that lacks quorum for another reason too, such as a lost quorum device.
+        detector.takes_no_messages_until = core.now + detector.timing.lease_s
 
 
 def may_grant(core: Core, holder: NodeId) -> bool:

@@ -151,6 +151,7 @@ def ring_installed(core: Core) -> None:
     timeout_change.promise(core, timeout_change.target_s(core))
     detector.enabled = bool(members)
     detector.guards = len(members) > 1
+    detector.takes_no_messages_until = -inf
     detector.lease.install(members, membership.ring.seq, membership.trans, membership.recovery.withheld)
     detector.pauses = {nodeid: until for nodeid, until in detector.pauses.items() if nodeid in members and until > now}
     # A pause ends with its node's return. That node itself sees the majority leave or arrive.

@@ -121,6 +121,8 @@ class Detector:
         """Whether the failure detector may declare nodes failed."""
         self.guards = False
         """Whether the installed ring uses totemd's failure detector and has other members for this node to monitor."""
+        self.takes_no_messages_until = -inf
+        """Until then, or until it has quorum again, a node whose lease has just ended takes and sends no message."""
         self.announced: dict[NodeId, tuple[float, bool]] = {}
         """When each announced pause ends, and whether its node asked the ring to wait. It may have left the ring."""
         self.pauses: dict[NodeId, float] = {}

@@ -35,7 +35,7 @@ def take_in_order(
     rep, ring_seq = ring.rep, ring.seq
     seq = ordering.aru
     end = min(len(datagrams), begin + window.released + SEQUENCE_WINDOW - 1 - seq)
-    if ordering.high != seq:
+    if ordering.high != seq or core.now < core.detector.takes_no_messages_until:
         return 0
     at = begin
     while at < end:

@@ -12,7 +12,7 @@ def handle_message(core: Core, message: Mcast) -> None:
     membership, ordering = core.membership, core.ordering
     state = membership.state
     if state is State.OPERATIONAL or (state is State.GATHER and not membership.saved):
-        if ordering.window.add(message.seq, message):
+        if core.now >= core.detector.takes_no_messages_until and ordering.window.add(message.seq, message):
             _new_message(core, message)
     elif state is State.RECOVERY and ordering.recovery_window.add(message.seq, message):
         ordering.high = max(ordering.high, message.seq)

@@ -70,7 +70,8 @@ def handle_token(core: Core, token: OrfToken) -> None:
     # A token that has rested beside a sequencer must go round once, to show that no member has been cut off.
     has_rested = core.sequencing.token_is_idle
     seq = terms.token_arrived(core, token) if operational else token.seq
-    may_send = not operational or not (core.sequencing.is_active or has_rested)
+    awaits_lease = core.now < core.detector.takes_no_messages_until
+    may_send = not operational or not (core.sequencing.is_active or has_rested or awaits_lease)
     note_idleness(core, seq)
     retrans_flg = note_rotation(core, token.retrans_flg, token.aru, token.seq)
     if not operational and core.now - ordering.progress_at > 2 * core.parameters.token_timeout_s:
