@@ -26,7 +26,7 @@ from worlds.small_configuration import small_configuration
 
 pytestmark = pytest.mark.realtime
 
-SILENCE = (("silence", "1000"),)
+SILENCE = (("silence", "1000"), ("quarantine_wait", "300000"))
 CONFIGURATION = small_configuration("192.0.2.1", "192.0.2.2", "192.0.2.3")
 
 
