@@ -464,7 +464,7 @@ RENAMED = {
     "client.protocol": {"OtherEnd": "ServerInfo"},
     "config.model": {"LogPlaces": "LogDestinations"},
     "config.reload": {"judge_quorum": "evaluate_quorum"},
-    "config.timing": {"doubts": "warnings"},
+    "config.timing": {"WAIT_MAX_S": "MANAGED_QUARANTINE_WAIT_S", "doubts": "warnings"},
     "config.transport": {"is_pattern": "is_example_configuration"},
     "config.uidgid": {"PAGE_USER": "WEB_USER"},
     "daemon.batching": {
@@ -1028,6 +1028,7 @@ MOVED_NAMES = {
     },
     "presentation.terminal.secret_words": {"admin.secrets": "without_secrets"},
     "sim.checkers.configurations": {"_retired": "REGULAR"},
+    "sim.checkers.majority": {"sim.history": "LATE_SHARE_MAX"},
     "sim.incarnation": {"node.held_effects": "PENDING_EFFECTS_MAX"},
     "sim.schedules.generate": {
         "sim.schedules.generator": "EVERYDAY_TOKEN_MS HEALTHY_S STAY_TOKENS TOKEN_COEFFICIENT_MS TOKEN_MS"
@@ -1043,7 +1044,7 @@ MOVED_NAMES = {
         "totem.ordering.state": "LAP_ANSWER_S LAP_PATIENCE Outgoing",
     },
     "totem.detector.heartbeats": {"totem.core": "FULL_SIZE_MAX"},
-    "totem.detector.quarantine": {"totem.detector.timing": "PROBATION_HEARTBEATS"},
+    "totem.detector.quarantine": {"config.timing": "WAIT_MAX_S", "totem.detector.timing": "PROBATION_HEARTBEATS"},
     "totem.membership.gather": {"totem.membership.timeouts": "consensus_expired"},
     "totem.membership.recovery": {"totem.ordering.state": "UNSET_TOKEN_SEQ"},
     "totem.ordering.hold": {"totem.ordering.token": "show_aru update_token_aru"},

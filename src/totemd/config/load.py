@@ -164,7 +164,7 @@ def _read_totem(
             raise section.error("silence", text)
     # Without a quorum lease, a node that is cut off would still be quorate when it delivers its last submissions.
     direct = direct and silence_s > 0
-    usual_wait_ms = timing.MANAGED_QUARANTINE_WAIT_MS if "cluster_id" in section.values else 0
+    usual_wait_ms = 1000 * timing.MANAGED_QUARANTINE_WAIT_S if "cluster_id" in section.values else 0
     parameters = timing.parameters(
         times,
         netmtu=netmtu,

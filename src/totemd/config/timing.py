@@ -42,7 +42,7 @@ MANAGED_FAILURE_TIMEOUT_S = {TimeoutSource.MANAGED: 1.0, TimeoutSource.MANAGED_G
 These apply if totemd manages corosync.conf and totem.token is not set.
 """
 FAILURE_TIMEOUT_MAX_S = 86400.0
-MANAGED_QUARANTINE_WAIT_MS = 300_000
+MANAGED_QUARANTINE_WAIT_S = 300.0
 
 _WITH_MINIMUM = ("max_network_delay", "token", "token_retransmit", "join", "consensus", "merge", "downcheck")
 _MESSAGES_BYTES_MAX = 256000

@@ -7,11 +7,14 @@ Events are ordered by time. The events of one daemon process keep the order in w
 """
 
 from enum import Enum
-from typing import TypeAlias
+from typing import Final, TypeAlias
 
 from totemd.ids import NodeId, RingId
 from totemd.record import record
 from totemd.totem.api import MembershipKind
+
+LATE_SHARE_MAX: Final = 0.05
+"""The share of a healthy majority's messages that may be late ([QUAR-1])."""
 
 # Node ids are not enough, because virtual synchrony treats a restarted node as a different process.
 LifeId: TypeAlias = int
@@ -336,7 +339,7 @@ class Limits:
     """A timeline of which nodes were running without stalls or network faults, with one entry per change."""
     delivery_s: float = 0.0
     """The longest time that the delivery of a message may take among healthy nodes that form a majority."""
-    late_share: float = 0.05
+    late_share: float = LATE_SHARE_MAX
     """The share of that majority's messages that may take longer."""
     refusals: tuple[tuple[float, NodeId], ...] = ()
     """The occasions on which a daemon rejected a client's multicast request, as (time, node id)."""

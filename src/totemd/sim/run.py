@@ -10,7 +10,7 @@ from totemd.sim.checkers import check_all
 from totemd.sim.device import configured_votes
 from totemd.sim.drbd.world import DrbdWorld
 from totemd.sim.health import GRACE_TIMEOUTS
-from totemd.sim.history import History, Limits, Violation
+from totemd.sim.history import LATE_SHARE_MAX, History, Limits, Violation
 from totemd.sim.impairments import IMPAIRMENT_ACTIONS
 from totemd.sim.scarcity.allowances import scarce_delivery_s, slow_port_periods
 from totemd.sim.schedules.faults import Faults
@@ -32,11 +32,11 @@ SETTLE_CHANGES_S: Final = 60.0
 
 # This covers the longest quarantine, and the link test that the node must pass before it rejoins.
 SETTLE_QUARANTINE_S: Final = 330.0
+"""Extra time that a simulated cluster gets to recover if a node may have been kept out of the ring for bad links."""
 SETTLE_SHORT_QUARANTINE_S: Final = 20.0
-LATE_SHARE: Final = 0.05
+
 LATE_SHARE_BESIDE_FLAPPING: Final = 1 / 3
 """A short quarantine readmits a flapping node, which then stalls the ring again ([QUAR-9])."""
-"""Extra time that a simulated cluster gets to recover if a node may have been kept out of the ring for bad links."""
 
 SETTLE_PER_NODE_S: Final = 0.5
 """Extra recovery time per node after the last fault, because the nodes may be declared failed one after another."""
@@ -127,7 +127,7 @@ def limits_of(world: World) -> Limits:
         delivery_s=(timeouts.slow_delivery_s if delays else timeouts.failure_s)
         + _sending_s(schedule)
         + scarce_delivery_s(schedule),
-        late_share=LATE_SHARE_BESIDE_FLAPPING if flaps and has_short_quarantine(schedule) else LATE_SHARE,
+        late_share=LATE_SHARE_BESIDE_FLAPPING if flaps and has_short_quarantine(schedule) else LATE_SHARE_MAX,
         refusals=tuple(world.health.refusals),
         impaired=(*world.impairments.periods, *slow_port_periods(schedule)),
         oversize_drops=tuple(world.impairments.oversize_drops),
