@@ -211,7 +211,8 @@ def test_a_full_disk_and_a_bad_config_are_reported_until_fixed(cluster):
     assert (file.cause, file.nodes) == ("file", (2,))
     assert file.sentence.endswith("line 3: no section totme")
     node.disk_looked_at(None, cluster.now)
-    cluster.set_totem(2, "token", "1100")
+    # A new token timeout on one node would rightly cause a warning of its own.
+    cluster.set_totem(2, "window_size", "60")
     node.configuration_read(cluster.configuration(2), cluster.now)
     cluster.run(1.0)
     assert first(cluster).cause == "configuration"
