@@ -1,6 +1,10 @@
 """What totem.direct_token means in plain and managed rings, and what programs read of it."""
 
+from types import SimpleNamespace
+
 import pytest
+
+from totemd.admin.configuration.settings import get_setting
 
 MANAGED = f"cluster_id: {'5ea':0<32}\n"
 
@@ -24,3 +28,14 @@ def test_the_meaning_of_each_value(load_conf, conf, written, cluster, is_enabled
     assert configuration.totem.token_for_libcpg is token_for_libcpg
     entry = configuration.entries.get("totem.direct_token")
     assert (entry and entry.value) == in_cmap
+
+
+@pytest.mark.parametrize(("written", "value"), [("", None), ("auto", "yes"), ("yes", "yes"), ("no", "no")])
+def test_config_get_shows_yes_or_no(conf, written, value):
+    line = f"direct_token: {written}" if written else ""
+    shown = SimpleNamespace(text=conf(totem=f"{MANAGED}{line}"), version=1)
+    session = SimpleNamespace(
+        daemon=SimpleNamespace(config_show=lambda: shown), is_local=True, observer=None, identity=None
+    )
+    setting = get_setting(session, "totem.direct_token")
+    assert (setting.value, setting.default) == (value, "yes")

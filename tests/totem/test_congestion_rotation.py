@@ -146,7 +146,8 @@ def test_a_large_packet_is_cut_to_the_credit():
 
 def test_each_sender_beyond_the_eighth_may_slow_a_rotation_by_4_ms_up_to_an_eighth_of_the_failure_timeout():
     # The baseline is still unknown, so only the turns and the queueing delay count.
-    for senders, silence_s, allowed_s in [(1, 1, 0.06), (8, 1, 0.06), (13, 1, 0.08), (30, 1, 0.176), (30, 0.5, 0.125)]:
+    cases = [(1, 1, 0.06), (8, 1, 0.06), (13, 1, 0.08), (30, 1, 0.176), (30, 0.5, 0.125), (13, 0, 0.08)]
+    for senders, silence_s, allowed_s in cases:
         for lap_s in (allowed_s - 0.002, allowed_s + 0.002):
             node = ScriptedNode(32, me=32, capable=False, silence_s=silence_s)
             receive_kilobytes(node, 2)
@@ -156,6 +157,17 @@ def test_each_sender_beyond_the_eighth_may_slow_a_rotation_by_4_ms_up_to_an_eigh
             node.wait(lap_s)
             node.visit(fcc=30)
             assert (node.core.traffic.shared.size_bytes > 20_000) == (lap_s < allowed_s)
+
+
+def test_the_senders_of_an_earlier_rotation_do_not_excuse_a_slow_one():
+    node = ScriptedNode(32, me=32, capable=False, silence_s=1)
+    node.receive(*[mcast(sender, sender, payload=bytes(KB)) for sender in range(1, 31)])
+    node.visit(fcc=30, aru=0, aru_addr=1)
+    node.core.traffic.shared.size_bytes = 20_000
+    receive_kilobytes(node, 30)
+    node.wait(0.07)
+    node.visit(fcc=30)
+    assert node.core.traffic.shared.size_bytes == 20_000
 
 
 def test_each_visit_earns_a_share_of_the_window_as_credit():

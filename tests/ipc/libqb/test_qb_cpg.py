@@ -286,6 +286,14 @@ def test_a_join_is_refused_while_the_last_departure_is_unread(world: World, has_
     assert client.join(b"g") == (0, Code.OK if has_read else Code.EXIST)
 
 
+def test_a_new_ring_during_a_leave_does_not_count_as_its_departure(world: World) -> None:
+    client = joined(world, b"g")
+    assert client.leave(b"g") == (1, Code.OK)
+    client.front.push(TotemMembershipChanged(RingId(1, 8), (1,)))
+    world.settle()
+    assert client.join(b"g") == (0, Code.EXIST)
+
+
 def test_a_stopping_daemon_does_not_deny_a_membership(world: World) -> None:
     client = joined(world, b"g")
     world.services.cpg.dismiss(lambda: None)

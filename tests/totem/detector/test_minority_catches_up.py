@@ -1,13 +1,14 @@
 """A minority gives libcpg clients no message between the end of its quorum lease and the membership change."""
 
 from functools import partial
+from itertools import pairwise
 from random import Random
 
 import pytest
 
 from markers import slow
 from totemd.sim.history import Configured, Delivered, QuorumChanged
-from totemd.wire.packets import PacketType
+from totemd.wire.packets import PacketType, decode_packet
 from worlds.detector_world import events, formed, links_of, stall
 
 
@@ -34,6 +35,32 @@ def test_a_message_that_only_one_node_of_the_minority_has(seed):
     seen = [event for event in events(world, Delivered | QuorumChanged | Configured, began) if event.node == first]
     assert [type(event) for event in seen[:3]] == [Delivered, QuorumChanged, Configured]
     world.check()
+
+
+def test_only_the_minority_asks_once_per_heartbeat_interval_for_all_after_its_first_gap():
+    world = serving_libcpg(5, 0)
+    core = world.lives[4].node.ring.core
+    interval_s = core.detector.timing.interval_s
+    ring = core.membership.ring
+    first_missing = core.ordering.aru + 1
+    requests = []
+    transmit = world.transmit
+
+    def note_requests(host, target, data, *, unicast):
+        if data[3] == PacketType.GAP and decode_packet(data).ring == ring:
+            requests.append((world.now, target, decode_packet(data)))
+        transmit(host, target, data, unicast=unicast)
+
+    world.transmit = note_requests
+    world.network.blocked = links_of(world, {4, 5}, "both")
+    core.ordering.high += 3
+    assert world.run(4, lambda: not core.detector.voting.claims_quorum())
+
+    assert {(gap.sender, target) for _, target, gap in requests} == {(4, 5), (5, 4)}
+    assert {(gap.first, gap.count) for _, _, gap in requests} == {(first_missing, 44)}
+    times = [time for time, _, gap in requests if gap.sender == 4]
+    assert len(times) > 1
+    assert all(later - earlier > 0.99 * interval_s for earlier, later in pairwise(times))
 
 
 def serving_libcpg(count, seed):

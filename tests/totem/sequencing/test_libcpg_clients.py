@@ -5,6 +5,7 @@ from random import Random
 import pytest
 
 from markers import slow
+from totemd.config.model import CmapEntry, CmapType
 from totemd.sim.history import Delivered, GroupChanged, QuorumChanged
 from totemd.sim.process import Guest
 from worlds.detector_world import events, links_of
@@ -91,6 +92,15 @@ def test_a_written_yes_keeps_the_sequencer_until_a_reload_removes_it():
         world.set_totem(2, "direct_token", word)
         life.call(lambda: life.node.request_reload(lambda error: None))
         assert has_sequencer(world) == is_expected
+
+
+def test_the_token_goes_on_ordering_after_a_timeout_is_set_in_the_cmap():
+    world = formed(3)
+    join(world, 2, connect(world, 2))
+    life = world.lives[2]
+    life.call(lambda: life.node.cmap.set("totem.join", CmapEntry(CmapType.U32, 66)))
+    assert not has_sequencer(world)
+    assert life.node.configuration.totem.join_timeout_s == 0.066
 
 
 def test_the_token_goes_on_ordering_in_the_next_ring():
