@@ -6,6 +6,7 @@ import subprocess
 import sys
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 
@@ -120,6 +121,20 @@ def test_a_constant_from_an_indirect_import_is_compiled_in_again(project):
 def test_a_changed_source_is_compiled_again(project, file, text, compiled):
     append(project.root / file, text)
     assert project.build() >= compiled
+
+
+def test_an_object_file_is_compiled_again_after_a_change_to_its_header(tmp_path, compiler):
+    cache = Cache(tmp_path / "cache")
+
+    def compiled(directory, word):
+        write(directory, {"one.c": '#include "word.h"\nchar word[] = WORD;\n', "word.h": f'#define WORD "{word}"\n'})
+        extension = SimpleNamespace(sources=[directory / "one.c"], extra_compile_args=[], include_dirs=[])
+        with cache.writing():
+            compiling._compile_c([extension], directory, "tools", cache)
+        return (directory / "one.o").read_bytes()
+
+    assert b"herring" in compiled(tmp_path / "first", "herring")
+    assert b"mackerel" in compiled(tmp_path / "second", "mackerel")
 
 
 @pytest.fixture
