@@ -3,8 +3,8 @@
 import pytest
 
 from totemd_lab.parity.records import Client, Played, Record
-from totemd_lab.parity.rules import RULES, judge
-from totemd_lab.parity.schedule import Outage, Reload, Restart, Round, draw_round
+from totemd_lab.parity.rules import RULES, judge, lone_writes
+from totemd_lab.parity.schedule import Outage, Reload, Restart, Round, Stall, draw_round
 
 PLAN = Round(0, "knet", 1875, (1, 1, 1))
 TIMEOUT_S = 2.0
@@ -97,6 +97,27 @@ def test_a_restart_ends_only_the_connections_of_its_node():
     restart = [Restart(3, True, 8.0, 0.0)]
     assert broken(record(lost, steps=restart)) == set()
     assert broken(record(lost, first=lost, steps=restart)) == {"connections_last"}
+
+
+@pytest.mark.parametrize(("receivers", "lone"), [((4, 5), 1), ((1, 4, 5), 0)])
+def test_a_write_is_lone_unless_another_side_gets_it(receivers, lone):
+    plan = Round(0, "knet", 1875, (1, 1, 1, 1, 1))
+    clients = {node: Client() for node in plan.nodes}
+    for node in receivers:
+        clients[node].feed("0 quorum 1 4 1,2,3,4,5\n0 drained\n0 ring 4 1,2,3,4,5\n2 write 5 1 0\n")
+    played = Played(Outage(((4, 5), (1, 2, 3)), 8.0, 0.0), TIMEOUT_S, 1.0, 9.0, 10.0)
+    assert len(lone_writes(Record(plan, clients, [played]), played)) == lone
+
+
+def test_a_stall_excuses_only_its_node():
+    stall = [Stall(3, 8.0, 0.0)]
+    assert broken(record(steps=stall)) == set()
+    assert broken(record(first=f"{LEASE_ENDS}; {MAJORITY}", steps=stall)) == {"majority_stays"}
+
+
+def test_a_reload_must_not_cost_quorum_in_the_rest_after_it():
+    late = record(f"0.7 quorum 0 4 1,2,3; 0.8 quorum 1 4 1,2,3; {SPLIT}", steps=[Reload(1, None, 0.0), CUT])
+    assert [(finding.rule, finding.step) for finding in judge(late)] == [("majority_stays", 0)]
 
 
 def test_only_a_node_that_has_failed_before_may_be_absent_much_longer():

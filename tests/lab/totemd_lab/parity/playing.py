@@ -13,7 +13,7 @@ from totemd_lab.configuration import RingSettings, write_key
 from totemd_lab.namespaces import NamespaceCluster
 from totemd_lab.parity.records import Client, Played, Record
 from totemd_lab.parity.rules import RETURN_S
-from totemd_lab.parity.schedule import COEFFICIENT_MS, Outage, Reload, Restart, Round, Step
+from totemd_lab.parity.schedule import COEFFICIENT_MS, Outage, Reload, Restart, Round, Stall, Step
 from totemd_lab.places import PYTHON, LabError, Process
 
 SOURCE = Path(__file__).with_name("writers.c")
@@ -109,10 +109,12 @@ class _Player:
         recovered = self._wait_whole(repaired, PATIENCE_S)
         return Played(step, self._timeout_s, begun, repaired, time.monotonic(), recovered)
 
-    def _fault(self, step: Outage | Restart) -> AbstractContextManager[None]:
+    def _fault(self, step: Outage | Restart | Stall) -> AbstractContextManager[None]:
         if isinstance(step, Outage):
             return self._cut(step)
         node = self._lab.node(step.node)
+        if isinstance(step, Stall):
+            return faults.paused(node)
         return faults.crashed(node) if step.killed else faults.stopped(node)
 
     @contextmanager

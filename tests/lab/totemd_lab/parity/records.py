@@ -3,7 +3,7 @@
 from dataclasses import dataclass, field
 from enum import IntEnum
 
-from totemd_lab.parity.schedule import Nodes, Outage, Restart, Round, Step
+from totemd_lab.parity.schedule import Nodes, Outage, Restart, Round, Stall, Step
 
 
 class Reason(IntEnum):
@@ -167,7 +167,7 @@ class Played:
     """The token timeout in the files."""
     begun: float
     repaired: float
-    """When the links worked again, the daemon was started, or the reload was done."""
+    """When the links worked again, the daemon was started or resumed, or the reload was done."""
     ended: float
     """When all nodes could write again, or the wait for that was given up."""
     recovered: bool = True
@@ -189,6 +189,6 @@ class Record:
         """Return the majority that a step leaves connected, if there is one."""
         if isinstance(step, Outage):
             return frozenset(node for side in step.sides if self.plan.is_majority(side) for node in side)
-        if isinstance(step, Restart):
+        if isinstance(step, Restart | Stall):
             return self.plan.nodes - {step.node}
         return self.plan.nodes

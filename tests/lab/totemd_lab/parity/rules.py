@@ -10,8 +10,8 @@ return of quorum, and nothing on the majority's side.
 
 from collections import Counter
 from collections.abc import Callable, Iterator
-from dataclasses import dataclass
-from itertools import combinations, pairwise
+from dataclasses import dataclass, replace
+from itertools import combinations, pairwise, zip_longest
 
 from totemd_lab.parity.records import (
     Closed,
@@ -28,7 +28,7 @@ from totemd_lab.parity.records import (
     Sent,
     Write,
 )
-from totemd_lab.parity.schedule import Nodes, Outage, Restart, exclusion_s
+from totemd_lab.parity.schedule import Nodes, Outage, Restart, Stall, exclusion_s
 
 RETURN_S = 20.0
 """A node whose links work is back within this time, even from quarantine."""
@@ -233,9 +233,13 @@ def _losses(record: Record, played: Played, nodes: Nodes) -> Iterator[Breach]:
 
 
 def majority_stays(record: Record) -> Iterator[Breach]:
-    """A connected majority keeps its quorum and its members. A reload leaves all nodes connected."""
-    for played in record.played:
-        yield from _losses(record, played, record.bystanders(played.step))
+    """A connected majority keeps its quorum and its members. A reload leaves all nodes connected.
+
+    That includes the rest before the next step: a reloaded timeout may do its harm only when a lease expires.
+    """
+    for played, following in zip_longest(record.played, record.played[1:]):
+        with_rest = replace(played, ended=following.begun) if following else played
+        yield from _losses(record, with_rest, record.bystanders(played.step))
 
 
 def brief_outage_is_tolerated(record: Record) -> Iterator[Breach]:
@@ -331,7 +335,7 @@ def absences_are_alike(record: Record, reference: Record) -> Iterator[Breach]:
             seconds, expected_s = absence_s(record, played, node), absence_s(reference, model, node)
             if seconds > expected_s + excess_s + LONGER_S:
                 yield node, played.ended, f"it was absent for {seconds:.1f} s, and with corosync for {expected_s:.1f} s"
-        if isinstance(played.step, Outage):
+        if isinstance(played.step, Outage | Stall):
             failed_before |= failing
 
 

@@ -48,6 +48,18 @@ class Restart:
 
 
 @dataclass(frozen=True)
+class Stall:
+    """Freeze a daemon, as a snapshot of its virtual machine does. Its client goes on."""
+
+    node: int
+    seconds: float
+    rest_s: float
+
+    def __str__(self) -> str:
+        return f"stall {self.node} for {self.seconds:.1f} s"
+
+
+@dataclass(frozen=True)
 class Reload:
     """Write a new version of all files, and reload them from one node."""
 
@@ -59,7 +71,7 @@ class Reload:
         return f"reload on {self.node} with token {self.token_ms or 'unset'}"
 
 
-Step = Outage | Restart | Reload
+Step = Outage | Restart | Stall | Reload
 
 
 @dataclass(frozen=True)
@@ -158,6 +170,13 @@ def _restart(random: Random, plan: Round) -> list[Step]:
     return [Restart(random.choice(sorted(plan.nodes)), random.random() < 0.5, seconds, _rest_s(random))]
 
 
+def _stall(random: Random, plan: Round) -> list[Step]:
+    """A daemon resumes after its lease has ended: before the others have a new ring, or after that."""
+    timeout_s = plan.timeout_s(plan.token_ms)
+    seconds = random.choice((timeout_s * random.uniform(1, 1.3), random.uniform(timeout_s, exclusion_s(timeout_s))))
+    return [Stall(random.choice(sorted(plan.nodes)), seconds, _rest_s(random))]
+
+
 EPISODES: dict[str, tuple[int, Callable[[Random, Round], list[Step]]]] = {
     "split": (5, _split),
     "halves": (2, _halves),
@@ -167,8 +186,9 @@ EPISODES: dict[str, tuple[int, Callable[[Random, Round], list[Step]]]] = {
     "lowering": (1, _lowering),
     "reload": (1, _reload),
     "restart": (3, _restart),
+    "stall": (0, _stall),
 }
-"""Each kind of episode, with its weight."""
+"""Each kind of episode, with its weight. One without weight is played only on request."""
 
 
 def draw_round(seed: int, episodes: Sequence[str] = ()) -> Round:
