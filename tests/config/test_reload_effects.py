@@ -511,21 +511,26 @@ OBSERVED = {
 _DAEMON = "integration/test_reload_of_a_daemon.py::"
 _MANAGED = "integration/managed/"
 _WITNESS = f"{_MANAGED}test_witness_commands.py::test_takeover_a_reinstalled_witness_and_leaving"
+_MOVED = f"{_MANAGED}test_witness_commands.py::test_a_moved_witness_gives_its_vote_at_the_new_place"
 _REPLACED = f"{_MANAGED}test_replacing_nodes.py::test_two_nodes_and_the_same_address"
-_REMOVED = "sim/test_sim_identity.py::test_removed_nodes_tell_each_other_and_stay_out"
+_REMOVED = f"{_MANAGED}test_cluster_membership.py::test_the_others_remember_a_removed_node"
 
 OBSERVED_ELSEWHERE = {
     "totem.downcheck": f"{_DAEMON}test_a_reloaded_downcheck_sets_how_often_a_lost_address_is_checked",
     "totem.join_port": f"{_DAEMON}test_the_next_ticket_uses_a_changed_join_port",
+    **dict.fromkeys([f"quorum.witness.{key}" for key in ("address", "port")], _MOVED),
     # Commands write the rest, each as one step of their work.
+    # Only a store that starts empty reads this one, so it never changes under a running reader.
     "totem.files_above": f"{_MANAGED}test_backup_and_recovery.py::"
     "test_a_killed_restore_is_completed_by_the_same_command",
-    **dict.fromkeys([f"nodelist.node.{key}" for key in ("uuid", "public_key", "replaced_in")], _REPLACED),
+    **dict.fromkeys([f"nodelist.node.{key}" for key in ("uuid", "replaced_in")], _REPLACED),
+    "nodelist.node.public_key": f"{_MANAGED}test_credentials_that_end.py::"
+    "test_a_renewal_shuts_out_old_disks_and_the_named_absent_nodes",
     "nodelist.node.joining_votes": f"{_MANAGED}test_cluster_membership.py::"
     "test_a_voting_member_is_no_longer_marked_as_joining",
     "nodelist.node.leaving": f"{_MANAGED}test_departures.py::test_a_node_that_crashes_halfway_returns_and_leaves_again",
     **dict.fromkeys([f"removed.node.{key}" for key in ("nodeid", "name", "uuid", "version")], _REMOVED),
-    **dict.fromkeys([f"quorum.witness.{key}" for key in ("id", "address", "port", "fingerprint")], _WITNESS),
+    **dict.fromkeys([f"quorum.witness.{key}" for key in ("id", "fingerprint")], _WITNESS),
 }
 """The settings whose effect needs a real daemon or a whole command, with the test that shows it."""
 

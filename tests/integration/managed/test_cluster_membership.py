@@ -167,6 +167,26 @@ def two_node(host: LoopbackNode) -> None:
     host.run("config", "apply", "-", text=text)
 
 
+def test_the_others_remember_a_removed_node(lab: LoopbackCluster) -> None:
+    hake, ling, tope = lab.form("hake", "ling", "tope")
+    uuid = bytes.fromhex(configuration_of(tope).local.uuid)
+    tope.stop()
+    wait_for(hake.log_tail(), lambda: len(hake.members()) == 2, 20)
+    hake.run("remove", "tope")
+    settled([hake, ling])
+    for word in ("tope", "3"):
+        assert "already removed" in ling.run("remove", word, status=1)
+    # It was removed after the last renewal of the keys.
+    assert "tope" in ling.run("rotate-key", "--node-keys", status=1)
+    # With a new name, address and key, only its uuid gives the host away.
+    returning = Identity(uuid, new_identity(os.urandom).private_key)
+    known = parse_ticket(ticket(ling))
+    with RawJoiner(known.contacts[0]) as joiner:
+        answer = joiner.introduce(known, returning, "pike", lab.add("pike", 4).address)
+    assert isinstance(answer, Refused)
+    assert "used to be" in str(answer)
+
+
 def test_a_third_node_replaces_a_dead_one_of_two(lab: LoopbackCluster) -> None:
     """At no step does the survivor's quorum, or the next cold start, depend on the dead node."""
     hake, ling = lab.form("hake", "ling")

@@ -100,6 +100,19 @@ def test_takeover_a_reinstalled_witness_and_leaving(lab, witness):
     assert "witness {" not in hake.config.read_text()
 
 
+@pytest.mark.parametrize("key", ["address", "port"])
+def test_a_moved_witness_gives_its_vote_at_the_new_place(lab, witness, key):
+    hake, ling = lab.form("hake", "ling")
+    witness.enrol(hake.socket, ling.socket)
+    witness.stop_cleanly()
+    with Witness(lab.directory, **{"address": witness.address, "port": witness.port, key: None}) as moved:
+        hake.run("config", "set", f"quorum.witness.{key}", str(getattr(moved, key)))
+        wait_for_state("ready", hake.socket, ling.socket)
+        hake.kill()
+        wait_for_state("holding", ling.socket)
+        wait_for("the survivor has quorum", lambda: ling.status()["quorate"], 20)
+
+
 def test_an_interrupted_enrolment_is_decided_while_the_witness_is_down(lab, witness):
     with managed_cluster(lab.directory, 2, token_ms=2000) as cluster:
         hake, ling = cluster.nodes

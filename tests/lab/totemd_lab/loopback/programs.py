@@ -97,8 +97,12 @@ class Witness(Program):
     # A test measures the server's memory.
     may_fork = False
 
-    def __init__(self, directory: Path, python: str = PYTHON) -> None:
-        self.address, self.port, self.state = f"{reserve_network()}.1", reserve_port(), directory / "witness"
+    def __init__(
+        self, directory: Path, python: str = PYTHON, *, address: str | None = None, port: int | None = None
+    ) -> None:
+        self.address = address or f"{reserve_network()}.1"
+        self.port = port or reserve_port()
+        self.state = directory / "witness"
         arguments = witness_arguments(self.state, "serve", "--listen", self.address, "--port", str(self.port))
         super().__init__("the witness", arguments, directory / "witness.log", python)
 
