@@ -27,6 +27,8 @@ from totemd.host.logs import Logger
 from totemd.host.state import StateDirectory
 from totemd.node import Node, held_effects
 from totemd.node.effects import ConfigureLogs, PersistFile
+from totemd.node.voting import BOUND_FILE
+from totemd.totem.causes import Cause, CauseKind
 from totemd_lab.network.reservations import reserve_network, reserve_port
 from worlds.small_configuration import small_configuration
 
@@ -561,3 +563,40 @@ async def told(manager: socket.socket, beginning: str) -> str:
             for line in manager.recv(1000).decode().splitlines():
                 if line.startswith(beginning):
                     return line
+
+
+def test_a_daemon_does_not_start_with_a_timeout_that_the_next_one_may_not_know(world, monkeypatch):
+    def refuse(state, name, data):
+        raise MachineError(f"cannot write {name}")
+
+    monkeypatch.setattr(StateDirectory, "store", refuse)
+    with pytest.raises(MachineError, match=BOUND_FILE):
+        world.make()
+
+
+@pytest.mark.parametrize(("before_ms", "after_ms"), [(1, 500), (9000, 9000)])
+def test_a_start_raises_the_lease_bound_but_never_lowers_it(world, before_ms, after_ms):
+    state = StateDirectory(world.path / "state", 1)
+    state.store(BOUND_FILE, before_ms.to_bytes(4, "little"))
+    world.configuration = replace(world.configuration, totem=replace(world.configuration.totem, silence_s=0.5))
+    world.make()._opened.close()
+    assert state.load(BOUND_FILE) == after_ms.to_bytes(4, "little")
+
+
+@pytest.mark.trio
+async def test_a_daemon_leaves_when_a_ring_needs_a_number_that_it_cannot_store(world, nursery, monkeypatch):
+    def refuse(state, seq):
+        raise MachineError("input/output error")
+
+    running = Running(world.make())
+    nursery.start_soon(running.run)
+    await operational(running.daemon)
+    monkeypatch.setattr(StateDirectory, "store_ring_seq", refuse)
+    ring = running.daemon._node.ring
+    installed = ring.core.stats.operational_entered
+    # This is the effect of a restarted peer's join.
+    ring.core.membership.token_ring_seq += 10_000
+    ring.gather_again(Cause(CauseKind.SYNC_STALLED), trio.current_time())
+    running.daemon._pump()
+    assert await running.wait() == 1
+    assert ring.core.stats.operational_entered == installed

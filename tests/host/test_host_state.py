@@ -5,6 +5,7 @@ import os
 import struct
 import time
 from collections.abc import Callable
+from contextlib import nullcontext
 from pathlib import Path
 from typing import Any
 
@@ -202,3 +203,12 @@ def test_a_full_disk_has_room_for_the_next_ring_number(
         state.store_ring_seq(NEW)
     assert state.load_ring_seq() == NEW
     assert [file.name for file in state.path.iterdir()] == ["ringid_1"]
+
+
+@pytest.mark.parametrize(("old", "new", "fits"), [(4, 4, True), (512, 512, True), (513, 513, False), (4, 3, False)])
+def test_a_full_disk_takes_only_what_replaces_one_sector(state, monkeypatch, old, new, fits):
+    state.store("any", b"o" * old)
+    with monkeypatch.context() as patch, nullcontext() if fits else pytest.raises(MachineError):
+        fail_at(patch, "os.write", 1, lambda: OSError(errno.ENOSPC, os.strerror(errno.ENOSPC)))
+        state.store("any", b"n" * new)
+    assert state.load("any") == (b"n" * new if fits else b"o" * old)

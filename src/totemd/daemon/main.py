@@ -73,6 +73,7 @@ from totemd.node.effects import (
 from totemd.node.held_effects import HeldEffects
 from totemd.node.reporting.conditions import conditions
 from totemd.node.reporting.status import summary
+from totemd.node.voting import store_bound_at_start
 from totemd.services.history.event import EventKind
 from totemd.services.questions.topics import WANTED_FLAG
 from totemd.totem.effects import Broadcast, LastWill, Log, PersistRingSeq, ProbeHosts, Unicast
@@ -172,6 +173,7 @@ class Daemon:
             self._transport = opened.enter_context(closing(self._open_transport()))
             self._state = StateDirectory(state_dir, configuration.local.nodeid)
             self._stored_ring_seq = self._state.load_ring_seq()
+            store_bound_at_start(self._state.load, self._state.store, configuration.totem.silence_s)
             if self._state.warning:
                 logger.log("warning", "MAIN", self._state.warning)
             if managed is not None:

@@ -22,6 +22,8 @@ from totemd.limits import STATE_FILE_BYTES_MAX
 
 DEFAULT_STATE_DIR: Final = "/var/lib/totemd"
 
+_SECTOR_BYTES: Final = 512
+"""What a disk writes atomically."""
 _RING_SEQ = struct.Struct("=Q")
 _RING_SEQ_PLAUSIBLE: Final = range(1, 1 << 56)
 """Any other number is damage: zeroed blocks, or garbage that the other nodes would ignore ([MEM-2])."""
@@ -107,7 +109,27 @@ class StateDirectory:
 
     def store(self, name: str, data: bytes) -> None:
         """Replace the file `name` in the state directory atomically and durably. Blocks on disk IO."""
-        replace_file(self.path / name, data)
+        try:
+            replace_file(self.path / name, data)
+        except MachineError as error:
+            if not (_is_full(error) and _overwrite(self.path / name, data)):
+                raise
+
+
+def _overwrite(file: Path, data: bytes) -> bool:
+    """Overwrite a file in place, if it keeps its size and lies in one sector. Return True on success."""
+    try:
+        if len(data) > _SECTOR_BYTES or file.lstat().st_size != len(data):
+            return False
+        # A replacement may have failed after its rename.
+        sync_directory(file.parent)
+        descriptor = os.open(file, os.O_WRONLY | os.O_DSYNC | os.O_CLOEXEC | os.O_NOFOLLOW)
+        try:
+            return os.pwrite(descriptor, data, 0) == len(data)
+        finally:
+            os.close(descriptor)
+    except OSError:
+        return False
 
 
 def _is_full(error: MachineError) -> bool:

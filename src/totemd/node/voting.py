@@ -12,7 +12,7 @@ from totemd.config.model import Configuration
 from totemd.config.timing import FAILURE_TIMEOUT_MAX_S
 from totemd.ids import NodeId
 from totemd.node.context import NodeContext
-from totemd.node.files import Files
+from totemd.node.files import Files, Load
 from totemd.node.presence import Presence
 from totemd.services.pauses import PAUSE_MAX_S
 from totemd.services.votequorum.service import VoteQuorum
@@ -41,6 +41,18 @@ LOWER_AFTER_S: Final = 10.0
 A quorum lease is this node's time-limited promise of its vote to other members. A restarted node waits for the duration
 stored in BOUND_FILE before its vote counts, so a lower value shortens that wait.
 """
+
+
+def store_bound_at_start(load: Load, store: Callable[[str, bytes], None], timeout_s: float) -> None:
+    """Make BOUND_FILE cover the configured failure timeout, which may be lower at the next start. Blocks on disk IO."""
+    milliseconds = ceil(timeout_s * 1000)
+    if milliseconds > _stored_ms(load):
+        store(BOUND_FILE, _BOUND.pack(milliseconds))
+
+
+def _stored_ms(load: Load) -> int:
+    data = load(BOUND_FILE)
+    return int(_BOUND.unpack(data)[0]) if data is not None and len(data) == _BOUND.size else 0
 
 
 class NodeVoting:
@@ -78,8 +90,7 @@ class NodeVoting:
         self._configuration: Configuration | None = None
         self._votes: Mapping[NodeId, int] = {}
         self._granted: Collection[NodeId] | None = None
-        data = self._files.load(BOUND_FILE)
-        stored_ms = _BOUND.unpack(data)[0] if data is not None and len(data) == _BOUND.size else 0
+        stored_ms = _stored_ms(self._files.load)
         self._asked_s: float = min(stored_ms / 1000, FAILURE_TIMEOUT_MAX_S + PAUSE_MAX_S)
         """The longest time, in seconds, for which this node may promise its quorum vote to other members.
 
