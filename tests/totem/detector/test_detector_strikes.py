@@ -72,3 +72,13 @@ def test_a_lower_limit_shortens_a_running_wait(limit_s):
     quarantine.strike(NODE, 0.0, TIMING)
     quarantine.limit_waits(limit_s)
     assert (case.not_before, case.probation_s(TIMING)) == (limit_s, 12 if limit_s else 1)
+
+
+@pytest.mark.parametrize(("listed", "probation_s"), [(3, 10.8), (16, 7.6), (32, 4.4)])
+def test_repeated_loss_gets_the_longest_probation_that_fits_into_a_short_quarantine(listed, probation_s):
+    quarantine = Quarantine()
+    wait_s(quarantine, 0.0)
+    timing = Timing(1.0, 3, listed)
+    case = quarantine.exclude(NODE, Reason.LOSS, 0.0)
+    quarantine.strike(NODE, 0.0, timing)
+    assert (case.not_before, case.probation_s(timing)) == (0, pytest.approx(probation_s))
