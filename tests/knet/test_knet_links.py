@@ -82,6 +82,19 @@ def test_a_link_that_carries_only_one_way_is_down_at_both_ends():
     assert not network.nodes[2].link(1).up
 
 
+@pytest.mark.parametrize("outage_s", [80, 88, 96])
+def test_a_long_ping_interval_does_not_delay_the_return_of_a_link(outage_s):
+    """[QUAR-9] These are the defaults for a token timeout of 100 s."""
+    network = Network(2, link={"ping_interval_s": 25.0, "ping_timeout_s": 50.0})
+    link = network.nodes[1].link(2)
+    network.cut(1, 2)
+    network.wait(outage_s)
+    assert not link.up
+    network.heal()
+    network.wait(4)
+    assert link.works_both_ways
+
+
 def test_a_link_with_a_long_ping_interval_stays_up():
     """`knet_ping_interval` alone was raised, beyond the timeout."""
     network = Network(2, link={"ping_interval_s": 5.0})
