@@ -28,6 +28,7 @@ def machine(monkeypatch):
     monkeypatch.setattr(module, "_runs", lambda unit: unit in UNITS)
     monkeypatch.setattr(module, "is_enabled", lambda unit: unit in UNITS)
     monkeypatch.setattr(module, "_check_configuration", lambda *, undo: None)
+    monkeypatch.setattr(module, "dependents", lambda *units: [])
     monkeypatch.setattr(module, "_check_units", lambda: None)
     monkeypatch.setattr(module, "resources", lambda: None)
     monkeypatch.setattr(module, "_wait_for_rejoin", lambda before, pacemaker, undo: None)
@@ -40,8 +41,8 @@ def machine(monkeypatch):
     assert [signal.getsignal(number) for number in (signal.SIGHUP, signal.SIGTERM)] == handlers
 
 
-def run(*, undo=False, now=True):
-    return module.replace_corosync(Namespace(undo=undo, now=now, force=True, json=False))
+def run(*, undo=False, now=True, force=True):
+    return module.replace_corosync(Namespace(undo=undo, now=now, force=force, json=False))
 
 
 def test_stopped_units_are_restarted_even_if_output_is_closed(machine, monkeypatch):
@@ -55,6 +56,24 @@ def test_stopped_units_are_restarted_even_if_output_is_closed(machine, monkeypat
     monkeypatch.setattr(module, "progress", progress)
     assert run() == 0
     assert machine == [("stop", *reversed(UNITS)), ("take",), ("enable", UNITS[0]), ("start", *UNITS)]
+
+
+def test_proxmoxs_managers_stop_first_and_running_dependents_start_last(machine, monkeypatch):
+    units = ("corosync.service", "pve-ha-crm.service", "pve-ha-lrm.service")
+    monkeypatch.setattr(module, "_runs", lambda unit: unit in (*units, "app.service"))
+    monkeypatch.setattr(module, "dependents", lambda *units: ["app.service", "idle.service"])
+    run()
+    assert machine[0] == ("stop", *reversed(units))
+    assert machine[-1] == ("start", *units, "app.service")
+
+
+def test_a_unit_that_requires_totemd_service_is_not_left_stopped(machine, monkeypatch):
+    monkeypatch.setattr(module, "_runs", lambda unit: unit in ("totemd.service", "app.service"))
+    monkeypatch.setattr(module, "dependents", lambda *units: ["app.service"] if "totemd.service" in units else [])
+    monkeypatch.setattr(module, "check_no_locks", lambda: None)
+    with pytest.raises(CommandError, match=r"app\.service"):
+        run(force=False)
+    assert machine == []
 
 
 def test_a_change_that_fails_leaves_nothing_stopped(machine, monkeypatch):

@@ -29,6 +29,9 @@ REQUIRING: Final = ("pacemaker.service", "dlm.service", "corosync-qdevice.servic
 WATCHDOG_USERS: Final = ("pve-ha-crm.service", "pve-ha-lrm.service")
 """Proxmox's HA managers, in the order of their start. They outlive the daemon, and then reset the host."""
 
+_STOPPED_ALONG: Final = "RequiredBy,RequisiteOf,BoundBy,ConsistsOf"
+"""The properties that list the units to which systemd passes on a stop."""
+_PACEMAKER_DROP_IN: Final = "50-pacemaker.conf"
 _MARK: Final = b"# totemd in corosync's place"
 _UNIT_DIRECTORIES: Final = (
     "/etc/systemd/system",
@@ -65,9 +68,35 @@ def left_without_corosync() -> list[str]:
     # Such a file is totemd's replacement, an alias or a mask.
     if not has_unit() or REPLACING_FILE.exists() or not _is_in_use(OWN_UNIT):
         return []
-    units = set(_properties(REPLACING_UNIT, "RequiredBy,RequisiteOf,BoundBy,ConsistsOf,WantedBy"))
+    units = set(_properties(REPLACING_UNIT, f"{_STOPPED_ALONG},WantedBy"))
     # A target wants corosync.service only because that is still enabled.
     return sorted(unit for unit in units if not unit.endswith(".target") and _is_in_use(unit))
+
+
+def dependents(*units: str) -> list[str]:
+    """Return the other units that systemd stops with these, and that only an explicit start brings back.
+
+    Raise MachineError if systemd does not answer.
+    """
+    found = list(units)
+    # The list grows during the loop, which thereby reaches indirect dependents.
+    for unit in found:
+        found.extend(sorted(set(_properties(unit, _STOPPED_ALONG)) - set(found)))
+    return [unit for unit in found if unit not in units and _is_started_by_hand(unit)]
+
+
+def _is_started_by_hand(unit: str) -> bool:
+    from totemd.ha.host_files import DROP_IN
+
+    # A target would also start units that were stopped on purpose.
+    if unit.endswith(".target"):
+        return False
+    # sbd starts only with the daemon, and a transient unit is gone after its stop.
+    if "yes" in _properties(unit, "RefuseManualStart,Transient"):
+        return False
+    # The runner or pacemaker may have moved the unit to another node.
+    drop_ins = {Path(file).name for file in _properties(unit, "DropInPaths")}
+    return drop_ins.isdisjoint((DROP_IN, _PACEMAKER_DROP_IN))
 
 
 def _is_in_use(unit: str) -> bool:
@@ -77,10 +106,13 @@ def _is_in_use(unit: str) -> bool:
 
 def _properties(unit: str, names: str) -> list[str]:
     """Return the words in the values of a unit's properties."""
+    import shlex
+
     done = systemctl("show", "--value", f"--property={names}", "--", unit)
     if done.returncode:
         raise MachineError(f"systemctl show failed: {done.stderr.strip()}")
-    return done.stdout.split()
+    # systemctl quotes a name that has a backslash.
+    return shlex.split(done.stdout)
 
 
 def is_installed(unit: str) -> bool:

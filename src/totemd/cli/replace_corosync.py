@@ -16,6 +16,7 @@ from totemd.admin.service_units import (
     REPLACING_UNIT,
     REQUIRING,
     WATCHDOG_USERS,
+    dependents,
     has_systemd,
     is_enabled,
     is_installed,
@@ -96,8 +97,10 @@ def _replace_now(arguments: Namespace, change: Callable[[], dict[str, Any]]) -> 
                 "cannot get this node's resources from pacemaker (crm_mon): try again later, or use --force"
             )
         _check_safe_to_stop(before, pacemaker)
+        _check_own_unit_unneeded()
     enabled = is_enabled(REPLACING_UNIT) or is_enabled(OWN_UNIT)
-    started = [REPLACING_UNIT, *(unit for unit in _USERS if unit in running or (is_stuck and is_enabled(unit)))]
+    users = (*_USERS, *dependents(REPLACING_UNIT, *_USERS))
+    started = [REPLACING_UNIT, *(unit for unit in users if _runs(unit) or (is_stuck and is_enabled(unit)))]
     progress(arguments, f"stopping {', '.join(running)}")
     begun = time.monotonic()
     # Always start the node again, even after an error or after the terminal has gone away.
@@ -173,6 +176,17 @@ def _check_safe_to_stop(before: Votes, pacemaker: Resources | None) -> None:
     check_no_locks()
     if pacemaker is not None:
         pacemaker.check_resources_unaffected()
+
+
+def _check_own_unit_unneeded() -> None:
+    """Raise CommandError if a running unit would stop with totemd.service, which cannot start after the switch."""
+    # If corosync.service is an alias of that unit, its dependents are listed for both.
+    stranded = set(dependents(OWN_UNIT)) - set(dependents(REPLACING_UNIT))
+    if units := sorted(filter(_runs, stranded)):
+        raise CommandError(
+            f"nothing was changed, because {OWN_UNIT} would be masked, and is needed by {', '.join(units)}. "
+            "Change that dependency to Wants=, or use --force"
+        )
 
 
 def _wait_for_rejoin(before: Votes | None, pacemaker: Resources | None, *, undo: bool) -> None:

@@ -103,3 +103,27 @@ def test_the_manual_leads_to_totemd_and_back(room):
         follow_manual(room, machine, heading)
         assert is_totemd(machine, "corosync.service") == (heading == "Switch each node")
         assert take_reports(machine) == SAFE_STOP + SAFE_START
+
+
+def test_a_switch_starts_again_what_stopped_with_the_daemon(room):
+    machine = boot(room, 1, 1)
+    restarted = {f"{kind}.service": f"{kind}=corosync.service" for kind in ("Requires", "Requisite", "BindsTo")}
+    restarted[r"indirect\x2dpart.service"] = "PartOf=Requires.service"
+    others = {
+        "idle.service": "Requires=corosync.service",
+        "resource.service": "Requires=corosync.service",
+        "fencer.service": "PartOf=corosync.service\nRefuseManualStart=yes\nRefuseManualStop=yes",
+    }
+    for unit, settings in (restarted | others).items():
+        text = f"[Unit]\n{settings}\nAfter=corosync.service\n[Service]\nExecStart=sleep infinity\n"
+        machine.write(f"/etc/systemd/system/{unit}", text)
+    machine.must("mkdir", "-p", "/run/systemd/system/resource.service.d")
+    machine.write("/run/systemd/system/resource.service.d/50-pacemaker.conf", "[Service]\nRestart=no\n")
+    machine.must("systemctl", "add-requires", "corosync.service", "fencer.service")
+    machine.must("systemctl", "start", "corosync.service", "resource.service", *restarted)
+    machine.must("systemd-run", "--property=Requires=corosync.service", "sleep", "infinity")
+    for undo in ((), ("--undo",)):
+        room.wait("the node is quorate", lambda: re.search("Quorate: +Yes", machine.run("corosync-quorumtool")[1]))
+        machine.must("totemctl", "replace-corosync", "--now", "--force", *undo, timeout_s=100)
+        active = {unit for unit in restarted | others if machine.property(unit, "ActiveState") == "active"}
+        assert active == {*restarted, "fencer.service"}
