@@ -173,6 +173,19 @@ def test_every_order_against_corosync_is_repeated_for_totemd(tmp_path):
     }
 
 
+def test_a_written_order_against_totemd_is_not_made_a_cycle(tmp_path):
+    files = {
+        "lib/own.service": "After=corosync.service\nBefore=other.service totemd.service",
+        "lib/edited.service": "Before=corosync.service",
+        "etc/edited.service.d/override.conf": "After=totemd.service",
+        "lib/named.service": "After=corosync.service",
+        "etc/totemd.service.d/override.conf": "After=named.service",
+        "lib/replaced.service": "Before=totemd.service",
+        "etc/replaced.service": "After=corosync.service\nWants=totemd.service",
+    }
+    assert generated_order(tmp_path, files) == {"replaced.service": {"After=totemd.service"}}
+
+
 def run_in(root: Path, command: str, file: Path) -> subprocess.CompletedProcess[str]:
     return subprocess.run([command, f"--root={root}", str(file)], capture_output=True, text=True, check=False)
 
