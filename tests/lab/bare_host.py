@@ -19,7 +19,7 @@ STANDARD: Final = """
     [ awk base64 basename bash cat chgrp chmod chown cksum cmp comm cp cut date dd df diff dirname du echo env expr
     false find flock getent grep gzip head hostname id install kill ln locale ls mkdir mkfifo mktemp mv nice nohup od
     paste printenv printf ps pwd readlink realpath rm rmdir sed seq setpriv setsid sh sha256sum sleep sort stat stty
-    sync tail tar tee test timeout touch tr true uname uniq unshare wc xargs yes
+    sync tail tar tee test timeout touch tr true tsort uname uniq unshare wc xargs yes
 """
 """Programs that every host has."""
 

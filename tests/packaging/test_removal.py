@@ -86,15 +86,46 @@ def test_only_enabled_units_that_ran_are_resumed_and_only_once(call_booted, tmp_
         ("python3 3.11.2-1+b1 < 3.13.5-1 /var/cache/apt/archives/python3.deb", True),
         ("python3-minimal 3.13.5-1 < 3.14.0-1 /a directory/python3-minimal.deb", True),
         ("python3 3.11.2-1 < 3.11.9-1 /var/cache/apt/archives/python3.deb", False),
+        ("python3 - < 3.13.5-1 /another root/python3.deb", False),
+        ("totemd-corosync 0.5.0 > - **REMOVE**", True),
         ("totemd 0.5.0 < 0.6.0 /root/totemd.deb", False),
         ("totemd-patroni 0.5.0 > - **REMOVE**", False),
     ],
 )
 def test_apt_is_stopped_only_for_a_removal_or_another_python(tmp_path, plan, is_checked):
     hook = shutil.copy(LIBRARY.with_name("deb") / "apt/check", tmp_path)
-    (tmp_path / LIBRARY.name).write_text("check_daemon_unused() { false; }\n")
+    (tmp_path / LIBRARY.name).write_text("check_daemon_unused() { false; }\nreplaces_corosync() { true; }\n")
     text = f"VERSION 2\nAPT::Architecture=amd64\n\n{plan}\nvim 1 < 2 **CONFIGURE**\n"
     assert subprocess.run([hook], input=text, text=True, check=False).returncode == is_checked
+
+
+def test_apt_obeys_the_hook_but_works_without_it(tmp_path):
+    settings = (LIBRARY.with_name("deb") / "apt/apt.conf").read_text().replace("/usr/lib/totemd/apt", str(tmp_path))
+    command = re.search('Pre-Install-Pkgs { "(.*)"', settings)[1]
+    shell(tmp_path, command)
+    (tmp_path / "check").symlink_to("/bin/false")
+    with pytest.raises(subprocess.CalledProcessError):
+        shell(tmp_path, command)
+
+
+@pytest.mark.parametrize("daemon", ["totemd", "corosync"])
+@pytest.mark.parametrize("relation", ["Before", "RequiredBy", "RequisiteOf", "BoundBy", "ConsistsOf"])
+def test_a_removal_is_refused_only_while_daemon_and_manager_run(call, tmp_path, daemon, relation):
+    if daemon == "corosync":
+        (tmp_path / "corosync.service").write_text("totemctl replace-corosync")
+    related = "manager.service web.service totemd-web.service multi-user.target"
+    properties = f"unit_property() {{ case $2 in *{relation}*) echo {related} ;; esac; }}"
+
+    def verdict(*running):
+        for unit in (daemon, "manager", "web", "totemd-web", "multi-user.target"):
+            (tmp_path / f"{unit}.state").write_text("active" if unit in running else "inactive")
+        return call(f"{UNIT_STATES}\n{properties}\ncheck_daemon_unused 2>&1 || echo refused")
+
+    assert verdict("manager") == ""
+    assert verdict(daemon, "web", "totemd-web", "multi-user.target") == ""
+    said = verdict(daemon, "manager")
+    assert said.endswith("refused\n")
+    assert f"systemctl stop manager.service {daemon}.service\n" in said
 
 
 def test_the_library_has_the_paths_that_python_writes():
