@@ -255,6 +255,26 @@ def test_a_removed_node_known_to_votequorum_is_not_listed(formed: Lone, monkeypa
     assert configuration["removed"] == [{"nodeid": 4, "name": "pike", "version": 8}]
 
 
+def test_a_dead_node_is_listed_while_another_nodelist_keeps_it_in_force(formed, monkeypatch):
+    node = formed.node
+    remembered = (*node.votequorum.nodes(), NodeVotes(4, VoterState.DEAD, 1))
+    monkeypatch.setattr(node.votequorum, "nodes", lambda: remembered)
+    node.nodelists.in_force = small_configuration(HERE, "10.0.0.2", "10.0.0.3", "10.0.0.4")
+    assert [entry["nodeid"] for entry in node.nodes()] == [1, 2, 3, 4]
+
+
+def test_a_silent_quorum_device_is_reported_only_while_it_is_configured():
+    lone = Lone("device {\n model: net\n votes: 2\n}\n")
+    node = lone.node
+    node.start(lone.now)
+    lone.run(10)
+    node.votequorum.device.register(b"net", lambda refusal: None)
+    lone.run(1)
+    assert node.status()["vitals"]["quorum_device"] == "unresponsive"
+    node.configuration = Lone().node.configuration
+    assert node.status()["vitals"]["quorum_device"] == "none"
+
+
 def test_cpu_starvation_raises_a_warning(formed: Lone) -> None:
     def warned(wait_s: float, looks: int) -> bool:
         for _ in range(looks):
