@@ -84,6 +84,14 @@ def test_one_node_continues_without_a_gap(fault, seed):
     assert len(quorate(cluster(f"{at} survivor {within_s}", f"{at} {fault}", seed=seed, until=5 + within_s))) == 1
 
 
+@pytest.mark.parametrize("fault", ["off 1 0", "split 1|2", "oneway 2>1", "oneway 1>2"])
+def test_one_node_continues_without_a_gap_just_after_the_timeout_was_lowered(fault):
+    world = cluster("3 edit 1 15000 30", "6 edit 1 1000 30", "9 survivor 16", f"9 {fault}", until=8.9)
+    assert world.lives[1].node.status()["failure_timeout"]["ring_seconds"] == 1
+    world.run_until(25.5)
+    assert len(quorate(world)) == 1
+
+
 def test_the_holder_evicts_a_node_that_does_not_hear_it():
     # Node 1 leaves the ring during the full cut, so node 2 misses its join and has to wait out its own grant.
     faults = "4 witness_cut 1 9 0", "4 oneway 2>1", "5.2 oneway 1>2", "5.6 heal", "5.6 oneway 2>1"

@@ -281,7 +281,16 @@ def postpones(core: Core) -> bool:
     waits = core.membership.waiting or core.now - core.membership.waited_at < detector.timing.lease_s
     since = max(detector.progress_at, max(detector.pauses.values(), default=-inf))
     postpone_until = since + _stalled_daemon_s(core) + POSTPONE_LEASES * detector.timing.lease_s
-    return is_early or waits or (bool(detector.suspects) and core.now < postpone_until)
+    return is_early or waits or _awaits_longer_grants(core) or (bool(detector.suspects) and core.now < postpone_until)
+
+
+def _awaits_longer_grants(core: Core) -> bool:
+    """Return whether a member does not answer while grants from before the timeout was lowered may last."""
+    # Giving it up would end its grant to this node long before this node's vote is free, and a witness's with it.
+    if core.now >= core.detector.agreement.longer_until:
+        return False
+    members = [nodeid for nodeid in evidence.peers(core) if nodeid in core.membership.memb]
+    return evidence.responsive(core, members) != members
 
 
 def blames_another(core: Core) -> bool:
