@@ -11,6 +11,7 @@ import trio
 from totemd.daemon import main
 from totemd.host.logs import Logger
 from totemd.managed.join.ticket import parse_ticket
+from totemd.node.voting import BOUND_FILE
 from totemd_lab.configuration import RingSettings
 from totemd_lab.loopback.cluster import managed_cluster, ticket
 from totemd_lab.network.reservations import reserve_port
@@ -51,6 +52,20 @@ def test_a_raised_timeout_covers_a_stall_that_follows_at_once(ring):
     lab.nodes[2].resume()
     for status in [node.status() for node in lab.nodes]:
         assert (status["ring"], status["quorate"]) == (before, True)
+
+
+def test_a_reload_warns_if_its_timeout_is_not_in_force(make_loopback):
+    lab = make_loopback(2, RingSettings("udpu", token_ms=1000))
+    lab.start()
+    lab.wait_formed()
+    first, second = lab.nodes
+    assert not first.ctl("reload").stderr
+    bound = second.state / BOUND_FILE
+    bound.unlink()
+    bound.mkdir()
+    first.config.write_text(edited(first.config.read_text(), {"totem.silence": 15_000}))
+    assert "not in force" in first.ctl("reload").stderr
+    assert first.status()["failure_timeout"]["ring_seconds"] == 1
 
 
 def test_later_log_lines_follow_the_changed_settings(ring):

@@ -302,6 +302,9 @@ def reload(session: Session, local: Annotated[bool, Field("Only this node")] = F
             "the running daemon is an older version that can only reload together with all nodes: "
             "run totemctl reload without --local, or restart the daemon"
         ) from None
-    active = session.daemon.status().configuration
+    status = session.daemon.status()
+    if status.failure_timeout is not None and status.failure_timeout.pending:
+        session.warn("the new failure timeout is not in force yet. To see which timeout the ring uses: totemctl status")
+    active = status.configuration
     waiting = (active.after_restart, active.all_at_once) if active else ((), ())
     return Reloaded({str(nodeid): reason for nodeid, reason in others.refused}, others.silent, *waiting)
