@@ -95,6 +95,7 @@ class Core:
         self._guarded_hold_s: float = min(self._hold_s, parameters.token_retransmit_timeout_s)
         self.records.declare(capabilities.SEQUENCER, supported=parameters.direct_token)
         self.traffic.set_failure_timeout(parameters.silence_s or parameters.token_timeout_s)
+        self.detector.least_timeout_s = min(self.detector.least_timeout_s, parameters.silence_s)
         self.detector.quarantine.limit_waits(parameters.quarantine_wait_s)
         self.payload_size = parameters.netmtu_bytes - 2 * MCAST_HEADER_SIZE
         self.queue_max = SEND_QUEUE_BYTES // self.payload_size

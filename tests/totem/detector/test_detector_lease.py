@@ -33,6 +33,14 @@ def test_a_heartbeat_grant_ends_for_the_holder_first(asked_at, delay_s, holder_r
     assert holder.granted(grantor.promised_until(1) * holder_rate + holder_offset + 1e-9) == {1}
 
 
+def test_a_shorter_length_applies_only_to_later_visits_of_the_token():
+    lease = installed(1)
+    lease.count_for(0.5)
+    lease.token_arrived(10.0, 0.0)
+    lease.promise_for(0.5)
+    assert lease.promised_until(2) == 10.0 + LENGTH_S
+
+
 @given(st.lists(st.tuples(DELAYS, DELAYS), min_size=1, max_size=15))
 def test_a_token_grant_ends_for_the_holder_first(hops):
     leases = {nodeid: installed(nodeid) for nodeid in MEMBERS}

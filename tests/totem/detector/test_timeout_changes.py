@@ -5,6 +5,8 @@ import pytest
 from totemd.errors import BadPacket
 from totemd.node.timeout_changes import TIMEOUT_READY_FUNCTION, TIMEOUT_WANTED_FUNCTION, encode_step
 from totemd.totem.capabilities import TIMEOUT_CHANGES
+from totemd.totem.detector import heartbeats
+from totemd.wire.heartbeat import SHORTENS, Heartbeat
 from worlds.detector_world import (
     announce_pause,
     cut_off,
@@ -156,6 +158,76 @@ def test_a_restarted_node_keeps_the_longer_promises(before_ms, after_ms):
     assert world.run(40, lambda: world.lives[2].node.has_quorum)
     assert not world.lives[1].node.has_quorum
     assert overlaps(world) == []
+
+
+def test_a_failing_disk_keeps_the_old_timeout_but_not_the_old_failover_time():
+    world = formed(3)
+    world.hosts[3].disk_refuses = True
+    reloaded(world, ALL, silence=8000)
+    assert reported(world) == [1, 1, 1]
+    expected_s = reported(world, "failover_seconds")
+    assert expected_s == pytest.approx([failover_s(world, 3)] * 3, abs=0.5)
+
+
+def test_the_timeout_of_the_start_is_not_relied_on_once_a_shorter_one_was_in_the_file():
+    world = formed(3, silence_ms=4000)
+    reloaded(world, ALL, silence=500)
+    # Long enough for the stored bound to be lowered.
+    world.run(11)
+    for nodeid in (2, 3):
+        world.hosts[nodeid].disk_delay_s = 60.0
+        world.hosts[nodeid].in_flight_survives = False
+    reload(world, ALL, silence=4000)
+    world.run(0.1)
+    form_anew(world, 1)
+    world.run(0.5)
+    cut_off(world, 1)
+    for nodeid in (2, 3):
+        world.crash(nodeid)
+        # The longer timeout has reached neither the stored bound nor the file.
+        world.set_totem(nodeid, "silence", "500")
+        world.hosts[nodeid].disk_delay_s = 0.0
+        world.start(nodeid)
+    assert world.run(10, lambda: world.lives[2].node.has_quorum)
+    assert not world.lives[1].node.has_quorum
+
+
+def agree_on(world, nodeid, timeout_s, *, ready):
+    """Take one node through a round, of which the others know nothing. The members in `ready` say that they are."""
+    ring = world.lives[nodeid].node.ring
+    ring.bound_stored(timeout_s, world.now)
+    ring.timeout_wanted(3, ring.ring.seq, timeout_s, world.now)
+    assert ring.prepare_timeout(world.now)
+    for sender in ready:
+        ring.timeout_ready(sender, ring.ring.seq, ring.core.detector.agreement.round, world.now)
+
+
+def test_a_raise_does_not_lengthen_the_grants_of_a_rotation_that_began_before_it():
+    world = formed(3)
+    detector = world.lives[2].node.ring.core.detector
+    visited_at = detector.visited_at
+    agree_on(world, 2, 4.0, ready=ALL)
+    assert world.run(1, lambda: detector.visited_at > visited_at)
+    assert max(detector.lease.held_until().values()) < world.now + 2
+    assert world.run(1, lambda: max(detector.lease.held_until().values()) > world.now + 4)
+
+
+def test_a_round_that_begins_voids_the_last_step_of_the_one_before():
+    world = formed(3)
+    agree_on(world, 2, 4.0, ready=ALL)
+    agree_on(world, 2, 9.0, ready=(2, 3))
+    world.run(1)
+    assert max(world.lives[2].node.ring.core.detector.lease.held_until().values()) < world.now + 2
+
+
+def test_a_late_heartbeat_that_gives_back_a_pause_does_not_cut_a_promise_of_the_longer_timeout():
+    world = formed(3, silence_ms=8000)
+    reloaded(world, ALL, silence=500)
+    core = world.lives[1].node.ring.core
+    held_until = world.lives[2].node.ring.core.detector.lease.held_until()[1]
+    assert held_until > world.now + 7
+    heartbeats.receive(core, Heartbeat(2, SHORTENS, core.detector.ring, 1, (), 0))
+    assert core.detector.lease.promised_until(2) >= held_until
 
 
 def test_the_stored_bound_follows_a_lowered_timeout():

@@ -13,7 +13,7 @@ from totemd.naming import join_texts, listed, mention, mentions_of, say
 from totemd.node.nodelist.report import RingWarning
 from totemd.node.reporting.link_report import link_warnings
 from totemd.totem.core import Core
-from totemd.totem.detector import admission, evidence
+from totemd.totem.detector import admission, evidence, timeout_change
 from totemd.totem.detector.blame import Cut
 from totemd.totem.detector.quarantine import Case, Reason
 from totemd.totem.detector.timing import failover_s
@@ -47,13 +47,15 @@ def failure_timeout(core: Core, now: float, *, is_pending: bool) -> dict[str, ob
     # Before its first ring with others a node has only its own timeout.
     alone_s = parameters.silence_s if len(members) < 2 else 0.0
     in_force_s = detector.timing.timeout_s if detector.timeouts else alone_s
+    # While a change is open, the members may already promise their votes for the longer of the two timeouts.
+    awaited_s = max(in_force_s, timeout_change.target_s(core), detector.agreement.promised_s)
     # After the timeout was lowered, a failover still waits for the promises that were made before.
     earlier_s = min(detector.agreement.longer_until, detector.lease.owes(())) - now
     return {
         "seconds": parameters.silence_s,
         "source": parameters.silence_source.value,
         "ring_seconds": in_force_s or None,
-        "failover_seconds": round(max(failover_s(parameters, in_force_s, len(members)), earlier_s), 3),
+        "failover_seconds": round(max(failover_s(parameters, awaited_s, len(members)), earlier_s), 3),
         "without_lease": without_lease(core),
         "pending": is_pending,
     }

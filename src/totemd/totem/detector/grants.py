@@ -149,10 +149,9 @@ def is_covered(core: Core, bound_s: float) -> bool:
     # `bound_s` is the failure timeout plus any planned pause (`totemctl node pause`).
     # A timeout that was raised since the start may be in no file: a node applies a change that it cannot store.
     detector = core.detector
-    configured_s = min(core.parameters.silence_s, detector.start_timeout_s)
-    if bound_s > max(detector.stored_bound_s, configured_s):
+    if bound_s > max(detector.stored_bound_s, detector.least_timeout_s):
         detector.voting.store_bound(bound_s)
-    return bound_s <= max(detector.stored_bound_s, configured_s)
+    return bound_s <= max(detector.stored_bound_s, detector.least_timeout_s)
 
 
 def needed_bound_s(core: Core) -> float:

@@ -94,8 +94,8 @@ class Detector:
 
     def __init__(self, me: NodeId, timeout_s: float) -> None:
         self.voting: Voting = NoVoting()
-        self.start_timeout_s = timeout_s
-        """The failure timeout that the daemon read from its disk at its start."""
+        self.least_timeout_s = timeout_s
+        """The shortest failure timeout that was configured since the start. The file on disk has no shorter one."""
         self.lease = Lease(me)
         self.quarantine = Quarantine()
         self.hosts = Hosts()
