@@ -27,7 +27,8 @@ LIMITS = {
     "add": Limits(growth=5.5, byte_growth=10, packets=400, busiest=1400),
     "move": Limits(growth=1.3, byte_growth=1.5, packets=60, busiest=300),
     "lose": Limits(growth=4.5, byte_growth=11, packets=700, busiest=1400),
-    "cold": Limits(growth=7, byte_growth=9.5, packets=2000, busiest=3400),
+    # The order in which the hosts boot decides how much the sequencer receives: 2700 to 5000 packets.
+    "cold": Limits(growth=7, byte_growth=9.5, packets=2000, busiest=5500),
 }
 
 
