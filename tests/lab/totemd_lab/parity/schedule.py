@@ -186,9 +186,9 @@ EPISODES: dict[str, tuple[int, Callable[[Random, Round], list[Step]]]] = {
     "lowering": (1, _lowering),
     "reload": (1, _reload),
     "restart": (3, _restart),
-    "stall": (0, _stall),
+    "stall": (2, _stall),
 }
-"""Each kind of episode, with its weight. One without weight is played only on request."""
+"""Each kind of episode, with its weight."""
 
 
 def draw_round(seed: int, episodes: Sequence[str] = ()) -> Round:
