@@ -8,6 +8,8 @@ from markers import slow
 from totemd.config.model import CmapEntry, CmapType
 from totemd.sim.history import Delivered, GroupChanged, QuorumChanged
 from totemd.sim.process import Guest
+from totemd.totem.ordering.token import REPAIR_WAIT_S
+from totemd.wire.packets import PacketType
 from worlds.detector_world import events, links_of
 from worlds.node_world import World
 
@@ -116,19 +118,23 @@ def test_the_token_goes_on_ordering_in_the_next_ring():
     assert packets_without_token(world) == before
 
 
-@pytest.mark.parametrize("seed", [*range(3), *slow(*range(3, 60))])
-def test_a_minority_gets_no_message_between_its_loss_of_quorum_and_the_membership_change(seed):
+@pytest.mark.parametrize("cut_steps", [1, 10], ids=["at once", "link by link"])
+@pytest.mark.parametrize("seed", [0, 7, *slow(*range(1, 7), *range(8, 40))])
+def test_a_minority_gets_no_message_between_its_loss_of_quorum_and_the_membership_change(seed, cut_steps):
     random = Random(seed)
     world = formed(5, seed)
     for nodeid in world.hosts:
         join(world, nodeid, connect(world, nodeid))
     side = random.sample(sorted(world.hosts), 2)
+    links = sorted(links_of(world, set(side), "both"))
+    random.shuffle(links)
     cut_at = random.randint(5, 25)
     began = world.now
     for step in range(50):
-        if step == cut_at:
-            world.network.blocked = links_of(world, set(side), "both")
-        world.send(random.choice(side))
+        if step >= cut_at:
+            world.network.blocked = set(links[: (step + 1 - cut_at) * len(links) // cut_steps])
+        for nodeid in random.sample(sorted(world.hosts), 3):
+            world.send(nodeid)
         world.run(0.002)
     world.run(5)
     for nodeid in side:
@@ -138,3 +144,25 @@ def test_a_minority_gets_no_message_between_its_loss_of_quorum_and_the_membershi
             if event.node == nodeid
         ]
         assert Delivered not in kinds[kinds.index(QuorumChanged) : kinds.index(GroupChanged)]
+
+
+def test_a_node_that_keeps_missing_messages_still_sends():
+    world = formed(3)
+    join(world, 3, connect(world, 3))
+    world.run(1)
+    transmit, sent_at = world.transmit, []
+
+    def lose_messages_for_3(host, target, data, *, unicast):
+        is_message = data[3] == PacketType.MCAST
+        if is_message and host is world.hosts[3]:
+            sent_at.append(world.now)
+        if not (is_message and target == 3):
+            transmit(host, target, data, unicast=unicast)
+
+    world.transmit = lose_messages_for_3
+    began = world.now
+    world.send(1)
+    world.run(0.02)
+    world.send(3)
+    assert world.run(0.2, lambda: sent_at)
+    assert sent_at[0] > began + REPAIR_WAIT_S

@@ -88,6 +88,8 @@ class Ordering:
         """When the token last arrived with a higher seq, which shows that a new message was sent."""
         self.calm_visits = 0
         """Number of consecutive token visits with no new message and no retransmit request."""
+        self.behind_since = inf
+        """The first of the consecutive token visits at which this node has lacked a message; inf if it had all."""
         self.seq_unchanged = 0
         self.last_seq = 0
         """The token's seq (highest message number) when the token last arrived at this node."""
@@ -258,6 +260,7 @@ class Ordering:
         self.miss_counts.clear()
         self.unserved = {}
         self.calm_visits = 0
+        self.behind_since = inf
 
     def await_synchronization(self) -> None:
         """Hold back ordinary messages until service synchronization completes; send only synchronization messages."""

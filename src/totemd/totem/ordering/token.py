@@ -20,7 +20,7 @@ from totemd.totem.ordering.flow import allowance, visit_packets, window_packets
 from totemd.totem.ordering.sending import send_queued
 from totemd.totem.ordering.sequence import MASK, precedes, precedes_or_equals
 from totemd.totem.ordering.window import Window
-from totemd.totem.sequencing import progress, terms
+from totemd.totem.sequencing import fallback, progress, terms
 from totemd.totem.sequencing.timers import US_PER_S
 from totemd.wire.packets import OrfToken, encode_orf_token
 from totemd.wire.sequencing import MARK_OBJECTIONS, marks_of
@@ -34,6 +34,9 @@ CALM_VISITS: Final = 3
 # Fewer visits could just mean repeated packet loss, which is common for large, fragmented messages.
 UNSERVED_VISITS_MIN: Final = 20
 """Minimum number of token visits with a retransmit request unanswered before the message counts as lost for good."""
+
+REPAIR_WAIT_S: Final = 0.1
+"""The longest time for which a missing message keeps a node from sending, so that a lossy link cannot starve it."""
 
 SLOWER_S: Final = 0.005
 """The longest time, in seconds, by which the token is assumed to overtake a multicast.
@@ -105,7 +108,8 @@ def handle_token(core: Core, token: OrfToken) -> None:
             ordering.held = False
         allowed -= served
     ordering.high = max(ordering.high, seq)
-    if allowed and may_send:
+    waits_for_repair = operational and _waits_for_repair(core, seq)
+    if allowed and may_send and not waits_for_repair:
         reserve = allowed + window_packets(core.parameters, wide=_is_wide(core))
         # corosync fails an assertion if a token is more than one window ahead of the messages that it has.
         if not precedes(window.released + SEQUENCE_WINDOW - reserve, seq):
@@ -160,6 +164,20 @@ def update_token_aru(core: Core, aru: int, aru_addr: NodeId, seq: int) -> tuple[
         aru = core.ordering.aru
         aru_addr = 0 if aru == seq else core.me
     return aru, aru_addr
+
+
+def _waits_for_repair(core: Core, seq: int) -> bool:
+    """Return whether to send nothing behind a missing message ([SEQ-38]).
+
+    If this node were cut off now, it would deliver what it has sent only after its lease has ended.
+    """
+    ordering = core.ordering
+    if ordering.aru >= seq:
+        ordering.behind_since = inf
+        return False
+    ordering.behind_since = min(ordering.behind_since, core.now)
+    is_recent = core.now < ordering.behind_since + REPAIR_WAIT_S
+    return is_recent and core.detector.guards and fallback.keeps_corosync_order(core)
 
 
 def _is_wide(core: Core) -> bool:

@@ -16,12 +16,14 @@ RELAPSE_S: Final = 5.0
 """A failure this soon after the end of an objection doubles its length."""
 
 
+def keeps_corosync_order(core: Core) -> bool:
+    """Return whether a local libcpg client must see only orders of events that corosync could show it."""
+    return core.parameters.token_for_libcpg and core.sequencing.serves_libcpg
+
+
 def needs_token(core: Core) -> bool:
     """Return whether this node sends only with the token, because of totem.direct_token."""
-    parameters = core.parameters
-    if not parameters.direct_token:
-        return True
-    return parameters.token_for_libcpg and core.sequencing.serves_libcpg
+    return not core.parameters.direct_token or keeps_corosync_order(core)
 
 
 def objects(core: Core) -> bool:
