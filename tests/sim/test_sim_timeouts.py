@@ -39,9 +39,17 @@ def test_changed_timeouts_break_no_promise(faults):
     assert run_seed(1, nodes=(3, 4), faults=preset(faults)).violations == []
 
 
+def test_the_ring_that_a_late_reload_forms_is_waited_for():
+    lines = ["seed 32", "nodes 2", "totem token 300", "totem token_coefficient 0", "link delay_s 0.004"]
+    lines += ["link jitter 0.1", "at 0 start 1", "at 0 start 2", "at 0 direct 2 0", "at 1.376985 direct 2 1"]
+    lines += ["at 1.486746 silence 2 500", "calm 1.613062"]
+    schedule = decode_schedule("\n".join(lines))
+    assert run_seed(32, nodes=(2, 2), faults=preset("timeouts"), schedule=schedule).violations == []
+
+
 def test_a_timeout_that_the_ring_never_hears_of_is_noticed(monkeypatch):
     monkeypatch.setattr(TimeoutChanges, "review_soon", lambda self: None)
-    assert broken(RAISED) == {"reported timeout"}
+    assert broken(RAISED) == {"settles"}
 
 
 def test_a_timeout_that_is_only_reported_is_noticed(monkeypatch):

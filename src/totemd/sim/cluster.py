@@ -355,6 +355,9 @@ class Cluster(Simulation):
         living = [life for life in self.living if life.nodeid not in apart]
         if not self.whole() or not all(has_settled(life, living) for life in living):
             return False
+        # A reload just before the end of the faults may still form a ring.
+        if any(life.node.timeout_changes.is_pending for life in living):
+            return False
         if any(life.awaits_quorum for life in living):
             return False
         if any(life.store is not None and not life.store.settled for life in living):
