@@ -149,6 +149,11 @@ class Core:
         return min(self.detector.timing.rest_s, self._guarded_hold_s)
 
     @property
+    def keeps_corosync_order(self) -> bool:
+        """Whether a local libcpg client must see only orders of events that corosync could show it."""
+        return self.parameters.token_for_libcpg and self.sequencing.serves_libcpg
+
+    @property
     def stretch(self) -> float:
         """The factor for timers that repeat a packet: above 1 while this daemon or a peer is short of CPU time."""
         return STRETCH_MAX if self.detector.timing.backs_off else self.budget.stretch(self.now)

@@ -75,8 +75,7 @@ def _review_messages(core: Core, *, had_quorum: bool) -> None:
     if detector.counted is None or detector.voting.claims_quorum():
         detector.takes_no_messages_until = -inf
         return
-    serves_libcpg = core.parameters.token_for_libcpg and core.sequencing.serves_libcpg
-    if had_quorum and serves_libcpg and not core.ordering.waiting_trans_ack:
+    if had_quorum and core.keeps_corosync_order and not core.ordering.waiting_trans_ack:
         # The limit keeps a ring going that lacks quorum for another reason too, such as a lost quorum device.
         detector.takes_no_messages_until = core.now + detector.timing.lease_s
 

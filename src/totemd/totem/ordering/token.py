@@ -20,7 +20,7 @@ from totemd.totem.ordering.flow import allowance, visit_packets, window_packets
 from totemd.totem.ordering.sending import send_queued
 from totemd.totem.ordering.sequence import MASK, precedes, precedes_or_equals
 from totemd.totem.ordering.window import Window
-from totemd.totem.sequencing import fallback, progress, terms
+from totemd.totem.sequencing import progress, terms
 from totemd.totem.sequencing.timers import US_PER_S
 from totemd.wire.packets import OrfToken, encode_orf_token
 from totemd.wire.sequencing import MARK_OBJECTIONS, marks_of
@@ -177,7 +177,7 @@ def _waits_for_repair(core: Core, seq: int) -> bool:
         return False
     ordering.behind_since = min(ordering.behind_since, core.now)
     is_recent = core.now < ordering.behind_since + REPAIR_WAIT_S
-    return is_recent and core.detector.guards and fallback.keeps_corosync_order(core)
+    return is_recent and core.detector.guards and core.keeps_corosync_order
 
 
 def _is_wide(core: Core) -> bool:

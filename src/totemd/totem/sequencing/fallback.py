@@ -16,14 +16,9 @@ RELAPSE_S: Final = 5.0
 """A failure this soon after the end of an objection doubles its length."""
 
 
-def keeps_corosync_order(core: Core) -> bool:
-    """Return whether a local libcpg client must see only orders of events that corosync could show it."""
-    return core.parameters.token_for_libcpg and core.sequencing.serves_libcpg
-
-
 def needs_token(core: Core) -> bool:
     """Return whether this node sends only with the token, because of totem.direct_token."""
-    return not core.parameters.direct_token or keeps_corosync_order(core)
+    return not core.parameters.direct_token or core.keeps_corosync_order
 
 
 def objects(core: Core) -> bool:
