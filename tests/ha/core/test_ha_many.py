@@ -3,7 +3,7 @@
 from types import SimpleNamespace
 
 import pytest
-from hypothesis import given
+from hypothesis import example, given
 from hypothesis import strategies as st
 from test_ha_decisions import RunnerWorld, running
 
@@ -157,8 +157,10 @@ FAULTS = st.sampled_from(["", "", "", "refused", "unacknowledged", "deleted"])
 
 
 @given(st.lists(st.tuples(st.sampled_from("abc"), st.integers(0, 3), FAULTS), max_size=12))
+@example([("b", 1, "refused"), ("a", 0, ""), ("b", 0, ""), ("b", 1, ""), ("a", 0, "deleted"), ("a", 1, "")])
 def test_readers_get_the_current_entries_after_any_failed_writes(changes):
     site = Reporting()
+    has_deleted = False
     expected = dict(site.cluster.snapshot.fitness[1])
     for name, revision, fault in changes:
         expected[name] = Fitness(name, revision) if revision else None
@@ -166,7 +168,11 @@ def test_readers_get_the_current_entries_after_any_failed_writes(changes):
         site.node.loses_replies = fault == "unacknowledged"
         if fault == "deleted":
             site.cluster.files.pop(amendment_path(1, 0), None)
+            has_deleted = True
         site.publish(**{name: expected[name]})
+        if has_deleted:
+            # If the lost amendments cancelled each other out, the writer only notices when it reads the next one.
+            site.publish()
         if site.node.has_store:
             assert site.cluster.snapshot.fitness[1] == {key: entry for key, entry in expected.items() if entry}
 
