@@ -184,6 +184,8 @@ def settle_bound_s(schedule: Schedule) -> float:
     token_s = timeouts_of(schedule).token_s
     long_run = schedule.calm_s >= LONG_RUN_S or any(action.verb in IMPAIRMENT_ACTIONS for action in schedule.actions)
     long_run = long_run or schedule.has_scarcity
+    # A probation grows with the failure timeout, which these runs raise far above the token timeout.
+    long_run = long_run or any(action.verb == "silence" for action in schedule.actions)
     quarantine_s = SETTLE_SHORT_QUARANTINE_S if has_short_quarantine(schedule) else SETTLE_QUARANTINE_S
     forced_s = max((float(action.arguments[1]) for action in schedule.actions if action.verb == "force"), default=0.0)
     return (
