@@ -18,10 +18,13 @@ NO_WILL: Final = LastWill(b"", repeat=False)
 
 def encode_leave(core: Core, ring_seq: int, features: int = 0) -> bytes:
     """Encode the message that announces that this node is leaving the ring."""
+    membership = core.membership
+    omitted = set(membership.failed)
+    if membership.unilateral and core.detector.guards and not features & FEATURE_LAST_WILL:
+        # Receivers take an omitted member for failed, and could not tell that only a minority thinks so.
+        omitted &= membership.leavers | membership.crashed
+    proc = tuple(nodeid for nodeid in membership.proc if nodeid != core.me and nodeid not in omitted)
     # Only this node is listed as failed, because corosync hits an assertion if a message leaves no live node.
-    proc = tuple(
-        nodeid for nodeid in core.membership.proc if nodeid != core.me and nodeid not in core.membership.failed
-    )
     return encode_join(Join(LEAVE_SENDER, core.me, ring_seq, proc, (core.me,), features))
 
 
