@@ -33,13 +33,15 @@ def check_by_outages(world: Cluster, nodeid: NodeId) -> None:
     others = [life for life in world.living if life.nodeid != nodeid]
     if len(others) in (0, len(world.living)) or not (timeout_s := _report(others[0])["ring_seconds"]):
         return
-    before = _standing(world)
+    # A node may still wait for a withheld vote, so only a loss of quorum counts.
+    quorate = [life for life in world.living if life.node.has_quorum]
+    before = _standing(world, quorate)
     _cut_off(world, nodeid)
     world.run_until(world.now + SURVIVED_SHARE * timeout_s)
-    during = _standing(world)
+    during = _standing(world, quorate)
     _reconnect(world)
     world.run_until(world.now + timeout_s)
-    if not before == during == _standing(world):
+    if not before == during == _standing(world, quorate):
         _violated(world, f"a failure timeout of {timeout_s:g} s is reported, but a shorter outage had an effect")
         return
     rings = [life.node.ring.ring for life in others]
@@ -58,8 +60,9 @@ def _report(life: Incarnation) -> dict[str, Any]:
     return cast(dict[str, Any], life.node.status()["failure_timeout"])
 
 
-def _standing(world: Cluster) -> list[object]:
-    return [(life.node.ring.ring, life.node.ring.state, life.node.has_quorum) for life in world.living]
+def _standing(world: Cluster, quorate: list[Incarnation]) -> list[object]:
+    rings = [(life.node.ring.ring, life.node.ring.state) for life in world.living]
+    return [*rings, all(life.node.has_quorum for life in quorate)]
 
 
 def _cut_off(world: Cluster, nodeid: NodeId) -> None:
