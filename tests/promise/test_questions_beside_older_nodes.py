@@ -60,7 +60,7 @@ def test_no_question_succeeds_beside_a_release_without_questions(released, tmp_p
                 assert not outcome.accepted
                 assert reason in str(outcome.reasons)
             if "hosts" in old.welcome.features:
-                assert wait_until(lambda: fresh_reports(old) == [2], 10)
+                assert wait_until(lambda: [each.nodeid for each in old.hosts() if each.host] == [2], 10)
             assert wait_until(lambda: fresh_reports(new) == [1], 10)
             assert new.config_propose(f"{text}# changed\n").accepted
 
