@@ -10,6 +10,8 @@ AGREE_S: Final = 3.0
 """How long a changed timeout may take to come into force in a ring without faults."""
 SURVIVED_SHARE: Final = 0.6
 """The part of the reported timeout for which the short outage lasts. The rest allows for a slow network."""
+BLAME_TIMEOUTS: Final = 15
+"""For this many failure timeouts, a stall counts against the node that was blamed for it."""
 NOTICE_S: Final = 0.5
 """The time beyond the reported failover time, by which the members must have given up a node that is cut off."""
 
@@ -33,6 +35,9 @@ def check_by_outages(world: Cluster, nodeid: NodeId) -> None:
     others = [life for life in world.living if life.nodeid != nodeid]
     if len(others) in (0, len(world.living)) or not (timeout_s := _report(others[0])["ring_seconds"]):
         return
+    if any(life.node.ring.core.detector.marks.get(nodeid) for life in others):
+        # Only a single outage is harmless: a node that has stalled the ring before may be evicted for one more.
+        world.run_until(world.now + BLAME_TIMEOUTS * timeout_s)
     # A node may still wait for a withheld vote, so only a loss of quorum counts.
     quorate = [life for life in world.living if life.node.has_quorum]
     before = _standing(world, quorate)
