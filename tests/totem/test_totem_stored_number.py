@@ -29,6 +29,7 @@ class Numbers(RuleBasedStateMachine):
 
     def start(self):
         self.in_flight = None
+        self.awaits_retry = False
         stored, self.disk = self.disk, stored_number.stored_at_start(self.disk, self.margin)
         self.held = HeldEffects(self.perform, self.write, self.disk)
         self.core = Core(1, TotemParameters(), stored, Nobody(), lambda: 0.5, self.emit, self.margin)
@@ -79,6 +80,7 @@ class Numbers(RuleBasedStateMachine):
         self.held.written(self.disk)
         if self.held.resume():
             stored_number.note_durable(self.core)
+            self.awaits_retry = False
 
     @precondition(lambda self: self.in_flight is not None)
     @rule(reaches_disk=st.booleans())
@@ -87,7 +89,9 @@ class Numbers(RuleBasedStateMachine):
             self.disk = self.in_flight
         self.in_flight = None
         must_leave = self.held.failed()
-        assert must_leave == self.core.membership.storing
+        assert self.core.membership.storing or not must_leave
+        # If a reserve was written right after a claim, the ring hears of neither write until a retry succeeds.
+        self.awaits_retry = self.core.membership.storing
         assert not self.held.resume()
         if must_leave:
             assert self.used <= self.disk
@@ -121,10 +125,23 @@ class Numbers(RuleBasedStateMachine):
     def a_ring_that_was_claimed_is_used_when_the_disk_is_done(self):
         if self.in_flight is None:
             assert not self.held.holding
-            assert not self.core.membership.storing
+            assert self.awaits_retry or not self.core.membership.storing
 
 
 TestNumbers = Numbers.TestCase
+
+
+def test_a_failed_reserve_right_after_a_claim_is_made_up_for_by_the_retry():
+    numbers = Numbers()
+    numbers.first_life(margin=0)
+    numbers.take_part_in_a_ring()
+    numbers.hear_a_join(above=4)
+    numbers.the_disk_answers()
+    numbers.the_disk_fails(reaches_disk=False)
+    assert numbers.used == numbers.disk == numbers.core.membership.ring.seq
+    numbers.retry()
+    numbers.the_disk_answers()
+    assert not numbers.core.membership.storing
 
 
 def test_ring_numbers_are_capped_at_the_limit_that_peers_accept():
