@@ -33,7 +33,7 @@ def test_each_result_is_that_of_the_right_build(tmp_path):
     require_compiled()
     (tmp_path / "test_some.py").write_text(TESTS)
     (tmp_path / "conftest.py").symlink_to(ROOT / "tests/conftest.py")
-    (tmp_path / "pytest.ini").write_text(f"[pytest]\npythonpath = {ROOT}/tests/lab\n")
+    (tmp_path / "pytest.ini").write_text(f"[pytest]\npythonpath = {ROOT}/tests/lab {ROOT}/packaging\n")
     environment = {name: value for name, value in os.environ.items() if not name.startswith("PYTEST_")}
     command = [sys.executable, "-m", "pytest", "--failures-at-once", "-rp"]
     done = subprocess.run(command, cwd=tmp_path, env=environment, capture_output=True, text=True, check=False)
