@@ -31,7 +31,7 @@ from files_at_size import MIB, PATIENCE_S, fill, three_stores, written_bytes
 from service_site import FakeHost, Site
 from totemd.cli.files.times import format_time
 from totemd.client import Files, TotemdClientError, files, open_files, open_files_async
-from totemd.ha.core.model import ROOT
+from totemd.ha.core.model.paths import ROOT
 from totemd_lab import proc
 from totemd_lab.namespaces import NamespaceCluster, TotemdNode
 from totemd_lab.scarcity import Capacity, slow_port

@@ -7,7 +7,7 @@ import pytest
 
 from totemd.admin.nodes import evacuation
 from totemd.client.errors import ConnectionLost, Refused
-from totemd.ha.core.model import Policy
+from totemd.ha.core.model.definitions import Policy
 
 
 @pytest.mark.parametrize("failures", [0, 1, 5, 1000])

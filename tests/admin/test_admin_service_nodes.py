@@ -10,9 +10,10 @@ from lonely_files import LonelyFiles
 from totemd.admin.files.sources import Item, constant
 from totemd.admin.service_nodes import Hosts, names_from_comment, names_to_comment, renumber_for
 from totemd.client import open_files
+from totemd.documents import decode, encode
 from totemd.files.core.entry import FILE
-from totemd.ha.core.documents import decode, encode
-from totemd.ha.core.model import DEFINITIONS, POLICY, ROOT, Definition, Policy, Resources
+from totemd.ha.core.model.definitions import Definition, Policy, Resources
+from totemd.ha.core.model.paths import DEFINITIONS, POLICY, ROOT
 from worlds.file_trees import totemctl
 
 clusters = st.lists(st.sampled_from(["hake", "ling", "tope", "pike", "cod"]), unique=True, min_size=1).map(

@@ -11,9 +11,9 @@ from totemd.client import _contending
 from totemd.client._contending import Follower, poll_lease
 from totemd.client.errors import ConnectionLost, Refused
 from totemd.client.files import FileChange
-from totemd.ha.core import RUNNER_ENTRY
-from totemd.ha.core.ownership import RETRY_S, LeaseState
-from totemd.ha.trust import root_only
+from totemd.files.trust import root_only
+from totemd.ownership.rules import RETRY_S, LeaseState
+from totemd.ownership.runners import RUNNER_ENTRY
 from totemd.releases import PREVIOUS
 
 pytestmark = pytest.mark.trio

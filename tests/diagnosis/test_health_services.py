@@ -11,8 +11,8 @@ from totemd.diagnosis.health.metrics import metrics_text
 from totemd.diagnosis.health.model import Measured, StoreStatus
 from totemd.diagnosis.health.registry import Verdict, concerns, diagnose, evaluate, is_ready, verdict
 from totemd.firewall.endpoints import CutOff
-from totemd.ha.core.model import Definition, Resources
-from totemd.ha.core.plan import MemoryShortage
+from totemd.ha.core.model.definitions import Definition, Resources
+from totemd.ha.core.placing.plan import MemoryShortage
 from totemd.ha.status import STATES, NodeFitness, Overview, ServiceStatus, ServiceWarning
 from worlds.noting import HistoryWorld
 

@@ -13,8 +13,9 @@ from totemd.diagnosis.finding import found, passed
 from totemd.diagnosis.health.model import Measured, StoreStatus
 from totemd.diagnosis.health.registry import concerns, evaluate, in_order
 from totemd.diagnosis.names import names_of
-from totemd.ha.core.model import NODES, Caveat
-from totemd.ha.core.snapshot import Snapshot
+from totemd.ha.core.model.paths import NODES
+from totemd.ha.core.model.reports import Caveat
+from totemd.ha.core.model.snapshot import Snapshot
 from totemd.ha.status import Replica, View
 from totemd.naming import abbreviated
 from totemd.presentation.findings import explanation_lines, explanations, health_report

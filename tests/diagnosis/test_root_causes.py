@@ -11,7 +11,7 @@ from totemd.client.records import ClusterWarning, HistoryEvent
 from totemd.diagnosis.finding import passed
 from totemd.diagnosis.health.model import Measured, ReplicaStatus, StoreReport, StoreStatus, SurveyResults
 from totemd.diagnosis.health.registry import diagnose, evaluate
-from totemd.ha.core.model import Definition, Resources
+from totemd.ha.core.model.definitions import Definition, Resources
 from totemd.ha.status import NodeFitness, Overview, ServiceStatus
 from totemd.presentation.findings import explanation_lines, health_report
 from totemd.presentation.health_summary import problem_texts, verdict_facts

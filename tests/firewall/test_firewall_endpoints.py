@@ -7,7 +7,8 @@ import pytest
 from totemd.client.errors import Refused
 from totemd.firewall.endpoints import cut_off
 from totemd.firewall.status import Opening, Report
-from totemd.ha.core.model import Definition, Exposure, Fitness, Listener, Mirror, Resources
+from totemd.ha.core.model.definitions import Definition, Resources
+from totemd.ha.core.model.reports import Exposure, Fitness, Listener, Mirror
 
 ANYWHERE = ("0.0.0.0", "255.255.255.255")
 OPENINGS = (

@@ -5,7 +5,7 @@ import pytest
 from totemd.firewall.review import Review
 from totemd.firewall.ruleset import TABLE, compile_ruleset
 from totemd.firewall.traffic import Traffic
-from totemd.ha.core.model import Listener, Mirror
+from totemd.ha.core.model.reports import Listener, Mirror
 from totemd_lab.requirements import require
 
 pytestmark = pytest.mark.root

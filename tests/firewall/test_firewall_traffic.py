@@ -5,12 +5,13 @@ from itertools import count
 from hypothesis import given
 from hypothesis import strategies as st
 
+from totemd.documents import decode, encode
 from totemd.files.core.state import State
 from totemd.files.core.tree import Rights
 from totemd.firewall import node, shared
 from totemd.firewall.traffic import matches
-from totemd.ha.core.documents import decode, encode
-from totemd.ha.core.model import DEFINITIONS, ROOT, Definition, Resources
+from totemd.ha.core.model.definitions import Definition, Resources
+from totemd.ha.core.model.paths import DEFINITIONS, ROOT
 
 PORTS = st.integers(1, 65535)
 

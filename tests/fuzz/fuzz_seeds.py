@@ -24,16 +24,18 @@ from knet_targets import compression_seeds, datagram_seeds, encryption_seeds, fr
 from library_seeds import library_handshakes, library_requests, library_rings
 from live_node import NODES, meeting, node_in_phase
 from seal_targets import key_file_seeds, seal_seeds
+from totemd import documents
 from totemd.cli.developer.pcap import parse_datagrams
 from totemd.diagnosis.doctor.exchange import Exchange
 from totemd.files.core.survey import Report, encode_report
-from totemd.ha.core import documents
-from totemd.ha.core.model import Assessment, Caveat, Definition, Fitness, Inquiry, ManagedUnit, NodeReport, Resources
-from totemd.ha.core.ownership import Contender, OwnerRecord, Terms
+from totemd.ha.core.model.definitions import Definition, Resources
+from totemd.ha.core.model.inquiries import Assessment, Inquiry
+from totemd.ha.core.model.reports import Caveat, Fitness, ManagedUnit, NodeReport
 from totemd.ids import NodeId
 from totemd.ipc.native.frames import encode_frame
 from totemd.ipc.native.requests import REQUESTS
 from totemd.managed.change import Change, entry_of
+from totemd.ownership.rules import Contender, OwnerRecord, Terms
 from totemd.services.changes.ledger import Accepted, History, Ledger, encode_entries, encode_record
 from totemd.wire.packets import PacketType
 from worlds.packet_forgery import Forger

@@ -26,6 +26,7 @@ from knet_targets import (
 from library_targets import library_handshake, library_requests, library_ring
 from live_node import Host, address, check_bounds, configuration, lone_node, meeting, node_in_phase, settle
 from seal_targets import key_file, sealed_datagrams
+from totemd import documents
 from totemd.cli.developer.pcap import parse_datagrams
 from totemd.client import records, requests
 from totemd.client.errors import TotemdClientError
@@ -39,8 +40,9 @@ from totemd.diagnosis.doctor.report import line_of
 from totemd.errors import BadFrame, BadPacket, ConfigError, OperatorError
 from totemd.files.core.survey import decode_report, encode_report
 from totemd.groups.reassembly import Reassembly
-from totemd.ha.core import documents, model
-from totemd.ha.core.snapshot import Snapshot
+from totemd.ha.core.model.inquiries import Assessment, Inquiry
+from totemd.ha.core.model.paths import DEFINITIONS, NODES, OWNERS, POLICY
+from totemd.ha.core.model.snapshot import Snapshot
 from totemd.ha.logs import decode_log, encode_log
 from totemd.ipc.native.frames import REPLY_BOUNDS, FrameDecoder, encode_frame
 from totemd.ipc.native.ports import Credentials
@@ -451,7 +453,7 @@ def store_report(data: bytes) -> None:
 
 def service_files(data: bytes) -> None:
     """Each kind of file about services is reported as invalid, or survives another round of encoding."""
-    paths = model.POLICY, f"{model.DEFINITIONS}/web", f"{model.OWNERS}/web", f"{model.NODES}/1"
+    paths = POLICY, f"{DEFINITIONS}/web", f"{OWNERS}/web", f"{NODES}/1"
     snapshot = Snapshot(dict.fromkeys(paths, (1, data)))
     for found in (
         snapshot.policy,
@@ -460,7 +462,7 @@ def service_files(data: bytes) -> None:
         *snapshot.reports.values(),
     ):
         assert documents.decode(type(found), documents.encode(found)) == found
-    for kind in (model.Inquiry, model.Assessment):
+    for kind in (Inquiry, Assessment):
         try:
             document = documents.decode(kind, data)
         except documents.InvalidDocument:

@@ -10,10 +10,10 @@ import pytest
 from totemd.errors import OperatorError
 from totemd.ha import definitions, host_files, programs
 from totemd.ha.agents import ocf, resource
-from totemd.ha.core.observation import CLEAR, Ability, Activity
-from totemd.ha.core.templates import Precursors
+from totemd.ha.core.model.observation import CLEAR, Ability, Activity
+from totemd.ha.core.model.templates import Precursors
 from totemd.ha.runner import review
-from totemd.ha.runner.lifecycle import drivers
+from totemd.ha.runner.watches import drivers
 
 METADATA = """<resource-agent><parameters>
 <parameter name="config"/><parameter name="password"/><parameter name="ip"/><parameter name="cidr_netmask"/>

@@ -15,11 +15,11 @@ from unit_models import make_unit
 from totemd.errors import OperatorError
 from totemd.ha import definitions, programs
 from totemd.ha.agents import ocf, parameters, resource
-from totemd.ha.core.model import Resources
-from totemd.ha.core.templates import Precursors
+from totemd.ha.core.model.definitions import Resources
+from totemd.ha.core.model.templates import Precursors
 from totemd.ha.runner.guests import review
-from totemd.ha.runner.lifecycle import drivers
 from totemd.ha.runner.scope import Request, resolve
+from totemd.ha.runner.watches import drivers
 from totemd.ha.settings import BLANK, with_values
 from totemd.ha.storage import lvm
 

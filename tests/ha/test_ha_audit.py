@@ -2,10 +2,10 @@
 
 import pytest
 
-from totemd.ha.runner.latent.audit import audit
-from totemd.ha.runner.lifecycle.drivers import Fault
+from totemd.ha.runner.audits.audit import audit
 from totemd.ha.runner.scope import Member, Role, Scope
 from totemd.ha.runner.units import Unit
+from totemd.ha.runner.watches.drivers import Fault
 
 
 def lacking(*others, **properties):
@@ -49,7 +49,7 @@ def test_what_a_start_needs(properties, expected):
 
 def test_what_an_earlier_agent_or_device_may_bring_is_not_missed(monkeypatch):
     faults = []
-    monkeypatch.setattr("totemd.ha.runner.latent.audit.faults", lambda *_, afresh: faults)
+    monkeypatch.setattr("totemd.ha.runner.audits.audit.faults", lambda *_, afresh: faults)
     agent = {"Id": "ha-ocf@disk.service"}
     assert lacking(agent, ExecStart=command("/opt/no-such")) == []
     assert lacking(agent, ExecStart=command("/usr/bin/no-such")) == ["/usr/bin/no-such"]

@@ -6,10 +6,11 @@ from types import SimpleNamespace
 import pytest
 import trio
 
+from totemd.documents import decode
 from totemd.ha.admin.settings import _new_features
-from totemd.ha.core.check_times import IoCounters, Progress, Standbys, StartHistory, detection_s
-from totemd.ha.core.documents import decode
-from totemd.ha.core.model import FOLLOWS_COMMAND, Definition, ManagedUnit
+from totemd.ha.core.local.check_times import IoCounters, Progress, Standbys, StartHistory, detection_s
+from totemd.ha.core.model.definitions import FOLLOWS_COMMAND, Definition
+from totemd.ha.core.model.reports import ManagedUnit
 from totemd.ha.runner import checks, monitor, review
 from totemd.ha.runner.systemd import UnitState
 from totemd.ha.runner.workload import SystemdWorkload

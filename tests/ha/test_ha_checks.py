@@ -13,8 +13,8 @@ from cryptography import x509
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat
 
-from totemd.ha.core.check_times import Standbys, StartHistory
-from totemd.ha.core.model import Definition, Resources, Supervision
+from totemd.ha.core.local.check_times import Standbys, StartHistory
+from totemd.ha.core.model.definitions import Definition, Resources, Supervision
 from totemd.ha.runner import checks, monitor
 from totemd.ha.runner.scope import Scope
 from totemd.record import replace

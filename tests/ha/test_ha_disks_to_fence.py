@@ -7,27 +7,17 @@ from unittest.mock import Mock
 import pytest
 
 from totemd.client.errors import Refused
+from totemd.documents import encode
 from totemd.ha.admin import Admin, defining
 from totemd.ha.admin.access import Access
 from totemd.ha.admin.storage import with_disks_to_fence
-from totemd.ha.core.documents import encode
-from totemd.ha.core.model import (
-    DEFINITIONS,
-    FENCE_DEVICES,
-    NODES,
-    OWNERS,
-    Assessment,
-    Caveat,
-    Definition,
-    FenceDevice,
-    Fitness,
-    ManagedUnit,
-    NodeReport,
-    Resources,
-)
-from totemd.ha.core.ownership import AUTOMATIC, UNFENCED, Contender, OwnerRecord, Terms
-from totemd.ha.core.snapshot import Snapshot
+from totemd.ha.core.model.definitions import Definition, FenceDevice, Resources
+from totemd.ha.core.model.inquiries import Assessment
+from totemd.ha.core.model.paths import DEFINITIONS, FENCE_DEVICES, NODES, OWNERS
+from totemd.ha.core.model.reports import Caveat, Fitness, ManagedUnit, NodeReport
+from totemd.ha.core.model.snapshot import Snapshot
 from totemd.ha.status import View
+from totemd.ownership.rules import AUTOMATIC, UNFENCED, Contender, OwnerRecord, Terms
 from totemd.record import replace
 from totemd.releases import ClusterVersion, ProgramVersion
 

@@ -10,21 +10,23 @@ from test_ha_drbd import CUT_OFF, DRBDADM, GENERATIONS, ME, STANDBY, Store, inst
 from totemd.admin.disasters import lost_disk, outcome, restore
 from totemd.admin.files.tree_upload import without_runtime_state
 from totemd.diagnosis.health import measure, service_checks
+from totemd.documents import encode
 from totemd.errors import OperatorError
 from totemd.files.core.entry import FILE
 from totemd.ha import programs
 from totemd.ha.admin.settings import applied
-from totemd.ha.core.documents import encode
-from totemd.ha.core.model import DEFINITIONS, Listener, Mirror, Policy
-from totemd.ha.core.states import State
+from totemd.ha.core.model.definitions import Policy
+from totemd.ha.core.model.paths import DEFINITIONS
+from totemd.ha.core.model.reports import Listener, Mirror
 from totemd.ha.definitions import Unsafe
-from totemd.ha.runner.lifecycle import drivers
 from totemd.ha.runner.scope import Member, Scope
 from totemd.ha.runner.units import Unit
+from totemd.ha.runner.watches import drivers
 from totemd.ha.storage import lvm
 from totemd.ha.storage.drbd import commands, core, layout, watch
 from totemd.ha.storage.drbd.ledger import DIRECTORY, Ledger
 from totemd.ha.storage.drbd.resource import Resource
+from totemd.ownership.states import State
 
 UNITS = Path(__file__).parents[2] / "packaging/systemd"
 OUTDATED = CUT_OFF.replace("UpToDate", "Outdated")

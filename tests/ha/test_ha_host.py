@@ -12,11 +12,11 @@ import trio
 from unit_models import make_unit
 
 from totemd.client.files import FileEntry
+from totemd.files.trust import root_only
 from totemd.ha import host_files
 from totemd.ha.mounts.table import mount_point
 from totemd.ha.runner import cgroups, escapes
-from totemd.ha.runner.lifecycle import presence
-from totemd.ha.trust import root_only
+from totemd.ha.runner.activation import presence
 from totemd_lab.booted.node import _unified_hierarchy
 from totemd_lab.requirements import require
 from totemd_lab.waiting import wait_until

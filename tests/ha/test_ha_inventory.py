@@ -8,7 +8,7 @@ import trio
 from unit_models import make_unit
 
 from totemd.ha import host_files
-from totemd.ha.core.model import Resources
+from totemd.ha.core.model.definitions import Resources
 from totemd.ha.runner import inventory as inventory_module
 from totemd.ha.runner.inventory import Inventory
 

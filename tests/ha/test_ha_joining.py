@@ -5,7 +5,7 @@ import pytest
 
 from fake_daemon import FakeDaemon
 from totemd.client._contending import poll_lease
-from totemd.ha.core import RUNNER_ENTRY, RUNNER_VERSION_ENTRY, RUNNERS
+from totemd.ownership.runners import RUNNER_ENTRY, RUNNER_VERSION_ENTRY, RUNNERS
 
 pytestmark = pytest.mark.realtime
 

@@ -2,11 +2,11 @@
 
 import pytest
 
-from totemd.ha.core.documents import InvalidDocument, decode, encode
-from totemd.ha.core.memory import MEMORY_MAX_MIB, capacity_mib, parse_mib
-from totemd.ha.core.model import Definition, Resources
+from totemd.documents import InvalidDocument, decode, encode
+from totemd.ha.core.model.definitions import Definition, Resources
+from totemd.ha.core.model.memory import MEMORY_MAX_MIB, capacity_mib, parse_mib
 from totemd.ha.runner.guests import definition
-from totemd.ha.runner.lifecycle import drivers
+from totemd.ha.runner.watches import drivers
 
 
 def test_sizes():

@@ -8,7 +8,7 @@ import sys
 import pytest
 
 from totemd.ha.mounts import stack, table
-from totemd.ha.runner.lifecycle.mount_watch import fault
+from totemd.ha.runner.watches.mount_watch import fault
 from totemd_lab.requirements import refuse
 
 pytestmark = pytest.mark.realtime
@@ -120,7 +120,7 @@ def test_users_are_found_after_a_lazy_unmount(kind):
 def test_a_shutdown_is_a_fault_but_a_read_only_mount_is_not(kind):
     code = f"""
 import fcntl
-from totemd.ha.runner.lifecycle.mount_watch import fault
+from totemd.ha.runner.watches.mount_watch import fault
 for mode in ("ro", "rw"):
     sh(f"mount -o remount,{{mode}} /run/a?b")
     assert not fault(table.read()[-1], table.read())

@@ -11,26 +11,18 @@ from totemd.admin.nodes import evacuation
 from totemd.client._decoding import decode as decode_reply
 from totemd.client.errors import Refused
 from totemd.client.records import Node, decode_status
+from totemd.documents import decode, encode
 from totemd.ha.admin import operations
 from totemd.ha.admin.access import Access
-from totemd.ha.core.documents import decode, encode
-from totemd.ha.core.migration import Ending, Manner, Migration, Phase, Progress
-from totemd.ha.core.model import (
-    DEFINITIONS,
-    MOVE_REFUSED,
-    NODES,
-    OWNERS,
-    POLICY,
-    Assessment,
-    Caveat,
-    Definition,
-    NodeReport,
-    Policy,
-    Resources,
-)
-from totemd.ha.core.ownership import Contender, OwnerRecord
-from totemd.ha.core.snapshot import Snapshot
+from totemd.ha.core.model.definitions import Definition, Policy, Resources
+from totemd.ha.core.model.inquiries import Assessment
+from totemd.ha.core.model.paths import DEFINITIONS, NODES, OWNERS, POLICY
+from totemd.ha.core.model.reports import Caveat, NodeReport
+from totemd.ha.core.model.snapshot import Snapshot
+from totemd.ha.core.model.warning_kinds import MOVE_REFUSED
 from totemd.ha.status import View
+from totemd.ownership.migration import Ending, Manner, Migration, Phase, Progress
+from totemd.ownership.rules import Contender, OwnerRecord
 from totemd.record import replace
 from worlds.many_services import daemon_replies, service_files
 

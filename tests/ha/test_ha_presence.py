@@ -8,16 +8,16 @@ from unittest.mock import AsyncMock, Mock
 import pytest
 
 from totemd.ha import deadlines, host_files
-from totemd.ha.core.model import Resources
-from totemd.ha.core.observation import (
+from totemd.ha.core.model.definitions import Resources
+from totemd.ha.core.model.observation import (
     present,
 )
 from totemd.ha.deadlines import Deadline, Pulse
 from totemd.ha.mounts import table
 from totemd.ha.runner import cgroups
+from totemd.ha.runner.activation import presence
+from totemd.ha.runner.activation.presence import Leftover, Presence, read_leftovers
 from totemd.ha.runner.footprint import Footprint
-from totemd.ha.runner.lifecycle import presence
-from totemd.ha.runner.lifecycle.presence import Leftover, Presence, read_leftovers
 
 RESOURCES = Resources(("web.service",))
 

@@ -7,10 +7,10 @@ import pytest
 import trio
 from unit_models import make_unit
 
-from totemd.ha.core.observation import CLEAR, maybe_present, present, unable
-from totemd.ha.runner.lifecycle import payloads
-from totemd.ha.runner.lifecycle.payloads import PROBE_S, PROBE_VALID_S, REPROBE_S, Payloads
+from totemd.ha.core.model.observation import CLEAR, maybe_present, present, unable
 from totemd.ha.runner.scope import Member, Scope
+from totemd.ha.runner.watches import payloads
+from totemd.ha.runner.watches.payloads import PROBE_S, PROBE_VALID_S, REPROBE_S, Payloads
 from totemd.record import replace
 
 pytestmark = pytest.mark.trio

@@ -4,14 +4,15 @@ from itertools import count
 
 import pytest
 
+from totemd.documents import decode, encode
 from totemd.files.core.state import State
 from totemd.files.core.steps import CheckVersion, MakeDirectory, Put, Rename
 from totemd.files.core.tree import Rights
-from totemd.ha.core.documents import decode, encode
-from totemd.ha.core.migration import Manner
-from totemd.ha.core.model import DEFINITIONS, OWNERS, POLICY, ROOT, Definition, Policy, Resources
-from totemd.ha.core.ownership import AUTOMATIC, FROZEN, Blame, Contender, OwnerRecord, Terms
-from totemd.ha.file_guard import guarded
+from totemd.ha.core.model.definitions import Definition, Policy, Resources
+from totemd.ha.core.model.paths import DEFINITIONS, OWNERS, POLICY, ROOT
+from totemd.ha.store.file_guard import guarded
+from totemd.ownership.migration import Manner
+from totemd.ownership.rules import AUTOMATIC, FROZEN, Blame, Contender, OwnerRecord, Terms
 from totemd.record import replace
 
 PATH = f"{DEFINITIONS}/web"

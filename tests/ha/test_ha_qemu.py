@@ -15,14 +15,15 @@ from lonely_files import LonelyFiles
 from markers import slow
 from totemd.client import ConnectionLost, open_files
 from totemd.client.files import FileEntry
+from totemd.documents import encode
 from totemd.elapsed import ClockSettings
 from totemd.errors import OperatorError
-from totemd.ha.core.documents import encode
-from totemd.ha.core.model import DEFINITIONS, OWNERS, Definition, Resources
-from totemd.ha.core.ownership import Contender, OwnerRecord, Terms
+from totemd.ha.core.model.definitions import Definition, Resources
+from totemd.ha.core.model.paths import DEFINITIONS, OWNERS
 from totemd.ha.runner.guests.qemu import lifecycle, runs, settings, state
 from totemd.ha.runner.guests.qemu.drives import Drive
 from totemd.ha.runner.guests.qemu.process import QemuError
+from totemd.ownership.rules import Contender, OwnerRecord, Terms
 from totemd.services.questions.clocks import decode_readings, encode_reading
 from totemd_lab.slew import KINDS, NODES, WrongClocks
 

@@ -15,10 +15,9 @@ from test_ha_qemu import RUN, TOKEN, Crash, Model, Patched, World
 from lonely_files import LonelyFiles
 from totemd.client import ConnectionLost, TotemdClientError, open_files
 from totemd.errors import OperatorError
-from totemd.ha.core import handover
-from totemd.ha.core.handover import Mention, Start, Whereabouts, choose_start, receiver_ends
-from totemd.ha.core.migration import Phase
-from totemd.ha.core.model import Definition, Resources
+from totemd.ha.core.guests import handover
+from totemd.ha.core.guests.handover import Mention, Start, Whereabouts, choose_start, receiver_ends
+from totemd.ha.core.model.definitions import Definition, Resources
 from totemd.ha.runner.guests.qemu import (
     attachment,
     attendant,
@@ -41,6 +40,7 @@ from totemd.ha.runner.guests.qemu.drives import Drive
 from totemd.ha.runner.guests.qemu.orders import KeyShare, Order, Reply, Step, Verdict
 from totemd.ha.runner.guests.qemu.process import QemuError
 from totemd.ha.runner.guests.qemu.trial import Provided
+from totemd.ownership.migration import Phase
 from totemd.record import replace
 from totemd.services.questions.topics import RECEIVER, TOPICS, Caller
 from totemd_lab.booted import ROOT

@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from totemd.ha.core.documents import decode, encode
+from totemd.documents import decode, encode
 from totemd.ha.runner.guests.qemu import attachment, channel, diskless, state, transfer
 from totemd.ha.runner.guests.qemu.process import Qemu, QemuError
 from totemd.ha.runner.guests.qemu.settings import Settings

@@ -4,10 +4,11 @@ from types import SimpleNamespace
 
 import pytest
 
-from totemd.ha.core.documents import encode
-from totemd.ha.core.model import DEFINITIONS, OWNERS, Definition, Resources
-from totemd.ha.core.ownership import Contender, OwnerRecord, Terms
+from totemd.documents import encode
+from totemd.ha.core.model.definitions import Definition, Resources
+from totemd.ha.core.model.paths import DEFINITIONS, OWNERS
 from totemd.ha.runner.guests.qemu import runs
+from totemd.ownership.rules import Contender, OwnerRecord, Terms
 
 
 @pytest.mark.parametrize(

@@ -5,8 +5,8 @@ import os
 import pytest
 from unit_models import make_unit
 
+from totemd.ha.runner.audits import references
 from totemd.ha.runner.inventory import _can_follow_mount
-from totemd.ha.runner.latent import references
 
 SHARED = "/etc/totemd/shared/web.conf"
 

@@ -7,7 +7,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from unit_models import REVERSE, describer, make_unit
 
-from totemd.ha.core.model import Resources
+from totemd.ha.core.model.definitions import Resources
 from totemd.ha.runner.scope import Request, resolve
 
 OWN = [*(f"{letter}.service" for letter in "abcde"), "srv-a.mount", "srv-b.mount", "group.target"]

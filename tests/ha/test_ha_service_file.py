@@ -11,27 +11,20 @@ from hypothesis import strategies as st
 from totemd.admin.errors import CommandError
 from totemd.admin.service_files import node_names, with_node_ids
 from totemd.client.errors import Refused
+from totemd.documents import InvalidDocument, encode
 from totemd.ha.admin import Admin, access
 from totemd.ha.admin.applying import submit_file
 from totemd.ha.admin.file_plan import FileProposal
-from totemd.ha.core.documents import InvalidDocument, encode
-from totemd.ha.core.migration import Manner
-from totemd.ha.core.model import (
-    DEFINITIONS,
-    NODES,
-    OWNERS,
-    Assessment,
-    Fitness,
-    ManagedUnit,
-    Neighbour,
-    NodeReport,
-)
-from totemd.ha.core.ownership import AUTOMATIC, FOLLOWING, MANUAL, UNFENCED, Contender, OwnerRecord
-from totemd.ha.core.snapshot import Snapshot
+from totemd.ha.core.model.inquiries import Assessment, Neighbour
+from totemd.ha.core.model.paths import DEFINITIONS, NODES, OWNERS
+from totemd.ha.core.model.reports import Fitness, ManagedUnit, NodeReport
+from totemd.ha.core.model.snapshot import Snapshot
 from totemd.ha.service_file.reading import parse
 from totemd.ha.service_file.writing import export
 from totemd.ha.settings import BLANK, DEFAULTS, settings_of, with_values
 from totemd.ha.status import View
+from totemd.ownership.migration import Manner
+from totemd.ownership.rules import AUTOMATIC, FOLLOWING, MANUAL, UNFENCED, Contender, OwnerRecord
 from totemd.releases import ClusterVersion, ProgramVersion
 from totemd.written import decode_text
 

@@ -8,24 +8,25 @@ import pytest
 import pytest_trio
 import trio
 
+from totemd.documents import InvalidDocument
 from totemd.errors import OperatorError
 from totemd.ha import host_files
 from totemd.ha.agents import ocf
-from totemd.ha.core.check_times import Standbys, StartHistory
-from totemd.ha.core.documents import InvalidDocument
-from totemd.ha.core.model import Definition, Resources, Supervision
-from totemd.ha.core.mount_wait import Absence
-from totemd.ha.core.observation import present
+from totemd.ha.core.local.check_times import Standbys, StartHistory
+from totemd.ha.core.local.mount_wait import Absence
+from totemd.ha.core.local.stalls import Device, Drops, Partner, Stalls
+from totemd.ha.core.model.definitions import Definition, Resources, Supervision
+from totemd.ha.core.model.observation import present
 from totemd.ha.core.ports import Purpose
-from totemd.ha.core.stalls import Device, Drops, Partner, Stalls
-from totemd.ha.core.states import State
 from totemd.ha.mounts import table
 from totemd.ha.runner import cgroups, monitor
-from totemd.ha.runner.lifecycle import block_devices, stall_watch, stopping
+from totemd.ha.runner.activation import stopping
 from totemd.ha.runner.scope import Scope
+from totemd.ha.runner.watches import block_devices, stall_watch
 from totemd.ha.runner.workload import SystemdWorkload
 from totemd.ha.storage import counters, lvm
 from totemd.ha.storage.drbd import dropping, resource
+from totemd.ownership.states import State
 
 IN_SYNC = "Connected ro:Primary/Secondary ds:UpToDate/UpToDate C r"
 STANDBY = "Connected ro:Secondary/Primary ds:UpToDate/UpToDate C r"

@@ -5,14 +5,15 @@ from dataclasses import asdict
 
 import pytest
 
+from totemd.documents import encode
 from totemd.files.core.errors import FileError
 from totemd.files.core.state import State
 from totemd.files.core.steps import MakeDirectory, MakeLink, Put, Remove, Rename, SetRights
 from totemd.files.core.tree import Rights
-from totemd.ha.core.documents import encode
-from totemd.ha.core.migration import Manner
-from totemd.ha.core.model import DEFINITIONS, OWNERS, POLICY, ROOT, Definition, Policy, Resources
-from totemd.ha.steering import only_steers
+from totemd.ha.core.model.definitions import Definition, Policy, Resources
+from totemd.ha.core.model.paths import DEFINITIONS, OWNERS, POLICY, ROOT
+from totemd.ha.store.steering import only_steers
+from totemd.ownership.migration import Manner
 from totemd.record import replace
 
 PATH = f"{DEFINITIONS}/web"

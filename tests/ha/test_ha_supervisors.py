@@ -12,9 +12,8 @@ import trio
 from unit_models import make_unit
 
 from totemd.ha import host_files
-from totemd.ha.core.model import Definition, Resources
-from totemd.ha.core.observation import CLEAR, Activity
-from totemd.ha.core.states import State
+from totemd.ha.core.model.definitions import Definition, Resources
+from totemd.ha.core.model.observation import CLEAR, Activity
 from totemd.ha.host_files import ServiceFiles
 from totemd.ha.runner import escapes
 from totemd.ha.runner.scope import Member, Role, Scope
@@ -22,6 +21,7 @@ from totemd.ha.runner.supervisors import commands, engines, guards, watch
 from totemd.ha.runner.supervisors.claims import analyse
 from totemd.ha.runner.unit_group import UnitGroup
 from totemd.ha.runner.workload import SystemdWorkload
+from totemd.ownership.states import State
 
 UNIT = "app.service"
 SCRIPT = guards.script()

@@ -5,9 +5,10 @@ import socket
 
 import pytest
 
-from totemd.ha.core.model import Caveat, Listener, Resources
-from totemd.ha.runner.latent import reachability, survey
-from totemd.ha.runner.latent.survey import CONFIRMATIONS, Subject, Survey, client_ports, taken_ports
+from totemd.ha.core.model.definitions import Resources
+from totemd.ha.core.model.reports import Caveat, Listener
+from totemd.ha.runner.audits import reachability, survey
+from totemd.ha.runner.audits.survey import CONFIRMATIONS, Subject, Survey, client_ports, taken_ports
 from totemd.record import replace
 
 IP = "192.0.2.10"

@@ -5,10 +5,10 @@ import time
 import pytest
 import trio
 
-from totemd.ha.core.documents import encode
-from totemd.ha.core.model import DEFINITIONS
-from totemd.ha.core.timer_stamps import AHEAD_MAX_US, STAMPS, Stamp, Stamps
-from totemd.ha.runner.lifecycle import timers
+from totemd.documents import encode
+from totemd.ha.core.model.paths import DEFINITIONS
+from totemd.ha.core.model.timer_stamps import AHEAD_MAX_US, STAMPS, Stamp, Stamps
+from totemd.ha.runner.activation import timers
 
 pytestmark = pytest.mark.trio
 

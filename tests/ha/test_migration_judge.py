@@ -4,7 +4,7 @@ from dataclasses import replace
 
 import pytest
 
-from totemd.ha.core.migration import Phase
+from totemd.ownership.migration import Phase
 from totemd_lab.failover.migration.disturbances import PHASES
 from totemd_lab.failover.migration.rounds import CASES, SEEDS_PER_DECK, draw
 from totemd_lab.guest import Report, parse_reports

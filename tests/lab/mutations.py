@@ -78,18 +78,18 @@ import totemd.totem.ordering.fast_messages
 import totemd.totem.ordering.hold
 import totemd.totem.ordering.token
 import totemd.totem.ring
-from totemd.ha.core import handover
-from totemd.ha.core.arrival import Arrival
-from totemd.ha.core.daemon_restart import DaemonRestart
-from totemd.ha.core.fencing import Fencer
-from totemd.ha.core.ownership import Ownership, Terms
-from totemd.ha.core.risks import Risks, _hazards_of
-from totemd.ha.core.runner import Runner
-from totemd.ha.core.service import Service
-from totemd.ha.core.shutdown import Shutdown as RunnerShutdown
-from totemd.ha.core.suspension import kept_by_owner
-from totemd.ha.core.switching import joint_answer
+from totemd.ha.core.guests import handover
+from totemd.ha.core.guests.arrival import Arrival
+from totemd.ha.core.lifecycle.service import Service
+from totemd.ha.core.node.daemon_restart import DaemonRestart
+from totemd.ha.core.node.runner import Runner
+from totemd.ha.core.node.shutdown import Shutdown as RunnerShutdown
+from totemd.ha.core.placing.risks import Risks, _hazards_of
+from totemd.ha.core.placing.suspension import kept_by_owner
+from totemd.ha.core.power.fencing import Fencer
+from totemd.ha.core.power.switching import joint_answer
 from totemd.node.contenders import Contenders
+from totemd.ownership.rules import Ownership, Terms
 from totemd.sim.schedules.faults import PRESETS, Faults
 from totemd.totem.ordering import flow, gaps, old_ring
 from totemd.totem.ordering.state import Ordering
@@ -1504,7 +1504,7 @@ MUTATIONS = (
     ),
     _ownership(
         "a reservation can be taken over (OWN-11)",
-        totemd.ha.core.ownership.reservation,
+        totemd.ownership.rules.reservation,
         "mode=MANUAL",
         "mode=AUTOMATIC",
         "adopter-late",

@@ -15,9 +15,9 @@ from anyio.from_thread import start_blocking_portal
 from totemd.cli import ctl
 from totemd.client._contending import Follower, poll_lease
 from totemd.files.reserved import RUNNER_ROLE
-from totemd.ha.core.migration import Phase, Progress, Transfer
-from totemd.ha.core.model import ROOT, RUNNERS, Assessment, Caveat, Exposure, LogAnswer, ManagedUnit
-from totemd.ha.core.observation import (
+from totemd.files.trust import root_only
+from totemd.ha.core.model.inquiries import Assessment, LogAnswer
+from totemd.ha.core.model.observation import (
     CLEAR,
     Observation,
     combine,
@@ -25,16 +25,19 @@ from totemd.ha.core.observation import (
     present,
     unable,
 )
-from totemd.ha.core.ownership import Contender
+from totemd.ha.core.model.paths import ROOT
+from totemd.ha.core.model.reports import Caveat, Exposure, ManagedUnit
+from totemd.ha.core.model.snapshot import Snapshot
+from totemd.ha.core.node.runner import Runner
 from totemd.ha.core.ports import Power, Purpose
-from totemd.ha.core.runner import Runner
-from totemd.ha.core.snapshot import Snapshot
-from totemd.ha.core.states import State
 from totemd.ha.node_names import NodeNames
 from totemd.ha.runner.guests.qemu import attendant
 from totemd.ha.runner.inquiries import Inquiries
-from totemd.ha.trust import root_only
 from totemd.host.clock import clock
+from totemd.ownership.migration import Phase, Progress, Transfer
+from totemd.ownership.rules import Contender
+from totemd.ownership.runners import RUNNERS
+from totemd.ownership.states import State
 from totemd_lab.loopback import managed_cluster, retry_until
 
 WARNINGS = {

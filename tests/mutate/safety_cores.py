@@ -54,7 +54,8 @@ CORES = {
     "tasks": Core("services/tasks.py admin/tasks.py ipc/native/management/tasks.py", "services admin node"),
     "stops": Core("ipc/native/management/stops.py", "ipc/native/test_ipc_stops.py node/test_node_stops.py"),
     "service-file": Core(
-        "ha/admin/file_plan.py ha/admin/applying.py ha/put_back.py", "ha/test_ha_service_file.py ha/test_ha_put_back.py"
+        "ha/admin/file_plan.py ha/admin/applying.py ha/store/put_back.py",
+        "ha/test_ha_service_file.py ha/test_ha_put_back.py",
     ),
     "fence-agents": Core("ha/fencing/agent.py", "ha/test_ha_fence_verdicts.py"),
     "resource-agents": Core("ha/agents/ocf.py ha/agents/verdicts.py", "ha/test_ha_agent*.py"),
@@ -87,8 +88,8 @@ CORES = {
         "files/store",
     ),
     "ha": Core(
-        "ha/core ha/deadlines.py ha/runner/lifecycle/presence.py ha/runner/lifecycle/reading.py"
-        " ha/storage/counters.py ha/runner/lifecycle/stall_watch.py"
+        "ownership documents.py ha/core ha/deadlines.py ha/runner/activation/presence.py ha/runner/watches/reading.py"
+        " ha/storage/counters.py ha/runner/watches/stall_watch.py"
         " node/going.py client/_contending.py",
         "ha sim node/test_node_stops.py node/test_node_going.py client/test_client_contending.py"
         " admin/test_admin_service_nodes.py firewall",

@@ -5,9 +5,9 @@ from types import SimpleNamespace as Stub
 
 import pytest
 
-from totemd.ha.core import RUNNERS
 from totemd.node import contenders
 from totemd.node.contenders import Contenders
+from totemd.ownership.runners import RUNNERS
 from totemd.services.cpg import EndpointState
 from totemd.totem.core import State
 

@@ -7,8 +7,8 @@ from unittest.mock import Mock
 import pytest
 
 from totemd.errors import Code, ServiceError
-from totemd.ha.core.marks import STATE_ENTRY, Mark
 from totemd.node.going import GoingNodes
+from totemd.ownership.marks import STATE_ENTRY, Mark
 
 
 class Daemon:

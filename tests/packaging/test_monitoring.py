@@ -16,7 +16,7 @@ from totemd.client.records import decode_nodes, decode_status
 from totemd.diagnosis.finding import passed
 from totemd.diagnosis.health.metrics import metrics_text
 from totemd.diagnosis.health.model import Measured, StoreLimits, StoreReport, StoreStatus, SurveyResults
-from totemd.ha.core.model import Definition, Resources
+from totemd.ha.core.model.definitions import Definition, Resources
 from totemd.ha.status import Overview, ServiceStatus
 from totemd_lab.requirements import refuse
 from worlds.node_world import World, lose

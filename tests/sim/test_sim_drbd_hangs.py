@@ -2,7 +2,7 @@
 
 import pytest
 
-from totemd.ha.core.stalls import Stalls
+from totemd.ha.core.local.stalls import Stalls
 from totemd.record import replace
 from totemd.sim.run import run_seed
 from totemd.sim.schedules.faults import preset

@@ -4,7 +4,7 @@ import pytest
 from test_sim_drbd import violated
 
 from mutations import Mutation, planted
-from totemd.ha.core.shutdown import Shutdown
+from totemd.ha.core.node.shutdown import Shutdown
 from totemd.ha.storage.drbd import core
 
 pytestmark = pytest.mark.plain

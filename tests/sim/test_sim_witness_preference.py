@@ -2,7 +2,7 @@
 
 import pytest
 
-from totemd.ha.core.states import State
+from totemd.ownership.states import State
 from totemd.record import replace
 from totemd.sim.schedules.schedule import decode_schedule
 from totemd.sim.witness import server

@@ -21,7 +21,7 @@ from totemd.cli import ctl
 from totemd.client import blocking, open_files
 from totemd.client.errors import Refused
 from totemd.ha.admin import Admin, Proposal
-from totemd.ha.core.model import DEFINITIONS, LOGS, ROOT
+from totemd.ha.core.model.paths import DEFINITIONS, LOGS, ROOT
 from totemd.limits import API_ROLES
 from totemd.web.api import limits
 from totemd.web.api.server import OPERATIONS

@@ -15,8 +15,9 @@ from totemd.cli import ctl
 from totemd.client import Refused, blocking, open_files
 from totemd.client.api_tokens import authenticate
 from totemd.client.requests import Request
-from totemd.ha.core.documents import encode
-from totemd.ha.core.model import DEFINITIONS, Definition, Resources
+from totemd.documents import encode
+from totemd.ha.core.model.definitions import Definition, Resources
+from totemd.ha.core.model.paths import DEFINITIONS
 from totemd.host.web.authority import Authority
 from totemd.host.web.settings import AUTHORITY, KEY, ROOT, SESSIONS, SETTINGS
 from totemd.web.logins import PER_USER_MAX

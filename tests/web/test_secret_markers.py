@@ -26,7 +26,7 @@ from totemd.client.errors import Refused, TotemdClientError
 from totemd.files.core.secrecy import is_marked
 from totemd.files.reserved import APPROVALS
 from totemd.ha.agents import resource
-from totemd.ha.core.model import LogAnswer
+from totemd.ha.core.model.inquiries import LogAnswer
 from totemd.host.web.settings import SESSIONS
 from totemd.limits import API_ROLES
 from totemd.web.views import Views

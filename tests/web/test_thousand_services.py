@@ -6,8 +6,9 @@ from web_cluster import service_runners, web_cluster
 from service_site import Site
 from totemd.admin.nodes import power
 from totemd.client import open_files
-from totemd.ha.core.documents import encode
-from totemd.ha.core.model import DEFINITIONS, Definition, Resources
+from totemd.documents import encode
+from totemd.ha.core.model.definitions import Definition, Resources
+from totemd.ha.core.model.paths import DEFINITIONS
 from totemd_lab.waiting import wait_for
 
 pytestmark = [pytest.mark.slow, pytest.mark.realtime, pytest.mark.root]

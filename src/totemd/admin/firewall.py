@@ -16,7 +16,8 @@ from totemd.firewall.review import Review
 from totemd.firewall.ruleset import FirewallError, compile_ruleset
 from totemd.firewall.shared import ENABLED, ROOT, RULESET
 from totemd.firewall.status import NodeFirewall, Shared, read_shared
-from totemd.ha.core.model import OWNERS, SURVEY_S
+from totemd.ha.core.model.paths import OWNERS
+from totemd.ha.core.model.reports import SURVEY_S
 from totemd.naming import abbreviated
 from totemd.record import record
 from totemd.written import decode_text, plain_spaces

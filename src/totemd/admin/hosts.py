@@ -9,11 +9,11 @@ from totemd.admin.session import Session, find_node
 from totemd.client.records import HostFacts
 from totemd.diagnosis.health.host_reports import current_hosts
 from totemd.diagnosis.names import names_of, node_label
+from totemd.documents import InvalidDocument, decode
 from totemd.errors import printable
 from totemd.ha.admin.access import Access
 from totemd.ha.admin.inquiry import ask_for_log
-from totemd.ha.core.documents import InvalidDocument, decode
-from totemd.ha.core.model import LogAnswer, LogInquiry
+from totemd.ha.core.model.inquiries import LogAnswer, LogInquiry
 from totemd.ha.logs import bounded
 from totemd.ids import NodeId
 from totemd.record import record

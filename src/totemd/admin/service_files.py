@@ -14,11 +14,11 @@ from totemd.ha.admin import Operation as Change
 from totemd.ha.admin import summary
 from totemd.ha.admin.file_plan import FilePlan, FileProposal, ServiceDifference
 from totemd.ha.admin.preview import Preview
-from totemd.ha.core.states import State
 from totemd.ha.service_file.reading import ServiceFile, describe_errors, parse
 from totemd.ha.service_file.writing import export
 from totemd.ha.status import Overview, View
 from totemd.ids import NodeId
+from totemd.ownership.states import State
 from totemd.record import record, replace
 from totemd.written import decode_text
 

@@ -10,12 +10,13 @@ from totemd.admin.errors import CommandError
 from totemd.admin.files.sources import Item, constant
 from totemd.admin.files.tree_upload import path_of
 from totemd.client.blocking import BlockingClient
+from totemd.documents import InvalidDocument, decode, encode
 from totemd.files.core.entry import FILE
-from totemd.ha.core.documents import InvalidDocument, decode, encode
-from totemd.ha.core.migration import Manner
-from totemd.ha.core.model import DEFINITIONS, POLICY, ROOT, Definition, Policy
+from totemd.ha.core.model.definitions import Definition, Policy
+from totemd.ha.core.model.paths import DEFINITIONS, POLICY, ROOT
 from totemd.ids import NodeId
 from totemd.managed.reserved_ids import SECTION, is_node_name, parse_reservations, with_reserved_ids
+from totemd.ownership.migration import Manner
 from totemd.record import record, replace
 
 NOBODY: Final = 2**32

@@ -13,13 +13,13 @@ from totemd.ha.admin import Operation as Change
 from totemd.ha.admin import Proposal, find_service, order, own_shell
 from totemd.ha.admin.moves import PlannedMove, outcomes
 from totemd.ha.admin.preview import Preview, warning_lines
-from totemd.ha.core.failback import FAILBACK_S
-from totemd.ha.core.migration import Manner
+from totemd.ha.core.lifecycle.failback import FAILBACK_S
 from totemd.ha.host_files import hold_path
 from totemd.ha.settings import BY_KEY, Kind, Settings, canonical
 from totemd.ha.status import Overview, View, about_unfenced, by_text, failure_logs
 from totemd.ids import NodeId
 from totemd.limits import EARLIER_SERVICES_MAX
+from totemd.ownership.migration import Manner
 from totemd.record import record, replace
 
 WAIT_S: Final = 30.0

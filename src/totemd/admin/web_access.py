@@ -21,10 +21,11 @@ from totemd.client.records import Node, as_map
 from totemd.client.requests import Request
 from totemd.client.versions import cluster_version
 from totemd.config.uidgid import WEB_USER
+from totemd.documents import InvalidDocument, decode, encode
+from totemd.files.trust import root_only
 from totemd.firewall.advice import how_to_open
-from totemd.ha.core.documents import InvalidDocument, decode, encode
-from totemd.ha.core.model import DEFINITIONS, Definition
-from totemd.ha.trust import root_only
+from totemd.ha.core.model.definitions import Definition
+from totemd.ha.core.model.paths import DEFINITIONS
 from totemd.host.addresses import machine_addresses
 from totemd.host.web.authority import PEM, Authority, fingerprint_text, scope_of, widened
 from totemd.host.web.settings import (

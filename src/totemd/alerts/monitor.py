@@ -25,7 +25,7 @@ from totemd.diagnosis.health.registry import evaluate, without_daemon
 from totemd.diagnosis.names import counted, names_or_addresses
 from totemd.elapsed import SKEW_S, ClockSteps
 from totemd.errors import MachineError, OperatorError, printable
-from totemd.ha.core.snapshot import Snapshot
+from totemd.ha.core.model.snapshot import Snapshot
 from totemd.host.clock import boot_time
 from totemd.host.resources import read_boot_id
 from totemd.ipc.native.access import ALERTS

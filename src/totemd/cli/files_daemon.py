@@ -185,8 +185,8 @@ def _serve(arguments: argparse.Namespace) -> int:
     from totemd.files.store.watching import follow_paths
     from totemd.firewall.shared import ROOT as FIREWALL
     from totemd.firewall.shared import ChangeFlag
-    from totemd.ha.core.model import DEFINITIONS, INQUIRIES
-    from totemd.ha.flag import Flag, ServicesFlag
+    from totemd.ha.core.model.paths import DEFINITIONS, INQUIRIES
+    from totemd.ha.store.flag import Flag, ServicesFlag
     from totemd.host.allocator import keep_memory, reserve_huge_pages
     from totemd.host.core_files import disable_core_dumps, enable_fatal_traceback
     from totemd.host.loop import run_trio

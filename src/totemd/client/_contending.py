@@ -21,9 +21,9 @@ from totemd.client._async import Client, connected, open_client
 from totemd.client._files_async import AsyncFiles
 from totemd.client.errors import ConnectionLost, ProtocolError, Refused, TotemdClientError
 from totemd.client.files import TOTEMD_FILES, FileChange, FileEntry
-from totemd.ha.core import RUNNER_ENTRY, RUNNER_VERSION_ENTRY
-from totemd.ha.core.ownership import RETRY_S, Done, LeaseState
 from totemd.host.clock import clock
+from totemd.ownership.rules import RETRY_S, Done, LeaseState
+from totemd.ownership.runners import RUNNER_ENTRY, RUNNER_VERSION_ENTRY
 from totemd.releases import PREVIOUS, Release, is_too_old, release_of
 
 STATE_FILE_BYTES_MAX: Final = 1 << 20

@@ -21,8 +21,8 @@ from totemd.client.records import (
     Scalar,
     Status,
 )
-from totemd.ha.core.ownership import LeaseState
 from totemd.ids import NodeId
+from totemd.ownership.rules import LeaseState
 from totemd.services.questions.topics import Answer, TakenQuestion
 from totemd.wire.replicas import ReplicaSet, pack_nodes
 from totemd.wire.witness import StoreReport, StoreView

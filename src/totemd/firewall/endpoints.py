@@ -10,15 +10,17 @@ from urllib.parse import urlsplit
 from totemd.client._files import Files
 from totemd.client.errors import Refused
 from totemd.client.records import Node
+from totemd.documents import InvalidDocument, decode
 from totemd.errors import printable
 from totemd.firewall.status import Opening, Shared
-from totemd.ha.core.documents import InvalidDocument, decode
-from totemd.ha.core.model import GUESTS, Fitness, Listener, Mirror, Resources
-from totemd.ha.core.snapshot import Snapshot
-from totemd.ha.core.states import State
-from totemd.ha.core.templates import instance_of
+from totemd.ha.core.model.definitions import Resources
+from totemd.ha.core.model.paths import GUESTS
+from totemd.ha.core.model.reports import Fitness, Listener, Mirror
+from totemd.ha.core.model.snapshot import Snapshot
+from totemd.ha.core.model.templates import instance_of
 from totemd.host.web.settings import SETTINGS, Settings
 from totemd.ids import NodeId
+from totemd.ownership.states import State
 from totemd.record import record
 
 PUBLISHED_MAX: Final = 16

@@ -13,17 +13,17 @@ from totemd.client import blocking
 from totemd.client._files import Files, files_at
 from totemd.client.errors import TotemdClientError
 from totemd.config.document import Document
+from totemd.documents import InvalidDocument, decode, encode
 from totemd.errors import MachineError, OperatorError
 from totemd.files.reserved import SERVICES
+from totemd.files.trust import root_only
 from totemd.firewall import fallback, nftables_unit
 from totemd.firewall.review import openings
 from totemd.firewall.ruleset import REMOVAL, TABLE, Compiled, FirewallError, compile_ruleset, is_loaded, run
 from totemd.firewall.shared import REPORTS, ROOT, RULESET, migration_networks
 from totemd.firewall.status import Report, Shared, read_shared
 from totemd.firewall.traffic import Traffic, traffic_of
-from totemd.ha.core.documents import InvalidDocument, decode, encode
-from totemd.ha.core.model import DEFINITIONS
-from totemd.ha.trust import root_only
+from totemd.ha.core.model.paths import DEFINITIONS
 from totemd.host.configuration import DEFAULT_FILE, read_text
 from totemd.host.state import replace_file
 from totemd.record import record, replace

@@ -13,7 +13,7 @@ from totemd.firewall.ruleset import Compiled, Objects
 from totemd.firewall.status import Opening
 from totemd.firewall.traffic import MIGRATION, Traffic, open_ports
 from totemd.firewall.verdicts import ADDRESS, CLIENT, INNER_PORT, PORT, Verdict, judge
-from totemd.ha.core.model import Listener, Mirror
+from totemd.ha.core.model.reports import Listener, Mirror
 
 OPENINGS_MAX: Final = 200
 NETWORKS_SHOWN: Final = 4

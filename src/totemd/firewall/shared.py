@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 from totemd.files import reserved
-from totemd.ha.core.model import DEFINITIONS
+from totemd.ha.core.model.paths import DEFINITIONS
 
 if TYPE_CHECKING:
     from totemd.files.core.reads.committed import CommittedView

@@ -9,10 +9,10 @@ from totemd.client._files import Files
 from totemd.client.errors import Refused
 from totemd.client.files import FileEntry
 from totemd.client.records import Node
+from totemd.documents import InvalidDocument, decode
 from totemd.errors import printable_lines
+from totemd.files.trust import root_only
 from totemd.firewall.shared import ENABLED, REPORTS, ROOT, RULESET
-from totemd.ha.core.documents import InvalidDocument, decode
-from totemd.ha.trust import root_only
 from totemd.ids import NodeId
 from totemd.record import record
 

@@ -10,8 +10,8 @@ from totemd.config.knet import DEFAULT_PORT
 from totemd.config.model import JOIN_PORT_DEFAULT
 from totemd.config.transport import PORT_MAX, link_port
 from totemd.firewall.advice import Ports
-from totemd.ha.core.migration import MIGRATION_PORTS
 from totemd.limits import LINKS_MAX, WITNESS_PORT_DEFAULT
+from totemd.ownership.migration import MIGRATION_PORTS
 from totemd.record import record
 
 # Offsets from the ring's port, of the probes of hosts and of the doctor's test. Their modules are slow to import.

@@ -13,7 +13,7 @@ from totemd.client.errors import Refused, TotemdClientError
 from totemd.client.files import FileEntry, author
 from totemd.errors import OperatorError, printable
 from totemd.files.reserved import APPROVALS, GUESTS, SECRET_LABEL
-from totemd.ha.trust import private_directory
+from totemd.files.trust import private_directory
 from totemd.written import decode_text
 
 BYTES_MAX: Final = 65536

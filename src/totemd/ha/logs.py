@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from totemd.errors import printable
-from totemd.ha.core.model import LOGS
+from totemd.ha.core.model.paths import LOGS
 from totemd.ids import NodeId
 from totemd.limits import SERVICE_LOG_LINE_MAX, SERVICE_LOG_LINES_MAX
 

@@ -9,9 +9,9 @@ from dataclasses import fields
 from enum import Enum
 from typing import Any, Final, TypeAlias
 
-from totemd.ha.core.documents import InvalidDocument
-from totemd.ha.core.memory import format_mib
-from totemd.ha.core.model import FOLLOWS_COMMAND, Definition, Fencing, Resources
+from totemd.documents import InvalidDocument
+from totemd.ha.core.model.definitions import FOLLOWS_COMMAND, Definition, Fencing, Resources
+from totemd.ha.core.model.memory import format_mib
 from totemd.record import record, replace
 from totemd.releases import Release
 
@@ -48,7 +48,7 @@ class Setting:
     stateful: float | None = None
     """The default for a service with a disk or a guest, if it has its own."""
     root_only: bool = False
-    """Whether the API and the console leave it out. `ha.file_guard` must enforce that."""
+    """Whether the API and the console leave it out. `ha.store.file_guard` must enforce that."""
     choices: tuple[str, ...] = ()
     """For a TEXT, its only values."""
     unit: str = ""

@@ -7,22 +7,9 @@ from typing import Final
 from totemd.client.records import Node, Status, WitnessStatus, sees_peer
 from totemd.client.versions import version_in
 from totemd.errors import printable
-from totemd.ha.core.departure import has_guests
-from totemd.ha.core.migration import NO_MIGRATION, Migration
-from totemd.ha.core.model import (
-    DEFINITIONS,
-    OUTDATED_DISK,
-    OWNERS,
-    ROOT,
-    UNFENCED_DISK,
-    UNOBSERVED,
-    Caveat,
-    Definition,
-    Fencing,
-    Fitness,
-    ManagedUnit,
-)
-from totemd.ha.core.observation import (
+from totemd.ha.core.guests.departure import has_guests
+from totemd.ha.core.model.definitions import Definition, Fencing
+from totemd.ha.core.model.observation import (
     Ability,
     Activity,
     Observation,
@@ -30,20 +17,24 @@ from totemd.ha.core.observation import (
     maybe_present,
     maybe_unable,
 )
-from totemd.ha.core.ownership import FROZEN, RESERVED, OwnerRecord
-from totemd.ha.core.placement import TOO_OLD, Placement
-from totemd.ha.core.plan import Destination, MemoryShortage, destinations, partners_of, plan, shortages
-from totemd.ha.core.reasons import in_retrospect
-from totemd.ha.core.risks import risks_on
-from totemd.ha.core.signals import Signals
-from totemd.ha.core.snapshot import Snapshot
-from totemd.ha.core.states import State, parse_published
-from totemd.ha.core.suspension import why_no_reset, why_spared, why_suspended
-from totemd.ha.core.switching import why_no_switch, with_switches
+from totemd.ha.core.model.paths import DEFINITIONS, OWNERS, ROOT
+from totemd.ha.core.model.reports import Caveat, Fitness, ManagedUnit
+from totemd.ha.core.model.signals import Signals
+from totemd.ha.core.model.snapshot import Snapshot
+from totemd.ha.core.model.warning_kinds import OUTDATED_DISK, UNFENCED_DISK, UNOBSERVED
+from totemd.ha.core.placing.placement import TOO_OLD, Placement
+from totemd.ha.core.placing.plan import Destination, MemoryShortage, destinations, partners_of, plan, shortages
+from totemd.ha.core.placing.reasons import in_retrospect
+from totemd.ha.core.placing.risks import risks_on
+from totemd.ha.core.placing.suspension import why_no_reset, why_spared, why_suspended
+from totemd.ha.core.power.switching import why_no_switch, with_switches
 from totemd.ha.logs import decode_log, log_path
 from totemd.ha.survival import Obstacle, Replica, obstacle_without
 from totemd.ids import NodeId
 from totemd.naming import NAMES_MAX, abbreviated, in_ranges, join_texts, phrase
+from totemd.ownership.migration import NO_MIGRATION, Migration
+from totemd.ownership.rules import FROZEN, RESERVED, OwnerRecord
+from totemd.ownership.states import State, parse_published
 from totemd.record import record, replace
 from totemd.releases import PREVIOUS, Part
 

@@ -6,7 +6,6 @@ These processes, called contenders, poll the daemon. See protocol/, chapter "Ser
 from collections.abc import Callable
 from itertools import count
 
-from totemd.ha.core import RUNNER_ENTRY, RUNNERS
 from totemd.ids import NodeId
 from totemd.ipc.native.access import FILES
 from totemd.node.context import NodeContext
@@ -14,6 +13,7 @@ from totemd.node.going import GoingNodes
 from totemd.node.nodelist.in_force import Nodelists
 from totemd.node.presence import Presence, expect_keepalive
 from totemd.node.reporting.detector_report import without_lease
+from totemd.ownership.runners import RUNNER_ENTRY, RUNNERS
 from totemd.services.base import Listener
 from totemd.services.cpg import Cpg, EndpointState
 from totemd.services.votequorum.service import VoteQuorum

@@ -4,9 +4,9 @@ from contextlib import suppress
 from typing import TYPE_CHECKING, Final
 
 from totemd.errors import ServiceError
-from totemd.ha.core.marks import OF_RUNNER, STAKE_SHIFT, STATE_ENTRY, Mark, marks_in
 from totemd.ids import NodeId
 from totemd.node.context import NodeContext
+from totemd.ownership.marks import OF_RUNNER, STAKE_SHIFT, STATE_ENTRY, Mark, marks_in
 from totemd.services.client_entries import ClientEntries
 from totemd.totem.core import Core
 from totemd.wire.witness import Stake

@@ -10,10 +10,10 @@ from functools import partial
 from typing import Final
 
 from totemd.config.model import WITNESS_EXPECTED_VOTES
-from totemd.ha.core import RUNNERS
 from totemd.ids import NodeId
 from totemd.ipc.native.access import FILES, LOCKS
 from totemd.node.context import NodeContext
+from totemd.ownership.runners import RUNNERS
 from totemd.releases import Part
 from totemd.services.cluster_version import shown_version
 from totemd.services.cpg import Cpg

@@ -11,8 +11,8 @@ from typing import Final, NamedTuple
 from totemd.config.model import Configuration
 from totemd.errors import BadPacket, ServiceError
 from totemd.files.core import SLICES, VERSION_ENTRY
-from totemd.ha.core import RUNNER_ENTRY, RUNNER_VERSION_ENTRY
 from totemd.ids import NodeId
+from totemd.ownership.runners import RUNNER_ENTRY, RUNNER_VERSION_ENTRY
 from totemd.releases import UNKNOWN, WITNESS_ID, ClusterVersion, Part, ProgramVersion, release_of
 from totemd.services.base import Host
 from totemd.services.client_entries import ClientEntries

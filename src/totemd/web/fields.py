@@ -7,7 +7,8 @@ from typing import Any, Final, Literal, NotRequired, TypedDict, Union, get_args,
 
 from totemd.admin.operation import Argument
 from totemd.durations import unit_of
-from totemd.ha.core.model import UNFENCED_DISK, Definition
+from totemd.ha.core.model.definitions import Definition
+from totemd.ha.core.model.warning_kinds import UNFENCED_DISK
 from totemd.ha.settings import BY_KEY, DEFAULTS, SETTINGS, Kind, explained, settings_of, status_rows
 from totemd.ha.status import Overview, ServiceStatus
 

@@ -3,8 +3,8 @@
 from collections.abc import Iterable
 from typing import Final
 
-from totemd.ha.core.states import State
 from totemd.ha.status import ServiceStatus
+from totemd.ownership.states import State
 from totemd.record import record
 
 ROWS_MAX: Final = 50

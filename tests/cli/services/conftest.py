@@ -7,8 +7,8 @@ import pytest
 from service_site import running_site
 from totemd.client import open_files
 from totemd.client.errors import Refused
-from totemd.ha.core import turns
-from totemd.ha.core.model import ROOT
+from totemd.ha.core.model.paths import ROOT
+from totemd.ha.core.placing import turns
 
 
 @pytest.fixture(autouse=True)

@@ -5,7 +5,7 @@ import json
 import pytest
 
 from totemd.client import open_files
-from totemd.ha.core.model import DEFINITIONS
+from totemd.ha.core.model.paths import DEFINITIONS
 from totemd_lab.loopback import retry_until
 
 pytestmark = [pytest.mark.realtime, pytest.mark.forked, pytest.mark.slow]

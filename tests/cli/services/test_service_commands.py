@@ -12,7 +12,8 @@ from service_site import running_site
 from totemd.client import blocking, open_files
 from totemd.client.errors import Refused
 from totemd.ha import admin
-from totemd.ha.core.model import DEFINITIONS, OWNERS, POLICY, ROOT, Definition, Resources
+from totemd.ha.core.model.definitions import Definition, Resources
+from totemd.ha.core.model.paths import DEFINITIONS, OWNERS, POLICY, ROOT
 from totemd.ha.status import STATES
 from totemd_lab.loopback import retry_until
 

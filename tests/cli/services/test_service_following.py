@@ -7,7 +7,7 @@ import sys
 import pytest
 from test_service_settings import failover_concerns, stored
 
-from totemd.ha.core.documents import encode
+from totemd.documents import encode
 from totemd_lab.loopback import retry_until
 from totemd_lab.released import THIRD_RELEASE, NoHistoryError, extract_source
 from totemd_lab.requirements import refuse

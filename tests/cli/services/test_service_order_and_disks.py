@@ -3,11 +3,12 @@
 import pytest
 
 from totemd.client import open_files
-from totemd.ha.core.documents import decode, encode
-from totemd.ha.core.model import DEFINITIONS, OWNERS, Definition, Resources
-from totemd.ha.core.ownership import OwnerRecord
+from totemd.documents import decode, encode
+from totemd.ha.core.model.definitions import Definition, Resources
+from totemd.ha.core.model.paths import DEFINITIONS, OWNERS
 from totemd.ha.settings import BLANK
 from totemd.ha.status import UNFENCED_CAUSE, about_unfenced
+from totemd.ownership.rules import OwnerRecord
 from totemd_lab.loopback import retry_until
 
 pytestmark = [pytest.mark.realtime, pytest.mark.forked, pytest.mark.long, pytest.mark.slow]

@@ -11,7 +11,8 @@ from totemd.admin.service_nodes import NOBODY
 from totemd.admin.session import Session
 from totemd.ha.admin.access import Access
 from totemd.ha.admin.settings import applied
-from totemd.ha.core.model import DEFINITIONS, POLICY, Policy
+from totemd.ha.core.model.definitions import Policy
+from totemd.ha.core.model.paths import DEFINITIONS, POLICY
 from totemd.ha.settings import settings_of
 from totemd.record import replace
 from totemd_lab.loopback import retry_until

@@ -9,12 +9,14 @@ import pytest
 from markers import slow
 from totemd import __version__
 from totemd.client import blocking, open_files
+from totemd.documents import decode, encode
 from totemd.ha.admin import Admin, Proposal, inquiry
-from totemd.ha.core.documents import decode, encode
-from totemd.ha.core.model import DEFINITIONS, INQUIRIES, LOGS, QUESTION, Definition, Inquiry, Resources
-from totemd.ha.flag import FLAG
+from totemd.ha.core.model.definitions import Definition, Resources
+from totemd.ha.core.model.inquiries import Inquiry
+from totemd.ha.core.model.paths import DEFINITIONS, INQUIRIES, LOGS, QUESTION
 from totemd.ha.runner import file_inquiries
 from totemd.ha.settings import DEFAULTS, settings_of
+from totemd.ha.store.flag import FLAG
 from totemd.limits import CLIENT_ENTRIES_BYTES_MAX
 from totemd.wire.member_records import size_of
 from totemd_lab.loopback import retry_until

@@ -12,10 +12,10 @@ from markers import examples
 from totemd.client import open_files
 from totemd.client.api_tokens import authenticate
 from totemd.client.errors import Refused
-from totemd.ha.core.documents import decode, encode
-from totemd.ha.core.model import DEFINITIONS, LOGS, NODES, OWNERS, POLICY, ROOT
-from totemd.ha.core.ownership import OwnerRecord, Terms, reservation
-from totemd.ha.trust import root_only
+from totemd.documents import decode, encode
+from totemd.files.trust import root_only
+from totemd.ha.core.model.paths import DEFINITIONS, LOGS, NODES, OWNERS, POLICY, ROOT
+from totemd.ownership.rules import OwnerRecord, Terms, reservation
 from totemd_lab.loopback import retry_until
 
 pytestmark = [pytest.mark.realtime, pytest.mark.forked, pytest.mark.slow]

@@ -12,8 +12,8 @@ from totemd.files.core.operations import Change
 from totemd.files.core.state import State
 from totemd.files.core.steps import CheckVersion, MakeDirectory, MakeLink, Put, Remove, Rename, SetRights
 from totemd.files.store.admission import check_token_step
-from totemd.ha.core.model import OWNERS, POLICY, ROOT
-from totemd.ha.file_guard import guarded
+from totemd.ha.core.model.paths import OWNERS, POLICY, ROOT
+from totemd.ha.store.file_guard import guarded
 from totemd.host.web.signing import sign
 from totemd.ipc.native.arguments import BadRequest
 from worlds.file_steps import new_state

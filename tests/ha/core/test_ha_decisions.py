@@ -6,25 +6,13 @@ from unittest.mock import MagicMock
 import pytest
 
 from markers import slow
-from totemd.ha.core.daemon_restart import RESTART_GRACE_S, SETTLED_S
-from totemd.ha.core.documents import encode
-from totemd.ha.core.examination import NO_RUNNER_WAIT_S, SILENT_RUNNER_WAIT_S
-from totemd.ha.core.failback import FAILBACK_S, PROVEN_S
-from totemd.ha.core.incidents import FAILURE_EXPIRY_S, LAST_RESORT_S, STRAY_WARNING_S
-from totemd.ha.core.migration import Transfer
-from totemd.ha.core.model import (
-    DEFINITIONS,
-    NODES,
-    OWNERS,
-    POLICY,
-    Caveat,
-    Definition,
-    Exposure,
-    ManagedUnit,
-    Policy,
-    Resources,
-)
-from totemd.ha.core.observation import (
+from totemd.documents import encode
+from totemd.ha.core.lifecycle.examination import NO_RUNNER_WAIT_S, SILENT_RUNNER_WAIT_S
+from totemd.ha.core.lifecycle.failback import FAILBACK_S, PROVEN_S
+from totemd.ha.core.lifecycle.service import ADOPT_S, IDLE_TENURE_S, Service
+from totemd.ha.core.local.incidents import FAILURE_EXPIRY_S, LAST_RESORT_S, STRAY_WARNING_S
+from totemd.ha.core.model.definitions import Definition, Policy, Resources
+from totemd.ha.core.model.observation import (
     CLEAR,
     combine,
     maybe_present,
@@ -32,17 +20,20 @@ from totemd.ha.core.observation import (
     unable,
     unseen,
 )
-from totemd.ha.core.ownership import AUTOMATIC, FROZEN, MANUAL, Contender, LeaseState, Terms, reservation
-from totemd.ha.core.placement import Placement
+from totemd.ha.core.model.paths import DEFINITIONS, NODES, OWNERS, POLICY
+from totemd.ha.core.model.reports import Caveat, Exposure, ManagedUnit
+from totemd.ha.core.model.signals import Signals, as_entry
+from totemd.ha.core.model.snapshot import Snapshot
+from totemd.ha.core.node.daemon_restart import RESTART_GRACE_S, SETTLED_S
+from totemd.ha.core.node.reporter import REPORT_BYTES_MAX
+from totemd.ha.core.node.runner import Runner
+from totemd.ha.core.placing.placement import Placement
 from totemd.ha.core.ports import Purpose
-from totemd.ha.core.reporter import REPORT_BYTES_MAX
-from totemd.ha.core.runner import Runner
-from totemd.ha.core.service import ADOPT_S, IDLE_TENURE_S, Service
-from totemd.ha.core.signals import Signals, as_entry
-from totemd.ha.core.snapshot import Snapshot
-from totemd.ha.core.states import State
 from totemd.ha.status import Replica, View
 from totemd.limits import EARLIER_SERVICES_MAX
+from totemd.ownership.migration import Transfer
+from totemd.ownership.rules import AUTOMATIC, FROZEN, MANUAL, Contender, LeaseState, Terms, reservation
+from totemd.ownership.states import State
 from totemd.record import replace
 
 

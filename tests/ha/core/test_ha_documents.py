@@ -6,9 +6,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from totemd.ha.core.documents import BLOCK_BYTES, InvalidDocument, decode, encode
-from totemd.ha.core.model import DEFINITIONS, Definition, Resources
-from totemd.ha.core.snapshot import Snapshot
+from totemd.documents import BLOCK_BYTES, InvalidDocument, decode, encode
+from totemd.ha.core.model.definitions import Definition, Resources
+from totemd.ha.core.model.paths import DEFINITIONS
+from totemd.ha.core.model.snapshot import Snapshot
 from totemd.limits import SERVICES_MAX
 
 WEB = Definition(Resources(("a.service",), ("192.0.2.1/24",), "eth0", "tcp://localhost:80"))

@@ -7,16 +7,18 @@ from test_ha_decisions import RunnerWorld, running
 from test_ha_ownership import contender
 from test_ha_plan import Crowd
 
-from totemd.ha.core.documents import InvalidDocument, decode, encode
-from totemd.ha.core.failback import FAILBACK_S
-from totemd.ha.core.following import FollowedCheck
-from totemd.ha.core.model import DEFINITIONS, NODES, POLICY, Caveat, Definition, Policy, Resources, Supervision
-from totemd.ha.core.ownership import RETRY_S, Contender
-from totemd.ha.core.plan import plan
-from totemd.ha.core.reporter import Reporter
-from totemd.ha.core.service import IDLE_TENURE_S
-from totemd.ha.core.states import State
+from totemd.documents import InvalidDocument, decode, encode
+from totemd.ha.core.lifecycle.failback import FAILBACK_S
+from totemd.ha.core.lifecycle.service import IDLE_TENURE_S
+from totemd.ha.core.local.following import FollowedCheck
+from totemd.ha.core.model.definitions import Definition, Policy, Resources, Supervision
+from totemd.ha.core.model.paths import DEFINITIONS, NODES, POLICY
+from totemd.ha.core.model.reports import Caveat
+from totemd.ha.core.node.reporter import Reporter
+from totemd.ha.core.placing.plan import plan
 from totemd.ha.core.timer import Timer
+from totemd.ownership.rules import RETRY_S, Contender
+from totemd.ownership.states import State
 
 
 @pytest.mark.parametrize(

@@ -7,13 +7,14 @@ from math import inf
 import pytest
 from test_ha_decisions import RunnerWorld, running
 
-from totemd.ha.core.documents import encode
-from totemd.ha.core.failback import FAILBACK_S
-from totemd.ha.core.model import POLICY, Policy, Resources
-from totemd.ha.core.ownership import FROZEN, Terms
-from totemd.ha.core.service import WARM_UP_S
-from totemd.ha.core.states import SUPERVISED, State
-from totemd.ha.core.turns import PATIENCE_S
+from totemd.documents import encode
+from totemd.ha.core.lifecycle.failback import FAILBACK_S
+from totemd.ha.core.lifecycle.service import WARM_UP_S
+from totemd.ha.core.model.definitions import Policy, Resources
+from totemd.ha.core.model.paths import POLICY
+from totemd.ha.core.placing.turns import PATIENCE_S
+from totemd.ownership.rules import FROZEN, Terms
+from totemd.ownership.states import SUPERVISED, State
 
 TERMS = (Terms(), Terms(1, 1), Terms(1, 1, 4), Terms(6, 1, 3))
 

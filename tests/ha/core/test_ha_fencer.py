@@ -7,14 +7,16 @@ from types import SimpleNamespace
 
 import pytest
 
-from totemd.ha.core.documents import decode, encode
-from totemd.ha.core.fence_devices import SAYS_OFF
-from totemd.ha.core.fencing import Fencer
-from totemd.ha.core.model import FENCE_DEVICES, OWNERS, DeviceReport, FenceDevice
-from totemd.ha.core.ownership import AUTOMATIC, MANUAL, RESERVED, Contender, LeaseState, OwnerRecord, Ownership, Terms
+from totemd.documents import decode, encode
+from totemd.ha.core.local.situation import Situation
+from totemd.ha.core.model.definitions import FenceDevice
+from totemd.ha.core.model.paths import FENCE_DEVICES, OWNERS
+from totemd.ha.core.model.reports import DeviceReport
+from totemd.ha.core.model.snapshot import Snapshot
 from totemd.ha.core.ports import Power
-from totemd.ha.core.situation import Situation
-from totemd.ha.core.snapshot import Snapshot
+from totemd.ha.core.power.fence_devices import SAYS_OFF
+from totemd.ha.core.power.fencing import Fencer
+from totemd.ownership.rules import AUTOMATIC, MANUAL, RESERVED, Contender, LeaseState, OwnerRecord, Ownership, Terms
 from totemd.record import replace
 
 ME = Contender("me", 1002)

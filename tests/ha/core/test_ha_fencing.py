@@ -3,25 +3,17 @@
 import pytest
 from test_ha_decisions import Node, RunnerWorld
 
-from totemd.ha.core.documents import encode
-from totemd.ha.core.fence_devices import RETEST_S, SAYS_OFF, TEST_S
-from totemd.ha.core.fencing import BACKOFF_S, START_S
-from totemd.ha.core.marks import Mark
-from totemd.ha.core.model import (
-    DEFINITIONS,
-    FENCE_DEVICES,
-    NODES,
-    POLICY,
-    Caveat,
-    FenceDevice,
-    ManagedUnit,
-    Policy,
-    Resources,
-)
-from totemd.ha.core.ownership import AUTOMATIC, MANUAL, SETTLE_S, Terms
+from totemd.documents import encode
+from totemd.ha.core.model.definitions import FenceDevice, Policy, Resources
+from totemd.ha.core.model.paths import DEFINITIONS, FENCE_DEVICES, NODES, POLICY
+from totemd.ha.core.model.reports import Caveat, ManagedUnit
 from totemd.ha.core.ports import Power
-from totemd.ha.core.states import State
-from totemd.ha.core.switching import joint_answer
+from totemd.ha.core.power.fence_devices import RETEST_S, SAYS_OFF, TEST_S
+from totemd.ha.core.power.fencing import BACKOFF_S, START_S
+from totemd.ha.core.power.switching import joint_answer
+from totemd.ownership.marks import Mark
+from totemd.ownership.rules import AUTOMATIC, MANUAL, SETTLE_S, Terms
+from totemd.ownership.states import State
 from totemd.record import replace
 
 TIMEOUT_S = 20.0

@@ -6,12 +6,13 @@ import pytest
 from test_ha_decisions import RunnerWorld
 
 from markers import slow
-from totemd.ha.core.documents import InvalidDocument, decode, encode
-from totemd.ha.core.failback import FAILBACK_S
-from totemd.ha.core.following import DAMPING_S, RECOVERIES_MAX
-from totemd.ha.core.model import POLICY, Definition, Policy, Resources
-from totemd.ha.core.states import State
+from totemd.documents import InvalidDocument, decode, encode
+from totemd.ha.core.lifecycle.failback import FAILBACK_S
+from totemd.ha.core.local.following import DAMPING_S, RECOVERIES_MAX
+from totemd.ha.core.model.definitions import Definition, Policy, Resources
+from totemd.ha.core.model.paths import POLICY
 from totemd.limits import SERVICE_RELATIONS_MAX
+from totemd.ownership.states import State
 
 URL = "http://127.0.0.1:8008/primary"
 ADDRESSES = Resources(addresses=("192.0.2.10/24", "2001:db8::10/64"))

@@ -4,12 +4,12 @@ import pytest
 from test_ha_decisions import RunnerWorld
 from test_ha_following import ADDRESSES, following, holders, passes_on
 
-from totemd.ha.core.check_times import Standbys, standbys_of
-from totemd.ha.core.incidents import FAILURE_EXPIRY_S, LAST_RESORT_S, QUICK_RESORT_S, Incidents
-from totemd.ha.core.model import Exposure
+from totemd.ha.core.local.check_times import Standbys, standbys_of
+from totemd.ha.core.local.incidents import FAILURE_EXPIRY_S, LAST_RESORT_S, QUICK_RESORT_S, Incidents
+from totemd.ha.core.model.reports import Exposure
 from totemd.ha.core.ports import Purpose
-from totemd.ha.core.states import State
 from totemd.ha.core.timer import Timer
+from totemd.ownership.states import State
 
 
 def test_a_service_without_units_moves_at_its_first_failure_and_the_next_node_learns_of_it():

@@ -9,15 +9,17 @@ from test_ha_decisions import RunnerWorld, running
 
 from totemd.client.errors import Refused
 from totemd.ha.admin.settings import validate_change
-from totemd.ha.core import runner
-from totemd.ha.core.model import NODES, Caveat, Definition, Fitness, ManagedUnit, Resources, amendment_path
-from totemd.ha.core.observation import combine, present, unable
-from totemd.ha.core.reporter import AMENDMENTS_MIN, REPORT_BYTES_MAX, Reporter
-from totemd.ha.core.service import Service
-from totemd.ha.core.signals import SIGNAL_TURN_S, SIGNALS_MAX, Signal, Signals, as_entry, sendable
-from totemd.ha.core.states import State
+from totemd.ha.core.lifecycle.service import Service
+from totemd.ha.core.model.definitions import Definition, Resources
+from totemd.ha.core.model.observation import combine, present, unable
+from totemd.ha.core.model.paths import NODES, amendment_path
+from totemd.ha.core.model.reports import Caveat, Fitness, ManagedUnit
+from totemd.ha.core.model.signals import SIGNAL_TURN_S, SIGNALS_MAX, Signal, Signals, as_entry, sendable
+from totemd.ha.core.node import runner
+from totemd.ha.core.node.reporter import AMENDMENTS_MIN, REPORT_BYTES_MAX, Reporter
 from totemd.ha.status import View
 from totemd.limits import EARLIER_SERVICES_MAX, SERVICES_MAX
+from totemd.ownership.states import State
 from totemd.releases import ClusterVersion, ProgramVersion
 
 WHOLE = f"{NODES}/1"

@@ -3,18 +3,20 @@
 import pytest
 from test_ha_decisions import Node, RunnerWorld, Workload
 
-from totemd.ha.core.arrival import HOLD_S, UNCLAIMED_S, URGENT_S
-from totemd.ha.core.departure import LEAVING_S, READY_S
-from totemd.ha.core.documents import InvalidDocument, decode, encode
-from totemd.ha.core.failback import FAILBACK_S
-from totemd.ha.core.marks import Mark
-from totemd.ha.core.migration import NO_MIGRATION, Ending, Manner, Phase, Progress
-from totemd.ha.core.model import DEFINITIONS, NODES, OWNERS, POLICY, Definition, NodeReport, Policy, Resources
-from totemd.ha.core.ownership import FROZEN
+from totemd.documents import InvalidDocument, decode, encode
+from totemd.ha.core.guests.arrival import HOLD_S, UNCLAIMED_S, URGENT_S
+from totemd.ha.core.guests.departure import LEAVING_S, READY_S
+from totemd.ha.core.lifecycle.failback import FAILBACK_S
+from totemd.ha.core.local.starts import STARTS_MAX
+from totemd.ha.core.model.definitions import Definition, Policy, Resources
+from totemd.ha.core.model.paths import DEFINITIONS, NODES, OWNERS, POLICY
+from totemd.ha.core.model.reports import NodeReport
+from totemd.ha.core.node.runner import Runner
 from totemd.ha.core.ports import Purpose
-from totemd.ha.core.runner import Runner
-from totemd.ha.core.starts import STARTS_MAX
-from totemd.ha.core.states import State
+from totemd.ownership.marks import Mark
+from totemd.ownership.migration import NO_MIGRATION, Ending, Manner, Phase, Progress
+from totemd.ownership.rules import FROZEN
+from totemd.ownership.states import State
 from totemd.record import replace
 
 HOST_MIB = 4096

@@ -2,7 +2,7 @@
 
 import pytest
 
-from totemd.ha.core.mount_wait import STEADY_S, WAIT_S, Absence, MountWait
+from totemd.ha.core.local.mount_wait import STEADY_S, WAIT_S, Absence, MountWait
 
 GONE = 100.0
 LATE = GONE + WAIT_S

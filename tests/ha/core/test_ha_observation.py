@@ -10,12 +10,12 @@ from test_ha_decisions import RunnerWorld, running
 
 from totemd.client.errors import Refused
 from totemd.diagnosis.health import service_checks
+from totemd.documents import InvalidDocument, decode, encode
 from totemd.ha.admin.requests import successor
-from totemd.ha.core.documents import InvalidDocument, decode, encode
-from totemd.ha.core.failback import FAILBACK_S
-from totemd.ha.core.incidents import FAILURE_EXPIRY_S
-from totemd.ha.core.model import NODES, Caveat
-from totemd.ha.core.observation import (
+from totemd.ha.core.lifecycle.failback import FAILBACK_S
+from totemd.ha.core.lifecycle.service import IDLE_TENURE_S
+from totemd.ha.core.local.incidents import FAILURE_EXPIRY_S
+from totemd.ha.core.model.observation import (
     CLEAR,
     PENDING,
     UNEXAMINED,
@@ -29,9 +29,10 @@ from totemd.ha.core.observation import (
     unlikely,
     unseen,
 )
-from totemd.ha.core.service import IDLE_TENURE_S
-from totemd.ha.core.states import State
+from totemd.ha.core.model.paths import NODES
+from totemd.ha.core.model.reports import Caveat
 from totemd.ha.status import Replica, View
+from totemd.ownership.states import State
 
 NO_ANSWER = maybe_present("no answer")
 LAPSED = unseen("no memory", CLEAR)

@@ -8,8 +8,8 @@ from random import Random
 import pytest
 
 from mutations import rewritten
-from totemd.ha.core.documents import InvalidDocument
-from totemd.ha.core.ownership import FROZEN, MANUAL, Contender, LeaseState, OwnerRecord, Ownership, Terms
+from totemd.documents import InvalidDocument
+from totemd.ownership.rules import FROZEN, MANUAL, Contender, LeaseState, OwnerRecord, Ownership, Terms
 
 TERMS = (*[Terms(0.5, 0.5)] * 4, Terms(), Terms(0.5, 0.5, mode=MANUAL), Terms(mode=FROZEN))
 

@@ -8,41 +8,31 @@ from pathlib import Path
 import pytest
 from test_ha_decisions import RunnerWorld
 
-from totemd.ha.core import ownership, service
-from totemd.ha.core.daemon_restart import RESTART_GRACE_S, SETTLED_S, DaemonRestart
-from totemd.ha.core.documents import encode, encode_tersely
-from totemd.ha.core.examination import NO_RUNNER_WAIT_S, SILENT_RUNNER_WAIT_S
-from totemd.ha.core.failback import DELAYS_S, PROVEN_S, Failback
-from totemd.ha.core.incidents import FORGIVEN_S, Incidents
-from totemd.ha.core.local_copy import LocalCopy
-from totemd.ha.core.marks import ORDER_ENTRY, STATE_ENTRY, Mark, marks_in
-from totemd.ha.core.model import (
-    FENCE_DEVICES,
-    NODES,
-    OWNERS,
-    Assessment,
-    Definition,
-    DeviceReport,
-    Exposure,
-    FenceDevice,
-    Fitness,
-    ManagedUnit,
-    NodeReport,
-    Policy,
-    Resources,
-)
-from totemd.ha.core.ownership import AUTOMATIC, FROZEN, MANUAL, Contender, LeaseState, OwnerRecord, Terms
-from totemd.ha.core.placement import NO_RUNNER, NOT_EXAMINED, SHUTTING_DOWN, Placement
+from totemd.documents import encode, encode_tersely
+from totemd.ha.core.lifecycle import service
+from totemd.ha.core.lifecycle.examination import NO_RUNNER_WAIT_S, SILENT_RUNNER_WAIT_S
+from totemd.ha.core.lifecycle.failback import DELAYS_S, PROVEN_S, Failback
+from totemd.ha.core.local.incidents import FORGIVEN_S, Incidents
+from totemd.ha.core.local.local_copy import LocalCopy
+from totemd.ha.core.local.situation import Situation
+from totemd.ha.core.model.definitions import Definition, FenceDevice, Policy, Resources
+from totemd.ha.core.model.inquiries import Assessment
+from totemd.ha.core.model.paths import FENCE_DEVICES, NODES, OWNERS
+from totemd.ha.core.model.reports import DeviceReport, Exposure, Fitness, ManagedUnit, NodeReport
+from totemd.ha.core.model.signals import SIGNAL_AFTER_S, Signal, Signals, as_entry
+from totemd.ha.core.model.snapshot import Snapshot
+from totemd.ha.core.model.templates import cleanup_of, instance_of
+from totemd.ha.core.node.daemon_restart import RESTART_GRACE_S, SETTLED_S, DaemonRestart
+from totemd.ha.core.node.reporter import ENTRY_BYTES_MAX, REPORT_BYTES_MAX, Reporter
+from totemd.ha.core.node.shutdown import ANSWER_S, HURRY_S, LINGER_S, RELEASE_S, STAY_S, TOGETHER_S, Phase, Shutdown
+from totemd.ha.core.placing.placement import NO_RUNNER, NOT_EXAMINED, SHUTTING_DOWN, Placement
+from totemd.ha.core.placing.reasons import why_claimed
 from totemd.ha.core.ports import Purpose, Stop
-from totemd.ha.core.reasons import why_claimed
-from totemd.ha.core.reporter import ENTRY_BYTES_MAX, REPORT_BYTES_MAX, Reporter
-from totemd.ha.core.shutdown import ANSWER_S, HURRY_S, LINGER_S, RELEASE_S, STAY_S, TOGETHER_S, Phase, Shutdown
-from totemd.ha.core.signals import SIGNAL_AFTER_S, Signal, Signals, as_entry
-from totemd.ha.core.situation import Situation
-from totemd.ha.core.snapshot import Snapshot
-from totemd.ha.core.states import PUBLISHED, State, parse_published
-from totemd.ha.core.templates import cleanup_of, instance_of
 from totemd.ha.core.timer import Stopwatch, Timer
+from totemd.ownership import rules as ownership
+from totemd.ownership.marks import ORDER_ENTRY, STATE_ENTRY, Mark, marks_in
+from totemd.ownership.rules import AUTOMATIC, FROZEN, MANUAL, Contender, LeaseState, OwnerRecord, Terms
+from totemd.ownership.states import PUBLISHED, State, parse_published
 from totemd.record import replace
 
 WEB = Definition(Resources(("a.service",)))

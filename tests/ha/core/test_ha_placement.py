@@ -11,15 +11,17 @@ from test_ha_plan import Crowd, assert_even
 
 from markers import slow
 from totemd import __version__
-from totemd.ha.core.model import DEFINITIONS, Definition, Exposure, Fitness, NodeReport, Policy, Resources
-from totemd.ha.core.ownership import Contender, LeaseState, OwnerRecord, Terms
-from totemd.ha.core.placement import Placement
-from totemd.ha.core.plan import Destination, MemoryShortage, destinations, plan, shortages
+from totemd.ha.core.local.starts import START_SLOT_S, STARTS_MAX
+from totemd.ha.core.model.definitions import Definition, Policy, Resources
+from totemd.ha.core.model.paths import DEFINITIONS
+from totemd.ha.core.model.reports import Exposure, Fitness, NodeReport
+from totemd.ha.core.model.snapshot import Snapshot
+from totemd.ha.core.placing.placement import Placement
+from totemd.ha.core.placing.plan import Destination, MemoryShortage, destinations, plan, shortages
+from totemd.ha.core.placing.turns import PATIENCE_S, RETURN_MAX_S, RETURN_S, STALLED_PATIENCE_S, ColdStart, Turns
 from totemd.ha.core.ports import Purpose
-from totemd.ha.core.snapshot import Snapshot
-from totemd.ha.core.starts import START_SLOT_S, STARTS_MAX
-from totemd.ha.core.states import State
-from totemd.ha.core.turns import PATIENCE_S, RETURN_MAX_S, RETURN_S, STALLED_PATIENCE_S, ColdStart, Turns
+from totemd.ownership.rules import Contender, LeaseState, OwnerRecord, Terms
+from totemd.ownership.states import State
 
 
 class Site:

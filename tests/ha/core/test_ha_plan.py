@@ -7,11 +7,12 @@ import pytest
 from test_ha_decisions import Node, RunnerWorld
 
 from markers import slow
-from totemd.ha.core.documents import encode
-from totemd.ha.core.failback import FAILBACK_S
-from totemd.ha.core.model import DEFINITIONS, POLICY, Definition, Policy, Resources
-from totemd.ha.core.ownership import LeaseState, Terms
-from totemd.ha.core.states import State
+from totemd.documents import encode
+from totemd.ha.core.lifecycle.failback import FAILBACK_S
+from totemd.ha.core.model.definitions import Definition, Policy, Resources
+from totemd.ha.core.model.paths import DEFINITIONS, POLICY
+from totemd.ownership.rules import LeaseState, Terms
+from totemd.ownership.states import State
 from totemd.record import replace
 
 STEP_S = 0.05

@@ -6,9 +6,10 @@ from types import SimpleNamespace
 import pytest
 from test_ha_decisions import running
 
-from totemd.ha.core.documents import encode
-from totemd.ha.core.model import FENCE_DEVICES, NODES, FenceDevice
-from totemd.ha.core.placement import TOO_OLD
+from totemd.documents import encode
+from totemd.ha.core.model.definitions import FenceDevice
+from totemd.ha.core.model.paths import FENCE_DEVICES, NODES
+from totemd.ha.core.placing.placement import TOO_OLD
 from totemd.ha.status import View
 from totemd.record import replace
 from totemd.releases import CURRENT, PREVIOUS, ClusterVersion, Part, ProgramVersion

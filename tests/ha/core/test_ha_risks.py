@@ -5,11 +5,13 @@ from itertools import product
 import pytest
 from test_ha_decisions import running
 
-from totemd.ha.core.documents import decode, encode
-from totemd.ha.core.model import FENCE_DEVICES, POLICY, Definition, FenceDevice, ManagedUnit, Policy, Resources
-from totemd.ha.core.ownership import AUTOMATIC, MANUAL, UNFENCED, Terms
-from totemd.ha.core.risks import Risks, risks_on
-from totemd.ha.core.states import State
+from totemd.documents import decode, encode
+from totemd.ha.core.model.definitions import Definition, FenceDevice, Policy, Resources
+from totemd.ha.core.model.paths import FENCE_DEVICES, POLICY
+from totemd.ha.core.model.reports import ManagedUnit
+from totemd.ha.core.placing.risks import Risks, risks_on
+from totemd.ownership.rules import AUTOMATIC, MANUAL, UNFENCED, Terms
+from totemd.ownership.states import State
 
 DISK = {"disks_to_fence": ("a.mount",), "terms": Terms(mode=UNFENCED)}
 UNITS = Resources(("a.service",))

@@ -5,13 +5,14 @@ import random
 import pytest
 from test_ha_decisions import Node, RunnerWorld, Workload
 
-from totemd.ha.core.documents import encode
-from totemd.ha.core.marks import STEPS, Mark
-from totemd.ha.core.model import DEFINITIONS, Exposure, ManagedUnit, Mirror
-from totemd.ha.core.ownership import Terms
+from totemd.documents import encode
+from totemd.ha.core.model.paths import DEFINITIONS
+from totemd.ha.core.model.reports import Exposure, ManagedUnit, Mirror
+from totemd.ha.core.node.shutdown import ANSWER_S, LINGER_S, STAY_S
 from totemd.ha.core.ports import Purpose
-from totemd.ha.core.shutdown import ANSWER_S, LINGER_S, STAY_S
-from totemd.ha.core.states import State
+from totemd.ownership.marks import STEPS, Mark
+from totemd.ownership.rules import Terms
+from totemd.ownership.states import State
 from totemd.record import replace
 
 TICK_S = 0.25

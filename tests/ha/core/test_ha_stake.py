@@ -8,9 +8,11 @@ from test_ha_observation import MISSING, view
 
 from totemd.admin.disasters import lost_disk
 from totemd.files.core.round import OVERRIDABLE, explain
-from totemd.ha.core.marks import STAKE_SHIFT
-from totemd.ha.core.model import OUTDATED_DISK, Caveat, Fencing
-from totemd.ha.core.stake import stake_in
+from totemd.ha.core.model.definitions import Fencing
+from totemd.ha.core.model.reports import Caveat
+from totemd.ha.core.model.warning_kinds import OUTDATED_DISK
+from totemd.ha.core.node.stake import stake_in
+from totemd.ownership.marks import STAKE_SHIFT
 from totemd.record import replace
 from totemd.wire.witness import Stake
 

@@ -9,16 +9,18 @@ from hypothesis import example, given
 from hypothesis import strategies as st
 from test_ha_decisions import RunnerWorld, running
 
-from totemd.ha.core import RUNNER_ENTRY
-from totemd.ha.core.documents import encode
-from totemd.ha.core.failback import FAILBACK_S, PROVEN_S
-from totemd.ha.core.model import DEFINITIONS, POLICY, Caveat, Policy, Resources
-from totemd.ha.core.ownership import Terms
+from totemd.documents import encode
+from totemd.ha.core.lifecycle.failback import FAILBACK_S, PROVEN_S
+from totemd.ha.core.lifecycle.service import AWAIT_S
+from totemd.ha.core.model.definitions import Policy, Resources
+from totemd.ha.core.model.paths import DEFINITIONS, POLICY
+from totemd.ha.core.model.reports import Caveat
+from totemd.ha.core.model.signals import Signal, Signals, as_entry, sendable
 from totemd.ha.core.ports import Purpose
-from totemd.ha.core.service import AWAIT_S
-from totemd.ha.core.signals import Signal, Signals, as_entry, sendable
-from totemd.ha.core.states import TRANSITIONS, State
 from totemd.limits import CLIENT_ENTRIES_BYTES_MAX, SERVICES_MAX
+from totemd.ownership.rules import Terms
+from totemd.ownership.runners import RUNNER_ENTRY
+from totemd.ownership.states import TRANSITIONS, State
 from totemd.record import replace
 from totemd.wire.member_records import size_of
 

@@ -3,11 +3,13 @@
 import pytest
 from test_ha_fencing import Site
 
-from totemd.ha.core.documents import encode
-from totemd.ha.core.model import OWNERS, Caveat, Resources
-from totemd.ha.core.ownership import Blame, Setup, Terms
+from totemd.documents import encode
+from totemd.ha.core.model.definitions import Resources
+from totemd.ha.core.model.paths import OWNERS
+from totemd.ha.core.model.reports import Caveat
 from totemd.ha.core.ports import Power, Purpose
-from totemd.ha.core.states import State
+from totemd.ownership.rules import Blame, Setup, Terms
+from totemd.ownership.states import State
 from totemd.record import replace
 
 WATCHDOG = {"terms": Terms(1, 1, 2), "devices": ()}

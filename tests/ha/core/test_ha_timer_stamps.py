@@ -2,9 +2,9 @@
 
 import pytest
 
-from totemd.ha.core.documents import encode
-from totemd.ha.core.snapshot import Snapshot
-from totemd.ha.core.timer_stamps import AHEAD_MAX_US, STAMPS, Job, Stamp, Stamps, Trigger, judge
+from totemd.documents import encode
+from totemd.ha.core.model.snapshot import Snapshot
+from totemd.ha.core.model.timer_stamps import AHEAD_MAX_US, STAMPS, Job, Stamp, Stamps, Trigger, judge
 
 
 @pytest.mark.parametrize(

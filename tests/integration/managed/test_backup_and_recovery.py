@@ -10,8 +10,9 @@ import pytest
 
 from totemd.client import CannotConnect, Refused, open_files
 from totemd.client.blocking import connect
-from totemd.ha.core.documents import decode, encode
-from totemd.ha.core.model import DEFINITIONS, ROOT, Definition, Resources
+from totemd.documents import decode, encode
+from totemd.ha.core.model.definitions import Definition, Resources
+from totemd.ha.core.model.paths import DEFINITIONS, ROOT
 from totemd.ha.storage.drbd.core import RESTORED, Record
 from totemd.ha.storage.drbd.ledger import DIRECTORY
 from totemd_lab.loopback import settled, ticket, wait_writable

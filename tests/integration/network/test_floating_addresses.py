@@ -15,7 +15,7 @@ from unittest.mock import patch
 import pytest
 import trio
 
-from totemd.ha.core.model import Assessment
+from totemd.ha.core.model.inquiries import Assessment
 from totemd.ha.runner import address_removal, addresses
 from totemd.ha.runner.address_removal import marked, marker_path, remove_floating
 from totemd.ha.runner.addresses import Network

@@ -8,9 +8,10 @@ import pytest
 
 from totemd.client import open_files
 from totemd.client.files import DEFAULT_SOCKET
-from totemd.ha.core.documents import encode
-from totemd.ha.core.model import DEFINITIONS, Definition, Resources
-from totemd.ha.core.ownership import Terms
+from totemd.documents import encode
+from totemd.ha.core.model.definitions import Definition, Resources
+from totemd.ha.core.model.paths import DEFINITIONS
+from totemd.ownership.rules import Terms
 from totemd_lab.booted import NAMES, BootedCluster
 
 pytestmark = [pytest.mark.root, pytest.mark.systemd]

@@ -5,7 +5,6 @@ from test_ipc_readers import JOINING, READING, fitting
 
 from totemd.client.files import ELECTION_GROUPS
 from totemd.config.model import AccessSettings
-from totemd.ha.core import RUNNERS
 from totemd.ipc.native.access import ALERTS, FILES, LOCKS, Level
 from totemd.ipc.native.frames import encode_frame
 from totemd.ipc.native.ports import Credentials
@@ -15,6 +14,7 @@ from totemd.limits import APPLICATIONS_MAX, READER_SUBSCRIPTIONS_MAX
 from totemd.managed.adoption import GROUP as ADOPTION
 from totemd.node.dismissal import PACEMAKER_GROUP
 from totemd.node.node import SBD_GROUP
+from totemd.ownership.runners import RUNNERS
 from worlds.ipc_world import World
 
 APPLICATION = Credentials(7, 1234, 50)

@@ -6,10 +6,10 @@ from types import SimpleNamespace
 import pytest
 
 from totemd.errors import Code, ServiceError
-from totemd.ha.core.marks import STATE_ENTRY, Mark
 from totemd.ids import RingId
 from totemd.ipc.native.management import stops
 from totemd.ipc.native.management.stops import StopIntent
+from totemd.ownership.marks import STATE_ENTRY, Mark
 from totemd.services.questions.topics import Answer
 from totemd.totem.api import MembershipKind, RingMembership
 from totemd.totem.causes import Cause, CauseKind

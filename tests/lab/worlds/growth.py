@@ -11,10 +11,12 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from random import Random
 
+from totemd.documents import encode
 from totemd.files.core.operations import Change
 from totemd.files.core.steps import MakeDirectory, Put
-from totemd.ha.core.documents import encode
-from totemd.ha.core.model import DEFINITIONS, NODES, OWNERS, ROOT, Assessment, Definition, Inquiry, Resources
+from totemd.ha.core.model.definitions import Definition, Resources
+from totemd.ha.core.model.inquiries import Assessment, Inquiry
+from totemd.ha.core.model.paths import DEFINITIONS, NODES, OWNERS, ROOT
 from totemd.services.questions.topics import ASSESS
 from totemd.sim.checkers.reads import ReadChecker
 from totemd.sim.process import Guest

@@ -6,20 +6,12 @@ from fake_daemon import NODES as NODES_REPLY
 from fake_daemon import STATUS, FakeDaemon
 from totemd import __version__
 from totemd.client import open_files
-from totemd.ha.core.documents import encode, encode_tersely
-from totemd.ha.core.model import (
-    DEFINITIONS,
-    NODES,
-    OWNERS,
-    ROOT,
-    Definition,
-    Fitness,
-    ManagedUnit,
-    NodeReport,
-    Resources,
-)
-from totemd.ha.core.observation import CLEAR, present
-from totemd.ha.core.ownership import Contender, OwnerRecord
+from totemd.documents import encode, encode_tersely
+from totemd.ha.core.model.definitions import Definition, Resources
+from totemd.ha.core.model.observation import CLEAR, present
+from totemd.ha.core.model.paths import DEFINITIONS, NODES, OWNERS, ROOT
+from totemd.ha.core.model.reports import Fitness, ManagedUnit, NodeReport
+from totemd.ownership.rules import Contender, OwnerRecord
 from totemd_lab.loopback import LoopbackCluster
 
 

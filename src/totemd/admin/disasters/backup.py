@@ -24,7 +24,7 @@ from totemd.config.encoding import decode
 from totemd.config.parser import FILE_SIZE_MAX, parse, value_of
 from totemd.errors import ConfigError, MachineError
 from totemd.files.core.tree import Limits
-from totemd.ha.core.model import DEFINITIONS, FENCE_DEVICES, is_runtime_state
+from totemd.ha.core.model.paths import DEFINITIONS, FENCE_DEVICES, is_runtime_state
 from totemd.host.state import read_file
 from totemd.host.web.settings import KEY
 from totemd.record import record, replace

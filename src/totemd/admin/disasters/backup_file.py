@@ -22,13 +22,13 @@ from totemd.admin.errors import CommandError
 from totemd.admin.files.sources import Item, open_seekable
 from totemd.admin.files.uploading import KINDS
 from totemd.client import FileEntry
+from totemd.documents import InvalidDocument, decode, encode
 from totemd.errors import BadPacket, OperatorError, printable
 from totemd.files.core.entry import MODE_MAX
 from totemd.files.core.operations import NUMBER_MAX
 from totemd.files.core.secrecy import stored_group
 from totemd.files.core.state import LIMITS_MAX
 from totemd.files.core.tree import Limits
-from totemd.ha.core.documents import InvalidDocument, decode, encode
 from totemd.ids import NodeId
 from totemd.record import record
 from totemd.services.api_tokens import decode_table

@@ -9,7 +9,8 @@ from totemd.admin.session import Session
 from totemd.client.records import sees_peer
 from totemd.errors import OperatorError, printable
 from totemd.ha.admin import find_service
-from totemd.ha.core.model import MISJUDGED_DISK, OUTDATED_DISK, REPLICATION, Fitness
+from totemd.ha.core.model.reports import Fitness
+from totemd.ha.core.model.warning_kinds import MISJUDGED_DISK, OUTDATED_DISK, REPLICATION
 from totemd.ha.status import View
 from totemd.ha.storage.drbd import commands, core
 from totemd.ha.storage.drbd.ledger import Ledger

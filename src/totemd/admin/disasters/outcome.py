@@ -16,17 +16,18 @@ from totemd.admin.service_nodes import NOBODY
 from totemd.admin.session import Session
 from totemd.admin.web_access import enable_remote_access, node_hosts, wait_for_access
 from totemd.client.errors import Refused, TotemdClientError
+from totemd.documents import InvalidDocument, decode
 from totemd.firewall.endpoints import Endpoint, cut_off
 from totemd.firewall.node import local_traffic
 from totemd.firewall.shared import RULESET
 from totemd.firewall.status import read_shared
-from totemd.ha.core.documents import InvalidDocument, decode
-from totemd.ha.core.model import OUTDATED_DISK, Definition
-from totemd.ha.core.states import State
+from totemd.ha.core.model.definitions import Definition
+from totemd.ha.core.model.warning_kinds import OUTDATED_DISK
 from totemd.ha.status import ServiceStatus, View
 from totemd.host.addresses import machine_subnets
 from totemd.host.web.settings import AUTHORITY, KEY, SETTINGS, Settings, in_scope
 from totemd.naming import abbreviated
+from totemd.ownership.states import State
 from totemd.record import record
 
 POLL_S: Final = 0.3

@@ -19,8 +19,6 @@ from totemd.errors import printable
 from totemd.files.core.leases import GRACE, GRACE_S
 from totemd.files.reserved import WEB_KEY
 from totemd.ha.admin import Admin
-from totemd.ha.core.ownership import AUTOMATIC, Terms
-from totemd.ha.core.states import State
 from totemd.ha.status import ServiceStatus, View
 from totemd.ids import NodeId
 from totemd.managed.editing.restored import without_outside_votes
@@ -35,6 +33,8 @@ from totemd.managed.recovery import (
     next_step,
 )
 from totemd.naming import abbreviated
+from totemd.ownership.rules import AUTOMATIC, Terms
+from totemd.ownership.states import State
 from totemd.record import record, replace
 
 POLL_S: Final = 0.2

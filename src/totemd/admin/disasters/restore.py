@@ -33,13 +33,14 @@ from totemd.config.addresses import numeric
 from totemd.config.uidgid import access_warnings
 from totemd.daemon.managed.node_files import SECRET, load_identity, remove, write_file
 from totemd.daemon.managed.path_allowlist import LOG_DIRECTORY, is_below_log_directory, log_files
+from totemd.documents import InvalidDocument, decode
 from totemd.errors import OperatorError, printable
 from totemd.files.core.entry import DIRECTORY, FILE
 from totemd.files.core.tree import Limits
 from totemd.firewall.shared import ENABLED, is_activation
-from totemd.ha.core.documents import InvalidDocument, decode
-from totemd.ha.core.model import DEFINITIONS, Definition
-from totemd.ha.core.model import ROOT as SERVICES
+from totemd.ha.core.model.definitions import Definition
+from totemd.ha.core.model.paths import DEFINITIONS
+from totemd.ha.core.model.paths import ROOT as SERVICES
 from totemd.ha.storage.drbd.core import resources_of
 from totemd.ha.storage.drbd.ledger import Ledger
 from totemd.host.addresses import machine_addresses

@@ -31,8 +31,8 @@ from totemd.client.errors import CannotConnect, Refused
 from totemd.client.files import SOCKET_VARIABLE
 from totemd.client.protocol import TOTEMD
 from totemd.files.core.entry import PRIVATE
-from totemd.ha.core.model import ROOT as SERVICES
-from totemd.ha.core.model import is_transient
+from totemd.ha.core.model.paths import ROOT as SERVICES
+from totemd.ha.core.model.paths import is_transient
 from totemd.record import record
 
 NOBODY: Final = 65534

@@ -32,7 +32,7 @@ from totemd.files.core.entry import DIRECTORY, FILE, PRIVATE
 from totemd.firewall.shared import ENABLED, RULESET, is_activation
 from totemd.firewall.shared import ROOT as FIREWALL
 from totemd.firewall.status import read_shared
-from totemd.ha.core.model import ROOT as SERVICES
+from totemd.ha.core.model.paths import ROOT as SERVICES
 from totemd.record import record, replace
 
 _READS_HOST: Final = "It reads this host's files, with their owners"

@@ -23,7 +23,7 @@ from totemd.client.files import HistoryGap, PastEntry, PastPart
 from totemd.files.core.entry import ROOT
 from totemd.files.core.retention import AWAY, PRUNED, THINNED, UNRECORDED
 from totemd.files.core.secrecy import stored_group
-from totemd.ha.core.model import is_runtime_state
+from totemd.ha.core.model.paths import is_runtime_state
 from totemd.host.web.settings import is_web_access
 from totemd.record import record, replace
 

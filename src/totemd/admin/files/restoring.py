@@ -27,7 +27,7 @@ from totemd.files.core.rights import public_path
 from totemd.files.core.secrecy import plain_group
 from totemd.firewall.shared import ENABLED, REPORTS
 from totemd.firewall.shared import ROOT as FIREWALL
-from totemd.ha.core.model import is_runtime_state
+from totemd.ha.core.model.paths import is_runtime_state
 from totemd.record import record
 
 

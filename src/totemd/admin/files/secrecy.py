@@ -13,7 +13,7 @@ from totemd.errors import printable
 from totemd.files.core.secrecy import is_confidential
 from totemd.files.erasures import PROGRESS, Erasure
 from totemd.files.reserved import ERASURES
-from totemd.ha.trust import private_directory
+from totemd.files.trust import private_directory
 from totemd.record import record
 
 ERASE_WAIT_S: Final = 30.0

@@ -20,7 +20,7 @@ from totemd.errors import printable
 from totemd.files.core.entry import DEPTH_MAX, DIRECTORY, FILE, PATH_BYTES_MAX
 from totemd.files.core.rights import RECURSIVE_ENTRIES_MAX
 from totemd.files.core.secrecy import stored_group
-from totemd.ha.core.model import is_runtime_state
+from totemd.ha.core.model.paths import is_runtime_state
 from totemd.record import replace
 
 

@@ -10,17 +10,18 @@ from totemd.admin.given_files import read_given
 from totemd.admin.operation import Declaration, NodeName, Timeout, operation
 from totemd.admin.replica_setup import device_removal
 from totemd.admin.session import Session, find_node
+from totemd.documents import encode
 from totemd.errors import OperatorError
 from totemd.files.reserved import FENCE_SECRETS, SECRET_LABEL
+from totemd.files.trust import private_directory
 from totemd.ha import definitions
-from totemd.ha.core.documents import encode
-from totemd.ha.core.fence_devices import SAYS_OFF
-from totemd.ha.core.model import FENCE_DEVICES, ROOT, FenceDevice, Fencing
+from totemd.ha.core.model.definitions import FenceDevice, Fencing
+from totemd.ha.core.model.paths import FENCE_DEVICES, ROOT
+from totemd.ha.core.placing.risks import risks_on
 from totemd.ha.core.ports import Power
-from totemd.ha.core.risks import risks_on
+from totemd.ha.core.power.fence_devices import SAYS_OFF
 from totemd.ha.fencing.agent import SEPARATOR, Agent, agents_in, stored_agents
 from totemd.ha.status import DeviceStatus, View, about_unfenced
-from totemd.ha.trust import private_directory
 from totemd.host.clock import clock
 from totemd.ids import NodeId
 from totemd.naming import in_ranges

@@ -14,12 +14,12 @@ from totemd.client import requests
 from totemd.client.errors import ConnectionLost, Refused
 from totemd.ha.admin.access import Access, pause
 from totemd.ha.admin.inquiry import start_runners
-from totemd.ha.core.marks import Mark, marks_in
-from totemd.ha.core.shutdown import STAY_S
-from totemd.ha.core.states import State
+from totemd.ha.core.node.shutdown import STAY_S
 from totemd.ha.status import View
 from totemd.ids import NodeId
 from totemd.naming import NAMES_MAX, abbreviated
+from totemd.ownership.marks import Mark, marks_in
+from totemd.ownership.states import State
 from totemd.record import record
 
 ANSWER_S: Final = 30.0

@@ -12,9 +12,9 @@ from totemd.cli.services.parsers import TIMEOUT_S
 from totemd.cli.services.showing import open_session
 from totemd.ha.admin import find_service, summary
 from totemd.ha.admin.preview import warning_lines
-from totemd.ha.core.states import State
 from totemd.ha.status import ServiceStatus, by_text
 from totemd.naming import NAMES_MAX
+from totemd.ownership.states import State
 from totemd.presentation.render import jsonable
 from totemd.presentation.terminal.command import CommandError, ask_yes_no, print_result
 from totemd.presentation.terminal.command_line import EXIT_ERROR, EXIT_OK, WrongUsage

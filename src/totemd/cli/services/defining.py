@@ -7,8 +7,8 @@ from functools import partial
 from totemd.admin.services import ServiceChange, put_service, set_service
 from totemd.cli.services.changing import print_change, wait_of
 from totemd.cli.services.showing import open_session, unit_lines
+from totemd.documents import InvalidDocument
 from totemd.ha.admin.preview import Preview
-from totemd.ha.core.documents import InvalidDocument
 from totemd.ha.settings import DEFAULTS, Settings, with_implied
 from totemd.ha.status import by_text
 from totemd.presentation.terminal.command_line import WrongUsage

@@ -4,8 +4,8 @@ from argparse import ArgumentParser, ArgumentTypeError
 from typing import Any, Final
 
 from totemd.durations import Duration, unit_of
-from totemd.ha.core.memory import parse_mib
-from totemd.ha.core.model import UNFENCED_DISK
+from totemd.ha.core.model.memory import parse_mib
+from totemd.ha.core.model.warning_kinds import UNFENCED_DISK
 from totemd.ha.settings import BY_KEY, SETTINGS, Kind, explained
 from totemd.presentation.terminal.command_line import number, seconds
 

@@ -11,10 +11,10 @@ from totemd.diagnosis.names import counted
 from totemd.errors import printable
 from totemd.ha.admin import find_service, summary
 from totemd.ha.admin.preview import NodePreview, warning_lines
-from totemd.ha.core.states import State
 from totemd.ha.settings import status_rows
 from totemd.ha.status import NodeFitness, Overview, ServiceStatus, View, by_text, failure_logs
 from totemd.naming import NAMES_MAX, abbreviated
+from totemd.ownership.states import State
 from totemd.presentation.table import Table
 from totemd.presentation.terminal.command import NOT_QUORATE, print_json, print_warning
 from totemd.presentation.terminal.command_line import EXIT_OK

@@ -18,10 +18,10 @@ from totemd.client._election.state import ElectionState
 from totemd.client.errors import CannotConnect, Refused
 from totemd.client.protocol import inherited
 from totemd.client.sockets import this_process
-from totemd.ha.core.documents import InvalidDocument
-from totemd.ha.core.ownership import Terms
+from totemd.documents import InvalidDocument
 from totemd.ids import NodeId
 from totemd.limits import ELECTION_VALUE_MAX
+from totemd.ownership.rules import Terms
 
 T = TypeVar("T")
 

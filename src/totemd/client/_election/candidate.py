@@ -17,8 +17,10 @@ from totemd.client._files_async import open_files_async
 from totemd.client._plans import ANSWER_S, RELEASE_TIMEOUT_S
 from totemd.client.errors import LeadershipLost, ProtocolError, Refused, TotemdClientError
 from totemd.client.sockets import this_process
-from totemd.ha.core.documents import encode
-from totemd.ha.core.ownership import (
+from totemd.documents import encode
+from totemd.host.clock import clock, sleep_s
+from totemd.ids import NodeId
+from totemd.ownership.rules import (
     AUTOMATIC,
     MANUAL,
     RETRY_S,
@@ -29,8 +31,6 @@ from totemd.ha.core.ownership import (
     Ownership,
     Terms,
 )
-from totemd.host.clock import clock, sleep_s
-from totemd.ids import NodeId
 from totemd.record import replace
 
 FATAL_CODES: Final = frozenset(

@@ -15,8 +15,8 @@ from totemd.client.errors import TotemdClientError
 from totemd.client.protocol import inherited
 from totemd.client.records import QuorumStatus
 from totemd.client.sockets import this_process
-from totemd.ha.core.ownership import POLL_MAX_S, RETRY_S, OwnerRecord
 from totemd.ids import NodeId
+from totemd.ownership.rules import POLL_MAX_S, RETRY_S, OwnerRecord
 from totemd.record import record
 
 SILENCE_S: Final = 3.0

@@ -16,9 +16,9 @@ from totemd.client._files_async import AsyncFiles, open_files_async
 from totemd.client._plans import ANSWER_S
 from totemd.client.errors import CannotConnect, ConnectionLost, Refused, Rejected
 from totemd.client.files import ELECTION_GROUPS, TOTEMD_FILES
-from totemd.ha.core.documents import InvalidDocument, decode
-from totemd.ha.core.ownership import OwnerRecord
+from totemd.documents import InvalidDocument, decode
 from totemd.ids import NodeId
+from totemd.ownership.rules import OwnerRecord
 
 CLIENT_NAME: Final = "election"
 

@@ -17,8 +17,8 @@ from totemd.diagnosis.health.host_reports import current_hosts
 from totemd.diagnosis.health.model import Measured, StoreStatus, SurveyResults, Validity
 from totemd.firewall.status import UNUSED, Shared, read_shared
 from totemd.ha.admin.access import Access
-from totemd.ha.core.model import ROOT
-from totemd.ha.core.snapshot import Snapshot
+from totemd.ha.core.model.paths import ROOT
+from totemd.ha.core.model.snapshot import Snapshot
 from totemd.ha.status import View
 from totemd.host.web.settings import AUTHORITY, SETTINGS
 from totemd.measures import SLOW_COUNT, SLOW_S

@@ -10,8 +10,8 @@ from totemd.client.records import HostFacts, Vitals, WitnessStatus
 from totemd.diagnosis.finding import Finding, Outcome
 from totemd.diagnosis.health.model import Measured, StoreReport, StoreStatus
 from totemd.diagnosis.health.registry import CHECKS, evaluate, verdict
-from totemd.ha.core.states import State
 from totemd.ha.status import Overview
+from totemd.ownership.states import State
 from totemd.record import record
 
 

@@ -5,7 +5,7 @@ from typing import TYPE_CHECKING, Final
 from totemd.client.records import ConnectionUsage, HistoryEvent, HostFacts, HostReport, Node, Status
 from totemd.diagnosis.finding import Finding
 from totemd.firewall.status import UNUSED, Shared
-from totemd.ha.core.snapshot import Snapshot
+from totemd.ha.core.model.snapshot import Snapshot
 from totemd.ha.status import Overview
 from totemd.ids import NodeId
 from totemd.measures import Flood, Mount

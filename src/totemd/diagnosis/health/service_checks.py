@@ -8,8 +8,8 @@ from totemd.diagnosis.health.file_checks import with_failing_disks, without_stor
 from totemd.diagnosis.health.model import Measured
 from totemd.diagnosis.older import unreachable_ports
 from totemd.ha.admin.requests import summary
-from totemd.ha.core.memory import format_mib
-from totemd.ha.core.model import (
+from totemd.ha.core.model.memory import format_mib
+from totemd.ha.core.model.warning_kinds import (
     ADDRESS_CONFLICT,
     CUT_OFF,
     DIFFERING_DISKS,
@@ -33,8 +33,8 @@ from totemd.ha.core.model import (
     UNREACHABLE,
     UNSTARTABLE,
 )
-from totemd.ha.core.states import State
 from totemd.ha.status import NodeFitness, Overview, ServiceStatus, marked_texts
+from totemd.ownership.states import State
 from totemd.record import replace
 
 NAMED_MAX: Final = 5

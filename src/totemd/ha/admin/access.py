@@ -12,28 +12,20 @@ from totemd.client.blocking import BlockingClient
 from totemd.client.errors import Refused
 from totemd.client.files import FileEntry
 from totemd.client.records import WitnessStatus
-from totemd.ha.core import RUNNER_ENTRY
-from totemd.ha.core.documents import encode
-from totemd.ha.core.model import (
-    DEFINITIONS,
-    LOGS,
-    NODES,
-    OWNERS,
-    POLICY,
-    ROOT,
-    Definition,
-    Policy,
-)
-from totemd.ha.core.ownership import OwnerRecord
-from totemd.ha.core.snapshot import Snapshot
+from totemd.documents import encode
+from totemd.files.trust import root_only
+from totemd.ha.core.model.definitions import Definition, Policy
+from totemd.ha.core.model.paths import DEFINITIONS, LOGS, NODES, OWNERS, POLICY, ROOT
+from totemd.ha.core.model.snapshot import Snapshot
 from totemd.ha.status import (
     EXPOSED,
     View,
 )
 from totemd.ha.survival import Replica
-from totemd.ha.trust import root_only
 from totemd.ids import NodeId
 from totemd.limits import FILES_STEPS_MAX, MESSAGE_SIZE_MAX
+from totemd.ownership.rules import OwnerRecord
+from totemd.ownership.runners import RUNNER_ENTRY
 from totemd.releases import is_too_old
 
 PAUSE_MAX_S: Final = 2.0

@@ -8,7 +8,8 @@ from totemd.client.errors import Refused
 from totemd.ha.admin.access import Access, Writes
 from totemd.ha.admin.file_plan import Answers, FilePlan, FileProposal, same_settings
 from totemd.ha.admin.requests import is_at_rest
-from totemd.ha.core.model import Assessment, Definition, Inquiry, Neighbour
+from totemd.ha.core.model.definitions import Definition
+from totemd.ha.core.model.inquiries import Assessment, Inquiry, Neighbour
 from totemd.ha.settings import BLANK
 from totemd.ha.status import View
 from totemd.ids import NodeId

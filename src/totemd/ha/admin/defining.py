@@ -9,18 +9,14 @@ from totemd.ha.admin.inquiry import assessed
 from totemd.ha.admin.preview import Preview, conclude
 from totemd.ha.admin.requests import changeable, log_removals, request
 from totemd.ha.admin.settings import applied, needs_inquiry, same_parts, validate, validate_change
-from totemd.ha.core.migration import Manner
-from totemd.ha.core.model import (
-    DEFINITIONS,
-    OWNERS,
-    Assessment,
-    Definition,
-    Inquiry,
-)
-from totemd.ha.core.ownership import reservation
+from totemd.ha.core.model.definitions import Definition
+from totemd.ha.core.model.inquiries import Assessment, Inquiry
+from totemd.ha.core.model.paths import DEFINITIONS, OWNERS
 from totemd.ha.settings import DEFAULTS, Settings, with_values
 from totemd.ha.status import View
 from totemd.ids import NodeId
+from totemd.ownership.migration import Manner
+from totemd.ownership.rules import reservation
 from totemd.record import record, replace
 
 

@@ -12,7 +12,10 @@ from totemd.ha.admin.defining import definition_writes
 from totemd.ha.admin.preview import Preview, conclude
 from totemd.ha.admin.requests import is_at_rest, removal, stop_request
 from totemd.ha.admin.settings import applied, needs_inquiry, validate, validate_change
-from totemd.ha.core.model import DEFINITIONS, MOUNT, UNFENCED_DISK, Assessment, Definition, is_momentary, same_resources
+from totemd.ha.core.model.definitions import Definition, same_resources
+from totemd.ha.core.model.inquiries import Assessment
+from totemd.ha.core.model.paths import DEFINITIONS
+from totemd.ha.core.model.warning_kinds import MOUNT, UNFENCED_DISK, is_momentary
 from totemd.ha.service_file.reading import ServiceFile, describe_errors
 from totemd.ha.service_file.writing import written_settings
 from totemd.ha.settings import BLANK, DEFAULTS, SETTINGS, canonical, settings_of

@@ -10,10 +10,13 @@ from typing import Final
 from totemd.client import requests
 from totemd.client.blocking import ANSWER_TIMEOUT_S, BlockingClient
 from totemd.client.errors import Refused
+from totemd.documents import InvalidDocument, decode, encode
 from totemd.ha.admin.access import Access, pause
-from totemd.ha.core.documents import InvalidDocument, decode, encode
-from totemd.ha.core.model import QEMU_UNIT, UNSTARTABLE, Assessment, Caveat, Inquiry, LogInquiry
-from totemd.ha.core.templates import time_for_agents_s
+from totemd.ha.core.model.definitions import QEMU_UNIT
+from totemd.ha.core.model.inquiries import Assessment, Inquiry, LogInquiry
+from totemd.ha.core.model.reports import Caveat
+from totemd.ha.core.model.templates import time_for_agents_s
+from totemd.ha.core.model.warning_kinds import UNSTARTABLE
 from totemd.ha.status import View
 from totemd.ids import NodeId
 from totemd.services.questions.topics import ASSESS, START_RUNNER, TRY_GUESTS, UNIT_LOG, Answer, Failure

@@ -7,12 +7,13 @@ from typing import Final
 
 from totemd.client.errors import Refused
 from totemd.errors import printable
-from totemd.ha.core.departure import has_guests, why_not_live
-from totemd.ha.core.migration import REVERSIBLE, Ending, Manner, Migration
-from totemd.ha.core.model import MOVE_REFUSED, Assessment
-from totemd.ha.core.plan import Destination
+from totemd.ha.core.guests.departure import has_guests, why_not_live
+from totemd.ha.core.model.inquiries import Assessment
+from totemd.ha.core.model.warning_kinds import MOVE_REFUSED
+from totemd.ha.core.placing.plan import Destination
 from totemd.ha.status import View
 from totemd.ids import NodeId
+from totemd.ownership.migration import REVERSIBLE, Ending, Manner, Migration
 from totemd.record import record
 
 

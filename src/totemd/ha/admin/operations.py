@@ -31,20 +31,9 @@ from totemd.ha.admin.requests import (
     successor,
     why_pending,
 )
-from totemd.ha.core.migration import LIVE_MIGRATION, Ending, Manner, Migration
-from totemd.ha.core.model import (
-    DEFINITIONS,
-    ESCAPES,
-    MOUNT,
-    OWNERS,
-    POLICY,
-    STRAY_COPY,
-    UNFENCED_DISK,
-    UNOBSERVED,
-    Definition,
-)
-from totemd.ha.core.ownership import FROZEN, UNFENCED, OwnerRecord
-from totemd.ha.core.states import State
+from totemd.ha.core.model.definitions import Definition
+from totemd.ha.core.model.paths import DEFINITIONS, OWNERS, POLICY
+from totemd.ha.core.model.warning_kinds import ESCAPES, MOUNT, STRAY_COPY, UNFENCED_DISK, UNOBSERVED
 from totemd.ha.settings import settings_of
 from totemd.ha.status import (
     Overview,
@@ -53,6 +42,9 @@ from totemd.ha.status import (
 from totemd.ids import NodeId
 from totemd.limits import SERVICE_ACKNOWLEDGED_MAX
 from totemd.naming import abbreviated
+from totemd.ownership.migration import LIVE_MIGRATION, Ending, Manner, Migration
+from totemd.ownership.rules import FROZEN, UNFENCED, OwnerRecord
+from totemd.ownership.states import State
 from totemd.record import record, replace
 from totemd.releases import Feature, Release
 

@@ -3,9 +3,9 @@
 from collections.abc import Collection
 
 from totemd.client.errors import Refused
-from totemd.ha.core.model import Definition
-from totemd.ha.core.states import State
+from totemd.ha.core.model.definitions import Definition
 from totemd.ha.status import View
+from totemd.ownership.states import State
 
 
 def check_acyclic(view: View, name: str, new: Definition) -> None:

@@ -9,7 +9,8 @@ from totemd.client.errors import Refused
 from totemd.errors import printable
 from totemd.ha import host_files
 from totemd.ha.admin.settings import same_parts
-from totemd.ha.core.model import DEFINITIONS, POLICY, Definition, Policy
+from totemd.ha.core.model.definitions import Definition, Policy
+from totemd.ha.core.model.paths import DEFINITIONS, POLICY
 from totemd.ha.status import View
 from totemd.ids import NodeId
 

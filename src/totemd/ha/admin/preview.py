@@ -7,15 +7,13 @@ from totemd.errors import printable
 from totemd.files.reserved import AGENTS
 from totemd.ha.admin.order import holdup
 from totemd.ha.admin.settings import same_parts
-from totemd.ha.core.check_times import detection_s, short_startup_s
-from totemd.ha.core.model import (
-    Assessment,
-    Definition,
-    ManagedUnit,
-)
-from totemd.ha.core.placement import TOO_OLD
-from totemd.ha.core.risks import risks_on
-from totemd.ha.core.templates import Payload, payload_of
+from totemd.ha.core.local.check_times import detection_s, short_startup_s
+from totemd.ha.core.model.definitions import Definition
+from totemd.ha.core.model.inquiries import Assessment
+from totemd.ha.core.model.reports import ManagedUnit
+from totemd.ha.core.model.templates import Payload, payload_of
+from totemd.ha.core.placing.placement import TOO_OLD
+from totemd.ha.core.placing.risks import risks_on
 from totemd.ha.status import (
     ESCAPING,
     RETURNING,

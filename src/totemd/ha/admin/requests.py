@@ -7,18 +7,14 @@ from totemd.client.errors import Refused
 from totemd.ha.admin.access import Writes
 from totemd.ha.admin.moves import is_refused, save_advice
 from totemd.ha.admin.order import holdup
-from totemd.ha.core.migration import Manner
-from totemd.ha.core.model import (
-    DEFINITIONS,
-    LOGS,
-    OWNERS,
-    Definition,
-)
-from totemd.ha.core.plan import Destination
-from totemd.ha.core.states import State
+from totemd.ha.core.model.definitions import Definition
+from totemd.ha.core.model.paths import DEFINITIONS, LOGS, OWNERS
+from totemd.ha.core.placing.plan import Destination
 from totemd.ha.status import ServiceStatus, View, failure_logs, problems
 from totemd.ids import NodeId
 from totemd.naming import abbreviated
+from totemd.ownership.migration import Manner
+from totemd.ownership.states import State
 from totemd.record import replace
 from totemd.releases import Feature
 

@@ -6,17 +6,11 @@ from ipaddress import ip_address
 from itertools import product
 
 from totemd.client.errors import Refused
+from totemd.documents import InvalidDocument, decode, encode
 from totemd.ha.admin.order import check_acyclic
 from totemd.ha.admin.requests import changeable, require
-from totemd.ha.core.documents import InvalidDocument, decode, encode
-from totemd.ha.core.model import (
-    FOLLOWS_COMMAND,
-    Definition,
-    same_resources,
-    validate_name,
-)
-from totemd.ha.core.ownership import AUTOMATIC, FOLLOWING, UNFENCED
-from totemd.ha.core.signals import lookalikes
+from totemd.ha.core.model.definitions import FOLLOWS_COMMAND, Definition, same_resources, validate_name
+from totemd.ha.core.model.signals import lookalikes
 from totemd.ha.settings import (
     BLANK,
     BY_KEY,
@@ -31,6 +25,7 @@ from totemd.ha.settings import (
 from totemd.ha.status import View
 from totemd.limits import EARLIER_SERVICES_MAX
 from totemd.naming import abbreviated
+from totemd.ownership.rules import AUTOMATIC, FOLLOWING, UNFENCED
 from totemd.releases import Feature, Release
 
 

@@ -6,13 +6,16 @@ from typing import Final
 from totemd.client.errors import Refused
 from totemd.errors import printable
 from totemd.ha.admin.settings import needs_inquiry, same_parts
-from totemd.ha.core.model import MOUNT, UNFENCED_DISK, Assessment, Definition, Fencing, ManagedUnit
-from totemd.ha.core.ownership import AUTOMATIC, FOLLOWING, UNFENCED
-from totemd.ha.core.risks import is_lifted_by_fencing, risks_on
-from totemd.ha.core.templates import Payload, payload_of
+from totemd.ha.core.model.definitions import Definition, Fencing
+from totemd.ha.core.model.inquiries import Assessment
+from totemd.ha.core.model.reports import ManagedUnit
+from totemd.ha.core.model.templates import Payload, payload_of
+from totemd.ha.core.model.warning_kinds import MOUNT, UNFENCED_DISK
+from totemd.ha.core.placing.risks import is_lifted_by_fencing, risks_on
 from totemd.ha.settings import DEFAULTS, SETTINGS, Settings, settings_of
 from totemd.ha.status import View
 from totemd.ids import NodeId
+from totemd.ownership.rules import AUTOMATIC, FOLLOWING, UNFENCED
 from totemd.record import replace
 from totemd.releases import Feature, Release
 

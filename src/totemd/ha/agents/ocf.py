@@ -28,8 +28,8 @@ from totemd.files.mount.mountpoint import is_mounted
 from totemd.ha import definitions
 from totemd.ha.agents.resource import TIME_MAX_S, VALIDATE, Resource, check_name, read, read_with_version
 from totemd.ha.agents.verdicts import REFUSALS, Outstanding, Phase, Probed, Sight, StopAttempt, forecast
-from totemd.ha.core import stalls
-from totemd.ha.core.observation import (
+from totemd.ha.core.local import stalls
+from totemd.ha.core.model.observation import (
     CLEAR,
     Ability,
     Observation,
@@ -38,7 +38,7 @@ from totemd.ha.core.observation import (
     unable,
     unlikely,
 )
-from totemd.ha.core.templates import Precursors, instance_of
+from totemd.ha.core.model.templates import Precursors, instance_of
 from totemd.ha.host_files import ServiceFiles, update
 from totemd.ha.mounts import table
 from totemd.host.clock import clock

@@ -10,7 +10,7 @@ from ipaddress import ip_address, ip_network
 from pathlib import PurePosixPath
 from typing import Final
 
-from totemd.ha.core.observation import CLEAR, Ability, Observation, unable, unlikely
+from totemd.ha.core.model.observation import CLEAR, Ability, Observation, unable, unlikely
 from totemd.record import record
 
 UNIMPLEMENTED: Final = 3

@@ -8,12 +8,13 @@ from collections.abc import Callable
 from enum import Enum
 from typing import Protocol, TypeAlias
 
-from totemd.ha.core.migration import Transfer
-from totemd.ha.core.model import Caveat, Definition, Exposure, ManagedUnit, Resources
-from totemd.ha.core.observation import Observation
-from totemd.ha.core.ownership import Done
-from totemd.ha.core.states import State
+from totemd.ha.core.model.definitions import Definition, Resources
+from totemd.ha.core.model.observation import Observation
+from totemd.ha.core.model.reports import Caveat, Exposure, ManagedUnit
 from totemd.ids import NodeId
+from totemd.ownership.migration import Transfer
+from totemd.ownership.rules import Done
+from totemd.ownership.states import State
 from totemd.record import record
 
 

@@ -1,1 +1,1 @@
-"""Calls the standard fence agents. `totemd.ha.core.fencing` decides when."""
+"""Calls the standard fence agents. `totemd.ha.core.power.fencing` decides when."""

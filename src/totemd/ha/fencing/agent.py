@@ -18,7 +18,7 @@ from totemd.ha import definitions, programs
 from totemd.ha.agents import masking
 from totemd.ha.agents.parameters import Metadata, parse
 from totemd.ha.core.ports import Power
-from totemd.ha.core.switching import joint_answer, why_no_switch
+from totemd.ha.core.power.switching import joint_answer, why_no_switch
 from totemd.ha.fencing import passwords
 from totemd.ha.fencing.deadline import LATE
 from totemd.host.clock import clock

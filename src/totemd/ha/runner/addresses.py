@@ -9,7 +9,9 @@ from typing import Final
 
 import trio
 
-from totemd.ha.core.model import ADDRESS_CONFLICT, Assessment, Caveat
+from totemd.ha.core.model.inquiries import Assessment
+from totemd.ha.core.model.reports import Caveat
+from totemd.ha.core.model.warning_kinds import ADDRESS_CONFLICT
 from totemd.ha.runner.address_removal import marker_path, read_marker, remove_floating
 from totemd.ha.runner.floating import FloatingAddress
 from totemd.ha.runner.interfaces import Harmful, Interfaces, Link, NoCarrier, gateways

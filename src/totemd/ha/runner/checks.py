@@ -17,8 +17,8 @@ from urllib.parse import urlsplit
 
 import trio
 
-from totemd.ha.core.check_times import IoCounters
-from totemd.ha.core.model import Supervision
+from totemd.ha.core.local.check_times import IoCounters
+from totemd.ha.core.model.definitions import Supervision
 from totemd.ha.runner import cgroups
 from totemd.host.processes import EXAMINED_MAX, cgroup_processes
 from totemd.host.shortage.failures import SHORTAGES

@@ -11,7 +11,7 @@ from typing import Final
 
 from totemd.admin.service_units import RUNNER_UNIT, release_managed_units, stop_runner, systemctl
 from totemd.errors import OperatorError
-from totemd.ha.core.templates import unescape
+from totemd.ha.core.model.templates import unescape
 from totemd.ha.host_files import RESTART_SOCKET, RUN
 from totemd.ha.runner import cgroups
 from totemd.ha.runner.deadman import Deadman, kill_services

@@ -10,8 +10,9 @@ from typing import Final
 import trio
 
 from totemd.ha import host_files
-from totemd.ha.core.model import ESCAPES, Caveat
-from totemd.ha.core.templates import Payload, payload_of
+from totemd.ha.core.model.reports import Caveat
+from totemd.ha.core.model.templates import Payload, payload_of
+from totemd.ha.core.model.warning_kinds import ESCAPES
 from totemd.ha.runner import cgroups
 from totemd.ha.runner.systemd import Systemd
 from totemd.ha.runner.units import Unit

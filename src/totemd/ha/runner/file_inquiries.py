@@ -13,8 +13,8 @@ from anyio.abc import TaskGroup
 
 from totemd.client._files_async import AsyncFiles
 from totemd.client.errors import Refused
-from totemd.ha.core.model import INQUIRIES, LOG_QUESTION, QUESTION
-from totemd.ha.trust import root_only
+from totemd.files.trust import root_only
+from totemd.ha.core.model.paths import INQUIRIES, LOG_QUESTION, QUESTION
 from totemd.ids import NodeId
 from totemd.services.questions.topics import ASSESS, UNIT_LOG
 

@@ -16,18 +16,12 @@ from totemd.client._files_async import AsyncFiles
 from totemd.client.errors import TotemdClientError
 from totemd.client.files import TOTEMD_FILES
 from totemd.client.protocol import socket_path
+from totemd.documents import InvalidDocument, decode, encode
 from totemd.files.reserved import RUNNER_ROLE
-from totemd.ha.core.documents import InvalidDocument, decode, encode
-from totemd.ha.core.model import (
-    DEFINITIONS,
-    INQUIRIES,
-    Assessment,
-    Definition,
-    Inquiry,
-    LogAnswer,
-    LogInquiry,
-)
-from totemd.ha.core.templates import AGENTS_S, time_for_agents_s
+from totemd.ha.core.model.definitions import Definition
+from totemd.ha.core.model.inquiries import Assessment, Inquiry, LogAnswer, LogInquiry
+from totemd.ha.core.model.paths import DEFINITIONS, INQUIRIES
+from totemd.ha.core.model.templates import AGENTS_S, time_for_agents_s
 from totemd.ha.logs import encode_log, log_steps
 from totemd.ha.runner.file_inquiries import FileInquiries, ignoring
 from totemd.ha.runner.guests.qemu.orders import Order, Reply, Verdict

@@ -12,16 +12,17 @@ import trio
 
 from totemd.files import MOUNT_UNIT
 from totemd.ha import host_files
-from totemd.ha.core.model import Neighbour, Resources
+from totemd.ha.core.model.definitions import Resources
+from totemd.ha.core.model.inquiries import Neighbour
 from totemd.ha.mounts import holds
 from totemd.ha.runner import escapes
+from totemd.ha.runner.audits.audit import Audit, audit
 from totemd.ha.runner.bus import SILENCE_MAX_S, Silent
-from totemd.ha.runner.latent.audit import Audit, audit
-from totemd.ha.runner.lifecycle.shared_mount import SharedMount
 from totemd.ha.runner.pacing import Pacer
 from totemd.ha.runner.scope import Request, Role, Scope, resolve
 from totemd.ha.runner.systemd import Systemd
 from totemd.ha.runner.units import PROBE, Unit, is_manageable, template_of
+from totemd.ha.runner.watches.shared_mount import SharedMount
 from totemd.host.clock import clock
 from totemd.host.shortage.failures import SHORTAGES
 from totemd.host.shortage.threads import in_thread, retry_in_thread

@@ -8,10 +8,10 @@ from urllib.parse import urlsplit
 
 import trio
 
-from totemd.ha.core import stalls
-from totemd.ha.core.check_times import CONFIRM_SHARE, Progress, Standbys, StartHistory, attempt_timeout_s
-from totemd.ha.core.following import DAMPING_S
-from totemd.ha.core.model import Definition, Supervision
+from totemd.ha.core.local import stalls
+from totemd.ha.core.local.check_times import CONFIRM_SHARE, Progress, Standbys, StartHistory, attempt_timeout_s
+from totemd.ha.core.local.following import DAMPING_S
+from totemd.ha.core.model.definitions import Definition, Supervision
 from totemd.ha.runner.checks import CommandFailure, NoVerdict, check, io_counters, output_of
 from totemd.ha.runner.scope import Role, Scope
 from totemd.ha.runner.systemd import UnitState

@@ -22,37 +22,38 @@ from totemd.client.errors import TotemdClientError
 from totemd.client.files import DEFAULT_SOCKET
 from totemd.errors import printable
 from totemd.files.reserved import RUNNER_ROLE
+from totemd.files.trust import root_only
 from totemd.ha import host_files
-from totemd.ha.core.check_times import Standbys, standbys_of
-from totemd.ha.core.memory import capacity_mib
-from totemd.ha.core.model import DEFINITIONS, ROOT, RUNNERS, Assessment, Definition, Inquiry, LogAnswer, LogInquiry
-from totemd.ha.core.ownership import Contender, Done, LeaseState
-from totemd.ha.core.placement import SHUTTING_DOWN
+from totemd.ha.core.local.check_times import Standbys, standbys_of
+from totemd.ha.core.local.stalls import Partner
+from totemd.ha.core.model.definitions import Definition
+from totemd.ha.core.model.inquiries import Assessment, Inquiry, LogAnswer, LogInquiry
+from totemd.ha.core.model.memory import capacity_mib
+from totemd.ha.core.model.paths import DEFINITIONS, ROOT
+from totemd.ha.core.model.snapshot import ParsedFile, Snapshot
+from totemd.ha.core.node.runner import Runner
+from totemd.ha.core.placing.placement import SHUTTING_DOWN
 from totemd.ha.core.ports import Answered, Purpose
-from totemd.ha.core.runner import Runner
-from totemd.ha.core.snapshot import ParsedFile, Snapshot
-from totemd.ha.core.stalls import Partner
 from totemd.ha.fencing.agent import call_stored
-from totemd.ha.flag import FLAG
 from totemd.ha.logs import bounded
 from totemd.ha.node_names import NodeNames
 from totemd.ha.runner import review
+from totemd.ha.runner.activation.presence import Leftover, read_leftovers
+from totemd.ha.runner.activation.timers import SharedStamps
 from totemd.ha.runner.addresses import Network
+from totemd.ha.runner.audits.surveyor import Surveyor
 from totemd.ha.runner.deadman import Deadman
 from totemd.ha.runner.footprint import Footprint
 from totemd.ha.runner.guests.qemu import attendant
 from totemd.ha.runner.guests.qemu.orders import Order, Reply
 from totemd.ha.runner.inquiries import Inquiries
 from totemd.ha.runner.inventory import Inventory
-from totemd.ha.runner.latent.surveyor import Surveyor
-from totemd.ha.runner.lifecycle.presence import Leftover, read_leftovers
-from totemd.ha.runner.lifecycle.timers import SharedStamps
 from totemd.ha.runner.notes import Notes
 from totemd.ha.runner.pacing import Heap, Pacer
 from totemd.ha.runner.units import template_of
 from totemd.ha.runner.watchdog import Watchdog
 from totemd.ha.runner.workload import Facilities, SystemdWorkload
-from totemd.ha.trust import root_only
+from totemd.ha.store.flag import FLAG
 from totemd.host import usage
 from totemd.host.clock import clock, sleep_s
 from totemd.host.service_manager import notify_service_manager, one_line
@@ -60,6 +61,8 @@ from totemd.host.shortage.preparation import prepare_for_shortage
 from totemd.host.shortage.sockets import accept, resolve_in_reserved_threads
 from totemd.host.shortage.threads import in_thread, retry_in_thread
 from totemd.ids import NodeId
+from totemd.ownership.rules import Contender, Done, LeaseState
+from totemd.ownership.runners import RUNNERS
 from totemd.record import replace
 
 HOST_ID: Final = Path("/var/lib/totemd-services/host-id")

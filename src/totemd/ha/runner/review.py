@@ -8,28 +8,21 @@ from urllib.parse import urlsplit
 import trio
 
 from totemd.errors import OperatorError
-from totemd.ha.core.model import (
-    ASKS_ITSELF,
-    ESCAPES,
-    MOUNT,
-    UNSTARTABLE,
-    Assessment,
-    Caveat,
-    Definition,
-    Neighbour,
-    Supervision,
-)
-from totemd.ha.core.observation import Observation, combine
-from totemd.ha.core.templates import time_for_agents_s
+from totemd.ha.core.model.definitions import ASKS_ITSELF, Definition, Supervision
+from totemd.ha.core.model.inquiries import Assessment, Neighbour
+from totemd.ha.core.model.observation import Observation, combine
+from totemd.ha.core.model.reports import Caveat
+from totemd.ha.core.model.templates import time_for_agents_s
+from totemd.ha.core.model.warning_kinds import ESCAPES, MOUNT, UNSTARTABLE
 from totemd.ha.definitions import StoreUnavailable
 from totemd.ha.mounts import table
 from totemd.ha.runner import cgroups, escapes
 from totemd.ha.runner.checks import check
 from totemd.ha.runner.inventory import Inventory
-from totemd.ha.runner.lifecycle import drivers
 from totemd.ha.runner.scope import Scope
 from totemd.ha.runner.supervisors.watch import Preview
 from totemd.ha.runner.units import Unit
+from totemd.ha.runner.watches import drivers
 from totemd.host.shortage.threads import in_thread
 from totemd.record import replace
 

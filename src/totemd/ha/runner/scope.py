@@ -8,8 +8,9 @@ from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from enum import IntEnum
 from typing import TypeAlias
 
-from totemd.ha.core.model import Caveat, ManagedUnit, Resources
-from totemd.ha.core.templates import Payload
+from totemd.ha.core.model.definitions import Resources
+from totemd.ha.core.model.reports import Caveat, ManagedUnit
+from totemd.ha.core.model.templates import Payload
 from totemd.ha.runner.units import Unit, is_manageable, template_of
 from totemd.record import record, replace
 

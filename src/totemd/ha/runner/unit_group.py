@@ -7,23 +7,23 @@ from typing import Final
 
 import trio
 
-from totemd.ha.core.model import Caveat, ManagedUnit
-from totemd.ha.core.observation import (
+from totemd.ha.core.model.observation import (
     CLEAR,
     Observation,
     combine,
     maybe_present,
     present,
 )
+from totemd.ha.core.model.reports import Caveat, ManagedUnit
 from totemd.ha.runner import cgroups, escapes
 from totemd.ha.runner.bus import SILENCE_MAX_S, SILENT, Silent
-from totemd.ha.runner.lifecycle import drivers
-from totemd.ha.runner.lifecycle.payloads import Payloads
 from totemd.ha.runner.monitor import Findings
 from totemd.ha.runner.scope import Role, Scope
 from totemd.ha.runner.supervisors.watch import Supervised, unguarded
 from totemd.ha.runner.systemd import Systemd, UnitState
 from totemd.ha.runner.units import Unit
+from totemd.ha.runner.watches import drivers
+from totemd.ha.runner.watches.payloads import Payloads
 from totemd.host.clock import clock
 from totemd.host.shortage.failures import SHORTAGES
 from totemd.record import replace

@@ -4,7 +4,7 @@ import re
 from collections.abc import Mapping
 from typing import Any, Final
 
-from totemd.ha.core.templates import Payload, instance_of, payload_of
+from totemd.ha.core.model.templates import Payload, instance_of, payload_of
 from totemd.ha.host_files import HOLD_PREFIX
 
 PROBE: Final = "totemdprobe"

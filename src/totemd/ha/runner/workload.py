@@ -8,10 +8,11 @@ from typing import Final
 
 import trio
 
-from totemd.ha.core.check_times import Standbys, StartHistory
-from totemd.ha.core.migration import Transfer
-from totemd.ha.core.model import PORT_TAKEN, Caveat, Definition, Exposure, ManagedUnit
-from totemd.ha.core.observation import (
+from totemd.ha.core.lifecycle.service import REASON_LENGTH_MAX
+from totemd.ha.core.local.check_times import Standbys, StartHistory
+from totemd.ha.core.local.stalls import Partner
+from totemd.ha.core.model.definitions import Definition
+from totemd.ha.core.model.observation import (
     CLEAR,
     PENDING,
     UNEXAMINED,
@@ -23,38 +24,39 @@ from totemd.ha.core.observation import (
     unlikely,
     unseen,
 )
+from totemd.ha.core.model.reports import Caveat, Exposure, ManagedUnit
+from totemd.ha.core.model.templates import Payload, payload_of
+from totemd.ha.core.model.warning_kinds import PORT_TAKEN
 from totemd.ha.core.ports import Purpose
-from totemd.ha.core.service import REASON_LENGTH_MAX
-from totemd.ha.core.stalls import Partner
-from totemd.ha.core.states import State
-from totemd.ha.core.templates import Payload, payload_of
 from totemd.ha.host_files import update
 from totemd.ha.runner import checks, escapes
+from totemd.ha.runner.activation.presence import Leftover, Presence
+from totemd.ha.runner.activation.stopping import Stopper
+from totemd.ha.runner.activation.timers import SharedStamps, Timers
 from totemd.ha.runner.addresses import Network
+from totemd.ha.runner.audits.audit import Audit
 from totemd.ha.runner.bus import SILENT
 from totemd.ha.runner.deadman import Deadman
 from totemd.ha.runner.footprint import Footprint
 from totemd.ha.runner.guests.qemu.attendant import Attendant
 from totemd.ha.runner.inventory import Inventory
-from totemd.ha.runner.latent.audit import Audit
-from totemd.ha.runner.lifecycle import drivers
-from totemd.ha.runner.lifecycle.mount_watch import MountWatch
-from totemd.ha.runner.lifecycle.payloads import PROBE_VALID_S
-from totemd.ha.runner.lifecycle.presence import Leftover, Presence
-from totemd.ha.runner.lifecycle.reading import Reading
-from totemd.ha.runner.lifecycle.shared_mount import MountNeed
-from totemd.ha.runner.lifecycle.stall_watch import StallContext, StallWatch
-from totemd.ha.runner.lifecycle.stopping import Stopper
-from totemd.ha.runner.lifecycle.timers import SharedStamps, Timers
 from totemd.ha.runner.monitor import CheckContext, CheckFollower, Findings, HealthCheck
 from totemd.ha.runner.review import caveats
 from totemd.ha.runner.scope import Scope
 from totemd.ha.runner.unit_group import RECHECK_S, UnitGroup
 from totemd.ha.runner.watchdog import Watchdog
+from totemd.ha.runner.watches import drivers
+from totemd.ha.runner.watches.mount_watch import MountWatch
+from totemd.ha.runner.watches.payloads import PROBE_VALID_S
+from totemd.ha.runner.watches.reading import Reading
+from totemd.ha.runner.watches.shared_mount import MountNeed
+from totemd.ha.runner.watches.stall_watch import StallContext, StallWatch
 from totemd.ha.storage.drbd.watch import ServiceWatch
 from totemd.host.clock import clock
 from totemd.host.shortage.failures import SHORTAGES
 from totemd.ids import NodeId
+from totemd.ownership.migration import Transfer
+from totemd.ownership.states import State
 from totemd.record import record, replace
 
 PAYLOAD_POLL_S: Final = 5.0

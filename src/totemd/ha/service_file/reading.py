@@ -6,16 +6,17 @@ from collections.abc import Iterable, Mapping
 from difflib import get_close_matches
 from typing import Any, Final
 
+from totemd.documents import INTEGER_MAX, InvalidDocument
 from totemd.durations import parse_duration, unit_of
 from totemd.errors import printable
-from totemd.ha.core.documents import INTEGER_MAX, InvalidDocument
-from totemd.ha.core.memory import parse_mib
-from totemd.ha.core.model import is_momentary, validate_name
-from totemd.ha.core.ownership import TIME_MIN_S
+from totemd.ha.core.model.definitions import validate_name
+from totemd.ha.core.model.memory import parse_mib
+from totemd.ha.core.model.warning_kinds import is_momentary
 from totemd.ha.service_file.lines import KeyPath, key_lines
 from totemd.ha.service_file.writing import ACKNOWLEDGE, FIRST_LINE, LAST_LINE, TABLE
 from totemd.ha.settings import BLANK, BY_KEY, SETTINGS, Kind, Setting, Settings, canonical, with_implied, with_values
 from totemd.limits import SERVICES_MAX
+from totemd.ownership.rules import TIME_MIN_S
 from totemd.record import record
 
 FILE_BYTES_MAX: Final = 1024 * 1024

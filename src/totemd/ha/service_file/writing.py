@@ -4,7 +4,8 @@ from collections.abc import Mapping
 from typing import Any, Final
 
 from totemd.durations import parse_duration, unit_of
-from totemd.ha.core.model import Definition, is_momentary
+from totemd.ha.core.model.definitions import Definition
+from totemd.ha.core.model.warning_kinds import is_momentary
 from totemd.ha.settings import DEFAULTS, SETTINGS, Kind, Setting, settings_of
 from totemd.ids import NodeId
 

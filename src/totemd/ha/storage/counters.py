@@ -7,7 +7,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
-from totemd.ha.core.stalls import Device, DrbdCounters
+from totemd.ha.core.local.stalls import Device, DrbdCounters
 from totemd.ha.storage.drbd import resource
 from totemd.ha.storage.drbd.core import Connection
 

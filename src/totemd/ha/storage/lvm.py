@@ -9,7 +9,7 @@ from typing import Final
 
 from totemd.errors import OperatorError, printable
 from totemd.ha import programs
-from totemd.ha.core.observation import Observation, present
+from totemd.ha.core.model.observation import Observation, present
 from totemd.ha.definitions import Unsafe, require_service
 from totemd.ha.storage.drbd.layout import backing_disks
 

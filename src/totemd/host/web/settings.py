@@ -8,8 +8,8 @@ from collections.abc import Iterable
 from ipaddress import ip_address, ip_network
 from typing import Final
 
+from totemd.documents import InvalidDocument
 from totemd.files import reserved
-from totemd.ha.core.documents import InvalidDocument
 from totemd.record import record
 
 ROOT: Final = reserved.WEB

@@ -5,11 +5,11 @@ from dataclasses import asdict
 from typing import Final
 
 from totemd.errors import Code, ServiceError
-from totemd.ha.core.marks import ORDER_ENTRY, STEPS
 from totemd.ipc.native.arguments import BYTES, IDENT, Argument, Arguments, Kind, choice, integer, text
 from totemd.ipc.native.client import Client
 from totemd.ipc.native.services import Services
 from totemd.ipc.native.table import LATER, Request
+from totemd.ownership.marks import ORDER_ENTRY, STEPS
 from totemd.services.client_entries import NAME_MAX, ClientEntries
 from totemd.services.questions.programs import Programs
 from totemd.services.questions.service import Answers, Question

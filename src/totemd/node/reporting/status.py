@@ -4,7 +4,6 @@ from collections.abc import Iterable, Iterator
 from typing import TYPE_CHECKING, Protocol
 
 from totemd.config.model import HASH_ONLY_SUFFIX, Configuration, NodeEntry
-from totemd.ha.core import RUNNERS
 from totemd.ids import NodeId
 from totemd.ipc.native.events import cause_map, ring_map
 from totemd.ipc.native.services import Services
@@ -19,6 +18,7 @@ from totemd.node.reporting.cpu_report import overload_warnings
 from totemd.node.reporting.link_report import latent_warnings
 from totemd.node.reporting.timeout_report import failure_timeout_warnings
 from totemd.node.timeout_changes import TimeoutChanges
+from totemd.ownership.runners import RUNNERS
 from totemd.releases import ClusterVersion
 from totemd.services.quorum import Quorum
 from totemd.services.versions import Versions

@@ -1,10 +1,10 @@
-"""A simulated disk that hangs: the kernel's counters, the runner's watch around `ha.core.stalls`, and their judge."""
+"""A simulated hung disk: the kernel's counters, the runner's watch around `ha.core.local.stalls`, and their judge."""
 
 from math import inf
 from typing import Final
 
-from totemd.ha.core import stalls
-from totemd.ha.core.model import Supervision
+from totemd.ha.core.local import stalls
+from totemd.ha.core.model.definitions import Supervision
 from totemd.sim.drbd.kernel import Disk
 from totemd.sim.drbd.server import Process, Server
 

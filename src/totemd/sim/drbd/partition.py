@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from functools import partial
 from typing import Final
 
-from totemd.ha.core.stake import stake_of
+from totemd.ha.core.node.stake import stake_of
 from totemd.managed.witness import decide
 from totemd.managed.witness_daemons import Daemons
 from totemd.sim.drbd.server import Server

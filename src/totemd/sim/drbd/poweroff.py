@@ -1,4 +1,4 @@
-"""Powers both simulated hosts off cleanly, as a UPS does, with the real decisions of `ha.core.shutdown` (OWN-19).
+"""Powers both simulated hosts off cleanly, as a UPS does, with the real decisions of `ha.core.node.shutdown` (OWN-19).
 
 The witness always gives its vote at once. The order of systemd's units is taken for granted: DRBD goes down when the
 runner has exited.
@@ -7,11 +7,11 @@ runner has exited.
 from collections.abc import Sequence
 from typing import Final
 
-from totemd.ha.core.marks import Mark
-from totemd.ha.core.ownership import LeaseState
+from totemd.ha.core.node.shutdown import Phase, Shutdown
 from totemd.ha.core.ports import Purpose, Stop
-from totemd.ha.core.shutdown import Phase, Shutdown
 from totemd.ha.storage.drbd import core
+from totemd.ownership.marks import Mark
+from totemd.ownership.rules import LeaseState
 from totemd.sim.drbd.server import Server
 from totemd.sim.drbd.site import Site
 from totemd.sim.schedules.drbd_runs import RECOVERY_S

@@ -7,7 +7,7 @@ from collections.abc import Callable, Generator
 from functools import lru_cache
 from typing import Any, Final, TypeAlias
 
-from totemd.ha.core.stalls import Verdict
+from totemd.ha.core.local.stalls import Verdict
 from totemd.ha.storage.drbd import core, repairs
 from totemd.sim.drbd.kernel import Disk, Kernel, Link, State
 from totemd.sim.drbd.site import Machine, Site

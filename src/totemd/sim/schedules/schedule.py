@@ -62,8 +62,8 @@ from typing import Final
 
 from totemd.config.timing import DEFAULTS
 from totemd.errors import ConfigError
-from totemd.ha.core.migration import Phase
 from totemd.ids import NodeId
+from totemd.ownership.migration import Phase
 from totemd.record import record
 from totemd.sim.attacks import ATTACKS
 

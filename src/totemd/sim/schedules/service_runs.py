@@ -7,12 +7,12 @@ from dataclasses import replace
 from random import Random
 from typing import Final
 
-from totemd.ha.core.daemon_restart import RESTART_GRACE_S
-from totemd.ha.core.fencing import PAUSE_S
-from totemd.ha.core.ownership import SETTLE_S, Terms
-from totemd.ha.core.signals import SIGNAL_AFTER_S
-from totemd.ha.core.turns import PATIENCE_S, RETURN_S
+from totemd.ha.core.model.signals import SIGNAL_AFTER_S
+from totemd.ha.core.node.daemon_restart import RESTART_GRACE_S
+from totemd.ha.core.placing.turns import PATIENCE_S, RETURN_S
+from totemd.ha.core.power.fencing import PAUSE_S
 from totemd.ids import NodeId
+from totemd.ownership.rules import SETTLE_S, Terms
 from totemd.sim.schedules.schedule import Action, NetworkPath, Schedule
 
 TERMS: Final = (Terms(), Terms(0.5, 0.5), Terms(0.5, 3.0), Terms(0.5, 0.5, 2), Terms(2.0, 2.0, 3))

@@ -10,9 +10,9 @@
 
 from math import inf
 
-from totemd.ha.core.ownership import AUTOMATIC, OwnerRecord, Terms
-from totemd.ha.core.states import State
 from totemd.ids import NodeId
+from totemd.ownership.rules import AUTOMATIC, OwnerRecord, Terms
+from totemd.ownership.states import State
 from totemd.sim.health import CLOCK_RATES
 from totemd.sim.host import CLOCK_GRAIN_S
 from totemd.sim.schedules.timeouts import timeouts_of

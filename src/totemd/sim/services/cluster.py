@@ -58,10 +58,10 @@ from itertools import count
 from random import Random
 from typing import Final
 
-from totemd.ha.core.marks import Mark
-from totemd.ha.core.ownership import AUTOMATIC, SETTLE_S
-from totemd.ha.core.states import State
 from totemd.ids import NodeId
+from totemd.ownership.marks import Mark
+from totemd.ownership.rules import AUTOMATIC, SETTLE_S
+from totemd.ownership.states import State
 from totemd.sim.schedules.schedule import SERVICE_VERBS, Action
 from totemd.sim.services.checker import OwnerChecker
 from totemd.sim.services.fencing import FenceAgents

@@ -3,11 +3,11 @@
 from collections.abc import Callable
 from random import Random
 
-from totemd.ha.core.ownership import SETTLE_S, LeaseState, OwnerRecord
+from totemd.ha.core.model.signals import Signals
 from totemd.ha.core.ports import Power
-from totemd.ha.core.signals import Signals
-from totemd.ha.core.switching import joint_answer
+from totemd.ha.core.power.switching import joint_answer
 from totemd.ids import NodeId
+from totemd.ownership.rules import SETTLE_S, LeaseState, OwnerRecord
 from totemd.sim.services.checker import OwnerChecker
 from totemd.sim.services.files import read
 from totemd.sim.services.systemd import JOB_S, Systemd

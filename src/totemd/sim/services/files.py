@@ -6,25 +6,15 @@ A simulated administrator edits these files to add, start, stop and remove servi
 from collections.abc import Callable
 from typing import Final
 
+from totemd.documents import encode
 from totemd.files.core.operations import Change
 from totemd.files.core.steps import MakeDirectory, Put, Remove, Step
-from totemd.ha.core.documents import encode
-from totemd.ha.core.migration import Manner
-from totemd.ha.core.model import (
-    DEFINITIONS,
-    FENCE_DEVICES,
-    NODES,
-    OWNERS,
-    POLICY,
-    ROOT,
-    Definition,
-    FenceDevice,
-    Fencing,
-    Resources,
-)
-from totemd.ha.core.ownership import OwnerRecord, Terms, reservation
-from totemd.ha.core.snapshot import Snapshot
+from totemd.ha.core.model.definitions import Definition, FenceDevice, Fencing, Resources
+from totemd.ha.core.model.paths import DEFINITIONS, FENCE_DEVICES, NODES, OWNERS, POLICY, ROOT
+from totemd.ha.core.model.snapshot import Snapshot
 from totemd.ids import NodeId
+from totemd.ownership.migration import Manner
+from totemd.ownership.rules import OwnerRecord, Terms, reservation
 from totemd.record import replace
 from totemd.sim.simulation import Simulation
 from totemd.sim.stores import FileChecker, SimulatedStore

@@ -3,8 +3,8 @@
 from collections.abc import Callable
 from typing import Final
 
-from totemd.ha.core.migration import Phase
 from totemd.ids import NodeId
+from totemd.ownership.migration import Phase
 from totemd.sim.schedules.schedule import Action
 from totemd.sim.services.files import Administrator
 from totemd.sim.services.guests import Guests

@@ -1,16 +1,16 @@
-"""A simulated service that is a guest. It takes the steps of MIG-7 to MIG-10 by the rules of `ha.core.handover`."""
+"""A simulated service that is a guest. It takes the steps of MIG-7 to MIG-10 by `ha.core.guests.handover`."""
 
 from collections.abc import Callable, Generator
 from math import inf
 from typing import Final, TypeAlias, TypeVar
 
-from totemd.ha.core import handover
-from totemd.ha.core.handover import Commitment, Mention, Start, Whereabouts
-from totemd.ha.core.migration import Phase, Progress, Transfer
-from totemd.ha.core.model import Definition
+from totemd.ha.core.guests import handover
+from totemd.ha.core.guests.handover import Commitment, Mention, Start, Whereabouts
+from totemd.ha.core.model.definitions import Definition
 from totemd.ha.core.ports import Purpose
-from totemd.ha.core.states import State
 from totemd.ids import NodeId
+from totemd.ownership.migration import Phase, Progress, Transfer
+from totemd.ownership.states import State
 from totemd.record import replace
 from totemd.sim.services.guests import Guests, Note, Qemu
 from totemd.sim.services.systemd import CHECK_S, JOB_S, SimulatedWorkload, Systemd

@@ -8,11 +8,11 @@ from collections.abc import Callable, Mapping
 from random import Random
 from typing import Final
 
-from totemd.ha.core.handover import Mention
-from totemd.ha.core.migration import Phase
-from totemd.ha.core.model import OWNERS
-from totemd.ha.core.snapshot import Snapshot
+from totemd.ha.core.guests.handover import Mention
+from totemd.ha.core.model.paths import OWNERS
+from totemd.ha.core.model.snapshot import Snapshot
 from totemd.ids import NodeId
+from totemd.ownership.migration import Phase
 from totemd.record import record
 from totemd.sim.services.files import is_writable, read
 from totemd.sim.simulation import Daemon, Simulation

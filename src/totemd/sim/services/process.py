@@ -10,19 +10,20 @@ from math import inf
 from random import Random
 from typing import Any, Final
 
+from totemd.documents import decode
 from totemd.errors import ServiceError
 from totemd.files.core.operations import Change
 from totemd.files.core.steps import Put
-from totemd.ha.core import RUNNER_ENTRY
-from totemd.ha.core.documents import decode
-from totemd.ha.core.marks import NO_MARK, ORDER_ENTRY
-from totemd.ha.core.model import OWNERS, RUNNERS, Definition
-from totemd.ha.core.ownership import Contender, Done, LeaseState, OwnerRecord
+from totemd.ha.core.model.definitions import Definition
+from totemd.ha.core.model.paths import OWNERS
+from totemd.ha.core.model.snapshot import Snapshot
+from totemd.ha.core.node.runner import Runner
 from totemd.ha.core.ports import Answered, Power, Purpose
-from totemd.ha.core.runner import Runner
-from totemd.ha.core.snapshot import Snapshot
 from totemd.ids import NodeId
 from totemd.naming import node_name
+from totemd.ownership.marks import NO_MARK, ORDER_ENTRY
+from totemd.ownership.rules import Contender, Done, LeaseState, OwnerRecord
+from totemd.ownership.runners import RUNNER_ENTRY, RUNNERS
 from totemd.services.cpg import EndpointState
 from totemd.sim.process import Guest
 from totemd.sim.services.checker import OwnerChecker

@@ -4,17 +4,18 @@ from collections.abc import Callable
 from math import inf
 from typing import Final
 
-from totemd.ha.core.migration import Transfer
-from totemd.ha.core.model import Definition, Exposure, ManagedUnit
-from totemd.ha.core.observation import (
+from totemd.ha.core.model.definitions import Definition
+from totemd.ha.core.model.observation import (
     CLEAR,
     Observation,
     maybe_present,
     present,
 )
+from totemd.ha.core.model.reports import Exposure, ManagedUnit
 from totemd.ha.core.ports import Purpose
-from totemd.ha.core.states import State
 from totemd.ids import NodeId
+from totemd.ownership.migration import Transfer
+from totemd.ownership.states import State
 from totemd.sim.host import CLOCK_GRAIN_S, Host
 from totemd.sim.simulation import Simulation
 

@@ -20,10 +20,10 @@ from totemd.client.files import TOTEMD_FILES
 from totemd.client.protocol import socket_path
 from totemd.client.records import as_map
 from totemd.client.requests import Request
+from totemd.documents import InvalidDocument, decode, encode
 from totemd.errors import MachineError, TotemdError
-from totemd.ha.core.documents import InvalidDocument, decode, encode
-from totemd.ha.core.model import DEFINITIONS
-from totemd.ha.trust import root_only
+from totemd.files.trust import root_only
+from totemd.ha.core.model.paths import DEFINITIONS
 from totemd.host.addresses import machine_addresses
 from totemd.host.state import read_file, replace_file
 from totemd.host.web.authority import key_text, new_key

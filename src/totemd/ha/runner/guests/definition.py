@@ -5,7 +5,7 @@ from typing import Final
 
 from totemd.errors import OperatorError, printable
 from totemd.ha import definitions
-from totemd.ha.core.model import GUESTS
+from totemd.ha.core.model.paths import GUESTS
 from totemd.ha.definitions import STORE_WAIT_S as STORE_WAIT_S
 from totemd.ha.definitions import StoreUnavailable as StoreUnavailable
 from totemd.ha.definitions import require_service as require_service

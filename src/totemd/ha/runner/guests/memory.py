@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from itertools import pairwise, takewhile
 from typing import Final
 
-from totemd.ha.core.memory import parse_mib
+from totemd.ha.core.model.memory import parse_mib
 
 QEMU_DEFAULT_MIB: Final = 128
 

@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping
 from typing import Final
 
 from totemd.errors import OperatorError
-from totemd.ha.core.templates import instance_of
+from totemd.ha.core.model.templates import instance_of
 from totemd.ha.runner.guests import containers, definition
 from totemd.ha.runner.guests.memory import memory_mib
 from totemd.ha.runner.guests.qemu import settings

@@ -12,7 +12,7 @@ from typing import Final, NamedTuple
 
 from totemd.errors import OperatorError
 from totemd.ha.agents import resource as agents
-from totemd.ha.core.templates import Payload, instance_of
+from totemd.ha.core.model.templates import Payload, instance_of
 from totemd.ha.runner import escapes
 from totemd.ha.runner.supervisors.commands import Command, Files, assignments, unfold
 from totemd.ha.runner.units import Unit

@@ -10,8 +10,9 @@ from typing import Final
 import trio
 
 from totemd.errors import OperatorError, printable
-from totemd.ha.core.model import UNGUARDED, Caveat
-from totemd.ha.core.observation import CLEAR, Observation, combine, maybe_present, present, unable
+from totemd.ha.core.model.observation import CLEAR, Observation, combine, maybe_present, present, unable
+from totemd.ha.core.model.reports import Caveat
+from totemd.ha.core.model.warning_kinds import UNGUARDED
 from totemd.ha.host_files import ServiceFiles
 from totemd.ha.runner import escapes
 from totemd.ha.runner.kill_log import log_kill

@@ -9,7 +9,7 @@ from enum import StrEnum
 from typing import Final
 
 from totemd.errors import OperatorError
-from totemd.ha.core.templates import instance_of
+from totemd.ha.core.model.templates import instance_of
 from totemd.record import record
 
 HANDSHAKE_S: Final = 30.0

@@ -4,7 +4,8 @@ from collections.abc import Iterator
 from contextlib import suppress
 
 from totemd.client.errors import TotemdClientError
-from totemd.ha.core.model import DIFFERING_DISKS, OVERWRITTEN_DISK, Caveat
+from totemd.ha.core.model.reports import Caveat
+from totemd.ha.core.model.warning_kinds import DIFFERING_DISKS, OVERWRITTEN_DISK
 from totemd.ha.storage.drbd import repairs
 from totemd.ha.storage.drbd.core import Look, Record
 from totemd.ha.storage.drbd.ledger import Ledger

@@ -5,7 +5,7 @@ import re
 from xml.etree import ElementTree
 
 from totemd.errors import OperatorError
-from totemd.ha.core.model import Listener, Mirror
+from totemd.ha.core.model.reports import Listener, Mirror
 from totemd.ha.storage.drbd.resource import devices, run
 
 

@@ -6,8 +6,8 @@ from typing import Final
 
 from totemd.client._files import Files, connector
 from totemd.client.errors import Refused
+from totemd.documents import InvalidDocument, decode, encode
 from totemd.files.reserved import NODES, RUNNER_ROLE
-from totemd.ha.core.documents import InvalidDocument, decode, encode
 from totemd.ha.storage.drbd.core import RESTORED, Look, Record
 from totemd.ha.storage.drbd.repairs import Differences
 from totemd.wire.epochs import epoch_of, may_span_recovery

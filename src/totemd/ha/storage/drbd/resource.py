@@ -11,8 +11,8 @@ from typing import Final
 
 from totemd.errors import OperatorError, printable
 from totemd.ha import programs
-from totemd.ha.core.observation import Observation, maybe_present, present, unable
-from totemd.ha.core.templates import Precursors
+from totemd.ha.core.model.observation import Observation, maybe_present, present, unable
+from totemd.ha.core.model.templates import Precursors
 from totemd.ha.storage.drbd import core, repairs
 from totemd.ha.storage.drbd.core import Connection, Disk, Generation, Look, Role, Volume
 from totemd.record import record, replace

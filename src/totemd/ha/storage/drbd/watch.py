@@ -9,7 +9,8 @@ import trio
 
 from totemd.client.errors import TotemdClientError
 from totemd.errors import OperatorError
-from totemd.ha.core.model import DRBD_SETTINGS, FROZEN_DISK, MISJUDGED_DISK, OUTDATED_DISK, REPLICATION, Caveat, Mirror
+from totemd.ha.core.model.reports import Caveat, Mirror
+from totemd.ha.core.model.warning_kinds import DRBD_SETTINGS, FROZEN_DISK, MISJUDGED_DISK, OUTDATED_DISK, REPLICATION
 from totemd.ha.definitions import Unsafe
 from totemd.ha.storage.drbd import core, dropping, layout, settings
 from totemd.ha.storage.drbd.core import Connection, Disk

@@ -10,7 +10,6 @@ from itertools import count
 from typing import Final, TypedDict
 
 from totemd.errors import Code, ServiceError
-from totemd.ha.core.marks import Mark, marks_in
 from totemd.ids import NodeId
 from totemd.ipc.native.arguments import BOOLEAN, NODE_ID, Argument, Arguments
 from totemd.ipc.native.client import Client
@@ -18,6 +17,7 @@ from totemd.ipc.native.cluster_requests import deferred_answer
 from totemd.ipc.native.services import Services
 from totemd.ipc.native.table import LATER, Request
 from totemd.managed.witness import can_count_on_vote
+from totemd.ownership.marks import Mark, marks_in
 from totemd.services.questions.service import Answers, Questions
 from totemd.totem.api import RingMembership
 

@@ -7,7 +7,7 @@ from contextlib import AbstractContextManager, contextmanager, nullcontext, supp
 from dataclasses import dataclass
 from functools import partial
 
-from totemd.ha.core.migration import MIGRATION_PORTS
+from totemd.ownership.migration import MIGRATION_PORTS
 from totemd_lab import faults
 from totemd_lab.booted import BootedNode
 from totemd_lab.failover.migration.hosts import MOUNT, RECEIVER, STORAGE

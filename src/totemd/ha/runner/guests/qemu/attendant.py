@@ -12,12 +12,13 @@ import trio
 
 from totemd.client import TotemdClientError, blocking
 from totemd.client._files import files_at
+from totemd.documents import InvalidDocument, decode
 from totemd.errors import OperatorError
-from totemd.ha.core.documents import InvalidDocument, decode
-from totemd.ha.core.handover import Commitment
-from totemd.ha.core.migration import Phase, Transfer
-from totemd.ha.core.model import DIVERTED, PAUSED_GUEST, QEMU_UNIT, UNSTARTABLE, Caveat, Definition
-from totemd.ha.core.service import REASON_LENGTH_MAX
+from totemd.ha.core.guests.handover import Commitment
+from totemd.ha.core.lifecycle.service import REASON_LENGTH_MAX
+from totemd.ha.core.model.definitions import QEMU_UNIT, Definition
+from totemd.ha.core.model.reports import Caveat
+from totemd.ha.core.model.warning_kinds import DIVERTED, PAUSED_GUEST, UNSTARTABLE
 from totemd.ha.mounts.table import mount_point
 from totemd.ha.runner.checks import run_command
 from totemd.ha.runner.guests import definition
@@ -44,6 +45,7 @@ from totemd.host.clock import clock
 from totemd.host.shortage.failures import lacking
 from totemd.host.shortage.threads import in_thread
 from totemd.ids import NodeId
+from totemd.ownership.migration import Phase, Transfer
 from totemd.record import record, replace
 
 LOOK_S: Final = 5.0

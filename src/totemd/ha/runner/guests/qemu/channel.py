@@ -12,7 +12,7 @@ import time
 from contextlib import suppress
 from typing import Final, Self
 
-from totemd.ha.core.migration import MIGRATION_PORTS
+from totemd.ownership.migration import MIGRATION_PORTS
 
 SILENCE_S: Final = 10
 """How long the other side may accept no data."""

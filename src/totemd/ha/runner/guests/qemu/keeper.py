@@ -15,9 +15,9 @@ from typing import Final
 
 from totemd.client import TotemdClientError
 from totemd.client._files import Files, files_at
+from totemd.documents import decode, encode
 from totemd.errors import OperatorError, printable
-from totemd.ha.core.documents import decode, encode
-from totemd.ha.core.handover import Mention, receiver_ends
+from totemd.ha.core.guests.handover import Mention, receiver_ends
 from totemd.ha.host_files import update
 from totemd.ha.runner.guests.qemu import (
     attachment,

@@ -15,11 +15,10 @@ from typing import Final
 from totemd.admin.service_units import systemctl
 from totemd.client import TotemdClientError, blocking, requests
 from totemd.client._files import Files, files_at
+from totemd.documents import encode
 from totemd.errors import OperatorError, printable
-from totemd.ha.core.documents import encode
-from totemd.ha.core.handover import Commitment, source_may_continue
-from totemd.ha.core.memory import MIB
-from totemd.ha.core.migration import Phase, Progress
+from totemd.ha.core.guests.handover import Commitment, source_may_continue
+from totemd.ha.core.model.memory import MIB
 from totemd.ha.host_files import ENDING
 from totemd.ha.runner.guests import definition
 from totemd.ha.runner.guests.qemu import (
@@ -44,6 +43,7 @@ from totemd.ha.runner.guests.qemu.runtime import Report, Started
 from totemd.ha.runner.guests.qemu.settings import KIND, Settings
 from totemd.ha.runner.guests.qemu.state import Header, Obsolete, StateFile, Unusable
 from totemd.ids import NodeId
+from totemd.ownership.migration import Phase, Progress
 from totemd.services.questions.clocks import Reading, decode_readings
 from totemd.services.questions.topics import CLOCK
 

@@ -6,8 +6,8 @@ from enum import StrEnum
 from typing import Final, TypeAlias
 
 from totemd.client import TotemdClientError, blocking, requests
+from totemd.documents import decode, encode
 from totemd.errors import OperatorError
-from totemd.ha.core.documents import decode, encode
 from totemd.ha.runner.guests import definition
 from totemd.ha.runner.guests.qemu.drives import Drive
 from totemd.ids import NodeId

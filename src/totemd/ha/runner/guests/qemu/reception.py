@@ -10,11 +10,11 @@ import trio
 
 from totemd.client import blocking
 from totemd.client._files import files_at
+from totemd.documents import decode, encode
 from totemd.errors import OperatorError
-from totemd.ha.core.documents import decode, encode
-from totemd.ha.core.handover import Mention
-from totemd.ha.core.memory import MIB, format_mib
-from totemd.ha.core.model import Definition
+from totemd.ha.core.guests.handover import Mention
+from totemd.ha.core.model.definitions import Definition
+from totemd.ha.core.model.memory import MIB, format_mib
 from totemd.ha.runner.guests.memory import memory_mib
 from totemd.ha.runner.guests.qemu import diskless, options, receiver_unit, runs, runtime, settings
 from totemd.ha.runner.guests.qemu.diskless import Immovable

@@ -9,8 +9,8 @@ from pathlib import Path
 from typing import Final, Protocol
 
 from totemd.client._files import Files
-from totemd.ha.core.documents import decode
-from totemd.ha.core.handover import Start, Whereabouts, choose_start
+from totemd.documents import decode
+from totemd.ha.core.guests.handover import Start, Whereabouts, choose_start
 from totemd.ha.runner import cgroups
 from totemd.ha.runner.guests.qemu import attachment, receiver_unit, runs, runtime
 from totemd.ha.runner.guests.qemu.keeper import Arrival, read_arrival

@@ -16,13 +16,14 @@ from typing import Final, TypeVar
 from totemd.client import NotApplied, TotemdClientError
 from totemd.client._files import Files
 from totemd.client.files import FileEntry
+from totemd.documents import InvalidDocument, decode, encode
 from totemd.errors import OperatorError
-from totemd.ha.core.documents import InvalidDocument, decode, encode
-from totemd.ha.core.handover import Mention
-from totemd.ha.core.model import DEFINITIONS, OWNERS, Definition
-from totemd.ha.core.ownership import OwnerRecord
+from totemd.ha.core.guests.handover import Mention
+from totemd.ha.core.model.definitions import Definition
+from totemd.ha.core.model.paths import DEFINITIONS, OWNERS
 from totemd.ha.runner.guests import definition
 from totemd.ids import NodeId
+from totemd.ownership.rules import OwnerRecord
 from totemd.record import record
 
 T = TypeVar("T")

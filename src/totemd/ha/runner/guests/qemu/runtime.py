@@ -7,13 +7,13 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
-from totemd.ha.core.documents import decode
-from totemd.ha.core.handover import Commitment
-from totemd.ha.core.migration import Progress
+from totemd.documents import decode
+from totemd.ha.core.guests.handover import Commitment
 from totemd.ha.host_files import update
 from totemd.ha.runner.guests.qemu.drives import Drive
 from totemd.ha.runner.guests.qemu.runs import Run
 from totemd.ha.runner.guests.qemu.settings import Settings
+from totemd.ownership.migration import Progress
 from totemd.record import record
 
 DIRECTORIES: Final = Path("/run/ha-qemu")

@@ -1,4 +1,4 @@
-"""Hands a guest's memory over to a receiver on another node, or takes that back. `ha.core.handover` has the rules.
+"""Hands a guest's memory over to a receiver on another node, or takes that back, by `ha.core.guests.handover`.
 
 The sender is the guest's QEMU, or a receiver whose node cannot resume the guest.
 """
@@ -11,9 +11,9 @@ from pathlib import Path
 
 from totemd.client import TotemdClientError
 from totemd.client._files import Files
+from totemd.documents import encode
 from totemd.errors import OperatorError
-from totemd.ha.core.documents import encode
-from totemd.ha.core.handover import Commitment, source_may_continue
+from totemd.ha.core.guests.handover import Commitment, source_may_continue
 from totemd.ha.runner.guests.qemu import channel, diskless, runs, runtime, transfer
 from totemd.ha.runner.guests.qemu.diskless import Immovable
 from totemd.ha.runner.guests.qemu.orders import ANSWER_S, CONFIRM_S, Ask, KeyShare, Order, Reply, Step, Verdict

@@ -13,9 +13,9 @@ from contextlib import suppress
 from pathlib import Path
 from typing import BinaryIO, Final
 
+from totemd.documents import InvalidDocument, decode, encode
 from totemd.errors import OperatorError
-from totemd.ha.core.documents import InvalidDocument, decode, encode
-from totemd.ha.core.model import Definition
+from totemd.ha.core.model.definitions import Definition
 from totemd.ha.runner.guests.qemu.drives import Drive, differences, is_url, marked
 from totemd.ha.runner.guests.qemu.process import CHUNK_BYTES, Qemu
 from totemd.ha.runner.guests.qemu.runs import IDENT, Run

@@ -1,0 +1,1 @@
+"""Decides the live migrations of virtual machines (protocol/, chapter "Live migration")."""

@@ -1,0 +1,1 @@
+"""What a runner knows about a service on its own host, and what paces the host's starts and migrations."""

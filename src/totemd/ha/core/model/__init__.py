@@ -1,0 +1,23 @@
+"""The files that describe highly available services: their paths, their formats and their validation.
+
+The files are in the replicated file system, under /totemd-services. An administrator writes the settings:
+
+- definitions/NAME: the settings of one service (`Definition`).
+- policy: the settings for all services (`Policy`).
+- fence-devices/ID: that a node can be powered off (`FenceDevice`). The parameters are in /totemd-fencing/ID.
+
+The totemd-services process on each node writes the state:
+
+- owners/NAME: which node may run the service now (`OwnerRecord`).
+- nodes/ID: which services the node is able to run (`NodeReport`).
+- nodes/changes/ID-NUMBER: what has changed since that report (`Amendment`).
+- nodes/timers: when each persistent timer last started its job (`Stamps`).
+- nodes/logs/NAME.ID: the log lines of a service's last failure on a node, for root and on-call tokens.
+
+Programs of earlier releases have the nodes examine a definition in the temporary directory /totemd-inquiries/RANDOM:
+
+- question: the proposed definition (`Inquiry`).
+- ID: a node's answer (`Assessment`).
+
+A request for a unit's log lines uses such a directory too, with `log-question` (`LogInquiry`) and a `LogAnswer`.
+"""

@@ -1,0 +1,106 @@
+"""The questions that an administrator's command asks the runners, and their answers."""
+
+from totemd.documents import InvalidDocument
+from totemd.ha.core.model.definitions import (
+    Definition,
+    Resources,
+    is_cluster_unit,
+    is_unit_name,
+    unit_advice,
+    validate_name,
+)
+from totemd.ha.core.model.reports import Caveat, ManagedUnit
+from totemd.ids import NodeId
+from totemd.record import record
+
+
+@record
+class Neighbour:
+    """The units that another service gets in the same change. A service that is removed has none."""
+
+    name: str
+    units: tuple[str, ...] = ()
+    shared: tuple[str, ...] = ()
+
+    @property
+    def resources(self) -> Resources:
+        return Resources(self.units, shared=self.shared)
+
+    def validate(self) -> None:
+        """Raise InvalidDocument if a name is malformed."""
+        validate_name(self.name)
+        if self.units:
+            self.resources.validate()
+
+
+@record
+class Inquiry:
+    """A question to all nodes: what would this definition of the service `name` do?"""
+
+    name: str
+    definition: Definition
+    beside: tuple[Neighbour, ...] = ()
+    """Release 0.4.0 ignores these."""
+
+    def validate(self) -> None:
+        """Raise InvalidDocument if the name is not allowed."""
+        validate_name(self.name)
+
+
+@record
+class LogInquiry:
+    """A question to one node: what has this unit logged last?"""
+
+    nodeid: NodeId
+    unit: str
+
+    def validate(self) -> None:
+        """Raise InvalidDocument unless `unit` is the name of one unit. journalctl would also take a pattern."""
+        if not is_unit_name(self.unit):
+            raise InvalidDocument(f"invalid unit {self.unit!r}: {unit_advice(self.unit)}")
+
+    @property
+    def is_for_cluster_unit(self) -> bool:
+        return is_cluster_unit(self.unit)
+
+
+@record
+class LogAnswer:
+    """A unit's last log lines, or the reason why the node does not give them."""
+
+    lines: tuple[str, ...] = ()
+    refusal: str = ""
+
+
+@record
+class Assessment:
+    """What a proposed definition would do on one node."""
+
+    problem: str = ""
+    """Why the node could not run the service; empty if it could."""
+    objections: tuple[str, ...] = ()
+    """The harm that the definition would do, whichever node runs it."""
+    hazards: tuple[str, ...] = ()
+    """Why it would be unsafe to run the service on this node."""
+    warnings: tuple[Caveat, ...] = ()
+    units: tuple[ManagedUnit, ...] = ()
+    active: tuple[str, ...] = ()
+    """Those of `units` that are active now."""
+    dependents: tuple[str, ...] = ()
+    """Other active units that systemd would stop together with `units`."""
+    running: bool = False
+    """Whether a unit that does the service's work is active, as opposed to only a mount or a wrapper."""
+    check_failure: str = ""
+    """Why the URL that the service is to follow fails here."""
+    qemu_version: tuple[int, ...] = ()
+    """As in `Exposure`, if the service exists."""
+    power_fenced: bool = False
+    """As in `Fitness`. The asking node sets it."""
+    shared_disks: tuple[str, ...] = ()
+    """The names and UUIDs of its volume groups, on which the nodes must agree."""
+    why_not_live: str = ""
+    """Why the guests that run here cannot move live, or else why this node cannot receive them. Follows "because"."""
+    why_not_saved: str = ""
+    """Why the guests that run here cannot be saved. Follows "because"."""
+    mounted_disks: tuple[str, ...] = ()
+    """The devices and images that `units` mount."""

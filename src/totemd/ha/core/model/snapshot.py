@@ -1,0 +1,169 @@
+"""Parses all files of the highly available services into one view."""
+
+from collections.abc import Iterable, Mapping
+from copy import copy
+from typing import TypeAlias
+
+from totemd.documents import InvalidDocument, decode
+from totemd.ha.core.model.definitions import Definition, FenceDevice, Policy, Resources, validate_name
+from totemd.ha.core.model.paths import AMENDMENTS, DEFINITIONS, FENCE_DEVICES, NODES, OWNERS, POLICY, amendment_path
+from totemd.ha.core.model.reports import Amendment, DeviceReport, Fitness, NodeReport
+from totemd.ids import NodeId
+from totemd.limits import SERVICES_MAX
+from totemd.ownership.rules import OwnerRecord
+from totemd.record import replace
+
+Document: TypeAlias = Definition | OwnerRecord | NodeReport | Amendment | Policy | FenceDevice
+
+
+class ParsedFile:
+    """One parsed file. It has neither a document nor an error if it is to be ignored, like an editor's backup."""
+
+    def __init__(self, path: str, data: bytes) -> None:
+        directory, _, self.name = path.rpartition("/")
+        self.path = path
+        self.data = data
+        self.document: Document | None = None
+        self.error = ""
+        self.exclusive: list[str] = []
+        self.fitness: dict[str, Fitness] = {}
+        try:
+            validate_name(self.name)
+        except InvalidDocument:
+            return
+        try:
+            if path == POLICY:
+                self.document = decode(Policy, data)
+            elif directory == OWNERS:
+                self.document = decode(OwnerRecord, data)
+            elif directory == NODES and self.name.isdigit():
+                self.document = report = decode(NodeReport, data)
+                self.fitness = {one.name: one for one in report.services}
+            elif directory == AMENDMENTS:
+                self.document = decode(Amendment, data)
+            elif directory == FENCE_DEVICES and self.name.isdigit() and self.name[0] != "0":
+                self.document = decode(FenceDevice, data)
+            elif directory == DEFINITIONS:
+                self.document = definition = decode(Definition, data)
+                self.exclusive = sorted(definition.resources.exclusive)
+        except InvalidDocument as error:
+            self.error = str(error)
+
+
+class Snapshot:
+    """The settings and state of all highly available services, parsed from the replicated file system."""
+
+    def __init__(
+        self,
+        files: Mapping[str, tuple[int, bytes]],
+        previous: "Snapshot | None" = None,
+        parsed: Iterable[ParsedFile] = (),
+    ) -> None:
+        """Parse `files`, which maps absolute paths to (version, content), except those in `previous` or `parsed`."""
+        self.versions = {path: version for path, (version, _) in files.items()}
+        self.definitions: dict[str, Definition] = {}
+        self.owners: dict[str, OwnerRecord] = {}
+        self.reports: dict[NodeId, NodeReport] = {}
+        self.fitness: dict[NodeId, Mapping[str, Fitness]] = {}
+        """The entries of each report, by service name."""
+        self.report_versions: dict[NodeId, int] = {}
+        """The file version of each report, or of its last amendment."""
+        self._sources: dict[NodeId, list[ParsedFile]] = {}
+        """The files that make up each report."""
+        self.policy = Policy()
+        self.fence_devices: dict[NodeId, FenceDevice] = {}
+        self.invalid: dict[str, str] = {}
+        """An error message for each file that failed to parse or validate, by path."""
+        self._users: dict[str, str] = {}
+        self._files: dict[str, ParsedFile] = {}
+        known = previous._files if previous else {}
+        known = known | {file.path: file for file in parsed}
+        # If two definitions conflict, the older one stays valid.
+        for path in sorted(sorted(files), key=self.versions.__getitem__):
+            file, data = known.get(path), files[path][1]
+            if file is None or file.data != data:
+                file = ParsedFile(path, data)
+            self._files[path] = file
+            if error := file.error or self._add(file):
+                self.invalid[path] = error
+        for nodeid in self.reports:
+            self._amend(nodeid, previous)
+
+    def _amend(self, nodeid: NodeId, previous: "Snapshot | None") -> None:
+        """Apply the amendments of a report, up to the first that is missing or belongs to another (OWN-35)."""
+        report = self.reports[nodeid]
+        sources = self._sources[nodeid]
+        amendments: list[Amendment] = []
+        while file := self._files.get(amendment_path(nodeid, len(amendments))):
+            amendment = file.document
+            if not isinstance(amendment, Amendment):
+                break
+            if (amendment.instance, amendment.edition) != (report.instance, report.edition):
+                break
+            amendments.append(amendment)
+            sources.append(file)
+        self.report_versions[nodeid] = self.versions[sources[-1].path]
+        if not amendments:
+            return
+        if previous and previous._sources.get(nodeid) == sources:
+            self.reports[nodeid] = previous.reports[nodeid]
+            self.fitness[nodeid] = previous.fitness[nodeid]
+            return
+        entries = dict(self.fitness[nodeid])
+        for amendment in amendments:
+            amendment.apply_to(entries)
+        self.reports[nodeid] = replace(report, services=tuple(entries.values()))
+        self.fitness[nodeid] = entries
+
+    def _add(self, file: ParsedFile) -> str:
+        name, document = file.name, file.document
+        if isinstance(document, OwnerRecord):
+            self.owners[name] = document
+        elif isinstance(document, Definition):
+            if conflict := self._conflict(name, file.exclusive):
+                return conflict
+            for part in file.exclusive:
+                self._users[part] = name
+            self.definitions[name] = document
+        elif isinstance(document, NodeReport):
+            self.reports[int(name)], self.fitness[int(name)] = document, file.fitness
+            self._sources[int(name)] = [file]
+        elif isinstance(document, Policy):
+            self.policy = document
+        elif isinstance(document, FenceDevice):
+            self.fence_devices[int(name)] = document
+        return ""
+
+    def device_reports(self, nodeid: NodeId, present: Mapping[str, NodeId]) -> dict[NodeId, DeviceReport]:
+        """Return what each present runner says about the current fence device of a node."""
+        key = nodeid, self.versions.get(f"{FENCE_DEVICES}/{nodeid}")
+        reports = ((tester, one) for tester, one in sorted(self.reports.items()) if one.instance in present)
+        return {tester: one for tester, report in reports for one in report.devices if (one.nodeid, one.version) == key}
+
+    def _conflict(self, name: str, parts: list[str]) -> str:
+        others = len(self.definitions) - (name in self.definitions)
+        if others >= SERVICES_MAX:
+            return f"a cluster can have at most {SERVICES_MAX} services"
+        for part in parts:
+            if self._users.get(part, name) != name:
+                return f"{part} already belongs to service {self._users[part]}"
+        return ""
+
+    def user_of(self, part: str) -> str:
+        """Return the service that lists a unit or IP address, or ""."""
+        return self._users.get(part, "")
+
+    def with_definitions(self, definitions: Mapping[str, Definition]) -> "Snapshot":
+        """Return a forecast with only these services. `check_room` refuses the later of two that conflict."""
+        forecast = copy(self)
+        forecast.definitions = dict(definitions)
+        forecast._users = {}
+        for name, definition in definitions.items():
+            for part in definition.resources.exclusive:
+                forecast._users.setdefault(part, name)
+        return forecast
+
+    def check_room(self, name: str, resources: Resources) -> None:
+        """Raise InvalidDocument if there would be too many services, or if another one has a part of `resources`."""
+        if conflict := self._conflict(name, sorted(resources.exclusive)):
+            raise InvalidDocument(conflict)

@@ -1,0 +1,49 @@
+"""The kinds of warning about a service. A warning's id is KIND:SUBJECT."""
+
+from typing import Final
+
+ESCAPES: Final = "escapes"
+"""The kind of warning about a unit whose payload runs outside its cgroup, where a kill may not reach it."""
+UNGUARDED: Final = "unguarded"
+"""The kind of warning about such a payload that cannot be identified, so that a second copy would go unnoticed."""
+MOUNT: Final = "mount"
+"""The kind of warning about a mount that no watchdog fences."""
+UNFENCED_DISK: Final = "unfenced-disk"
+"""In an acknowledgement, this stands for all of a service's warnings of that kind."""
+# The kinds of warning about an active unit that does not run, what a unit needs to start, and an address in use.
+FROZEN_UNIT: Final = "frozen"
+MISSING: Final = "missing"
+ADDRESS_CONFLICT: Final = "address-conflict"
+# The kinds of warning about the way from clients to a service.
+UNREACHABLE: Final = "unreachable"
+NO_ANSWER: Final = "no-answer"
+CUT_OFF: Final = "cut-off"
+PACKET_SIZE: Final = "packet-size"
+NO_GATEWAY: Final = "no-gateway"
+PORT_TAKEN: Final = "port-taken"
+# The kinds of warning about a guest: it fails its trial, does not execute, writes to a live snapshot, or cannot leave.
+UNSTARTABLE: Final = "unstartable"
+PAUSED_GUEST: Final = "paused"
+DIVERTED: Final = "diverted"
+MOVE_REFUSED: Final = "move-refused"
+# The kinds of warning about a replicated disk: it is not redundant, must not be used, or its writes wait.
+REPLICATION: Final = "replication"
+OUTDATED_DISK: Final = "outdated-disk"
+FROZEN_DISK: Final = "frozen-disk"
+DIFFERING_DISKS: Final = "differences"
+OVERWRITTEN_DISK: Final = "overwritten"
+MISJUDGED_DISK: Final = "misjudged-disk"
+DRBD_SETTINGS: Final = "drbd-settings"
+# The kinds of warning about IO that stands still: the service's own, or that of a DRBD standby.
+STALLED_DISK: Final = "stalled-disk"
+STALLED_STANDBY: Final = "stalled-standby"
+# The kinds of warning about a copy that was stopped, and about a node that cannot tell whether it has one.
+STRAY_COPY: Final = "stray"
+UNOBSERVED: Final = "unobserved"
+LATE_STOP: Final = "late-stop"
+"""The warning that an old owner has missed its deadline."""
+
+
+def is_momentary(warning: str) -> bool:
+    """Return whether a warning concerns one incident, so that its acknowledgement is a command and not a setting."""
+    return warning.partition(":")[0] in (UNOBSERVED, STRAY_COPY, LATE_STOP, DIFFERING_DISKS, OVERWRITTEN_DISK)

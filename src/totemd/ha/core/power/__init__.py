@@ -1,0 +1,1 @@
+"""Decides when to power off another node, and which fence devices to believe."""

@@ -1,0 +1,1 @@
+"""The parts of `ha` that run in the store, totemd-files."""

@@ -1,0 +1,1 @@
+"""Who may run a service or lead an election: what the runner shares with the daemon and the client. No IO."""
