@@ -622,7 +622,11 @@ RENAMED = {
     "diagnosis.absences": {"OF_ABSENT": "ABSENCE_WARNING_KINDS"},
     "diagnosis.causes": {"ruled_out": "_ruled_out"},
     "diagnosis.doctor.host": {"NFT_PATIENCE_S": "NFT_TIMEOUT_S", "clock_is_kept": "clock_is_synchronized"},
-    "diagnosis.explanation": {"machine_stalls": "host_stalls", "troubles": "current_problems"},
+    "diagnosis.explanation": {
+        "causes_first": "ranked",
+        "machine_stalls": "host_stalls",
+        "troubles": "current_problems",
+    },
     "diagnosis.incidents": {
         "CLOCKS_S": "CLOCK_SKEW_S",
         "SHORT_PERCENT": "OVERLOAD_PERCENT",

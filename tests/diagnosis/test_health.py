@@ -145,13 +145,12 @@ def test_pending_messages_are_watched_if_the_probe_is_refused(tmp_path, delivere
     assert state.delivery.outcome is outcome
 
 
-def test_a_missing_member_comes_before_its_symptoms(healthy):
+def test_a_stalled_ring_comes_before_a_missing_member(healthy):
     failed = with_outcome(Outcome.FAILED, "stuck")
     state = replace(healthy, status=replace(healthy.status, members=healthy.status.members[:2]))
     symptoms = replace(state, delivery=failed, commit=failed)
-    first, *others = diagnose(symptoms, evaluate(symptoms))
-    assert first == diagnose(state, evaluate(state))[0]
-    assert [each.cause for each in others[:2]] == ["ring_progress", "files_writable"]
+    found = diagnose(symptoms, evaluate(symptoms))
+    assert [each.check for each in found[:3]] == ["ring_progress", "files_writable", "members"]
 
 
 def test_an_older_daemon_still_gets_the_last_change_explained(healthy):

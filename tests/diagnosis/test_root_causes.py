@@ -1,4 +1,4 @@
-"""Root causes come first, with their consequences beneath them, and healed faults last."""
+"""Root causes come with their consequences beneath them, and healed faults last."""
 
 from dataclasses import replace
 from itertools import combinations
@@ -88,7 +88,7 @@ def test_lost_quorum_is_told_with_its_cause():
 
 def test_a_critical_consequence_of_a_warning_still_alerts():
     state = state_of(without(3), (3,), writable=False, reason="no_majority")
-    assert [card[:2] for card in cards_of(state)] == [("critical", "members")]
+    assert [card[:2] for card in cards_of(state)] == [("critical", "files_writable")]
     assert "files_writable" not in {each.check for each in inhibited(evaluate(state), is_paused=False)}
 
 

@@ -488,9 +488,12 @@ With --json, the output has these keys:
   evidence   the relevant events, as in `totemctl history`
   code       the rule that applied; "facts" has its inputs
   action     the remedy as data: text, command, operation, manual
-  others     further findings: each root cause before its consequences, and
-             the past last ("healed"). In a consequence, "caused_by" is the
+  others     further findings: outages, other root causes, their consequences,
+             and the past ("healed"). In a consequence, "caused_by" is the
              position of its root cause; 0 is the first finding
+
+An outage comes first. If its cause is known, its code is "outage": "check" and
+"service" then say what is down, and "cause" and "nodes" say why.
 
 The value of "cause" is one of:
   left         a daemon left the ring cleanly

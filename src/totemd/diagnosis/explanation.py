@@ -1,11 +1,12 @@
-"""Puts findings in order: current root causes first, then their consequences, and healed faults last."""
+"""Puts findings in order: outages first, then the other root causes, their consequences, and the healed faults."""
 
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Sequence
+from enum import IntEnum, auto
 from typing import Final
 
 from totemd.client.records import HistoryEvent, Node, Status
-from totemd.diagnosis.finding import Finding, Severity
+from totemd.diagnosis.finding import Finding, Severity, because
 from totemd.diagnosis.incidents import host_stalls, recent_past
 from totemd.diagnosis.ring import is_measured, ring_problems
 from totemd.diagnosis.rules.ring import BUSY
@@ -18,6 +19,16 @@ _CLUSTER_WIDE: Final = ("quorum", "ring_progress")
 
 ALIKE_MAX: Final = 5
 """If more services have one kind of problem, people are told the details of only the first."""
+
+
+class Tier(IntEnum):
+    """The parts of the ranking. Within each, `_rank` orders the problems."""
+
+    OUTAGE = auto()
+    """A critical check fails. It does not matter whether the cause is known, or was planned."""
+    CAUSE = auto()
+    CONSEQUENCE = auto()
+    HEALED = auto()
 
 
 class Positions:
@@ -124,10 +135,47 @@ def by_root_cause(findings: Sequence[Finding]) -> list[list[Finding]]:
     return sorted(problems, key=_rank)
 
 
-def causes_first(findings: Sequence[Finding]) -> list[Finding]:
-    """Return the failed `findings`: all root causes, then all consequences, then the healed faults."""
-    ranked = (each for problem in by_root_cause(findings) for each in problem)
-    return sorted(ranked, key=lambda each: (each.rule.healed, is_consequence(each)))
+def ranked(findings: Sequence[Finding]) -> list[Finding]:
+    """Return the failed `findings`, the most important first. Every list of problems has this order."""
+    return sorted((each for problem in by_root_cause(findings) for each in problem), key=tier_of)
+
+
+def tier_of(finding: Finding) -> Tier:
+    """Return the part of the ranking to which a failed finding belongs."""
+    if finding.rule.healed:
+        return Tier.HEALED
+    if finding.severity is Severity.CRITICAL:
+        return Tier.OUTAGE
+    if is_consequence(finding):
+        return Tier.CONSEQUENCE
+    return Tier.CAUSE
+
+
+def outages_with_causes(findings: Sequence[Finding]) -> list[Finding]:
+    """Merge each cause that ranks below its outage into the sentence of that outage. `findings` are ranked.
+
+    As with lost quorum, the result has the check of the outage, and the keywords, nodes and remedy of the cause.
+    """
+    roots = Positions()
+    told: list[Finding] = []
+    for finding in findings:
+        place = roots.setdefault(root_of(finding), len(told))
+        if place == len(told):
+            told.append(finding)
+        elif tier_of(finding) is Tier.CAUSE and _is_bare_outage(told[place]):
+            told[place] = _with_cause(told[place], finding)
+        else:
+            told.append(finding)
+    return told
+
+
+def _is_bare_outage(finding: Finding) -> bool:
+    return tier_of(finding) is Tier.OUTAGE and is_consequence(finding)
+
+
+def _with_cause(outage: Finding, cause: Finding) -> Finding:
+    merged = because(cause, "outage", outage=outage)
+    return replace(merged, check=outage.check, severity=outage.severity, service=outage.service)
 
 
 def root_of(finding: Finding) -> Finding:
@@ -143,17 +191,17 @@ def is_consequence(finding: Finding) -> bool:
 def _rank(problem: Sequence[Finding]) -> tuple[bool, ...]:
     first = problem[0]
     is_known = first.check == "members" or is_measured(first)
-    is_critical = any(each.severity is Severity.CRITICAL for each in problem)
+    has_outage = any(tier_of(each) is Tier.OUTAGE for each in problem)
     is_busy = first.cause in BUSY and first.check != "members"
     # A node that left cleanly does not disturb the others, so a measured fault matters more.
-    return first.rule.healed, first.check != "quorum", is_busy, not is_known, first.cause == "left", not is_critical
+    return not has_outage, first.check != "quorum", is_busy, not is_known, first.cause == "left"
 
 
 def current_problems(
     status: Status, nodes: Sequence[Node], events: Sequence[HistoryEvent], now: float
 ) -> tuple[Finding, ...]:
     """Return the problems that the daemon alone shows, the most important first."""
-    return tuple(causes_first(ring_problems(status, nodes, events, now)))
+    return tuple(ranked(ring_problems(status, nodes, events, now)))
 
 
 def explain(status: Status, nodes: Sequence[Node], events: Sequence[HistoryEvent], now: float) -> tuple[Finding, ...]:

@@ -7,7 +7,7 @@ from totemd.admin.service_units import advised_unit
 from totemd.client.records import HistoryEvent
 from totemd.diagnosis.explanation import Positions, grouped, is_consequence, root_of
 from totemd.diagnosis.finding import Finding, Names, Outcome, Remedy
-from totemd.diagnosis.health.registry import concerns, verdict
+from totemd.diagnosis.health.registry import headlines, verdict
 from totemd.diagnosis.names import capitalized, with_names
 from totemd.errors import printable
 from totemd.ids import NodeId
@@ -21,7 +21,8 @@ class Explanation:
     """A problem or a recent change. `cause` is a keyword for scripts, and `root_cause` a more specific one or "".
 
     `code` names the rule, and `facts` are its inputs. `action` is the remedy as data. In a list, a consequence comes
-    after its root cause, and `caused_by` is the position of that cause. `healed` marks the past.
+    after its root cause, and `caused_by` is the position of that cause. An outage comes first, and its sentence
+    includes its cause. `healed` marks the past.
     """
 
     cause: str
@@ -154,7 +155,7 @@ def health_report(results: Sequence[Finding]) -> HealthReport:
 
 def health_summary(results: Sequence[Finding]) -> str:
     """Return the sentence of the most important result."""
-    problems = concerns(results)
+    problems = headlines(results)
     return problems[0].sentence if problems else "all applicable checks passed"
 
 

@@ -5,7 +5,7 @@ from typing import Final
 
 from totemd.client.records import Status
 from totemd.diagnosis.detector_messages import warning_texts
-from totemd.diagnosis.explanation import Positions, grouped, is_consequence
+from totemd.diagnosis.explanation import Positions, Tier, grouped, is_consequence, tier_of
 from totemd.diagnosis.finding import Finding, Outcome
 from totemd.diagnosis.health.registry import SERVICES, Verdict, concerns, further_failures, verdict
 from totemd.diagnosis.rules.ring import BUSY
@@ -48,9 +48,12 @@ def verdict_facts(results: Sequence[Finding]) -> dict[str, object]:
 
 
 def problem_texts(status: Status, results: Sequence[Finding]) -> list[str]:
-    """Return one message per problem: the daemon's warnings, any other failed checks, and last a lack of CPU time.
+    """Return one message per problem: outages, the daemon's warnings, other failed checks, and last a lack of CPU time.
 
     If a warning and a check report the same problem, the warning is used, because scripts may search for its text.
     """
-    texts = [*warning_texts(status), *(each.sentence for each in grouped(further_failures(results)))]
+    failures = grouped(further_failures(results))
+    texts = [each.sentence for each in failures if tier_of(each) is Tier.OUTAGE]
+    texts += warning_texts(status)
+    texts += [each.sentence for each in failures if tier_of(each) is not Tier.OUTAGE]
     return sorted(texts, key={each.text for each in status.warnings if each.kind in BUSY}.__contains__)

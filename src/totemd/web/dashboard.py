@@ -1,11 +1,13 @@
 """Prepares the content of the dashboard: problem cards, the quorum margin and the rows of the node table."""
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 
 from totemd.client.records import HistoryEvent, Node, Status
 from totemd.diagnosis.doctor.checks import may_fail
 from totemd.diagnosis.explanation import grouped
+from totemd.diagnosis.finding import Finding
 from totemd.diagnosis.health.model import StoreStatus
+from totemd.diagnosis.health.registry import headlines
 from totemd.diagnosis.names import names_of
 from totemd.diagnosis.witness import spare_votes
 from totemd.presentation import render
@@ -18,7 +20,7 @@ from totemd.web.source import ClusterSnapshot
 
 @record
 class Card:
-    """A root cause with its consequences. The severity is their worst: "critical", "warning", "unknown" or "healed"."""
+    """A problem with its consequences. Its severity is "critical", "warning", "unknown" or "healed"."""
 
     severity: str
     check: str
@@ -41,13 +43,14 @@ class NodeRow:
 
 def problem_cards(seen: ClusterSnapshot, service: str = "") -> list[Card]:
     """Return a card per problem, in the order of `totemctl why`. With `service`, omit those of other services."""
-    findings = [finding for finding in seen.found if not service or finding.service in ("", service)]
+    findings: Sequence[Finding] = seen.found
+    if service:
+        findings = headlines([result for result in seen.results if result.service in ("", service)])
     cards, told = [], explanations(grouped(findings), names_of(seen.nodes))
     for place, problem in enumerate(told):
         if problem.check and problem.caused_by is None:
             consequences = tuple(each for each in told if each.caused_by == place)
-            is_critical = any(each.severity == "critical" for each in consequences)
-            severity = "healed" if problem.healed else "critical" if is_critical else problem.severity
+            severity = "healed" if problem.healed else problem.severity
             cards.append(Card(severity, problem.check, problem, consequences))
     return cards
 

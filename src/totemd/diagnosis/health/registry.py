@@ -6,7 +6,7 @@ from typing import Final
 
 from totemd.client.records import HistoryEvent, Node, Status
 from totemd.diagnosis.absences import absent_nodes
-from totemd.diagnosis.explanation import Positions, causes_first, is_consequence, with_causes
+from totemd.diagnosis.explanation import Positions, outages_with_causes, ranked, tier_of, with_causes
 from totemd.diagnosis.finding import Finding, Outcome, Severity, passed, unknown
 from totemd.diagnosis.health import checks, file_checks, firewall_checks, host_checks, service_checks
 from totemd.diagnosis.health.file_checks import of_store
@@ -123,17 +123,22 @@ def without_daemon(reason: Finding) -> tuple[Finding, ...]:
 
 
 def concerns(results: Sequence[Finding]) -> list[Finding]:
-    """Return the problems, all root causes before their consequences; if there are none, the unknown results."""
-    failed = causes_first(results)
+    """Return the problems, the most important first; if there are none, the unknown results."""
+    failed = ranked(results)
     return failed or [each for each in results if each.outcome is Outcome.UNKNOWN]
+
+
+def headlines(results: Sequence[Finding]) -> list[Finding]:
+    """Return `concerns` as people are told them, with the known cause of an outage in the same sentence."""
+    return outages_with_causes(concerns(results))
 
 
 def in_order(results: Sequence[Finding]) -> list[Finding]:
     """Return all results: the failures in the order of `concerns`, and then the rest."""
-    ranked = causes_first(results)
-    places = Positions(ranked)
+    problems = ranked(results)
+    places = Positions(problems)
     # A failure is unranked if the sentence of a root cause includes it.
-    failed = sorted([*ranked, *(each for each in results if each.failed and each not in places)], key=is_consequence)
+    failed = sorted([*problems, *(each for each in results if each.failed and each not in places)], key=tier_of)
     return [*failed, *(each for each in results if not each.failed)]
 
 
@@ -161,7 +166,7 @@ def is_ready(results: Sequence[Finding]) -> bool:
 
 def diagnose(state: Measured, results: Sequence[Finding]) -> tuple[Finding, ...]:
     """Return the findings of `totemctl why`, the most important first. If no check failed, that is the last change."""
-    found = concerns(results)
+    found = headlines(results)
     if any(each.failed for each in found):
         return (*found, *host_stalls(state.events, state.time))
     return (*recent_past(state.events, state.time, all_checked=not found), *found)

@@ -32,6 +32,7 @@ RULES: Final = {
     ),
     "unknown.access": Rule("{text}", "run the command as root", outcome=_UNKNOWN),
     "symptom": Rule("{text}", "run `{command}` to find the cause", "totemctl why"),
+    "outage": Rule("{outage}; the cause: {cause}", "{cause:remedy}"),
     "daemon": Rule("{error}", "run `{command}` as root", "totemctl why"),
     "daemon.gone": Rule("the daemon of {node:node} is not running or does not answer", *_WHY_THERE),
     "ring_progress": Rule(
@@ -172,13 +173,13 @@ RULES: Final = {
         "writes to the shared files are stalled: totemd-files is hung or cannot write on {nodes}",
         "check `{command}` there",
         "journalctl -u totemd-files",
-        follows=("quorum", "ring_progress", "files_disk", "units", "delay"),
+        follows=("quorum", "ring_progress", "files_disk", "units", *MEASURED),
     ),
     "files_writable.stalled": Rule(
         "writes to the shared files are stalled: {symptom}",
         "run `{command}` to see which replicas lag behind, and check their disks and network",
         "totemctl files status",
-        follows=("quorum", "ring_progress", "files_disk", "delay"),
+        follows=("quorum", "ring_progress", "files_disk", *MEASURED),
     ),
     "files_replicas.hung": Rule(
         _REPLICA + "unresponsive (totemd-files is frozen or hung)",
